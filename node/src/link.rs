@@ -124,6 +124,15 @@ impl Links {
         if count == 0 && fanout.job().is_none() {
             open.borrow().nudge.nudge();
         }
+        if let Some(timeout) = fanout.early_timeout() {
+            let open = Rc::downgrade(&open);
+            tokio::task::spawn_local(async move {
+                tokio::time::sleep(timeout).await;
+                if let Some(open) = open.upgrade() {
+                    (0..count).for_each(|index| open.borrow_mut().answer(index, Err(ForwardError::TimedOut)));
+                }
+            });
+        }
         if fanout.delay.is_zero() {
             self.send_parts(&fanout, &open, wake, worker);
             open.borrow_mut().fanout = Some(fanout);

@@ -140,3 +140,43 @@ fn nothing_old_is_read_when_nodes_come_and_go() {
     assert_eq!(all[2].ask(&["INVALIDATE", "TAG", "t"]), OK);
     assert_eq!(there(&mut all, &keys), [":0"; 3]);
 }
+
+#[test]
+fn a_value_computed_before_its_invalidation_is_not_kept_where_the_namespace_says_so() {
+    let home = Home::new();
+    let nodes = cluster(&home);
+    let mut clients = clients(&nodes);
+    nodes[0].ok(&home, &["namespace", "set", "pages", "--prefix", "page:", "--fills", "30s", "--settle", "1s"]);
+    wait_until("all nodes know the namespace", || {
+        nodes.iter().all(|node| node.run(&home, &["namespace", "show", "pages"]).code == 0).then_some(())
+    });
+    for (number, (prefix, left)) in
+        [("page:", "$-1\r\n"), ("other:", "$3\r\nold\r\n")].repeat(10).into_iter().enumerate()
+    {
+        let key = format!("{prefix}{number}");
+        assert_eq!(clients[0].ask(&["GET", &key]), "$-1\r\n");
+        clients[1].ask(&if number < 10 { vec!["INVALIDATE", "TAG", "t"] } else { vec!["DEL", &key] });
+        assert_eq!(clients[2].ask(&["SET", &key, "old", "TAGS", "1", "t"]), OK);
+        assert_eq!(clients[0].ask(&["GET", &key]), left, "{key}");
+    }
+    let refused = nodes[0].run(&home, &["namespace", "set", "pages", "--fills", "1h"]);
+    assert!(refused.code == 2 && refused.stderr.contains("`fills` is 100 ms to 10 minutes"), "{refused:?}");
+}
+
+#[test]
+fn clients_with_a_cache_of_their_own_are_told_of_what_nobody_reads() {
+    let home = Home::new();
+    let nodes = cluster(&home);
+    let mut clients = clients(&nodes);
+    let mut cached: Vec<String> = (0..30).map(|number| format!("k{number}")).collect();
+    clients[1].ask(&["SET", "part", "1", "TAGS", "1", "t"]);
+    cached.iter().for_each(|key| assert_eq!(clients[1].ask(&["SET", key, "1", "TAGSOF", "1", "part"]), OK));
+    clients[0].ask(&["HELLO", "3"]);
+    assert_eq!(clients[0].ask(&["CLIENT", "TRACKING", "ON"]), OK);
+    cached.iter().for_each(|key| assert_eq!(clients[0].ask(&["GET", key]), "$1\r\n1\r\n"));
+    assert_eq!(clients[2].ask(&["INVALIDATE", "TAG", "t"]), OK);
+    while !cached.is_empty() {
+        let push = String::from_utf8(clients[0].reply()).unwrap();
+        cached.retain(|key| !push.lines().any(|line| line == key));
+    }
+}

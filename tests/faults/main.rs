@@ -12,6 +12,7 @@
 //! | `frozen.rs` | single threads that stand still; needs `python3` |
 //! | `storm.rs` | all of these together |
 //! | `strangers.rs` | none: clients and nodes of another machine, which a fresh node refuses |
+//! | `tags.rs` | cuts while something is invalidated |
 //!
 //! Faults that need no root are in `tests/e2e/copies.rs`, seeded ones without real time in `tests/sim`.
 
@@ -32,3 +33,4 @@ mod net;
 mod proxy;
 mod storm;
 mod strangers;
+mod tags;

@@ -100,6 +100,17 @@ impl Net {
         self.rule("add", with, way);
     }
 
+    /// Cuts the direct way between two nodes, for good.
+    pub fn cut_from(&self, other: &Net) {
+        for (from, to) in [(self, other), (other, self)] {
+            ip(&format!(
+                "rule add iif {} to {} blackhole {BEFORE_ARRIVAL}",
+                from.link(With::Peers),
+                to.host(With::Peers)
+            ));
+        }
+    }
+
     pub fn heal(&self, with: With, way: Way) {
         self.rule("del", with, way);
     }

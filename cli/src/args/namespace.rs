@@ -82,6 +82,14 @@ pub struct NamespaceSet {
     #[arg(long, value_name = "DUR", value_parser = maybe_duration)]
     pub ahead: Option<Maybe>,
 
+    /// The longest a client takes from a miss to its write: a value is not kept if its key was invalidated in between; `none` for off
+    #[arg(long, value_name = "DUR", value_parser = maybe_duration)]
+    pub fills: Option<Maybe>,
+
+    /// How far the source may lag: what is written that soon after its invalidation lives no longer than this; `none` for off
+    #[arg(long, value_name = "DUR", value_parser = maybe_duration)]
+    pub settle: Option<Maybe>,
+
     /// A tag that keys have by their names, as 'page:{id}:*=product:{id}'; may be given several times; `none` for no such
     #[arg(long = "tags", value_name = "RULE", value_parser = tag_rule)]
     pub tags: Vec<String>,
@@ -128,7 +136,7 @@ pub struct NamespaceSet {
         long,
         value_name = "FILE",
         value_hint = ValueHint::FilePath,
-        conflicts_with_all = ["prefix", "database", "eviction", "memory_max", "memory_min", "default_ttl", "max_ttl", "ttl_jitter", "grace", "lease", "ahead", "tags", "consistency", "replicas", "min_in_sync", "strong_read", "reads", "max_staleness", "minority_writes", "placement", "persist"]
+        conflicts_with_all = ["prefix", "database", "eviction", "memory_max", "memory_min", "default_ttl", "max_ttl", "ttl_jitter", "grace", "lease", "ahead", "fills", "settle", "tags", "consistency", "replicas", "min_in_sync", "strong_read", "reads", "max_staleness", "minority_writes", "placement", "persist"]
     )]
     pub file: Option<PathBuf>,
 

@@ -79,6 +79,14 @@ struct NamespaceFile {
     #[serde(default, alias = "aheadMs")]
     ahead_ms: Milliseconds,
     #[serde(default)]
+    fills: DurationMs,
+    #[serde(default, alias = "fillsMs")]
+    fills_ms: Milliseconds,
+    #[serde(default)]
+    settle: DurationMs,
+    #[serde(default, alias = "settleMs")]
+    settle_ms: Milliseconds,
+    #[serde(default)]
     consistency: Consistency,
     #[serde(default)]
     replicas: Option<u8>,
@@ -145,6 +153,8 @@ impl NamespaceFile {
             grace_ms: either(path, "grace", self.grace, self.grace_ms)?,
             lease_ms: either(path, "lease", self.lease, self.lease_ms)?,
             ahead_ms: either(path, "ahead", self.ahead, self.ahead_ms)?,
+            fills_ms: either(path, "fills", self.fills, self.fills_ms)?,
+            settle_ms: either(path, "settle", self.settle, self.settle_ms)?,
             consistency: self.consistency,
             replicas: self.replicas,
             min_in_sync: self.min_in_sync,
@@ -267,7 +277,7 @@ mod tests {
 
     #[test]
     fn units_and_both_spellings_mean_the_same() {
-        let plain = "name: c\nrebuild-after: 10 min\nauto-rebalance: true\nnodes: [a:7402, '[::1]:7402']\nnamespaces:\n  - name: s\n    match: {prefix: \"s:\"}\n    memory-max: 256MiB\n    default-ttl: 1h 30m\n    max-ttl: 2w\n    ttl-jitter: 10%\n    grace: 5m\n    lease: 5s\n    ahead: 2s\n    max-staleness: 500ms\n    minority-writes: true\n    persist: 15m\n";
+        let plain = "name: c\nrebuild-after: 10 min\nauto-rebalance: true\nnodes: [a:7402, '[::1]:7402']\nnamespaces:\n  - name: s\n    match: {prefix: \"s:\"}\n    memory-max: 256MiB\n    default-ttl: 1h 30m\n    max-ttl: 2w\n    ttl-jitter: 10%\n    grace: 5m\n    lease: 5s\n    ahead: 2s\n    fills: 30s\n    settle: 2s\n    max-staleness: 500ms\n    minority-writes: true\n    persist: 15m\n";
         let api = "name: c\nrebuild-after-ms: 600000\nautoRebalance: true\nnodes:\n  - peers: a:7402\n  - peers: [::1]:7402\nnamespaces:\n  - name: s\n    match: {prefix: \"s:\"}\n    memoryMaxBytes: 268435456\n    defaultTtlMs: 5400000\n    maxTtlMs: 1209600000\n    ttlJitterPercent: 10\n    graceMs: 300000\n    leaseMs: 5000\n    aheadMs: 2000\n    maxStalenessMs: 500\n    minorityWrites: true\n    persist: 900s\n";
         let spec = cluster(plain).unwrap();
         assert_eq!(spec, cluster(api).unwrap());

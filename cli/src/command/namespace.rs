@@ -49,6 +49,8 @@ const COLUMNS: &[Column] = &[
     Column::new("GRACE", "how long an expired value stays while one reader makes it anew").number().wide(),
     Column::new("LEASE", "how long that reader has").number().wide(),
     Column::new("AHEAD", "how long before the end of a value's time that begins").number().wide(),
+    Column::new("FILLS", "the longest time from a miss to its write").number().wide(),
+    Column::new("SETTLE", "how far the source may lag behind an invalidation").number().wide(),
     Column::new("TAGS", "tags that keys have by their names").wide(),
     Column::new("PERSIST", "when its keys are written to disk").wide(),
     Column::new("HIT", "hits of lookups since the nodes' start").number(),
@@ -85,6 +87,8 @@ fn cells(namespace: &NamespaceStatus, held: f64) -> Vec<String> {
         spec.grace_ms.map_or_else(none, format_duration_ms),
         spec.lease().map_or_else(none, format_duration_ms),
         spec.ahead_ms.map_or_else(none, format_duration_ms),
+        spec.fills_ms.map_or_else(none, format_duration_ms),
+        spec.settle_ms.map_or_else(none, format_duration_ms),
         if spec.tags.is_empty() { none() } else { clean(&spec.tags.join(" ")) },
         spec.persist.map_or_else(none, |persist| persist.to_string()),
         hit,
@@ -341,6 +345,8 @@ fn changed(before: Option<&NamespaceSpec>, name: &str, args: &NamespaceSet) -> R
         (&mut spec.grace_ms, args.grace),
         (&mut spec.lease_ms, args.lease),
         (&mut spec.ahead_ms, args.ahead),
+        (&mut spec.fills_ms, args.fills),
+        (&mut spec.settle_ms, args.settle),
     ];
     for (limit, given) in limits {
         if let Some(given) = given {
@@ -370,6 +376,8 @@ fn differences(before: Option<&NamespaceSpec>, after: &NamespaceSpec) -> Vec<Str
             ("grace", maybe(spec.grace_ms, format_duration_ms)),
             ("lease", maybe(spec.lease_ms, format_duration_ms)),
             ("made anew ahead", maybe(spec.ahead_ms, format_duration_ms)),
+            ("fills", maybe(spec.fills_ms, format_duration_ms)),
+            ("settle", maybe(spec.settle_ms, format_duration_ms)),
             ("tags", if spec.tags.is_empty() { "none".into() } else { spec.tags.join(" ") }),
             ("consistency", spec.consistency.to_string()),
             ("replicas", spec.replicas.map_or_else(|| "as the cluster".into(), |replicas| replicas.to_string())),

@@ -165,7 +165,7 @@ impl Batch {
                         Some(command) if kept.is_alike => Some(command),
                         _ => {
                             let found = command::find(args);
-                            self.recent = found.filter(|command| command.is_named_alone());
+                            self.recent = found.filter(|command| command.is_named_alone(args.len()));
                             found
                         }
                     };

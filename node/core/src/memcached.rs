@@ -482,6 +482,7 @@ impl<'a> Item<'a> {
                 Some(answer) => answer,
                 None => {
                     let expires_at_ms = self.context.expiry_of_write(self.namespace, expires_at_ms);
+                    let expires_at_ms = self.context.expiry_of_fill(&mut guard, self.key, expires_at_ms);
                     self.put(&mut guard, data, self.fresh(flags, data), expires_at_ms, "set")?;
                     "STORED\r\n"
                 }
@@ -718,7 +719,7 @@ impl<'a> Item<'a> {
             (_, Some(found)) if is_stale => (Cow::Borrowed(data), options.flags, found.expires_at_ms),
             _ => {
                 let expires_at_ms = self.context.expiry_of_write(self.namespace, expires_at_ms);
-                (Cow::Borrowed(data), options.flags, expires_at_ms)
+                (Cow::Borrowed(data), options.flags, self.context.expiry_of_fill(&mut guard, self.key, expires_at_ms))
             }
         };
         let fresh = self.fresh(flags, &value);
@@ -741,6 +742,9 @@ impl<'a> Item<'a> {
             Some(found) if options.wanted_id.is_some_and(|wanted| wanted != found.note.id) => "EX",
             Some(_) => "HD",
         };
+        if code == "NF" {
+            self.context.note_deletion(&mut guard, self.key, false);
+        }
         if let Some(found) = found.filter(|_| code == "HD") {
             let value = if options.empties { &[][..] } else { &found.value };
             let expires_at_ms = match options.ttl {

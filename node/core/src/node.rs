@@ -251,6 +251,7 @@ impl Node {
         }
         configure(self.engine(), &next);
         configure_tags(self.engine(), Some(&before), &next);
+        policies::note_takeovers(self.engine(), &before, &next, self.time.entry_ms(now));
         self.upkeep.about_to_publish(&before, &next, self.engine());
         self.configure_copies(&next);
         let next = Arc::new(next);

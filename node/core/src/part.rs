@@ -16,6 +16,8 @@ pub struct Part {
     pub user: u64,
     /// The node is to act by this epoch or a later one; 0: by any.
     pub epoch: u64,
+    /// See [`DataHeader::host`].
+    pub host: u64,
     /// How much longer than others it may take.
     pub patience: Duration,
 }
@@ -23,12 +25,12 @@ pub struct Part {
 impl Part {
     /// For any user, by any epoch, soon.
     pub fn new(to: NodeId, database: u16, resp: u8, request: Vec<u8>) -> Part {
-        Part { to, database, resp, request, user: 0, epoch: 0, patience: Duration::ZERO }
+        Part { to, database, resp, request, user: 0, epoch: 0, host: 0, patience: Duration::ZERO }
     }
 
     /// As it is said on a link.
     pub fn header(&self, id: u64) -> DataHeader {
-        DataHeader { id, database: self.database, resp: self.resp, user: self.user, epoch: self.epoch }
+        DataHeader { id, database: self.database, resp: self.resp, user: self.user, epoch: self.epoch, host: self.host }
     }
 }
 

@@ -46,6 +46,7 @@ use crate::held::HeldRequest;
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use dcache_cluster::membership::LEASE;
+use dcache_engine::TagHash;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::resp::reply::{Reply, Version};
 use plain::Common;
@@ -126,10 +127,12 @@ impl Session {
     /// Registers a client. `worker` is the thread that will call [`Session::advance`]; `wake` is called when another client
     /// kills this one.
     pub fn new(node: &Arc<Node>, door: Door, worker: usize, remote: String, local: String, wake: Wake) -> Session {
+        let host = remote.rsplit_once(':').map_or(&*remote, |(host, _port)| host);
+        let host = u64::from(TagHash::of(host.as_bytes()).0);
         let client = node.clients().register(remote, local, door, node.now(), wake);
         let mut state = ClientState::of_peer(0, Version::Resp2);
         (state.id, state.client, state.may_wait) = (client.id, Some(Arc::clone(&client)), true);
-        state.order = Some(Arc::default());
+        (state.host, state.order) = (host, Some(Arc::default()));
         state.log_out(&node.view());
         Session {
             node: Arc::clone(node),

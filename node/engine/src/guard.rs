@@ -4,10 +4,12 @@
 //! changed nothing; pages that were kept for it and not used go back when the guard is dropped.
 
 mod collections;
+mod fills;
 mod stale;
 mod tagged;
 
 pub use collections::Unedited;
+pub use fills::Fill;
 pub use stale::{Freshness, Leased};
 
 use crate::item::{Draft, HEADER_MAX, Layout, NEVER, TICK_MS, tick_of};

@@ -64,7 +64,7 @@ mod table;
 mod tags;
 mod value;
 
-pub use guard::{EntryRef, Freshness, Guard, Leased, Spliced, Unedited, Used};
+pub use guard::{EntryRef, Fill, Freshness, Guard, Leased, Spliced, Unedited, Used};
 pub use inspect::{EntrySummary, Largest};
 pub use journal::{Cause, Change, Journal, SlotRole};
 pub use marks::{Full, Invalidations, KnownMarks, PREFIXES_MAX, Subject};
@@ -602,6 +602,7 @@ impl Engine {
             let slots: Vec<u16> = {
                 let mut stripe = stripe.lock();
                 stripe.leases.end_all();
+                stripe.fills.note_flush();
                 let items = stripe.items(database).0;
                 if items == stripe.items_of_all() {
                     dropped += stripe.clear();

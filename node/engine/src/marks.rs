@@ -16,12 +16,14 @@
 //! whatever says that it is older is dead by the *floor*.
 
 mod table;
+mod timeline;
 
 use crate::tags::{ERA_END, TagHash, Tags, encode};
 use parking_lot::{Mutex, RwLock};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use table::Table;
+use timeline::Timeline;
 
 /// Most beginnings of keys that are marked at a time.
 pub const PREFIXES_MAX: usize = 64;
@@ -94,6 +96,10 @@ pub struct Invalidations {
     forgetting: Mutex<Forgetting>,
     /// Invalidations that were put, ever: the sweeper goes on when there are more.
     puts: AtomicU64,
+    /// LOCK: a leaf.
+    timeline: RwLock<Timeline>,
+    /// How long marks of prefixes and the timeline are kept: as far as any namespace looks back, [`KEPT_MS`] at least.
+    kept_ms: AtomicU64,
 }
 
 /// How marks are being forgotten.
@@ -128,12 +134,31 @@ impl Invalidations {
             prefixes: RwLock::default(),
             forgetting: Mutex::new(Forgetting { passes: vec![(None, 0); stripes], ..Forgetting::default() }),
             puts: AtomicU64::new(0),
+            timeline: RwLock::default(),
+            kept_ms: AtomicU64::new(KEPT_MS),
         }
     }
 
     /// The present era.
     pub fn era(&self) -> u64 {
         self.era.load(Acquire)
+    }
+
+    /// The present era, once the marks that raised it can be seen: an entry that lives after this call lived in that era.
+    pub fn settled_era(&self) -> u64 {
+        let _no_put_under_way = self.forgetting.lock();
+        self.era()
+    }
+
+    /// An era below those of all marks that arrived at `since_ms` or later.
+    pub(crate) fn era_before(&self, since_ms: u64) -> u64 {
+        let present = self.era();
+        self.timeline.read().lowest_since(since_ms).map_or(present, |lowest| lowest.saturating_sub(1))
+    }
+
+    /// Sets how far back any namespace looks when it judges a [`crate::Fill`].
+    pub fn look_back(&self, ms: u64) {
+        self.kept_ms.store(ms.max(KEPT_MS), Relaxed);
     }
 
     /// Whether anything was ever invalidated by a mark, here or where this was heard of.
@@ -159,6 +184,8 @@ impl Invalidations {
         } else {
             before.max(era)
         };
+        // Entries here end at once, not with the next round: one that lived on into the new era could pass its tags on to a page.
+        let era = if is_last { era } else { after };
         let put =
             subjects.iter().map(|subject| self.put_one(&forgetting, subject, era, now_ms)).fold(Ok(()), Result::and);
         self.puts.fetch_add(1, Release);
@@ -167,6 +194,7 @@ impl Invalidations {
     }
 
     fn put_one(&self, forgetting: &Forgetting, subject: &Subject, era: u64, now_ms: u64) -> Result<(), Full> {
+        self.timeline.write().note(era, now_ms, self.kept_ms.load(Relaxed));
         match subject {
             Subject::Tag(hash) => {
                 self.newest.fetch_max(era, Release);
@@ -330,8 +358,8 @@ impl Invalidations {
         }
         if self.has_prefixes() {
             let all_begun_ms = forgetting.passes.iter().map(|(_, begun_ms)| *begun_ms).min().unwrap_or(0);
-            let mut prefixes = self.prefixes.write();
-            prefixes.retain(|mark| mark.put_at_ms >= all_begun_ms || now_ms.saturating_sub(mark.put_at_ms) < KEPT_MS);
+            let (mut prefixes, kept_ms) = (self.prefixes.write(), self.kept_ms.load(Relaxed));
+            prefixes.retain(|mark| mark.put_at_ms >= all_begun_ms || now_ms.saturating_sub(mark.put_at_ms) < kept_ms);
             self.has_prefixes.store(!prefixes.is_empty(), Release);
         }
     }

@@ -18,6 +18,7 @@
 
 mod entries;
 mod fates;
+mod fills;
 mod heap;
 mod invalid;
 mod leases;
@@ -26,6 +27,7 @@ mod segments;
 mod slots;
 
 pub use fates::{GROUPS, KNOWN_MS, MissCounts, MissFigures};
+pub use fills::{Misses, Moment, Stamp};
 pub(crate) use heap::value_of;
 pub use leases::{LEASE_MS_DEFAULT, Turn};
 pub use reclaim::{Gives, Reclaimed};
@@ -44,6 +46,7 @@ use crate::tags::{NamedTags, TagHash};
 use crate::value::Large;
 use crate::{NAMESPACES, NamespaceId, TABLE_SHARE};
 use fates::{Fate, Fates};
+use fills::FillLog;
 use heap::Garbage;
 use leases::Leases;
 use std::collections::{BTreeMap, VecDeque};
@@ -196,6 +199,7 @@ pub struct Stripe {
     invalid: invalid::Pass,
     /// Who makes which key anew.
     pub leases: Leases,
+    pub fills: FillLog,
     /// Records of what became of keys that namespaces may still have beside those they have.
     room_for_records: usize,
     /// Bytes that pressure asks to be reclaimed and that were not yet.
@@ -256,6 +260,7 @@ impl Stripe {
             sweep: Sweep::default(),
             invalid: invalid::Pass::default(),
             leases: Leases::new(bytes),
+            fills: FillLog::new(bytes),
             room_for_records: fates::room_for_records(bytes),
             debt: 0,
         }

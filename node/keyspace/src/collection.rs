@@ -10,6 +10,7 @@
 use crate::events::Class;
 use crate::glob::{self, Case};
 use crate::number::{Extended, TEXT_BYTES_MAX, parse_integer};
+use crate::tag::NewTags;
 use crate::{Context, refused};
 use dcache_engine::{
     Edit, Guard, HashRef, Kind, ListRef, Met, NamespaceId, SetRef, SortedSetRef, Unedited, Value, ValueRef,
@@ -242,6 +243,9 @@ impl<'a> Context<'a> {
             };
             result
         });
+        if changed.is_ok() && matches!(key_change, KeyChange::New) {
+            self.judge_stored(guard, key, true)?;
+        }
         match changed {
             Ok(result) => result.map(|result| (result, key_change)),
             Err(Unedited::WrongKind) => Err(WireError::WrongType),
@@ -274,7 +278,7 @@ impl<'a> Context<'a> {
         let Some(value) = value else { return self.delete_for_nothing(key) };
         let class = class_of(value.kind());
         // Told under the lock.
-        let (_guard, is_new) = self.put_collection(key, value, None)?;
+        let (_guard, is_new) = self.put_collection(key, value, None, NewTags::default())?;
         if is_new {
             self.notify(Class::NEW, "new", key);
         }
@@ -292,18 +296,19 @@ impl<'a> Context<'a> {
     }
 
     /// Puts a collection in the place of whatever there was; the lock, and whether the key is new.
-    pub fn put_collection(
+    pub(crate) fn put_collection(
         &self,
         key: &[u8],
         value: Value,
         asked_ms: Option<u64>,
+        tags: NewTags,
     ) -> Result<(Guard<'a>, bool), WireError> {
         self.may_have_collections()?;
         let namespace = self.namespace_of(key);
-        let mut guard = self.lock_with_room(key, namespace, ValueRef::from(&value).beside_key().len())?;
+        let mut guard = self.lock_with_room(key, namespace, ValueRef::from(&value).beside_key().len() + tags.room())?;
         let is_new = self.keyspace.events.are_watched() && guard.peek(self.database, key, self.now_ms).is_none();
         let expires_at_ms = self.expiry_of_write(namespace, asked_ms);
-        guard.untag();
+        tags.give(self, &mut guard, key);
         let set = guard.set_value(self.database, key, value, expires_at_ms, namespace, self.now_ms);
         set.map_err(|(why, _)| refused(why))?;
         Ok((guard, is_new))

@@ -54,6 +54,8 @@ pub struct Context<'a> {
     pub now_ms: u64,
     /// The client's id; 0 for a request of another node.
     pub client: u64,
+    /// A hash of the client's address without its port; 0: it is not known.
+    pub host: u64,
     /// Reads of this client leave the eviction order alone.
     pub no_touch: bool,
     /// The command changes nothing: in a namespace with a grace it may answer from a value whose time is over.
@@ -237,7 +239,7 @@ impl<'a> Context<'a> {
     /// client asked not to (`CLIENT NO-TOUCH`). The entry's time may be over, if the command only reads.
     #[inline]
     pub fn read<'g>(&self, guard: &'g mut Guard<'_>, key: &[u8], namespace: NamespaceId) -> Option<EntryRef<'g>> {
-        let entry = match self.only_reads && !self.no_touch {
+        let entry = match self.only_reads && !self.no_touch && !self.namespaces.has_fills() {
             true => guard.get(self.database, key, namespace, self.now_ms),
             false => self.read_otherwise(guard, key, namespace),
         };
@@ -249,8 +251,15 @@ impl<'a> Context<'a> {
 
     #[inline(never)]
     fn read_otherwise<'g>(&self, guard: &'g mut Guard<'_>, key: &[u8], namespace: NamespaceId) -> Option<EntryRef<'g>> {
+        let Some(fill) = self.fill(key) else { return self.look_up(guard, key, namespace) };
+        let is_hit = self.look_up(guard, key, namespace).is_some();
+        guard.hit_or_note_miss(&fill, is_hit)
+    }
+
+    fn look_up<'g>(&self, guard: &'g mut Guard<'_>, key: &[u8], namespace: NamespaceId) -> Option<EntryRef<'g>> {
         match (self.only_reads, self.no_touch) {
-            (true, _) => guard.get_unnoticed(self.database, key, self.now_ms),
+            (true, false) => guard.get(self.database, key, namespace, self.now_ms),
+            (true, true) => guard.get_unnoticed(self.database, key, self.now_ms),
             (false, true) => guard.peek(self.database, key, self.now_ms),
             (false, false) => guard.get_fresh(self.database, key, namespace, self.now_ms),
         }
@@ -266,7 +275,7 @@ impl<'a> Context<'a> {
         namespace: NamespaceId,
     ) -> Result<(), WireError> {
         if expires_at_ms.is_some_and(|at| at <= self.now_ms) {
-            return self.remove(guard, key).map(|_| ());
+            return guard.remove(self.database, key, self.now_ms).map(|_| ()).map_err(refused);
         }
         let is_new = self.keyspace.events.are_watched()
             && self.keyspace.events.is_of_use(Class::NEW)
@@ -283,6 +292,7 @@ impl<'a> Context<'a> {
         if expires_at_ms.is_some_and(|at| at <= self.now_ms) {
             self.remove(guard, key)?;
         } else {
+            let expires_at_ms = self.expiry_within_deadline(guard, key, expires_at_ms);
             guard.set_expiry(self.database, key, expires_at_ms, self.now_ms).map_err(refused)?;
         }
         Ok(())
@@ -290,6 +300,7 @@ impl<'a> Context<'a> {
 
     /// Whether there was one to delete.
     pub fn remove(&self, guard: &mut Guard<'_>, key: &[u8]) -> Result<bool, WireError> {
+        self.note_deletion(guard, key, false);
         guard.remove(self.database, key, self.now_ms).map_err(refused)
     }
 

@@ -1,6 +1,7 @@
 //! DUMP and RESTORE: a value, or the libraries of functions, as bytes in Redis's own format, so that they can go from one to the other.
 //!
-//! `RESTORE … TAGHASHES n hash…` is dcache's own: a snapshot has the tags of its keys as hashes, and no names of them.
+//! `RESTORE … TAGHASHES n hash…` is dcache's own: a snapshot has the tags of its keys as hashes, and no names of them. So is `TAGDUMP`
+//! (`tag/inherit.rs`).
 //!
 //! The bytes are read and written by `dcache_protocol::rdb`; here its elements become a value, and a value its elements. Streams are in
 //! `stream`.
@@ -12,7 +13,7 @@ use crate::Context;
 use crate::events::Class;
 use crate::number::parse_integer;
 use crate::refused;
-use crate::tag::count_of;
+use crate::tag::{NewTags, count_of};
 use dcache_engine::{Edit, Kind, Op, TagHash, Used, Value, ValueRef};
 use dcache_protocol::error::WireError;
 use dcache_protocol::rdb::payload::{PayloadReader, body_of, of_value};
@@ -114,7 +115,7 @@ const IDLE_MS_MAX: u64 = u32::MAX as u64;
 
 pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, payload) = (context.arg(1), context.arg(3));
-    let (mut replaces, mut is_absolute, mut used, mut tags) = (false, false, None, Vec::new());
+    let (mut replaces, mut is_absolute, mut used, mut tags) = (false, false, None, NewTags::default());
     let mut words = context.args.iter().skip(4);
     while let Some(word) = words.next() {
         if is(word, "replace") {
@@ -135,18 +136,21 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
                     context.now_ms.saturating_sub((number.unsigned_abs().saturating_mul(1000)).min(IDLE_MS_MAX)),
                 ),
             });
-        } else if is(word, "taghashes") && tags.is_empty() {
+        } else if is(word, "taghashes") {
             let count = count_of(words.next())?;
             let hash = |word: &[u8]| parse_integer(word).and_then(|hash| u32::try_from(hash).ok()).map(TagHash);
-            tags = words.by_ref().take(count).filter_map(hash).collect();
-            if tags.len() < count {
+            let hashes: Vec<TagHash> = words.by_ref().take(count).filter_map(hash).collect();
+            if hashes.len() < count {
                 return Err(WireError::Syntax);
             }
-            context.may_have_tags()?;
+            tags.add(hashes);
+        } else if is(word, "tagdump") {
+            tags.add_dump(words.next().filter(|dump| !dump.is_empty()).ok_or(WireError::Syntax)?)?;
         } else {
             return Err(WireError::Syntax);
         }
     }
+    let tags = tags.with_those_of(context, [])?;
     let is_there = || context.lock(key).peek(context.database, key, context.now_ms).is_some();
     if !replaces && is_there() {
         return Err(WireError::Other("BUSYKEY Target key name already exists.".into()));
@@ -164,14 +168,15 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
         None => context.delete_for_nothing(key)?,
         Some(Value::String(text)) => {
             let namespace = context.namespace_of(key);
-            let mut guard = context.lock_with_room(key, namespace, text.len())?;
+            let mut guard = context.lock_with_room(key, namespace, text.len() + tags.room())?;
             let expires_at_ms = context.expiry_of_write(namespace, asked_ms);
-            guard.untag();
+            // If they were invalidated since, the value is stored and dead, as the one it came from.
+            tags.give(context, &mut guard, key);
             context.put(&mut guard, key, ValueRef::String(&text), expires_at_ms, namespace)?;
             context.notify(Class::GENERIC, "restore", key);
         }
         Some(value) => {
-            let (_guard, is_new) = context.put_collection(key, value, asked_ms)?;
+            let (_guard, is_new) = context.put_collection(key, value, asked_ms, tags)?;
             if is_new {
                 context.notify(Class::NEW, "new", key);
             }
@@ -183,9 +188,6 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
         // The end of a value that was there before: it stays exact, as one that EXPIRE sets.
         let expires_at_ms = context.expiry_within(namespace, asked_ms);
         context.lock(key).set_expiry(context.database, key, expires_at_ms, context.now_ms).map_err(refused)?;
-    }
-    if !tags.is_empty() {
-        context.lock(key).set_tags(context.database, key, tags, context.now_ms).map_err(refused)?;
     }
     if let Some(used) = used {
         context.lock(key).set_use(context.database, key, used, context.now_ms);

@@ -73,6 +73,7 @@ impl Keys {
             namespaces: &self.namespaces,
             slots: &All,
             limits: None,
+            host: 0,
             level: LEVEL,
             database: 0,
             now_ms: NOW_MS,

@@ -22,6 +22,7 @@ pub mod collection;
 mod context;
 pub mod dump;
 pub mod events;
+mod fills;
 #[cfg(test)]
 mod fixture;
 pub mod geo;

@@ -22,6 +22,7 @@ pub struct Namespaces {
     databases: [NamespaceId; DATABASES as usize],
     /// A bit of each pinned database.
     pinned: u16,
+    has_fills: bool,
 }
 
 /// A namespace's prefix; sorted, each with the place of the longest other one that it begins with.
@@ -42,6 +43,7 @@ impl Namespaces {
             prefixes: Vec::new(),
             databases: [NamespaceId(0); DATABASES as usize],
             pinned: 0,
+            has_fills: agreed.values().any(|spec| spec.look_back_ms() > 0),
         };
         namespaces.specs[0] = Some(namespaces.default.clone());
         let mut prefixes: Vec<(Box<[u8]>, NamespaceId)> = Vec::new();
@@ -80,6 +82,12 @@ impl Namespaces {
     pub fn spec(&self, id: NamespaceId) -> &NamespaceSpec {
         let used = self.specs.get(usize::from(id.0)).and_then(Option::as_ref);
         used.unwrap_or(&self.default)
+    }
+
+    /// Whether any namespace guards against values that are older than an invalidation.
+    #[inline]
+    pub fn has_fills(&self) -> bool {
+        self.has_fills
     }
 
     /// Every namespace with its id, the default first.

@@ -7,11 +7,13 @@
 
 use crate::events::Class;
 use crate::number::{Extended, parse_integer};
+use crate::tag::NewTags;
 use crate::{Context, refused, string_of as string, tag};
-use dcache_engine::{ENTRY_OVERHEAD, Guard, NamespaceId, Spliced, TagHash, ValueRef, room_for_tags};
+use dcache_engine::{ENTRY_OVERHEAD, Guard, NamespaceId, Spliced, ValueRef};
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::{SPLICES, TAGS};
 use dcache_protocol::resp::parse::Args;
+use std::ops::Range;
 
 /// Longest string value: Redis's default `proto-max-bulk-len`.
 pub const STRING_BYTES_MAX: usize = 512 << 20;
@@ -21,6 +23,9 @@ const INTEGER_BYTES: usize = 20;
 
 /// Room for the usual result of INCRBYFLOAT: 17 decimals behind an integer.
 const FLOAT_BYTES: usize = 40;
+
+/// Where the options of SET begin.
+const SET_OPTIONS: usize = 3;
 
 pub fn get(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
@@ -94,29 +99,17 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
         context.reply.ok();
         return Ok(());
     }
-    let options = Options::parse(context.args.from(3), OptionsOf::Set)?;
+    let options = Options::parse(context.args.from(SET_OPTIONS), OptionsOf::Set)?;
     let asked_ms = options.expiry.at_ms(context, "set")?;
-    if !options.tags.is_empty() {
-        context.may_have_tags()?;
-    }
+    let tags = options.tags.with_those_of(context, options.parts.map(|at| context.arg(SET_OPTIONS + at)))?;
     let namespace = context.namespace_of(key);
-    let mut guard = context.lock_with_room(key, namespace, value.len() + room_for_tags(options.tags.len()))?;
+    let mut guard = context.lock_with_room(key, namespace, value.len() + tags.room())?;
     // A value that was made for a lease is as old as that.
     let since = options.lease.map(|token| guard.lease_era(context.database, key, token));
     let is_valid = match since {
-        Some(Some(_)) if context.level < TAGS => {
-            guard.untag();
-            true
-        }
-        Some(Some(era)) => guard.tag_since((context.database, key), era, options.tags.iter().copied()),
         Some(None) => false,
-        None => {
-            match options.tags.is_empty() {
-                true => guard.untag(),
-                false => guard.tag(options.tags),
-            }
-            true
-        }
+        Some(Some(era)) if context.level >= TAGS => tags.as_old_as(era).give(context, &mut guard, key),
+        _ => tags.give(context, &mut guard, key),
     };
     let before = if options.answers_old {
         context.read(&mut guard, key, namespace)
@@ -140,6 +133,10 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
             (Expiry::Keep, Some(kept_ms)) => kept_ms,
             _ => context.expiry_of_write(namespace, asked_ms),
         };
+        let expires_at_ms = match options.lease {
+            Some(_) => context.expiry_of_leased(&mut guard, key, expires_at_ms),
+            None => context.expiry_of_fill(&mut guard, key, expires_at_ms),
+        };
         put(context, &mut guard, key, value, expires_at_ms, namespace, "set")?;
         if !matches!(options.expiry, Expiry::None | Expiry::Keep) {
             context.notify(Class::GENERIC, "expire", key);
@@ -151,6 +148,15 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
         (false, false) => context.reply.null(),
     }
     Ok(())
+}
+
+/// Where in a SET the keys behind TAGSOF are; nowhere if it has none, or cannot be read.
+pub fn parts_of_set(args: Args<'_>) -> Range<usize> {
+    if !args.iter().skip(SET_OPTIONS).any(|word| word.eq_ignore_ascii_case(b"tagsof")) {
+        return 0..0;
+    }
+    let parts = Options::parse(args.from(SET_OPTIONS), OptionsOf::Set).map_or(0..0, |options| options.parts);
+    SET_OPTIONS + parts.start..SET_OPTIONS + parts.end
 }
 
 pub fn setex(context: &mut Context<'_>) -> Result<(), WireError> {
@@ -176,7 +182,7 @@ pub fn setnx(context: &mut Context<'_>) -> Result<(), WireError> {
     let is_absent = guard.peek(context.database, key, context.now_ms).is_none();
     if is_absent {
         let expires_at_ms = context.expiry_of_write(namespace, None);
-        put(context, &mut guard, key, value, expires_at_ms, namespace, "set")?;
+        put_whole(context, &mut guard, key, value, expires_at_ms, namespace)?;
     }
     context.reply.integer(i64::from(is_absent));
     Ok(())
@@ -210,9 +216,9 @@ pub fn msetnx(context: &mut Context<'_>) -> Result<(), WireError> {
             return Ok(());
         }
         let expires_at_ms = context.expiry_of_write(namespace, None);
-        guard.untag();
         for (key, value) in pairs() {
-            put(context, &mut guard, key, value, expires_at_ms, namespace, "set")?;
+            guard.untag();
+            put_whole(context, &mut guard, key, value, expires_at_ms, namespace)?;
         }
     } else {
         if pairs().any(|(key, _)| is_taken(&mut context.lock(key), key)) {
@@ -237,7 +243,7 @@ pub fn getset(context: &mut Context<'_>) -> Result<(), WireError> {
     }
     let expires_at_ms = context.expiry_of_write(namespace, None);
     guard.untag();
-    put(context, &mut guard, key, value, expires_at_ms, namespace, "set")?;
+    put_whole(context, &mut guard, key, value, expires_at_ms, namespace)?;
     Ok(())
 }
 
@@ -475,8 +481,22 @@ fn store(context: &Context<'_>, key: &[u8], value: &[u8], asked_ms: Option<u64>)
     let expires_at_ms = context.expiry_of_write(namespace, asked_ms);
     let mut guard = context.lock_with_room(key, namespace, value.len())?;
     guard.untag();
-    put(context, &mut guard, key, value, expires_at_ms, namespace, "set")?;
+    put_whole(context, &mut guard, key, value, expires_at_ms, namespace)?;
     Ok(())
+}
+
+/// Puts a value that the client computed, as opposed to one that follows from the value before.
+#[inline]
+fn put_whole(
+    context: &Context<'_>,
+    guard: &mut Guard<'_>,
+    key: &[u8],
+    value: &[u8],
+    expires_at_ms: Option<u64>,
+    namespace: NamespaceId,
+) -> Result<(), WireError> {
+    let expires_at_ms = context.expiry_of_fill(guard, key, expires_at_ms);
+    put(context, guard, key, value, expires_at_ms, namespace, "set")
 }
 
 fn put(
@@ -506,7 +526,9 @@ struct Options<'a> {
     /// The reply is the value before.
     answers_old: bool,
     expiry: Expiry<'a>,
-    tags: Vec<TagHash>,
+    tags: NewTags,
+    /// Where among the options the keys of TAGSOF are.
+    parts: Range<usize>,
     /// A token of LEASE: SET sets while nothing else has happened to the key.
     lease: Option<u64>,
 }
@@ -541,9 +563,10 @@ enum Unit {
 
 impl<'a> Options<'a> {
     fn parse(args: Args<'a>, form: OptionsOf) -> Result<Options<'a>, WireError> {
-        let (condition, tags) = (Condition::None, Vec::new());
-        let mut options = Options { condition, answers_old: false, expiry: Expiry::None, tags, lease: None };
-        let mut args = args.iter();
+        let (condition, tags) = (Condition::None, NewTags::default());
+        let mut options =
+            Options { condition, answers_old: false, expiry: Expiry::None, tags, parts: 0..0, lease: None };
+        let (total, mut args) = (args.len(), args.iter());
         while let Some(word) = args.next() {
             let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
             // Saying the same again is no error in Redis; saying two different things is.
@@ -566,10 +589,19 @@ impl<'a> Options<'a> {
                 options.expiry = Expiry::Keep;
             } else if is("tags") && is_set {
                 let count = tag::count_of(args.next())?;
-                options.tags = tag::hashes_of(args.by_ref().take(count))?;
-                if options.tags.len() < count {
+                if args.len() < count {
                     return Err(WireError::Syntax);
                 }
+                options.tags.add(tag::hashes_of(args.by_ref().take(count))?);
+            } else if is("tagsof") && is_set && options.parts.is_empty() {
+                let count = tag::count_of_parts(args.next())?;
+                let first = total - args.len();
+                options.parts = first..first + count;
+                if args.by_ref().take(count).count() < count {
+                    return Err(WireError::Syntax);
+                }
+            } else if is("tagdump") && is_set {
+                options.tags.add_dump(args.next().ok_or(WireError::Syntax)?)?;
             } else if is("persist") && !is_set && matches!(expiry, Expiry::None | Expiry::Persist) {
                 options.expiry = Expiry::Persist;
             } else {

@@ -3,6 +3,11 @@
 //!
 //! Names are kept as hashes alone. So it can be told whether a key has a tag, and not which ones it has.
 
+mod inherit;
+
+pub(crate) use inherit::NewTags;
+pub use inherit::dump;
+
 use crate::events::Class;
 use crate::number::parse_integer;
 use crate::{Context, refused};
@@ -13,6 +18,9 @@ use std::collections::BTreeSet;
 
 /// Longest name of a tag.
 pub const TAG_BYTES_MAX: usize = 1024;
+
+/// Most keys whose tags one value takes over.
+const PARTS_MAX: usize = 1024;
 
 fn error(text: impl std::fmt::Display) -> WireError {
     WireError::Other(format!("ERR {text}"))
@@ -34,17 +42,28 @@ pub(crate) fn count_of(word: Option<&[u8]>) -> Result<usize, WireError> {
     usize::try_from(count).ok().filter(|count| *count <= TAGS_MAX).ok_or_else(too_many)
 }
 
+/// How many keys follow, as `TAGSOF` says.
+pub(crate) fn count_of_parts(word: Option<&[u8]>) -> Result<usize, WireError> {
+    let count = parse_integer(word.ok_or(WireError::Syntax)?).ok_or(WireError::NotInteger)?;
+    let count = usize::try_from(count).ok().filter(|count| *count <= PARTS_MAX);
+    count.ok_or_else(|| error(format_args!("TAGSOF takes 0 to {PARTS_MAX} keys")))
+}
+
 fn too_many() -> WireError {
     error(format_args!("a key has at most {TAGS_MAX} tags"))
 }
 
 impl Context<'_> {
-    /// Nodes of a release before do not know of tags.
     pub fn may_have_tags(&self) -> Result<(), WireError> {
-        match self.level >= TAGS {
-            true => Ok(()),
-            false => Err(error("keys can have tags once all nodes of the cluster run this release")),
-        }
+        check_level(self.level)
+    }
+}
+
+/// Nodes of a release before do not know of tags.
+pub fn check_level(level: u16) -> Result<(), WireError> {
+    match level >= TAGS {
+        true => Ok(()),
+        false => Err(error("keys can have tags once all nodes of the cluster run this release")),
     }
 }
 
@@ -75,7 +94,11 @@ fn change(
         return Err(too_many());
     }
     if changed > 0 {
+        let is_added = tags.len() > entry.tags().hashes().len();
         guard.set_tags(context.database, key, tags, context.now_ms).map_err(refused)?;
+        if is_added {
+            context.judge_stored(&mut guard, key, false)?;
+        }
         context.notify(Class::GENERIC, "tag", key);
     }
     context.reply.integer(changed as i64);
@@ -96,7 +119,9 @@ pub fn has(context: &mut Context<'_>) -> Result<(), WireError> {
 /// The time of these keys is over. Where their namespace keeps nothing past its time they are gone.
 pub fn stale(context: &mut Context<'_>) -> Result<(), WireError> {
     for key in context.args.iter().skip(1) {
-        let was_fresh = context.lock(key).expire_now(context.database, key, context.now_ms).map_err(refused)?;
+        let mut guard = context.lock(key);
+        context.note_deletion(&mut guard, key, true);
+        let was_fresh = guard.expire_now(context.database, key, context.now_ms).map_err(refused)?;
         if was_fresh {
             context.notify(Class::GENERIC, "expire", key);
         }
@@ -114,6 +139,7 @@ pub fn help(context: &mut Context<'_>) -> Result<(), WireError> {
                 "ADD <key> <tag> [<tag> ...]",
                 "Give a key tags; answer how many it did not have. They count from now on.",
             ),
+            ("DUMP <key>", "Answer the tags of a key as a text for TAGDUMP of SET and RESTORE."),
             ("HAS <key> <tag> [<tag> ...]", "Answer how many of these tags a key has."),
             ("REMOVE <key> <tag> [<tag> ...]", "Take tags from a key; answer how many it had."),
         ],

@@ -250,6 +250,12 @@ pub struct NamespaceSpec {
     /// How long before the end of an entry's time that begins, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ahead_ms: Option<u64>,
+    /// The longest time between a miss and the write that answers it, in milliseconds. Such a write counts as being as old as the miss.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fills_ms: Option<u64>,
+    /// How long the source may still have an old value after an invalidation, in milliseconds. What is written meanwhile lives that long.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settle_ms: Option<u64>,
     /// Tags that follow from keys' names ([`crate::tag_rule`]).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tags: Vec<String>,
@@ -303,6 +309,9 @@ pub const LEASE_MS_DEFAULT: u64 = 10_000;
 /// Least and most time for which an entry may stay past its own.
 pub const GRACE_MS: std::ops::RangeInclusive<u64> = 1_000..=7 * 24 * 60 * 60 * 1_000;
 
+/// Least and most time for `fills`, and for `settle`.
+const LOOK_BACK_MS: std::ops::RangeInclusive<u64> = 100..=10 * 60 * 1_000;
+
 /// Shortest lease.
 pub const LEASE_MS_MIN: u64 = 100;
 
@@ -337,6 +346,8 @@ impl NamespaceSpec {
             tags: Vec::new(),
             lease_ms: None,
             ahead_ms: None,
+            fills_ms: None,
+            settle_ms: None,
             consistency: Consistency::default(),
             replicas: None,
             min_in_sync: None,
@@ -423,7 +434,27 @@ impl NamespaceSpec {
             return Err(format!("a namespace has at most {TAG_RULES_MAX} tag rules"));
         }
         self.tags.iter().try_for_each(|rule| rule.parse::<TagRule>().map(|_| ()))?;
+        self.check_fills()?;
         self.check_grace()
+    }
+
+    fn check_fills(&self) -> Result<(), String> {
+        for (name, ms) in [("fills", self.fills_ms), ("settle", self.settle_ms)] {
+            if ms.is_some_and(|ms| !LOOK_BACK_MS.contains(&ms)) {
+                return Err(format!("`{name}` is 100 ms to 10 minutes; leave it out for none"));
+            }
+            if ms.is_some() && self.eviction == Eviction::None {
+                return Err(format!(
+                    "`{name}` drops values early, which eviction `none` forbids: choose another policy"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// For how many milliseconds an invalidation can concern later writes.
+    pub fn look_back_ms(&self) -> u64 {
+        self.fills_ms.unwrap_or(0).saturating_add(self.settle_ms.unwrap_or(0))
     }
 
     fn check_grace(&self) -> Result<(), String> {
@@ -468,7 +499,7 @@ impl NamespaceSpec {
     /// The level of nodes that know all it says ([`crate::level`]).
     pub fn level(&self) -> u16 {
         match self {
-            _ if !self.tags.is_empty() => TAGS,
+            _ if !self.tags.is_empty() || self.look_back_ms() > 0 => TAGS,
             _ if self.grace_ms.is_some() => GRACE,
             _ if self.persist.is_some() => PERSIST,
             _ if self.placement != Placement::default() => PLACEMENT,

@@ -7,7 +7,7 @@
 //! ```text
 //! control request   u64 id | JSON of the node's control message
 //! control reply     u64 id | JSON of its answer
-//! data request      u64 id | u16 database | u8 RESP version | u64 user, if the version's highest bit is set | RESP request
+//! data request      u64 id | u16 database | u8 RESP version | u64 user, epoch, host, each if its bit in the version is set | RESP request
 //! data reply        u64 id | u8 status (0 answered, 1 not the owner) | RESP reply
 //! copies            as `core::replication` writes them
 //! ```
@@ -152,13 +152,15 @@ pub struct DataHeader {
     pub user: u64,
     /// Nothing runs at a node that acts by an earlier epoch of the metadata. 0: whichever. Said from level [`crate::level::EPOCHS`] on.
     pub epoch: u64,
+    /// A hash of the client's address, by which its writes are matched with its misses. 0 unless a namespace has `fills` or `settle`.
+    pub host: u64,
 }
 
 impl DataHeader {
     const BYTES_MIN: usize = 11;
 
     /// At most.
-    pub const BYTES: usize = 27;
+    pub const BYTES: usize = 35;
 
     /// In the byte of the RESP version: a user's number follows.
     const HAS_USER: u8 = 0x80;
@@ -166,9 +168,12 @@ impl DataHeader {
     /// In the same byte: an epoch follows, behind the user.
     const HAS_EPOCH: u8 = 0x40;
 
+    /// In the same byte: a host follows, behind the epoch.
+    const HAS_HOST: u8 = 0x20;
+
     /// Of a request that anybody may make, at any time.
     pub fn new(database: u16, resp: u8) -> DataHeader {
-        DataHeader { id: 0, database, resp, user: 0, epoch: 0 }
+        DataHeader { id: 0, database, resp, user: 0, epoch: 0, host: 0 }
     }
 
     /// In which the reply is wanted.
@@ -178,7 +183,8 @@ impl DataHeader {
 
     /// Appends a whole frame: length, header, request.
     pub fn encode_frame(self, request: &[u8], out: &mut Vec<u8>) {
-        let further = [(DataHeader::HAS_USER, self.user), (DataHeader::HAS_EPOCH, self.epoch)];
+        let further =
+            [(DataHeader::HAS_USER, self.user), (DataHeader::HAS_EPOCH, self.epoch), (DataHeader::HAS_HOST, self.host)];
         let further = further.into_iter().filter(|(_, number)| *number != 0);
         let bytes = DataHeader::BYTES_MIN + further.clone().count() * size_of::<u64>();
         out.extend_from_slice(&((bytes + request.len()) as u32).to_le_bytes());
@@ -203,9 +209,10 @@ impl DataHeader {
             Some(u64::from_le_bytes(*number))
         };
         let (user, epoch) = (further(DataHeader::HAS_USER)?, further(DataHeader::HAS_EPOCH)?);
-        let resp = resp & !(DataHeader::HAS_USER | DataHeader::HAS_EPOCH);
+        let host = further(DataHeader::HAS_HOST)?;
+        let resp = resp & !(DataHeader::HAS_USER | DataHeader::HAS_EPOCH | DataHeader::HAS_HOST);
         let (id, database) = (u64::from_le_bytes(*id), u16::from_le_bytes(*database));
-        let header = DataHeader { id, database, resp, user, epoch };
+        let header = DataHeader { id, database, resp, user, epoch, host };
         matches!(resp, 2 | 3).then_some((header, request))
     }
 }
@@ -442,9 +449,9 @@ mod tests {
 
     #[test]
     fn data_frames_read_back() {
-        for (user, epoch) in [(0, 0), (1 << 40, 0), (0, 9), (1, 1 << 50)] {
+        for (user, epoch, host) in [(0, 0, 0), (1 << 40, 0, 0), (0, 9, 0), (0, 0, 5), (1, 1 << 50, u64::MAX)] {
             let mut out = Vec::new();
-            let header = DataHeader { id: 7, database: 3, resp: 3, user, epoch };
+            let header = DataHeader { id: 7, database: 3, resp: 3, user, epoch, host };
             header.encode_frame(b"PING\r\n", &mut out);
             assert_eq!(u32::from_le_bytes([out[0], out[1], out[2], out[3]]) as usize, out.len() - 4);
             assert_eq!(DataHeader::decode(&out[4..]), Some((header, &b"PING\r\n"[..])));

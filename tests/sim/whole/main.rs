@@ -7,6 +7,7 @@
 
 #![allow(clippy::print_stderr)]
 
+mod aimed_marks;
 mod client;
 mod disk;
 #[path = "../checker/linearizable.rs"]
@@ -91,6 +92,18 @@ fn partitions_move_and_nobody_notices() {
 }
 
 #[test]
+fn nothing_old_is_read_when_faults_are_aimed_at_invalidations() {
+    let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40).div_ceil(4));
+    let (mut invalidations, is_traced) = (0, std::env::var("DCACHE_SIM_TRACE").is_ok());
+    for seed in first..first + seeds {
+        let outcome = world::run(seed, Setting { aims_at_marks: true, is_traced, ..Setting::default() });
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        invalidations += outcome.invalidations;
+    }
+    assert!(invalidations > seeds * 2, "{invalidations} invalidations");
+}
+
+#[test]
 fn a_seed_is_a_history() {
     if cfg!(not(tokio_unstable)) {
         panic!("RUSTFLAGS hides what .cargo/config.toml says; add to them: --cfg tokio_unstable");
@@ -123,6 +136,16 @@ mod mutants {
             let setting = Setting { is_confirmed: Some(true), ignores_age: true, ..Setting::default() };
             let outcome = world::run(seed, setting);
             assert_eq!(outcome.violation, None, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn broken_rules_of_invalidation_are_seen_by_aimed_faults() {
+        for rule in [Rule::ErasAreTold, Rule::MarksPassAllEras, Rule::MarksAreEverywhere, Rule::MarksOutliveChanges] {
+            break_rule(Some(rule));
+            let seen = caught(Setting { aims_at_marks: true, ..Setting::default() });
+            eprintln!("{rule:?}: {seen:?}");
+            assert!(seen.is_some_and(|(_, what)| what.contains("after its invalidation")), "not noticed: {rule:?}");
         }
     }
 

@@ -305,7 +305,8 @@ impl Process {
         loop {
             sleep(fanout.delay).await;
             let parts: Vec<Part> = fanout.parts.clone();
-            let replies = join_all(parts.into_iter().map(|part| self.forward(world, part))).await;
+            let within = fanout.early_timeout().unwrap_or(FORWARD_DEADLINE);
+            let replies = join_all(parts.into_iter().map(|part| self.forward(world, part, within))).await;
             world.net.awake(self.index).await;
             let outcome = self.with(|core| fanout.finish(core, replies, &mut out));
             self.flush();
@@ -319,7 +320,7 @@ impl Process {
         }
     }
 
-    async fn forward(self: &Rc<Self>, world: &Rc<World>, part: Part) -> Result<Vec<u8>, ForwardError> {
+    async fn forward(self: &Rc<Self>, world: &Rc<World>, part: Part, within: Duration) -> Result<Vec<u8>, ForwardError> {
         let Some(to) = world.index_of(part.to) else { return Err(ForwardError::Unreachable) };
         if to == self.index {
             return Err(ForwardError::NotOwner);
@@ -362,7 +363,7 @@ impl Process {
             biased;
             reply = there => reply,
             () = is_replaced => Err(ForwardError::LinkLost),
-            () = sleep(FORWARD_DEADLINE) => Err(ForwardError::TimedOut),
+            () = sleep(within) => Err(ForwardError::TimedOut),
         }
     }
 
@@ -397,7 +398,7 @@ async fn tell_others(process: Rc<Process>, world: Rc<World>) {
         for part in process.with(|core| core.interest_parts()) {
             process.task(|process, world| async move {
                 let to = part.to;
-                let reply = process.forward(&world, part).await;
+                let reply = process.forward(&world, part, FORWARD_DEADLINE).await;
                 process.with(|core| core.interests_answered(to, &reply));
             });
         }

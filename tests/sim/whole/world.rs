@@ -1,5 +1,6 @@
 //! Four nodes, three of which vote, on one paused clock in one thread; the faults that come to them; and what must hold.
 
+use crate::aimed_marks;
 use crate::client::{self, CLIENTS};
 use crate::disk::{Platter, SimDisk};
 use crate::linearizable::{self, Operation};
@@ -55,6 +56,8 @@ pub struct Setting {
     pub is_calm: bool,
     /// No fault but leaders that are cut off, first from one voter and then from all: what only those show is rare else.
     pub only_unseats: bool,
+    /// No clients and no faults but those of `aimed_marks.rs`.
+    pub aims_at_marks: bool,
 }
 
 /// What a run came to.
@@ -267,7 +270,7 @@ impl World {
         self.note(&format!("node {index} starts"));
     }
 
-    fn crash(&self, index: usize) {
+    pub fn crash(&self, index: usize) {
         if let Some(process) = self.processes[index].borrow_mut().take() {
             self.note(&format!("node {index} crashes"));
             process.is_alive.set(false);
@@ -332,6 +335,13 @@ impl World {
             max_staleness_ms: Some(MAX_STALENESS.as_millis() as u64),
             ..NamespaceSpec::default_namespace()
         };
+        let filled = NamespaceSpec {
+            name: "filled".into(),
+            matches: Some(Match::Prefix("f:".into())),
+            fills_ms: Some(60_000),
+            ..NamespaceSpec::default_namespace()
+        };
+        let namespaces = vec![strong, any, uncopied, filled];
         let spec = ClusterSpec {
             name: "sim".into(),
             partitions: PARTITIONS,
@@ -339,16 +349,9 @@ impl World {
             rebuild_after_ms: 3000,
             auto_rebalance: false,
             nodes: nodes.iter().map(at).collect(),
-            namespaces: vec![strong.clone(), any.clone(), uncopied.clone()],
+            namespaces: namespaces.clone(),
         };
-        let form = Command::Form {
-            cluster_id: NodeId(99),
-            spec,
-            nodes,
-            table,
-            namespaces: vec![strong, any, uncopied],
-            users: Default::default(),
-        };
+        let form = Command::Form { cluster_id: NodeId(99), spec, nodes, table, namespaces, users: Default::default() };
         assert!(processes[0].propose(self, form).await, "a new log agrees");
         let is_formed = |process: &Rc<Process>| process.core.view().metadata.is_formed();
         // The fourth is told once it is enrolled.
@@ -362,10 +365,11 @@ impl World {
         }
     }
 
-    async fn live(self: &Rc<Self>) {
-        self.form().await;
-        self.note("formed");
-        let tasks: Vec<_> = (0..CLIENTS)
+    fn start_clients_and_faults(self: &Rc<Self>) -> Vec<tokio::task::JoinHandle<()>> {
+        if self.setting.aims_at_marks {
+            return vec![tokio::task::spawn_local(aimed_marks::run(self.clone()))];
+        }
+        (0..CLIENTS)
             .map(|number| tokio::task::spawn_local(client::run(self.clone(), number)))
             .chain(
                 (0..TAGGING_CLIENTS).map(|number| tokio::task::spawn_local(tags::run(self.clone(), CLIENTS + number))),
@@ -375,7 +379,13 @@ impl World {
                 tokio::task::spawn_local(watch(self.clone())),
                 tokio::task::spawn_local(operator::run(self.clone())),
             ])
-            .collect();
+            .collect()
+    }
+
+    async fn live(self: &Rc<Self>) {
+        self.form().await;
+        self.note("formed");
+        let tasks = self.start_clients_and_faults();
         sleep((CALM_FROM + MS * 500).saturating_sub(now())).await;
         self.heal().await;
         for task in tasks {
@@ -554,7 +564,7 @@ fn crash_for(world: &Rc<World>, nodes: Vec<usize>, lasts: Duration) {
     }
 }
 
-fn start_after(world: &Rc<World>, node: usize, time: Duration) {
+pub fn start_after(world: &Rc<World>, node: usize, time: Duration) {
     let world = world.clone();
     tokio::task::spawn_local(async move {
         sleep(time).await;
@@ -573,7 +583,7 @@ fn pause(world: &Rc<World>, node: usize, lasts: Duration) {
 }
 
 /// Cuts the ways that are said, until some time later.
-fn cut(world: &Rc<World>, is_cut: impl Fn(usize, usize) -> bool, lasts: Duration) {
+pub fn cut(world: &Rc<World>, is_cut: impl Fn(usize, usize) -> bool, lasts: Duration) {
     if now() >= CALM_FROM {
         return;
     }

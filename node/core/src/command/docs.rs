@@ -217,11 +217,12 @@ fn key_spec(reply: &mut Reply<'_>, spec: &KeySpec) {
     match spec.find {
         Find::Word(word) => search_word(reply, word, first),
         Find::Streams => search_word(reply, "STREAMS", first),
+        Find::Parts => search_word(reply, "TAGSOF", first),
         Find::Range | Find::Count => search(reply, "index", &[("index", first)]),
     }
     reply.bulk("find_keys");
     match spec.find {
-        Find::Count => search(reply, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", step)]),
+        Find::Count | Find::Parts => search(reply, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", step)]),
         Find::Streams => search(reply, "range", &[("lastkey", last), ("keystep", step), ("limit", 2)]),
         Find::Range | Find::Word(_) => search(reply, "range", &[("lastkey", last), ("keystep", step), ("limit", 0)]),
     }

@@ -3,7 +3,7 @@
 
 /// A set of marks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Marks(u16);
+pub struct Marks(u32);
 
 impl Marks {
     pub const NONE: Marks = Marks(0);
@@ -40,6 +40,10 @@ impl Marks {
 
     /// INVALIDATE: what it says holds on all nodes before anything later of its client runs.
     pub const INVALIDATES: Marks = Marks(1 << 15);
+    /// The key that it writes has the tags which its first key had.
+    pub const KEEPS_TAGS: Marks = Marks(1 << 16);
+    /// `SET … TAGSOF`: of the keys behind the first it needs only the tags.
+    pub const TAGS_OF_PARTS: Marks = Marks(1 << 17);
 
     pub const fn or(self, other: Marks) -> Marks {
         Marks(self.0 | other.0)

@@ -300,6 +300,8 @@ pub enum Find {
     Word(&'static str),
     /// The first half of what is behind STREAMS, which is looked for among options.
     Streams,
+    /// Those behind TAGSOF among the options of SET.
+    Parts,
 }
 
 /// Where the keys of a request are, and what happens to them.
@@ -355,9 +357,10 @@ impl Command {
         &COMMANDS[first..first + count]
     }
 
-    /// Whether the first word of a request says that it is of this command: for a subcommand the second one does.
-    pub fn is_named_alone(&self) -> bool {
-        !self.is_container && self.container().is_none()
+    /// Whether the first word of a request of `count` words says that it is of this row: for a subcommand the second one does, and for a
+    /// long SET its options.
+    pub fn is_named_alone(&self, count: usize) -> bool {
+        !self.is_container && self.container().is_none() && !table::has_forms(self, count)
     }
 
     /// The container's name, for a subcommand.
@@ -496,7 +499,7 @@ pub fn find(args: Args<'_>) -> Option<&'static Command> {
         // COMMAND alone is a command of its own; `COMMAND x` is not.
         command = lookup_subcommand(command, subcommand)?;
     }
-    command.takes(args.len()).then_some(command)
+    command.takes(args.len()).then(|| table::form_of(command, args))
 }
 
 /// Why a request fits no row.
@@ -604,6 +607,7 @@ impl KeySpec {
                 }
             }
             Find::Streams => streams(args),
+            Find::Parts => string::parts_of_set(args),
             Find::Range => 0..0,
         }
     }
@@ -648,6 +652,7 @@ impl<'a> Context<'a> {
             database: self.database,
             now_ms: self.now_ms,
             client: self.client.id,
+            host: self.client.host,
             no_touch: self.client.no_touch,
             only_reads: self.only_reads,
             is_cluster_door: self.door == Door::Cluster,

@@ -28,7 +28,8 @@ mod tags;
 mod transactions;
 mod watch;
 
-use super::{Command, uses};
+use super::{Command, Find, Gateway, KeySpec, Marks, string, uses};
+use dcache_protocol::resp::parse::Args;
 
 /// Rows by subject, in the order of their files' names here.
 const GROUPS: &[&[Command]] = &[
@@ -57,6 +58,33 @@ const GROUPS: &[&[Command]] = &[
 
 /// All commands, each with its own position as its id.
 pub static COMMANDS: [Command; count()] = numbered();
+
+/// `SET … TAGSOF n key…` reads further keys, so it has a row of its own for rights and routing. It is counted as SET, and clients are told
+/// of SET's row alone: a command with movable keys would cost cluster clients a question for each request.
+static SET_TAGSOF: Command = {
+    const SET: Command = {
+        let (rows, mut at) = (numbered(), 0);
+        while !matches!(rows[at].name.as_bytes(), b"set") {
+            at += 1;
+        }
+        rows[at]
+    };
+    const KEYS: &[KeySpec] = &[SET.keys[0], KeySpec { find: Find::Parts, ..row::keys(3, 0, 1, &["RO", "access"]) }];
+    Command { keys: KEYS, uses: uses::of_specs(KEYS), gateway: Gateway::SameSlot, marks: Marks::TAGS_OF_PARTS, ..SET }
+};
+
+/// Whether requests of a command with `count` words can have another row than the command's own.
+#[inline]
+pub(super) fn has_forms(command: &Command, count: usize) -> bool {
+    // SET key value TAGSOF 1 part
+    count >= 6 && command.id == SET_TAGSOF.id
+}
+
+/// The row for this request of a command.
+#[inline]
+pub(super) fn form_of(command: &'static Command, args: Args<'_>) -> &'static Command {
+    if has_forms(command, args.len()) && !string::parts_of_set(args).is_empty() { &SET_TAGSOF } else { command }
+}
 
 const BUCKETS: usize = 512;
 

@@ -161,6 +161,7 @@ impl Asked<'_> {
             is_of_peer: false,
             is_one_slot: false,
             client: 0,
+            host: self.origin.host,
             no_touch: false,
             rights: self.view.users.of_scripts(self.origin.user),
             tracks: false,

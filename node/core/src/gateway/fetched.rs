@@ -6,37 +6,28 @@
 //!                    └─ DUMP d ─► n2 ─┘    request runs as it is
 //! ```
 //!
-//! The scratch node is a whole node inside this one, alone and nearly always empty, so a request answers there what it would anywhere. Not at one
+//! `SET … TAGSOF` fetches only tags, and then runs at the owner of its key. Nothing of this happens at one
 //! moment: what others write to the keys meanwhile may be missed, or overwritten where it is the key that this writes. Left out: which
 //! requests these are (`route.rs`).
 
+mod scratch;
+
+pub(crate) use scratch::ScratchNode;
+
 use super::asked::Asked;
-use super::{
-    ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, Fanout, FanoutPlan, ForwardError, Origin, hold_whole, own_request, serve,
-};
-use crate::command::{Command, Marks, keys_of, sort, written_keys};
-use crate::node::Config;
+use super::{ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, Fanout, FanoutPlan, ForwardError, Origin, hold_whole, own_request};
+use crate::command::{Command, Marks, keys_of, string};
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use crate::route;
 use crate::view::{Owner, View};
-use dcache_cluster::metadata::Metadata;
 use dcache_protocol::error::WireError;
-use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
-use dcache_protocol::resp::reply::Version;
 use dcache_protocol::resp::value::{Value, encode_request, parse_value};
-use dcache_protocol::{Eviction, NodeRecord, NodeState, slot_in};
-use parking_lot::Mutex;
+use dcache_protocol::{level, slot_in};
+use scratch::Done;
 use std::collections::BTreeSet;
 use std::time::Duration;
-
-/// Of a node's memory that the scratch node may take besides, and bounds of that.
-const MEMORY_SHARE: u64 = 8;
-const MEMORY_BYTES: std::ops::RangeInclusive<u64> = (16 << 20)..=(256 << 20);
-
-/// Keys that one request may look at beside those it names.
-const KEYS_MAX: usize = 100_000;
 
 /// A request under way.
 #[derive(Debug)]
@@ -52,19 +43,85 @@ pub(super) struct Fetched {
 /// What came of it.
 #[derive(Debug)]
 struct Made {
-    reply: Vec<u8>,
-    /// What keys are to hold, and do not yet; the last one is on its way.
-    changes: Vec<(Vec<u8>, Held)>,
+    /// None: that of the one write.
+    reply: Option<Vec<u8>>,
+    /// The words of requests that are still to run, each with its key second; the last one is on its way.
+    writes: Vec<Vec<Vec<u8>>>,
 }
 
-/// A key, and the replies to [`ASKED`] of it once they are there.
+/// A key, what is asked about it, and the replies once they are there.
 #[derive(Debug)]
 struct FetchedKey {
     key: Vec<u8>,
-    replies: Option<[Vec<u8>; 2]>,
+    questions: Questions,
+    replies: Vec<Vec<u8>>,
 }
 
-const ASKED: [&[u8]; 2] = [b"DUMP", b"PEXPIRETIME"];
+/// Requests without their key.
+type Questions = &'static [&'static [&'static [u8]]];
+
+const VALUE: Questions = &[&[b"DUMP"], &[b"PEXPIRETIME"]];
+const TAGS: Questions = &[&[b"TAG", b"DUMP"]];
+/// The tags come first, so that an invalidation between the questions is newer than their era.
+const TAGS_AND_VALUE: Questions = &[TAGS[0], VALUE[0], VALUE[1]];
+
+impl Made {
+    /// Takes the reply to the last of the writes. An error ends them all.
+    fn answered(&mut self, reply: Vec<u8>) {
+        self.writes.pop();
+        if self.reply.is_none() || reply.starts_with(b"-") {
+            (self.reply, self.writes) = (Some(reply), Vec::new());
+        }
+    }
+}
+
+impl FetchedKey {
+    fn new(key: &[u8], questions: Questions) -> FetchedKey {
+        FetchedKey { key: key.to_vec(), questions, replies: Vec::new() }
+    }
+
+    /// What a request needs of each of its keys.
+    fn all_of(view: &View, command: &'static Command, args: Args<'_>) -> Vec<FetchedKey> {
+        if command.marks.has(Marks::TAGS_OF_PARTS) {
+            return keys_of(command, args).skip(1).map(|key| FetchedKey::new(key, TAGS)).collect();
+        }
+        let keeps_tags = command.marks.has(Marks::KEEPS_TAGS) && view.level() >= level::TAGS;
+        let names: BTreeSet<&[u8]> = keys_of(command, args).collect();
+        let questions = |key| if keeps_tags && args.get(1) == Some(key) { TAGS_AND_VALUE } else { VALUE };
+        names.into_iter().map(|key| FetchedKey::new(key, questions(key))).collect()
+    }
+
+    fn requests(&self) -> impl Iterator<Item = Vec<&[u8]>> {
+        self.questions.iter().map(|question| [question, &[&self.key[..]][..]].concat())
+    }
+
+    fn held(&self) -> Held {
+        let [payload, expires_at] = self.replies.last_chunk()?;
+        match parse_value(expires_at, &Limits::default()) {
+            Ok(Some((Value::Integer(expires_at), _))) => Some((bulk_of(payload)?, expires_at)),
+            _ => None,
+        }
+    }
+
+    fn tag_dump(&self) -> Option<Vec<u8>> {
+        bulk_of(self.replies.first().filter(|_| self.questions != VALUE)?)
+    }
+}
+
+fn bulk_of(reply: &[u8]) -> Option<Vec<u8>> {
+    match parse_value(reply, &Limits::default()) {
+        Ok(Some((Value::Bulk(bytes), _))) => Some(bytes),
+        _ => None,
+    }
+}
+
+/// `SET … TAGSOF n key…` with the tags of these keys in their place.
+fn with_tag_dumps(args: Args<'_>, parts: &[FetchedKey]) -> Made {
+    let keys = string::parts_of_set(args);
+    let others = args.iter().take(keys.start - 2).chain(args.iter().skip(keys.end)).map(<[u8]>::to_vec);
+    let dumps = parts.iter().flat_map(|part| [b"TAGDUMP".to_vec(), part.tag_dump().unwrap_or_default()]);
+    Made { reply: None, writes: vec![others.chain(dumps).collect()] }
+}
 
 /// What a key holds, as `DUMP` tells it, and when it expires: -1 never. None: it is not there.
 type Held = Option<(Vec<u8>, i64)>;
@@ -81,8 +138,10 @@ pub(crate) fn fetched(
     let words: Vec<&[u8]> = args.iter().collect();
     let mut request = Vec::new();
     encode_request(&words, &mut request);
-    let names: BTreeSet<&[u8]> = keys_of(origin.command, args).collect();
-    let keys = names.into_iter().map(|key| FetchedKey { key: key.to_vec(), replies: None }).collect();
+    if origin.command.marks.has(Marks::TAGS_OF_PARTS) {
+        dcache_keyspace::tag::check_level(view.level())?;
+    }
+    let keys = FetchedKey::all_of(view, origin.command, args);
     let (mark, mut held) = (out.len(), Vec::new());
     let fetched = Fetched { request, keys, is_complete: false, made: None };
     let planned = fetched.bring(node, view, origin, out, &mut held)?;
@@ -101,13 +160,13 @@ impl Fetched {
         holds: &mut Vec<Hold>,
     ) -> Result<Option<Fanout>, WireError> {
         let mut parts = Vec::new();
-        for brought in self.keys.iter_mut().filter(|brought| brought.replies.is_none()) {
+        for brought in self.keys.iter_mut().filter(|brought| brought.replies.is_empty()) {
             match view.owner(slot_in(origin.database, &brought.key)) {
                 Owner::Me => {
-                    let mut ask = |name: &[u8]| origin.run_here(node, view, &[name, &brought.key], holds);
-                    brought.replies = Some([ask(ASKED[0])?, ask(ASKED[1])?]);
+                    let replies = brought.requests().map(|words| origin.run_here(node, view, &words, holds));
+                    brought.replies = replies.collect::<Result<_, _>>()?;
                 }
-                Owner::Other(owner) => parts.extend(ASKED.map(|name| origin.part(owner.id, &[name, &brought.key]))),
+                Owner::Other(owner) => parts.extend(brought.requests().map(|words| origin.part(owner.id, &words))),
                 Owner::Down(owner) => return Err(route::down(owner)),
                 Owner::Nobody => return Err(route::nobody()),
             }
@@ -146,21 +205,13 @@ impl Asked<'_> {
         }
         let mut replies = replies.into_iter().flatten();
         if let Some(mut made) = fetched.made {
-            if let Some(refused) = replies.next().filter(|written| written.starts_with(b"-")) {
-                out.extend_from_slice(&refused);
-                return Ok(None);
-            }
-            made.changes.pop();
+            made.answered(replies.next().unwrap_or_default());
             return self.write(made, &fetched.request, Duration::ZERO, out, holds);
         }
-        for brought in fetched.keys.iter_mut().filter(|brought| brought.replies.is_none()) {
-            brought.replies = replies.next().zip(replies.next()).map(<[Vec<u8>; 2]>::from);
+        for brought in fetched.keys.iter_mut().filter(|brought| brought.replies.is_empty()) {
+            brought.replies = replies.by_ref().take(brought.questions.len()).collect();
         }
-        let refused = fetched
-            .keys
-            .iter()
-            .flat_map(|brought| brought.replies.iter().flatten())
-            .find(|reply| reply.starts_with(b"-"));
+        let refused = fetched.keys.iter().flat_map(|brought| &brought.replies).find(|reply| reply.starts_with(b"-"));
         if let Some(refused) = refused {
             out.extend_from_slice(refused);
             return Ok(None);
@@ -169,6 +220,9 @@ impl Asked<'_> {
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, &request);
         let Origin { command, version, .. } = self.origin;
+        if command.marks.has(Marks::TAGS_OF_PARTS) {
+            return self.write(with_tag_dumps(args, &fetched.keys), &request, Duration::ZERO, out, holds);
+        }
         let done = self
             .node
             .scratch
@@ -177,7 +231,7 @@ impl Asked<'_> {
         match done {
             Done::Wants(keys) => {
                 fetched.is_complete = true;
-                fetched.keys.extend(keys.into_iter().map(|key| FetchedKey { key, replies: None }));
+                fetched.keys.extend(keys.into_iter().map(|key| FetchedKey::new(&key, VALUE)));
                 match fetched.bring(self.node, self.view, self.retried(), out, holds) {
                     Err(WireError::NotServing | WireError::NoLease) => self.begin_anew(&request, None, out, holds),
                     brought => brought,
@@ -197,20 +251,12 @@ impl Asked<'_> {
         holds: &mut Vec<Hold>,
     ) -> Result<Option<Fanout>, WireError> {
         let origin = self.retried();
-        while let Some((key, held)) = made.changes.last() {
-            let expires_at = held.as_ref().map_or(0, |(_, at)| (*at).max(0)).to_string();
-            let words: Vec<&[u8]> = match held {
-                Some((payload, _)) => vec![b"RESTORE", key, expires_at.as_bytes(), payload, b"REPLACE", b"ABSTTL"],
-                None => vec![b"DEL", key],
-            };
-            let to = match self.view.owner(slot_in(origin.database, key)) {
+        while let Some(words) = made.writes.last() {
+            let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+            let to = match self.view.owner(slot_in(origin.database, words[1])) {
                 Owner::Me => match origin.run_here(self.node, self.view, &words, holds) {
-                    Ok(refused) if refused.starts_with(b"-") => {
-                        out.extend_from_slice(&refused);
-                        return Ok(None);
-                    }
-                    Ok(_) => {
-                        made.changes.pop();
+                    Ok(reply) => {
+                        made.answered(reply);
                         continue;
                     }
                     // It is to serve it in a moment, and is asked again then.
@@ -228,7 +274,7 @@ impl Asked<'_> {
             let sent = Fetched { request: request.to_vec(), keys: Vec::new(), is_complete: true, made: Some(made) };
             return Ok(Some(Fanout { delay, ..sent.with(origin, parts, std::mem::take(holds)) }));
         }
-        out.extend_from_slice(&made.reply);
+        out.extend_from_slice(&made.reply.unwrap_or_default());
         Ok(None)
     }
 
@@ -251,142 +297,14 @@ impl Asked<'_> {
         match self::fetched(self.node, self.view, self.retried(), args, out, holds) {
             // This node does not serve its share yet: somebody is asked all the same, after a while.
             Err(WireError::NotServing | WireError::NoLease) => {
-                let keys =
-                    keys_of(self.origin.command, args).map(|key| FetchedKey { key: key.to_vec(), replies: None });
-                let keys: Vec<FetchedKey> = keys.collect();
-                let origin = self.retried();
-                let ask = |brought: &FetchedKey| ASKED.map(|name| origin.part(self.view.me, &[name, &brought.key]));
-                let parts = keys.iter().flat_map(ask).collect();
+                let (keys, origin) = (FetchedKey::all_of(self.view, self.origin.command, args), self.retried());
+                let requests = keys.iter().flat_map(FetchedKey::requests);
+                let parts = requests.map(|words| origin.part(self.view.me, &words)).collect();
                 let request = request.to_vec();
                 let again = Fetched { request, keys, is_complete: false, made: None }.with(origin, parts, Vec::new());
                 Ok(Some(Fanout { delay: ASK_AGAIN_EVERY, ..again }))
             }
             planned => planned.map(|planned| planned.map(|fanout| Fanout { delay: ASK_AGAIN_EVERY, ..fanout })),
-        }
-    }
-}
-
-/// Where requests run on values that were brought. One at a time.
-pub(crate) struct ScratchNode(Mutex<Box<Node>>);
-
-impl std::fmt::Debug for ScratchNode {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ScratchNode")
-    }
-}
-
-/// What the scratch node makes of a request.
-enum Done {
-    /// It looks at these keys, too.
-    Wants(BTreeSet<Vec<u8>>),
-    Made(Made),
-}
-
-impl ScratchNode {
-    fn of(node: &Node) -> ScratchNode {
-        let memory_bytes = (node.config.memory_bytes / MEMORY_SHARE).clamp(*MEMORY_BYTES.start(), *MEMORY_BYTES.end());
-        let config = Config { workers: 1, memory_bytes, clients_max: 0, ..node.config.clone() };
-        let view = node.view();
-        let record = view.metadata.nodes.values().next().expect("somebody owns the keys");
-        let me = NodeRecord { id: config.id, incarnation: config.incarnation, state: NodeState::Up, ..record.clone() };
-        let mut metadata = Metadata::standalone(me);
-        // What does not fit is refused.
-        metadata.namespaces.values_mut().for_each(|namespace| namespace.eviction = Eviction::None);
-        ScratchNode(Mutex::new(Box::new(Node::new(config, metadata.into()))))
-    }
-
-    fn run(
-        &self,
-        command: &'static Command,
-        args: Args<'_>,
-        request: &[u8],
-        version: Version,
-        fetched: &Fetched,
-    ) -> Result<Done, WireError> {
-        let scratch = self.0.lock();
-        let scratch = Cleared(&scratch);
-        for FetchedKey { key, replies } in &fetched.keys {
-            let Some((payload, expires_at)) = held(replies.as_ref()) else { continue };
-            let expires_at = expires_at.max(0).to_string();
-            let answer = scratch.ask(&[b"RESTORE", key, expires_at.as_bytes(), &payload, b"ABSTTL"]);
-            if answer.starts_with(b"-") {
-                let why = String::from_utf8_lossy(&answer[1..]).trim_end().to_string();
-                return Err(WireError::Other(format!("{why} (values of several nodes are brought together for this)")));
-            }
-        }
-        if command.marks.has(Marks::BY_PATTERN) && !fetched.is_complete {
-            let elements =
-                match parse_value(&scratch.ask(&[b"SORT_RO", &args[1], b"BY", b"nosort"]), &Limits::default()) {
-                    Ok(Some((Value::Array(elements), _))) => elements,
-                    // Of another type: it says so itself.
-                    _ => Vec::new(),
-                };
-            let elements: Vec<Vec<u8>> = elements
-                .into_iter()
-                .filter_map(|value| if let Value::Bulk(bytes) = value { Some(bytes) } else { None })
-                .collect();
-            let mut wanted = sort::keys_looked_at(args, &elements);
-            wanted.retain(|key| fetched.keys.iter().all(|known| known.key != *key));
-            if wanted.len() > KEYS_MAX {
-                let text = format!(
-                    "ERR the patterns name {} keys of several nodes; at most {KEYS_MAX} are fetched",
-                    wanted.len()
-                );
-                return Err(WireError::Other(text));
-            }
-            if !wanted.is_empty() {
-                return Ok(Done::Wants(wanted));
-            }
-        }
-        let reply = scratch.ask_as(request, version);
-        let mut changes = Vec::new();
-        if command.is_write() && !reply.starts_with(b"-") {
-            let written: BTreeSet<&[u8]> = written_keys(command, args).collect();
-            for key in written {
-                let known = fetched.keys.iter().find(|known| known.key == key);
-                let after = held(Some(&ASKED.map(|name| scratch.ask(&[name, key]))));
-                if known.and_then(|known| held(known.replies.as_ref())) != after {
-                    changes.push((key.to_vec(), after));
-                }
-            }
-        }
-        // What goes is deleted last: a RENAME that is cut short leaves two, not none.
-        changes.sort_by_key(|(_, held)| held.is_some());
-        Ok(Done::Made(Made { reply, changes }))
-    }
-}
-
-fn held(replies: Option<&[Vec<u8>; 2]>) -> Held {
-    let [payload, expires_at] = replies?;
-    match (parse_value(payload, &Limits::default()), parse_value(expires_at, &Limits::default())) {
-        (Ok(Some((Value::Bulk(payload), _))), Ok(Some((Value::Integer(expires_at), _)))) => Some((payload, expires_at)),
-        _ => None,
-    }
-}
-
-/// The scratch node in use. Dropped: it is empty again.
-struct Cleared<'a>(&'a Node);
-
-impl Cleared<'_> {
-    fn ask(&self, words: &[&[u8]]) -> Vec<u8> {
-        let mut request = Vec::new();
-        encode_request(words, &mut request);
-        self.ask_as(&request, Version::Resp2)
-    }
-
-    fn ask_as(&self, request: &[u8], version: Version) -> Vec<u8> {
-        let mut reply = Vec::new();
-        let header = DataHeader::new(0, version.number());
-        serve(self.0, &self.0.view(), 0, header, request, &mut reply, &mut Vec::new());
-        reply
-    }
-}
-
-impl Drop for Cleared<'_> {
-    fn drop(&mut self) {
-        self.ask(&[b"FLUSHALL"]);
-        for stripe in 0..self.0.engine().stripes() {
-            while !self.0.engine().free_step(stripe) {}
         }
     }
 }

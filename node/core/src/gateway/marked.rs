@@ -21,6 +21,9 @@ use std::time::Duration;
 /// How long nodes are waited for: longer than it takes until the cluster has one as down.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(4);
 
+/// After how long without an answer a node is told by way of another one. A cut link is silent, and takes seconds to be given up.
+const DETOUR_AFTER: Duration = Duration::from_millis(250);
+
 /// Pauses before nodes are asked again; they grow from the first to the last.
 const AGAIN_AFTER: Duration = Duration::from_millis(1);
 const AGAIN_AFTER_MAX: Duration = Duration::from_millis(50);
@@ -62,6 +65,12 @@ impl Marking {
 }
 
 impl Fanout {
+    /// After how long parts without an answer count as timed out, if that is sooner than their links would say.
+    pub fn early_timeout(&self) -> Option<Duration> {
+        // Only the first question: a node that is merely slow must be able to answer a later one.
+        (matches!(self.plan, FanoutPlan::Marked(_)) && !self.barrier).then_some(DETOUR_AFTER)
+    }
+
     /// Has every node take marks. None: this node is the only one, and it is done.
     pub(crate) fn invalidate(
         node: &Node,
@@ -194,7 +203,7 @@ impl Asked<'_> {
         if is_same && (missing.is_empty() || is_broken(Rule::MarksAreEverywhere)) {
             if marking.highest > marking.era && !marking.is_last && !is_broken(Rule::MarksPassAllEras) {
                 marking.next_round(node, true)?;
-                return Ok(marking.ask(view, self.retried(), Duration::ZERO));
+                return self.ask_or_answer(marking, Duration::ZERO, out);
             }
             if !node.has_lease(now) {
                 return Err(WireError::Other(lost()));
@@ -203,7 +212,7 @@ impl Asked<'_> {
                 node.note_done(id);
                 marking.is_done = true;
                 marking.confirmed.clear();
-                return Ok(marking.ask(view, self.retried(), Duration::ZERO));
+                return self.ask_or_answer(marking, Duration::ZERO, out);
             }
             Reply::new(out, self.origin.version).ok();
             return Ok(None);
@@ -218,9 +227,13 @@ impl Asked<'_> {
         if !is_same {
             marking.next_round(node, false)?;
         }
-        match marking.ask(view, self.retried(), delay) {
+        self.ask_or_answer(marking, delay, out)
+    }
+
+    fn ask_or_answer(&self, marking: Marking, delay: Duration, out: &mut Vec<u8>) -> Result<Option<Fanout>, WireError> {
+        match marking.ask(self.view, self.retried(), delay) {
             Some(fanout) => Ok(Some(fanout)),
-            None if !node.has_lease(now) => Err(WireError::Other(lost())),
+            None if !self.node.has_lease(self.node.now()) => Err(WireError::Other(lost())),
             // All others are gone.
             None => {
                 Reply::new(out, self.origin.version).ok();

@@ -241,6 +241,7 @@ pub(crate) fn turn_of(node: &Node, view: &View, worker: usize, header: DataHeade
         is_of_peer: true,
         is_one_slot: false,
         client: 0,
+        host: header.host,
         no_touch: false,
         rights: rights.clone(),
         tracks: false,

@@ -1,5 +1,8 @@
 //! Nodes that reach each other by function calls: what is invalidated at one of them is gone at all, whichever comes, goes or is slow.
 
+mod fills;
+mod parts;
+
 use crate::door::Door;
 use crate::part::ForwardError;
 use crate::tests::fixture::{self, Cluster, id, pass};
@@ -217,4 +220,19 @@ fn a_node_whose_others_are_all_down_has_a_lease() {
     node.maintain(0, 1);
     assert!(node.has_lease(node.monotonic()));
     assert_eq!(cluster.client(0, Door::Gateway).say("INVALIDATE TAG t"), "+OK\r\n");
+}
+
+#[test]
+fn an_invalidation_is_answered_when_the_last_other_node_goes_between_its_rounds() {
+    let cluster = leased(2);
+    cluster.nodes[1].engine().marks().raise(100);
+    let (mut client, mut out) = (cluster.client(0, Door::Gateway), Vec::new());
+    let advance = client.session.advance(&client.node, b"INVALIDATE ID e TAG t\r\n", &mut out);
+    let crate::session::Step::Forward(fanout) = advance.step else { panic!("the other node is asked") };
+    let mut metadata = fixture::metadata(2);
+    metadata.epoch.0 += 1;
+    metadata.nodes.get_mut(&id(1)).expect("a node").state = NodeState::Down;
+    cluster.publish(&metadata);
+    cluster.finish(&client.node, fanout, &mut out);
+    assert_eq!(out, b"+OK\r\n");
 }

@@ -57,6 +57,19 @@ pub(super) fn configure(engine: &Engine, view: &View) {
         configs[index] = Some(NamespaceConfig { policy, memory_max_bytes, memory_min_bytes, refresh });
     }
     engine.configure(&configs);
+    engine.marks().look_back(view.namespaces().map(|(_, spec)| spec.look_back_ms()).max().unwrap_or(0));
+}
+
+/// Tells the engine which slots another process served until now: it does not know what was deleted there.
+pub(super) fn note_takeovers(engine: &Engine, before: &View, view: &View, now_ms: u64) {
+    if !view.by_key().has_fills() {
+        return;
+    }
+    let is_taken_over = |slot| {
+        let term = view.metadata.of_slot(slot).term;
+        view.is_mine(slot) && term > 1 && (!before.is_mine(slot) || before.metadata.of_slot(slot).term != term)
+    };
+    view.slots_where(before, is_taken_over).for_each(|slot| engine.lock(slot.number()).note_takeover(now_ms));
 }
 
 /// Tells the engine which tags follow from keys' names, if the namespaces' rules are others than before.

@@ -94,6 +94,7 @@ impl Scripts {
             is_of_peer: false,
             is_one_slot: false,
             client: 0,
+            host: 0,
             no_touch: false,
             rights: None,
             tracks: false,

@@ -111,6 +111,7 @@ impl Host {
             version: self.version(),
             client: running.state.id,
             user: running.job.request().user(),
+            host: running.state.forwarded_host(view),
             is_silent: false,
             is_memcached: false,
             started: node.now(),

@@ -37,6 +37,8 @@ pub(crate) struct Request {
     /// At the cluster door all keys of a script are of one slot.
     pub is_one_slot: bool,
     pub client: u64,
+    /// A hash of the client's address; 0: it is not known.
+    pub host: u64,
     pub no_touch: bool,
     /// What its calls are checked against; none: they may do everything.
     pub rights: Option<Arc<Rights>>,
@@ -198,6 +200,7 @@ impl Job {
             is_of_peer: true,
             is_one_slot: false,
             client: 0,
+            host: 0,
             no_touch: false,
             rights: None,
             tracks: false,

@@ -282,6 +282,7 @@ impl Session {
             version: Version::Resp2,
             client: 0,
             user: 0,
+            host: self.state.forwarded_host(view),
             is_silent,
             started,
             queue: self.paused_since.map_or(Duration::ZERO, |since| started.saturating_sub(since)),

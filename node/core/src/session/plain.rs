@@ -61,7 +61,7 @@ impl Session {
             && self.paused_since.is_none();
         let is_next = |ahead: &Ahead| {
             let is_mine = ahead.place.is_some_and(|place| place.database == database && view.is_mine(place.slot));
-            is_mine && ahead.command.is_some_and(|next| next.id == command.id) && !queue.has_held_slots()
+            is_mine && ahead.command.is_some_and(|next| std::ptr::eq(next, command)) && !queue.has_held_slots()
         };
         if !is_usual || view.has_copies() || !is_next(first) {
             return false;

@@ -395,6 +395,7 @@ impl Request<'_> {
             version: state.version,
             client: state.id,
             user: state.access.number(),
+            host: state.forwarded_host(self.view),
             is_silent: self.is_silent(state),
             started: self.started,
             queue: self.queue,

@@ -15,6 +15,7 @@ use crate::spans::TraceParent;
 use crate::tracking::Mode;
 use crate::transaction::Transaction;
 use crate::transaction::WatchedKeys;
+use crate::view::View;
 use dcache_keyspace::WaitsFor;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::resp::reply::Version;
@@ -26,6 +27,8 @@ use std::sync::atomic::Ordering::Relaxed;
 pub struct ClientState {
     /// 0 for a request of another node.
     pub id: u64,
+    /// A hash of the client's address without its port; 0: it is not known.
+    pub(crate) host: u64,
     pub version: Version,
     pub database: u16,
     /// Reads of this client leave the eviction order alone.
@@ -101,6 +104,7 @@ impl ClientState {
     pub(crate) fn of_peer(database: u16, version: Version) -> ClientState {
         ClientState {
             id: 0,
+            host: 0,
             version,
             database,
             no_touch: false,
@@ -126,6 +130,11 @@ impl ClientState {
             ticket: None,
             order: None,
         }
+    }
+
+    /// The host as other nodes are told it: only where it is of use, since nodes of the release before cannot read it.
+    pub(crate) fn forwarded_host(&self, view: &View) -> u64 {
+        if view.by_key().has_fills() { self.host } else { 0 }
     }
 
     /// Whether a request of it is not answered yet.

@@ -213,7 +213,11 @@ impl Cluster {
 
     /// A client of one node.
     pub fn client(&self, number: usize, door: Door) -> Caller<'_> {
-        Caller::new(self, number, door)
+        self.client_of_host("192.0.2.1", number, door)
+    }
+
+    pub fn client_of_host(&self, host: &str, number: usize, door: Door) -> Caller<'_> {
+        Caller::new(self, host, number, door)
     }
 
     /// Has one part answered by the node it is for.
@@ -315,7 +319,7 @@ pub struct Caller<'a> {
 }
 
 impl<'a> Caller<'a> {
-    fn new(cluster: &'a Cluster, number: usize, door: Door) -> Caller<'a> {
+    fn new(cluster: &'a Cluster, host: &str, number: usize, door: Door) -> Caller<'a> {
         let node = Arc::clone(&cluster.nodes[number]);
         let woken = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&woken);
@@ -324,7 +328,7 @@ impl<'a> Caller<'a> {
         });
         let port = 40_000 + node.clients().total();
         let local = if door == Door::Gateway { "10.0.0.1:6379" } else { "10.0.0.1:7400" };
-        let session = Session::new(&node, door, 0, format!("192.0.2.1:{port}"), local.into(), wake);
+        let session = Session::new(&node, door, 0, format!("{host}:{port}"), local.into(), wake);
         Caller { cluster, node, session, closed: false, woken, blocked: None, waiting: Vec::new() }
     }
 

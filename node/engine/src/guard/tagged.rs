@@ -65,6 +65,13 @@ impl Guard<'_> {
         self.peek(database, key, now_ms).map(|entry| entry.tags().bytes().to_vec()).unwrap_or_default()
     }
 
+    /// The tags of a living entry, those by its name included.
+    pub fn all_tags(&mut self, database: u16, key: &[u8], now_ms: u64) -> Option<Vec<TagHash>> {
+        let mut tags: Vec<TagHash> = self.peek(database, key, now_ms)?.tags().hashes().collect();
+        tags.extend(self.stripe.named_tags(database, key));
+        Some(tags)
+    }
+
     /// Gives an entry these tags in place of those it has, and the present era; false when there is none. Not a use.
     pub fn set_tags(
         &mut self,

@@ -45,7 +45,7 @@ impl Stripe {
         self.marks.has_prefixes() || self.named_tags.as_ref().is_some_and(|named| named.has(namespace))
     }
 
-    fn named_tags(&self, database: u16, key: &[u8]) -> Vec<TagHash> {
+    pub fn named_tags(&self, database: u16, key: &[u8]) -> Vec<TagHash> {
         self.named_tags.as_ref().map(|named| named.of(database, key)).unwrap_or_default()
     }
 

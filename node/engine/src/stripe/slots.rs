@@ -37,6 +37,7 @@ impl Stripe {
         self.others.clear();
         self.sweep = Sweep::default();
         self.leases.end_all();
+        self.fills.note_flush();
         self.debt = 0;
         items
     }
@@ -51,6 +52,7 @@ impl Stripe {
         max: usize,
     ) -> (usize, Option<u8>) {
         self.leases.end_all();
+        self.fills.note_flush();
         let (mut dropped, mut looks, mut next) = (0, 0, Some(from));
         let local = self.local(slot);
         while let Some(order) = next.filter(|_| dropped < max && looks < LOOKS_A_STEP) {

@@ -198,6 +198,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         gateway: Gateway::SameSlot,
+        marks: Marks::KEEPS_TAGS,
         ..row(
             "pfmerge",
             -2,

@@ -217,7 +217,7 @@ pub(super) const ROWS: &[Command] = &[
         ..command("randomkey", 1, Flags::READONLY, Categories::KEYSPACE, Run::Keys(key::randomkey))
     },
     Command {
-        marks: Marks::RENAMES,
+        marks: Marks::RENAMES.or(Marks::KEEPS_TAGS),
         keys: &[keys(1, 0, 1, &["RW", "access", "delete"]), keys(2, 0, 1, &["OW", "update"])],
         gateway: Gateway::SameSlot,
         docs: docs(
@@ -230,7 +230,7 @@ pub(super) const ROWS: &[Command] = &[
         ..command("rename", 3, Flags::WRITE, Categories::KEYSPACE, Run::Keys(key::rename))
     },
     Command {
-        marks: Marks::RENAMES,
+        marks: Marks::RENAMES.or(Marks::KEEPS_TAGS),
         keys: &[keys(1, 0, 1, &["RW", "access", "delete"]), keys(2, 0, 1, &["OW", "insert"])],
         gateway: Gateway::SameSlot,
         docs: docs(
@@ -257,6 +257,7 @@ pub(super) const ROWS: &[Command] = &[
                 pure_token("replace", "REPLACE").optional(),
             ],
         ),
+        marks: Marks::KEEPS_TAGS,
         ..command("copy", -3, Flags::WRITE.or(Flags::DENYOOM), Categories::KEYSPACE, Run::Keys(key::copy))
     },
     Command {

@@ -47,6 +47,8 @@ pub(super) const ROWS: &[Command] = &[
                 )
                 .optional(),
                 block("tags", &[integer("numtags").token("TAGS"), string_arg("tag").multiple()]).optional(),
+                block("tagsof", &[integer("numparts").token("TAGSOF"), string_arg("part").multiple()]).optional(),
+                string_arg("dump").token("TAGDUMP").optional(),
                 integer("token").token("LEASE").optional(),
             ],
         ),

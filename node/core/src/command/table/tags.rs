@@ -30,6 +30,18 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "0.1.0",
             "O(N) where N is the number of tags",
+            "Answers the tags of a key as a text for TAGDUMP of SET.",
+            &[KEY],
+        ),
+        ..command("tag|dump", 3, Flags::READONLY, Categories::KEYSPACE, Run::Keys(tag::dump))
+    },
+    Command {
+        keys: &[keys(2, 0, 1, &["RO", "access"])],
+        gateway: Gateway::Single,
+        docs: docs(
+            "generic",
+            "0.1.0",
+            "O(N) where N is the number of tags",
             "Answers how many of the tags a key has.",
             &[KEY, TAG],
         ),

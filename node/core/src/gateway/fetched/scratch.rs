@@ -1,0 +1,156 @@
+//! The scratch node: a whole node inside this one, alone and nearly always empty. A request runs there on values that were fetched, and
+//! answers what it would anywhere.
+
+use super::{Fetched, FetchedKey, Held, Made, VALUE};
+use crate::command::{Command, Marks, sort, written_keys};
+use crate::gateway::serve;
+use crate::node::{Config, Node};
+use dcache_cluster::metadata::Metadata;
+use dcache_protocol::error::WireError;
+use dcache_protocol::peer::DataHeader;
+use dcache_protocol::resp::parse::{Args, Limits};
+use dcache_protocol::resp::reply::Version;
+use dcache_protocol::resp::value::{Value, encode_request, parse_value};
+use dcache_protocol::{Eviction, NodeRecord, NodeState};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+
+/// Of a node's memory that the scratch node may take besides, and bounds of that.
+const MEMORY_SHARE: u64 = 8;
+const MEMORY_BYTES: std::ops::RangeInclusive<u64> = (16 << 20)..=(256 << 20);
+
+/// Keys that one request may look at beside those it names.
+const KEYS_MAX: usize = 100_000;
+
+/// Where requests run on values that were brought. One at a time.
+pub(crate) struct ScratchNode(Mutex<Box<Node>>);
+
+impl std::fmt::Debug for ScratchNode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ScratchNode")
+    }
+}
+
+/// What the scratch node makes of a request.
+pub(super) enum Done {
+    /// It looks at these keys, too.
+    Wants(BTreeSet<Vec<u8>>),
+    Made(Made),
+}
+
+impl ScratchNode {
+    pub(super) fn of(node: &Node) -> ScratchNode {
+        let memory_bytes = (node.config.memory_bytes / MEMORY_SHARE).clamp(*MEMORY_BYTES.start(), *MEMORY_BYTES.end());
+        let config = Config { workers: 1, memory_bytes, clients_max: 0, ..node.config.clone() };
+        let view = node.view();
+        let record = view.metadata.nodes.values().next().expect("somebody owns the keys");
+        let me = NodeRecord { id: config.id, incarnation: config.incarnation, state: NodeState::Up, ..record.clone() };
+        let mut metadata = Metadata::standalone(me);
+        // What does not fit is refused.
+        metadata.namespaces.values_mut().for_each(|namespace| namespace.eviction = Eviction::None);
+        ScratchNode(Mutex::new(Box::new(Node::new(config, metadata.into()))))
+    }
+
+    pub(super) fn run(
+        &self,
+        command: &'static Command,
+        args: Args<'_>,
+        request: &[u8],
+        version: Version,
+        fetched: &Fetched,
+    ) -> Result<Done, WireError> {
+        let scratch = self.0.lock();
+        let scratch = Cleared(&scratch);
+        for known @ FetchedKey { key, .. } in &fetched.keys {
+            let Some((payload, expires_at)) = known.held() else { continue };
+            let expires_at = expires_at.max(0).to_string();
+            let answer = scratch.ask(&[b"RESTORE", key, expires_at.as_bytes(), &payload, b"ABSTTL"]);
+            if answer.starts_with(b"-") {
+                let why = String::from_utf8_lossy(&answer[1..]).trim_end().to_string();
+                return Err(WireError::Other(format!("{why} (values of several nodes are brought together for this)")));
+            }
+        }
+        if command.marks.has(Marks::BY_PATTERN) && !fetched.is_complete {
+            let elements =
+                match parse_value(&scratch.ask(&[b"SORT_RO", &args[1], b"BY", b"nosort"]), &Limits::default()) {
+                    Ok(Some((Value::Array(elements), _))) => elements,
+                    // Of another type: it says so itself.
+                    _ => Vec::new(),
+                };
+            let elements: Vec<Vec<u8>> = elements
+                .into_iter()
+                .filter_map(|value| if let Value::Bulk(bytes) = value { Some(bytes) } else { None })
+                .collect();
+            let mut wanted = sort::keys_looked_at(args, &elements);
+            wanted.retain(|key| fetched.keys.iter().all(|known| known.key != *key));
+            if wanted.len() > KEYS_MAX {
+                let text = format!(
+                    "ERR the patterns name {} keys of several nodes; at most {KEYS_MAX} are fetched",
+                    wanted.len()
+                );
+                return Err(WireError::Other(text));
+            }
+            if !wanted.is_empty() {
+                return Ok(Done::Wants(wanted));
+            }
+        }
+        let reply = scratch.ask_as(request, version);
+        // A dump without a colon has an era and no tags.
+        let tags = fetched.keys.iter().find_map(FetchedKey::tag_dump).filter(|dump| dump.contains(&b':'));
+        let mut changes = Vec::new();
+        if command.is_write() && !reply.starts_with(b"-") {
+            let written: BTreeSet<&[u8]> = written_keys(command, args).collect();
+            for key in written {
+                let known = fetched.keys.iter().find(|known| known.key == key);
+                let mut after = FetchedKey::new(key, VALUE);
+                after.replies = after.requests().map(|words| scratch.ask(&words)).collect();
+                let after = after.held();
+                // A value that is replaced by an equal one still gets the other's tags.
+                let is_retagged = tags.is_some() && after.is_some() && reply != b":0\r\n";
+                if is_retagged || known.and_then(FetchedKey::held) != after {
+                    changes.push((key.to_vec(), after));
+                }
+            }
+        }
+        // What goes is deleted last: a RENAME that is cut short leaves two, not none.
+        changes.sort_by_key(|(_, held)| held.is_some());
+        let writes = changes.into_iter().map(|(key, held)| write_of(key, held, tags.as_deref())).collect();
+        Ok(Done::Made(Made { reply: Some(reply), writes }))
+    }
+}
+
+/// The request that makes a key hold this.
+fn write_of(key: Vec<u8>, held: Held, tag_dump: Option<&[u8]>) -> Vec<Vec<u8>> {
+    let Some((payload, expires_at)) = held else { return vec!["DEL".into(), key] };
+    let expires_at = expires_at.max(0).to_string();
+    let mut words = vec!["RESTORE".into(), key, expires_at.into(), payload, "REPLACE".into(), "ABSTTL".into()];
+    words.extend(tag_dump.into_iter().flat_map(|dump| ["TAGDUMP".into(), dump.to_vec()]));
+    words
+}
+
+/// The scratch node in use. Dropped: it is empty again.
+struct Cleared<'a>(&'a Node);
+
+impl Cleared<'_> {
+    fn ask(&self, words: &[&[u8]]) -> Vec<u8> {
+        let mut request = Vec::new();
+        encode_request(words, &mut request);
+        self.ask_as(&request, Version::Resp2)
+    }
+
+    fn ask_as(&self, request: &[u8], version: Version) -> Vec<u8> {
+        let mut reply = Vec::new();
+        let header = DataHeader::new(0, version.number());
+        serve(self.0, &self.0.view(), 0, header, request, &mut reply, &mut Vec::new());
+        reply
+    }
+}
+
+impl Drop for Cleared<'_> {
+    fn drop(&mut self) {
+        self.ask(&[b"FLUSHALL"]);
+        for stripe in 0..self.0.engine().stripes() {
+            while !self.0.engine().free_step(stripe) {}
+        }
+    }
+}

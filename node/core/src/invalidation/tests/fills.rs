@@ -1,0 +1,158 @@
+//! Values that were computed before an invalidation and are written after it.
+
+use super::leased;
+use crate::command::transcript::play;
+use crate::door::Door;
+use crate::tests::fixture::{self, Cluster, held_by, key_of, pass};
+use dcache_cluster::metadata::Metadata;
+use std::time::Duration;
+
+fn metadata(fills_ms: Option<u64>, settle_ms: Option<u64>) -> Metadata {
+    let mut metadata = fixture::metadata(3);
+    for namespace in metadata.namespaces.values_mut() {
+        (namespace.fills_ms, namespace.settle_ms) = (fills_ms, settle_ms);
+        namespace.tags = vec!["key:{id}=named".into()];
+        assert_eq!(namespace.check(), Ok(()));
+    }
+    metadata
+}
+
+fn cluster(fills_ms: Option<u64>, settle_ms: Option<u64>) -> Cluster {
+    let cluster = leased(3);
+    cluster.publish(&metadata(fills_ms, settle_ms));
+    cluster
+}
+
+#[test]
+fn a_value_is_as_old_as_its_miss() {
+    let ends = ["INVALIDATE TAG t", "INVALIDATE TAG named", "INVALIDATE PREFIX key", "INVALIDATE KEY $", "DEL $"];
+    for (fills_ms, left) in [(Some(30_000), "$-1|"), (None, "$3|old|")] {
+        for (owner, end) in (0..3).flat_map(|owner| ends.map(|end| (owner, end))) {
+            let (cluster, key) = (cluster(fills_ms, None), key_of(owner, 3, 0));
+            // Connections of a pool, each at another node.
+            let [mut reader, mut other, mut writer] = [0, 1, 2].map(|node| cluster.client(node, Door::Gateway));
+            assert_eq!(reader.ask(&format!("GET {key}")), "$-1|");
+            assert!(!other.ask(&end.replace('$', &key)).starts_with('-'));
+            assert_eq!(writer.ask(&format!("SET {key} old TAGS 1 t")), "+OK|");
+            assert_eq!(reader.ask(&format!("GET {key}")), left, "{end} at {owner}");
+            play(&mut writer, &format!("SET {key} new TAGS 1 t => +OK\nPTTL {key} => :-1"));
+        }
+    }
+}
+
+#[test]
+fn every_way_to_write_a_string_is_judged() {
+    let cluster = cluster(Some(30_000), None);
+    let script = "EVAL \"return redis.call('set', KEYS[1], 'v')\" 1 k";
+    let transaction = "MULTI\r\nSET k v\r\nEXEC";
+    let writes =
+        ["SET k v", "SET k v NX", "SETEX k 9 v", "SETNX k v", "MSET k v a b c d", "MSETNX k v", script, transaction];
+    for node in 0..3 {
+        let mut client = cluster.client(node, Door::Gateway);
+        for write in writes {
+            client.ask("MGET k x y z");
+            client.ask("UNLINK k");
+            assert!(!client.ask(write).contains('-'), "{write}");
+            assert_eq!(client.ask("EXISTS k"), ":0|", "{write} at {node}");
+        }
+        let mut memcached = cluster.client(node, Door::Memcached);
+        assert_eq!(memcached.memcached("get k|delete k|set k 5 0 1|v|"), "END|NOT_FOUND|STORED|");
+        assert_eq!(memcached.memcached("mg k v|md k|ms k 1|v|"), "EN|NF|HD|");
+        assert_eq!(client.ask("EXISTS k"), ":0|");
+    }
+}
+
+#[test]
+fn hosts_are_told_apart_and_what_is_in_doubt_lives_two_seconds() {
+    let cluster = cluster(Some(30_000), None);
+    let [mut slow, mut quick] = ["192.0.2.1", "192.0.2.2"].map(|host| cluster.client_of_host(host, 0, Door::Gateway));
+    for key in (0..3).map(|owner| key_of(owner, 3, 0)) {
+        play(&mut slow, &format!("GET {key} => $-1\nDEL {key} => :0"));
+        play(&mut quick, &format!("GET {key} => $-1\nSET {key} new => +OK\nPTTL {key} => :-1"));
+        play(&mut slow, &format!("SET {key} old => +OK\nEXISTS {key} => :0"));
+    }
+    play(
+        &mut slow,
+        "GET k => $-1
+         INVALIDATE TAG t => +OK
+         GET k => $-1
+         SET k either EX 600 TAGS 1 t => +OK
+         PTTL k => :2000
+         EXPIRE k 600 => :1
+         PTTL k => :2000
+         SET unmissed v TAGS 1 t => +OK
+         PTTL unmissed => :2000
+         SET unrelated v TAGS 1 u => +OK
+         PTTL unrelated => :-1
+         ~ 20000
+         GET k => $-1
+         ~ 11000
+         SET k new TAGS 1 t => +OK
+         PTTL k => :-1
+         SET unmissed v TAGS 1 t => +OK
+         PTTL unmissed => :-1",
+    );
+}
+
+#[test]
+fn a_collection_is_never_cut_short_and_may_be_deleted_before_it_is_written() {
+    let cluster = cluster(Some(30_000), None);
+    play(
+        &mut cluster.client(0, Door::Gateway),
+        "LRANGE key:1 0 -1 => *0
+         INVALIDATE TAG named => +OK
+         RPUSH key:1 a => :1
+         RPUSH key:1 b => :2
+         EXPIRE key:1 600 => :1
+         PTTL key:1 => :2000
+         ~ 2000
+         LRANGE key:1 0 -1 => *0
+         DEL key:1 => :0
+         RPUSH key:1 a b => :2
+         PTTL key:1 => :-1
+         HGETALL h => *0
+         INVALIDATE TAG t => +OK
+         HSET h f old => :1
+         TAG ADD h t => :1
+         PTTL h => :2000",
+    );
+}
+
+#[test]
+fn a_new_primary_doubts_writes_whose_miss_it_has_not_seen() {
+    let (cluster, key) = (cluster(Some(30_000), None), key_of(1, 3, 0));
+    let mut client = cluster.client(0, Door::Gateway);
+    play(&mut client, &format!("GET {key} => $-1\nDEL {key} => :0"));
+    let mut moved = metadata(Some(30_000), None);
+    moved.epoch.0 += 1;
+    moved.table =
+        moved.table.iter().map(|_| dcache_cluster::failover::Configuration { term: 2, ..held_by(2) }).collect();
+    cluster.publish(&moved);
+    play(&mut client, &format!("SET {key} old => +OK\nPTTL {key} => :2000"));
+    pass(Duration::from_secs(2));
+    play(&mut client, &format!("GET {key} => $-1\nSET {key} new => +OK\nPTTL {key} => :-1"));
+}
+
+#[test]
+fn what_was_read_from_a_lagging_source_lives_as_long_as_the_lag() {
+    for (fills_ms, of_slow_write) in [(None, -1), (Some(30_000), 5000)] {
+        for end in ["INVALIDATE TAG t => +OK", "DEL k slow => :0"] {
+            let cluster = cluster(fills_ms, Some(5_000));
+            let transcript = format!(
+                "{end}
+                 ~ 4000
+                 GET k => $-1
+                 GET slow => $-1
+                 SET k lagging TAGS 1 t => +OK
+                 PTTL k => :5000
+                 ~ 5000
+                 SET slow lagging TAGS 1 t => +OK
+                 PTTL slow => :{of_slow_write}
+                 GET k => $-1
+                 SET k new TAGS 1 t => +OK
+                 PTTL k => :-1"
+            );
+            play(&mut cluster.client(0, Door::Gateway), &transcript);
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Tags that go from one key to another, on one node and between several.
+
+use super::leased;
+use crate::command::transcript::play;
+use crate::door::Door;
+use crate::tests::fixture::key_of;
+use dcache_engine::{Subject, TagHash};
+
+#[test]
+fn a_page_ends_with_any_tag_of_any_part() {
+    let [page, nav, product] = [0, 1, 2].map(|owner| key_of(owner, 3, 0));
+    for (nodes, gateway) in [(1, 0), (3, 0), (3, 1)] {
+        let cluster = leased(nodes);
+        let set = format!("SET {page} html TAGSOF 2 {nav} {product} EX 60 TAGS 1 own");
+        let transcript = format!(
+            "SET {nav} n TAGS 1 menu => +OK
+             {set} => $-1
+             HSET {product} price 1 => :1
+             TAG ADD {product} p42 => :1
+             {set} => +OK
+             TAG HAS {page} menu p42 own other => :3
+             TTL {page} => :60
+             INVALIDATE TAG p42 => +OK
+             GET {page} => $-1
+             {set} => $-1
+             SET {product} 2 TAGS 1 p42 => +OK
+             {set} => +OK
+             {set} NX GET => $4 html
+             INVALIDATE TAG menu => +OK
+             GET {page} => $-1
+             SET {page} html TAGS 3 tagsof 1 x => +OK
+             SET {page} html TAGSOF 2 {nav} => -ERR syntax error
+             SET {page} html TAGSOF -1 {nav} => -ERR TAGSOF takes 0 to 1024 keys
+             SET {page} html TAGDUMP x => -ERR TAGDUMP takes what TAG DUMP answered"
+        );
+        let mut client = cluster.client(gateway, Door::Gateway);
+        play(&mut client, &transcript);
+        // Requests of one shape in a row, and in a transaction.
+        let pipeline = format!("SET {page} a TAGS 1 t\r\nSET {page} a TAGSOF 1 {product}\r\nTAG HAS {page} p42");
+        assert_eq!(client.ask(&pipeline), "+OK|+OK|:1|");
+        assert!(client.ask(&format!("MULTI\r\n{pipeline}\r\nEXEC")).ends_with("*3|+OK|+OK|:1|"));
+    }
+}
+
+#[test]
+fn parts_are_keys_for_rights_slots_and_bounds() {
+    let cluster = leased(1);
+    let mut client = cluster.client(0, Door::Cluster);
+    let tags = |from: usize| (from..from + 100).map(|tag| format!(" t{tag}")).collect::<String>();
+    for (part, from) in [("a", 0), ("b", 28), ("c", 29)] {
+        assert_eq!(client.ask(&format!("SET {{p}}{part} v TAGS 100{}", tags(from))), "+OK|");
+    }
+    play(
+        &mut client,
+        "SET p v TAGSOF 2 {p}a {p}b => +OK
+         SET p v TAGSOF 2 {p}a {p}c => -ERR a key has at most 128 tags
+         SET q v TAGSOF 1 {p}a => -CROSSSLOT Keys in request don't hash to the same slot
+         ACL SETUSER ana on nopass +@all ~p %R~{p}a => +OK
+         AUTH ana x => +OK
+         SET p v TAGSOF 1 {p}a => +OK
+         SET p v TAGSOF 1 {p}b => -NOPERM No permissions to access a key",
+    );
+}
+
+#[test]
+fn a_dump_is_as_old_as_the_look_at_its_key() {
+    let (cluster, part) = (leased(3), key_of(2, 3, 0));
+    let mut client = cluster.client(0, Door::Gateway);
+    cluster.nodes[2].engine().marks().raise(100);
+    client.ask(&format!("SET {part} v TAGS 1 t"));
+    let dump = client.ask(&format!("TAG DUMP {part}")).split('|').nth(1).expect("a text").to_owned();
+    // The first round of an invalidation by a node whose era is behind.
+    assert_eq!(cluster.nodes[2].put_marks(&[Subject::Tag(TagHash::of(b"t"))], 2, false), Ok(101));
+    assert_eq!(client.ask(&format!("TAG DUMP {part}")), "$-1|");
+    play(&mut client, &format!("INVALIDATE TAG t => +OK\nSET page v TAGDUMP {dump} => $-1"));
+}
+
+#[test]
+fn a_value_keeps_its_tags_on_its_way_to_another_node() {
+    let cluster = leased(3);
+    let [a, b, c] = [0, 1, 2].map(|owner| key_of(owner, 3, 0));
+    let transcript = format!(
+        "SET {a} v TAGS 1 t => +OK
+         SET {c} v => +OK
+         RENAME {a} {b} => +OK
+         COPY {b} {c} => :0
+         TAG HAS {c} t => :0
+         COPY {b} {c} REPLACE => :1
+         INVALIDATE TAG t => +OK
+         EXISTS {a} {b} {c} => :0
+         PFADD {a} x => :1
+         PFADD {b} y => :1
+         TAG ADD {a} t => :1
+         PFMERGE {a} {b} => +OK
+         SADD {c} m => :1
+         TAG ADD {c} t => :1
+         RENAME {c} {b} => +OK
+         EXISTS {a} {b} => :2
+         INVALIDATE TAG t => +OK
+         EXISTS {a} {b} => :0"
+    );
+    play(&mut cluster.client(0, Door::Gateway), &transcript);
+}

@@ -1,0 +1,143 @@
+//! The race of cache-aside: a client misses and reads its source, the source changes and the key is invalidated, and then the client writes
+//! the old value. A write that answers a miss is a *fill*, and it counts as being as old as the miss.
+//!
+//! ```text
+//!  miss ─ miss ─ INVALIDATE ─ write     old, whichever miss it answers: not stored
+//!  miss ─ INVALIDATE ─ miss ─ write     old or new: stored for 2 s
+//!         INVALIDATE ─ miss ─ write     new
+//!         INVALIDATE ──────── write     its miss is not known here: stored for 2 s
+//! ```
+//!
+//! Always dropping a doubtful value would keep a hot key out of the cache. Misses and deletions are kept in `stripe/fills.rs`.
+
+use super::{EntryRef, Guard, Tagging};
+use crate::marks::Verdict;
+use crate::stripe::{Misses, Moment, Stamp};
+use crate::tags::{TagHash, Tags, encode};
+use crate::{NamespaceId, Refused};
+
+/// How long a value lives that may be older than an invalidation.
+const DOUBTFUL_MS: u64 = 2_000;
+
+/// A key that a client reads or writes in a namespace that guards against the race.
+#[derive(Clone, Copy, Debug)]
+pub struct Fill<'a> {
+    pub database: u16,
+    pub key: &'a [u8],
+    pub namespace: NamespaceId,
+    /// A hash of the client's address without its port: miss and write may come by different connections of a pool.
+    pub host: u64,
+    /// The longest time between a miss and its write; 0: misses are not kept.
+    pub window_ms: u64,
+    /// How long after an invalidation the source may still have the old value.
+    pub settle_ms: u64,
+    pub now_ms: u64,
+}
+
+impl Guard<'_> {
+    /// Completes a read that has just found the key or missed it: the entry again, or the miss is recorded.
+    pub fn hit_or_note_miss(&mut self, fill: &Fill<'_>, is_hit: bool) -> Option<EntryRef<'_>> {
+        let hash = self.hash(fill.database, fill.key);
+        if is_hit {
+            return self.stripe.find(self.slot, hash, fill.database, fill.key).map(|found| self.entry(found));
+        }
+        if fill.window_ms > 0 {
+            let era = self.stripe.marks().era();
+            self.stripe.fills.note_miss(hash, fill.host, era, fill.window_ms, fill.now_ms);
+        }
+        None
+    }
+
+    /// Records that a client deleted the key, or invalidated it softly, whether or not it was there.
+    pub fn note_deletion(&mut self, fill: &Fill<'_>, is_soft: bool) {
+        let hash = self.hash(fill.database, fill.key);
+        self.stripe.fills.note_deletion(hash, is_soft, fill.now_ms);
+    }
+
+    /// Records that another process served this slot until now.
+    pub fn note_takeover(&mut self, now_ms: u64) {
+        self.stripe.fills.note_takeover(self.slot, now_ms);
+    }
+
+    /// Judges the string that this guard is about to write, with the tags it was given. The answer is until when it can live at most:
+    /// `now_ms` if it is known to be old, none if it is new.
+    pub fn judge_string(&mut self, fill: &Fill<'_>) -> Option<u64> {
+        let hash = self.hash(fill.database, fill.key);
+        let given = if let Tagging::As(tags) = &self.tagging { Tags::of_own(tags) } else { Tags::NONE };
+        let (given_era, tags): (_, Vec<TagHash>) = (given.era(), given.hashes().collect());
+        let misses = self.stripe.fills.answer_miss(hash, fill.host, fill.window_ms, fill.now_ms);
+        if let Some(Misses { newest, .. }) = misses
+            && (self.stripe.fills.was_deleted_since(hash, newest.stamp)
+                || self.verdict_since(fill, &tags, newest) == Verdict::Dead)
+        {
+            self.stripe.figures_of(fill.namespace).invalidations += 1;
+            return Some(fill.now_ms);
+        }
+        let begun = self.earliest_start(fill, misses);
+        let deadline_ms = self.deadline(fill, begun, |since| {
+            self.verdict_since(fill, &tags, since) != Verdict::Lives
+                || self.stripe.fills.may_be_deleted_since(self.slot, hash, since.stamp)
+                || misses.is_some() && self.stripe.fills.was_flushed_since(begun.stamp)
+        });
+        self.stripe.fills.set_deadline(hash, deadline_ms);
+        // The value gets the era of its miss, so that a mark which is being put just now ends it.
+        if let Some(misses) = misses.filter(|_| !tags.is_empty() || self.stripe.wants_era(fill.namespace)) {
+            let era = if deadline_ms.is_some() { misses.newest.era } else { begun.era };
+            self.tagging = Tagging::As(encode(era.min(given_era.unwrap_or(era)), tags));
+        }
+        deadline_ms
+    }
+
+    /// Shortens the life of a value that is written in several steps, if it may be old: a collection that was just begun (`is_new`), or
+    /// a value that was just given tags. It is never dropped, since the next steps would leave a part of it; and deletions do not count,
+    /// since clients delete a collection before they write it anew.
+    pub fn judge_stored(&mut self, fill: &Fill<'_>, is_new: bool) -> Result<(), Refused> {
+        let Fill { database, key, host, window_ms, now_ms, .. } = *fill;
+        let hash = self.hash(database, key);
+        let Some(entry) = self.peek(database, key, now_ms) else { return Ok(()) };
+        let (expires_at_ms, tags): (_, Vec<TagHash>) = (entry.expires_at_ms(), entry.tags().hashes().collect());
+        let misses = match is_new {
+            true => self.stripe.fills.answer_miss(hash, host, window_ms, now_ms),
+            false => self.stripe.fills.misses(hash, host, window_ms, now_ms),
+        };
+        let begun = self.earliest_start(fill, misses);
+        let deadline_ms = self.deadline(fill, begun, |since| self.verdict_since(fill, &tags, since) != Verdict::Lives);
+        if is_new || deadline_ms.is_some() {
+            self.stripe.fills.set_deadline(hash, deadline_ms);
+        }
+        if deadline_ms.is_some_and(|deadline_ms| expires_at_ms.is_none_or(|at| at > deadline_ms)) {
+            self.set_expiry(database, key, deadline_ms, now_ms)?;
+        }
+        Ok(())
+    }
+
+    /// Until when the key's present value can live at most, whatever expiry a client gives it.
+    pub fn fill_deadline(&self, fill: &Fill<'_>) -> Option<u64> {
+        self.stripe.fills.deadline(self.hash(fill.database, fill.key), fill.now_ms)
+    }
+
+    /// The earliest moment at which the client may have begun to compute the value.
+    fn earliest_start(&self, fill: &Fill<'_>, misses: Option<Misses>) -> Moment {
+        let horizon_ms = fill.now_ms.saturating_sub(fill.window_ms);
+        match misses {
+            Some(Misses { oldest, .. }) if oldest.stamp.ms() >= horizon_ms => oldest,
+            _ => self.moment_at(horizon_ms),
+        }
+    }
+
+    fn deadline(&self, fill: &Fill<'_>, begun: Moment, has_changed: impl Fn(Moment) -> bool) -> Option<u64> {
+        let is_doubtful = fill.window_ms > 0 && has_changed(begun);
+        let is_unsettled =
+            fill.settle_ms > 0 && has_changed(self.moment_at(begun.stamp.ms().saturating_sub(fill.settle_ms)));
+        let lifetimes = [is_doubtful.then_some(DOUBTFUL_MS), is_unsettled.then_some(fill.settle_ms)];
+        lifetimes.into_iter().flatten().min().map(|lifetime_ms| fill.now_ms + lifetime_ms)
+    }
+
+    fn moment_at(&self, ms: u64) -> Moment {
+        Moment { stamp: Stamp::at(ms), era: self.stripe.marks().era_before(ms) }
+    }
+
+    fn verdict_since(&self, fill: &Fill<'_>, tags: &[TagHash], since: Moment) -> Verdict {
+        self.stripe.verdict_of(fill.database, fill.key, Tags::of_own(&encode(since.era, tags.iter().copied())))
+    }
+}

@@ -1,0 +1,70 @@
+//! Where commands tell the engine of misses, deletions and writes in namespaces with `fills` or `settle` ([`Fill`]). Without such a
+//! namespace each of these costs one branch.
+
+use crate::{Context, refused};
+use dcache_engine::{Fill, Guard};
+use dcache_protocol::error::WireError;
+
+impl Context<'_> {
+    /// None: the key's namespace has neither setting.
+    #[inline]
+    pub(crate) fn fill<'k>(&self, key: &'k [u8]) -> Option<Fill<'k>> {
+        if self.namespaces.has_fills() { self.fill_by_namespace(key) } else { None }
+    }
+
+    #[inline(never)]
+    fn fill_by_namespace<'k>(&self, key: &'k [u8]) -> Option<Fill<'k>> {
+        let namespace = self.namespace_of(key);
+        let spec = self.namespace(namespace);
+        (spec.look_back_ms() > 0).then(|| Fill {
+            database: self.database,
+            key,
+            namespace,
+            host: self.host,
+            window_ms: spec.fills_ms.unwrap_or(0),
+            settle_ms: spec.settle_ms.unwrap_or(0),
+            now_ms: self.now_ms,
+        })
+    }
+
+    /// The expiry of a whole string that is about to be written: sooner if it may be old, and now if it is.
+    #[inline]
+    pub fn expiry_of_fill(&self, guard: &mut Guard<'_>, key: &[u8], expires_at_ms: Option<u64>) -> Option<u64> {
+        match self.fill(key) {
+            Some(fill) => sooner(expires_at_ms, guard.judge_string(&fill)),
+            None => expires_at_ms,
+        }
+    }
+
+    /// The same of a write with a token, which says itself how old the value is.
+    pub(crate) fn expiry_of_leased(
+        &self,
+        guard: &mut Guard<'_>,
+        key: &[u8],
+        expires_at_ms: Option<u64>,
+    ) -> Option<u64> {
+        sooner(expires_at_ms, self.fill(key).and_then(|fill| guard.judge_string(&Fill { window_ms: 0, ..fill })))
+    }
+
+    /// An expiry that a client asks for later cannot prolong the life of a value that may be old.
+    pub(crate) fn expiry_within_deadline(&self, guard: &Guard<'_>, key: &[u8], asked_ms: Option<u64>) -> Option<u64> {
+        sooner(asked_ms, self.fill(key).and_then(|fill| guard.fill_deadline(&fill)))
+    }
+
+    /// See [`Guard::judge_stored`].
+    #[inline]
+    pub(crate) fn judge_stored(&self, guard: &mut Guard<'_>, key: &[u8], is_new: bool) -> Result<(), WireError> {
+        self.fill(key).map_or(Ok(()), |fill| guard.judge_stored(&fill, is_new).map_err(refused))
+    }
+
+    /// See [`Guard::note_deletion`].
+    pub fn note_deletion(&self, guard: &mut Guard<'_>, key: &[u8], is_soft: bool) {
+        if let Some(fill) = self.fill(key) {
+            guard.note_deletion(&fill, is_soft);
+        }
+    }
+}
+
+fn sooner(one_ms: Option<u64>, other_ms: Option<u64>) -> Option<u64> {
+    one_ms.into_iter().chain(other_ms).min()
+}

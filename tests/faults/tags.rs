@@ -1,0 +1,58 @@
+//! Invalidations while a node is cut off from the others, or two nodes from each other.
+
+use crate::harness::history::wait_until_healthy;
+use crate::harness::resp::Wire;
+use crate::harness::*;
+use crate::lab::{Lab, Path, cut_while};
+use crate::net::{Way, With};
+use std::time::Instant;
+
+/// A strong and an eventual key that this node serves, both with the tag `t`.
+fn tagged_keys(lab: &Lab, node: &Node) -> [String; 2] {
+    let status = status(&lab.home, node);
+    ["s:", "e:"].map(|prefix| {
+        let key = key_of(&status, &node.name, prefix);
+        assert_eq!(Wire::connect(&node.gateway).ask(&["SET", &key, "old", "TAGS", "1", "t"]), "+OK\r\n");
+        key
+    })
+}
+
+fn invalidate(node: &Node, what: &str) {
+    let (mut client, begun) = (Wire::connect(&node.gateway), Instant::now());
+    wait_until(what, || (client.ask(&["INVALIDATE", "TAG", "t"]) == "+OK\r\n").then_some(()));
+    println!("{what}: answered after {:?}", begun.elapsed());
+}
+
+fn get(node: &Node, key: &str) -> String {
+    Wire::connect(&node.gateway).ask(&["GET", key])
+}
+
+#[test]
+fn a_node_that_is_cut_off_shows_nothing_that_the_others_invalidated() {
+    let lab = Lab::new(3);
+    let nodes = lab.cluster(Path::Direct, 1);
+    let [strong, eventual] = tagged_keys(&lab, &nodes[2]);
+    cut_while(lab.net(&nodes[2]), &[(With::Peers, Way::In), (With::Peers, Way::Out)], || {
+        invalidate(&nodes[0], "an invalidation without one node");
+        assert_eq!(get(&nodes[2], &eventual), "$-1\r\n");
+        let refusal = get(&nodes[2], &strong);
+        assert!(refusal.starts_with("-CLUSTERDOWN"), "{refusal}");
+    });
+    wait_until_healthy(&lab.home, &nodes[0]);
+    for (node, key) in nodes.iter().flat_map(|node| [(node, &strong), (node, &eventual)]) {
+        let reply = wait_until("an answer", || Some(get(node, key)).filter(|reply| !reply.starts_with('-')));
+        assert_eq!(reply, "$-1\r\n");
+    }
+}
+
+#[test]
+fn an_invalidation_goes_around_a_link_that_is_cut() {
+    let lab = Lab::new(3);
+    let nodes = lab.cluster(Path::Direct, 1);
+    let [_, eventual] = tagged_keys(&lab, &nodes[2]);
+    invalidate(&nodes[1], "an invalidation by all links");
+    tagged_keys(&lab, &nodes[2]);
+    lab.net(&nodes[1]).cut_from(lab.net(&nodes[2]));
+    invalidate(&nodes[1], "an invalidation without one link");
+    assert_eq!(get(&nodes[2], &eventual), "$-1\r\n");
+}

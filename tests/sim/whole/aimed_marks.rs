@@ -1,0 +1,105 @@
+//! Faults aimed at the rules of invalidation, which random ones hardly ever meet: a primary whose era is far ahead takes a write, its
+//! copy lags, and it is cut off or lost just as the write is invalidated. One client, so whatever it reads afterwards is old.
+
+use crate::client::Connection;
+use crate::net::{MS, now};
+use crate::world::{CALM_FROM, World, cut, start_after};
+use dcache_protocol::slot_of;
+use std::rc::Rc;
+use tokio::time::sleep;
+
+const OK: &str = "+OK\r\n";
+
+/// Keys of the namespace with `fills`, enough of them to have some on every node.
+const FILLED_KEYS: u64 = 6;
+
+pub async fn run(world: Rc<World>) {
+    while now() + MS * 4000 < CALM_FROM {
+        sleep(MS * world.dice(500..1500) as u32).await;
+        attempt(&world).await;
+    }
+}
+
+async fn ask(world: &Rc<World>, node: usize, words: &[&str]) -> Option<String> {
+    let reply = Connection::open(world.process(node)?).ask(world, words, MS * 5000).await;
+    world.note(&format!("{words:?} at node {node}: {reply:?}"));
+    reply
+}
+
+async fn assert_gone(world: &Rc<World>, keys: &[String]) {
+    for (node, key) in world.nodes().flat_map(|node| keys.iter().map(move |key| (node, key))) {
+        world.invalidated.borrow_mut().reads += 1;
+        if ask(world, node, &["GET", key]).await.is_some_and(|reply| reply == "$3\r\nold\r\n") {
+            world.violate(format!("{key} was read at node {node} after its invalidation"));
+        }
+    }
+}
+
+/// None: a step was refused, so nothing follows from this attempt.
+async fn attempt(world: &Rc<World>) -> Option<()> {
+    let name = world.next_value() * 1000 + world.dice(0..1000);
+    let key = format!("{}:{name}", ["s", "e", "a"][world.dice(0..3) as usize]);
+    let view = world.nodes().find_map(|node| world.process(node))?.core.view();
+    let agreed = view.metadata.of_slot(slot_of(key.as_bytes()));
+    let primary = world.index_of(agreed.primary?.node)?;
+    let copy = agreed.in_sync.iter().filter_map(|member| world.index_of(member.node)).find(|node| *node != primary)?;
+    let asked = world.nodes().find(|node| ![primary, copy].contains(node))?;
+
+    // Misses whose writes come after the invalidation; every second key is deleted instead.
+    let filled: Vec<String> = (0..FILLED_KEYS).map(|number| format!("f:{name}:{number}")).collect();
+    for key in &filled {
+        ask(world, asked, &["GET", key]).await?;
+    }
+    for key in filled.iter().step_by(2) {
+        ask(world, copy, &["DEL", key]).await.filter(|reply| reply == ":0\r\n")?;
+    }
+
+    let era = world.process(primary)?.core.engine().marks().era() + 1000;
+    world.process(primary)?.core.engine().marks().raise(era);
+    if world.dice(0..3) > 0 {
+        cut(world, |from, to| (from, to) == (primary, copy), MS * 100);
+    }
+    ask(world, primary, &["SET", &key, "old", "TAGS", "1", "t"]).await.filter(|reply| reply == OK)?;
+    match world.dice(0..3) {
+        0 => cut(world, |from, to| (from, to) == (asked, primary), MS * 2500),
+        1 => cut(world, |_, to| to == primary, MS * 500),
+        _ => {}
+    }
+    if world.dice(0..4) > 0 {
+        tokio::task::spawn_local(lose_once_copied(world.clone(), primary, copy, key.clone()));
+    }
+    let page = format!("e:page:{name}");
+    let compose = async {
+        sleep(MS * world.dice(0..4) as u32).await;
+        ask(world, copy, &["SET", &page, "old", "TAGSOF", "1", &key]).await
+    };
+    let (invalidated, _) = tokio::join!(ask(world, asked, &["INVALIDATE", "TAG", "t"]), compose);
+    invalidated.filter(|reply| reply == OK)?;
+    world.invalidated.borrow_mut().answered += 1;
+    // A read at the primary would have the entry removed from its copy, too.
+    sleep(MS * 300).await;
+    assert_gone(world, &[key, page]).await;
+
+    for (key, tag) in filled.iter().zip(["other", "t"].iter().cycle()) {
+        ask(world, copy, &["SET", key, "old", "TAGS", "1", tag]).await.filter(|reply| reply == OK)?;
+    }
+    // What is in doubt lives 2 s, by clocks that may run slow.
+    sleep(MS * 2200).await;
+    assert_gone(world, &filled).await;
+    Some(())
+}
+
+/// Kills the primary at the moment when its copy has the key.
+async fn lose_once_copied(world: Rc<World>, primary: usize, copy: usize, key: String) {
+    let slot = slot_of(key.as_bytes()).number();
+    let has_key = |core: &dcache_core::Node| core.engine().lock(slot).peek(0, key.as_bytes(), 0).is_some();
+    let until = now() + MS * 250;
+    while now() < until && !world.process(copy).is_some_and(|process| has_key(&process.core)) {
+        sleep(MS).await;
+    }
+    if now() < CALM_FROM {
+        cut(&world, |from, _| from == primary, MS * 100);
+        world.crash(primary);
+        start_after(&world, primary, MS * world.dice(200..3500) as u32);
+    }
+}
