@@ -60,6 +60,11 @@ const NEWS_BYTES_MAX: usize = 256 << 10;
 /// Writes of news before another client has its turn.
 const NEWS_A_TURN_MAX: usize = 16;
 
+/// How long, and up to how many bytes, replies are gathered while the rest of their pipeline goes from node to node. Otherwise each step
+/// would cost a system call here and one at the client.
+const GATHER_FOR: Duration = Duration::from_millis(5);
+const GATHER_BYTES_MAX: usize = 16 << 10;
+
 /// Serves one client until it leaves, is killed, or passes a bound.
 pub async fn serve(wire: Wire, door: Door, worker: Rc<Worker>) {
     let remote = wire.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
@@ -90,6 +95,7 @@ pub async fn serve(wire: Wire, door: Door, worker: Rc<Worker>) {
         sends_file: false,
         paused_until: None,
         waits: false,
+        gathers_until: None,
         wake: worker.gathered(wake),
         worker,
         nudge,
@@ -123,6 +129,8 @@ struct Connection {
     paused_until: Option<Instant>,
     /// The next request waits for scripts, and a nudge tells when it may go on.
     waits: bool,
+    /// Replies that are ready wait until then for those of later requests.
+    gathers_until: Option<Instant>,
     account: BufferAccount,
     /// When the client last took bytes, or first had any to take; of a meaning while it `is_waiting`.
     progress_at: Instant,
@@ -195,7 +203,8 @@ impl Connection {
                     );
                     return Ok(());
                 }
-                let deadline = unread.into_iter().chain(unconfirmed).chain(waiting).chain(room).min();
+                let deadline =
+                    unread.into_iter().chain(unconfirmed).chain(waiting).chain(room).chain(self.gathers_until).min();
                 let event = poll_fn(|context| self.poll_event(turn, may_read, context));
                 match deadline {
                     None => event.await?,
@@ -377,7 +386,7 @@ impl Connection {
 
     /// Runs all whole requests of `input`; returns how many bytes they were.
     fn process(&mut self, input: &[u8]) -> (usize, Turn) {
-        let mut consumed = 0;
+        let (mut consumed, gathers_until) = (0, self.gathers_until.take());
         loop {
             if self.is_blocked() {
                 return (consumed, Turn::Unblock);
@@ -422,6 +431,7 @@ impl Connection {
                 }
                 Step::BlockedByScript => {
                     self.waits = true;
+                    self.gathers_until = gathers_until.or_else(|| (consumed > 0).then(|| Instant::now() + GATHER_FOR));
                     return (consumed, Turn::Unblock);
                 }
                 Step::Close => return (consumed, Turn::Close),
@@ -460,7 +470,13 @@ impl Connection {
 
     /// Writes ready replies until the socket takes no more.
     fn write(&mut self) -> io::Result<()> {
-        if self.outbox.is_empty() {
+        self.gathers_until.take_if(|until| {
+            self.is_waiting
+                || self.outbox.is_cut
+                || self.outbox.unwritten_bytes() > GATHER_BYTES_MAX
+                || *until <= Instant::now()
+        });
+        if self.outbox.is_empty() || self.gathers_until.is_some() {
             return Ok(());
         }
         let mut progressed = !self.is_waiting;
@@ -511,6 +527,7 @@ impl Connection {
 
     /// The node stops: answers what is open, bounded in time.
     async fn finish(mut self) -> io::Result<()> {
+        self.gathers_until = None;
         let drain = async {
             loop {
                 self.settle();
