@@ -491,7 +491,7 @@ impl Node {
         &self.replication
     }
 
-    pub(crate) fn engine(&self) -> &Engine {
+    pub fn engine(&self) -> &Engine {
         &self.keyspace.engine
     }
 

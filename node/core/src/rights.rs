@@ -75,6 +75,19 @@ struct Keys {
     plain: usize,
 }
 
+/// Patterns that decide alone about requests of one command whose only key is its first argument.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyRules<'a>(Option<&'a Allowed>);
+
+impl KeyRules<'_> {
+    /// False: only [`Rights::check`] can tell.
+    #[inline]
+    pub fn surely_allow(self, key: &[u8]) -> bool {
+        let allows = |keys: &Keys| keys.may_read && keys.may_write && keys.have(key);
+        self.0.is_some_and(|allowed| allowed.rules.has_all_keys || allowed.keys.iter().any(allows))
+    }
+}
+
 /// Why a request is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denied {
@@ -183,6 +196,12 @@ impl Rights {
         Err(reason)
     }
 
+    /// What is left to check for each request of a row of one such command.
+    pub(crate) fn key_rules(&self, command: &Command) -> KeyRules<'_> {
+        let decides = |allowed: &&Allowed| allowed.has_command(command) && allowed.rules.namespaces.is_empty();
+        KeyRules(self.selectors.iter().find(decides).filter(|_| !command.flags.has(Flags::PUBSUB)))
+    }
+
     /// Names of the namespaces that a request about a whole database may tell of, or empty; none: all.
     pub fn namespaces_for(&self, command: &Command, args: Args<'_>) -> Option<Vec<&str>> {
         let allowing = || self.selectors.iter().filter(|allowed| allowed.allows(command, args));
@@ -282,9 +301,12 @@ impl Allowed {
         self.rules.namespaces.is_empty() && (self.rules.has_all_keys || are_all())
     }
 
+    fn has_command(&self, command: &Command) -> bool {
+        self.commands[usize::from(command.id) / 64] & 1 << (command.id % 64) != 0
+    }
+
     fn allows(&self, command: &Command, args: Args<'_>) -> bool {
-        let is_allowed = self.commands[usize::from(command.id) / 64] & 1 << (command.id % 64) != 0;
-        is_allowed || command.flags.has(Flags::NO_AUTH) || self.allows_argument(command, args)
+        self.has_command(command) || command.flags.has(Flags::NO_AUTH) || self.allows_argument(command, args)
     }
 
     fn check(&self, command: &'static Command, args: Args<'_>, scope: Scope<'_>) -> Result<(), Denied> {
@@ -385,7 +407,9 @@ impl Keys {
     #[inline]
     fn have(&self, key: &[u8]) -> bool {
         let (plain, rest) = self.pattern.split_at(self.plain);
-        key.strip_prefix(plain).is_some_and(|tail| rest == b"*" || glob::matches(rest, tail, Case::Sensitive))
+        // Most patterns that do not match differ in their first byte, which spares the call that compares all.
+        plain.first().is_none_or(|first| key.first() == Some(first))
+            && key.strip_prefix(plain).is_some_and(|tail| rest == b"*" || glob::matches(rest, tail, Case::Sensitive))
     }
 }
 

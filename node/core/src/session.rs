@@ -221,7 +221,7 @@ impl Session {
             }
             span.before(self.batch.request(rest).0.command);
             let may_be_plain = !is_watched && stalled.is_none();
-            if may_be_plain && self.run_plain(&common, &mut span, input, &mut consumed, out) {
+            if may_be_plain && self.run_plain(&common, &mut span, input, &mut consumed, out, &mut holds) {
                 span.slow.drain(..).for_each(|slow| note_slow(node, &self.client, slow, input));
                 continue;
             }

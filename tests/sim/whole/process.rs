@@ -320,7 +320,12 @@ impl Process {
         }
     }
 
-    async fn forward(self: &Rc<Self>, world: &Rc<World>, part: Part, within: Duration) -> Result<Vec<u8>, ForwardError> {
+    async fn forward(
+        self: &Rc<Self>,
+        world: &Rc<World>,
+        part: Part,
+        within: Duration,
+    ) -> Result<Vec<u8>, ForwardError> {
         let Some(to) = world.index_of(part.to) else { return Err(ForwardError::Unreachable) };
         if to == self.index {
             return Err(ForwardError::NotOwner);

@@ -60,56 +60,68 @@ impl Request<'_> {
     pub fn begin(&self) -> Result<Begun, WireError> {
         Replication::begin_command();
         let mut begun = Begun::default();
+        if let ([spec], Some(place), Some(key)) = (self.command.keys, self.place, self.args.get(1))
+            && spec.is_first_argument()
+            && place.database == self.database
+        {
+            return self.begin_key(key, place, &mut begun).map(|()| begun);
+        }
         for (index, key) in command::keys_of(self.command, self.args).enumerate() {
             let known = self.place.filter(|place| index == 0 && place.database == self.database);
             let place = known.unwrap_or_else(|| KeyPlace::new(self.node.engine(), self.database, key));
-            let partition = self.view.partition_of(place.slot);
-            if !self.view.is_replicated(partition) {
-                continue;
-            }
-            let namespace = self.view.namespace_of(self.database, key);
-            let kind = self.node.replication().kind(namespace);
-            let is_strong = kind & STRONG != 0;
-            if !is_strong && !self.command.is_write() {
-                // What any copy may answer is never older than that; another node may serve it since the lease ended.
-                let spec = || self.view.namespace(namespace);
-                if kind & (ANY_COPY | MINORITY) == ANY_COPY
-                    && !self.node.has_lease(self.now.saturating_sub(spec().max_staleness()))
-                {
-                    return Err(WireError::NoLease);
-                }
-                if !self.node.replication().is_primary(partition) {
-                    return Err(WireError::NotServing);
-                }
-                match begun.read {
-                    None => begun.read = Some(partition),
-                    Some(_) => begun.more_read.push(partition),
-                }
-                continue;
-            }
-            if kind & MINORITY == 0 && !self.node.has_lease(self.now) && !is_broken(Rule::ServesUnderLease) {
-                return Err(WireError::NoLease);
-            }
-            let term = self.node.replication().serving(partition);
-            if term == 0 {
-                return Err(WireError::NotServing);
-            }
-            if self.command.is_write()
-                && let Some(least) = self.view.namespace(namespace).min_in_sync
-                && self.node.replication().in_sync(partition) < least
-            {
-                return Err(WireError::TooFewCopies);
-            }
-            if is_strong {
-                let is_confirmed = kind & CONFIRM != 0;
-                let key = GuardedKey { partition, term, hash: place.hash, is_confirmed };
-                match begun.first {
-                    None => begun.first = Some(key),
-                    Some(_) => begun.more.push(key),
-                }
-            }
+            self.begin_key(key, place, &mut begun)?;
         }
         Ok(begun)
+    }
+
+    #[inline]
+    fn begin_key(&self, key: &[u8], place: KeyPlace, begun: &mut Begun) -> Result<(), WireError> {
+        let partition = self.view.partition_of(place.slot);
+        if !self.view.is_replicated(partition) {
+            return Ok(());
+        }
+        let namespace = self.view.namespace_of(self.database, key);
+        let kind = self.node.replication().kind(namespace);
+        let is_strong = kind & STRONG != 0;
+        if !is_strong && !self.command.is_write() {
+            // What any copy may answer is never older than that; another node may serve it since the lease ended.
+            let spec = || self.view.namespace(namespace);
+            if kind & (ANY_COPY | MINORITY) == ANY_COPY
+                && !self.node.has_lease(self.now.saturating_sub(spec().max_staleness()))
+            {
+                return Err(WireError::NoLease);
+            }
+            if !self.node.replication().is_primary(partition) {
+                return Err(WireError::NotServing);
+            }
+            match begun.read {
+                None => begun.read = Some(partition),
+                Some(_) => begun.more_read.push(partition),
+            }
+            return Ok(());
+        }
+        if kind & MINORITY == 0 && !self.node.has_lease(self.now) && !is_broken(Rule::ServesUnderLease) {
+            return Err(WireError::NoLease);
+        }
+        let term = self.node.replication().serving(partition);
+        if term == 0 {
+            return Err(WireError::NotServing);
+        }
+        if self.command.is_write()
+            && let Some(least) = self.view.namespace(namespace).min_in_sync
+            && self.node.replication().in_sync(partition) < least
+        {
+            return Err(WireError::TooFewCopies);
+        }
+        if is_strong {
+            let is_confirmed = kind & CONFIRM != 0;
+            let key = GuardedKey { partition, term, hash: place.hash, is_confirmed };
+            match begun.first {
+                None => begun.first = Some(key),
+                Some(_) => begun.more.push(key),
+            }
+        }
+        Ok(())
     }
 
     /// What came of it; its reply is at `range`, or that of an error takes its place: then the holds are to be given where that is.
@@ -152,7 +164,8 @@ impl Request<'_> {
                         end: range.end,
                         is_read: !has_recorded,
                     };
-                    if !holds.contains(&hold) {
+                    // Those of this reply are the last ones.
+                    if !holds.iter().rev().take_while(|known| known.start == hold.start).any(|known| *known == hold) {
                         holds.push(hold);
                     }
                 }

@@ -1,4 +1,4 @@
-//! Plain requests: a command on one key that this node serves, of a client that may do everything and does nothing special. They are most
+//! Plain requests: a command on one key that this node serves, of a client that may run it and does nothing special. They are most
 //! of what clients send, and come in rows of one command; what is the same for a whole row is looked at once. Every other request takes
 //! the general way (`request.rs`), and so does the rest of a row as soon as something is not as usual.
 
@@ -9,6 +9,8 @@ use super::{OUTPUT_BYTES_MAX, Replies, Session};
 use crate::batch::Ahead;
 use crate::command::{Command, Context, Flags, Gateway, Marks, Run};
 use crate::node::Node;
+use crate::replication::hold::Hold;
+use crate::rights::Scope;
 use crate::slow::Bounds;
 use crate::stats::{Outcome, WorkerStats};
 use crate::usage::sampler::WorkerSampler;
@@ -46,6 +48,7 @@ impl Session {
         input: &[u8],
         consumed: &mut usize,
         out: &mut Vec<u8>,
+        holds: &mut Vec<Hold>,
     ) -> bool {
         let Common { node, view, stats, sampler, bounds } = *common;
         let (database, client, state) = (self.state.database, &*self.client, &mut self.state);
@@ -53,8 +56,7 @@ impl Session {
         let (first, _) = self.batch.request(&input[*consumed..]);
         let Some(command) = first.command.filter(|command| command.is_plain()) else { return false };
         let Run::Keys(run) = command.run else { return false };
-        let is_usual = matches!(state.access.limits, Limits::None)
-            && !state.is_special
+        let is_usual = !state.is_special
             && state.replies == Replies::All
             && state.ticket.is_none()
             && !state.has_open_requests()
@@ -63,33 +65,28 @@ impl Session {
             let is_mine = ahead.place.is_some_and(|place| place.database == database && view.is_mine(place.slot));
             is_mine && ahead.command.is_some_and(|next| std::ptr::eq(next, command)) && !queue.has_held_slots()
         };
-        if !is_usual || view.has_copies() || !is_next(first) {
+        if !is_usual || !is_next(first) {
             return false;
         }
+        // A copy of its own, since the commands borrow all of the client's state.
+        let rights = state.access.rights();
+        if matches!(state.access.limits, Limits::Login) {
+            return false;
+        }
+        let key_rules = rights.as_deref().map(|rights| (rights, rights.key_rules(command)));
         client.command.store(u32::from(command.id) + 1, Relaxed);
         let version = state.version;
         loop {
             let (ahead, args) = self.batch.request(&input[*consumed..]);
             let Some(place) = &ahead.place else { return true };
-            let reply_at = out.len();
-            stats.record_partition(view.partition_of(place.slot).index());
-            let mut context = Context {
-                node,
-                view,
-                client: &mut *state,
-                door: self.door,
-                database,
-                now_ms: span.now_ms(),
-                only_reads: command.is_read(),
-                args,
-                first_key: args.get(1).map(|key| (key, place)),
-                reply: Reply::new(&mut *out, version),
-            };
-            let result = run(&mut context.keys());
-            if node.keyspace.events.are_told() {
-                node.after_command(command, args, true);
+            if let Some((rights, rules)) = key_rules
+                && !rules.surely_allow(args.get(1).unwrap_or_default())
+                && rights.check(command, args, Scope::new(view, database)).is_err()
+            {
+                return false;
             }
-            node.after_write(view, self.worker, command, args);
+            let (reply_at, held) = (out.len(), holds.len());
+            let partition = view.partition_of(place.slot);
             let request = || Request {
                 node,
                 view,
@@ -103,17 +100,46 @@ impl Session {
                 now_ms: span.now_ms(),
                 is_told_later: false,
             };
+            let result = if view.has_copies() {
+                if command.is_write() {
+                    state.written.note(partition);
+                }
+                request().run_here(command, state, out, holds)
+            } else {
+                let mut context = Context {
+                    node,
+                    view,
+                    client: &mut *state,
+                    door: self.door,
+                    database,
+                    now_ms: span.now_ms(),
+                    only_reads: command.is_read(),
+                    args,
+                    first_key: args.get(1).map(|key| (key, place)),
+                    reply: Reply::new(&mut *out, version),
+                };
+                let result = run(&mut context.keys());
+                if node.keyspace.events.are_told() {
+                    node.after_command(command, args, true);
+                }
+                result
+            };
+            node.after_write(view, self.worker, command, args);
             let outcome = match result {
                 Ok(()) => Outcome::Answered,
                 Err(error) => {
                     out.truncate(reply_at);
-                    match request().answer_error(command, error, state, out) {
-                        Executed::Answered { outcome, .. } => outcome,
+                    let Executed::Answered { outcome, .. } = request().answer_error(command, error, state, out) else {
                         // Nothing ran. The general way knows how long it may be tried again, and has it until then.
-                        _ => return false,
-                    }
+                        holds.truncate(held);
+                        return false;
+                    };
+                    // The error stands where the reply would.
+                    holds[held..].iter_mut().for_each(|hold| (hold.start, hold.end) = (reply_at, out.len()));
+                    outcome
                 }
             };
+            stats.record_partition(partition.index());
             let at = *consumed..*consumed + ahead.bytes();
             let reply = out.get(reply_at..).unwrap_or_default();
             if at.len() >= bounds.request_bytes || reply.len() >= bounds.reply_bytes {
@@ -123,7 +149,7 @@ impl Session {
                 request().keep_sampled(state, weight, reply);
             }
             *consumed = at.end;
-            span.after(command, outcome, at, 0);
+            span.after(command, outcome, at, holds.len());
             let is_over = out.len() >= OUTPUT_BYTES_MAX || client.is_killed() || client.is_ending();
             if is_over || !span.slow.is_empty() || !self.batch.next_if(is_next) {
                 return true;

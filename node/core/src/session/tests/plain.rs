@@ -49,3 +49,19 @@ fn a_row_of_requests_is_answered_and_counted_as_each_of_them_alone() {
     );
     assert_eq!(answers(&[requests.concat()]), alone);
 }
+
+#[test]
+fn each_request_of_a_row_is_held_against_the_rights_of_its_user() {
+    let cluster = Cluster::new(1);
+    let mut client = cluster.client(0, Door::Gateway);
+    client.ask("ACL SETUSER ana on nopass +get +set ~app:* %R~ro:* %W~wo:* (+incr ~n:*)\r\nAUTH ana x");
+    let denied = "-NOPERM No permissions to access a key|";
+    for (row, replies) in [
+        ("SET app:1 v|SET apx v|SET ro:1 v|SET wo:1 v|SET wo:1 v GET|SET n:1 v", "+OK|!!+OK|!!"),
+        ("GET app:1|GET wo:1|GET ro:1|GET \"\"|GET app:2", "$1|v|!$-1|!$-1|"),
+        ("INCR n:1|INCR app:3|INCR n:1", ":1|!:2|"),
+        ("STRLEN app:1", "-NOPERM User ana has no permissions to run the 'strlen' command|"),
+    ] {
+        assert_eq!(client.ask(&row.replace('|', "\r\n")), replies.replace('!', denied), "{row}");
+    }
+}
