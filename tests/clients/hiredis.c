@@ -1,10 +1,15 @@
 /* hiredis: a gateway through its synchronous calls and its pipelines, and the cluster door, following MOVED as a program on bare
- * hiredis does. hiredis.c CLUSTER GATEWAY */
+ * hiredis does. hiredis.c CLUSTER GATEWAY
+ * Built with -DWITH_TLS it speaks TLS, and trusts the authority that TLS_CA names. */
 #include <hiredis/hiredis.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#ifdef WITH_TLS
+#include <hiredis/hiredis_ssl.h>
+#include <openssl/ssl.h>
+#endif
 
 enum { KEYS = 10000, BATCH = 500, DOORS = 16 };
 
@@ -27,6 +32,15 @@ static redisContext *dial(const char *host, int port) {
         fprintf(stderr, "FAILED hiredis: %s:%d: %s\n", host, port, at ? at->errstr : "no memory");
         exit(1);
     }
+#ifdef WITH_TLS
+    /* The context that hiredis makes by itself checks no names. */
+    SSL_CTX *tls = SSL_CTX_new(TLS_client_method());
+    SSL_CTX_set_verify(tls, SSL_VERIFY_PEER, NULL);
+    check(SSL_CTX_load_verify_locations(tls, getenv("TLS_CA"), NULL), "the authority", port);
+    check(X509_VERIFY_PARAM_set1_ip_asc(SSL_CTX_get0_param(tls), host), "the name", port);
+    check(redisInitiateSSL(at, SSL_new(tls)) == REDIS_OK, at->errstr, port);
+    SSL_CTX_free(tls);
+#endif
     return at;
 }
 

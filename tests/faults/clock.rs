@@ -145,3 +145,28 @@ fn keys_live_as_long_as_they_were_given_on_nodes_whose_clocks_differ() {
         }
     }
 }
+
+#[test]
+fn running_nodes_renew_their_certificates_as_the_months_pass() {
+    let lab = Lab::new(3);
+    let nodes = formed(&lab.home, (0..3).map(|place| start(&lab, place, "+0")).collect(), 1);
+    nodes[0].ok(&lab.home, &["cluster", "secure", "--yes"]);
+    // The second step is past the end of the first certificates.
+    for days in [80, 160] {
+        (0..3).for_each(|place| jump(&lab, place, &format!("+{days}d")));
+        let renewed_end_ms = unix_ms() + (days + 80) * 24 * HOUR_MS;
+        let mut changes = 0;
+        wait_until("all certificates have new dates", || {
+            // Nodes look once a minute, and at each change of the metadata.
+            changes += 1;
+            nodes[0].run(&lab.home, &["config", "set", "acllog-max-len", &(days + changes).to_string()]);
+            let listed =
+                Some(nodes[0].run(&lab.home, &["cert", "list", "-o", "json"])).filter(|list| list.code == 0)?.json();
+            let is_new =
+                |item: &&serde_json::Value| item["certificate"]["expiresUnixMs"].as_i64() > Some(renewed_end_ms);
+            (listed["items"].as_array()?.iter().filter(is_new).count() == 3).then_some(())
+        });
+        wait_until_healthy(&lab.home, &nodes[0]);
+        nodes.iter().for_each(|node| _ = time_to_write(&node.gateway, "s:key"));
+    }
+}

@@ -1,0 +1,158 @@
+#!/usr/bin/env python3
+"""Server CPU of a request in several settings side by side, and what a crowd of new TLS clients costs the others.
+
+    costs.py [--rounds N] [--parts plain,rules,tags,tls,crowd,growth] [--before DCACHE] [--valkey VALKEY_SERVER] PATH_TO_DCACHE
+
+One server thread on one core, redis-benchmark on another; 50 connections, pipeline 16, 100,000 keys of 100 B unless a line says otherwise.
+The cases of a group take turns. Printed are their medians, and the medians of their ratios to the group's first case.
+"""
+
+from __future__ import annotations
+
+import argparse
+import glob
+import os
+import statistics
+import subprocess
+import tempfile
+import time
+from contextlib import ExitStack
+from dataclasses import dataclass
+
+from tags import Client, Server, start
+
+DOORS = "--gateway 127.0.0.1:{port} --control 127.0.0.1:{control} --listen 127.0.0.1:0 --peers 127.0.0.1:0"
+GET, SET = "GET key:__rand_int__", "SET key:__rand_int__ " + "v" * 100
+
+
+@dataclass
+class Case:
+    name: str
+    server: Server
+    words: str
+
+    def load(self, requests: int) -> list[str]:
+        return f"taskset -c 1 redis-benchmark -q -p {self.server.port} -P 16 -r 100000 -n {requests} {self.words}".split()
+
+    def cpu_ns(self) -> int:
+        total = 0
+        for path in glob.glob(f"/proc/{self.server.process.pid}/task/*/schedstat"):
+            with open(path) as file:
+                total += int(file.read().split()[0])
+        return total
+
+    def run(self, requests: int) -> float:
+        """Microseconds of CPU a request."""
+        before = self.cpu_ns()
+        subprocess.run(self.load(requests), check=True, capture_output=True)
+        return (self.cpu_ns() - before) / requests / 1000
+
+
+class Bench(ExitStack):
+    def __init__(self, args: argparse.Namespace) -> None:
+        super().__init__()
+        self.args = args
+
+    def serve(self, command: str) -> Server:
+        server = start(command, self.enter_context(tempfile.TemporaryDirectory()))
+        self.callback(server.process.wait)
+        self.callback(server.process.kill)
+        return server
+
+    def node(self, flags: str = "", program: str | None = None, cores: str = "0") -> Server:
+        return self.serve(f"taskset -c {cores} {program or self.args.dcache} node start {DOORS} --data-dir {{dir}}/d --memory 1GiB {flags}")
+
+    def valkey(self, flags: str = "") -> Server:
+        return self.serve(f"taskset -c 0 {self.args.valkey} --bind 127.0.0.1 --port {{port}} --save '' {flags}")
+
+    def certificate(self) -> str:
+        """A file with a key and its self-signed certificate."""
+        pem = self.enter_context(tempfile.TemporaryDirectory()) + "/node.pem"
+        make = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=node -addext subjectAltName=IP:127.0.0.1"
+        subprocess.run([*make.split(), "-keyout", pem, "-out", pem], check=True, capture_output=True)
+        return pem
+
+    def compare(self, what: str, cases: list[Case], requests: int = 160_000) -> None:
+        for case in cases:
+            case.run(3 * requests)
+        rounds = [[case.run(requests) for case in cases] for _ in range(self.args.rounds)]
+        for at, case in enumerate(cases):
+            cpu, ratio = statistics.median(one[at] for one in rounds), statistics.median(one[at] / one[0] for one in rounds)
+            print(f"{what:<22}{case.name:<28}{cpu:6.2f} us {ratio:6.2f}", flush=True)
+
+    def plain(self) -> None:
+        servers = {"Valkey": self.valkey()} if self.args.valkey else {}
+        servers |= {"before": self.node(program=self.args.before)} if self.args.before else {}
+        servers |= {"dcache": self.node()}
+        for words in (SET, GET, "HSET h:__rand_int__ f v", "ZADD z:__rand_int__ __rand_int__ m"):
+            self.compare(words.split()[0], [Case(name, server, words) for name, server in servers.items()])
+        for words in (SET, GET):
+            self.compare(f"{words[:3]}, no pipeline", [Case(name, server, f"-P 1 {words}") for name, server in servers.items()], 20_000)
+
+    def rules(self) -> None:
+        node = self.node()
+        Client(node.port).ask(*b"ACL SETUSER app on >pw ~app:* ~key:* +@all -@dangerous".split())
+        for words in (SET, GET):
+            self.compare(words[:3], [Case("all rights", node, words), Case("two patterns", node, f"--user app -a pw {words}")])
+
+    def tags(self) -> None:
+        plain, tagged = self.node(), self.node()
+        self.compare("SET", [Case("no tags", plain, SET), Case("two tags", tagged, f"{SET} TAGS 2 home t:__rand_int__")])
+        Client(tagged.port).ask(b"INVALIDATE", b"TAG", b"other")
+        self.compare("GET", [Case("no tags", plain, GET), Case("two tags", tagged, GET)])
+
+    def tls(self) -> None:
+        pem = self.certificate()
+        node = self.node(f"--tls-cert {pem} --tls-key {pem} --tls-mode optional")
+        valkey = self.valkey(f"--tls-port {{control}} --tls-cert-file {pem} --tls-key-file {pem} --tls-auth-clients no")
+        for words in (SET, GET):
+            by_tls = f"--tls --cacert {pem} {words}"
+            self.compare(f"{words[:3]}, TLS", [Case("Valkey", valkey, f"-p {valkey.port + 1} {by_tls}"), Case("dcache", node, by_tls)])
+
+    def crowd(self) -> None:
+        pem = self.certificate()
+        node = self.node(f"--tls-cert {pem} --tls-key {pem} --tls-mode optional", cores="0,1")
+        client = Client(node.port)
+
+        def p99_ms(command: list[str]) -> float:
+            waits: list[float] = []
+            with subprocess.Popen(command, stdout=subprocess.DEVNULL) as meanwhile:
+                while meanwhile.poll() is None:
+                    time.sleep(0.0005)
+                    begun = time.perf_counter()
+                    client.ask(b"GET", b"k")
+                    waits.append((time.perf_counter() - begun) * 1000)
+            return statistics.quantiles(waits, n=100)[98]
+
+        crowd = Case("crowd", node, f"--tls --cacert {pem} -c 1000 -P 1 PING").load(1000)
+        quiet, busy = zip(*((p99_ms(["sleep", "0.5"]), p99_ms(crowd)) for _ in range(self.args.rounds)), strict=True)
+        print(f"p99 of a GET: {statistics.median(quiet):.2f} ms, and {statistics.median(busy):.2f} ms while 1,000 clients connect by TLS")
+
+    def growth(self) -> None:
+        small, large = self.node(), self.node()
+        Case("fill", large, f"-r 1000000 {SET}").run(4_000_000)
+        spaces = {count: self.node() for count in (20, 200)}
+        for count, node in spaces.items():
+            for number in range(count):
+                words = f"namespace set n{number} --prefix key:{number * 1000 // count:010} --endpoint 127.0.0.1:{node.port + 1}"
+                subprocess.run([self.args.dcache, *words.split()], check=True, capture_output=True)
+        for words in (SET, GET):
+            cases = [Case("as above", small, words), Case("1 M keys", large, f"-r 1000000 {words}"), Case("500 connections", small, f"-c 500 {words}")]
+            self.compare(words[:3], cases + [Case(f"{count} namespaces", node, words) for count, node in spaces.items()])
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=11)
+    parser.add_argument("--parts", default="plain,rules,tags,crowd,growth")
+    parser.add_argument("--before", type=os.path.realpath)
+    parser.add_argument("--valkey", help="needed by the part tls")
+    parser.add_argument("dcache", type=os.path.realpath)
+    args = parser.parse_args()
+    for part in args.parts.split(","):
+        with Bench(args) as bench:
+            getattr(bench, part)()
+
+
+if __name__ == "__main__":
+    main()
