@@ -354,7 +354,11 @@ impl Engine {
     /// From now on this decides about a slot's entries. Changes that are under way are made as before.
     pub fn set_role(&self, slot: u16, role: SlotRole) {
         // LOCK: so that no change is half-way between two roles.
-        let _stripe = self.stripes[self.stripe_of(slot)].lock();
+        let mut stripe = self.stripes[self.stripe_of(slot)].lock();
+        if self.watch.role(slot) == SlotRole::Kept && stripe.marks().are_used() {
+            // A copy leaves invalidated entries to its primary, which may be gone before it has dropped them.
+            stripe.sweep_invalid_again();
+        }
         self.watch.set_role(slot, role);
     }
 

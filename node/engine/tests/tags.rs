@@ -349,3 +349,14 @@ fn keys_have_tags_by_their_names_where_rules_say_so() {
     engine.set_named_tags(&[], std::sync::Arc::new(|_, _| Vec::new()));
     assert!(has(&engine, "page:2:a"));
 }
+
+#[test]
+fn a_copy_that_takes_over_sweeps_what_its_primary_left() {
+    let engine = engine();
+    set(&engine, "k", ValueRef::String(b"v"), Some(&["t"]));
+    engine.set_role(slot_of(b"k"), SlotRole::Kept);
+    invalidate(&engine, &[tag("t")], 0);
+    assert_eq!(sweep(&engine, 1), 0);
+    engine.set_role(slot_of(b"k"), SlotRole::Own);
+    assert_eq!(sweep(&engine, 2), 1);
+}

@@ -8,7 +8,7 @@ use super::*;
 use crate::marks::Verdict;
 use crate::tags::Tags;
 
-/// After a pass the next one may begin when so many times as long as it took are over.
+/// After a pass the next one may begin when so many times as long as it took are over, unless it dropped most of what it saw.
 const REST: u64 = 9;
 
 /// How soon the next one begins at most without new marks: old ones of beginnings of keys wait to be forgotten.
@@ -24,12 +24,19 @@ pub(super) struct Pass {
     renews_to: Option<u64>,
     begun_ms: u64,
     ended_ms: u64,
+    /// Entries that it dropped, less those that it found living.
+    gain: i64,
 }
 
 impl Stripe {
     pub fn set_named_tags(&mut self, named: Option<Arc<NamedTags>>) {
         self.named_tags = named;
         // What is there already may have been invalidated before.
+        self.sweep_invalid_again();
+    }
+
+    /// Has another pass follow, although there is no new mark.
+    pub fn sweep_invalid_again(&mut self) {
         self.invalid.puts = u64::MAX;
     }
 
@@ -114,11 +121,11 @@ impl Stripe {
         let rested_ms = now_ms.saturating_sub(self.invalid.ended_ms);
         let is_due = match puts == self.invalid.puts {
             true => self.are_all_marked() && rested_ms >= LOOK_AGAIN_MS,
-            false => rested_ms >= took_ms * REST,
+            false => self.invalid.gain > 0 || rested_ms >= took_ms * REST,
         };
         if is_due {
             let renews_to = self.marks.renews_to();
-            self.invalid = Pass { at: Some((1, 0)), puts, renews_to, begun_ms: now_ms, ended_ms: now_ms };
+            self.invalid = Pass { at: Some((1, 0)), puts, renews_to, begun_ms: now_ms, ended_ms: now_ms, gain: 0 };
         }
         is_due
     }
@@ -165,6 +172,7 @@ impl Stripe {
             }
             let Some((place, word)) = self.tables.find_at(self.local(slot), hash, number, at) else { continue };
             if verdict != Verdict::Dead {
+                self.invalid.gain -= 1;
                 if let Some(era) = self.invalid.renews_to {
                     self.renew(word, era);
                 }
@@ -172,8 +180,12 @@ impl Stripe {
                 // Dropping costs more than looking.
                 looked_at += 3;
                 dropped += 1;
+                self.invalid.gain += 1;
                 self.count_gone(slot, hash, word, Cause::Invalidated);
                 self.remove(slot, &Found { place, word, layout });
+            } else if self.role(slot) != SlotRole::Kept {
+                // The log takes nothing while the slot changes hands.
+                self.sweep_invalid_again();
             }
         }
         let Pass { renews_to, begun_ms, .. } = self.invalid;
