@@ -31,8 +31,8 @@ class Case:
     server: Server
     words: str
 
-    def load(self, requests: int) -> list[str]:
-        return f"taskset -c 1 redis-benchmark -q -p {self.server.port} -P 16 -r 100000 -n {requests} {self.words}".split()
+    def load(self, requests: int, core: int) -> list[str]:
+        return f"taskset -c {core} redis-benchmark -q -p {self.server.port} -P 16 -r 100000 -n {requests} {self.words}".split()
 
     def cpu_ns(self) -> int:
         total = 0
@@ -41,10 +41,10 @@ class Case:
                 total += int(file.read().split()[0])
         return total
 
-    def run(self, requests: int) -> float:
+    def run(self, requests: int, core: int = 1) -> float:
         """Microseconds of CPU a request."""
         before = self.cpu_ns()
-        subprocess.run(self.load(requests), check=True, capture_output=True)
+        subprocess.run(self.load(requests, core), check=True, capture_output=True)
         return (self.cpu_ns() - before) / requests / 1000
 
 
@@ -75,7 +75,7 @@ class Bench(ExitStack):
     def compare(self, what: str, cases: list[Case], requests: int = 160_000) -> None:
         for case in cases:
             case.run(3 * requests)
-        rounds = [[case.run(requests) for case in cases] for _ in range(self.args.rounds)]
+        rounds = [[case.run(requests, self.args.client_core) for case in cases] for _ in range(self.args.rounds)]
         for at, case in enumerate(cases):
             cpu, ratio = statistics.median(one[at] for one in rounds), statistics.median(one[at] / one[0] for one in rounds)
             print(f"{what:<22}{case.name:<28}{cpu:6.2f} us {ratio:6.2f}", flush=True)
@@ -124,7 +124,7 @@ class Bench(ExitStack):
                     waits.append((time.perf_counter() - begun) * 1000)
             return statistics.quantiles(waits, n=100)[98]
 
-        crowd = Case("crowd", node, f"--tls --cacert {pem} -c 1000 -P 1 PING").load(1000)
+        crowd = Case("crowd", node, f"--tls --cacert {pem} -c 1000 -P 1 PING").load(1000, 1)
         quiet, busy = zip(*((p99_ms(["sleep", "0.5"]), p99_ms(crowd)) for _ in range(self.args.rounds)), strict=True)
         print(f"p99 of a GET: {statistics.median(quiet):.2f} ms, and {statistics.median(busy):.2f} ms while 1,000 clients connect by TLS")
 
@@ -145,6 +145,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=11)
     parser.add_argument("--parts", default="plain,rules,tags,crowd,growth")
+    parser.add_argument("--client-core", type=int, default=1, help="0: the server's, which then never sleeps and wakes for a slow client")
     parser.add_argument("--before", type=os.path.realpath)
     parser.add_argument("--valkey", help="needed by the part tls")
     parser.add_argument("dcache", type=os.path.realpath)

@@ -113,6 +113,8 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
     };
     let before = if options.answers_old {
         context.read(&mut guard, key, namespace)
+    } else if matches!(options.condition, Condition::None) && !matches!(options.expiry, Expiry::Keep) {
+        None
     } else {
         guard.peek(context.database, key, context.now_ms)
     };
