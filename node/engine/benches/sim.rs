@@ -4,7 +4,7 @@
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 use dcache_engine::Policy;
-use dcache_engine::sim::{ReplayClock, Report, Trace};
+use dcache_engine::sim::{ReplayClock, Report, Shape, Trace};
 use flate2::bufread::MultiGzDecoder;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
@@ -14,6 +14,8 @@ use std::str::FromStr;
 
 const USAGE: &str = "usage: cargo bench -p dcache-engine --bench sim -- [OPTIONS] FILE...
   FILE                       a trace, time_s,key_id,key_size,value_size,op,ttl_s a line, plain or .gz
+  --shapes SEED,SEED         also generated traces: loops, scans, bursts, phases
+  --shares PART,PART         sizes of the cache, of the footprint; default: 0.001,0.01,0.1,0.25
   --policies NAME,NAME       default: all but none
   --gets                     take sets as gets
   --seed N                   hash keys otherwise
@@ -22,6 +24,8 @@ const USAGE: &str = "usage: cargo bench -p dcache-engine --bench sim -- [OPTIONS
 #[derive(Debug, Default)]
 struct Options {
     files: Vec<PathBuf>,
+    shapes: Vec<u64>,
+    shares: Vec<f64>,
     policies: Vec<Policy>,
     clock: ReplayClock,
     all_get: bool,
@@ -41,12 +45,16 @@ fn main() -> ExitCode {
     println!("{}", report.heading());
     for file in &options.files {
         match read(file, options.all_get) {
-            Ok(trace) => print!("{}", report.add(&name(file), &trace)),
+            Ok(trace) => print!("{}", report.add(&name(file), &trace, &options.shares)),
             Err(error) => {
                 eprintln!("{}: {error}", file.display());
                 return ExitCode::FAILURE;
             }
         }
+    }
+    for (shape, seed) in Shape::ALL.into_iter().flat_map(|shape| options.shapes.iter().map(move |seed| (shape, *seed)))
+    {
+        print!("{}", report.add(&format!("{shape:?}-{seed}"), &shape.trace(seed), &options.shares));
     }
     println!("\n{}", report.summary());
     ExitCode::SUCCESS
@@ -54,7 +62,7 @@ fn main() -> ExitCode {
 
 /// `None` when what was asked for makes no sense.
 fn options() -> Option<Options> {
-    let mut options = Options::default();
+    let mut options = Options { shares: vec![0.001, 0.01, 0.1, 0.25], ..Options::default() };
     let mut arguments = std::env::args().skip(1);
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
@@ -63,10 +71,9 @@ fn options() -> Option<Options> {
             "--gets" => options.all_get = true,
             "--seed" => options.clock.seed = arguments.next()?.parse().ok()?,
             "--requests-per-tick" => options.clock.requests_per_tick = arguments.next()?.parse().ok()?,
-            "--policies" => {
-                let names = arguments.next()?;
-                options.policies = names.split(',').map(Policy::from_str).collect::<Result<_, _>>().ok()?;
-            }
+            "--policies" => options.policies = list(&arguments.next()?)?,
+            "--shapes" => options.shapes = list(&arguments.next()?)?,
+            "--shares" => options.shares = list(&arguments.next()?)?,
             other if other.starts_with('-') => return None,
             file => options.files.push(PathBuf::from(file)),
         }
@@ -74,7 +81,11 @@ fn options() -> Option<Options> {
     if options.policies.is_empty() {
         options.policies = Policy::ALL.into_iter().filter(|policy| *policy != Policy::None).collect();
     }
-    (!options.files.is_empty()).then_some(options)
+    (!options.files.is_empty() || !options.shapes.is_empty()).then_some(options)
+}
+
+fn list<T: FromStr>(text: &str) -> Option<Vec<T>> {
+    text.split(',').map(|word| word.parse().ok()).collect()
 }
 
 fn read(file: &Path, all_get: bool) -> io::Result<Trace> {

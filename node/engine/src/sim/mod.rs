@@ -1,14 +1,16 @@
 //! Policies judged by traces, without a server: the engine's own policies on a store of metadata, and exact references.
 //!
-//! `trace` reads, `exact` holds FIFO, LRU and the optimum, `replay` runs a policy, `report` sets one beside the other. The
+//! `trace` reads, `shapes` generates, `exact` holds FIFO, LRU and the optimum, `replay` runs a policy, `report` sets one beside the other. The
 //! bench `sim` is all of it at the command line. Nothing of this is used by a node.
 
 mod exact;
 mod replay;
 mod report;
+mod shapes;
 mod trace;
 
 pub use exact::{Score, fifo, lru, optimum};
 pub use replay::{Outcome, ReplayClock, replay};
 pub use report::Report;
+pub use shapes::Shape;
 pub use trace::{Op, Request, Trace};

@@ -60,7 +60,7 @@ pub fn replay(trace: &Trace, capacity: u64, policy: Policy, clock: ReplayClock) 
 }
 
 /// splitmix64.
-fn hash(key: u64) -> u64 {
+pub(super) fn hash(key: u64) -> u64 {
     let mut value = (key + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

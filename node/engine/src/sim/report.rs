@@ -8,9 +8,6 @@ use super::trace::Trace;
 use crate::Policy;
 use std::fmt::Write as _;
 
-/// Shares of the footprint, in parts of 1.
-const SHARES: [f64; 4] = [0.001, 0.01, 0.1, 0.25];
-
 /// Objects held and share from which on a cell counts for the gap closed.
 const HELD_MIN: usize = 500;
 const SHARE_MIN: f64 = 0.01;
@@ -44,10 +41,10 @@ impl Report {
         format!("{:<14} {:>5} {:>7} {:>7} {:>7} {:>7} |{names}", "trace", "%", "objects", "lru*", "fifo*", "optimum")
     }
 
-    /// One line for each share.
-    pub fn add(&mut self, name: &str, trace: &Trace) -> String {
+    /// One line for each share of the footprint, in parts of 1.
+    pub fn add(&mut self, name: &str, trace: &Trace, shares: &[f64]) -> String {
         let mut lines = String::new();
-        for share in SHARES {
+        for &share in shares {
             let capacity = (trace.footprint as f64 * share) as u64;
             let exact = lru(trace, capacity);
             let misses = self.policies.iter().map(|policy| replay(trace, capacity, *policy, self.clock).score.ratio());

@@ -1,0 +1,86 @@
+//! Traces made from a seed, each in a shape that real workloads have. The seed also chooses the shape's numbers, so that a policy can be
+//! tuned on some seeds and judged on others.
+
+use super::replay::hash;
+use super::trace::{Op, Request, Trace};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shape {
+    /// Popularity that never changes.
+    Zipf,
+    /// All keys in one order, again and again.
+    Loop,
+    /// Loops of three lengths beside popular keys.
+    Loops,
+    /// Popular keys, and now and then a run of keys that are read once.
+    Scans,
+    /// Each key is asked for in a burst after its birth, and less and less later.
+    Bursts,
+    /// The popular keys are others from time to time.
+    Phases,
+    /// A working set that slides on, evenly asked for.
+    Window,
+    /// As `Bursts`, and values grow with their age.
+    Growing,
+}
+
+impl Shape {
+    pub const ALL: [Shape; 8] = [
+        Shape::Zipf,
+        Shape::Loop,
+        Shape::Loops,
+        Shape::Scans,
+        Shape::Bursts,
+        Shape::Phases,
+        Shape::Window,
+        Shape::Growing,
+    ];
+
+    pub fn trace(self, seed: u64) -> Trace {
+        let mut dice = Dice(hash(seed << 8 | self as u64));
+        let (keys, skew) = (4_000 + dice.below(12_000), 0.6 + 0.35 * dice.fraction());
+        let (rounds, has_sizes) = (10 + dice.below(15), dice.below(2) == 0);
+        let request = |at: u32| {
+            let newest = at / rounds;
+            let key = match self {
+                Shape::Zipf => dice.zipf(keys, skew),
+                Shape::Loop => at % keys,
+                Shape::Loops => match at % 4 {
+                    0 => keys + dice.zipf(keys / 2, skew),
+                    turn => (keys >> turn) + at / 4 % (keys >> turn),
+                },
+                Shape::Scans if at % (4 * keys) > keys * 15 / 4 => keys + at,
+                Shape::Scans => dice.zipf(keys, skew),
+                Shape::Bursts | Shape::Growing => newest - dice.zipf(newest + 1, skew),
+                Shape::Phases => at / (3 * keys) % 3 * keys + dice.zipf(keys / 3, skew),
+                Shape::Window => newest + dice.below(keys / 3),
+            };
+            let bytes = match self {
+                Shape::Growing => 100 << ((newest - key + 1).ilog2() / 4),
+                _ if has_sizes => 64 << (hash(seed << 32 | u64::from(key)) % 6),
+                _ => 1024,
+            };
+            Request { key, bytes, op: Op::Get }
+        };
+        Trace::of((0..keys * rounds).map(request).collect())
+    }
+}
+
+struct Dice(u64);
+
+impl Dice {
+    fn fraction(&mut self) -> f64 {
+        self.0 = hash(self.0 >> 1);
+        (self.0 >> 11) as f64 / (1u64 << 53) as f64
+    }
+
+    fn below(&mut self, bound: u32) -> u32 {
+        (self.fraction() * f64::from(bound)) as u32
+    }
+
+    /// By the inverse of the continuous distribution; `skew` is below 1.
+    fn zipf(&mut self, bound: u32, skew: f64) -> u32 {
+        let mass = f64::from(bound + 1).powf(1.0 - skew) - 1.0;
+        ((1.0 + mass * self.fraction()).powf(1.0 / (1.0 - skew)) as u32).clamp(1, bound) - 1
+    }
+}
