@@ -108,7 +108,7 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
     let since = options.lease.map(|token| guard.lease_era(context.database, key, token));
     let is_valid = match since {
         Some(None) => false,
-        Some(Some(era)) if context.level >= TAGS => tags.as_old_as(era).give(context, &mut guard, key),
+        Some(Some(era)) if context.level >= TAGS => tags.dated(era).give(context, &mut guard, key),
         _ => tags.give(context, &mut guard, key),
     };
     let before = if options.answers_old {

@@ -42,7 +42,7 @@ impl NewTags {
     fn add_part(&mut self, part: Option<(u64, Vec<TagHash>)>) {
         self.lacks_part |= part.is_none();
         if let Some((era, hashes)) = part {
-            *self = std::mem::take(self).as_old_as(era);
+            *self = std::mem::take(self).dated(era);
             self.add(hashes);
         }
     }
@@ -65,7 +65,7 @@ impl NewTags {
         if self.hashes.len() > TAGS_MAX { Err(too_many()) } else { Ok(self) }
     }
 
-    pub fn as_old_as(self, era: u64) -> NewTags {
+    pub fn dated(self, era: u64) -> NewTags {
         NewTags { era: Some(self.era.map_or(era, |known| known.min(era))), ..self }
     }
 
