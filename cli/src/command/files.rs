@@ -278,7 +278,7 @@ mod tests {
     #[test]
     fn units_and_both_spellings_mean_the_same() {
         let plain = "name: c\nrebuild-after: 10 min\nauto-rebalance: true\nnodes: [a:7402, '[::1]:7402']\nnamespaces:\n  - name: s\n    match: {prefix: \"s:\"}\n    memory-max: 256MiB\n    default-ttl: 1h 30m\n    max-ttl: 2w\n    ttl-jitter: 10%\n    grace: 5m\n    lease: 5s\n    ahead: 2s\n    fills: 30s\n    settle: 2s\n    max-staleness: 500ms\n    minority-writes: true\n    persist: 15m\n";
-        let api = "name: c\nrebuild-after-ms: 600000\nautoRebalance: true\nnodes:\n  - peers: a:7402\n  - peers: [::1]:7402\nnamespaces:\n  - name: s\n    match: {prefix: \"s:\"}\n    memoryMaxBytes: 268435456\n    defaultTtlMs: 5400000\n    maxTtlMs: 1209600000\n    ttlJitterPercent: 10\n    graceMs: 300000\n    leaseMs: 5000\n    aheadMs: 2000\n    maxStalenessMs: 500\n    minorityWrites: true\n    persist: 900s\n";
+        let api = "name: c\nrebuild-after-ms: 600000\nautoRebalance: true\nnodes:\n  - peers: a:7402\n  - peers: [::1]:7402\nnamespaces:\n  - name: s\n    match: {prefix: \"s:\"}\n    memoryMaxBytes: 268435456\n    defaultTtlMs: 5400000\n    maxTtlMs: 1209600000\n    ttlJitterPercent: 10\n    graceMs: 300000\n    leaseMs: 5000\n    aheadMs: 2000\n    fillsMs: 30000\n    settleMs: 2000\n    maxStalenessMs: 500\n    minorityWrites: true\n    persist: 900s\n";
         let spec = cluster(plain).unwrap();
         assert_eq!(spec, cluster(api).unwrap());
         assert_eq!((spec.rebuild_after_ms, spec.partitions, spec.copies), (600_000, 1024, 1));
