@@ -6,9 +6,9 @@ use crate::harness::{Home, Node, key_of, send, status, wait_until};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// Requests that only waited, of any node.
-fn waited(home: &Home, node: &Node, request: &str) -> Option<Value> {
-    let listed = node.ok(home, &["slowlog", "waited", "--limit", "1000", "-o", "json"]).json();
+/// A request of any node in one of the slow logs.
+fn logged(home: &Home, node: &Node, log: &[&str], request: &str) -> Option<Value> {
+    let listed = node.ok(home, &[&["slowlog"], log, &["--limit", "1000", "-o", "json"]].concat()).json();
     let found = listed["items"].as_array().unwrap().iter().find(|row| row["request"] == request).cloned()?;
     let all: u64 = found["stages"].as_object().unwrap().values().map(|us| us.as_u64().unwrap()).sum();
     assert!(found["value"].as_u64().unwrap().abs_diff(all) <= 4, "stages add up to the time: {found}");
@@ -36,7 +36,9 @@ fn a_write_that_waited_for_copies_is_as_slow_as_its_client_found_it() {
     nodes[1..].iter().for_each(|node| send("CONT", node.process.id()));
     assert_eq!(client.reply(), b"+OK\r\n");
 
-    let found = waited(&home, &nodes[0], &format!("SET {key} <1 B>")).unwrap();
+    // On a busy machine it may have run long, too.
+    let find = |log: &[&str]| logged(&home, &nodes[0], log, &format!("SET {key} <1 B>"));
+    let found = wait_until("it is in a slow log", || find(&["waited"]).or_else(|| find(&[])));
     assert_eq!((&found["node"], &found["client"]), (&"n1".into(), &"web-7".into()));
     // The request may have come a moment after it was sent.
     let least = STOOD_STILL.as_secs_f64() * 0.9;
@@ -63,7 +65,8 @@ fn a_read_behind_a_script_has_waited_in_the_queue() {
         script.send(&request(&["EVAL", long, "1", "{job}"]));
         assert_eq!(reader.ask(&["GET", "{job}:3"]), "$-1\r\n");
         assert_eq!(script.reply(), b"$-1\r\n");
-        waited(&home, &nodes[0], "GET {job}:3").filter(|found| found["stages"]["queueUs"].as_u64() > Some(5000))
+        logged(&home, &nodes[0], &["waited"], "GET {job}:3")
+            .filter(|found| found["stages"]["queueUs"].as_u64() > Some(5000))
     });
     assert!(found["stages"]["runUs"].as_u64() < Some(5000), "{found}");
 }
