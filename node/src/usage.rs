@@ -4,7 +4,7 @@
 use crate::cluster::Cluster;
 use crate::peer::{Answer, Call};
 use dcache_core::usage::advice::{self, Setting};
-use dcache_core::usage::{self, Question, errors, keys, misses};
+use dcache_core::usage::{self, Question, errors, groups, keys, misses};
 use dcache_protocol::advice::Advice;
 use dcache_protocol::client_errors::ClientErrors;
 use dcache_protocol::control::{ApiError, ErrorCode};
@@ -111,7 +111,7 @@ impl Cluster {
                 UsageBy::Keys | UsageBy::Clients => (Vec::new(), Vec::new()),
             }
         };
-        let ((usage, mut missing), (stored, others)) = join(usage, stored).await;
+        let ((mut usage, mut missing), (mut stored, others)) = join(usage, stored).await;
         missing.extend(others);
         missing.sort();
         missing.dedup();
@@ -120,7 +120,23 @@ impl Cluster {
             let holder = metadata.table.get(PartitionId(partition).index())?.holder()?;
             metadata.nodes.get(&holder).map(|node| node.name.clone())
         };
-        usage::answer(&question, unnamed(usage), unnamed(stored), missing, serving)
+        // Keys are added up by their whole names, and groups by what is shown of these.
+        if question.by == UsageBy::Groups {
+            self.hide(usage.iter_mut().flat_map(|(_, usage)| &mut usage.rows).map(|row| &mut row.name));
+            self.hide(stored.iter_mut().flat_map(|(_, stored)| &mut stored.keys).map(|key| &mut key.name));
+        }
+        let mut answer = usage::answer(&question, unnamed(usage), unnamed(stored), missing, serving);
+        if question.by == UsageBy::Keys {
+            self.hide(answer.items.iter_mut().map(|row| &mut row.name));
+        }
+        answer
+    }
+
+    /// Leaves of keys' names what the setting `key-names` lets operators see.
+    fn hide<'n>(&self, names: impl Iterator<Item = &'n mut String>) {
+        if self.metadata().hides_key_names() {
+            names.for_each(|name| *name = groups::hidden(name));
+        }
     }
 
     async fn counted_misses(self: &Arc<Cluster>) -> Told<NodeMisses> {
@@ -212,6 +228,8 @@ impl Cluster {
         // Those of one namespace are among more of all.
         let of_each = if namespace.is_some() { LIMIT_MAX } else { count };
         let (nodes, missing) = self.ask_all(Call::LargestKeys { count: of_each }, told).await;
-        keys::largest(nodes, missing, count, namespace)
+        let mut largest = keys::largest(nodes, missing, count, namespace);
+        self.hide(largest.items.iter_mut().map(|key| &mut key.name));
+        largest
     }
 }

@@ -232,3 +232,32 @@ fn the_slow_log_is_of_all_nodes_and_has_no_values() {
     let table = nodes[0].ok(&home, &["slowlog", "--node", "n3", "--since", "10m"]);
     assert!(table.text().contains("cart:c") && !table.text().contains("cart:a"), "{table:?}");
 }
+
+#[test]
+fn with_key_names_hidden_no_operator_sees_one() {
+    let home = Home::new();
+    let nodes = cluster(&home);
+    nodes[0].ok(&home, &["config", "set", "key-names=groups", "slowlog-log-slower-than=0"]);
+    for node in &nodes {
+        let is_set = || node.ok(&home, &["config", "get", "key-names", "-o", "json"]).json()["revision"] == 1;
+        wait_until("every node acts on it", || is_set().then_some(()));
+    }
+    let mut client = Wire::connect(&nodes[0].gateway);
+    let traced = std::thread::scope(|scope| {
+        let traced = scope.spawn(|| nodes[1].ok(&home, &["trace", "--group", "user:*", "--for", "2s"]));
+        while !traced.is_finished() {
+            assert_eq!(client.ask(&["MSET", "user:lovelace:cart", "text", "lovelace", "text"]), "+OK\r\n");
+            assert!(client.ask(&["INCR", "user:lovelace:cart"]).starts_with("-ERR"));
+        }
+        traced.join().unwrap()
+    });
+    let mut shown = vec![traced];
+    for words in [&["keys", "hot"][..], &["keys", "big"], &["keys", "groups"], &["slowlog", "--limit", "1000"]] {
+        shown.push(nodes[2].ok(&home, words));
+    }
+    assert!(shown.iter().all(|told| told.text().contains("user:*")), "{shown:?}");
+    for words in [&["doctor"][..], &["stats", "errors"], &["keys", "sample"], &["events"], &["node", "logs"]] {
+        shown.push(nodes[2].run(&home, words));
+    }
+    assert!(!format!("{shown:?}").contains("lovelace"), "{shown:?}");
+}

@@ -11,7 +11,7 @@ use dcache_cluster::metadata::Metadata;
 use dcache_engine::Limit as Block;
 use dcache_keyspace::events::Wanted;
 use dcache_protocol::settings::{
-    AUTO_REBALANCE, GIVE_BACK, REBUILD_AFTER, SNAPSHOT_SCHEDULE, Setting, SettingValues, Settings,
+    AUTO_REBALANCE, GIVE_BACK, KEY_NAMES, REBUILD_AFTER, SNAPSHOT_SCHEDULE, Setting, SettingValues, Settings,
 };
 use dcache_protocol::size::{format_duration_ms, parse_duration_ms, parse_size};
 use dcache_protocol::snapshot::Schedule;
@@ -181,6 +181,9 @@ pub(crate) const ROWS: &[Row] = &[
         "bytes of the longest field or value in such a hash",
         Block::HashBytes,
     ),
+    of_cluster(KEY_NAMES, "groups: operators see user:* in place of a key's name; or plain", |metadata| {
+        if metadata.hides_key_names() { "groups" } else { "plain" }.into()
+    }),
     of_node(
         "latency-monitor-threshold",
         "0",
@@ -310,6 +313,10 @@ impl Row {
                 "off" => "off".into(),
                 _ => typed.parse::<Schedule>()?.to_string(),
             },
+            Kind::Cluster(_) if self.name == KEY_NAMES => match typed.to_ascii_lowercase().as_str() {
+                choice @ ("plain" | "groups") => choice.into(),
+                _ => return Err("it is plain or groups".into()),
+            },
             Kind::Cluster(_) => match typed.to_ascii_lowercase().as_str() {
                 "yes" | "true" | "on" => "yes".into(),
                 "no" | "false" | "off" => "no".into(),
@@ -432,6 +439,7 @@ impl Row {
             REBUILD_AFTER => format_duration_ms(metadata.rebuild_after_at_first().as_millis() as u64),
             AUTO_REBALANCE => yes(metadata.rebalances_itself_at_first()),
             GIVE_BACK => yes(true),
+            KEY_NAMES => "plain".into(),
             SNAPSHOT_SCHEDULE => "off".into(),
             _ => self.default.into(),
         }
@@ -545,6 +553,7 @@ mod tests {
             ("commandlog-request-larger-than", "2MiB", "2097152"),
             ("rebuild-after", "10 min", "10m"),
             ("give-back", "Off", "no"),
+            ("key-names", "Groups", "groups"),
             (
                 "client-output-buffer-limit",
                 "normal 2mb 0 0",

@@ -138,7 +138,7 @@ impl Node {
                     value: took,
                     stages: Some(stages.shown()),
                     client: client.shown_name(),
-                    request: without_values(&beginnings(args.iter())),
+                    request: without_values(&beginnings(args.iter()), self.view().metadata.hides_key_names()),
                 });
             }
         }

@@ -13,6 +13,9 @@ pub const AUTO_REBALANCE: &str = "auto-rebalance";
 /// Whether a node that comes back takes over again what it served before.
 pub const GIVE_BACK: &str = "give-back";
 
+/// What operators are shown of keys' names: `plain`, or `groups` for their first parts only.
+pub const KEY_NAMES: &str = "key-names";
+
 /// When snapshots are made ([`crate::snapshot::Schedule`]); `off`: only when somebody asks for one.
 pub const SNAPSHOT_SCHEDULE: &str = "snapshot-schedule";
 

@@ -4,7 +4,8 @@
 use super::{ChangeRefused, Metadata};
 use dcache_protocol::control::rebuild_after_default;
 use dcache_protocol::settings::{
-    AUTO_REBALANCE, GIVE_BACK, REBUILD_AFTER, SNAPSHOT_SCHEDULE, SettingChange, SettingValues, SettingsRevision,
+    AUTO_REBALANCE, GIVE_BACK, KEY_NAMES, REBUILD_AFTER, SNAPSHOT_SCHEDULE, SettingChange, SettingValues,
+    SettingsRevision,
 };
 use dcache_protocol::size::parse_duration_ms;
 use dcache_protocol::snapshot::Schedule;
@@ -126,5 +127,10 @@ impl Metadata {
     /// Whether a node that comes back takes over again what it served before.
     pub fn gives_back(&self) -> bool {
         self.settings.get(GIVE_BACK) != Some("no")
+    }
+
+    /// Whether operators see only the first parts of keys' names.
+    pub fn hides_key_names(&self) -> bool {
+        self.settings.get(KEY_NAMES).is_some_and(|text| text != "plain")
     }
 }

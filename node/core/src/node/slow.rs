@@ -6,7 +6,7 @@ use crate::command::{self, Command, Flags};
 use crate::script::Job;
 use crate::slow::{Measured, SlowLogKind, length_of};
 use crate::stages::Stages;
-use crate::usage::name_text;
+use crate::usage::{groups, name_text};
 use dcache_protocol::level::SERVED_TIMES;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::resp::value::encode_request;
@@ -57,7 +57,7 @@ impl Node {
             stages: entry.stages.map(|stages| stages.shown()),
             last_copy: entry.last_copy.and_then(|node| Some(view.node(node)?.name.clone())),
             client: if entry.name.is_empty() { entry.remote.clone() } else { entry.name.clone() },
-            request: without_values(&entry.args),
+            request: without_values(&entry.args, view.metadata.hides_key_names()),
         });
         SlowRequests { items: entries.collect(), missing: Vec::new() }
     }
@@ -86,7 +86,7 @@ impl Node {
 }
 
 /// The command and its keys, and how many bytes its other words have.
-pub(crate) fn without_values(words: &[Vec<u8>]) -> String {
+pub(crate) fn without_values(words: &[Vec<u8>], hides_keys: bool) -> String {
     let mut request = Vec::new();
     encode_request(&words.iter().map(Vec::as_slice).collect::<Vec<_>>(), &mut request);
     let mut parser = Parser::new(Limits::default());
@@ -102,7 +102,8 @@ pub(crate) fn without_values(words: &[Vec<u8>]) -> String {
     for (index, word) in words.iter().enumerate().skip(first) {
         if keys.contains(&index) {
             told.push(' ');
-            told.push_str(&name_text(&word[..word.len().min(KEY_BYTES)]));
+            let key = name_text(&word[..word.len().min(KEY_BYTES)]);
+            told.push_str(&if hides_keys { groups::hidden(&key) } else { key.into() });
         } else {
             bytes += length_of(word);
         }
@@ -119,8 +120,9 @@ mod tests {
 
     #[test]
     fn values_are_left_out() {
-        let told =
-            |words: &[&str]| without_values(&words.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>());
+        let told = |words: &[&str]| {
+            without_values(&words.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>(), false)
+        };
         assert_eq!(told(&["set", "cart:81", "secret", "PX", "600"]), "SET cart:81 <11 B>");
         assert_eq!(told(&["MGET", "a", "b"]), "MGET a b");
         assert_eq!(told(&["config", "get", "*"]), "CONFIG GET <1 B>");

@@ -81,6 +81,12 @@ pub fn groups(names: &[&str]) -> Vec<String> {
     groups
 }
 
+/// What is shown of a name that may be a person's: the word before its first colon. Groups would not do, since a rare name is its own.
+pub fn hidden(name: &str) -> String {
+    let is_word = |word: &&str| word.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'_' || byte == b'-');
+    name.split_once(':').map(|(word, _)| word).filter(is_word).map_or_else(|| "*".into(), |word| format!("{word}:*"))
+}
+
 /// The first part, and what follows it with what stands between.
 fn cut(rest: &str, is_last: bool) -> (&str, &str) {
     match rest.find(BETWEEN).filter(|_| !is_last) {
@@ -125,6 +131,12 @@ mod tests {
         let expected = ["", ":", "by-name/*", "config:flags", "config:limits", "item*", "sess:*", "stats.*.de"];
         let expected = expected.into_iter().chain(["user:*:cart", "user:*:profile", "{user1}:a"]);
         assert_eq!(found, expected.map(String::from).collect());
+    }
+
+    #[test]
+    fn a_hidden_name_keeps_its_first_word_at_most() {
+        let names = ["user:ada:cart", "ada", "ada@example.org:cart", "4711:cart", "{ada}:cart", "rate_limit:10.0.0.1"];
+        assert_eq!(names.map(hidden), ["user:*", "*", "*", "*", "*", "rate_limit:*"]);
     }
 
     #[test]
