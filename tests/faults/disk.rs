@@ -19,10 +19,14 @@ pub struct Disk {
 
 impl Disk {
     pub fn new(lab: &Lab, name: &str) -> Disk {
+        Disk::of_size(lab, name, SIZE)
+    }
+
+    fn of_size(lab: &Lab, name: &str, size: &str) -> Disk {
         let dir = lab.home.path().join(format!("disk-{name}"));
         std::fs::create_dir(&dir).unwrap();
         let mut command = lab.home.program("unshare");
-        let script = format!("mount -t tmpfs -o size={SIZE} none {} && echo ready && exec cat", dir.display());
+        let script = format!("mount -t tmpfs -o size={size} none {} && echo ready && exec cat", dir.display());
         command.args(["--mount", "sh", "-c", &script]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut keeper = Process(command.spawn().unwrap());
         let mut line = String::new();
@@ -157,4 +161,29 @@ fn a_full_disk_leaves_a_gap_in_the_audit_log_and_keeps_nobody_waiting() {
     let lines: Vec<serde_json::Value> = whole.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let gap = lines.iter().find(|line| line["event"] == "gap").unwrap();
     assert!(gap["count"].as_u64().is_some_and(|count| count > 0), "{gap}");
+}
+
+#[test]
+fn a_snapshot_waits_for_room_and_clients_notice_nothing() {
+    let lab = Lab::new(1);
+    // Each of 1,024 partitions takes a page at least.
+    let disk = Disk::of_size(&lab, "snapshots", "16m");
+    let words = disk.words();
+    let node = lab.start_with(0, Path::Direct, &words.iter().map(String::as_str).collect::<Vec<_>>(), &[]);
+    let (mut wire, value) = (Wire::connect(&node.gateway), "v".repeat(30_000));
+    (0..60).for_each(|n| assert_eq!(wire.ask(&["SET", &format!("k{n}"), &value]), "+OK\r\n"));
+    let operation = || node.ok(&lab.home, &["op", "list", "-o", "json"]).json()["items"][0].clone();
+    node.ok(&lab.home, &["snapshot", "create", "--to", &disk.dir.to_string_lossy(), "--rate", "1MiB/s", "--no-wait"]);
+    disk.fill();
+    let why = wait_until("it waits", || operation()["held"].as_str().map(String::from));
+    assert!(why.contains("free") || why.contains("No space"), "{why}");
+    assert_eq!(wire.ask(&["STRLEN", "k7"]), ":30000\r\n");
+    node.ok(&lab.home, &["namespace", "set", "later", "--prefix", "later:"]);
+    disk.free();
+    let folder = wait_until("it goes on", || {
+        let operation = operation();
+        (operation["state"] == "done").then(|| PathBuf::from(operation["snapshot"].as_str().unwrap()))
+    });
+    let folder = disk.path(&folder.file_name().unwrap().to_string_lossy());
+    lab.home.ok(&["snapshot", "verify", &folder.to_string_lossy(), "--deep"]);
 }
