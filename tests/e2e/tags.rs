@@ -2,7 +2,7 @@
 
 use crate::harness::history::{cluster, wait_until_healthy};
 use crate::harness::resp::Wire;
-use crate::harness::{Home, Node, send, wait_until};
+use crate::harness::{Home, Node, send, status, wait_until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
@@ -178,5 +178,30 @@ fn clients_with_a_cache_of_their_own_are_told_of_what_nobody_reads() {
     while !cached.is_empty() {
         let push = String::from_utf8(clients[0].reply()).unwrap();
         cached.retain(|key| !push.lines().any(|line| line == key));
+    }
+}
+
+#[test]
+fn values_that_were_written_after_their_invalidation_outlive_restarts() {
+    let home = Home::new();
+    let mut nodes = cluster(&home);
+    let keys: Vec<String> = (0..300).map(|n| format!("s:{}:{n}", ["again", "once", "page"][n % 3])).collect();
+    let mut wire = Wire::connect(&nodes[0].gateway);
+    for restarted in [1, 2, 1] {
+        assert_eq!(wire.ask(&["INVALIDATE", "TAG", "again"]), OK);
+        assert_eq!(wire.ask(&["INVALIDATE", "PREFIX", "s:page:"]), OK);
+        for key in &keys {
+            assert_eq!(wire.ask(&["SET", key, "v", "TAGS", "1", key.split(':').nth(1).unwrap()]), OK);
+        }
+        send("TERM", nodes[restarted].process.id());
+        nodes[restarted].process.wait();
+        nodes[restarted] = nodes[restarted].again(&home, env!("CARGO_BIN_EXE_dcache").as_ref());
+        nodes[restarted].wait_until_ready();
+        wait_until("it serves most of its share again", || {
+            (status(&home, &nodes[0])["nodes"][restarted]["partitions"].as_u64()? > 250).then_some(())
+        });
+        wait_until_healthy(&home, &nodes[0]);
+        let is_there = |wire: &mut Wire, key: &String| wire.ask(&["EXISTS", key]) == ":1\r\n";
+        wait_until("all keys are there", || keys.iter().all(|key| is_there(&mut wire, key)).then_some(()));
     }
 }

@@ -15,6 +15,7 @@
 //! - A node whose lease had a gap has none until it has the marks of the others: of one that had no gap, or of all there are. What
 //!   nobody knows of costs it the tagged entries it holds; but all nodes of the cluster know everything if their disks have the marks
 //!   (`kept.rs`).
+//! - A new process builds no copies before it has the marks for the first time, so that getting them costs it no living entries.
 
 mod kept;
 mod relay;
@@ -63,6 +64,10 @@ pub(crate) struct MarksStanding {
     is_behind: AtomicBool,
     /// Other nodes may invalidate what this one holds.
     has_others: AtomicBool,
+    /// This process has had the marks of the others, or has served keys: it may hold entries that are from nobody else.
+    has_begun: AtomicBool,
+    /// The highest era of what its disk had at the start.
+    disk_era: AtomicU64,
     /// The disk is told of marks, and this process began with those that it had.
     are_kept: AtomicBool,
     were_kept: AtomicBool,
@@ -110,6 +115,15 @@ impl Node {
         if !has_others {
             self.marks.is_behind.store(false, Release);
         }
+        let me = Some(self.config.member());
+        if !self.marks.has_begun.load(Relaxed) && view.metadata.table.iter().any(|agreed| agreed.primary == me) {
+            self.marks.has_begun.store(true, Release);
+        }
+    }
+
+    /// Whether entries that came now might be ended by the first marks that this process gets.
+    pub(crate) fn awaits_first_marks(&self) -> bool {
+        !self.marks.has_begun.load(Acquire) && self.engine().marks().are_used()
     }
 
     /// Whether marks may be missing here.
@@ -142,6 +156,7 @@ impl Node {
             self.interests.wake();
         } else if !self.is_behind_marks() {
             catching_up.leased_at = view.epoch().0;
+            self.marks.has_begun.store(true, Release);
         }
     }
 
@@ -181,20 +196,25 @@ impl Node {
             // It may not wait for this node yet when something is invalidated.
             return false;
         }
-        if self.engine().marks().merge(&theirs.known, self.unix_ms()).is_err() {
+        let is_kept = |id: NodeId| id == view.me || id == of && theirs.were_kept || catching_up.kept.contains(&id);
+        // Whatever was answered, the disks of those that were up then have it.
+        let is_on_disks = self.has_kept_marks() && view.nodes().iter().all(|node| is_kept(node.id));
+        let is_gap_known = catching_up.is_gap_known
+            || is_on_disks
+            || theirs.knows_from.is_some_and(|from| from <= catching_up.leased_at);
+        let own_era = |subject: &Subject| match subject {
+            // All that has tags ends in a moment.
+            Subject::Tag(_) | Subject::SoftTag(_) if !theirs.is_behind && !is_gap_known => 0,
+            _ if self.marks.has_begun.load(Acquire) => u64::MAX,
+            _ => self.marks.disk_era.load(Relaxed),
+        };
+        if self.engine().marks().merge_over(&theirs.known, own_era, self.unix_ms()).is_err() {
             return false;
         }
+        catching_up.is_gap_known = is_gap_known;
         catching_up.merged.insert(of);
         if theirs.were_kept {
             catching_up.kept.insert(of);
-        }
-        let is_kept = |id: NodeId| id == view.me || catching_up.kept.contains(&id);
-        if self.has_kept_marks() && view.nodes().iter().all(|node| is_kept(node.id)) {
-            // Whatever was answered, the disks of those that were up then have it.
-            catching_up.is_gap_known = true;
-        }
-        if theirs.knows_from.is_some_and(|from| from <= catching_up.leased_at) {
-            catching_up.is_gap_known = true;
         }
         catching_up.knows_from = match (catching_up.knows_from, theirs.knows_from) {
             (Some(mine), Some(theirs)) => Some(mine.min(theirs)),
@@ -220,6 +240,7 @@ impl Node {
             catching_up.knows_from = Some(self.view().epoch().0);
         }
         catching_up.leased_at = self.view().epoch().0;
+        self.marks.has_begun.store(true, Release);
         self.marks.is_behind.store(false, Release);
     }
 

@@ -383,13 +383,19 @@ impl Invalidations {
     /// Takes over what another node has. A mark that is new here ends what is here already: other copies of that are older than the mark,
     /// but of what this node alone has written it may have been ahead of the others.
     pub fn merge(&self, all: &KnownMarks, now_ms: u64) -> Result<(), Full> {
+        self.merge_over(all, |_| u64::MAX, now_ms)
+    }
+
+    /// The same where the caller knows more: `own_era` is the highest era of the entries that a mark has to end here whatever its own era
+    /// is. A mark that is raised without need also ends living entries that other nodes send later.
+    pub fn merge_over(&self, all: &KnownMarks, own_era: impl Fn(&Subject) -> u64, now_ms: u64) -> Result<(), Full> {
         let mut forgetting = self.forgetting.lock();
         let before = self.era();
         self.raise(all.era);
         let mut merged = Ok(());
         for (subject, era) in &all.marks {
             if self.era_of(subject) < *era {
-                let era = if before < *era { *era } else { before + 1 };
+                let era = (*era).max(own_era(subject).min(before) + 1);
                 self.raise(era);
                 merged = merged.and(self.put_one(&forgetting, subject, era, now_ms));
             }

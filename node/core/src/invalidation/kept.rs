@@ -36,6 +36,12 @@ impl Node {
         self.marks.were_kept.load(Acquire)
     }
 
+    /// The disk has keys of this era: marks that are put from now on are newer.
+    pub fn raise_era(&self, era: u64) {
+        self.marks.disk_era.fetch_max(era, Relaxed);
+        self.engine().marks().raise(era);
+    }
+
     /// Takes over what the disk has, at the start and before anything else is known. False: it is of no use.
     pub fn take_kept_marks<'r>(&self, records: impl Iterator<Item = &'r [u8]>) -> bool {
         let (mut all, mut newest) = (KnownMarks::default(), BTreeMap::new());
@@ -49,6 +55,7 @@ impl Node {
         }
         all.marks = newest.into_iter().collect();
         let merged: Result<(), Full> = self.engine().marks().merge(&all, self.unix_ms());
+        self.raise_era(all.era);
         self.marks.were_kept.store(merged.is_ok(), Release);
         merged.is_ok()
     }

@@ -132,11 +132,6 @@ impl Node {
         self.engine().marks().era()
     }
 
-    /// Marks that are put from now on are newer than that.
-    pub fn raise_era(&self, era: u64) {
-        self.engine().marks().raise(era);
-    }
-
     /// Partitions of which this node has all data, whoever serves them.
     pub fn savable(&self) -> Vec<Savable> {
         let view = self.view();

@@ -76,8 +76,11 @@ impl Node {
         })
     }
 
-    /// Whether a message is to be passed over: a full sync begins, and what was here before has not gone.
+    /// Whether a message is to be passed over: a full sync begins, and what was here before has not gone, or the marks have not come.
     pub(super) fn is_too_early(&self, partition: &Partition, body: &Body) -> bool {
+        if self.awaits_first_marks() && partition.awaits_all() {
+            return true;
+        }
         if !matches!(body, Body::Chunk { index: 0, .. }) || !partition.awaits_all() {
             return false;
         }
