@@ -298,6 +298,58 @@ fn a_node_that_restarts_goes_on_from_its_own_files() {
 }
 
 #[test]
+fn a_node_that_is_older_than_the_log_gets_only_what_differs() {
+    let home = Home::new();
+    let mut nodes = trio(&home);
+    nodes[0].ok(&home, &["namespace", "set", "private", "--prefix", "p:", "--persist", "off"]);
+    fill(&nodes[0].gateway, "p:", "v");
+    let value = "v".repeat(2_000);
+    fill(&nodes[0].gateway, "s:", &value);
+    let mut wire = Wire::connect(&nodes[0].gateway);
+    let tagged = |wire: &mut Wire| {
+        (0..100).for_each(|n| assert_eq!(wire.ask(&["SET", &format!("s:t{n}"), "same", "TAGS", "1", "t"]), "+OK\r\n"));
+    };
+    tagged(&mut wire);
+    wait_until_healthy(&home, &nodes[0]);
+    stop(&mut nodes[2]);
+    for n in 0..100 {
+        assert_eq!(wire.ask(&["SET", &format!("s:{n}"), "newer"]), "+OK\r\n");
+        assert_eq!(wire.ask(&["DEL", &format!("s:{}", 100 + n)]), ":1\r\n");
+        assert_eq!(wire.ask(&["EXPIRE", &format!("s:{}", 200 + n), "1000"]), ":1\r\n");
+    }
+    // The same values again, which the mark must not end.
+    assert_eq!(wire.ask(&["INVALIDATE", "TAG", "t"]), "+OK\r\n");
+    tagged(&mut wire);
+    // More than the logs keep.
+    let long = "x".repeat(100_000);
+    for key in (0..1_000).map(|n| format!("passing:{n}")) {
+        assert_eq!((wire.ask(&["SET", &key, &long]), wire.ask(&["DEL", &key])), ("+OK\r\n".into(), ":1\r\n".into()));
+    }
+    nodes[2] = nodes[2].again(&home, binary());
+    nodes[2].wait_until_ready();
+    wait_until_healthy(&home, &nodes[0]);
+    wait_until("most of its copies were compared", || {
+        let shown = nodes[0].run(&home, &["node", "show", "n3", "-o", "json"]).json();
+        let figure = |name: &str| shown["report"]["replication"][name].as_u64();
+        // It holds two thirds of the keys.
+        (figure("compared")? > 30 && figure("syncBytes")? < (KEYS * value.len() / 4) as u64).then_some(())
+    });
+    for killed in 0..2 {
+        kill(&mut nodes[killed..=killed]);
+        assert_eq!(["s:", "p:"].map(|prefix| served(&nodes[2].gateway, prefix)), [KEYS - 100, KEYS]);
+        let mut wire = Wire::connect(&nodes[2].gateway);
+        for n in 0..100 {
+            assert_eq!(wire.ask(&["GET", &format!("s:{n}")]), "$5\r\nnewer\r\n");
+            assert_ne!(wire.ask(&["TTL", &format!("s:{}", 200 + n)]), ":-1\r\n");
+            assert_eq!(wire.ask(&["GET", &format!("s:t{n}")]), "$4\r\nsame\r\n");
+            assert_eq!(wire.ask(&["STRLEN", &format!("s:{}", 300 + n)]), ":2000\r\n");
+        }
+        nodes[killed] = nodes[killed].again(&home, binary());
+        wait_until_healthy(&home, &nodes[killed]);
+    }
+}
+
+#[test]
 fn all_nodes_killed_at_once_go_on_from_their_files_and_strong_namespaces_begin_empty() {
     const VALUE: &str = "of-a-client";
     let home = Home::new();

@@ -343,7 +343,7 @@ impl World {
     fn new_replica(&self, member: Member, file: Option<(u64, Position)>) -> Replica {
         let copies = Configuration::new(self.agreed.copies.clone());
         let mut replica = match file {
-            Some((generation, as_of)) => Replica::returned(member, &copies, generation, as_of),
+            Some((generation, as_of)) => Replica::returned(member, &copies, generation, Some(as_of)),
             None => Replica::new(member, copies, 1),
         };
         replica.limit_in_flight(IN_FLIGHT_BYTES);

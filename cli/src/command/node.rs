@@ -346,6 +346,11 @@ fn print(out: &Output, status: &ClusterStatus, node: &NodeStatus) -> Result<()> 
     facts.extend(moving.map(|operation| ("operation", super::cluster::operation_line(operation))));
     let disk = node.report.as_ref().and_then(|report| report.disk.as_ref());
     facts.extend(disk.map(|disk| ("disk", on_disk(disk))));
+    let syncs = node.report.as_ref().map(|report| &report.replication).filter(|figures| figures.sync_bytes > 0);
+    facts.extend(syncs.map(|figures| {
+        let (compared, copied, bytes) = (figures.compared, figures.copied, format_size(figures.sync_bytes));
+        ("built", format!("{compared} copies compared, {copied} copied whole, {bytes} over the network"))
+    }));
     match &node.report {
         Some(report) => facts.extend([
             ("items", report.items.to_string()),

@@ -152,6 +152,9 @@ struct ReplicationTotals {
     taken_over: u64,
     discarded: u64,
     overflowed: u64,
+    compared: u64,
+    copied: u64,
+    sync_bytes: u64,
     links: Vec<LinkOf>,
     behind: Vec<Copy>,
 }
@@ -190,6 +193,9 @@ impl ReplicationTotals {
             taken_over: sum(|r| r.taken_over),
             discarded: sum(|r| r.discarded),
             overflowed: sum(|r| r.overflowed),
+            compared: sum(|r| r.compared),
+            copied: sum(|r| r.copied),
+            sync_bytes: sum(|r| r.sync_bytes),
             links: reports.iter().flat_map(links).collect(),
             behind: reports.iter().flat_map(behind).collect(),
         }
@@ -437,6 +443,14 @@ fn print_replication(out: &Output, replication: &ReplicationTotals) -> Result<()
         format_count(replication.discarded as f64),
         format_count(replication.overflowed as f64)
     ))?;
+    if replication.sync_bytes > 0 {
+        out.line(&format!(
+            "built       compared {}   copied whole {}   over the network {}",
+            replication.compared,
+            replication.copied,
+            format_size(replication.sync_bytes)
+        ))?;
+    }
     let mut table = Table::new(LINK_COLUMNS);
     for LinkOf { from, lag } in &replication.links {
         table.row(vec![

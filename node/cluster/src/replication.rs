@@ -303,10 +303,11 @@ impl Replica {
     }
 
     /// A copy that was read from a disk, where it was as of an entry of a generation. It goes on by the log if the primary has that entry
-    /// still, and is built anew otherwise.
-    pub fn returned(me: Member, copies: &Configuration, generation: u64, as_of: Position) -> Replica {
+    /// still, and is built anew otherwise. Without an entry it is built anew, and its store is left alone until that begins.
+    pub fn returned(me: Member, copies: &Configuration, generation: u64, as_of: Option<Position>) -> Replica {
         let mut replica = Replica::new(me, copies.clone(), 1);
         replica.configuration.generation = generation;
+        let Some(as_of) = as_of else { return replica };
         replica.data = CopyData::All;
         replica.log.begin(as_of);
         // It may never have been committed.

@@ -22,6 +22,7 @@
 //! Left out: sockets, and when it is decided who serves what (`failover` in `cluster`).
 
 mod apply;
+mod comparing;
 pub mod effect;
 mod figures;
 mod freshness;
@@ -45,6 +46,7 @@ mod wire;
 use crate::clients::Wake;
 use crate::time::Clock;
 use bytes::BytesMut;
+use comparing::Comparing;
 use dcache_cluster::failover::Change as Proposal;
 use dcache_cluster::failover::Member;
 use dcache_cluster::metadata::Metadata;
@@ -158,6 +160,7 @@ pub struct Replication {
     freshness: Freshness,
     taken_over: AtomicU64,
     discarded: AtomicU64,
+    syncs: figures::Syncs,
     log_bounds: LogBounds,
     /// Bytes of all partitions' logs, as of the last step of each.
     log_bytes: AtomicU64,
@@ -270,6 +273,7 @@ struct State {
     room: BytesMut,
     outputs: Vec<Output>,
     tap: Option<Tap>,
+    comparing: Comparing,
 }
 
 impl std::fmt::Debug for State {
@@ -426,6 +430,7 @@ impl Replication {
             freshness: Freshness::default(),
             taken_over: AtomicU64::new(0),
             discarded: AtomicU64::new(0),
+            syncs: figures::Syncs::default(),
             log_bounds: LogBounds::new(memory_bytes),
             log_bytes: AtomicU64::new(0),
         }

@@ -317,6 +317,19 @@ impl Engine {
         keys
     }
 
+    /// Databases and keys of one slot's entries that are `wanted`, expired and invalid ones included. `wanted` runs under a lock.
+    pub fn keys_where(&self, slot: u16, wanted: &dyn Fn(u16, &[u8]) -> bool) -> Vec<(u16, Vec<u8>)> {
+        let stripe = self.stripes[self.stripe_of(slot)].lock();
+        let mut keys = Vec::new();
+        stripe.each(slot, |word| {
+            let seen = Visit::of(&stripe, slot, word);
+            if wanted(seen.database, seen.key) {
+                keys.push((seen.database, seen.key.to_vec()));
+            }
+        });
+        keys
+    }
+
     /// A key of a database that is not expired, chosen by `seed`, which should be random; `None` when there is none. Uniform
     /// over entries, as far as they are in this database and not expired. Costs a look at the counts of a stripe's slots,
     /// and at one slot's entries.

@@ -323,6 +323,14 @@ fn replication_figures(metrics: &mut Metrics, figures: &ReplicationFigures) {
         ("dcache_replication_log_bytes", Gauge, "Log kept for copies.", figures.log_bytes),
         ("dcache_replication_taken_over_total", Counter, "Partitions taken over.", figures.taken_over),
         ("dcache_replication_discarded_total", Counter, "Entries only this node had, discarded.", figures.discarded),
+        (
+            "dcache_replication_compared_total",
+            Counter,
+            "Copies from disk that got only what differed.",
+            figures.compared,
+        ),
+        ("dcache_replication_copied_total", Counter, "Copies that got everything.", figures.copied),
+        ("dcache_replication_sync_bytes_total", Counter, "Bytes sent to build copies here.", figures.sync_bytes),
         ("dcache_replication_overflowed_total", Counter, "Messages sent again for lack of room.", figures.overflowed),
     ];
     others.into_iter().for_each(|(name, kind, help, value)| metrics.one(name, kind, help, value));

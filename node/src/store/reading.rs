@@ -40,7 +40,7 @@ impl Store {
     }
 
     /// Reads partitions that others serve and this node has a copy of, so that it only needs what changed since. Files without some keys of
-    /// a partition are of no use for that.
+    /// a partition cannot go on by the log, and are compared.
     pub(super) fn return_due(&self, metadata: &Metadata) {
         let due: Vec<PartitionId> = self.core.to_return();
         if due.is_empty() {
@@ -54,17 +54,18 @@ impl Store {
         };
         let (begun, next, returned) = (Instant::now(), AtomicUsize::new(0), AtomicUsize::new(0));
         in_parallel(due.len(), || {
-            while let Some(partition) = due.get(next.fetch_add(1, Relaxed)) {
-                let known = files.get(partition).filter(has_all).filter(|known| {
+            while let Some(partition) = due.get(next.fetch_add(1, Relaxed)).filter(|_| self.core.may_return_more()) {
+                let known = files.get(partition).filter(|_| {
                     let mut is_of_use = true;
                     let read = self.folder.read(*partition, |head, frame| {
                         is_of_use = is_of_use && self.core.return_piece(*partition, head.era, frame);
                         self.counts.bytes_read.fetch_add(frame.len() as u64, Relaxed);
                     });
                     self.counts.errors.fetch_add(u64::from(read.is_err()), Relaxed);
-                    known.position.seq > 0 && is_of_use && read.is_ok()
+                    is_of_use && read.is_ok()
                 });
-                self.core.end_returning(*partition, known.map(|known| known.position));
+                let as_of = known.filter(has_all).map(|known| known.position).filter(|position| position.seq > 0);
+                self.core.end_returning(*partition, known.map(|known| known.head.era), as_of);
                 returned.fetch_add(usize::from(known.is_some()), Relaxed);
             }
         });

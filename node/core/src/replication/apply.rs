@@ -4,6 +4,7 @@
 //! Keys are called near before they are needed, of many messages at a time: a copied write would otherwise wait for memory at
 //! each step. Left out: when something is due, which the machines say.
 
+use super::comparing::Inventory;
 use super::staging::Stagings;
 use super::{Partition, Piece, Rest, effect, walk, wire};
 use crate::node::Node;
@@ -175,14 +176,21 @@ pub(super) struct After {
 
 impl Node {
     /// False: there was no room for something.
-    pub(super) fn carry_out(&self, partition: &Partition, changes: Vec<Output>, after: After) -> bool {
+    pub(super) fn carry_out(
+        &self,
+        partition: &Partition,
+        changes: Vec<Output>,
+        after: After,
+        inventory: &mut Option<Inventory>,
+    ) -> bool {
         let view = self.view();
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
         let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };
         applier.stagings.note_term(after.term);
         let mut all_fit = true;
-        let last = changes.len().saturating_sub(1);
-        for (number, change) in changes.into_iter().enumerate() {
+        let mut changes = changes.into_iter().peekable();
+        while let Some(change) = changes.next() {
+            let Some(change) = Inventory::follow(inventory, self.engine(), change, changes.peek()) else { continue };
             match change {
                 Output::Apply(effects) => {
                     let is_told = || effects.iter().any(|effect| effect::addressed(effect).0 == Some(me));
@@ -199,13 +207,9 @@ impl Node {
                 }
                 Output::Clear => {
                     applier.stagings.clear();
-                    self.drop_everything(partition, number == last && !after.has_data);
+                    self.drop_everything(partition, changes.peek().is_none() && !after.has_data);
                 }
-                Output::Load(piece) => {
-                    for told in effect::of_piece(&piece) {
-                        all_fit &= applier.apply(told);
-                    }
-                }
+                Output::Load(piece) => all_fit &= applier.load(&piece, inventory),
                 _ => {}
             }
         }
@@ -320,13 +324,21 @@ impl Node {
                 return;
             }
         }
-        let mut bytes = Vec::new();
         let cursor = piece.cursor.unwrap_or_else(|| Engine::cursor_of(partition.slots.first.number()));
         let end_slot = partition.slots.last.number() + 1;
         let wanted = |namespace| self.replication.is_replicated(namespace);
-        let next = walk::walk(self.engine(), cursor, end_slot, PIECE_BYTES, &wanted, &mut |_, told| {
-            effect::push_to_piece(told, &mut bytes);
+        // LOCK: it is taken out, since the stripes come before the state.
+        let mut comparison = partition.state.lock().comparing.take_for(&piece);
+        let mut bytes = Vec::new();
+        let next = walk::walk(self.engine(), cursor, end_slot, PIECE_BYTES, &wanted, &mut |is_dead, told| {
+            if !comparison.as_mut().is_some_and(|comparison| comparison.keeps(is_dead, told)) {
+                effect::push_to_piece(told, &mut bytes);
+            }
         });
+        if let Some(comparison) = comparison {
+            bytes = comparison.piece(&bytes, next.is_none());
+            partition.state.lock().comparing.comparisons.extend(next.map(|_| comparison));
+        }
         self.note_read(partition, next, bytes.len(), 0);
         self.step(piece.partition, partition, |replica, now, out| {
             replica.send_chunk(now, piece.to, piece.attempt, bytes.into(), next, out);

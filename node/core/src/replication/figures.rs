@@ -12,12 +12,29 @@ use dcache_protocol::{NodeId, PartitionId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// How exactly the age of what is not copied yet is known, and how many moments are remembered a partition.
 const MARK_EVERY: Duration = Duration::from_millis(10);
 const MARKS_MAX: usize = 256;
+
+/// Full syncs that built copies on this node.
+#[derive(Debug, Default)]
+pub(super) struct Syncs {
+    compared: AtomicU64,
+    copied: AtomicU64,
+    /// Of pieces that came and of inventories that went.
+    pub bytes: AtomicU64,
+}
+
+impl Syncs {
+    pub(super) fn count(&self, piece: &[u8], is_last: bool) {
+        self.bytes.fetch_add(piece.len() as u64, Relaxed);
+        let ended = if super::comparing::split(piece).is_some() { &self.compared } else { &self.copied };
+        ended.fetch_add(u64::from(is_last), Relaxed);
+    }
+}
 
 /// Remembers when what is recorded was.
 pub(super) fn mark(marks: &mut VecDeque<(Duration, u64)>, now: Duration, replica: &Replica) {
@@ -57,6 +74,9 @@ impl Node {
             taken_over: replication.taken_over.load(Relaxed),
             discarded: replication.discarded.load(Relaxed),
             overflowed: replication.queues.lost(),
+            compared: replication.syncs.compared.load(Relaxed),
+            copied: replication.syncs.copied.load(Relaxed),
+            sync_bytes: replication.syncs.bytes.load(Relaxed),
             ..ReplicationFigures::default()
         };
         let mut behind = Vec::new();

@@ -1,8 +1,8 @@
 //! Copies that a node had before it started again, and has on its disk: each is read into the store before its machine begins, and then
-//! goes on by the primary's log.
+//! goes on by the primary's log, or is compared with the primary's store (`comparing.rs`).
 //!
 //! ```text
-//!  files are known ─► agreed: others serve the partition ─► pieces ─► a machine with data ─► what the log has since, or a full sync
+//!  files are known ─► agreed: others serve the partition ─► pieces ─► a machine with data ─► what the log has since, or what differs
 //! ```
 //!
 //! No machine begins for such a partition while its file is awaited, so the primary sends it nothing. What was read goes when something
@@ -10,15 +10,20 @@
 //! which files have all keys of a partition, which the host knows.
 
 use super::apply::Applier;
+use super::comparing::Inventory;
 use super::{BACKUP, NOTHING, Partition, Partitions, effect};
 use crate::node::Node;
 use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::replication::{Position, Replica};
 use dcache_engine::Tags;
 use dcache_protocol::PartitionId;
+use dcache_protocol::level::COMPARES;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::time::Duration;
+
+/// Inventories that wait for their primaries take at most one byte in so many of the node's memory.
+const INVENTORY_SHARE: u64 = 64;
 
 /// What is awaited from the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +31,8 @@ pub(super) struct Awaited {
     generation: u64,
     /// The store had no room for all of it.
     is_spoilt: bool,
+    /// Marks that are newer than the file may be forgotten, so only the primary can tell which entries live.
+    lacks_marks: bool,
     /// Who sent something for the copy.
     called_by: Option<Member>,
 }
@@ -35,7 +42,7 @@ impl Partitions {
         for (number, generation) in files {
             if let Some(partition) = self.list.get(number.index()) {
                 *partition.awaited.lock() =
-                    Some(Awaited { generation: *generation, is_spoilt: false, called_by: None });
+                    Some(Awaited { generation: *generation, is_spoilt: false, lacks_marks: false, called_by: None });
             }
         }
     }
@@ -75,6 +82,15 @@ impl Node {
         numbers.filter(is_due).collect()
     }
 
+    /// Whether another file may be read now. Without a lease the marks of others are not here yet, and copies that wait to be compared hold
+    /// memory besides their entries.
+    pub fn may_return_more(&self) -> bool {
+        let partitions = self.replication.partitions.get().into_iter().flat_map(|all| &all.list);
+        let bytes = partitions
+            .filter_map(|partition| partition.state.lock().comparing.inventory.as_ref().map(Inventory::bytes));
+        self.has_lease(self.now()) && bytes.sum::<u64>() <= self.config.memory_bytes / INVENTORY_SHARE
+    }
+
     /// Puts a piece into the store that [`Node::save_on`] told once. False: the rest of the file is of no use.
     pub fn return_piece(&self, number: PartitionId, era: u64, piece: &[u8]) -> bool {
         let (view, Some(partition)) = (self.view(), self.replication.of(number)) else { return false };
@@ -90,30 +106,39 @@ impl Node {
         effect::of_piece(piece).all(|(tags, effect)| {
             let since = marks.since(tags, era);
             let tags = Tags::of_entry(&since);
-            // The primary may have it still.
-            !marks.is_forgotten(tags) && applier.apply((tags, effect))
+            if marks.is_forgotten(tags)
+                && let Some(awaited) = partition.awaited.lock().as_mut()
+            {
+                awaited.lacks_marks = true;
+            }
+            applier.apply((tags, effect))
         })
     }
 
-    /// The copy begins: with what was read, as of an entry, or with nothing.
-    pub fn end_returning(&self, number: PartitionId, as_of: Option<Position>) {
+    /// The copy begins: with what was read from a file of that era, or with nothing. `as_of`: the file had all keys as of this entry.
+    pub fn end_returning(&self, number: PartitionId, era: Option<u64>, as_of: Option<Position>) {
+        let Some(partition) = self.replication.of(number) else { return };
+        let compared = era.filter(|_| self.view().metadata.level >= COMPARES);
+        let inventory = compared.and_then(|era| Inventory::take(self.engine(), partition, self.config.member(), era));
         let configured = self.replication.configured.lock();
-        let (Some(partition), Some(metadata)) = (self.replication.of(number), configured.as_ref()) else { return };
+        let Some(metadata) = configured.as_ref() else { return };
         let agreed = &metadata.table[number.index()];
         {
             let _order = partition.order.lock();
             // None: something else was agreed on, and what was read has gone.
             let Some(awaited) = partition.awaited.lock().take() else { return };
             partition.stagings.lock().clear();
-            match as_of.filter(|_| !awaited.is_spoilt) {
-                Some(as_of) => {
-                    let mut replica = Replica::returned(self.config.member(), agreed, awaited.generation, as_of);
-                    replica.renew(Duration::MAX);
-                    partition.serving.store(0, Release);
-                    partition.state.lock().replica = Some(replica);
-                    self.set_role(partition, BACKUP);
-                }
-                None => self.drop_returned(partition),
+            let as_of = as_of.filter(|_| !awaited.lacks_marks);
+            if awaited.is_spoilt || as_of.is_none() && inventory.is_none() {
+                self.drop_returned(partition);
+            } else {
+                let mut replica = Replica::returned(self.config.member(), agreed, awaited.generation, as_of);
+                replica.renew(Duration::MAX);
+                partition.serving.store(0, Release);
+                let mut state = partition.state.lock();
+                (state.replica, state.comparing.inventory) = (Some(replica), inventory);
+                drop(state);
+                self.set_role(partition, BACKUP);
             }
         }
         self.configure_copy(number, partition, agreed, &metadata.registry());

@@ -8,7 +8,7 @@
 //! The machine sends again what it is not answered, so a piece that is passed over is one that the network lost. Left out: slots that
 //! this node gives up altogether (`upkeep.rs`).
 
-use super::Partition;
+use super::{Partition, comparing};
 use crate::node::Node;
 use dcache_cluster::replication::{Body, Replica};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -81,7 +81,8 @@ impl Node {
         if self.awaits_first_marks() && partition.awaits_all() {
             return true;
         }
-        if !matches!(body, Body::Chunk { index: 0, .. }) || !partition.awaits_all() {
+        let is_first = matches!(body, Body::Chunk { index: 0, state, .. } if comparing::split(state).is_none());
+        if !is_first || !partition.awaits_all() {
             return false;
         }
         if !partition.drops_all() && self.has_many(partition) {

@@ -2,6 +2,7 @@
 //! partitions, takes what other nodes send, hands over, and gives up what it holds no more.
 
 use super::apply::{After, Applier};
+use super::comparing::{Comparing, Comparison, Inventory};
 use super::effect::Effect;
 use super::wire::{self, OfAll};
 use super::{
@@ -153,6 +154,7 @@ impl Node {
         if let Some(replica) = state.replica.take() {
             state.ended = (replica.configuration().term, replica.commit().max(replica.last().seq));
         }
+        state.comparing = Comparing::default();
         self.replication.trim(partition, None);
         partition.in_sync.store(1, Relaxed);
         partition.addressee.store(0, Release);
@@ -169,6 +171,7 @@ impl Node {
         let mut state = partition.state.lock();
         partition.serving.store(0, Release);
         if state.replica.take().is_some() {
+            state.comparing = Comparing::default();
             self.replication.trim(partition, None);
             partition.fresh_at.store(0, Relaxed);
             std::mem::take(&mut state.waiters).into_iter().for_each(|(_, wake)| wake());
@@ -200,10 +203,10 @@ impl Node {
     ) -> Option<R> {
         let _order = partition.order.lock();
         let mut state = partition.state.lock();
-        let State { replica, waiters, ended, outputs, marks, awaited_level, tap, .. } = &mut *state;
+        let State { replica, waiters, ended, outputs, marks, awaited_level, tap, comparing, .. } = &mut *state;
         let replica = replica.as_mut()?;
         let before = (replica.configuration().term, replica.is_primary(), replica.commit());
-        let discarded = replica.discarded();
+        let (discarded, was_lossy) = (replica.discarded(), replica.is_lossy());
         let result = step(replica, self.now(), outputs);
         self.replication.discarded.fetch_add(replica.discarded() - discarded, Relaxed);
         let term = replica.configuration().term;
@@ -232,6 +235,8 @@ impl Node {
         } else if replica.commit() != before.2 {
             wake_committed(waiters, replica.commit());
         }
+        comparing.inventory.take_if(|_| replica.configuration().in_sync.contains(&self.config.member()));
+        comparing.tend(&self.replication, number, replica, outputs);
         let mut changes = Vec::new();
         self.replication.hand_out(number, outputs, |output| changes.push(output));
         for change in &changes {
@@ -258,6 +263,9 @@ impl Node {
             return Some(result);
         }
         partition.is_applying.store(true, Relaxed);
+        let mut inventory = comparing.inventory.take();
+        // The machine takes the store for emptied, but what it lost stays in the inventory.
+        let keeps_loss = was_lossy && inventory.is_some() && changes.iter().any(Inventory::is_needed_by);
         drop(state);
         if is_new_role && role == BACKUP {
             self.set_role(partition, BACKUP);
@@ -269,7 +277,7 @@ impl Node {
                 .iter()
                 .filter_map(|change| if let Output::Apply(effects) = change { Some(effects) } else { None });
             let clears = applied.flatten().any(|effect| super::effect::is_clear(effect));
-            lossy = !self.carry_out(partition, changes, after);
+            lossy = !self.carry_out(partition, changes, after, &mut inventory) || keeps_loss;
             if clears {
                 // A file may have been written since the entry came.
                 self.replication.void(Some(number));
@@ -285,6 +293,7 @@ impl Node {
         }
         let mut state = partition.state.lock();
         partition.is_applying.store(false, Relaxed);
+        state.comparing.inventory = inventory;
         if let Some(replica) = state.replica.as_mut() {
             match lossy {
                 true => replica.note_lossy(),
@@ -303,10 +312,13 @@ impl Node {
             match wire::decode_of_all(frame) {
                 Some(OfAll::Ask { asked_at }) => self.tell_how_fresh(from, asked_at),
                 Some(OfAll::Levels { asked_at, levels }) => self.hear_how_fresh(from, asked_at, &levels),
-                None => return false,
+                None => return self.receive_inventory(from, frame),
             }
             return true;
         };
+        if let Body::Chunk { state, end, .. } = &message.body {
+            self.replication.syncs.count(state, end.is_some());
+        }
         match &message.body {
             // Before it is acknowledged: then the flush is answered.
             Body::Append { entries, .. } => {
@@ -316,13 +328,26 @@ impl Node {
             Body::Chunk { end: Some(_), .. } => self.replication.void(Some(number)),
             _ => {}
         }
-        let partition = self.replication.of(number).filter(|partition| !self.is_too_early(partition, &message.body));
-        let Some(partition) = partition else { return true };
+        let is_wanted =
+            |partition: &&Partition| partition.admits(&message.body) && !self.is_too_early(partition, &message.body);
+        let Some(partition) = self.replication.of(number).filter(is_wanted) else { return true };
         let committed = partition.committed.load(Relaxed);
         if self.step(number, partition, |replica, now, out| replica.receive(now, message, out)).is_none() {
             partition.note_call(from);
         } else if partition.committed.load(Relaxed) > committed {
             partition.committed_by.store(from.node.0, Relaxed);
+        }
+        true
+    }
+
+    fn receive_inventory(&self, from: Member, frame: &[u8]) -> bool {
+        let Some((number, era, fingerprints)) = wire::decode_inventory(frame) else { return false };
+        if let Some(partition) = self.replication.of(number) {
+            let State { replica, comparing, .. } = &mut *partition.state.lock();
+            comparing.comparisons.retain(|known| known.learner.node != from.node);
+            if replica.as_ref().is_some_and(Replica::is_primary) {
+                comparing.comparisons.push(Comparison::new(from, era, fingerprints));
+            }
         }
         true
     }

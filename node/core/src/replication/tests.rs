@@ -3,11 +3,13 @@
 //! meanwhile.
 
 use super::apply::Applier;
+use super::comparing::{Comparison, Inventory};
 use super::effect::{Effect, decode_tagged, put_tags};
 use super::{Partition, walk};
 use crate::node::Node;
-use crate::tests::fixture::{metadata, node};
+use crate::tests::fixture::{member, metadata, node};
 use crate::view::View;
+use dcache_cluster::replication::Output;
 use dcache_engine::{
     Change, Config, Edit, Engine, Journal, Keep, Kind, NamespaceId, Op, Precision, SlotRole, Spliced, StreamId,
     Subject, TagHash, Tags, ValueRef, charge,
@@ -90,17 +92,26 @@ impl Target {
     }
 
     fn hear(&self, told: (Tags<'_>, Effect<'_>)) -> bool {
+        self.with_applier(|applier| applier.apply(told))
+    }
+
+    fn with_applier(&self, run: impl FnOnce(&mut Applier<'_>) -> bool) -> bool {
         let view: &View = &self.node.view();
-        let stagings = self.partition.stagings.lock();
-        Applier {
-            engine: &self.engine,
-            view,
-            now_ms: 0,
-            partition: &self.partition,
-            stagings,
-            me: dcache_protocol::NodeId(1),
+        let (engine, partition, stagings) = (&self.engine, &self.partition, self.partition.stagings.lock());
+        run(&mut Applier { engine, view, now_ms: 0, partition, stagings, me: dcache_protocol::NodeId(1) })
+    }
+
+    /// What a machine asks of the store, as a node carries it out.
+    fn carry_out(&self, changes: Vec<Output>, inventory: &mut Option<Inventory>) {
+        for (change, next) in changes.iter().zip(changes.iter().skip(1).map(Some).chain([None])) {
+            match Inventory::follow(inventory, &self.engine, change.clone(), next) {
+                Some(Output::Apply(effects)) => {
+                    effects.iter().for_each(|effect| assert!(self.hear(decode_tagged(effect).expect("was encoded"))));
+                }
+                Some(Output::Load(piece)) => assert!(self.with_applier(|applier| applier.load(&piece, inventory))),
+                other => assert_eq!(other, None),
+            }
         }
-        .apply(told)
     }
 
     /// Bytes from `offset` on of a value of ten.
@@ -497,40 +508,90 @@ fn a_walk_that_is_part_of_the_log_brings_what_the_source_has() {
     assert!(evicted > 100, "{evicted}");
 }
 
+/// A full sync while the source lives on; with an inventory, of that era, it leaves out what the target has. Returns how often it did.
+fn sync(source: &mut Source, target: &Target, inventory: Option<(Inventory, u64)>) -> usize {
+    let mut comparison =
+        inventory.as_ref().map(|(inventory, era)| Comparison::new(member(1), *era, inventory.fingerprints.clone()));
+    let mut inventory = inventory.map(|(inventory, _)| inventory);
+    let (mut applied, mut kept) = (source.log.len(), 0);
+    let mut pieces: Vec<(usize, Vec<u8>)> = Vec::new();
+    let mut cursor = Some(Engine::cursor_of(0));
+    let mut first = Vec::from_iter(inventory.is_some().then_some(Output::Clear));
+    let entries = |source: &Source, applied: &mut usize, to: usize| {
+        let effects = source.log.0.lock()[*applied..to.max(*applied)].to_vec();
+        *applied = to.max(*applied);
+        vec![Output::Apply(effects.into_iter().map(Into::into).collect())]
+    };
+    // Pieces are on their way for a while, and so is the log; none is loaded that is older than what is applied.
+    while cursor.is_some() || !pieces.is_empty() {
+        if let Some(at) = cursor.filter(|_| pieces.len() < 4) {
+            let (mut piece, as_of) = (Vec::new(), source.log.len());
+            cursor = walk::in_parts_of(PART, &source.engine, (at, SLOTS), 1000, &|_| true, &mut |is_dead, told| {
+                match comparison.as_mut().is_some_and(|comparison| comparison.keeps(is_dead, told)) {
+                    true => kept += 1,
+                    false => super::effect::push_to_piece(told, &mut piece),
+                }
+            });
+            let steps = source.random.below(3);
+            source.live_for(steps);
+            let compared = comparison.as_ref().map(|comparison| comparison.piece(&piece, cursor.is_none()));
+            pieces.push((as_of, compared.unwrap_or(piece)));
+        }
+        if first.is_empty() {
+            let oldest = pieces.first().map_or(applied, |(as_of, _)| *as_of);
+            let to = applied + source.random.below((oldest.saturating_sub(applied) + 1) as u64) as usize;
+            target.carry_out(entries(source, &mut applied, to), &mut inventory);
+        }
+        if !pieces.is_empty() && (cursor.is_none() || source.random.below(2) == 0) {
+            first.push(Output::Load(pieces.remove(0).1.into()));
+            target.carry_out(std::mem::take(&mut first), &mut inventory);
+        }
+    }
+    target.carry_out(entries(source, &mut applied, source.log.len()), &mut inventory);
+    kept
+}
+
 #[test]
 fn a_full_sync_and_the_log_from_its_start_bring_what_the_source_has() {
     for seed in 0..60 {
         let mut source = Source::new(seed);
         source.live_for(300);
         let target = Target::new(64 << 20);
-        let mut applied = source.log.len();
-        let mut pieces: Vec<(usize, Vec<u8>)> = Vec::new();
-        let mut cursor = Some(Engine::cursor_of(0));
-        // Pieces are on their way for a while, and so is the log; none is loaded that is older than what is applied.
-        let apply_to = |target: &Target, source: &Source, applied: &mut usize, to: usize| {
-            let effects = source.log.0.lock()[*applied..to.max(*applied)].to_vec();
-            *applied = to.max(*applied);
-            for effect in effects {
-                assert!(target.hear(decode_tagged(&effect).expect("encoded above")));
-            }
-        };
-        while cursor.is_some() || !pieces.is_empty() {
-            if let Some(at) = cursor.filter(|_| pieces.len() < 4) {
-                let (mut piece, as_of) = (Vec::new(), source.log.len());
-                cursor = source.step(at, 1000, &mut |told| super::effect::push_to_piece(told, &mut piece));
-                let steps = source.random.below(3);
-                source.live_for(steps);
-                pieces.push((as_of, piece));
-            }
-            let oldest = pieces.first().map_or(applied, |(as_of, _)| *as_of);
-            let to = applied + source.random.below((oldest.saturating_sub(applied) + 1) as u64) as usize;
-            apply_to(&target, &source, &mut applied, to);
-            if !pieces.is_empty() && (cursor.is_none() || source.random.below(2) == 0) {
-                let (_, piece) = pieces.remove(0);
-                super::effect::of_piece(&piece).for_each(|told| assert!(target.hear(told)));
-            }
-        }
-        apply_to(&target, &source, &mut applied, source.log.len());
+        sync(&mut source, &target, None);
         check(&source, &target, seed);
     }
+}
+
+#[test]
+fn a_sync_that_leaves_out_what_an_older_copy_has_brings_what_the_source_has() {
+    let mut kept = 0;
+    for seed in 0..200 {
+        let mut source = Source::new(seed);
+        source.live_for(300);
+        // As from a file.
+        let (target, era) = (Target::new(64 << 20), source.engine.marks().era());
+        walk::walk(
+            &source.engine,
+            Engine::cursor_of(0),
+            SLOTS,
+            usize::MAX,
+            &|_| true,
+            &mut |is_dead, (tags, effect)| {
+                assert!(is_dead || target.hear((Tags::of_entry(&source.engine.marks().since(tags, era)), effect)));
+            },
+        );
+        source.live_for(seed % 8 * 20);
+        let Some(inventory) = Inventory::take(&target.engine, &target.partition, member(1), era) else { continue };
+        kept += sync(&mut source, &target, Some((inventory, era)));
+        target.engine.marks().merge(&source.engine.marks().all(), 0).expect("there is room");
+        let [expected, held] = [&source.engine, &target.engine].map(|engine| {
+            let hashes = |tags: &[u8]| Tags::of_entry(tags).hashes().collect::<Vec<TagHash>>();
+            let without_era = items(engine).into_iter().map(|(id, (value, at, tags))| (id, value, at, hashes(&tags)));
+            without_era.collect::<Vec<_>>()
+        });
+        let differs = expected.iter().zip(&held).find(|(expected, held)| expected != held);
+        assert_eq!(differs.map(|(expected, held)| (&expected.0, &held.0)), None, "seed {seed}");
+        assert_eq!(held.len(), expected.len(), "seed {seed}");
+    }
+    assert!(kept > 1000, "{kept}");
 }

@@ -12,6 +12,12 @@
 //!  append   10     era u64 │ as above
 //! ```
 //!
+//! An inventory (`comparing.rs`) is for the host and not for a machine:
+//!
+//! ```text
+//!  inventory       partition u16 │ 11 │ era u64 │ fingerprints, u64 each
+//! ```
+//!
 //! An append names its sender's era (`dcache_engine::Invalidations`) once there are tags: whoever has acknowledged an entry is not behind the era in
 //! which it was written.
 //!
@@ -25,6 +31,7 @@
 //! Integers are little-endian. Entries of one message follow each other, so only the first one's seq is said, by what is before
 //! it. Who sends is known from the link.
 
+use super::comparing::ENTRIES_MAX;
 use super::freshness::Level;
 use dcache_cluster::failover::Member;
 use dcache_cluster::replication::{Body, EffectBytes, Entry, Message, Position};
@@ -81,6 +88,23 @@ pub fn decode_of_all(bytes: &[u8]) -> Option<OfAll> {
         _ => return None,
     };
     rest.0.is_empty().then_some(message)
+}
+
+pub fn encode_inventory(partition: PartitionId, era: u64, fingerprints: &[u64], out: &mut Vec<u8>) {
+    out.extend_from_slice(&partition.0.to_le_bytes());
+    out.push(INVENTORY);
+    out.extend([era].iter().chain(fingerprints).flat_map(|number| number.to_le_bytes()));
+}
+
+/// The partition, the era and the fingerprints; none: these are not the bytes of an inventory.
+pub fn decode_inventory(bytes: &[u8]) -> Option<(PartitionId, u64, Vec<u64>)> {
+    let mut rest = Rest(bytes);
+    let (partition, [INVENTORY], era) = (u16::from_le_bytes(rest.take()?), rest.take()?, rest.number()?) else {
+        return None;
+    };
+    let (fingerprints @ [_, ..], []) = rest.0.as_chunks::<8>() else { return None };
+    let parse = || fingerprints.iter().copied().map(u64::from_le_bytes).collect();
+    (fingerprints.len() <= ENTRIES_MAX).then(|| (PartitionId(partition), era, parse()))
 }
 
 /// `level`: the cluster's ([`dcache_protocol::level`]); `era`: this node's, if there are tags.
@@ -150,6 +174,7 @@ pub fn encode(partition: PartitionId, message: &Message, level: u16, era: Option
 
 const APPEND: u8 = 1;
 const APPEND_IN_ERA: u8 = 10;
+const INVENTORY: u8 = 11;
 
 /// The era of an append's sender; none: it says none.
 pub fn era_of(bytes: &[u8]) -> Option<u64> {
@@ -339,6 +364,21 @@ mod tests {
         assert!((0..told.len()).all(|length| decode_of_all(&told[..length]).is_none()));
         let from = some()[0].from;
         assert!([&ask, &told].iter().all(|bytes| decode(from, bytes).is_none() && commit_of(bytes).is_none()));
+    }
+
+    #[test]
+    fn an_inventory_reads_back_and_is_bounded() {
+        let encoded = |fingerprints: &[u64]| {
+            let mut bytes = Vec::new();
+            encode_inventory(PartitionId(9), 4, fingerprints, &mut bytes);
+            bytes
+        };
+        let bytes = encoded(&[1, 2, u64::MAX]);
+        assert_eq!(decode_inventory(&bytes), Some((PartitionId(9), 4, vec![1, 2, u64::MAX])));
+        assert!(decode(some()[0].from, &bytes).is_none() && decode_of_all(&bytes).is_none());
+        for wrong in [&bytes[..bytes.len() - 1], &encoded(&[]), &encoded(&vec![0; ENTRIES_MAX + 1])] {
+            assert_eq!(decode_inventory(wrong), None);
+        }
     }
 
     #[test]

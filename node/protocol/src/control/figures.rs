@@ -110,6 +110,11 @@ pub struct ReplicationFigures {
     pub discarded: u64,
     /// Messages to other nodes that found too many waiting; they are sent again.
     pub overflowed: u64,
+    /// Copies on this node that were read from disk and got only what differed, and those that got everything.
+    pub compared: u64,
+    pub copied: u64,
+    /// Bytes that went over the network for both.
+    pub sync_bytes: u64,
     /// Copies of partitions served here that lack something, the furthest behind first, [`CopyLag::MAX`] at most.
     pub behind: Vec<CopyLag>,
 }
