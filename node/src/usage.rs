@@ -14,13 +14,16 @@ use dcache_protocol::trace::{TraceFilter, TracedRequests};
 use dcache_protocol::usage::{
     KeySample, LIMIT_MAX, LargestKeys, ROWS_MAX, SampledKeys, SlowRequest, SlowRequests, StoodOut, Usage, UsageBy,
 };
-use dcache_protocol::{NodeRecord, PartitionId};
+use dcache_protocol::{NodeRecord, NodeState, PartitionId};
 use futures_util::future::{join, join_all};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a node may take: it may have to look at many entries.
 const DEADLINE: Duration = Duration::from_secs(3);
+
+/// The same for a node that the cluster has as down: one that hangs would hold up every answer.
+const DEADLINE_WHEN_DOWN: Duration = Duration::from_millis(250);
 
 /// Answers by node, and the names of those that gave none.
 pub(crate) type Told<T> = (Vec<(String, T)>, Vec<String>);
@@ -96,7 +99,8 @@ impl Cluster {
         if node.level < USAGE {
             return None;
         }
-        self.call(node.id, call, DEADLINE).await.ok()
+        let deadline = if node.state == NodeState::Up { DEADLINE } else { DEADLINE_WHEN_DOWN };
+        self.call(node.id, call, deadline).await.ok()
     }
 
     /// `GET /v1/keys/hot`, `/v1/keys/groups`, `/v1/clients/traffic`.

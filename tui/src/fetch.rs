@@ -12,14 +12,16 @@ use std::time::Duration;
 /// Longest pause between polls that fail.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
+/// A status that is older at the end of its poll is asked for again: it would be shown as live.
+pub(crate) const STATUS_AGE_MAX: Duration = Duration::from_millis(500);
+
 /// Rows that the highest terminal has room for.
 const KEYS_SHOWN: u16 = 60;
 
 /// One poll.
 pub async fn poll(control: Control, wants: Wants, opened: tokio::time::Instant) -> Fetched {
-    let cluster = control.cluster().await;
-    let needs_login = cluster.as_ref().is_err_and(is_refusal);
-    let cluster = cluster.map_err(|error| error.to_string());
+    let mut cluster = control.cluster().await;
+    let answered = tokio::time::Instant::now();
     let partitions = match wants.partitions && cluster.is_ok() {
         true => Some(control.partitions().await.map_err(|error| error.to_string())),
         false => None,
@@ -37,6 +39,11 @@ pub async fn poll(control: Control, wants: Wants, opened: tokio::time::Instant) 
         true => Some(control.advice().await.map_err(|error| error.to_string())),
         false => None,
     };
+    if answered.elapsed() > STATUS_AGE_MAX {
+        cluster = control.cluster().await;
+    }
+    let needs_login = cluster.as_ref().is_err_and(is_refusal);
+    let cluster = cluster.map_err(|error| error.to_string());
     Fetched { at: opened.elapsed(), cluster, needs_login, partitions, log, operations, usage, advice }
 }
 

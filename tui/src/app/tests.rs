@@ -2,6 +2,7 @@
 //! `tests/golden/tui` (rewritten with `UPDATE=1`). Operations and changes of the cluster are in `tests/operations.rs`.
 
 mod operations;
+mod polls;
 mod usage;
 
 use super::*;
