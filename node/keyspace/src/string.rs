@@ -152,6 +152,13 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Whether a SET gives its value tags by their names or by a dump.
+pub fn is_tagged_set(args: Args<'_>) -> bool {
+    args.iter()
+        .skip(SET_OPTIONS)
+        .any(|word| word.eq_ignore_ascii_case(b"tags") || word.eq_ignore_ascii_case(b"tagdump"))
+}
+
 /// Where in a SET the keys behind TAGSOF are; nowhere if it has none, or cannot be read.
 pub fn parts_of_set(args: Args<'_>) -> Range<usize> {
     if !args.iter().skip(SET_OPTIONS).any(|word| word.eq_ignore_ascii_case(b"tagsof")) {

@@ -44,6 +44,8 @@ impl Marks {
     pub const KEEPS_TAGS: Marks = Marks(1 << 16);
     /// `SET … TAGSOF`: of the keys behind the first it needs only the tags.
     pub const TAGS_OF_PARTS: Marks = Marks(1 << 17);
+    /// About the tags of its key, which nodes of the release before do not know.
+    pub const OF_TAGS: Marks = Marks(1 << 18);
 
     pub const fn or(self, other: Marks) -> Marks {
         Marks(self.0 | other.0)

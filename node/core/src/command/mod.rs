@@ -40,6 +40,7 @@ pub use dcache_keyspace::{
 pub(crate) use docs::actual_flags;
 pub use marks::Marks;
 pub use table::COMMANDS;
+pub(crate) use table::needs_tags;
 pub use uses::KeyUses;
 
 use crate::door::Door;

@@ -86,6 +86,12 @@ pub(super) fn form_of(command: &'static Command, args: Args<'_>) -> &'static Com
     if has_forms(command, args.len()) && !string::parts_of_set(args).is_empty() { &SET_TAGSOF } else { command }
 }
 
+/// Whether only nodes that know tags can answer this request.
+pub(crate) fn needs_tags(command: &'static Command, args: Args<'_>) -> bool {
+    let is_marked = command.marks.has(Marks::OF_TAGS) || command.marks.has(Marks::TAGS_OF_PARTS);
+    is_marked || command.id == SET_TAGSOF.id && string::is_tagged_set(args)
+}
+
 const BUCKETS: usize = 512;
 
 /// Longest name that is found by its bytes as one number.

@@ -143,6 +143,11 @@ fn a_cluster_with_a_node_of_an_earlier_release_has_no_tags() {
     assert_eq!(client.say("SET a 1 TAGS 1 t"), refused);
     assert_eq!(client.say("SET a 1"), "+OK\r\n");
     assert_eq!(client.say("TAG ADD a t"), refused);
+    let (there, carried) = (fixture::key_of(1, 3, 0), cluster.carried.get());
+    for request in ["SET _ 1 EX 5 TAGS 1 t", "SET _ 1 TAGSOF 1 _", "TAG ADD _ t", "TAG HAS _ t"] {
+        assert_eq!(client.say(&request.replace('_', &there)), refused);
+    }
+    assert_eq!(cluster.carried.get(), carried, "the other node may not know what it is asked");
     let refused = "-ERR INVALIDATE works once all nodes of the cluster run this release\r\n";
     assert_eq!(client.say("INVALIDATE TAG t"), refused);
     assert_eq!(client.say("GET a"), "$1\r\n1\r\n");

@@ -18,9 +18,9 @@ use crate::route::{self, Route};
 use crate::spans::TracedRequest;
 use crate::stats::{Outcome, WorkerStats};
 use crate::view::{Owner, View};
-use dcache_keyspace::KeyPlace;
+use dcache_keyspace::{KeyPlace, tag};
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::FIGURES;
+use dcache_protocol::level::{FIGURES, TAGS};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::resp::value::encode_request;
@@ -177,6 +177,10 @@ impl Request<'_> {
                     self.stats.record_partition(self.view.partition_of(slot).index());
                 }
                 self.run_here(command, state, out, holds).map(|()| None)
+            }
+            // A node of the release before would answer that it is a syntax error.
+            Route::There(_) if self.view.level() < TAGS && command::needs_tags(command, self.args) => {
+                tag::check_level(self.view.level()).map(|()| None)
             }
             Route::There(node) => Ok(Some(Fanout::whole(self.origin(command, state), node, self.args))),
             Route::Split(merge) => {

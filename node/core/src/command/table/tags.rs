@@ -21,6 +21,7 @@ pub(super) const ROWS: &[Command] = &[
             "Gives a key tags and answers how many it did not have.",
             &[KEY, TAG],
         ),
+        marks: Marks::OF_TAGS,
         ..command("tag|add", -4, Flags::WRITE.or(Flags::DENYOOM), Categories::KEYSPACE, Run::Keys(tag::add))
     },
     Command {
@@ -33,6 +34,7 @@ pub(super) const ROWS: &[Command] = &[
             "Answers the tags of a key as a text for TAGDUMP of SET.",
             &[KEY],
         ),
+        marks: Marks::OF_TAGS,
         ..command("tag|dump", 3, Flags::READONLY, Categories::KEYSPACE, Run::Keys(tag::dump))
     },
     Command {
@@ -45,6 +47,7 @@ pub(super) const ROWS: &[Command] = &[
             "Answers how many of the tags a key has.",
             &[KEY, TAG],
         ),
+        marks: Marks::OF_TAGS,
         ..command("tag|has", -4, Flags::READONLY, Categories::KEYSPACE, Run::Keys(tag::has))
     },
     Command {
@@ -57,6 +60,7 @@ pub(super) const ROWS: &[Command] = &[
             "Takes tags from a key and answers how many it had.",
             &[KEY, TAG],
         ),
+        marks: Marks::OF_TAGS,
         ..command("tag|remove", -4, Flags::WRITE, Categories::KEYSPACE, Run::Keys(tag::remove))
     },
     Command {
