@@ -17,9 +17,9 @@ import random
 import signal
 import statistics
 import subprocess
-import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from multiprocessing.sharedctypes import Synchronized
 
@@ -96,15 +96,15 @@ def readers(cluster: Cluster, keys: int, number: int) -> Iterator[Synchronized[i
 def one_round(cluster: Cluster, keys: int, number: int, what: str, fault: Callable[[], object]) -> float:
     fill(cluster, keys, lambda at: (b"SET", key(at), b"%0100d" % number, b"TAGS", b"1", b"home"))
     wait_until("all copies are in sync", cluster.is_whole)
-    wire, meanwhile = Wire(cluster.nodes[0].gateway), threading.Thread(target=fault)
-    with readers(cluster, keys, number) as ended:
-        meanwhile.start()
+    wire = Wire(cluster.nodes[0].gateway)
+    with readers(cluster, keys, number) as ended, ThreadPoolExecutor() as pool:
+        meanwhile = pool.submit(fault)
         time.sleep(0.1)
         took = timed(cluster, [(b"INVALIDATE", b"TAG", b"home")])
         ended.value, begun = number, time.perf_counter()
         wait_until("the memory is free", lambda: wire.ask([(b"DBSIZE",)]) == [b":0"])
         print(f"{what}: answered in {took:.1f} ms, swept in {time.perf_counter() - begun:.1f} s, ", end="")
-        meanwhile.join()
+        meanwhile.result()
         time.sleep(0.2)
     return took
 
@@ -126,12 +126,12 @@ def faults(cluster: Cluster, keys: int, _rounds: int) -> None:
         time.sleep(3)
         go_on()
 
-    cluster.nodes.append(Node(first.dcache, cluster.home, "n4", MEMORY_MIB))
+    cluster.nodes.append(Node(first.dcache, cluster.home, "n4", MEMORY_MIB, "--join", first.peers))
     kinds: dict[str, Callable[[], None]] = {
         "kill -9": lambda: interrupt(signal.SIGKILL, victim.start),
         "kill -STOP": lambda: interrupt(signal.SIGSTOP, lambda: victim.process.send_signal(signal.SIGCONT)),
         "failover": lambda: operate("failover", "n2"),
-        "add": lambda: operate("add", cluster.nodes[3].peers, "--rate", "2GiB/s"),
+        "add": lambda: operate("add", "n4", "--rate", "2GiB/s"),
         "drain": lambda: operate("drain", "n4", "--rate", "2GiB/s"),
     }
     for number, (what, fault) in enumerate(kinds.items(), 1):

@@ -49,14 +49,14 @@ def wait_until(what: str, is_so: Callable[[], bool], within: float = 120) -> Non
 
 
 class Node:
-    def __init__(self, dcache: str, home: str, name: str, mib: int) -> None:
-        self.dcache, self.home, self.name, self.mib = dcache, home, name, mib
+    def __init__(self, dcache: str, home: str, name: str, mib: int, *flags: str) -> None:
+        self.dcache, self.home, self.name, self.mib, self.flags = dcache, home, name, mib, flags
         self.gateway, self.cluster, self.control, self.peers = free_doors(4)
         self.start()
 
     def start(self) -> None:
         doors = ["--gateway", self.gateway, "--listen", self.cluster, "--control", self.control, "--peers", self.peers]
-        command = [self.dcache, "node", "start", "--name", self.name, "--memory", f"{self.mib}MiB", *doors]
+        command = [self.dcache, "node", "start", "--name", self.name, "--memory", f"{self.mib}MiB", *doors, *self.flags]
         with open(os.path.join(self.home, f"{self.name}.log"), "ab") as log:
             directory = ["--data-dir", os.path.join(self.home, self.name)]
             self.process = subprocess.Popen([*command, *directory], stdout=log, stderr=log)

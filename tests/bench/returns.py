@@ -4,7 +4,8 @@
     returns.py [--mib 256] [--rounds 5] [--parts share,idle] PATH_TO_DCACHE
 
 Three nodes with 1,024 partitions and one further copy. `share`: a client at another node's gateway sends 1,000 requests a second, one in
-ten a write, each timed from when it was due. Its p99 from the node's start until that has its share is held against the p99 before the kill.
+ten a write, each timed from when it was due. Its p99 is told before the kill, while the node's copies are built, and while it takes
+its partitions back.
 """
 
 from __future__ import annotations
@@ -12,36 +13,39 @@ from __future__ import annotations
 import argparse
 import glob
 import json
+import multiprocessing
 import os
 import random
 import statistics
-import threading
 import time
 
 from disk import VALUE_BYTES, fill, key, value
 from restarts import Cluster, Node, Wire, wait_until
 
 
-class Reader(threading.Thread):
+class Reader(multiprocessing.Process):
+    """A process of its own, so that nothing else in this script holds it up."""
+
     def __init__(self, door: str, keys: int) -> None:
         super().__init__(daemon=True)
-        self.wire, self.keys, self.is_over = Wire(door), keys, False
-        self.waits_ms: list[float] = []
+        self.door, self.keys, self.is_over = door, keys, multiprocessing.Event()
+        self.result: multiprocessing.Queue[list[float]] = multiprocessing.Queue()
         self.start()
 
     def run(self) -> None:
-        begun = time.perf_counter()
-        while not self.is_over:
-            due, number = begun + len(self.waits_ms) / 1000, random.randrange(self.keys)
+        wire, waits_ms, begun = Wire(self.door), [], time.perf_counter()
+        while not self.is_over.is_set():
+            due, number = begun + len(waits_ms) / 1000, random.randrange(self.keys)
             time.sleep(max(0, due - time.perf_counter()))
-            reply = self.wire.ask([(b"SET", key(number), value(number)) if random.random() < 0.1 else (b"GET", key(number))])[0]
-            self.waits_ms.append((time.perf_counter() - due) * 1000 if reply in (b"+OK", value(number)) else float("inf"))
+            reply = wire.ask([(b"SET", key(number), value(number)) if random.random() < 0.1 else (b"GET", key(number))])[0]
+            waits_ms.append((time.perf_counter() - due) * 1000 if reply in (b"+OK", value(number)) else float("inf"))
+        self.result.put(waits_ms)
 
     def p99_ms(self) -> float:
         """Ends the reader."""
-        self.is_over = True
-        self.join()
-        return sorted(self.waits_ms)[len(self.waits_ms) * 99 // 100]
+        self.is_over.set()
+        waits_ms = self.result.get()
+        return sorted(waits_ms)[len(waits_ms) * 99 // 100]
 
 
 def served_by(asked: Node, name: str) -> int:
@@ -63,12 +67,15 @@ def share(cluster: Cluster, args: argparse.Namespace) -> None:
         time.sleep(1)
         reader, begun = Reader(first.gateway, keys), time.monotonic()
         victim.start()
+        wait_until("its copies are built", lambda victim=victim: victim.get("/readyz")[0] == 200)
+        built, building, reader = time.monotonic() - begun, reader.p99_ms(), Reader(first.gateway, keys)
         while served_by(first, victim.name) < had and time.monotonic() < begun + 120:
             time.sleep(0.5)
         took, during = time.monotonic() - begun, reader.p99_ms()
         ratios.append(during / before)
-        print(f"{victim.name} serves its {had} again after {took:.1f} s; p99 {before:.2f} ms before, {during:.2f} ms meanwhile", flush=True)
-    print(f"p99 meanwhile: {statistics.median(ratios):.1f} times that of before, at the median")
+        print(f"{victim.name} is ready after {built:.1f} s and serves its {had} after {took:.1f} s; ", end="")
+        print(f"p99 {before:.2f} ms before, {building:.2f} ms until it is ready, {during:.2f} ms from then on", flush=True)
+    print(f"p99 while partitions go back: {statistics.median(ratios):.1f} times that of before, at the median")
 
 
 def cpu_seconds(node: Node) -> float:

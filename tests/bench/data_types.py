@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Memory and CPU of small collections, of servers side by side.
 
-    tests/bench/collections.py [--count N] [--requests N] [--rounds N] [--pin] [--parts memory,cpu] NAME=COMMAND …
+    tests/bench/data_types.py [--count N] [--requests N] [--rounds N] [--pin] [--parts memory,cpu] NAME=COMMAND …
 
 COMMAND starts a server in the foreground; `{port}`, `{dir}` and `{other}` (the first of some more free ports) are filled in.
 Memory is what a fresh process has more in memory after N collections of a shape than before; CPU is the server's own time for
