@@ -15,12 +15,16 @@ use dcache_protocol::{NodeRecord, NodeState, PartitionId};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
 /// Bytes a second that a node writes, where nothing else is asked for.
 const RATE: u64 = 64 << 20;
 
 /// How long a node may take to look whether it can write into a folder.
 const TRY_WITHIN: Duration = Duration::from_secs(5);
+
+/// How long a snapshot is asked for again while partitions change hands.
+const BEGIN_WITHIN: Duration = Duration::from_secs(2);
 
 /// When the schedule is tried again after a snapshot could not begin.
 const AGAIN_AFTER: Duration = Duration::from_secs(300);
@@ -69,7 +73,28 @@ impl Cluster {
             moves: (0..metadata.partitions).map(part).collect(),
             to: Some(folder),
         };
-        self.begin(start, metadata.last_operation).await
+        self.begin_at_any_topology(start, metadata.last_operation).await
+    }
+
+    /// Operations are refused when partitions changed hands since they were planned. A snapshot has no plan that this could spoil.
+    async fn begin_at_any_topology(
+        self: &Arc<Cluster>,
+        start: Start,
+        before: u64,
+    ) -> Result<OperationStatus, ApiError> {
+        let (mut changes, until) = (self.watch_metadata(), Instant::now() + BEGIN_WITHIN);
+        loop {
+            let topology = changes.borrow_and_update().topology;
+            match self.begin(Start { topology, ..start.clone() }, before).await {
+                Err(refused) if refused.code == ErrorCode::Conflict => {
+                    let has_changed = changes.wait_for(|metadata| metadata.topology != topology);
+                    if Instant::now() >= until || !timeout_at(until, has_changed).await.is_ok_and(|seen| seen.is_ok()) {
+                        return Err(refused);
+                    }
+                }
+                begun => return begun,
+            }
+        }
     }
 
     async fn try_folder(self: &Arc<Cluster>, node: &NodeRecord, dir: &str) -> Result<(), ApiError> {
