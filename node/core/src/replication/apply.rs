@@ -258,7 +258,9 @@ impl Node {
     fn may_read(&self, number: PartitionId, to: NodeId) -> bool {
         let is_moving = self.replication.of(number).is_some_and(|partition| partition.is_moving.load(Relaxed));
         let is_open = || !is_moving || self.replication.throttle.is_open(self.now());
-        !self.replication.queues.of(to).is_busy() && is_open()
+        // A node that was away may lack marks that end its entries here, and would not end them there.
+        let has_marks = || !self.engine().marks().are_used() || self.has_lease(self.now());
+        !self.replication.queues.of(to).is_busy() && is_open() && has_marks()
     }
 
     /// Notes how far a walk over a partition's entries is, and what it read for a move.
@@ -299,7 +301,10 @@ impl Node {
         let wanted = |namespace| !self.replication.is_replicated(namespace);
         let next = self.replication.has_uncopied().then(|| {
             let cursor = rest.cursor.unwrap_or_else(|| Engine::cursor_of(first));
-            walk::walk(self.engine(), cursor, end, PIECE_BYTES, &wanted, &mut |_, told| {
+            walk::walk(self.engine(), cursor, end, PIECE_BYTES, &wanted, &mut |is_dead, told| {
+                if is_dead {
+                    return;
+                }
                 bytes += told.1.len_max();
                 let told = self.replication.append(rest.partition, partition, None, Some(rest.to.node), told);
                 is_told &= told.is_some();
@@ -331,7 +336,8 @@ impl Node {
         let mut comparison = partition.state.lock().comparing.take_for(&piece);
         let mut bytes = Vec::new();
         let next = walk::walk(self.engine(), cursor, end_slot, PIECE_BYTES, &wanted, &mut |is_dead, told| {
-            if !comparison.as_mut().is_some_and(|comparison| comparison.keeps(is_dead, told)) {
+            // A dead entry might live there: its era may be above the mark's, if this node was away when that was put.
+            if !is_dead && !comparison.as_mut().is_some_and(|comparison| comparison.keeps(told)) {
                 effect::push_to_piece(told, &mut bytes);
             }
         });

@@ -210,8 +210,8 @@ impl Comparison {
     }
 
     /// Whether the learner has this entry already.
-    pub(super) fn keeps(&mut self, is_dead: bool, told: (Tags<'_>, Effect<'_>)) -> bool {
-        let may_be_kept = !is_dead && told.0.era().is_none_or(|era| era <= self.era);
+    pub(super) fn keeps(&mut self, told: (Tags<'_>, Effect<'_>)) -> bool {
+        let may_be_kept = told.0.era().is_none_or(|era| era <= self.era);
         let fingerprint = may_be_kept.then(|| self.fingerprinter.of(told)).flatten();
         let index = fingerprint.and_then(|fingerprint| self.fingerprints.binary_search(&fingerprint).ok());
         index.inspect(|index| self.kept[index / 8] |= 1 << (index % 8)).is_some()

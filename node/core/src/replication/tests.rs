@@ -527,7 +527,8 @@ fn sync(source: &mut Source, target: &Target, inventory: Option<(Inventory, u64)
         if let Some(at) = cursor.filter(|_| pieces.len() < 4) {
             let (mut piece, as_of) = (Vec::new(), source.log.len());
             cursor = walk::in_parts_of(PART, &source.engine, (at, SLOTS), 1000, &|_| true, &mut |is_dead, told| {
-                match comparison.as_mut().is_some_and(|comparison| comparison.keeps(is_dead, told)) {
+                match !is_dead && comparison.as_mut().is_some_and(|comparison| comparison.keeps(told)) {
+                    _ if is_dead => {}
                     true => kept += 1,
                     false => super::effect::push_to_piece(told, &mut piece),
                 }
