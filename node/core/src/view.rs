@@ -63,7 +63,8 @@ pub struct View {
     owners: Box<[u16]>,
     /// By partition: whether another node could take over.
     replicated: Box<[bool]>,
-    /// By partition: whether this node holds a copy, of several, or reads it from its disk.
+    /// By partition: whether this node holds one of several copies, holds the only one while it is taken for down, or reads it from its
+    /// disk.
     held: Box<[bool]>,
     has_copies: bool,
     /// Partitions this node has lately handed over, and when.
@@ -147,7 +148,10 @@ impl View {
         let my_index = index_of.get(&me).copied().unwrap_or(NOBODY);
         let replicated = by_partition(&metadata, before, |view| &view.replicated, Configuration::is_replicated);
         let is_read = |agreed: &Configuration| agreed.reviving.is_some_and(|reviving| reviving.member == member);
-        let is_held = |agreed: &Configuration| agreed.is_replicated() && agreed.concerns(member) || is_read(agreed);
+        let is_held = |agreed: &Configuration| {
+            let is_awaited = agreed.primary.is_none() && agreed.in_sync.contains(&member);
+            agreed.is_replicated() && agreed.concerns(member) || is_awaited || is_read(agreed)
+        };
         View {
             held: by_partition(&metadata, before, |view| &view.held, is_held),
             has_copies: replicated.contains(&true),

@@ -79,6 +79,14 @@ fn under_faults_nothing_acknowledged_is_lost_and_every_key_is_linearizable() {
     assert!(invalidations > seeds * 20 && reads > seeds * 50, "{invalidations} invalidations, {reads} reads");
 }
 
+/// 620: the only copy of a partition is taken for down. 1772: a node that missed invalidations sends a partition to another one.
+#[test]
+fn seeds_that_once_showed_a_fault_show_none() {
+    for seed in [620, 1772] {
+        assert_eq!(world::run(seed, Setting::default()).violation, None, "seed {seed}");
+    }
+}
+
 #[test]
 fn partitions_move_and_nobody_notices() {
     let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40).div_ceil(8));

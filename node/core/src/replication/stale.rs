@@ -145,7 +145,7 @@ mod tests {
     use bytes::Bytes;
     use dcache_cluster::replication::{Message, Position};
     use dcache_engine::{NamespaceId, ValueRef};
-    use dcache_protocol::{PartitionId, slot_of};
+    use dcache_protocol::{PartitionId, Slot, slot_of};
     use std::sync::Arc;
 
     /// Node 1, which is to have a copy of node 0's partition 0.
@@ -242,6 +242,27 @@ mod tests {
         assert_eq!(held(&node), FEW + 1, "what came stays");
         assert!(told(&node, chunk(attempt, 1, Some(7))).is_some_and(|said| matches!(said.body, Body::Ack { .. })));
         assert_eq!(held(&node), FEW + 1);
+    }
+
+    #[test]
+    fn the_only_copy_keeps_its_keys_while_its_node_is_taken_for_down() {
+        // Further copies are asked for never, while it is down, or as it comes back.
+        for copied_from in [3, 1, 2] {
+            let mut metadata = metadata(2);
+            let node = node(0, &metadata);
+            node.publish(Arc::new(metadata.clone()), None);
+            node.engine().lock(3).set(0, b"key", ValueRef::String(b"v"), None, NamespaceId::DEFAULT, 0).expect("room");
+            for (step, primary) in [(1, None), (2, Some(member(0)))] {
+                let agreed = &mut metadata.table[0];
+                (agreed.primary, agreed.term, agreed.version) = (primary, agreed.term + 1, agreed.version + 1);
+                agreed.copies.extend((step == copied_from).then(|| id(1)));
+                metadata.epoch.0 += 1;
+                node.publish(Arc::new(metadata.clone()), None);
+                assert!(node.view().holds(Slot::new(3).expect("there is one")));
+                assert_eq!(held(&node), 1, "step {step}, copied from step {copied_from}");
+            }
+            assert_eq!(node.replication().serving(PartitionId(0)), 3);
+        }
     }
 
     #[test]

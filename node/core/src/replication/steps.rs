@@ -95,6 +95,13 @@ impl Node {
             self.serve_alone(number, partition, agreed);
             return;
         }
+        let is_alone = is_revived || partition.alone.load(Relaxed) == agreed.generation;
+        let is_alone = is_alone && agreed.in_sync == [me] && agreed.primary.is_none_or(|primary| primary == me);
+        if !agreed.is_replicated() && is_alone {
+            // This node is taken for down, and the cluster waits for it: its store stays the data.
+            partition.serving.store(0, Release);
+            return;
+        }
         if !agreed.is_replicated() || !agreed.concerns(me) {
             self.give_up_copy(partition);
             return;
@@ -102,10 +109,9 @@ impl Node {
         {
             let mut state = partition.state.lock();
             if state.replica.is_none() {
-                let is_alone = is_revived || partition.alone.load(Relaxed) == agreed.generation;
-                let mut replica = if is_alone && agreed.primary == Some(me) && agreed.in_sync == [me] {
+                let mut replica = if is_alone {
                     // Its store is the data, and it never ceases to serve.
-                    partition.serving.store(agreed.term, Release);
+                    partition.serving.store(if agreed.primary.is_some() { agreed.term } else { 0 }, Release);
                     Replica::alone(me, agreed)
                 } else {
                     partition.serving.store(0, Release);
