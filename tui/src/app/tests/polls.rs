@@ -13,15 +13,18 @@ async fn a_status_is_not_as_old_as_the_slowest_answer_beside_it() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("there is a port");
     let control = Control::new(&[listener.local_addr().expect("bound").to_string()], Duration::from_secs(30));
     std::thread::spawn(move || {
-        for (second, mut stream) in (0..).zip(listener.incoming().flatten()) {
+        let mut second = 0;
+        for mut stream in listener.incoming().flatten() {
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);
             let head: String = lines.take_while(|line| !line.is_empty()).collect();
             if head.contains("/v1/advice") {
                 std::thread::sleep(STATUS_AGE_MAX * 2);
+                second = 2;
             }
             let mut body = serde_json::to_value(status(second)).expect("it is JSON");
             (body["apiVersion"], body["kind"]) = ("dcache/v1".into(), "ClusterStatus".into());
-            write!(stream, "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{body}").expect("the poll waits");
+            // The client may open a connection that it then has no use for.
+            let _ = stream.write_all(format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{body}").as_bytes());
         }
     });
     let wants = Wants { partitions: false, log: false, operations: false, usage: false, advice: true };
