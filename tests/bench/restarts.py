@@ -60,7 +60,10 @@ class Node:
         with open(os.path.join(self.home, f"{self.name}.log"), "ab") as log:
             directory = ["--data-dir", os.path.join(self.home, self.name)]
             self.process = subprocess.Popen([*command, *directory], stdout=log, stderr=log)
-        wait_until(f"{self.name} answers", lambda: self.get("/healthz")[0] == 200, 20)
+        wait_until(f"{self.name} answers", lambda: self.process.poll() is not None or self.get("/healthz")[0] == 200, 20)
+        if self.process.poll() is not None:
+            with open(os.path.join(self.home, f"{self.name}.log")) as told:
+                raise RuntimeError(f"{self.name} did not start: {''.join(told.readlines()[-4:])}")
 
     def stop(self) -> float:
         begun = time.monotonic()
