@@ -431,7 +431,7 @@ impl Cluster {
     }
 
     /// Tells the heartbeat thread.
-    pub fn beat(&self, input: dcache_core::heartbeat::Input) {
+    pub fn beat(&self, input: dcache_core::control::heartbeat::Input) {
         // It ends only with the process.
         let _ = self.beats.send(heartbeat::HeartbeatInput::Machine(input));
     }

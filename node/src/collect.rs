@@ -6,9 +6,9 @@ use crate::peer::{Answer, Call, PartitionColumns};
 use crate::process;
 use crate::{secure, upgrade};
 use dcache_cluster::metadata::Metadata;
-use dcache_core::health::closer::{self, Evidence};
-use dcache_core::health::{self, Copies, Sight};
-use dcache_core::usage::Question;
+use dcache_core::control::health::closer::{self, Evidence};
+use dcache_core::control::health::{self, Copies, Sight};
+use dcache_core::monitoring::usage::Question;
 use dcache_protocol::checks::{CHECKS, Checkup};
 use dcache_protocol::control::{
     ApiError, ClusterStatus, ErrorCode, Location, NamespaceFigures, NamespaceStatus, NodeIdentity, NodeReport,

@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::peer::{Answer, Call, Peers};
 use crate::turns::Thread;
 use crate::{process, timers};
-use dcache_core::heartbeat::{Heartbeats, Input, LeadingTerm, Output};
+use dcache_core::control::heartbeat::{Heartbeats, Input, LeadingTerm, Output};
 use dcache_protocol::{Epoch, NodeId, NodeRecord};
 use std::cell::RefCell;
 use std::collections::BTreeMap;

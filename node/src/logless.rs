@@ -9,7 +9,7 @@
 use crate::cluster::Cluster;
 use crate::peer::{Answer, Call};
 use crate::raft::MetadataLog;
-use dcache_core::heartbeat;
+use dcache_core::control::heartbeat;
 use dcache_protocol::{Epoch, NodeId};
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,10 +1,10 @@
 //! Which keys the whole cluster is asked for, and which it has: asks every node at once, as `collect.rs` does, and has the answers put
-//! together (`dcache_core::usage`).
+//! together (`dcache_core::monitoring::usage`).
 
 use crate::cluster::Cluster;
 use crate::peer::{Answer, Call};
-use dcache_core::usage::advice::{self, Setting};
-use dcache_core::usage::{self, Question, errors, groups, keys, misses};
+use dcache_core::monitoring::usage::advice::{self, Setting};
+use dcache_core::monitoring::usage::{self, Question, errors, groups, keys, misses};
 use dcache_protocol::advice::Advice;
 use dcache_protocol::client_errors::ClientErrors;
 use dcache_protocol::control::{ApiError, ErrorCode};

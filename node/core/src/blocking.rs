@@ -22,18 +22,18 @@ mod serve;
 #[cfg(test)]
 mod tests;
 
-use crate::acl_log::Within;
+use crate::access::acl_log::Within;
+use crate::access::denied_text;
+use crate::access::rights::Scope;
+use crate::clients::door::Door;
 use crate::clients::{Client, Wake};
 use crate::command::Command;
-use crate::door::Door;
 use crate::gateway::{Fanout, Origin};
+use crate::monitoring::spans::TracedRequest;
+use crate::monitoring::stages::Stages;
+use crate::monitoring::stats::Outcome;
 use crate::node::Node;
 use crate::replication::hold::Hold;
-use crate::rights::Scope;
-use crate::session::access::denied_text;
-use crate::spans::TracedRequest;
-use crate::stages::Stages;
-use crate::stats::Outcome;
 use crate::view::{Owner, View};
 use crate::{gateway, route, transaction};
 use dcache_engine::Kind;
@@ -360,7 +360,7 @@ impl Waiters {
             let Some(user) = waiter.client.user.lock().clone() else { continue };
             let request = Arc::clone(&waiter.request.lock());
             transaction::with_request(&request, |command, args| {
-                let Err(denied) = user.check(command, args, Scope::new(&view, waiter.database)) else { return };
+                let Err(denied) = user.check(command, args, Scope::new(view.by_key(), waiter.database)) else { return };
                 node.note_denied(denied, Within::TopLevel, &user, command, args, Some(&waiter.client));
                 let text = format!("NOPERM {}", denied_text(denied, &user, command));
                 waiter.end(End::Refused(WireError::Other(text)));

@@ -4,13 +4,18 @@
 //! batch is a relaxed store to the client's own memory; names sit behind a lock because they change once in a connection's
 //! life. The registry is locked only when a client comes, goes, is listed or is killed.
 
-use crate::door::Door;
-use crate::push::PushQueue;
-use crate::rights::Rights;
-use crate::session::tls::ByTls;
-use crate::spans::TracedRequest;
-use crate::subscribed::{Kind, Subscribed};
-use crate::usage::name_text;
+pub(crate) mod door;
+pub(crate) mod order;
+pub(crate) mod push;
+pub(crate) mod subscribed;
+pub(crate) mod tls;
+
+use crate::access::rights::Rights;
+use crate::clients::door::Door;
+use crate::clients::push::PushQueue;
+use crate::clients::subscribed::{Kind, Subscribed};
+use crate::monitoring::spans::TracedRequest;
+use crate::monitoring::usage::name_text;
 use dcache_protocol::user::DEFAULT_USER;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -18,6 +23,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tls::ByTls;
 
 /// Called when another client kills this one or there is news for it, so that a connection waiting for bytes notices.
 pub type Wake = Arc<dyn Fn() + Send + Sync>;

@@ -3,7 +3,10 @@
 //! [`Input`] and [`Output`] together list everything the control path can be told and can do. The node crate selects an
 //! input, steps this, and performs the outputs; the machine waits for nothing and touches nothing. Forming a cluster and
 //! answering operators are requests the node crate carries out with the metadata log directly; they end up here as
-//! [`Input::Committed`]. Who is up is found out in [`crate::heartbeat`].
+//! [`Input::Committed`]. Who is up is found out in [`crate::control::heartbeat`].
+
+pub mod health;
+pub mod heartbeat;
 
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::NodeId;

@@ -26,6 +26,7 @@ pub(crate) mod blocking;
 pub(crate) mod copies;
 mod everywhere;
 mod fetched;
+mod flush;
 pub(crate) mod in_order;
 mod marked;
 mod merge;
@@ -39,25 +40,27 @@ mod timed;
 pub(crate) mod told;
 pub(crate) mod watched;
 
-pub(crate) use everywhere::{FirstAnswer, everywhere, flush};
-pub(crate) use fetched::{ScratchNode, fetched};
+use crate::transaction::rest::PartialReply;
+pub(crate) use everywhere::{everywhere, flush};
+pub(crate) use fetched::fetched;
+pub use serve::Served;
 pub(crate) use serve::{run_served, serve};
 pub(crate) use split::split;
 
-use crate::audited::AuditedRequest;
+use crate::access::audited::AuditedRequest;
 use crate::blocking::Blocked;
 use crate::clients::Client;
+use crate::clients::order::{Order, Place, Underway};
 use crate::command::{self, Command, Merge};
-use crate::held::HeldRequest;
+use crate::monitoring::held::HeldRequest;
+use crate::monitoring::spans::TracedRequest;
+use crate::monitoring::stages::Stages;
+use crate::monitoring::stats::Outcome as Counted;
+use crate::monitoring::usage::sampler::SampledRequest;
 use crate::node::Node;
 use crate::part::{ForwardError, Part};
 use crate::replication::hold::Hold;
-use crate::session::order::{Order, Place, Underway};
-use crate::spans::TracedRequest;
-use crate::stages::Stages;
-use crate::stats::Outcome as Counted;
 use crate::transaction::WatchedKeys;
-use crate::usage::sampler::SampledRequest;
 use crate::view::{View, ViewNode};
 use crate::{memcached, transaction};
 use asked::Asked;
@@ -68,7 +71,6 @@ use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{Epoch, NodeId};
-use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -111,9 +113,6 @@ pub struct Fanout {
     /// Set if the client's request has a span.
     traced: Option<Box<TracedRequest>>,
 }
-
-/// A reply that a session makes a part of another one, and what it waits for.
-pub(crate) type PartialReply = Arc<Mutex<Option<(Vec<u8>, Vec<Hold>)>>>;
 
 /// What became of a finished fan-out.
 #[derive(Debug)]

@@ -261,7 +261,7 @@ impl Node {
 
     /// Another node's request that is a [`PeerCommand::Mark`]: the era, whether it is the last round, and the subjects.
     pub(crate) fn mark(&self, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
-        let number = |index| args.get(index).and_then(crate::memcached::number_of).ok_or(WireError::Syntax);
+        let number = |index| args.get(index).and_then(dcache_keyspace::key::parse_cursor).ok_or(WireError::Syntax);
         let (era, is_last) = (number(1)?, number(2)? == 1);
         if let Some(id) = args.get(3).and_then(|word| word.strip_prefix(b"i")) {
             self.note_done(id);
@@ -301,7 +301,7 @@ impl Node {
 
     /// Another node's request that is a [`PeerCommand::MarkVia`].
     pub(crate) fn mark_via(&self, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
-        let to = args.get(1).and_then(crate::memcached::number_of).ok_or(WireError::Syntax)?;
+        let to = args.get(1).and_then(dcache_keyspace::key::parse_cursor).ok_or(WireError::Syntax)?;
         match self.marks.relays.ask(NodeId(to), args.get(2).ok_or(WireError::Syntax)?, self.now()) {
             Some(reply) => out.extend_from_slice(&reply),
             None => {

@@ -10,62 +10,42 @@
 //! timers     ─► Node::maintain (10 ms, every worker its share) · Node::sample (1 s)
 //! ```
 //!
-//! Who owns what: the engine's shards, each under its lock, held for one command; the view, replaced as a whole; counters,
+//! Who owns what: the engine's stripes, each under its lock, held for one command; the view, replaced as a whole; counters,
 //! each written by one worker; clients' names and the background work's lists, under small locks of their own.
 
-mod acl_log;
-mod audited;
-pub mod batch;
+pub mod access;
 pub mod blocking;
 pub mod clients;
 pub mod command;
 pub mod control;
-mod door;
 pub mod gateway;
-pub mod health;
-pub mod heartbeat;
-mod held;
-pub mod history;
-mod interests;
 mod invalidation;
 mod memcached;
-mod monitor;
-mod news;
+pub mod monitoring;
 mod node;
+mod notifications;
 mod part;
-mod pubsub;
-mod push;
 pub mod replication;
-pub mod rights;
 pub mod route;
 pub mod script;
 pub mod session;
-mod settings;
-mod slow;
-mod spans;
-mod stages;
-pub mod stats;
-mod subscribed;
 mod time;
-mod tracer;
-mod tracking;
 pub mod transaction;
-pub mod usage;
 pub mod view;
 
 #[cfg(test)]
 mod tests;
 
-pub use audited::Audited;
+pub use access::audited::Audited;
 pub use blocking::{Blocked, Waited};
-pub use door::Door;
+pub use clients::door::Door;
 pub use gateway::scripts::Settled;
-pub use gateway::{Fanout, Outcome};
-pub use held::HeldRequest;
-pub use node::{Config, Node, PartitionFigures, Served};
+pub use gateway::{Fanout, Outcome, Served};
+pub use monitoring::held::HeldRequest;
+pub use monitoring::spans::{RequestSpan, TraceParent};
+pub use monitoring::stages::Stages;
+pub use node::{Config, Node, PartitionFigures};
 pub use part::{ForwardError, Part};
 pub use session::{Advance, Session, Step};
-pub use spans::{RequestSpan, TraceParent};
-pub use stages::Stages;
 pub use time::Clock;
 pub use view::View;

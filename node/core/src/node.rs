@@ -5,33 +5,35 @@ mod figures;
 pub(crate) mod pause;
 mod policies;
 mod rest;
+pub(crate) mod settings;
 pub(crate) mod slow;
 #[cfg(test)]
 mod tests;
 mod upkeep;
+mod users;
 
 pub use figures::PartitionFigures;
 
-use crate::acl_log::AclLog;
-use crate::audited::AuditListener;
+use crate::access::acl_log::AclLog;
+use crate::access::audited::AuditListener;
 use crate::clients::{self, Clients};
 use crate::command::Command;
-use crate::gateway::scripts::Turn;
-use crate::history::History;
-use crate::interests::Interests;
 use crate::invalidation::MarksStanding;
-use crate::news::News;
+use crate::monitoring::history::History;
+use crate::monitoring::slow::Slow;
+use crate::monitoring::spans::SpanListener;
+use crate::monitoring::stats::Stats;
+use crate::monitoring::tracer::Tracer;
+use crate::monitoring::usage;
+use crate::monitoring::usage::errors::ErrorTables;
+use crate::monitoring::usage::sampler::{Sampler, WINDOW};
+use crate::notifications::interests::Interests;
+use crate::notifications::news;
+use crate::notifications::news::News;
 use crate::replication::Replication;
-use crate::replication::hold::Hold;
-use crate::slow::Slow;
-use crate::spans::SpanListener;
-use crate::stats::Stats;
 use crate::time::Clock;
-use crate::tracer::Tracer;
-use crate::usage::errors::ErrorTables;
-use crate::usage::sampler::{Sampler, WINDOW};
 use crate::view::{Alone, NamespaceIds, Published, View};
-use crate::{blocking, command, gateway, memcached, news, script, time, usage, view};
+use crate::{blocking, command, memcached, script, time, view};
 use dcache_cluster::failover::Member;
 use dcache_cluster::lease::lease_end;
 use dcache_cluster::metadata::Metadata;
@@ -39,7 +41,6 @@ use dcache_engine::Engine;
 use dcache_keyspace::changes::Changes;
 use dcache_keyspace::events::Events;
 use dcache_keyspace::{Keyspace, SplitMix};
-use dcache_protocol::peer::{DataHeader, DataStatus};
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::tls::Certificate;
 use dcache_protocol::usage::{SampledUsage, UsageBy};
@@ -140,15 +141,16 @@ pub struct Node {
     /// What `CONFIG RESETSTAT` subtracts from what `INFO` shows.
     pub(crate) info_base: Mutex<command::info::InfoBase>,
     /// Made when it is needed.
-    pub(crate) scratch: OnceLock<gateway::ScratchNode>,
+    pub(crate) scratch: OnceLock<ScratchNode>,
 }
 
-/// What became of another node's request.
-#[derive(Debug)]
-pub enum Served {
-    Now(DataStatus),
-    /// To be given to [`script::Scripts::submit`]; [`Node::settled`] tells what came of it.
-    Later(Arc<script::Job>),
+/// Where requests run on values that were brought. One at a time.
+pub(crate) struct ScratchNode(pub Mutex<Box<Node>>);
+
+impl std::fmt::Debug for ScratchNode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ScratchNode")
+    }
 }
 
 impl Node {
@@ -391,33 +393,6 @@ impl Node {
     /// Whether any slot is served by a node that is up, so that requests have somewhere to go.
     pub fn is_serving(&self) -> bool {
         self.view().slots_served() > 0
-    }
-
-    /// Runs one request that another node forwarded, and appends its RESP reply to `out`; nothing when this node does not own
-    /// its keys, or when it is answered later.
-    pub fn serve_peer(
-        &self,
-        worker: usize,
-        header: DataHeader,
-        request: &[u8],
-        out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
-    ) -> Served {
-        self.stir();
-        self.stats.worker(worker).served_for_peers.add(1);
-        self.look_at_lease(self.now());
-        let view = self.view_of_worker(worker);
-        match gateway::scripts::turn_of(self, &view, worker, header, request) {
-            Turn::NotOwner => Served::Now(DataStatus::NotOwner),
-            Turn::Later(job) => Served::Later(job),
-            Turn::Now(has_entered) => {
-                let status = gateway::serve(self, &view, worker, header, request, out, holds);
-                if has_entered {
-                    self.scripts.queue.leave(worker);
-                }
-                Served::Now(status)
-            }
-        }
     }
 
     /// The metadata leader granted this process a lease; it runs until that moment of the monotonic clock.

@@ -78,3 +78,10 @@ pub(crate) enum Answers {
     /// Arrays of names, each with a number, in the same order everywhere; the numbers are added.
     Counts,
 }
+
+/// What every node is asked for a flush; also by nodes of older releases.
+pub(crate) fn flush_request() -> Vec<u8> {
+    let mut request = Vec::new();
+    dcache_protocol::resp::value::encode_request(&[b"FLUSHDB"], &mut request);
+    request
+}

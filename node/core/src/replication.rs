@@ -42,6 +42,7 @@ mod tests;
 mod throttle;
 mod walk;
 mod wire;
+pub(crate) mod written;
 
 use crate::clients::Wake;
 use crate::time::Clock;

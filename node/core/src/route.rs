@@ -7,8 +7,8 @@
 //! ([`Gateway`]); what is elsewhere goes there. *Peer*: what another node sent us is ours, or it is told so and nothing runs.
 //! What becomes of a request that goes elsewhere is in [`crate::gateway`].
 
+use crate::clients::door::Door;
 use crate::command::{Command, Flags, Gateway, Gather, Marks, Merge, keys_of, sort, written_keys};
-use crate::door::Door;
 use crate::view::{Owner, View, ViewNode};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;

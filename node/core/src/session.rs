@@ -9,42 +9,41 @@
 //!                                                  └───► there: Step::Forward(fanout) … Fanout::finish(replies)
 //! ```
 //!
-//! Requests are read ahead ([`crate::batch`]) and then run one by one. The view is loaded and the wall clock read once for
+//! Requests are read ahead ([`crate::session::batch`]) and then run one by one. The view is loaded and the wall clock read once for
 //! all of them. The monotonic clock is read once a [`Span`]: up to 16 successive requests of one command with one key share
 //! what they took evenly, since a look at the clock costs as much as a good part of such a request; any other request is
 //! timed by itself. The end of one span is the start of the next, and what reading ahead took counts for the first. A request that was
 //! there and could not run has waited since then, with all behind it; a reply that waits for copies is timed once it may go.
 
-pub(crate) mod access;
+mod access;
 mod admin;
+pub mod batch;
 mod blocking;
 mod copy_read;
 mod memcached;
 mod modes;
-pub(crate) mod order;
+mod order;
 mod plain;
 mod request;
 mod rest;
 mod span;
-mod state;
 #[cfg(test)]
 mod tests;
-pub(crate) mod tls;
+mod tls;
 mod transaction;
 mod turn;
 
-pub(crate) use access::Access;
-pub use state::{ClientState, Replies};
-
-use crate::batch::{Batch, Next};
+use crate::access::Access;
 use crate::blocking::Blocked;
+use crate::clients::door::Door;
 use crate::clients::{Client, Wake, millis};
 use crate::command::{self};
-use crate::door::Door;
+use crate::command::{ClientState, Replies};
 use crate::gateway::{ASK_AGAIN_WITHIN, Fanout};
-use crate::held::HeldRequest;
+use crate::monitoring::held::HeldRequest;
 use crate::node::Node;
 use crate::replication::hold::Hold;
+use crate::session::batch::{Batch, Next};
 use dcache_cluster::membership::LEASE;
 use dcache_engine::TagHash;
 use dcache_protocol::namespace::DATABASES;

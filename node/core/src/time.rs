@@ -223,7 +223,7 @@ impl Time {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::door::Door;
+    use crate::clients::door::Door;
     use crate::tests::fixture::{self, Caller, Cluster, UNIX_MS, pass, set_clock_ahead};
     use dcache_cluster::lease::lease_end;
 

@@ -17,6 +17,7 @@
 //! Copies take a transaction's changes one after the other: a reader of a copy may see the first of them before the last.
 
 mod place;
+pub(crate) mod rest;
 mod run;
 
 pub(crate) use place::{Place, RequestPlace, place_of, shares_of};
@@ -152,12 +153,12 @@ pub(crate) fn parts_of<'a>(
     database: u16,
     args: Args<'a>,
 ) -> (impl Iterator<Item = (u16, &'a [u8], u64)>, impl Iterator<Item = &'a [u8]>) {
-    let count = args.get(2).and_then(crate::memcached::number_of).unwrap_or(0);
+    let count = args.get(2).and_then(dcache_keyspace::key::parse_cursor).unwrap_or(0);
     let count = usize::try_from(count).unwrap_or(usize::MAX).min(args.len() / 2);
     let watched = (0..count).map(move |index| {
         let key = args.get(3 + 2 * index).unwrap_or_default();
         let mut numbers = args.get(4 + 2 * index).unwrap_or_default().split(|byte| *byte == b' ');
-        let mut next = || numbers.next().and_then(crate::memcached::number_of);
+        let mut next = || numbers.next().and_then(dcache_keyspace::key::parse_cursor);
         let number = next().unwrap_or(0);
         (next().and_then(|of| u16::try_from(of).ok()).unwrap_or(database), key, number)
     });

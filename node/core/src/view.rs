@@ -14,7 +14,7 @@
 
 pub(crate) mod topology;
 
-use crate::rights::Users;
+use crate::access::rights::Users;
 use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::metadata::Metadata;
 use dcache_engine::NamespaceId;

@@ -15,7 +15,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use dcache_core::rights::Rights;
+use dcache_core::access::rights::Rights;
 use dcache_protocol::Role;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::user::PASSWORD_BYTES_MAX;

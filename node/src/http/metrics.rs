@@ -280,7 +280,7 @@ fn namespace_figures(metrics: &mut Metrics, report: &NodeReport, misses: &NodeMi
         Gauge,
         "Lookups that would miss with parts of the present memory: 0.25 to 4; estimated from sampled keys.",
     );
-    for curve in dcache_core::usage::curves(misses) {
+    for curve in dcache_core::monitoring::usage::curves(misses) {
         for point in &curve.points {
             let labels = [("namespace", &*curve.namespace), ("memory", &*point.times.to_string())];
             metric.add(&labels, point.miss_ratio.share);

@@ -6,7 +6,7 @@ use super::error::Failure;
 use super::routes::Routes;
 use super::{Answer, App, wrap};
 use axum::extract::{Query, State};
-use dcache_core::usage::Question;
+use dcache_core::monitoring::usage::Question;
 use dcache_protocol::Role;
 use dcache_protocol::advice::Advice;
 use dcache_protocol::client_errors::ClientErrors;

@@ -5,9 +5,9 @@
 //! at in its turn, so moves that wait for each other follow one another; each takes a waiter away, so this ends.
 
 use super::{Place, Waiter, Waiters, Who};
+use crate::command::ClientState;
 use crate::command::Command;
 use crate::node::Node;
-use crate::session::ClientState;
 use crate::view::View;
 use crate::{command, gateway, route, transaction};
 use dcache_engine::Kind;

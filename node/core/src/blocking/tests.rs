@@ -1,6 +1,6 @@
 //! Clients that wait on one node: order, kinds, transactions, moves that wait for each other, and how waiting ends.
 
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::tests::fixture::{self, Caller, Cluster};
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,9 +4,9 @@
 //! answered when all nodes act on them. The log of refusals is the node's own.
 
 use super::Context;
-use crate::Node;
-use crate::acl_log::{Entry, Reason, Within};
-use crate::rights::{Denied, Rights, Scope, check_command};
+use crate::node::Node;
+use crate::access::acl_log::{Entry, Reason, Within};
+use crate::access::rights::{Denied, Rights, Scope, check_command};
 use crate::view::View;
 use dcache_cluster::metadata::Command as Change;
 use dcache_cluster::metadata::users::{self, UserRoles, UserRules};
@@ -164,7 +164,7 @@ pub fn acl_dryrun(context: &mut Context<'_>) -> Result<(), WireError> {
     let name = context.arg(2);
     let user = named(context.view, name).ok_or_else(|| other(format!("ERR User '{}' not found", shown(name))))?;
     let request = context.args.from(3);
-    match dry_run(user, request, Scope::new(context.view, context.database)) {
+    match dry_run(user, request, Scope::new(context.view.by_key(), context.database)) {
         Err(DryRun::NoCommand) => {
             return Err(other(format!("ERR Command '{}' not found", shown(context.arg(3)))));
         }
@@ -209,7 +209,7 @@ impl Node {
         let Ok(Progress::Request { .. }) = parser.parse(&bytes) else {
             return Err("the command is empty or too long".into());
         };
-        match dry_run(user, parser.args(&bytes), Scope::new(&view, 0)) {
+        match dry_run(user, parser.args(&bytes), Scope::new(view.by_key(), 0)) {
             Ok(()) => Ok(None),
             Err(DryRun::Denied(why)) => Ok(Some(why)),
             Err(DryRun::NoCommand) => Err(format!("there is no command {:?}", super::text(request[0], 128))),

@@ -6,11 +6,11 @@
 use super::pubsub::tell;
 use super::{Context, Door};
 use crate::clients::Client;
+use crate::monitoring::spans::TraceParent;
 use crate::node::pause::Pause;
+use crate::notifications::tracking::{Mode, PREFIXES_MAX};
 use crate::part::Answers;
 use crate::part::Tell;
-use crate::spans::TraceParent;
-use crate::tracking::{Mode, PREFIXES_MAX};
 use dcache_keyspace::events::Reason;
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::error::WireError;

@@ -324,7 +324,7 @@ pub fn readwrite(context: &mut Context<'_>) -> Result<(), WireError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Outcome;
+    use crate::gateway::Outcome;
     use crate::part::ForwardError;
     use crate::session::Step;
     use crate::tests::fixture::{self, Cluster, id, key_of};

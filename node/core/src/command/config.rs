@@ -5,9 +5,9 @@ use super::client::is_cluster;
 use super::pubsub::tell;
 use super::{COMMANDS, Command, Context};
 use crate::node::Node;
+use crate::node::settings::{self, Kind, New, Row, bytes_of};
 use crate::part::Answers;
 use crate::part::Tell;
-use crate::settings::{self, Kind, New, Row, bytes_of};
 use crate::view::View;
 use dcache_cluster::metadata::Command as Agreed;
 use dcache_keyspace::glob::{self, Case};
@@ -77,7 +77,7 @@ fn settings(context: &Context<'_>) -> Vec<Setting> {
         setting("replicaof", String::new(), "dcache cluster init"),
         setting("save", String::new(), NOT_ON_DISK),
         setting("slave-read-only", "yes".into(), "dcache cluster status"),
-        setting("tracking-table-max-keys", crate::tracking::KEYS_MAX.to_string(), NODE_START),
+        setting("tracking-table-max-keys", crate::notifications::tracking::KEYS_MAX.to_string(), NODE_START),
     ];
     // Those that have no name in Redis are for operators alone.
     for row in settings::ROWS.iter().filter(|row| !matches!(row.kind, Kind::Cluster(_))) {
@@ -337,7 +337,7 @@ pub fn config_help(context: &mut Context<'_>) -> Result<(), WireError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::door::Door;
+    use crate::clients::door::Door;
     use crate::tests::fixture::{self, Cluster};
     use std::time::Duration;
 

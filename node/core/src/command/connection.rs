@@ -5,8 +5,8 @@
 //! node only. Who a client is stands in `session/access.rs`.
 
 use super::{Context, Door, acl, pubsub};
-use crate::session::Replies;
-use crate::session::access::Limits;
+use crate::access::Limits;
+use crate::command::Replies;
 use dcache_keyspace::number;
 use dcache_protocol::REDIS_VERSION;
 use dcache_protocol::error::WireError;
@@ -250,7 +250,7 @@ pub fn client_no_touch(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// `CLIENT MAINT_NOTIFICATIONS ON|OFF [option value ...]`: whether to be told [`crate::news`]. Options say in which form a client
+/// `CLIENT MAINT_NOTIFICATIONS ON|OFF [option value ...]`: whether to be told [`crate::notifications::news`]. Options say in which form a client
 /// would like addresses; it gets those of `CLUSTER SLOTS`. A gateway has no such news, and as little of the subcommand.
 pub fn client_maint_notifications(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.door == Door::Gateway {

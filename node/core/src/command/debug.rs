@@ -87,7 +87,7 @@ pub fn debug_help(context: &mut Context<'_>) -> Result<(), WireError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::door::Door;
+    use crate::clients::door::Door;
     use crate::tests::fixture::{self, Cluster};
     use std::time::Duration;
 

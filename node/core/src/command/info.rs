@@ -8,9 +8,9 @@ pub(crate) mod joined;
 
 use super::server::served_keys;
 use super::{COMMANDS, Context, Door, function};
-use crate::acl_log::Reason;
-use crate::stats::{CommandTotals, Latencies};
-use crate::subscribed::Kind;
+use crate::access::acl_log::Reason;
+use crate::clients::subscribed::Kind;
+use crate::monitoring::stats::{CommandTotals, Latencies};
 use dcache_protocol::control::Traffic;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;

@@ -1,8 +1,8 @@
 //! `SLOWLOG`, `COMMANDLOG` and `LATENCY`: this node's requests that stood out, and how long each command takes.
 
 use super::{COMMANDS, Context, lookup, lookup_subcommand};
-use crate::slow::{Entry, SlowLogKind};
-use crate::stats::Latencies;
+use crate::monitoring::slow::{Entry, SlowLogKind};
+use crate::monitoring::stats::Latencies;
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::error::WireError;
 use std::time::Duration;
@@ -159,7 +159,7 @@ pub fn latency_graph(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-fn most_of(latency: &crate::slow::LatencySpikes) -> u64 {
+fn most_of(latency: &crate::monitoring::slow::LatencySpikes) -> u64 {
     latency.samples.iter().map(|(_, ms)| *ms).max().unwrap_or(0)
 }
 

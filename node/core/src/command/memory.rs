@@ -131,7 +131,7 @@ pub fn memory_help(context: &mut Context<'_>) -> Result<(), WireError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::door::Door;
+    use crate::clients::door::Door;
     use crate::tests::fixture::Cluster;
 
     #[test]

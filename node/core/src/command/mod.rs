@@ -27,6 +27,7 @@ mod replies;
 pub(crate) mod run;
 pub mod scripting;
 pub mod server;
+mod state;
 pub mod sync;
 pub mod table;
 #[cfg(test)]
@@ -43,14 +44,14 @@ pub use table::COMMANDS;
 pub(crate) use table::needs_tags;
 pub use uses::KeyUses;
 
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::node::Node;
-use crate::session::ClientState;
 use crate::view::View;
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
+pub use state::{ClientState, Replies};
 use std::ops::Range;
 
 /// What a command about the node, its client or the cluster runs with. Commands on keys have a [`dcache_keyspace::Context`].

@@ -5,11 +5,11 @@
 //! slot's owner or at any gateway. `PUBSUB` tells at the gateway of the subscribers of all nodes, and at the cluster door of this node's own.
 
 use super::{Context, Door};
+use crate::clients::subscribed::Kind;
+use crate::notifications::pubsub::{Changed, confirmation};
 use crate::part::Answers;
 use crate::part::Requests;
 use crate::part::Tell;
-use crate::pubsub::{Changed, confirmation};
-use crate::subscribed::Kind;
 use dcache_protocol::error::WireError;
 use std::sync::Arc;
 

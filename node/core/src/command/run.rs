@@ -5,10 +5,10 @@
 //! ```
 
 use super::{Command, Context, Door, Run};
+use crate::command::ClientState;
 use crate::node::Node;
 use crate::replication::guard;
 use crate::replication::hold::Hold;
-use crate::session::ClientState;
 use crate::view::View;
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;

@@ -205,8 +205,8 @@ pub fn swapdb(context: &mut Context<'_>) -> Result<(), WireError> {
 
 #[cfg(test)]
 mod tests {
+    use crate::clients::door::Door;
     use crate::command::info::tests::info_of;
-    use crate::door::Door;
     use crate::tests::fixture::{self, Cluster, UNIX_MS, key_of};
     use std::time::Duration;
 

@@ -5,7 +5,7 @@
 //! and again.
 
 use super::Context;
-use crate::door::Door;
+use crate::clients::door::Door;
 use dcache_protocol::error::WireError;
 
 fn is(arg: &[u8], word: &str) -> bool {

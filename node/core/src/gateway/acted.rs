@@ -68,7 +68,7 @@ impl Asked<'_> {
 
 /// The answer to [`PeerCommand::Acts`].
 pub(super) fn answer(node: &Node, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
-    let epoch = args.get(1).and_then(crate::memcached::number_of).ok_or(WireError::Syntax)?;
+    let epoch = args.get(1).and_then(dcache_keyspace::key::parse_cursor).ok_or(WireError::Syntax)?;
     Reply::new(out, version).integer(i64::from(node.epoch_in_force().0 >= epoch));
     Ok(())
 }

@@ -7,8 +7,8 @@ use super::{
     ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, Answer, Fanout, FanoutPlan, ForwardError, Origin, Part, Piece, merge,
     own_request, scripts,
 };
+use crate::clients::door::Door;
 use crate::command::{self, Merge};
-use crate::door::Door;
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use crate::route::{self, Route};

@@ -13,13 +13,13 @@
 use super::merge::{malformed, read_length};
 use super::{ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, Fanout, FanoutPlan, ForwardError, Origin, Outcome, Part, hold_whole};
 use crate::blocking::{Asker, Blocked, End, Waited};
+use crate::clients::door::Door;
+use crate::command::ClientState;
 use crate::command::{self, Command, Find, Flags, key_indexes};
-use crate::door::Door;
+use crate::monitoring::stages::Stages;
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use crate::route;
-use crate::session::ClientState;
-use crate::stages::Stages;
 use crate::transaction::with_request;
 use crate::view::{Owner, View};
 use dcache_engine::Kind;

@@ -13,6 +13,7 @@
 use super::{Fanout, FanoutPlan, ForwardError, Origin};
 use crate::node::Node;
 use crate::replication::Reached;
+use crate::replication::written::Written;
 use crate::view::{Owner, View};
 use dcache_keyspace::number;
 use dcache_protocol::error::WireError;
@@ -29,26 +30,6 @@ const WAIT_MAX: Duration = Duration::from_secs(3600);
 /// Pauses before it is asked again; they grow from the first to the last.
 const AGAIN_AFTER: Duration = Duration::from_millis(2);
 const AGAIN_AFTER_MAX: Duration = Duration::from_millis(50);
-
-/// Partitions a client wrote to.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Written(Vec<u64>);
-
-impl Written {
-    #[inline]
-    pub fn note(&mut self, partition: PartitionId) {
-        let (word, bit) = (partition.index() / 64, partition.index() % 64);
-        if word >= self.0.len() {
-            self.0.resize(word + 1, 0);
-        }
-        self.0[word] |= 1 << bit;
-    }
-
-    fn iter(&self) -> impl Iterator<Item = PartitionId> + '_ {
-        let is_in = |number: &usize| self.0[number / 64] >> (number % 64) & 1 == 1;
-        (0..self.0.len() * 64).filter(is_in).map(|number| PartitionId(number as u16))
-    }
-}
 
 /// Where the logs of some partitions ended, and how many copies had acknowledged that when it was asked last.
 #[derive(Clone, Debug)]

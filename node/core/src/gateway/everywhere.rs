@@ -9,8 +9,8 @@ use crate::command::Gather;
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use crate::route;
+use crate::transaction::rest::FirstAnswer;
 use crate::view::{View, ViewNode};
-use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::resp::value::encode_request;
@@ -19,14 +19,6 @@ use std::time::Duration;
 /// How long all are asked anew because slots changed hands meanwhile. In a cluster where they do all the time, an answer may leave out
 /// or count twice what did so at that moment.
 const ONE_EPOCH_WITHIN: Duration = Duration::from_millis(250);
-
-/// What the one node has answered that was asked before all others, and what that waits for.
-#[derive(Clone, Debug)]
-pub(crate) struct FirstAnswer {
-    pub from: NodeId,
-    pub reply: Vec<u8>,
-    pub holds: Vec<Hold>,
-}
 
 /// A request while all nodes are asked.
 #[derive(Debug)]

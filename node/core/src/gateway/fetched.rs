@@ -12,7 +12,7 @@
 
 mod scratch;
 
-pub(crate) use scratch::ScratchNode;
+use crate::node::ScratchNode;
 
 use super::asked::Asked;
 use super::{ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, Fanout, FanoutPlan, ForwardError, Origin, hold_whole, own_request};

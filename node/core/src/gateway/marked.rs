@@ -179,7 +179,7 @@ impl Asked<'_> {
                 return Err(WireError::Other(text));
             }
             let mut numbers = reply.strip_prefix(b"+").unwrap_or_default().trim_ascii_end().split(|byte| *byte == b' ');
-            let mut number = || numbers.next().and_then(crate::memcached::number_of);
+            let mut number = || numbers.next().and_then(dcache_keyspace::key::parse_cursor);
             let (Some(era), Some(members)) = (number(), number()) else { continue };
             marking.highest = marking.highest.max(era);
             if members == marking.members || ignores_changes {

@@ -9,8 +9,8 @@ use super::{
     ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, Asked, Fanout, FanoutPlan, ForwardError, LINE_SHIFT, Origin, SCRIPTS,
     own_request,
 };
+use crate::clients::door::Door;
 use crate::command::{self, Command, Gateway, Marks};
-use crate::door::Door;
 use crate::memcached;
 use crate::node::Node;
 use crate::replication::hold::Hold;

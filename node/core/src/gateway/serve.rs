@@ -1,12 +1,15 @@
 //! Requests that other nodes forward, and pieces that stay here: they run if all their keys are ours, and not at all otherwise.
 
+use super::scripts::Turn;
 use super::{acted, blocking, copies, own_request, scripts, watched};
+use crate::access::Access;
+use crate::clients::door::Door;
+use crate::command::ClientState;
 use crate::command::run::Invocation;
 use crate::command::{self, Command};
-use crate::door::Door;
 use crate::node::Node;
 use crate::replication::hold::Hold;
-use crate::session::{Access, ClientState};
+use crate::script;
 use crate::transaction::Together;
 use crate::view::View;
 use crate::{memcached, route, transaction};
@@ -16,6 +19,44 @@ use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::{DataHeader, DataStatus, PeerCommand};
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::resp::reply::Reply;
+use std::sync::Arc;
+
+/// What became of another node's request.
+#[derive(Debug)]
+pub enum Served {
+    Now(DataStatus),
+    /// To be given to [`script::Scripts::submit`]; [`Node::settled`] tells what came of it.
+    Later(Arc<script::Job>),
+}
+
+impl Node {
+    /// Runs one request that another node forwarded, and appends its RESP reply to `out`; nothing when this node does not own
+    /// its keys, or when it is answered later.
+    pub fn serve_peer(
+        &self,
+        worker: usize,
+        header: DataHeader,
+        request: &[u8],
+        out: &mut Vec<u8>,
+        holds: &mut Vec<Hold>,
+    ) -> Served {
+        self.stir();
+        self.stats().worker(worker).served_for_peers.add(1);
+        self.look_at_lease(self.now());
+        let view = self.view_of_worker(worker);
+        match scripts::turn_of(self, &view, worker, header, request) {
+            Turn::NotOwner => Served::Now(DataStatus::NotOwner),
+            Turn::Later(job) => Served::Later(job),
+            Turn::Now(has_entered) => {
+                let status = serve(self, &view, worker, header, request, out, holds);
+                if has_entered {
+                    self.scripts.queue.leave(worker);
+                }
+                Served::Now(status)
+            }
+        }
+    }
+}
 
 /// Runs one forwarded request, or a piece that stays here, and appends its reply and what that waits for. Nothing runs unless
 /// all its keys are ours.

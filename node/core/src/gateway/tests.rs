@@ -7,8 +7,8 @@ pub(crate) mod pinned;
 
 use super::scan::CURSOR_BITS;
 use super::*;
-use crate::door::Door;
-use crate::node::Served;
+use crate::clients::door::Door;
+use crate::gateway::Served;
 use crate::session::Step;
 use crate::tests::fixture::{self, Caller, Cluster, id, key_of};
 use crate::view::TAG_MAX;

@@ -2,11 +2,11 @@
 
 use super::{Fanout, FanoutPlan, Origin, own_request};
 use crate::command::{Flags, keys_of};
-use crate::held::HeldRequest;
+use crate::monitoring::held::HeldRequest;
+use crate::monitoring::slow::Measured;
+use crate::monitoring::spans::TracedRequest;
+use crate::monitoring::stages::Stages;
 use crate::node::Node;
-use crate::slow::Measured;
-use crate::spans::TracedRequest;
-use crate::stages::Stages;
 use crate::transaction;
 use dcache_protocol::level::SERVED_TIMES;
 use dcache_protocol::peer::ServedTimes;

@@ -3,7 +3,7 @@
 mod fills;
 mod parts;
 
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::part::ForwardError;
 use crate::tests::fixture::{self, Cluster, id, pass};
 use dcache_protocol::NodeState;

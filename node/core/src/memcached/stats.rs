@@ -3,7 +3,7 @@
 
 use super::VALUE_BYTES_MAX;
 use super::figures::Count;
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::node::Node;
 use crate::view::View;
 use dcache_protocol::control::Traffic;

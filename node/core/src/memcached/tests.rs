@@ -1,6 +1,6 @@
 //! memcached's protocol in lines as they are said.
 
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::session::Step;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 use std::time::Duration;

@@ -2,10 +2,11 @@
 
 use super::Node;
 use super::policies::policy_choice;
-use crate::history::CounterTotals;
-use crate::stages::Stages;
-use crate::stats::Latencies;
-use crate::{clients, command, stats};
+use crate::monitoring::history::CounterTotals;
+use crate::monitoring::stages::Stages;
+use crate::monitoring::stats;
+use crate::monitoring::stats::Latencies;
+use crate::{clients, command};
 use dcache_protocol::Slot;
 use dcache_protocol::control::{CommandFigures, NamespaceFigures, NodeReport, Traffic};
 use std::collections::BTreeMap;

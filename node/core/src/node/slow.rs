@@ -3,10 +3,10 @@
 use super::Node;
 use crate::clients::Client;
 use crate::command::{self, Command, Flags};
+use crate::monitoring::slow::{Measured, SlowLogKind, length_of};
+use crate::monitoring::stages::Stages;
+use crate::monitoring::usage::{groups, name_text};
 use crate::script::Job;
-use crate::slow::{Measured, SlowLogKind, length_of};
-use crate::stages::Stages;
-use crate::usage::{groups, name_text};
 use dcache_protocol::level::SERVED_TIMES;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::resp::value::encode_request;

@@ -1,7 +1,7 @@
 //! A node over time: views that come and go, background work, figures.
 
 use super::*;
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::session::{Session, Step};
 use crate::tests::fixture::{self, Cluster, id, key_of, pass};
 use dcache_protocol::{Epoch, Eviction, Match, NamespaceSpec, NodeState, slot_of};

@@ -2,7 +2,7 @@
 
 use super::Replication;
 use crate::clients::Wake;
-use crate::held::HeldRequest;
+use crate::monitoring::held::HeldRequest;
 use dcache_protocol::PartitionId;
 
 /// A reply that may not go out before an entry of a partition's log is committed.

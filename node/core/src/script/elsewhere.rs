@@ -10,8 +10,8 @@
 
 use super::job::{End, Job};
 use super::machine::{Host, RunningScript};
+use crate::clients::door::Door;
 use crate::command::Command;
-use crate::door::Door;
 use crate::gateway::{self, ASK_AGAIN_WITHIN, Fanout, Origin, Outcome};
 use crate::part::{ForwardError, Part};
 use crate::route::{self, Route};

@@ -2,10 +2,10 @@
 
 use super::cache::Script;
 use super::{ScriptReply, Scripts};
+use crate::access::rights::Rights;
 use crate::clients::Wake;
 use crate::command::Gateway;
-use crate::rights::Rights;
-use crate::stages::Stages;
+use crate::monitoring::stages::Stages;
 use crate::transaction::with_request;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::Version;

@@ -5,7 +5,7 @@ mod here;
 mod turns;
 
 use super::{Machine, Outside};
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::session::Step;
 use crate::tests::fixture::{self, Caller, Cluster, key_of, pass};
 use dcache_protocol::resp::value::encode_request;

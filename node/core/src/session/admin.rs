@@ -1,11 +1,11 @@
 //! What operators do with requests: they pause them, put the node to sleep, look on (MONITOR), and read of the large ones.
 
 use super::request::Request;
-use super::state::ClientState;
 use crate::clients::Client;
+use crate::command::ClientState;
 use crate::command::{self, Command, Marks};
+use crate::monitoring::slow::Measured;
 use crate::node::slow::shown_args;
-use crate::slow::Measured;
 use crate::{script, transaction};
 use dcache_keyspace::events::Reason;
 use dcache_protocol::resp::parse::Args;

@@ -2,14 +2,14 @@
 
 use super::{Executed, Request};
 use crate::blocking::{Asked, Blocked, keys_of};
+use crate::clients::door::Door;
+use crate::command::ClientState;
 use crate::command::{Command, Flags, Gateway};
-use crate::door::Door;
 use crate::gateway::Fanout;
 use crate::gateway::blocking::{Next, begin};
+use crate::monitoring::stats::Outcome;
 use crate::replication::hold::Hold;
 use crate::route::Route;
-use crate::session::ClientState;
-use crate::stats::Outcome;
 use crate::transaction::with_request;
 use dcache_engine::Kind;
 use dcache_protocol::error::WireError;

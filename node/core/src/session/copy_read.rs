@@ -1,7 +1,7 @@
 //! Reads of eventual namespaces that the copy here may answer.
 
 use super::request::Request;
-use super::state::ClientState;
+use crate::command::ClientState;
 use crate::command::{self, Command};
 use dcache_protocol::{PartitionId, slot_in};
 

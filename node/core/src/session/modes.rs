@@ -2,14 +2,14 @@
 //! requests run.
 
 use super::request::{Executed, Request};
-use super::state::ClientState;
 use crate::clients::Client;
+use crate::clients::door::Door;
+use crate::command::ClientState;
 use crate::command::{self, Command, Gateway, Marks, keys_of};
-use crate::door::Door;
+use crate::monitoring::spans::{TraceParent, TracedRequest};
+use crate::monitoring::stats::Outcome;
 use crate::replication::hold::Hold;
 use crate::route::{self, Route};
-use crate::spans::{TraceParent, TracedRequest};
-use crate::stats::Outcome;
 use crate::transaction::selected_by;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};

@@ -2,18 +2,18 @@
 //! of what clients send, and come in rows of one command; what is the same for a whole row is looked at once. Every other request takes
 //! the general way (`request.rs`), and so does the rest of a row as soon as something is not as usual.
 
-use super::access::Limits;
 use super::request::{Executed, Request};
 use super::span::Span;
 use super::{OUTPUT_BYTES_MAX, Replies, Session};
-use crate::batch::Ahead;
+use crate::access::Limits;
+use crate::access::rights::Scope;
 use crate::command::{Command, Context, Flags, Gateway, Marks, Run};
+use crate::monitoring::slow::Bounds;
+use crate::monitoring::stats::{Outcome, WorkerStats};
+use crate::monitoring::usage::sampler::WorkerSampler;
 use crate::node::Node;
 use crate::replication::hold::Hold;
-use crate::rights::Scope;
-use crate::slow::Bounds;
-use crate::stats::{Outcome, WorkerStats};
-use crate::usage::sampler::WorkerSampler;
+use crate::session::batch::Ahead;
 use crate::view::View;
 use dcache_protocol::resp::reply::Reply;
 use std::sync::atomic::Ordering::Relaxed;
@@ -81,7 +81,7 @@ impl Session {
             let Some(place) = &ahead.place else { return true };
             if let Some((rights, rules)) = key_rules
                 && !rules.surely_allow(args.get(1).unwrap_or_default())
-                && rights.check(command, args, Scope::new(view, database)).is_err()
+                && rights.check(command, args, Scope::new(view.by_key(), database)).is_err()
             {
                 return false;
             }

@@ -1,22 +1,24 @@
 //! One request of a client: where it goes, and what is made of its outcome. Left out: what precedes that for special clients
 //! (`modes.rs`), transactions (`transaction.rs`), and requests that wait for keys (`blocking.rs`).
 
-use super::access::{Limits, WRONG_PASSWORD_TAKES};
+use super::access::WRONG_PASSWORD_TAKES;
 use super::blocking;
-use super::state::ClientState;
-use crate::batch::Ahead;
+use crate::access::Limits;
 use crate::blocking::Blocked;
+use crate::clients::door::Door;
+use crate::command::ClientState;
 use crate::command::run::Invocation;
 use crate::command::{self, Command, Gateway, Marks};
-use crate::door::Door;
-use crate::gateway::copies::{self, Written};
+use crate::gateway::copies;
 use crate::gateway::{self, Fanout, Origin};
+use crate::monitoring::spans::TracedRequest;
+use crate::monitoring::stats::{Outcome, WorkerStats};
 use crate::node::Node;
 use crate::part::{Answers, Tell};
 use crate::replication::hold::Hold;
+use crate::replication::written::Written;
 use crate::route::{self, Route};
-use crate::spans::TracedRequest;
-use crate::stats::{Outcome, WorkerStats};
+use crate::session::batch::Ahead;
 use crate::view::{Owner, View};
 use dcache_keyspace::{KeyPlace, tag};
 use dcache_protocol::error::WireError;

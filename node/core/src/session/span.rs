@@ -2,13 +2,13 @@
 
 use crate::clients::Client;
 use crate::command::{Command, Gateway, Marks};
-use crate::held::{HeldRequest, kept_request};
+use crate::monitoring::held::{HeldRequest, kept_request};
+use crate::monitoring::slow::{Bounds, Measured};
+use crate::monitoring::spans::TracedRequest;
+use crate::monitoring::stages::Stages;
+use crate::monitoring::stats::{Outcome, WorkerStats};
 use crate::node::Node;
 use crate::replication::hold::Hold;
-use crate::slow::{Bounds, Measured};
-use crate::spans::TracedRequest;
-use crate::stages::Stages;
-use crate::stats::{Outcome, WorkerStats};
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use std::ops::Range;
 use std::sync::Arc;

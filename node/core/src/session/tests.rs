@@ -7,7 +7,7 @@ mod refused;
 mod waits;
 
 use super::*;
-use crate::stats::Outcome;
+use crate::monitoring::stats::Outcome;
 use crate::tests::fixture::{self, Cluster};
 use dcache_protocol::resp::value::encode_request;
 

@@ -1,18 +1,9 @@
-//! Clients that came by TLS: who a certificate says they are, and what `INFO` and `CLIENT LIST` tell of them.
+//! A session learns that its client came by TLS, and logs it in by its certificate.
 
 use super::Session;
-use crate::clients::Client;
+use crate::clients::tls::ByTls;
 use crate::node::Node;
-use crate::rights::{Rights, Users};
 use dcache_protocol::tls::Certificate;
-use std::sync::Arc;
-
-/// How a client came that is encrypted.
-#[derive(Debug)]
-pub(crate) struct ByTls {
-    /// The common name in its certificate, which an authority signed that the operator trusts; none: it showed no certificate.
-    pub common_name: Option<String>,
-}
 
 impl Session {
     /// The connection is encrypted. Called once, before the client's first request.
@@ -22,24 +13,6 @@ impl Session {
         if let Some(user) = self.client.certified_user(&self.node.view().users) {
             self.state.log_in(&user);
         }
-    }
-}
-
-impl Client {
-    pub fn is_encrypted(&self) -> bool {
-        self.tls.get().is_some()
-    }
-
-    /// The user that it need not log in as, by its certificate: one of that very name that has no password, and is not open to all.
-    pub(super) fn certified_user(&self, users: &Users) -> Option<Arc<Rights>> {
-        let user = users.find(self.certified_name()?)?;
-        let rules = &user.account.rules;
-        (rules.is_on && !rules.is_open && rules.passwords.is_empty()).then(|| Arc::clone(user))
-    }
-
-    /// What its certificate calls it.
-    pub(crate) fn certified_name(&self) -> Option<&str> {
-        self.tls.get()?.common_name.as_deref()
     }
 }
 

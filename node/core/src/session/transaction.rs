@@ -3,12 +3,12 @@
 
 use super::access::is_queued_refused;
 use super::request::Request;
-use super::rest::Rest;
-use super::state::ClientState;
-use crate::batch::Ahead;
+use crate::command::ClientState;
 use crate::command::{Command, Gateway};
-use crate::gateway::{Fanout, Origin, PartialReply};
+use crate::gateway::{Fanout, Origin};
 use crate::replication::hold::Hold;
+use crate::session::batch::Ahead;
+use crate::transaction::rest::{PartialReply, Rest};
 use crate::transaction::{self, Place, RequestPlace, Together, Transaction};
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;

@@ -3,8 +3,8 @@
 //! Until the node runs its first script nothing here is asked.
 
 use super::{ClientState, Executed, Request};
+use crate::clients::door::Door;
 use crate::command::{Command, Gateway, Marks};
-use crate::door::Door;
 use crate::gateway::scripts::is_mine;
 use crate::gateway::{Fanout, Origin};
 use crate::replication::hold::Hold;

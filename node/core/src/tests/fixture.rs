@@ -3,11 +3,11 @@
 
 use crate::Settled;
 use crate::blocking::{Blocked, Waited};
-use crate::door::Door;
+use crate::clients::door::Door;
+use crate::gateway::Served;
 use crate::gateway::{Fanout, LINE_SHIFT, Outcome, SCRIPTS};
 use crate::node::Config;
 use crate::node::Node;
-use crate::node::Served;
 use crate::part::ForwardError;
 use crate::part::Part;
 use crate::script::{Job, Machine, Outside};

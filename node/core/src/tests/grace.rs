@@ -1,8 +1,8 @@
 //! What clients hear of keys whose time is over, in a namespace that keeps them for a while.
 
 use super::fixture::{self, Cluster, pass};
+use crate::clients::door::Door;
 use crate::command::transcript::play;
-use crate::door::Door;
 use dcache_protocol::{Match, NamespaceSpec};
 use std::time::Duration;
 

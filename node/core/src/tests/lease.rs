@@ -1,8 +1,8 @@
 //! LEASE GET and SET with a token, at one node and through a gateway, and clients that wait for what another one makes.
 
 use super::fixture::{Caller, Cluster, key_of, pass};
+use crate::clients::door::Door;
 use crate::command::transcript::play;
-use crate::door::Door;
 use std::time::Duration;
 
 /// The token in an answer; 0: another client has it.

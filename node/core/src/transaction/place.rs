@@ -9,8 +9,8 @@
 //! So requests without a key cost no transaction its atomicity, and none of them has run when EXEC answers that a watched key changed.
 
 use super::{Transaction, selected_by, with_request};
+use crate::clients::door::Door;
 use crate::command::{self, Command, Gateway, Gather, Marks};
-use crate::door::Door;
 use crate::route;
 use crate::view::{Owner, View};
 use dcache_protocol::error::WireError;

@@ -10,12 +10,12 @@
 use super::{NOT_A_REQUEST, number_of, selected_by, with_request};
 use crate::clients::Client;
 use crate::command::{Command, Gateway};
+use crate::monitoring::slow::Measured;
+use crate::monitoring::stages::Stages;
+use crate::monitoring::stats::Outcome;
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use crate::route;
-use crate::slow::Measured;
-use crate::stages::Stages;
-use crate::stats::Outcome;
 use crate::view::View;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;

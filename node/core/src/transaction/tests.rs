@@ -2,7 +2,7 @@
 
 mod together;
 
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 
 fn play(client: &mut Caller<'_>, script: &[(&str, &str)]) {

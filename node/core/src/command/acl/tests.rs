@@ -2,7 +2,7 @@
 
 mod namespaces;
 
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 use std::time::Duration;
 

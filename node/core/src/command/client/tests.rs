@@ -1,6 +1,6 @@
 //! Clients listed, ended, paused, looked on at and told what changed.
 
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 use std::sync::atomic::Ordering::Relaxed;
 

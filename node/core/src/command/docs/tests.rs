@@ -1,7 +1,7 @@
 //! COMMAND as a client hears it: the replies of a Redis server, and that all rows can be told.
 
+use crate::clients::door::Door;
 use crate::command::{COMMANDS, Command, transcript::play};
-use crate::door::Door;
 use crate::tests::fixture::Cluster;
 use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::value::{Value, parse_value};

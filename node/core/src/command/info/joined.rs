@@ -191,8 +191,8 @@ fn parts(values: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clients::door::Door;
     use crate::command::info::tests::info_of;
-    use crate::door::Door;
     use crate::tests::fixture::{Cluster, key_of};
 
     #[test]

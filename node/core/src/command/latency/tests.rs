@@ -1,6 +1,6 @@
 //! The logs of requests that stood out.
 
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::tests::fixture::Cluster;
 
 #[test]

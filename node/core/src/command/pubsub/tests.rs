@@ -1,6 +1,6 @@
 //! Pub/sub in words on the wire, over one node and several.
 
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::part::ForwardError;
 use crate::tests::fixture::{self, Cluster, key_of};
 use dcache_cluster::metadata::Metadata;

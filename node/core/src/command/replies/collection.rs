@@ -1,8 +1,8 @@
 //! Commands on collections as a client hears them: the replies of a Redis server in both versions of the protocol, then what that
 //! server, a 7.0, does not have, and what only dcache does.
 
+use crate::clients::door::Door;
 use crate::command::transcript::play;
-use crate::door::Door;
 use crate::tests::fixture::{self, Cluster};
 
 #[test]

@@ -1,6 +1,6 @@
 //! Events of keys as subscribers hear them, on this node and on others.
 
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::tests::fixture::{self, Cluster, key_of};
 use std::time::Duration;
 

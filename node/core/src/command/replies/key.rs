@@ -1,7 +1,7 @@
 //! Key commands as a client hears them: the replies of a Redis server, then what only dcache does.
 
+use crate::clients::door::Door;
 use crate::command::transcript::play;
-use crate::door::Door;
 use crate::tests::fixture::{self, Caller, Cluster};
 use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::value::{Value, parse_value};

@@ -1,7 +1,7 @@
 //! Commands on streams as a client hears them: replies of a Redis server, what is told of changes, and who waits.
 
+use crate::clients::door::Door;
 use crate::command::transcript::play;
-use crate::door::Door;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 use super::{Fetched, FetchedKey, Held, Made, VALUE};
 use crate::command::{Command, Marks, sort, written_keys};
 use crate::gateway::serve;
-use crate::node::{Config, Node};
+use crate::node::{Config, Node, ScratchNode};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
@@ -21,15 +21,6 @@ const MEMORY_BYTES: std::ops::RangeInclusive<u64> = (16 << 20)..=(256 << 20);
 
 /// Keys that one request may look at beside those it names.
 const KEYS_MAX: usize = 100_000;
-
-/// Where requests run on values that were brought. One at a time.
-pub(crate) struct ScratchNode(Mutex<Box<Node>>);
-
-impl std::fmt::Debug for ScratchNode {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ScratchNode")
-    }
-}
 
 /// What the scratch node makes of a request.
 pub(super) enum Done {

@@ -1,8 +1,8 @@
 //! Values that were computed before an invalidation and are written after it.
 
 use super::leased;
+use crate::clients::door::Door;
 use crate::command::transcript::play;
-use crate::door::Door;
 use crate::tests::fixture::{self, Cluster, held_by, key_of, pass};
 use dcache_cluster::metadata::Metadata;
 use std::time::Duration;

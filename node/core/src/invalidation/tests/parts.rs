@@ -1,8 +1,8 @@
 //! Tags that go from one key to another, on one node and between several.
 
 use super::leased;
+use crate::clients::door::Door;
 use crate::command::transcript::play;
-use crate::door::Door;
 use crate::tests::fixture::key_of;
 use dcache_engine::{Subject, TagHash};
 

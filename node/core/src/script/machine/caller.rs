@@ -1,10 +1,10 @@
 //! Whether a script may do what it asks for: it has the rights of whoever runs it.
 
 use super::{Host, RunningScript};
-use crate::acl_log::Within;
+use crate::access::acl_log::Within;
+use crate::access::rights::Scope;
+use crate::access::{denied_text, sort_text};
 use crate::command::{self, Command};
-use crate::rights::Scope;
-use crate::session::access::{denied_text, sort_text};
 use dcache_protocol::resp::parse::{Args, Progress};
 
 impl Host {
@@ -13,7 +13,7 @@ impl Host {
         let request = running.job.request();
         let rights = request.rights.as_ref()?;
         let view = self.node.view_of_worker(self.worker);
-        let scope = Scope::new(&view, running.state.database);
+        let scope = Scope::new(view.by_key(), running.state.database);
         let Err(denied) = rights.check(command, args, scope) else {
             return rights.refused_sort_option(command, args, scope).map(sort_text);
         };
@@ -31,7 +31,7 @@ impl Host {
         let running = self.running.borrow();
         let Some(running) = running.as_ref() else { return Some(true) };
         let view = self.node.view_of_worker(self.worker);
-        let scope = Scope::new(&view, running.state.database);
+        let scope = Scope::new(view.by_key(), running.state.database);
         let rights = running.job.request().rights.as_ref();
         Some(rights.is_none_or(|rights| rights.check(command, args, scope).is_ok()))
     }

@@ -1,7 +1,7 @@
 //! Libraries of functions on one node and over several: what is told of them, errors, limits.
 
 use super::begin;
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::gateway::Outcome;
 use crate::script::job::{End, Job};
 use crate::script::{BUSY_WITH_FUNCTION, Machine, Outside};

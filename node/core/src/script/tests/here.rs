@@ -1,7 +1,7 @@
 //! Scripts that a worker runs: which ones, when, and what becomes of one that turns out not to be for it.
 
 use super::{begin, eval};
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::node::Node;
 use crate::script::job::{Job, Ticket};
 use crate::script::{Machine, Outside};

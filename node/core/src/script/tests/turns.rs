@@ -2,11 +2,11 @@
 //! while a script waits or runs.
 
 use super::{begin, eval};
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::gateway::Outcome;
+use crate::gateway::Served;
 use crate::gateway::tests::pinned::pinning;
 use crate::node::Node;
-use crate::node::Served;
 use crate::part::ForwardError;
 use crate::script::job::{Job, Request, Ticket, Work};
 use crate::script::queue::{Queue, UNDECLARED};

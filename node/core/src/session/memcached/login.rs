@@ -5,11 +5,11 @@
 
 use super::Session;
 use super::read::Request;
-use crate::Node;
-use crate::acl_log::{Reason, Within};
+use crate::node::Node;
+use crate::access::acl_log::{Reason, Within};
+use crate::access::rights::{Denied, Scope};
+use crate::access::{Limits, denied_text};
 use crate::command::Command;
-use crate::rights::{Denied, Scope};
-use crate::session::access::{Limits, denied_text};
 use crate::transaction::with_request;
 use crate::view::View;
 use dcache_protocol::resp::parse::Args;
@@ -39,7 +39,7 @@ impl Session {
                     return Some(FLUSHES_ALL.into());
                 }
                 let refused = |command: &'static Command, args: Args<'_>| {
-                    let denied: Denied = rights.check(command, args, Scope::new(view, 0)).err()?;
+                    let denied: Denied = rights.check(command, args, Scope::new(view.by_key(), 0)).err()?;
                     node.note_denied(denied, Within::TopLevel, &rights, command, args, Some(&self.client));
                     Some(format!("CLIENT_ERROR {}\r\n", denied_text(denied, &rights, command)))
                 };

@@ -3,8 +3,8 @@
 
 use super::Session;
 use crate::command::find;
+use crate::monitoring::stages::Stages;
 use crate::node::Node;
-use crate::stages::Stages;
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_protocol::resp::value::encode_request;
 

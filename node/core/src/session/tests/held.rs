@@ -1,6 +1,6 @@
 //! Replies that wait for copies: what takes their place when that is never confirmed stands where they stood.
 
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::gateway::Outcome;
 use crate::node::Node;
 use crate::replication::hold::Held;

@@ -1,6 +1,6 @@
 //! In which order the requests of one client take effect when several nodes answer them.
 
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::gateway::{Fanout, Outcome};
 use crate::part::ForwardError;
 use crate::session::Step;

@@ -1,7 +1,7 @@
 //! What is left of a request that was answered by an error instead of running: nothing.
 
 use super::held::primary;
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::node::Node;
 use crate::session::{PAUSE, Session, Step};
 use crate::tests::fixture::{self, Cluster, key_of, pass};

@@ -2,7 +2,7 @@
 
 use super::fixture::{Cluster, key_of, pass};
 use super::held::primary;
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::node::Node;
 use crate::replication::hold::Held;
 use crate::session::{Session, Step};

@@ -1,6 +1,6 @@
 //! What runs with the keys of a transaction and what beside them, wherever the keys are: answers are those of one server.
 
-use crate::door::Door;
+use crate::clients::door::Door;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 use dcache_protocol::NodeState;
 

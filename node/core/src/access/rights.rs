@@ -1,0 +1,633 @@
+//! What each user may do: the rules that the cluster agreed on ([`dcache_protocol::user`]), made into what a session can check quickly.
+//!
+//! ```text
+//! selector:  a bit for each row of the command table · patterns of keys, to read and to write · namespaces · patterns of channels
+//! request:   passes if one selector allows its command, all its keys and all its channels
+//! ```
+//!
+//! A request about a whole database passes, and then tells of the namespaces that its user may use, and empties only those
+//! ([`Rights::namespaces_for`]).
+//!
+//! [`Users`] is part of the view, and made anew only when users change. A request is checked once, at the door its client came by
+//! (`session/access.rs`); scripts check each of their calls.
+
+use crate::command::{COMMANDS, Categories, Command, Flags, Gateway, Marks, differences, find, lookup};
+use dcache_cluster::metadata::Metadata;
+use dcache_cluster::metadata::users::{self, Account, DEFAULT_NUMBER};
+use dcache_keyspace::Limits;
+use dcache_keyspace::glob::{self, Case};
+use dcache_keyspace::namespaces::Namespaces;
+use dcache_keyspace::number::parse_integer;
+use dcache_protocol::Epoch;
+use dcache_protocol::resp::parse::Args;
+use dcache_protocol::user::{DEFAULT_USER, KeyPattern, RuleError, Selector, User};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// All users with their rights; `default` is always among them.
+#[derive(Debug)]
+pub struct Users {
+    by_name: BTreeMap<Arc<str>, Arc<Rights>>,
+    /// False for a member that has not heard yet what its cluster agreed on.
+    are_known: bool,
+}
+
+/// What one user may do.
+#[derive(Debug)]
+pub struct Rights {
+    pub name: Arc<str>,
+    pub account: Arc<Account>,
+    selectors: Box<[Allowed]>,
+    /// Nothing need be checked.
+    pub are_unlimited: bool,
+    /// Requests about whole databases do not have all of them.
+    pub have_namespaces: bool,
+}
+
+/// What a request's keys are looked up in: its database, and which namespaces there are.
+#[derive(Clone, Copy)]
+pub struct Scope<'a> {
+    pub namespaces: &'a Namespaces,
+    pub database: u16,
+}
+
+/// A selector, by rows of the command table.
+#[derive(Debug)]
+struct Allowed {
+    commands: Box<[u64]>,
+    /// Rows that are allowed with this first argument alone.
+    first_arguments: Vec<(u16, Box<str>)>,
+    keys: Box<[Keys]>,
+    rules: Selector,
+}
+
+/// Keys that a selector allows.
+#[derive(Debug)]
+struct Keys {
+    may_read: bool,
+    may_write: bool,
+    pattern: Box<[u8]>,
+    /// So many bytes of the pattern stand for themselves: most keys are told by these.
+    plain: usize,
+}
+
+/// Patterns that decide alone about requests of one command whose only key is its first argument.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyRules<'a>(Option<&'a Allowed>);
+
+impl KeyRules<'_> {
+    /// False: only [`Rights::check`] can tell.
+    #[inline]
+    pub fn surely_allow(self, key: &[u8]) -> bool {
+        let allows = |keys: &Keys| keys.may_read && keys.may_write && keys.have(key);
+        self.0.is_some_and(|allowed| allowed.rules.has_all_keys || allowed.keys.iter().any(allows))
+    }
+}
+
+/// Why a request is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Denied {
+    Command,
+    /// The argument at this place is a key that the user may not use so.
+    Key(usize),
+    Channel(usize),
+}
+
+impl<'a> Scope<'a> {
+    pub(crate) fn new(namespaces: &'a Namespaces, database: u16) -> Scope<'a> {
+        Scope { namespaces, database }
+    }
+}
+
+impl Users {
+    /// Those of a state of the metadata. Users that are as in `before` keep their rights.
+    pub(crate) fn new(metadata: &Metadata, before: Option<&Users>) -> Users {
+        let rights = users::all(&metadata.users).map(|(name, account)| {
+            let known = before.and_then(|before| before.find(name)).filter(|known| known.account == account);
+            let rights = known.cloned().unwrap_or_else(|| Arc::new(Rights::new(name, account)));
+            (Arc::clone(&rights.name), rights)
+        });
+        Users { by_name: rights.collect(), are_known: metadata.epoch > Epoch(0) }
+    }
+
+    /// Whether a state of the metadata has these very users.
+    pub(crate) fn are_of(&self, metadata: &Metadata, before: &Metadata) -> bool {
+        self.are_known == (metadata.epoch > Epoch(0)) && metadata.users == before.users
+    }
+
+    pub fn are_known(&self) -> bool {
+        self.are_known
+    }
+
+    pub fn find(&self, name: &str) -> Option<&Arc<Rights>> {
+        self.by_name.get(name)
+    }
+
+    /// By name.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Rights>> {
+        self.by_name.values()
+    }
+
+    /// The user that has this number, if it is still there.
+    pub fn numbered(&self, number: u64) -> Option<&Arc<Rights>> {
+        if number == DEFAULT_NUMBER {
+            return self.find(DEFAULT_USER);
+        }
+        self.iter().find(|rights| rights.account.number == number)
+    }
+
+    /// What scripts of the user that has this number are checked against; none: they may do everything, as for 0. Those of a user that is
+    /// gone may do nothing.
+    pub(crate) fn of_scripts(&self, number: u64) -> Option<Arc<Rights>> {
+        if number == 0 {
+            return None;
+        }
+        let nobody = || Arc::new(Rights::new("", Arc::new(Account::new(number, User::default()))));
+        Some(self.numbered(number).cloned().unwrap_or_else(nobody))
+    }
+
+    /// The user of a client that does not log in; none: it has to.
+    pub fn without_login(&self) -> Option<&Arc<Rights>> {
+        self.find(DEFAULT_USER).filter(|default| default.account.rules.is_open && default.account.rules.is_on)
+    }
+
+    /// Whether nobody has said yet who may come in: then other machines' clients may not.
+    pub fn have_no_password(&self) -> bool {
+        self.without_login().is_some()
+    }
+}
+
+impl Rights {
+    fn new(name: &str, account: Arc<Account>) -> Rights {
+        let selectors: Box<[Allowed]> = account.rules.selectors.iter().map(Allowed::new).collect();
+        let are_unlimited = selectors.iter().any(Allowed::is_everything);
+        let have_namespaces = account.rules.selectors.iter().any(|rules| !rules.namespaces.is_empty());
+        Rights { name: name.into(), account, selectors, are_unlimited, have_namespaces }
+    }
+
+    /// Of a client whose node does not know its cluster's users yet: what tells nothing of the cluster and changes nothing.
+    pub(crate) fn while_unknown() -> Rights {
+        let all = User::default_user();
+        let mut rights = Rights::new(DEFAULT_USER, Arc::new(Account::new(DEFAULT_NUMBER, all)));
+        for command in &COMMANDS {
+            if command.flags.has(Flags::ADMIN) || command.gateway == Gateway::Agreed {
+                rights.selectors.iter_mut().for_each(|allowed| allowed.set(command, false));
+            }
+        }
+        Rights { are_unlimited: false, ..rights }
+    }
+
+    /// Whether a request whose arity was checked may run. Of several reasons the one of the selector that allows most of it is told.
+    pub fn check(&self, command: &'static Command, args: Args<'_>, scope: Scope<'_>) -> Result<(), Denied> {
+        if self.are_unlimited {
+            return Ok(());
+        }
+        let mut reason = Denied::Command;
+        for allowed in &self.selectors {
+            match allowed.check(command, args, scope) {
+                Ok(()) => return Ok(()),
+                Err(denied) => reason = reason.max(denied),
+            }
+        }
+        Err(reason)
+    }
+
+    /// What is left to check for each request of a row of one such command.
+    pub(crate) fn key_rules(&self, command: &Command) -> KeyRules<'_> {
+        let decides = |allowed: &&Allowed| allowed.has_command(command) && allowed.rules.namespaces.is_empty();
+        KeyRules(self.selectors.iter().find(decides).filter(|_| !command.flags.has(Flags::PUBSUB)))
+    }
+
+    /// Names of the namespaces that a request about a whole database may tell of, or empty; none: all.
+    pub fn namespaces_for(&self, command: &Command, args: Args<'_>) -> Option<Vec<&str>> {
+        let allowing = || self.selectors.iter().filter(|allowed| allowed.allows(command, args));
+        let has_all = self.are_unlimited || allowing().any(|allowed| allowed.rules.namespaces.is_empty());
+        let names = allowing().flat_map(|allowed| &allowed.rules.namespaces).map(String::as_str);
+        (!has_all).then(|| names.collect())
+    }
+
+    /// `SORT` reads keys that its patterns name. Who may not read all keys may not have it do so; the option's name.
+    pub fn refused_sort_option(
+        &self,
+        command: &'static Command,
+        args: Args<'_>,
+        scope: Scope<'_>,
+    ) -> Option<&'static str> {
+        if self.are_unlimited || !command.marks.has(Marks::BY_PATTERN) {
+            return None;
+        }
+        let reads_all = |allowed: &Allowed| allowed.reads_all_keys() && allowed.check(command, args, scope).is_ok();
+        let option = first_sort_pattern(args)?;
+        (!self.selectors.iter().any(reads_all)).then_some(option)
+    }
+
+    /// Whether a channel, or a pattern of channels, may be subscribed to.
+    pub(crate) fn allow_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        self.are_unlimited || self.selectors.iter().any(|allowed| allowed.has_channel(name, is_pattern))
+    }
+}
+
+impl Limits for Rights {
+    fn namespaces(&self, args: Args<'_>) -> Option<Vec<&str>> {
+        match find(args) {
+            Some(command) => self.namespaces_for(command, args),
+            None => Some(Vec::new()),
+        }
+    }
+}
+
+impl Allowed {
+    fn new(rules: &Selector) -> Allowed {
+        let all = if rules.allows_others { u64::MAX } else { 0 };
+        let commands = vec![all; COMMANDS.len().div_ceil(64)].into();
+        let keys = rules.keys.iter().map(Keys::new).collect();
+        let mut allowed = Allowed { commands, first_arguments: Vec::new(), keys, rules: rules.clone() };
+        for rule in &rules.commands {
+            allowed.follow(rule.allows, &rule.name);
+        }
+        allowed
+    }
+
+    /// Acts on a rule. One that names what this build does not know, as a newer node may have taken, says nothing here.
+    fn follow(&mut self, allows: bool, name: &str) {
+        if let Some(category) = name.strip_prefix('@') {
+            let Some(category) = Categories::named(category.as_bytes()) else { return };
+            COMMANDS.iter().filter(|row| row.categories().has(category)).for_each(|row| self.set(row, allows));
+            return;
+        }
+        match COMMANDS.iter().find(|row| row.name == name) {
+            Some(command) => {
+                self.set(command, allows);
+                command.subcommands().iter().for_each(|row| self.set(row, allows));
+            }
+            None => {
+                let Some((command, argument)) = name.split_once('|') else { return };
+                let row = lookup(command.as_bytes()).filter(|row| allows && !row.is_container);
+                self.first_arguments.extend(row.map(|row| (row.id, argument.into())));
+            }
+        }
+    }
+
+    fn set(&mut self, command: &Command, allows: bool) {
+        let (word, bit) = (usize::from(command.id) / 64, 1 << (command.id % 64));
+        match allows {
+            true => self.commands[word] |= bit,
+            false => self.commands[word] &= !bit,
+        }
+        self.first_arguments.retain(|(id, _)| *id != command.id);
+    }
+
+    fn is_everything(&self) -> bool {
+        let rules = &self.rules;
+        rules.has_all_keys
+            && rules.namespaces.is_empty()
+            && rules.has_all_channels
+            && self.commands.iter().all(|word| *word == u64::MAX)
+    }
+
+    fn reads_all_keys(&self) -> bool {
+        let are_all = || self.rules.keys.iter().any(|key| key.may_read && key.pattern == "*");
+        self.rules.namespaces.is_empty() && (self.rules.has_all_keys || are_all())
+    }
+
+    fn has_command(&self, command: &Command) -> bool {
+        self.commands[usize::from(command.id) / 64] & 1 << (command.id % 64) != 0
+    }
+
+    fn allows(&self, command: &Command, args: Args<'_>) -> bool {
+        self.has_command(command) || command.flags.has(Flags::NO_AUTH) || self.allows_argument(command, args)
+    }
+
+    fn check(&self, command: &'static Command, args: Args<'_>, scope: Scope<'_>) -> Result<(), Denied> {
+        if !self.allows(command, args) {
+            return Err(Denied::Command);
+        }
+        if command.marks.has(Marks::INVALIDATES) && !(self.rules.has_all_keys && self.rules.namespaces.is_empty()) {
+            return self.check_invalidated(args, scope);
+        }
+        if !self.rules.has_all_keys {
+            self.check_keys(command, args)?;
+        }
+        if !self.rules.namespaces.is_empty() {
+            self.check_namespaces(command, args, scope)?;
+        }
+        if !self.rules.has_all_channels && command.flags.has(Flags::PUBSUB) {
+            let (mut places, is_pattern) = channels_of(command, args);
+            let denied = places.find(|place| !self.has_channel(args.get(*place).unwrap_or_default(), is_pattern));
+            return denied.map_or(Ok(()), |place| Err(Denied::Channel(place)));
+        }
+        Ok(())
+    }
+
+    fn allows_argument(&self, command: &Command, args: Args<'_>) -> bool {
+        let argument = args.get(1).unwrap_or_default();
+        let is_it =
+            |(id, allowed): &(u16, Box<str>)| *id == command.id && argument.eq_ignore_ascii_case(allowed.as_bytes());
+        self.first_arguments.iter().any(is_it)
+    }
+
+    fn check_namespaces(&self, command: &'static Command, args: Args<'_>, scope: Scope<'_>) -> Result<(), Denied> {
+        let namespaces = scope.namespaces;
+        let other = other_database(command, args);
+        let is_denied = |place: &usize| {
+            let key = args.get(*place).unwrap_or_default();
+            let mut databases = [Some(scope.database), other].into_iter().flatten();
+            databases
+                .any(|database| !self.rules.namespaces.contains(&namespaces.spec(namespaces.of(database, key)).name))
+        };
+        places_of_keys(command, args).find(is_denied).map_or(Ok(()), |place| Err(Denied::Key(place)))
+    }
+
+    /// A tag may be on any key, so who has not all of them invalidates keys alone, and beginnings that a pattern allows whole.
+    #[cold]
+    fn check_invalidated(&self, args: Args<'_>, scope: Scope<'_>) -> Result<(), Denied> {
+        let is_at = |at: usize, name: &str| args.get(at).is_some_and(|kind| kind.eq_ignore_ascii_case(name.as_bytes()));
+        let at = 1 + usize::from(is_at(1, "soft"));
+        let is = |name: &str| is_at(at, name);
+        let (is_key, is_prefix) = (is("key"), is("prefix") && self.rules.namespaces.is_empty());
+        let is_allowed = |name: &[u8]| {
+            let namespaces = scope.namespaces;
+            let namespace = || &namespaces.spec(namespaces.of(scope.database, name)).name;
+            let is_within = |keys: &Keys| match is_prefix {
+                true => keys.pattern[keys.plain..] == *b"*" && name.starts_with(&keys.pattern[..keys.plain]),
+                false => keys.have(name),
+            };
+            (self.rules.has_all_keys || self.keys.iter().any(|keys| keys.may_write && is_within(keys)))
+                && (self.rules.namespaces.is_empty() || self.rules.namespaces.contains(namespace()))
+        };
+        let is_denied = |place: &usize| !(is_key || is_prefix) || !is_allowed(args.get(*place).unwrap_or_default());
+        (at + 1..args.len()).find(is_denied).map_or(Ok(()), |place| Err(Denied::Key(place)))
+    }
+
+    fn check_keys(&self, command: &'static Command, args: Args<'_>) -> Result<(), Denied> {
+        for (spec, uses) in command.key_uses(args).filter(|(_, uses)| !uses.is_no_key()) {
+            let may = |keys: &Keys| (keys.may_read || !uses.reads()) && (keys.may_write || !uses.writes());
+            for place in spec.indexes(args) {
+                let key = args.get(place).unwrap_or_default();
+                if !self.keys.iter().any(|keys| may(keys) && keys.have(key)) {
+                    return Err(Denied::Key(place));
+                }
+            }
+        }
+        // `WATCH` takes either right, `MIGRATE` both.
+        let may = |keys: &Keys| command.name == "watch" || keys.may_read && keys.may_write;
+        let has = |key: &[u8]| self.keys.iter().any(|keys| may(keys) && keys.have(key));
+        let is_denied = |place: &usize| !has(args.get(*place).unwrap_or_default());
+        unlisted_keys(command, args).find(is_denied).map_or(Ok(()), |place| Err(Denied::Key(place)))
+    }
+
+    /// A pattern of channels has to be among the rules as it is: what it covers is not looked at.
+    fn has_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        self.rules.has_all_channels
+            || self.rules.channels.iter().any(|known| match is_pattern {
+                true => known.as_bytes() == name,
+                false => glob::matches(known.as_bytes(), name, Case::Sensitive),
+            })
+    }
+}
+
+impl Keys {
+    fn new(rule: &KeyPattern) -> Keys {
+        let pattern = rule.pattern.as_bytes();
+        let plain = pattern.iter().position(|byte| b"*?[\\".contains(byte)).unwrap_or(pattern.len());
+        Keys { may_read: rule.may_read, may_write: rule.may_write, pattern: pattern.into(), plain }
+    }
+
+    #[inline]
+    fn have(&self, key: &[u8]) -> bool {
+        let (plain, rest) = self.pattern.split_at(self.plain);
+        // Most patterns that do not match differ in their first byte, which spares the call that compares all.
+        plain.first().is_none_or(|first| key.first() == Some(first))
+            && key.strip_prefix(plain).is_some_and(|tail| rest == b"*" || glob::matches(rest, tail, Case::Sensitive))
+    }
+}
+
+/// Where a request names keys.
+fn places_of_keys(command: &'static Command, args: Args<'_>) -> impl Iterator<Item = usize> {
+    let specs = command.key_uses(args).filter(|(_, uses)| !uses.is_no_key());
+    specs.flat_map(move |(spec, _)| spec.indexes(args)).chain(unlisted_keys(command, args))
+}
+
+/// The other database that `MOVE` and `COPY` put a key into.
+fn other_database(command: &Command, args: Args<'_>) -> Option<u16> {
+    let place = match command.name {
+        "move" => 2,
+        "copy" => {
+            1 + (3..args.len()).rfind(|place| args.get(*place).is_some_and(|word| word.eq_ignore_ascii_case(b"db")))?
+        }
+        _ => return None,
+    };
+    u16::try_from(parse_integer(args.get(place)?)?).ok()
+}
+
+/// Keys that are not in a command's row: `WATCH` runs where its client is, and `MIGRATE` nowhere.
+fn unlisted_keys(command: &Command, args: Args<'_>) -> Range<usize> {
+    match command.name {
+        "watch" => 1..args.len(),
+        "migrate" => keys_of_migrate(args),
+        _ => 0..0,
+    }
+}
+
+/// `host port key|"" db timeout [COPY] [REPLACE] [AUTH password] [AUTH2 user password] [KEYS key ...]`
+fn keys_of_migrate(args: Args<'_>) -> Range<usize> {
+    if args.get(3).is_some_and(|key| !key.is_empty()) {
+        return 3..4;
+    }
+    let mut at = 6;
+    while let Some(option) = args.get(at) {
+        let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
+        at += match () {
+            () if is("keys") => return at + 1..args.len(),
+            () if is("auth2") => 3,
+            () if is("auth") => 2,
+            () => 1,
+        };
+    }
+    0..0
+}
+
+/// Where a request names channels that it sends to or subscribes to, and whether they are patterns.
+fn channels_of(command: &Command, args: Args<'_>) -> (Range<usize>, bool) {
+    match command.name {
+        "publish" | "spublish" => (1..2, false),
+        "subscribe" | "ssubscribe" => (1..args.len(), false),
+        "psubscribe" => (1..args.len(), true),
+        _ => (0..0, false),
+    }
+}
+
+/// The first option of a `SORT` that reads keys by a pattern.
+fn first_sort_pattern(args: Args<'_>) -> Option<&'static str> {
+    let mut at = 2;
+    while let Some(word) = args.get(at) {
+        let is = |option: &str| word.eq_ignore_ascii_case(option.as_bytes());
+        let value = args.get(at + 1).unwrap_or_default();
+        match () {
+            _ if is("by") && value.contains(&b'*') => return Some("BY"),
+            _ if is("get") => return Some("GET"),
+            _ if is("by") || is("store") => at += 2,
+            _ if is("limit") => at += 3,
+            _ => at += 1,
+        }
+    }
+    None
+}
+
+/// Whether rules may name a command, a subcommand, a category, or a command with one first argument. Commands of Redis that are not here
+/// may be named: users come from there.
+pub fn check_command(allows: bool, name: &str) -> Result<(), RuleError> {
+    let is_known = |name: &str| COMMANDS.iter().any(|row| row.name == name) || differences::why_absent(name).is_some();
+    if let Some(category) = name.strip_prefix('@') {
+        return Categories::named(category.as_bytes()).map(drop).ok_or(RuleError::UnknownCommand);
+    }
+    let Some((command, argument)) = name.rsplit_once('|').filter(|_| allows && !is_known(name)) else {
+        return if is_known(name) { Ok(()) } else { Err(RuleError::UnknownCommand) };
+    };
+    match lookup(command.as_bytes()) {
+        None if is_known(command) => Err(RuleError::ArgumentOfSubcommand),
+        None => Err(RuleError::UnknownCommand),
+        Some(_) if argument.is_empty() => Err(RuleError::Syntax),
+        // To Redis what follows DEBUG is an argument, and any is allowed.
+        Some(row) if row.is_container && row.name != "debug" => Err(RuleError::UnknownCommand),
+        Some(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::resolve;
+    use dcache_engine::NamespaceId;
+    use dcache_protocol::resp::parse::{self, Parser, Progress};
+    use dcache_protocol::{Match, NamespaceSpec};
+
+    fn rights(rules: &str) -> Rights {
+        let rules = User::try_from(rules.to_string()).expect("rules");
+        Rights::new("u", Arc::new(Account::new(7, rules)))
+    }
+
+    fn ask(rights: &Rights, line: &str) -> Result<(), Denied> {
+        let input = format!("{line}\r\n");
+        let mut parser = Parser::new(parse::Limits::default());
+        assert!(matches!(parser.parse(input.as_bytes()), Ok(Progress::Request { .. })));
+        let args = parser.args(input.as_bytes());
+        let namespaces = namespaces();
+        rights.check(resolve(args).expect("a request"), args, Scope { namespaces: &namespaces, database: 0 })
+    }
+
+    /// `carts` has the keys that begin with `c:`, `seven` database 7.
+    fn namespaces() -> Namespaces {
+        let spec = |name: &str, matches| NamespaceSpec {
+            name: name.into(),
+            matches: Some(matches),
+            ..NamespaceSpec::default_namespace()
+        };
+        let specs = [spec("carts", Match::Prefix("c:".into())), spec("seven", Match::Database(7))];
+        let ids = [("carts", NamespaceId(1)), ("seven", NamespaceId(2))].map(|(name, id)| (name.to_owned(), id));
+        Namespaces::new(&specs.map(|spec| (spec.name.clone(), spec)).into(), &ids.into())
+    }
+
+    #[test]
+    fn commands_follow_the_last_rule_that_names_them() {
+        for (rules, allowed, denied) in [
+            ("~* +@all -client +client|id", "CLIENT ID", "CLIENT LIST"),
+            ("~* +@all -config|set", "CONFIG GET x", "CONFIG SET x 1"),
+            ("~* +@all -@string", "SADD s a", "SET a 1"),
+            ("~* -@all +@stream", "XINFO STREAM k", "GET k"),
+            ("~* -@all +select|0", "SELECT 0", "SELECT 1"),
+            ("~* -@all +select|0 +@connection", "SELECT 1", "GET k"),
+            ("~* -@all", "AUTH x", "PING"),
+        ] {
+            let rights = rights(rules);
+            assert_eq!(ask(&rights, allowed), Ok(()), "{rules}: {allowed}");
+            assert_eq!(ask(&rights, denied), Err(Denied::Command), "{rules}: {denied}");
+        }
+        assert!(rights("~* &* +@all").are_unlimited && !rights("~* +@all").are_unlimited);
+    }
+
+    #[test]
+    fn keys_are_read_and_written_by_patterns_of_their_own() {
+        let one = rights("%R~r* %W~w* ~rw* +@all");
+        for line in [
+            "GET r",
+            "LPUSH w 1",
+            "SET w 1",
+            "SET rw 1 GET",
+            "COPY r w",
+            "EXISTS r w",
+            "TYPE w",
+            "SORT r STORE w",
+            "BITFIELD r GET u4 0",
+            "BITFIELD rw SET u4 0 1",
+            "EVAL x 1 rw",
+            "EVAL_RO x 1 r",
+            "EVAL x 0 r",
+            "WATCH r w",
+            "GEORADIUS r 1 2 3 M STOREDIST w",
+        ] {
+            assert_eq!(ask(&one, line), Ok(()), "{line}");
+        }
+        for (line, place) in [
+            ("GET w", 1),
+            ("SET r 1", 1),
+            ("SET w 1 GET", 1),
+            ("COPY w r", 1),
+            ("MGET r rw x", 3),
+            ("EXISTS x", 1),
+            ("SORT r STORE r", 3),
+            ("BITFIELD r SET u4 0 1", 1),
+            ("BITFIELD w GET u4 0", 1),
+            ("EVAL x 1 r", 3),
+            ("WATCH r x", 2),
+        ] {
+            assert_eq!(ask(&one, line), Err(Denied::Key(place)), "{line}");
+        }
+    }
+
+    #[test]
+    fn one_selector_must_allow_all_of_a_request() {
+        let one = rights("+mget ~key (~key ~other +mget) (%R~read* +@all) (%W~write* +@all)");
+        assert_eq!(ask(&one, "MGET key other"), Ok(()));
+        assert_eq!(ask(&one, "MGET key other third"), Err(Denied::Key(3)));
+        assert_eq!(ask(&one, "COPY read write"), Err(Denied::Key(2)));
+    }
+
+    #[test]
+    fn channels_are_matched_and_patterns_have_to_be_given_as_they_are() {
+        let one = rights("+@all &news:* &one");
+        for line in
+            ["PUBLISH news:a x", "SUBSCRIBE one news:b", "PSUBSCRIBE news:*", "SUNSUBSCRIBE x", "SPUBLISH one x"]
+        {
+            assert_eq!(ask(&one, line), Ok(()), "{line}");
+        }
+        assert_eq!(ask(&one, "PSUBSCRIBE news:a*"), Err(Denied::Channel(1)));
+        assert_eq!(ask(&one, "SSUBSCRIBE one two"), Err(Denied::Channel(2)));
+        assert_eq!(ask(&one, "PUBLISH two x"), Err(Denied::Channel(1)));
+    }
+
+    #[test]
+    fn rules_name_what_there_is() {
+        use RuleError::{ArgumentOfSubcommand, Syntax, UnknownCommand};
+        for (allows, name, result) in [
+            (true, "get", Ok(())),
+            (true, "@string", Ok(())),
+            (true, "config|get", Ok(())),
+            (false, "sync", Ok(())),
+            (true, "module|load", Ok(())),
+            (true, "select|0", Ok(())),
+            (true, "debug|digest", Ok(())),
+            (true, "nosuch", Err(UnknownCommand)),
+            (true, "@nosuch", Err(UnknownCommand)),
+            (true, "config|asdf", Err(UnknownCommand)),
+            (false, "config|asdf", Err(UnknownCommand)),
+            (true, "get|key1|key2", Err(UnknownCommand)),
+            (false, "get|key1", Err(UnknownCommand)),
+            (true, "config|get|appendonly", Err(ArgumentOfSubcommand)),
+            (true, "select|", Err(Syntax)),
+        ] {
+            assert_eq!(check_command(allows, name), result, "{name}");
+        }
+    }
+}

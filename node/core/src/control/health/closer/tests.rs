@@ -1,0 +1,141 @@
+//! Each check is made true once, and none of them is in a cluster that is well.
+
+use super::*;
+use dcache_protocol::checks::CHECKS;
+use dcache_protocol::control::{DiskFigures, Latency, LinkLag, ReplicationFigures, Window};
+use dcache_protocol::misses::Share;
+use dcache_protocol::usage::{StoredKey, UsageBy, UsageRow};
+use dcache_protocol::{Epoch, NodeId};
+
+fn report(name: &str) -> NodeReport {
+    let window = Window { name: "1m".into(), ops_per_second: 5000.0, errors_per_second: 3.0, ..Window::default() };
+    NodeReport {
+        name: name.into(),
+        memory_limit_bytes: 100 << 20,
+        buffer_bytes: 1 << 20,
+        resident_bytes: 110 << 20,
+        latency: Latency { count: 1000, p99_us: 400.0, ..Latency::default() },
+        windows: vec![window],
+        disk: Some(DiskFigures::default()),
+        replication: ReplicationFigures {
+            links: vec![LinkLag { node: "n9".into(), in_sync: 3, building: 0, entries: 5, lag_ms: 20 }],
+            ..ReplicationFigures::default()
+        },
+        ..NodeReport::default()
+    }
+}
+
+fn status(reports: Vec<NodeReport>) -> ClusterStatus {
+    let nodes = (1..).zip(reports).map(|(id, report)| NodeStatus {
+        id: NodeId(id),
+        name: report.name.clone(),
+        reachable: true,
+        report: Some(report),
+        ..crate::control::health::tests::node("", dcache_protocol::NodeState::Up, true, 100)
+    });
+    let empty = serde_json::json!({
+        "name": "c", "id": "", "formed": true, "epoch": 1, "leader": null, "quorum": true, "health": "healthy", "findings": [],
+        "partitions": 64, "partitionsServed": 64, "slotsUnserved": [], "nodes": [], "answeredBy": "n1", "atUnixMs": 0, "collectedInMs": 1
+    });
+    ClusterStatus { nodes: nodes.collect(), ..serde_json::from_value(empty).expect("a status") }
+}
+
+fn row(name: &str, share: f64) -> UsageRow {
+    let row = serde_json::json!({
+        "name": name, "requestsASecond": share * 10_000.0, "share": share, "shareError": 0.01, "hitRatio": 1.0,
+        "errorsASecond": 0.0, "bytesInASecond": 0.0, "bytesOutASecond": 0.0, "node": "n2"
+    });
+    serde_json::from_value(row).expect("a row")
+}
+
+/// What is found once something was changed.
+fn found(change: impl FnOnce(&mut Vec<NodeReport>, &mut PartitionTable, &mut Usage, &mut LargestKeys)) -> Vec<String> {
+    let mut reports = ["n1", "n2", "n3"].map(report).to_vec();
+    let mut table = PartitionTable { epoch: Epoch(1), ops_a_second: vec![100; 64], ..PartitionTable::default() };
+    let mut hot = Usage {
+        by: UsageBy::Keys,
+        window_ms: 60_000,
+        requests: 600_000,
+        sampled: 30_000,
+        items: vec![row("a", 0.1), row("b", 0.05)],
+        missing: Vec::new(),
+    };
+    let mut largest = LargestKeys::default();
+    change(&mut reports, &mut table, &mut hot, &mut largest);
+    let status = status(reports);
+    let misses = Misses::default();
+    let evidence = Evidence { status: &status, partitions: &table, hot: &hot, largest: &largest, misses: &misses };
+    let findings = look(evidence);
+    findings.into_iter().map(|finding| finding.check).collect()
+}
+
+#[test]
+fn each_check_finds_what_it_is_for() {
+    assert!(found(|_, _, _, _| {}).is_empty());
+    assert_eq!(found(|reports, _, _, _| reports[0].replication.links[0].lag_ms = 1500), ["COPY-03"]);
+    assert_eq!(found(|reports, _, _, _| reports[1].resident_bytes = 190 << 20), ["MEM-04"]);
+    assert_eq!(found(|reports, _, _, _| reports[1].disk.as_mut().expect("has one").errors = 2), ["DISK-02"]);
+    assert_eq!(found(|reports, _, _, _| reports[2].latency.p99_us = 9000.0), ["LAT-01"]);
+    assert_eq!(found(|reports, _, _, _| reports[2].windows[0].errors_per_second = 80.0), ["ERR-01"]);
+    assert_eq!(found(|reports, _, _, _| reports[0].connections_rejected = 4), ["CLNT-01"]);
+    assert_eq!(found(|reports, _, _, _| reports[0].insecure = true), ["SEC-01"]);
+    assert_eq!(found(|_, table, _, _| table.ops_a_second[7] = 3000), ["HOT-01"]);
+    assert_eq!(found(|_, _, hot, _| hot.items[0].share = 0.3), ["HOT-02"]);
+    let key = StoredKey {
+        name: "b".into(),
+        namespace: "default".into(),
+        kind: "hash".into(),
+        bytes: 17 << 20,
+        ttl_ms: None,
+        node: None,
+    };
+    assert_eq!(found(|_, _, _, largest| largest.items.push(key)), ["BIG-01"]);
+}
+
+#[test]
+fn keys_that_are_evicted_too_soon_are_found() {
+    let of = |share, error| Some(Share { share, error });
+    let well = NamespaceMisses {
+        misses_a_second: 50.0,
+        sampled: 2000,
+        evicted: Share { share: 0.6, error: 0.01 },
+        evicted_soon: of(0.08, 0.01),
+        ..NamespaceMisses::default()
+    };
+    assert_eq!(evicted_too_soon(&well), None);
+    let found = evicted_too_soon(&NamespaceMisses { evicted_soon: of(0.4, 0.02), ..well.clone() });
+    assert_eq!(found.expect("it is").check, "MEM-03");
+    assert_eq!(evicted_too_soon(&NamespaceMisses { evicted_soon: of(0.4, 0.35), ..well }), None, "it may be chance");
+}
+
+#[test]
+fn quiet_clusters_have_no_hot_keys() {
+    let quiet = |_: &mut Vec<NodeReport>, table: &mut PartitionTable, hot: &mut Usage, _: &mut LargestKeys| {
+        table.ops_a_second = vec![0; 64];
+        table.ops_a_second[0] = 500;
+        (hot.requests, hot.items[0].share) = (20_000, 0.9);
+    };
+    assert!(found(quiet).is_empty());
+}
+
+#[test]
+fn ids_are_said_once() {
+    let mut ids: Vec<&str> = CHECKS.iter().map(|check| check.id).collect();
+    ids.sort_unstable();
+    ids.dedup();
+    assert_eq!(ids.len(), CHECKS.len());
+}
+
+#[test]
+fn a_node_that_others_work_for_is_told_once_it_does_not_take_that_back_by_itself() {
+    let found = |served: [u16; 3], uptime_ms| {
+        let mut status = status(["n1", "n2", "n3"].map(|name| NodeReport { uptime_ms, ..report(name) }).to_vec());
+        for (node, partitions) in status.nodes.iter_mut().zip(served) {
+            (node.partitions, node.weight) = (partitions, 100);
+        }
+        status.idle_nodes().into_iter().map(|(node, share)| (node.name.clone(), share)).collect::<Vec<_>>()
+    };
+    assert_eq!(found([0, 390, 634], 61_000), [("n1".to_string(), 341)]);
+    assert_eq!(found([0, 390, 634], 5_000), []);
+    assert_eq!(found([200, 390, 434], 61_000), []);
+}

@@ -1,0 +1,26 @@
+//! All nodes carry out a delayed `flush_all` of memcached's clients ([`crate::memcached::flush`]).
+
+use super::serve;
+use crate::node::Node;
+use crate::part::flush_request;
+use dcache_protocol::SLOTS;
+use dcache_protocol::peer::{DataHeader, DataStatus};
+
+impl Node {
+    /// Carries out a delayed `flush_all` that is due; tries again at the next call when scripts run.
+    pub(crate) fn flush_when_due(&self, worker: usize) {
+        if !self.memcached.delayed.is_due(self.now()) {
+            return;
+        }
+        let view = self.view_of_worker(worker);
+        let all: Vec<u16> = if self.scripts.queue.is_used() { (0..SLOTS).collect() } else { Vec::new() };
+        let Some(_turn) = self.scripts.queue.enter_within(worker, &all) else { return };
+        let (mut reply, mut holds) = (Vec::new(), Vec::new());
+        let header = DataHeader::new(0, 2);
+        let status = serve(self, &view, worker, header, &flush_request(), &mut reply, &mut holds);
+        if status == DataStatus::Answered {
+            self.memcached.delayed.cancel();
+            self.have_others_flush(&view);
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! `dcache trace`: requests as they are answered, of a client, of a key or a group of keys, or those that take long.
+//!
+//! Nothing is looked at before an operator asks, and a trace ends by itself when nobody asks for more of it. Each has a bounded number of
+//! requests a second and counts the others. Of another client's requests a trace of one client costs a comparison a batch.
+
+use crate::clients::Client;
+use crate::command::{self, Command};
+use crate::monitoring::slow::{Bounds, beginnings};
+use crate::monitoring::stages::{Stages, micros};
+use crate::monitoring::usage::name_text;
+use crate::node::Node;
+use crate::node::slow::without_values;
+use dcache_protocol::glob::{self, Case};
+use dcache_protocol::resp::parse::Args;
+use dcache_protocol::trace::{A_SECOND, TraceFilter, TracedRequests};
+use dcache_protocol::usage::SlowRequest;
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+/// A trace that nobody asks for this long is over.
+const KEPT: Duration = Duration::from_secs(5);
+
+/// A further trace takes the place of the one that was asked for longest ago.
+const TRACES_MAX: usize = 8;
+
+#[derive(Debug, Default)]
+pub(crate) struct Tracer {
+    is_on: AtomicBool,
+    traces: Mutex<Vec<Trace>>,
+}
+
+#[derive(Debug)]
+struct Trace {
+    id: u64,
+    filter: TraceFilter,
+    asked_at: Duration,
+    /// The second of which so many are kept.
+    second: u64,
+    of_second: u32,
+    found: TracedRequests,
+}
+
+impl Tracer {
+    #[inline]
+    pub fn is_on(&self) -> bool {
+        self.is_on.load(Relaxed)
+    }
+}
+
+impl Trace {
+    fn is_of(&self, client: &Client) -> bool {
+        let Some(wanted) = &self.filter.client else { return true };
+        let host = client.remote.rsplit_once(':').map_or("", |(host, _)| host);
+        *wanted == *client.remote || wanted == host || *wanted == client.names.lock().name
+    }
+
+    fn is_about<'k>(&self, mut keys: impl Iterator<Item = &'k [u8]>) -> bool {
+        let TraceFilter { key, group, .. } = &self.filter;
+        if key.is_none() && group.is_none() {
+            return true;
+        }
+        keys.any(|name| {
+            let name = name_text(name);
+            key.as_ref().is_none_or(|key| **key == *name)
+                && group.as_ref().is_none_or(|group| glob::matches(group.as_bytes(), name.as_bytes(), Case::Sensitive))
+        })
+    }
+
+    fn keep(&mut self, at_unix_ms: u64, request: impl FnOnce() -> SlowRequest) {
+        if self.second != at_unix_ms / 1000 {
+            (self.second, self.of_second) = (at_unix_ms / 1000, 0);
+        }
+        if self.of_second == A_SECOND {
+            self.found.left_out += 1;
+            return;
+        }
+        self.of_second += 1;
+        self.found.items.push(request());
+    }
+}
+
+impl Node {
+    /// Begins a trace, or goes on with one: what came since it was asked for last.
+    pub fn traced(&self, id: u64, filter: TraceFilter) -> TracedRequests {
+        let now = self.now();
+        let mut traces = self.tracer.traces.lock();
+        self.tracer.is_on.store(true, Relaxed);
+        if let Some(trace) = traces.iter_mut().find(|trace| trace.id == id) {
+            trace.asked_at = now;
+            return std::mem::take(&mut trace.found);
+        }
+        if traces.len() == TRACES_MAX {
+            let oldest = traces.iter().enumerate().min_by_key(|(_, trace)| trace.asked_at).map(|(place, _)| place);
+            oldest.into_iter().for_each(|place| drop(traces.swap_remove(place)));
+        }
+        traces.push(Trace { id, filter, asked_at: now, second: 0, of_second: 0, found: TracedRequests::default() });
+        TracedRequests::default()
+    }
+
+    /// Ends traces that nobody asks for. Once a second.
+    pub(crate) fn end_traces(&self) {
+        if self.tracer.is_on() {
+            let mut traces = self.tracer.traces.lock();
+            traces.retain(|trace| trace.asked_at + KEPT > self.now());
+            self.tracer.is_on.store(!traces.is_empty(), Relaxed);
+        }
+    }
+
+    /// From when on a client's requests are looked at one by one.
+    #[inline]
+    pub(crate) fn bounds_of(&self, client: &Client) -> Bounds {
+        let bounds = self.slow.bounds();
+        if self.tracer.is_on() { self.traced_bounds(client, bounds) } else { bounds }
+    }
+
+    #[cold]
+    fn traced_bounds(&self, client: &Client, bounds: Bounds) -> Bounds {
+        let traces = self.tracer.traces.lock();
+        let of_client = traces.iter().filter(|trace| trace.is_of(client));
+        let from = of_client.map(|trace| Duration::from_micros(trace.filter.slower_us)).min();
+        Bounds { took: from.map_or(bounds.took, |from| from.min(bounds.took)), ..bounds }
+    }
+
+    /// Shows a request that was answered to all who trace it.
+    #[cold]
+    pub(crate) fn trace(&self, client: &Client, command: &'static Command, args: Args<'_>, stages: Stages) {
+        let (at_unix_ms, took) = (self.wall_ms(), micros(stages.total()));
+        for trace in self.tracer.traces.lock().iter_mut() {
+            let is_wanted = took >= trace.filter.slower_us
+                && trace.is_of(client)
+                && trace.is_about(command::keys_of(command, args));
+            if is_wanted {
+                trace.keep(at_unix_ms, || SlowRequest {
+                    last_copy: None,
+                    at_unix_ms,
+                    node: String::new(),
+                    value: took,
+                    stages: Some(stages.shown()),
+                    client: client.shown_name(),
+                    request: without_values(&beginnings(args.iter()), self.view().metadata.hides_key_names()),
+                });
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::clients::door::Door;
+    use crate::tests::fixture::{Cluster, key_of, pass};
+    use dcache_protocol::trace::{A_SECOND, TraceFilter};
+    use std::time::Duration;
+
+    #[test]
+    fn a_trace_has_what_fits_wherever_it_ran_and_ends_by_itself() {
+        let cluster = Cluster::new(2);
+        let node = &cluster.nodes[0];
+        let (mut client, mut other) = (cluster.client(0, Door::Gateway), cluster.client(0, Door::Gateway));
+        client.say("CLIENT SETNAME job");
+        let there = key_of(1, 2, 0);
+        let by_client = TraceFilter { client: Some("job".into()), ..TraceFilter::default() };
+        let by_group = TraceFilter { group: Some("key:*".into()), ..TraceFilter::default() };
+        assert!(
+            node.traced(1, by_client.clone()).items.is_empty() && node.traced(2, by_group.clone()).items.is_empty()
+        );
+        client.say(&format!("SET {there} v\r\nPING\r\nSET a:1 secret"));
+        other.say(&format!("GET {there}"));
+        let shown = |id, filter: &TraceFilter| {
+            let items = node.traced(id, filter.clone()).items;
+            items.iter().map(|item| item.request.clone()).collect::<Vec<_>>()
+        };
+        assert_eq!(shown(1, &by_client), [&*format!("SET {there} <1 B>"), "PING", "SET a:1 <6 B>"]);
+        assert_eq!(shown(2, &by_group), [format!("SET {there} <1 B>"), format!("GET {there}")]);
+
+        pass(Duration::from_secs(1));
+        client.send(&b"PING\r\n".repeat(A_SECOND as usize + 10));
+        let found = node.traced(1, by_client);
+        assert_eq!((found.items.len(), found.left_out), (A_SECOND as usize, 10));
+        pass(Duration::from_secs(6));
+        node.sample();
+        assert!(!node.tracer.is_on());
+    }
+}

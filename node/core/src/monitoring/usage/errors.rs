@@ -1,0 +1,158 @@
+//! Errors that clients are answered, by kind, command and client: counted one by one where the client is connected.
+//!
+//! Each worker has a table of its own, with a bound. When it is full, the row that was silent the longest goes into the one for all others:
+//! what happens now is told apart, whatever happened before.
+
+use crate::clients::Client;
+use crate::command::Command;
+use crate::monitoring::stats::error_kind;
+use crate::node::Node;
+use dcache_protocol::client_errors::{ClientErrors, ErrorRow, OTHER, ROWS_MAX};
+use parking_lot::Mutex;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// Kind, command and client.
+type Key = (String, String, String);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Occurrences {
+    count: u64,
+    first_ms: u64,
+    last_ms: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ErrorTable(BTreeMap<Key, Occurrences>);
+
+/// One table a worker.
+#[derive(Debug)]
+pub(crate) struct ErrorTables(Box<[Mutex<ErrorTable>]>);
+
+fn other() -> Key {
+    (OTHER.into(), String::new(), String::new())
+}
+
+impl ErrorTable {
+    fn add(&mut self, key: Key, more: Occurrences) {
+        let found = self.0.entry(key).or_insert(Occurrences { count: 0, ..more });
+        found.count += more.count;
+        found.first_ms = found.first_ms.min(more.first_ms);
+        found.last_ms = found.last_ms.max(more.last_ms);
+    }
+
+    fn note(&mut self, key: Key, at_ms: u64) {
+        self.add(key, Occurrences { count: 1, first_ms: at_ms, last_ms: at_ms });
+        if self.0.len() > ROWS_MAX {
+            let rows = self.0.iter().filter(|(key, _)| **key != other());
+            let silent = rows.min_by_key(|(_, occurrences)| occurrences.last_ms).map(|(key, _)| key.clone());
+            if let Some((key, occurrences)) = silent.and_then(|key| self.0.remove_entry(&key)) {
+                drop(key);
+                self.add(other(), occurrences);
+            }
+        }
+    }
+
+    /// The most frequent first, and behind them one row for all others.
+    fn into_rows(mut self, most: usize) -> Vec<ErrorRow> {
+        let others = self.0.remove(&other());
+        let mut rows: Vec<(Key, Occurrences)> = std::mem::take(&mut self.0).into_iter().collect();
+        rows.sort_by_key(|(_, occurrences)| Reverse(occurrences.count));
+        let rest = rows.split_off(rows.len().min(most)).into_iter().map(|(_, occurrences)| occurrences);
+        others.into_iter().chain(rest).for_each(|occurrences| self.add(other(), occurrences));
+        let row = |((kind, command, client), Occurrences { count, first_ms, last_ms })| ErrorRow {
+            kind,
+            command,
+            client,
+            count,
+            first_unix_ms: first_ms,
+            last_unix_ms: last_ms,
+        };
+        rows.into_iter().chain(self.0).map(row).collect()
+    }
+}
+
+impl FromIterator<ErrorRow> for ErrorTable {
+    fn from_iter<I: IntoIterator<Item = ErrorRow>>(rows: I) -> ErrorTable {
+        let mut table = ErrorTable::default();
+        for ErrorRow { kind, command, client, count, first_unix_ms, last_unix_ms } in rows {
+            let occurrences = Occurrences { count, first_ms: first_unix_ms, last_ms: last_unix_ms };
+            table.add((kind, command, client), occurrences);
+        }
+        table
+    }
+}
+
+impl ErrorTables {
+    pub fn new(workers: usize) -> ErrorTables {
+        ErrorTables((0..workers.max(1)).map(|_| Mutex::default()).collect())
+    }
+}
+
+impl Node {
+    /// Counts an error that a client was answered. `reply`: its line, with or without the leading `-`. `command`: none where the request
+    /// named none that there is.
+    #[cold]
+    pub(crate) fn record_error(&self, worker: usize, reply: &[u8], command: Option<&Command>, client: Option<&Client>) {
+        self.stats().worker(worker).record_error(reply);
+        let command = command.map_or("", |command| command.name);
+        let key = (error_kind(reply).into(), command.into(), client.map(Client::label).unwrap_or_default().into());
+        let tables = &self.errors.0;
+        tables[worker.min(tables.len() - 1)].lock().note(key, self.wall_ms());
+    }
+
+    /// Errors that clients of this node were answered since its start.
+    pub fn client_errors(&self) -> ClientErrors {
+        let mut sum = ErrorTable::default();
+        for table in &self.errors.0 {
+            table.lock().0.iter().for_each(|(key, occurrences)| sum.add(key.clone(), *occurrences));
+        }
+        ClientErrors { items: sum.into_rows(ROWS_MAX), missing: Vec::new() }
+    }
+}
+
+/// The cluster's answer from those of its nodes.
+pub fn answer(nodes: Vec<ClientErrors>, missing: Vec<String>, most: usize) -> ClientErrors {
+    let table: ErrorTable = nodes.into_iter().flat_map(|node| node.items).collect();
+    ClientErrors { items: table.into_rows(most), missing }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(client: &str) -> Key {
+        ("ERR".into(), "incr".into(), client.into())
+    }
+
+    #[test]
+    fn a_full_table_gives_up_the_row_that_was_silent_longest() {
+        let mut table = ErrorTable::default();
+        for number in 0..ROWS_MAX as u64 + 3 {
+            table.note(key(&number.to_string()), number);
+            table.note(key("0"), number);
+        }
+        assert_eq!(table.0.len(), ROWS_MAX);
+        assert_eq!(table.0[&key("0")].count, ROWS_MAX as u64 + 4);
+        assert_eq!(table.0[&other()], Occurrences { count: 4, first_ms: 1, last_ms: 4 });
+        assert!(!table.0.contains_key(&key("4")) && table.0.contains_key(&key("5")));
+    }
+
+    #[test]
+    fn rows_of_nodes_are_added_up_and_the_rarest_are_others() {
+        let row = |client: &str, count, first_unix_ms, last_unix_ms| ErrorRow {
+            kind: "ERR".into(),
+            command: "incr".into(),
+            client: client.into(),
+            count,
+            first_unix_ms,
+            last_unix_ms,
+        };
+        let node = |items| ClientErrors { items, missing: Vec::new() };
+        let nodes =
+            vec![node(vec![row("a", 2, 5, 9), row("b", 3, 1, 4)]), node(vec![row("a", 2, 3, 7), row("c", 1, 8, 8)])];
+        let answer = answer(nodes, vec!["n3".into()], 1);
+        let others = ErrorRow { kind: OTHER.into(), command: String::new(), client: String::new(), ..row("", 4, 1, 8) };
+        assert_eq!(answer, ClientErrors { items: vec![row("a", 4, 3, 9), others], missing: vec!["n3".into()] });
+    }
+}

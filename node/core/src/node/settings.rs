@@ -1,0 +1,577 @@
+//! Settings that hold on all nodes and change while these run: what each is called, what its text means, and how a node acts on it. The
+//! cluster agrees on their texts ([`dcache_cluster::metadata::settings`]).
+//!
+//! Most have Redis's names, and are what `CONFIG SET` changes. The units of their numbers are Redis's too; whoever types `10ms` for one of a
+//! length of time is understood.
+
+use crate::clients::push::OutputLimit;
+use crate::monitoring::slow::{LENGTH_MAX, SlowLogKind};
+use crate::node::Node;
+use dcache_cluster::metadata::Metadata;
+use dcache_engine::Limit as Block;
+use dcache_keyspace::events::Wanted;
+use dcache_protocol::settings::{
+    AUTO_REBALANCE, GIVE_BACK, KEY_NAMES, REBUILD_AFTER, SNAPSHOT_SCHEDULE, Setting, SettingValues, Settings,
+};
+use dcache_protocol::size::{format_duration_ms, parse_duration_ms, parse_size};
+use dcache_protocol::snapshot::Schedule;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// One that can be changed.
+pub(crate) struct Row {
+    pub name: &'static str,
+    /// Other names of the same, which `CONFIG` knows.
+    pub aliases: &'static [&'static str],
+    pub default: &'static str,
+    about: &'static str,
+    unit: Unit,
+    pub kind: Kind,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Kind {
+    /// A node acts on it: what it has now, and what a text means.
+    Node(fn(&Node) -> String, fn(&str) -> Result<New, String>),
+    /// Up to which size a collection is one block.
+    Packing(Block),
+    /// Whoever sees to the cluster looks it up in the metadata.
+    Cluster(fn(&Metadata) -> String),
+}
+
+/// Of a number without one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unit {
+    None,
+    Bytes,
+    Microseconds,
+    Milliseconds,
+    Seconds,
+}
+
+/// A new value that was understood.
+#[derive(Clone, Copy)]
+pub(crate) enum New {
+    Bound(SlowLogKind, i64),
+    Length(SlowLogKind, u64),
+    LatencyBound(u64),
+    AclLog(u64),
+    Events(Wanted),
+    Timeout(u64),
+    BusyAfter(u64),
+    ScriptTime(u64),
+    /// Up to which size a collection is one block.
+    Packing(Block, i64),
+    /// Of normal clients, of subscribers.
+    Outputs([Option<OutputLimit>; 2]),
+}
+
+const EVENTS: &str = "notify-keyspace-events";
+
+/// How long a node may be away before its copies are built elsewhere: 1 s to 7 days.
+const REBUILD_AFTER_MS: std::ops::RangeInclusive<u64> = 1000..=7 * 24 * 3_600_000;
+
+const fn of_node(
+    name: &'static str,
+    default: &'static str,
+    unit: Unit,
+    about: &'static str,
+    read: fn(&Node) -> String,
+    parse: fn(&str) -> Result<New, String>,
+) -> Row {
+    Row { name, aliases: &[], default, about, unit, kind: Kind::Node(read, parse) }
+}
+
+const fn packing(
+    name: &'static str,
+    aliases: &'static [&'static str],
+    default: &'static str,
+    about: &'static str,
+    block: Block,
+) -> Row {
+    Row { name, aliases, default, about, unit: Unit::None, kind: Kind::Packing(block) }
+}
+
+const fn of_cluster(name: &'static str, about: &'static str, read: fn(&Metadata) -> String) -> Row {
+    Row { name, aliases: &[], default: "", about, unit: Unit::None, kind: Kind::Cluster(read) }
+}
+
+const fn also(row: Row, aliases: &'static [&'static str]) -> Row {
+    Row { aliases, ..row }
+}
+
+/// All of them, by name.
+pub(crate) const ROWS: &[Row] = &[
+    of_node(
+        "acllog-max-len",
+        "128",
+        Unit::None,
+        "refused logins and requests that are kept",
+        |node| node.acl_log.length_max().to_string(),
+        |text| Ok(New::AclLog(within(text, crate::access::acl_log::LENGTH_MAX)?)),
+    ),
+    of_cluster(AUTO_REBALANCE, "yes: nodes that join get their share by themselves", |metadata| {
+        yes(metadata.rebalances_itself())
+    }),
+    also(
+        of_node(
+            "busy-reply-threshold",
+            "5000",
+            Unit::Milliseconds,
+            "after so long others hear that a script is running",
+            |node| node.scripts.busy_ms().to_string(),
+            |text| Ok(New::BusyAfter(within(text, i64::MAX as u64)?)),
+        ),
+        &["lua-time-limit"],
+    ),
+    of_node(
+        "client-output-buffer-limit",
+        "normal 67108864 0 0 slave 0 0 0 pubsub 33554432 8388608 60",
+        Unit::None,
+        "replies that may wait for a client that does not read: class, hard, soft, seconds",
+        |node| outputs(node, [None; 2]),
+        parse_outputs,
+    ),
+    of_node(
+        "commandlog-large-reply-max-len",
+        "128",
+        Unit::None,
+        "requests with large replies that a node keeps",
+        |node| node.slow.length_max(SlowLogKind::LargeReply).to_string(),
+        |text| Ok(New::Length(SlowLogKind::LargeReply, within(text, LENGTH_MAX)?)),
+    ),
+    of_node(
+        "commandlog-large-request-max-len",
+        "128",
+        Unit::None,
+        "large requests that a node keeps",
+        |node| node.slow.length_max(SlowLogKind::LargeRequest).to_string(),
+        |text| Ok(New::Length(SlowLogKind::LargeRequest, within(text, LENGTH_MAX)?)),
+    ),
+    of_node(
+        "commandlog-reply-larger-than",
+        "1048576",
+        Unit::Bytes,
+        "from so many bytes a reply counts as large; -1: none",
+        |node| node.slow.bound(SlowLogKind::LargeReply).to_string(),
+        |text| Ok(New::Bound(SlowLogKind::LargeReply, signed(text)?)),
+    ),
+    of_node(
+        "commandlog-request-larger-than",
+        "1048576",
+        Unit::Bytes,
+        "from so many bytes a request counts as large; -1: none",
+        |node| node.slow.bound(SlowLogKind::LargeRequest).to_string(),
+        |text| Ok(New::Bound(SlowLogKind::LargeRequest, signed(text)?)),
+    ),
+    of_cluster(GIVE_BACK, "yes: a node that comes back serves again what it served before", |metadata| {
+        yes(metadata.gives_back())
+    }),
+    packing(
+        "hash-max-listpack-entries",
+        &["hash-max-ziplist-entries"],
+        "128",
+        "a hash of up to so many fields is one block",
+        Block::HashElements,
+    ),
+    packing(
+        "hash-max-listpack-value",
+        &["hash-max-ziplist-value"],
+        "64",
+        "bytes of the longest field or value in such a hash",
+        Block::HashBytes,
+    ),
+    of_cluster(KEY_NAMES, "groups: operators see user:* in place of a key's name; or plain", |metadata| {
+        if metadata.hides_key_names() { "groups" } else { "plain" }.into()
+    }),
+    of_node(
+        "latency-monitor-threshold",
+        "0",
+        Unit::Milliseconds,
+        "from so long on LATENCY keeps an event; 0: none",
+        |node| node.slow.latency_bound_ms().to_string(),
+        |text| Ok(New::LatencyBound(within(text, u64::MAX >> 1)?)),
+    ),
+    packing(
+        "list-max-listpack-size",
+        &["list-max-ziplist-size"],
+        "-2",
+        "items in a block of a list; -1 to -5: 4 to 64 KiB",
+        Block::List,
+    ),
+    of_node(
+        EVENTS,
+        "",
+        Unit::None,
+        "which changes of keys are published, in Redis's letters; empty: none",
+        |node| node.keyspace.events.wanted().letters(),
+        parse_events,
+    ),
+    of_cluster(REBUILD_AFTER, "a node away for so long gets its copies built on others", |metadata| {
+        format_duration_ms(metadata.rebuild_after().as_millis() as u64)
+    }),
+    of_node(
+        "script-time-max",
+        "30000",
+        Unit::Milliseconds,
+        "a script that takes longer is ended",
+        |node| node.scripts.time_max_ms().to_string(),
+        |text| Ok(New::ScriptTime(within(text, 60_000)?)),
+    ),
+    packing(
+        "set-max-intset-entries",
+        &[],
+        "512",
+        "a set of up to so many whole numbers is one block",
+        Block::SetIntegers,
+    ),
+    packing("set-max-listpack-entries", &[], "128", "a set of up to so many members is one block", Block::SetElements),
+    packing("set-max-listpack-value", &[], "64", "bytes of the longest member of such a set", Block::SetBytes),
+    also(
+        of_node(
+            "slowlog-log-slower-than",
+            "10000",
+            Unit::Microseconds,
+            "from so long on a request counts as slow; -1: none",
+            |node| node.slow.bound(SlowLogKind::Slow).to_string(),
+            |text| Ok(New::Bound(SlowLogKind::Slow, signed(text)?)),
+        ),
+        &["commandlog-execution-slower-than"],
+    ),
+    also(
+        of_node(
+            "slowlog-max-len",
+            "128",
+            Unit::None,
+            "slow requests that a node keeps",
+            |node| node.slow.length_max(SlowLogKind::Slow).to_string(),
+            |text| Ok(New::Length(SlowLogKind::Slow, within(text, u64::MAX >> 1)?.min(LENGTH_MAX))),
+        ),
+        &["commandlog-slow-execution-max-len"],
+    ),
+    of_cluster(SNAPSHOT_SCHEDULE, "how often a snapshot is made, how many stay, and where; or off", |metadata| {
+        metadata.snapshot_schedule().map_or_else(|| "off".into(), |schedule| schedule.to_string())
+    }),
+    packing("stream-node-max-entries", &[], "100", "entries in a block of a stream", Block::NodeEntries),
+    of_node(
+        "timeout",
+        "0",
+        Unit::Seconds,
+        "a client that is idle for so long is ended; 0: never",
+        |node| node.idle_seconds_max.load(Relaxed).to_string(),
+        |text| Ok(New::Timeout(within(text, i32::MAX as u64)?)),
+    ),
+    packing(
+        "zset-max-listpack-entries",
+        &["zset-max-ziplist-entries"],
+        "128",
+        "a sorted set of up to so many members is one block",
+        Block::SortedSetElements,
+    ),
+    packing(
+        "zset-max-listpack-value",
+        &["zset-max-ziplist-value"],
+        "64",
+        "bytes of the longest member of such a set",
+        Block::SortedSetBytes,
+    ),
+];
+
+pub(crate) fn find(name: &str) -> Option<&'static Row> {
+    let is = |known: &&str| known.eq_ignore_ascii_case(name);
+    ROWS.iter().find(|row| is(&row.name) || row.aliases.iter().any(is))
+}
+
+impl Row {
+    /// What holds on this node.
+    pub fn read(&self, node: &Node, metadata: &Metadata) -> String {
+        match self.kind {
+            Kind::Node(read, _) => read(node),
+            Kind::Packing(block) => node.engine().limit(block).to_string(),
+            Kind::Cluster(read) => read(metadata),
+        }
+    }
+
+    /// What a text means to a node; none: it is not the nodes that act on it.
+    pub fn parse(&self, text: &str) -> Result<Option<New>, String> {
+        match self.kind {
+            Kind::Node(_, parse) => parse(text).map(Some),
+            Kind::Packing(block) => Ok(Some(New::Packing(block, signed(text)?))),
+            Kind::Cluster(_) => Ok(None),
+        }
+    }
+
+    /// A value as people type it, as the cluster keeps it.
+    fn text_of(&self, node: &Node, typed: &str) -> Result<String, String> {
+        let typed = typed.trim();
+        let text = match self.kind {
+            Kind::Cluster(_) if self.name == REBUILD_AFTER => {
+                let ms = parse_duration_ms(typed).ok().filter(|ms| REBUILD_AFTER_MS.contains(ms));
+                format_duration_ms(ms.ok_or("it is a time from 1s to 7d")?)
+            }
+            Kind::Cluster(_) if self.name == SNAPSHOT_SCHEDULE => match typed {
+                "off" => "off".into(),
+                _ => typed.parse::<Schedule>()?.to_string(),
+            },
+            Kind::Cluster(_) if self.name == KEY_NAMES => match typed.to_ascii_lowercase().as_str() {
+                choice @ ("plain" | "groups") => choice.into(),
+                _ => return Err("it is plain or groups".into()),
+            },
+            Kind::Cluster(_) => match typed.to_ascii_lowercase().as_str() {
+                "yes" | "true" | "on" => "yes".into(),
+                "no" | "false" | "off" => "no".into(),
+                _ => return Err("it is yes or no".into()),
+            },
+            _ => self.unit.number_in(typed).unwrap_or_else(|| typed.to_owned()),
+        };
+        self.agreed(node, &text)
+    }
+
+    /// The text that the cluster is to agree on, whole where what is asked for is a part.
+    pub fn agreed(&self, node: &Node, text: &str) -> Result<String, String> {
+        Ok(match self.parse(text)? {
+            None => text.into(),
+            Some(New::Outputs(limits)) => outputs(node, limits),
+            // What `CONFIG GET` shows of it leaves a letter out, as Redis does.
+            Some(_) => text.trim().into(),
+        })
+    }
+}
+
+impl Unit {
+    /// A text with a unit as the number of this one. None: it is no such text.
+    fn number_in(self, typed: &str) -> Option<String> {
+        let is_plain = typed.parse::<i64>().is_ok();
+        let micros_each = match self {
+            Unit::None => return None,
+            _ if is_plain => return None,
+            Unit::Bytes => return parse_size(typed).ok().map(|bytes| bytes.to_string()),
+            Unit::Microseconds => 1,
+            Unit::Milliseconds => 1000,
+            Unit::Seconds => 1_000_000,
+        };
+        let micros = parse_duration_ms(typed).ok()?.checked_mul(1000)?;
+        // A part of a unit would be another length of time than what was typed.
+        micros.is_multiple_of(micros_each).then(|| (micros / micros_each).to_string())
+    }
+}
+
+impl Node {
+    /// All settings as this node has them.
+    pub fn settings(&self) -> Settings {
+        let view = self.view();
+        let items = ROWS.iter().map(|row| Setting {
+            name: row.name.into(),
+            aliases: row.aliases.iter().map(|alias| (*alias).into()).collect(),
+            value: row.read(self, &view.metadata),
+            default: row.default_of(&view.metadata),
+            about: row.about.into(),
+        });
+        Settings { revision: view.metadata.settings.revision(), items: items.collect() }
+    }
+
+    /// New values as people typed them, as the cluster keeps them.
+    pub fn understood(&self, typed: &SettingValues) -> Result<SettingValues, String> {
+        let understood = typed.iter().map(|(name, value)| {
+            let row = find(name).ok_or_else(|| format!("there is no setting {name:?}"))?;
+            let failed = |typed: &str, why: String| format!("{} cannot be {typed:?}: {why}", row.name);
+            let text = |typed: &String| row.text_of(self, typed).map_err(|why| failed(typed, why));
+            Ok((row.name.to_owned(), value.as_ref().map(text).transpose()?))
+        });
+        let values = understood.collect::<Result<SettingValues, String>>()?;
+        match values.len() == typed.len() {
+            true => Ok(values),
+            false => Err("one setting is there twice, under two of its names".into()),
+        }
+    }
+
+    /// All settings as they would be with these.
+    pub fn settings_with(&self, values: &SettingValues) -> Settings {
+        let mut settings = self.settings();
+        for setting in &mut settings.items {
+            if let Some(value) = values.get(&setting.name) {
+                setting.value = value.clone().unwrap_or_else(|| setting.default.clone());
+            }
+        }
+        settings
+    }
+
+    /// Acts on what the cluster agreed on, where that is something else than before.
+    pub(crate) fn act_on_settings(&self, before: &BTreeMap<String, String>, next: &BTreeMap<String, String>) {
+        if before == next {
+            return;
+        }
+        for row in ROWS {
+            let now = next.get(row.name);
+            if before.get(row.name) == now {
+                continue;
+            }
+            // What was agreed on was understood by the node that asked for it; one of another release may not know it.
+            if let Ok(Some(new)) = row.parse(now.map_or(row.default, String::as_str)) {
+                self.set(new);
+            }
+        }
+    }
+
+    pub(crate) fn set(&self, new: New) {
+        match new {
+            New::Bound(log, bound) => self.slow.set_bound(log, bound),
+            New::Length(log, length) => self.slow.set_length_max(log, length),
+            New::AclLog(length) => self.acl_log.set_length_max(length),
+            New::LatencyBound(bound) => self.slow.set_latency_bound_ms(bound),
+            New::BusyAfter(ms) => self.scripts.set_busy_ms(ms),
+            New::ScriptTime(ms) => self.scripts.set_time_max_ms(ms.max(1)),
+            New::Packing(limit, value) => self.engine().set_limit(limit, value),
+            New::Timeout(seconds) => self.idle_seconds_max.store(seconds, Relaxed),
+            New::Outputs(limits) => {
+                for (limit, is_pubsub) in limits.into_iter().zip([false, true]) {
+                    limit.into_iter().for_each(|limit| self.interests.limits.set(is_pubsub, limit));
+                }
+            }
+            New::Events(wanted) => _ = self.want_events(wanted),
+        }
+    }
+}
+
+impl Row {
+    fn default_of(&self, metadata: &Metadata) -> String {
+        match self.name {
+            REBUILD_AFTER => format_duration_ms(metadata.rebuild_after_at_first().as_millis() as u64),
+            AUTO_REBALANCE => yes(metadata.rebalances_itself_at_first()),
+            GIVE_BACK => yes(true),
+            KEY_NAMES => "plain".into(),
+            SNAPSHOT_SCHEDULE => "off".into(),
+            _ => self.default.into(),
+        }
+    }
+}
+
+/// Whether the cluster once agreed on which events are published: then nodes need not hear it from each other.
+pub(crate) fn has_agreed_events(metadata: &Metadata) -> bool {
+    let mut changes = metadata.settings.revisions().flat_map(|revision| &revision.changes);
+    metadata.settings.get(EVENTS).is_some() || changes.any(|change| change.name == EVENTS)
+}
+
+fn yes(is_so: bool) -> String {
+    if is_so { "yes" } else { "no" }.into()
+}
+
+pub(crate) fn signed(value: &str) -> Result<i64, String> {
+    value.parse().map_err(|_| "argument couldn't be parsed into an integer".into())
+}
+
+fn within(value: &str, most: u64) -> Result<u64, String> {
+    let number = signed(value)?;
+    let number = u64::try_from(number).ok().filter(|number| *number <= most);
+    number.ok_or_else(|| format!("argument must be between 0 and {most} inclusive"))
+}
+
+fn parse_events(value: &str) -> Result<New, String> {
+    let wanted = Wanted::parse(value.as_bytes());
+    wanted.map(New::Events).ok_or_else(|| "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into())
+}
+
+/// As Redis writes it, with what would be new; there are no replicas that would read it.
+fn outputs(node: &Node, new: [Option<OutputLimit>; 2]) -> String {
+    let class = |name: &str, limit: OutputLimit| {
+        format!("{name} {} {} {}", limit.hard_bytes, limit.soft_bytes, limit.soft_seconds)
+    };
+    let limit = |is_pubsub| new[usize::from(is_pubsub)].unwrap_or_else(|| node.interests.limits.of(is_pubsub));
+    format!("{} slave 0 0 0 {}", class("normal", limit(false)), class("pubsub", limit(true)))
+}
+
+/// Groups of class, hard bound, soft bound and seconds. No class may be without a hard bound here.
+fn parse_outputs(value: &str) -> Result<New, String> {
+    let words: Vec<&str> = value.split_ascii_whitespace().collect();
+    if words.is_empty() || !words.len().is_multiple_of(4) {
+        return Err("Wrong number of arguments in buffer limit configuration.".into());
+    }
+    let mut limits = [None; 2];
+    for group in words.chunks(4) {
+        let number = |text: &str| {
+            let wrong = "Error in hard, soft or soft_seconds setting in buffer limit configuration.";
+            bytes_of(text).ok_or_else(|| wrong.to_string())
+        };
+        let (hard_bytes, soft_bytes) = (number(group[1])?, number(group[2])?);
+        let limit = OutputLimit { hard_bytes, soft_bytes, soft_seconds: within(group[3], u64::MAX >> 1)? };
+        let place = match group[0].to_ascii_lowercase().as_str() {
+            "normal" => &mut limits[0],
+            "pubsub" => &mut limits[1],
+            "slave" | "replica" => continue,
+            _ => return Err("Invalid client class specified in buffer limit configuration.".into()),
+        };
+        if hard_bytes == 0 || hard_bytes > 1 << 32 {
+            return Err("a hard limit is between 1 and 4 GiB here: no client may have memory without bound".into());
+        }
+        *place = Some(limit);
+    }
+    Ok(New::Outputs(limits))
+}
+
+/// Bytes as Redis reads them: `1k` is 1000 and `1kb` 1024.
+pub(crate) fn bytes_of(text: &str) -> Option<u64> {
+    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
+    let factor = match text[digits..].to_ascii_lowercase().as_str() {
+        "" | "b" => 1,
+        "k" => 1000,
+        "kb" => 1 << 10,
+        "m" => 1_000_000,
+        "mb" => 1 << 20,
+        "g" => 1_000_000_000,
+        "gb" => 1 << 30,
+        _ => return None,
+    };
+    text[..digits].parse::<u64>().ok()?.checked_mul(factor)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::fixture::Cluster;
+
+    #[test]
+    fn rows_are_in_order_and_tell_what_a_new_node_has() {
+        assert!(ROWS.is_sorted_by_key(|row| row.name));
+        let cluster = Cluster::new(1);
+        for setting in cluster.nodes[0].settings().items {
+            assert_eq!(setting.value, setting.default, "{}", setting.name);
+        }
+    }
+
+    #[test]
+    fn values_are_taken_as_people_write_them() {
+        let cluster = Cluster::new(1);
+        let text = |name: &str, typed: &str| {
+            let values = cluster.nodes[0].understood(&SettingValues::from([(name.into(), Some(typed.into()))]))?;
+            Ok::<_, String>(values.into_values().next().flatten().unwrap_or_default())
+        };
+        for (name, typed, kept) in [
+            ("timeout", "5m", "300"),
+            ("TIMEOUT", " 300 ", "300"),
+            ("slowlog-log-slower-than", "10ms", "10000"),
+            ("slowlog-log-slower-than", "-1", "-1"),
+            ("commandlog-request-larger-than", "2MiB", "2097152"),
+            ("rebuild-after", "10 min", "10m"),
+            ("give-back", "Off", "no"),
+            ("key-names", "Groups", "groups"),
+            (
+                "client-output-buffer-limit",
+                "normal 2mb 0 0",
+                "normal 2097152 0 0 slave 0 0 0 pubsub 33554432 8388608 60",
+            ),
+        ] {
+            assert_eq!(text(name, typed).as_deref(), Ok(kept), "{name} {typed}");
+        }
+        for (name, typed, why) in [
+            ("timeout", "1500ms", "timeout cannot be \"1500ms\": argument couldn't be parsed into an integer"),
+            ("rebuild-after", "0", "rebuild-after cannot be \"0\": it is a time from 1s to 7d"),
+            ("give-back", "2", "give-back cannot be \"2\": it is yes or no"),
+            ("maxmemory", "1gb", "there is no setting \"maxmemory\""),
+        ] {
+            assert_eq!(text(name, typed), Err(why.into()));
+        }
+        let twice = [("slowlog-max-len", "1"), ("commandlog-slow-execution-max-len", "2")];
+        let twice = twice.map(|(name, value)| (name.into(), Some(value.into()))).into();
+        assert!(cluster.nodes[0].understood(&twice).is_err());
+    }
+}

@@ -1,0 +1,94 @@
+//! What a node does about users: it keeps what they were refused, and ends their clients when their rights no longer cover them.
+
+use super::Node;
+use crate::access::acl_log::{Reason, Within};
+use crate::access::audited::Audited;
+use crate::access::rights::{Denied, Rights};
+use crate::clients::Client;
+use crate::clients::subscribed::Kind;
+use crate::command::{Command, name_of};
+use crate::view::View;
+use dcache_protocol::resp::parse::Args;
+use std::sync::Arc;
+
+impl Node {
+    /// Tells `listener` of every event from now on. It must not wait for anything. Only the first one is taken.
+    pub fn on_audited(&self, listener: impl Fn(&Audited<'_>) + Send + Sync + 'static) {
+        self.audit.set(listener);
+    }
+
+    /// Keeps for `ACL LOG` what a user was refused.
+    #[cold]
+    pub(crate) fn note_denied(
+        &self,
+        denied: Denied,
+        within: Within,
+        user: &Rights,
+        command: &Command,
+        args: Args<'_>,
+        client: Option<&Client>,
+    ) {
+        let (reason, object) = match denied {
+            Denied::Command => (Reason::Command, command.name.as_bytes()),
+            Denied::Key(place) => (Reason::Key, args.get(place).unwrap_or_default()),
+            Denied::Channel(place) => (Reason::Channel, args.get(place).unwrap_or_default()),
+        };
+        self.audit.tell(&Audited {
+            event: "refused",
+            user: &user.name,
+            client,
+            target: &command.name.replace('|', " "),
+            result: "refused",
+            reason: Some(reason.name()),
+        });
+        self.note_refused_user(reason, within, &user.name, object, client);
+    }
+
+    pub(crate) fn note_refused_user(
+        &self,
+        reason: Reason,
+        within: Within,
+        user: &str,
+        object: &[u8],
+        client: Option<&Client>,
+    ) {
+        if reason == Reason::Auth {
+            let (event, target) = ("login.failed", "");
+            self.audit.tell(&Audited { event, user, client, target, result: "refused", reason: None });
+        }
+        let client = client.map(|client| client.line(self.now(), name_of)).unwrap_or_default();
+        self.acl_log.note(reason, within, user, object, client.trim_end().into(), self.wall_ms());
+    }
+
+    /// Users have changed: clients of users that are gone, and subscribers to what they may not hear any more, are ended once they are
+    /// answered; those that wait for keys they may not have any more are told so.
+    pub(crate) fn follow_users(&self, before: &View, next: &View) {
+        if Arc::ptr_eq(&before.users, &next.users) || !next.users.are_known() {
+            return;
+        }
+        // What runs now was let in by the rules before, and may be a subscription.
+        (0..self.config().workers).for_each(|worker| drop(self.view_of_worker(worker)));
+        for client in self.clients().list() {
+            let Some(known) = client.user.lock().clone() else { continue };
+            // One that came before this node knew who may come has to be the same user now.
+            let is_same = |now: &&Arc<Rights>| before.users.are_known() || now.account == known.account;
+            let now = next.users.numbered(known.account.number).filter(is_same);
+            match now.filter(|now| allows_subscriptions(now, &client)) {
+                Some(now) => *client.user.lock() = Some(Arc::clone(now)),
+                None => {
+                    // Whoever looks from now on does not find it, though it may still have a reply to read.
+                    self.clients().unregister(client.id);
+                    client.end();
+                }
+            }
+        }
+        self.blocking.follow_users(self);
+    }
+}
+
+fn allows_subscriptions(rights: &Rights, client: &Client) -> bool {
+    let subscribed = client.subscribed.lock();
+    Kind::ALL
+        .into_iter()
+        .all(|kind| subscribed.names(kind).iter().all(|name| rights.allow_channel(name, kind == Kind::Pattern)))
+}

@@ -1,0 +1,445 @@
+//! What nodes tell each other for their clients' sake: who wants which messages, messages, events and changes of keys.
+//!
+//! Each node says what its clients are interested in, and gets only that:
+//!
+//! ```text
+//! interest   64 Ki buckets of channel names, one bit each · beginnings of patterns · whether clients keep copies of keys
+//! SUBSCRIBE  first of its bucket ─► every node, before the client is answered; so no later message is missed
+//! UNSUBSCRIBE, or a node that came back ─► the whole interest, within a moment, until it is confirmed
+//! PUBLISH    ─► nodes that may have subscribers, which answer how many they have
+//! events, changed keys ─► waiting per node, bounded, sent together; what did not fit or did not arrive is said to be lost
+//! ```
+//!
+//! A node that has not said anything may be interested in any message, and in no event. A channel may share its bucket with another:
+//! then a message goes to a node that has no subscriber for it, and nothing comes of it. Messages reach each subscriber at most
+//! once. A lost change of a key is made good by telling clients to forget everything.
+//!
+//! What is said of clients that wait for keys is in `blocking/peers.rs`; it travels with the rest.
+//!
+//! `notify-keyspace-events` is a setting that the cluster agrees on. Among nodes of older releases whoever set it last, by the clock, prevails,
+//! and it is handed on with the interest to nodes that come later.
+//!
+//! Here are the requests in which nodes tell each other. What interests are is in `interest.rs`, what is known of another node in
+//! `peer.rs`, and who is told what in `telling.rs`.
+
+mod interest;
+mod peer;
+mod telling;
+
+use crate::clients::push::{OutputLimits, Push};
+use crate::clients::subscribed::Kind;
+use crate::clients::{Client, Wake};
+use crate::node::Node;
+use crate::node::settings;
+use crate::notifications::pubsub::{Subscriptions, confirmation};
+use crate::notifications::tracking::Tracking;
+use crate::part::ForwardError;
+use crate::part::Part;
+use crate::part::Requests;
+use crate::view::{Owner, View};
+use dcache_keyspace::events::{Reason, Wanted};
+use dcache_keyspace::number::parse_integer;
+use dcache_protocol::error::WireError;
+use dcache_protocol::peer::PeerCommand;
+use dcache_protocol::resp::parse::Args;
+use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_protocol::resp::value::encode_request;
+use dcache_protocol::{Incarnation, NodeId, Slot, slot_of};
+use interest::{Addition, BUCKETS, Interest, Own, PREFIXES_MAX};
+use parking_lot::Mutex;
+use peer::{Peer, Sending};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// After a failure a node is not told anything for so long.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+
+/// The same after it could not tell its marks yet, for which this node waits.
+const MARKS_AGAIN_AFTER: Duration = Duration::from_millis(10);
+
+/// What a node knows of its clients' and others' interests.
+#[derive(Debug, Default)]
+pub(crate) struct Interests {
+    pub subscriptions: Subscriptions,
+    /// LOCK: a leaf but for clients' pushes.
+    pub tracking: Mutex<Tracking>,
+    pub monitors: Mutex<BTreeMap<u64, Arc<Client>>>,
+    pub limits: OutputLimits,
+    /// Clients ended since they read too slowly.
+    pub cut: AtomicU64,
+    own: Mutex<Own>,
+    peers: Mutex<BTreeMap<NodeId, Peer>>,
+    /// LOCK: held while events are told, so that they are told in order; before all others here.
+    telling: Mutex<()>,
+    /// Has [`Node::interest_parts`] asked.
+    wake: Sender,
+}
+
+/// How whoever sends to other nodes is woken.
+#[derive(Default)]
+struct Sender(OnceLock<Wake>);
+
+impl fmt::Debug for Sender {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Sender").field(&self.0.get().is_some()).finish()
+    }
+}
+
+fn others(view: &View) -> impl Iterator<Item = NodeId> + '_ {
+    view.nodes().iter().filter(|node| node.is_up && node.id != view.me).map(|node| node.id)
+}
+
+impl Interests {
+    /// A name has its first subscriber here, or its last one is gone: what others must know before the client is answered.
+    pub fn note(&self, kind: Kind, name: &[u8], on: bool) -> Option<(u64, Addition)> {
+        let mut own = self.own.lock();
+        let addition = own.note(kind, name, on)?;
+        Some((own.generation, addition))
+    }
+
+    /// Has whoever sends to other nodes look for something.
+    pub(crate) fn wake(&self) {
+        if let Some(wake) = self.wake.0.get() {
+            wake();
+        }
+    }
+}
+
+impl Node {
+    /// What is done when there is something to send to other nodes ([`Node::interest_parts`]).
+    pub fn set_interests_wake(&self, wake: Wake) {
+        // There is one who sends.
+        let _ = self.blocking.interests_wake.set(Arc::clone(&wake));
+        let _ = self.interests.wake.0.set(wake);
+    }
+
+    /// What other nodes must know before a client is told that it is subscribed or tracks.
+    pub(crate) fn announce(&self, view: &View, additions: &[(u64, Addition)]) -> Requests {
+        let mut words: Vec<Vec<u8>> = vec![b"add".to_vec(), self.config.incarnation.to_string().into_bytes()];
+        for (generation, addition) in additions {
+            let (kind, subject) = match addition {
+                Addition::Bucket(bucket) => ("b", bucket.to_string().into_bytes()),
+                Addition::Prefix(prefix) => ("p", prefix.to_vec()),
+                Addition::Tracks => ("t", Vec::new()),
+                Addition::Wanted(wanted, at_ms) => ("w", format!("{} {at_ms}", wanted.0).into_bytes()),
+            };
+            words.extend([generation.to_string().into_bytes(), kind.into(), subject]);
+        }
+        let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        others(view).map(|id| (id, self.request(&words))).collect()
+    }
+
+    /// What to ask other nodes about their subscribers.
+    pub(crate) fn ask_of_subscribers<'a>(
+        &self,
+        view: &View,
+        question: &[&'a [u8]],
+        more: impl IntoIterator<Item = &'a [u8]>,
+    ) -> Requests {
+        let words: Vec<&[u8]> = question.iter().copied().chain(more).collect();
+        others(view).map(|id| (id, self.request(&words))).collect()
+    }
+
+    fn request(&self, words: &[&[u8]]) -> Vec<u8> {
+        let me = self.config.id.to_string();
+        let words: Vec<&[u8]> =
+            [PeerCommand::Talk.word(), me.as_bytes()].into_iter().chain(words.iter().copied()).collect();
+        let mut request = Vec::new();
+        encode_request(&words, &mut request);
+        request
+    }
+
+    /// Sets which events the cluster publishes; what others must know of it.
+    pub(crate) fn want_events(&self, wanted: Wanted) -> (u64, Addition) {
+        let mut own = self.interests.own.lock();
+        own.wanted_at_ms = self.unix_ms().max(own.wanted_at_ms + 1);
+        own.generation += 1;
+        self.keyspace.events.want(wanted);
+        self.engine().watch_removals(self.keyspace.events.are_told());
+        (own.generation, Addition::Wanted(wanted, own.wanted_at_ms))
+    }
+
+    fn learn_wanted(&self, wanted: Wanted, at_ms: u64) {
+        if settings::has_agreed_events(&self.view().metadata) {
+            return;
+        }
+        let mut own = self.interests.own.lock();
+        if at_ms > own.wanted_at_ms {
+            own.wanted_at_ms = at_ms;
+            own.generation += 1;
+            self.keyspace.events.want(wanted);
+            self.engine().watch_removals(self.keyspace.events.are_told());
+        }
+    }
+
+    /// Looks whether clients keep copies of keys, here or elsewhere. The addition, if other nodes do not know of it.
+    pub(crate) fn review_tracking(&self) -> Option<(u64, Addition)> {
+        let peers_track = self.interests.peers.lock().values().any(Peer::tracks);
+        let tracks = self.interests.tracking.lock().count() > 0;
+        self.keyspace.events.set(Reason::TRACKED, tracks || peers_track);
+        self.engine().watch_removals(self.keyspace.events.are_told());
+        let mut own = self.interests.own.lock();
+        if own.tracks == tracks {
+            return None;
+        }
+        own.tracks = tracks;
+        own.generation += 1;
+        tracks.then_some((own.generation, Addition::Tracks))
+    }
+
+    /// Another node's client that waits for a key has its turn.
+    pub(crate) fn tell_turn(&self, node: NodeId, token: u64) {
+        self.interests.peers.lock().entry(node).or_default().put([b"w", &token.to_le_bytes(), b""]);
+        self.interests.wake();
+    }
+
+    fn wake_if_waiting(&self) {
+        if self.interests.peers.lock().values().any(|peer| !peer.waiting.is_empty() || peer.has_lost) {
+            self.interests.wake();
+        }
+    }
+
+    /// Keys whose slots went to other processes may have changed, and shard channels are not this node's any more.
+    pub(crate) fn interests_of_view(&self, before: &View, next: &View) {
+        self.interests.peers.lock().retain(|id, _| next.node(*id).is_some());
+        if self.interests.tracking.lock().count() > 0 {
+            let is_other = |slot: Slot| before.holder(slot) != next.holder(slot);
+            // Of a key that is tracked it is not known in which database.
+            let is_any_other = next.pinned_slots().any(is_other);
+            let has_moved = |key: &[u8]| is_any_other || is_other(slot_of(key));
+            if Slot::all().any(is_other) {
+                let told = self.interests.tracking.lock().changed_where(&has_moved, &|id| self.clients.find(id));
+                self.post_all(told);
+            }
+        }
+        let lost = self.interests.subscriptions.shards_where(&|channel| !next.is_mine(slot_of(channel)));
+        for (client, channel) in lost {
+            self.end_subscription(&client, Kind::Shard, &channel);
+            let mut push = Vec::new();
+            let count = client.subscriptions_of(Kind::Shard);
+            confirmation("sunsubscribe", Some(&channel), count, &mut Reply::new(&mut push, Version::Resp3));
+            self.post(&client, Push::Versioned(push.into()));
+        }
+    }
+
+    /// Every other node drops what memcached's clients see.
+    pub(crate) fn have_others_flush(&self, view: &View) {
+        let mut peers = self.interests.peers.lock();
+        others(view).for_each(|id| peers.entry(id).or_default().must_flush = true);
+        drop(peers);
+        self.interests.wake();
+    }
+
+    /// What is to be sent to other nodes now: one part each, none to one that has not answered the last.
+    pub fn interest_parts(&self) -> Vec<Part> {
+        let (view, now) = (self.view(), self.now());
+        let own = self.interests.own.lock();
+        let generation = own.generation;
+        let mut interest = None;
+        let mut peers = self.interests.peers.lock();
+        let mut parts = Vec::new();
+        for id in others(&view) {
+            let peer = peers.entry(id).or_default();
+            for token in self.blocking.take_gone(id) {
+                peer.put([b"x", &token.to_le_bytes(), b""]);
+            }
+            let Some(process) = view.process_of(id).filter(|_| peer.sending.is_none() && now >= peer.not_before) else {
+                continue;
+            };
+            let request = if let Some(question) = self.question_for_marks(id) {
+                peer.sending = Some(Sending::Marks);
+                question
+            } else if let Some(marks) = self.next_relay(id) {
+                peer.sending = Some(Sending::Relay(marks.clone()));
+                marks.into()
+            } else if peer.must_flush {
+                peer.sending = Some(Sending::Flush);
+                crate::part::flush_request()
+            } else if peer.confirmed != Some((process, generation)) {
+                peer.sending = Some(Sending::Interest(process, generation));
+                interest.get_or_insert_with(|| self.whole_interest(&own)).clone()
+            } else if let Some(tokens) = self.blocking.listing(id, now) {
+                peer.sending = Some(Sending::Waiters);
+                self.request(&[b"waits", self.config.incarnation.to_string().as_bytes(), &tokens])
+            } else if !peer.waiting.is_empty() || peer.has_lost {
+                peer.sending = Some(Sending::Batch);
+                let lost: &[u8] = if std::mem::take(&mut peer.has_lost) { b"1" } else { b"0" };
+                let batch = peer.take_batch();
+                let words: Vec<&[u8]> =
+                    [b"told", lost].into_iter().chain(batch.iter().flatten().map(AsRef::as_ref)).collect();
+                self.request(&words)
+            } else {
+                continue;
+            };
+            let epoch = if matches!(peer.sending, Some(Sending::Flush)) { view.epoch_named() } else { 0 };
+            parts.push(Part { epoch, ..Part::new(id, 0, Version::Resp2.number(), request) });
+        }
+        parts
+    }
+
+    fn whole_interest(&self, own: &Own) -> Vec<u8> {
+        let interest = own.interest();
+        let numbers =
+            [own.generation, u64::from(interest.tracks), u64::from(self.keyspace.events.wanted().0), own.wanted_at_ms];
+        let numbers: Vec<String> = numbers.iter().map(u64::to_string).collect();
+        let incarnation = self.config.incarnation.to_string();
+        let mut words: Vec<&[u8]> = vec![b"interest", incarnation.as_bytes()];
+        words.extend(numbers.iter().map(String::as_bytes));
+        words.push(&interest.bits);
+        words.extend(interest.prefixes.iter().map(AsRef::as_ref));
+        self.request(&words)
+    }
+
+    /// What came of a part of [`Node::interest_parts`].
+    pub fn interests_answered(&self, to: NodeId, reply: &Result<Vec<u8>, ForwardError>) {
+        let now = self.now();
+        let mut peers = self.interests.peers.lock();
+        let Some(peer) = peers.get_mut(&to) else { return };
+        let is_new = match (peer.sending.take(), reply) {
+            (Some(Sending::Interest(process, generation)), Ok(_)) => {
+                let is_new = peer.confirmed.is_none_or(|(known, _)| known != process);
+                peer.confirmed = Some((process, generation));
+                is_new
+            }
+            (Some(Sending::Marks), reply) => {
+                if !self.take_marks(to, reply) {
+                    peer.not_before = now + MARKS_AGAIN_AFTER;
+                }
+                false
+            }
+            (Some(Sending::Relay(request)), reply) => {
+                self.relayed(to, request, reply);
+                false
+            }
+            (Some(Sending::Batch), Err(_)) => {
+                peer.has_lost = true;
+                peer.not_before = now + RETRY_AFTER;
+                false
+            }
+            (Some(Sending::Waiters), Ok(reply)) => {
+                let missing = reply.iter().position(|byte| *byte == b'\n').map_or(reply.len(), |end| end + 1);
+                let tokens = reply[missing..].strip_suffix(b"\r\n").unwrap_or_default();
+                self.blocking.hear_missing(to, tokens);
+                false
+            }
+            (Some(Sending::Flush), Ok(_)) => {
+                peer.must_flush = false;
+                false
+            }
+            (Some(Sending::Interest(..) | Sending::Waiters | Sending::Flush), Err(_)) => {
+                peer.not_before = now + RETRY_AFTER;
+                false
+            }
+            (Some(Sending::Batch), Ok(_)) | (None, _) => false,
+        };
+        drop(peers);
+        if is_new && self.interests.tracking.lock().count() > 0 {
+            // Until now it did not tell what changed there.
+            let view = self.view();
+            let has = |slot: Slot| matches!(view.owner(slot), Owner::Other(node) if node.id == to);
+            let has_pinned = view.pinned_slots().any(has);
+            let is_there = |key: &[u8]| has_pinned || has(slot_of(key));
+            let told = self.interests.tracking.lock().changed_where(&is_there, &|id| self.clients.find(id));
+            self.post_all(told);
+        }
+    }
+
+    /// Another node's request that is a [`PeerCommand::Talk`]: takes in what it says.
+    pub(crate) fn hear(&self, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
+        let malformed = || WireError::Other("ERR malformed talk of a node".into());
+        let word = |index: usize| args.get(index).unwrap_or_default();
+        let text = |index: usize| std::str::from_utf8(word(index)).unwrap_or_default();
+        let number =
+            |index: usize| parse_integer(word(index)).and_then(|n| u64::try_from(n).ok()).ok_or_else(malformed);
+        let from: NodeId = text(1).parse().map_err(|_| malformed())?;
+        let mut reply = Reply::new(out, version);
+        match word(2) {
+            b"publish" => {
+                let kind = if word(3) == b"shard" { Kind::Shard } else { Kind::Channel };
+                reply.integer(self.deliver(kind, word(4), word(5)) as i64);
+                return Ok(());
+            }
+            question @ (b"names" | b"counts") => {
+                let of_kind = |kind: &Kind| kind.words().0.as_bytes() == word(3);
+                let kind = Kind::ALL.into_iter().find(of_kind).ok_or_else(malformed)?;
+                match question {
+                    b"names" => self.subscribed_names(kind, args.get(4), &mut reply),
+                    _ => self.subscribed_counts(kind, args.iter().skip(4), &mut reply),
+                }
+                return Ok(());
+            }
+            b"waits" => {
+                let incarnation: Incarnation = text(3).parse().map_err(|_| malformed())?;
+                reply.bulk(self.blocking.hear_listing(from, incarnation, word(4), self.now()));
+                return Ok(());
+            }
+            b"interest" => {
+                let incarnation: Incarnation = text(3).parse().map_err(|_| malformed())?;
+                let (generation, tracks) = (number(4)?, number(5)? == 1);
+                let wanted = Wanted(u32::try_from(number(6)?).map_err(|_| malformed())?);
+                self.learn_wanted(wanted, number(7)?);
+                let bits = word(8);
+                if !bits.is_empty() && bits.len() != BUCKETS / 8 || args.len() > 9 + PREFIXES_MAX {
+                    return Err(malformed());
+                }
+                let prefixes = args.iter().skip(9).map(Box::from).collect();
+                let interest = Interest { bits: bits.to_vec(), prefixes, tracks };
+                self.interests.peers.lock().entry(from).or_default().learn(incarnation.0, generation, interest);
+                self.after_hearing();
+            }
+            b"add" => {
+                let incarnation: Incarnation = text(3).parse().map_err(|_| malformed())?;
+                for at in (4..args.len()).step_by(3) {
+                    let addition = match word(at + 1) {
+                        b"b" => Addition::Bucket(u16::try_from(number(at + 2)?).map_err(|_| malformed())?),
+                        b"p" => Addition::Prefix(word(at + 2).into()),
+                        b"t" => Addition::Tracks,
+                        b"w" => {
+                            let (wanted, at_ms) = text(at + 2).split_once(' ').ok_or_else(malformed)?;
+                            let wanted = Wanted(wanted.parse().map_err(|_| malformed())?);
+                            Addition::Wanted(wanted, at_ms.parse().map_err(|_| malformed())?)
+                        }
+                        _ => return Err(malformed()),
+                    };
+                    if let Addition::Wanted(wanted, at_ms) = addition {
+                        self.learn_wanted(wanted, at_ms);
+                        continue;
+                    }
+                    self.interests.peers.lock().entry(from).or_default().add(incarnation.0, number(at)?, addition);
+                }
+                self.after_hearing();
+            }
+            b"told" => {
+                if word(3) == b"1" {
+                    self.all_stale_here();
+                    self.blocking.may_have_turns(from);
+                }
+                let token = |index: usize| word(index).try_into().map(u64::from_le_bytes).map_err(|_| malformed());
+                let mut stale = Vec::new();
+                for at in (4..args.len()).step_by(3) {
+                    match word(at) {
+                        b"e" => self.deliver_event(word(at + 1), word(at + 2)),
+                        b"i" => stale.push((word(at + 1), 0)),
+                        b"f" => self.all_stale_here(),
+                        b"w" => self.blocking.has_turn(token(at + 1)?, from),
+                        b"x" => self.blocking.withdraw(from, token(at + 1)?),
+                        _ => return Err(malformed()),
+                    }
+                }
+                self.stale_here(&stale);
+            }
+            _ => return Err(malformed()),
+        }
+        reply.ok();
+        Ok(())
+    }
+
+    fn after_hearing(&self) {
+        // What it says of this node's own interest it said to whoever changed that.
+        self.review_tracking();
+        self.interests.wake();
+    }
+}

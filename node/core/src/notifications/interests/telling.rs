@@ -1,0 +1,230 @@
+//! What clients are told of messages, events and changed keys: those of this node at once, and those of others with what waits for their
+//! nodes (`peer.rs`). Also what ends when a client is to be told nothing more.
+
+use super::interest::bucket_of;
+use super::peer::Peer;
+use super::{Requests, others};
+use crate::clients::Client;
+use crate::clients::door::Door;
+use crate::clients::push::{Push, Queued};
+use crate::clients::subscribed::Kind;
+use crate::command::{Command, keys_of};
+use crate::node::Node;
+use crate::notifications::tracking::Told;
+use crate::view::View;
+use dcache_keyspace::events::{Event, Reason, Wanted};
+use dcache_protocol::NodeId;
+use dcache_protocol::resp::parse::Args;
+use dcache_protocol::resp::reply::Reply;
+use std::sync::atomic::Ordering::Relaxed;
+
+impl Node {
+    /// Puts something into a client's queue of pushes.
+    pub(crate) fn post(&self, client: &Client, push: Push) {
+        match client.pushes.put(push, self.now(), self.interests.limits.of(client.is_subscriber())) {
+            Queued::First => client.wake(),
+            Queued::More => {}
+            Queued::TooMuch => {
+                self.interests.cut.fetch_add(1, Relaxed);
+                client.kill();
+            }
+        }
+    }
+
+    pub(crate) fn post_all(&self, told: Told) {
+        told.iter().for_each(|(client, push)| self.post(client, push.clone()));
+    }
+
+    /// Hands a message to this node's subscribers; answers how many there are, and what to send to other nodes that may have some.
+    pub(crate) fn publish_message(&self, view: &View, kind: Kind, channel: &[u8], message: &[u8]) -> (usize, Requests) {
+        let count = self.deliver(kind, channel, message);
+        let bucket = bucket_of(kind, channel);
+        let peers = self.interests.peers.lock();
+        let may_want = |id: &NodeId| peers.get(id).is_none_or(|peer| peer.may_want(kind, bucket, channel));
+        let kind: &[u8] = if kind == Kind::Shard { b"shard" } else { b"channel" };
+        let request = || self.request(&[b"publish", kind, channel, message]);
+        (count, others(view).filter(may_want).map(|id| (id, request())).collect())
+    }
+
+    /// A script's `PUBLISH`: other nodes hear of it in time. How many here were told.
+    pub(crate) fn publish_soon(&self, channel: &[u8], message: &[u8]) -> usize {
+        let count = self.spread(channel, message);
+        self.wake_if_waiting();
+        count
+    }
+
+    pub(crate) fn deliver(&self, kind: Kind, channel: &[u8], message: &[u8]) -> usize {
+        self.interests.subscriptions.deliver(kind, channel, message, &|client, push| self.post(client, push))
+    }
+
+    /// An event of another node's key. A client of the cluster door asks every node for its own, as it does with Redis: told of
+    /// it here too, it would hear everything as many times as there are nodes.
+    pub(super) fn deliver_event(&self, channel: &[u8], message: &[u8]) {
+        self.interests.subscriptions.deliver(Kind::Channel, channel, message, &|client, push| {
+            if client.door != Door::Cluster {
+                self.post(client, push);
+            }
+        });
+    }
+
+    /// Names with subscribers here that match a pattern.
+    pub(crate) fn subscribed_names(&self, kind: Kind, pattern: Option<&[u8]>, reply: &mut Reply<'_>) {
+        let names = self.interests.subscriptions.names(kind, pattern);
+        reply.array(names.len());
+        names.iter().for_each(|name| reply.bulk(name));
+    }
+
+    /// Names, each with how many subscribers it has here.
+    pub(crate) fn subscribed_counts<'a>(
+        &self,
+        kind: Kind,
+        names: impl Iterator<Item = &'a [u8]> + Clone,
+        reply: &mut Reply<'_>,
+    ) {
+        reply.array(names.clone().count() * 2);
+        for name in names {
+            reply.bulk(name);
+            reply.integer(self.interests.subscriptions.count(kind, name) as i64);
+        }
+    }
+
+    /// A client that tracks is about to read these keys.
+    pub(crate) fn remember(&self, client: u64, command: &'static Command, args: Args<'_>) {
+        let told =
+            self.interests.tracking.lock().remember(client, keys_of(command, args), &|id| self.clients().find(id));
+        self.post_all(told);
+    }
+
+    /// A command has run, and somebody wants to know what happens to keys: now, or with what runs next, if that is not too much.
+    #[cold]
+    pub(crate) fn after_command(&self, command: &'static Command, args: Args<'_>, is_last: bool) {
+        if command.is_write() && !command.says_what_it_did() && self.keyspace.events.has(Reason::TRACKED) {
+            self.stale(&keys_of(command, args).map(|key| (key, 0)).collect::<Vec<_>>());
+        }
+        if is_last || self.keyspace.events.are_many() {
+            self.tell_events();
+        }
+    }
+
+    /// Tells what happened to keys since this was called last.
+    #[cold]
+    pub(crate) fn tell_events(&self) {
+        let _telling = self.interests.telling.lock();
+        let (events, has_lost) = self.keyspace.events.take();
+        if events.is_empty() && !has_lost {
+            return;
+        }
+        let wanted = self.keyspace.events.wanted();
+        if self.keyspace.events.has(Reason::TRACKED) {
+            let changes = events.iter().filter(|event| event.is_change());
+            self.stale(&changes.map(|event| (&*event.key, event.by)).collect::<Vec<_>>());
+        }
+        for event in &events {
+            if self.keyspace.events.has(Reason::PUBLISHED) && wanted.has(event.class) {
+                self.publish_event(wanted, event);
+            }
+        }
+        if has_lost {
+            self.all_stale();
+        }
+        self.wake_if_waiting();
+    }
+
+    fn publish_event(&self, wanted: Wanted, event: &Event) {
+        let database = event.database;
+        let channel = |door: &str, subject: &[u8]| [format!("__{door}@{database}__:").as_bytes(), subject].concat();
+        if wanted.on_keyspace() {
+            self.spread(&channel("keyspace", &event.key), event.name.as_bytes());
+        }
+        if wanted.on_keyevent() {
+            self.spread(&channel("keyevent", event.name.as_bytes()), &event.key);
+        }
+    }
+
+    /// A message for this node's subscribers, and in time for those of others.
+    fn spread(&self, channel: &[u8], message: &[u8]) -> usize {
+        let count = self.deliver(Kind::Channel, channel, message);
+        let bucket = bucket_of(Kind::Channel, channel);
+        let mut peers = self.interests.peers.lock();
+        let is_interested = |peer: &&mut Peer| peer.interest.is_some() && peer.may_want(Kind::Channel, bucket, channel);
+        peers.values_mut().filter(is_interested).for_each(|peer| peer.put([b"e", channel, message]));
+        count
+    }
+
+    /// Keys have changed, each by one of this node's clients: tells those that keep copies, and in time those of other nodes.
+    fn stale(&self, keys: &[(&[u8], u64)]) {
+        self.stale_here(keys);
+        for peer in self.interests.peers.lock().values_mut().filter(|peer| peer.tracks()) {
+            keys.iter().for_each(|(key, _)| peer.put([b"i", key, b""]));
+        }
+    }
+
+    /// All keys may have changed.
+    fn all_stale(&self) {
+        self.all_stale_here();
+        self.interests
+            .peers
+            .lock()
+            .values_mut()
+            .filter(|peer| peer.tracks())
+            .for_each(|peer| peer.put([b"f", b"", b""]));
+    }
+
+    /// Whether clients of this node keep copies of keys.
+    pub(crate) fn has_trackers(&self) -> bool {
+        self.keyspace.events.has(Reason::TRACKED) && self.interests.tracking.lock().count() > 0
+    }
+
+    /// Another node has written a key for a client of this one. It tells so itself, only later than it answers.
+    pub(crate) fn written_elsewhere(&self, key: &[u8], by: u64) {
+        let told = self.interests.tracking.lock().forget(key, by, &|id| self.clients.find(id));
+        self.post_all(told);
+    }
+
+    pub(super) fn stale_here(&self, keys: &[(&[u8], u64)]) {
+        if keys.is_empty() || self.interests.tracking.lock().count() == 0 {
+            return;
+        }
+        let told = self.interests.tracking.lock().changed(keys, &|id| self.clients.find(id));
+        self.post_all(told);
+    }
+
+    pub(super) fn all_stale_here(&self) {
+        let told = self.interests.tracking.lock().changed_all(&|id| self.clients.find(id));
+        self.post_all(told);
+    }
+
+    /// All keys have gone at once.
+    pub(crate) fn stale_all(&self) {
+        if self.keyspace.events.has(Reason::TRACKED) {
+            self.all_stale();
+            self.wake_if_waiting();
+        }
+    }
+
+    pub(crate) fn end_subscription(&self, client: &Client, kind: Kind, name: &[u8]) {
+        if self.interests.subscriptions.unsubscribe(client, kind, name) == crate::notifications::pubsub::Changed::Name {
+            self.interests.note(kind, name, false);
+            self.interests.wake();
+        }
+    }
+
+    /// The client is gone, or begins anew: it is subscribed to nothing, tracks nothing and looks on at nothing.
+    #[cold]
+    pub(crate) fn forget_client(&self, client: &Client) {
+        for kind in Kind::ALL {
+            let names: Vec<Box<[u8]>> = client.subscribed.lock().names(kind).iter().cloned().collect();
+            names.iter().for_each(|name| self.end_subscription(client, kind, name));
+        }
+        self.end_tracking(client);
+        self.end_monitor(client);
+    }
+
+    pub(crate) fn end_tracking(&self, client: &Client) {
+        self.interests.tracking.lock().end(client.id);
+        client.tracks.store(false, Relaxed);
+        if self.review_tracking().is_some() || !self.keyspace.events.has(Reason::TRACKED) {
+            self.interests.wake();
+        }
+    }
+}

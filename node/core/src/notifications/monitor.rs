@@ -1,0 +1,59 @@
+//! `MONITOR`: clients that look on at what others run get a line for each request before it runs.
+
+use crate::clients::Client;
+use crate::clients::door::Door;
+use crate::clients::push::Push;
+use crate::node::Node;
+use crate::node::slow::shown_args;
+use dcache_keyspace::events::Reason;
+use dcache_protocol::resp::parse::Args;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+impl Node {
+    /// Shows a request to clients that look on, before it runs. With `is_last` its own client looks on no more.
+    #[cold]
+    pub(crate) fn show_request(&self, client: &Client, database: u16, args: Args<'_>, is_last: bool) {
+        let door = if client.door == Door::Gateway { "" } else { "cluster:" };
+        self.show_line(database, &format!("{door}{}", client.remote), args, is_last.then_some(client.id));
+    }
+
+    /// The same for what a script asks for.
+    #[cold]
+    pub(crate) fn show_script_request(&self, database: u16, args: Args<'_>) {
+        if self.keyspace.events.has(Reason::MONITORED) {
+            self.show_line(database, "lua", args, None);
+        }
+    }
+
+    fn show_line(&self, database: u16, who: &str, args: Args<'_>, except: Option<u64>) {
+        let micros = u128::from(self.wall_ms()) * 1000 + u128::from(self.now().as_micros() as u64 % 1000);
+        let mut line = format!(
+            "+{}.{:06} [{} {who}]",
+            micros / 1_000_000,
+            micros % 1_000_000,
+            database % dcache_protocol::namespace::DATABASES
+        )
+        .into_bytes();
+        let shown = crate::command::find(args).map_or(usize::MAX, shown_args);
+        for (index, arg) in args.iter().enumerate() {
+            line.push(b' ');
+            crate::command::quote(if index < shown { arg } else { b"(redacted)" }, &mut line);
+        }
+        line.extend_from_slice(b"\r\n");
+        let push = Push::Plain(line.into());
+        let monitors: Vec<Arc<Client>> = self.interests.monitors.lock().values().cloned().collect();
+        monitors
+            .iter()
+            .filter(|monitor| Some(monitor.id) != except)
+            .for_each(|monitor| self.post(monitor, push.clone()));
+    }
+
+    pub(crate) fn end_monitor(&self, client: &Client) {
+        let mut monitors = self.interests.monitors.lock();
+        if monitors.remove(&client.id).is_some() {
+            client.is_monitor.store(false, Relaxed);
+            self.keyspace.events.set(Reason::MONITORED, !monitors.is_empty());
+        }
+    }
+}

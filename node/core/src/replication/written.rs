@@ -1,0 +1,23 @@
+//! Which partitions a client wrote to: `WAIT` is about their copies.
+
+use dcache_protocol::PartitionId;
+
+/// Partitions a client wrote to.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Written(Vec<u64>);
+
+impl Written {
+    #[inline]
+    pub fn note(&mut self, partition: PartitionId) {
+        let (word, bit) = (partition.index() / 64, partition.index() % 64);
+        if word >= self.0.len() {
+            self.0.resize(word + 1, 0);
+        }
+        self.0[word] |= 1 << bit;
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = PartitionId> + '_ {
+        let is_in = |number: &usize| self.0[number / 64] >> (number % 64) & 1 == 1;
+        (0..self.0.len() * 64).filter(is_in).map(|number| PartitionId(number as u16))
+    }
+}
