@@ -86,6 +86,15 @@ impl OpenFanout {
         (fanout, replies, self.nudge.clone())
     }
 
+    /// The fan-out is under way. It may be answered already: it has no parts, all of them failed, or its script ran on this worker.
+    /// Nobody else would wake its client then.
+    fn sent(&mut self, fanout: Fanout) {
+        self.fanout = Some(fanout);
+        if self.is_answered() {
+            self.nudge.nudge();
+        }
+    }
+
     fn served_in(&mut self, times: ServedTimes) {
         self.fanout.iter_mut().for_each(|fanout| fanout.served_in(times));
     }
@@ -121,9 +130,6 @@ impl Links {
             missing: count,
             nudge,
         }));
-        if count == 0 && fanout.job().is_none() {
-            open.borrow().nudge.nudge();
-        }
         if let Some(timeout) = fanout.early_timeout() {
             let open = Rc::downgrade(&open);
             tokio::task::spawn_local(async move {
@@ -135,16 +141,13 @@ impl Links {
         }
         if fanout.delay.is_zero() {
             self.send_parts(&fanout, &open, wake, worker);
-            open.borrow_mut().fanout = Some(fanout);
+            open.borrow_mut().sent(fanout);
         } else {
             let (open, wake, worker) = (open.clone(), wake.clone(), worker.clone());
             tokio::task::spawn_local(async move {
                 tokio::time::sleep(fanout.delay).await;
                 worker.links.send_parts(&fanout, &open, &wake, &worker);
-                open.borrow_mut().fanout = Some(fanout);
-                // Its parts may all have failed just now, before it was there to be taken.
-                let nudge = open.borrow().nudge.clone();
-                nudge.nudge();
+                open.borrow_mut().sent(fanout);
             });
         }
         open

@@ -186,6 +186,32 @@ fn a_pipeline_of_short_scripts_and_other_requests_is_answered_in_order() {
     }
 }
 
+/// A script that finds its slot taken may find it free a moment later, and run on its client's worker after all.
+#[test]
+fn clients_whose_short_scripts_meet_on_a_few_keys_get_all_their_replies() {
+    const CLIENTS: usize = 8;
+    const PIPELINES: usize = 200;
+    let home = Home::new();
+    let node = Node::start(&home, "alone", &["--workers", "2"]);
+    let count = |client: usize| {
+        let mut wire = Wire::connect(&node.gateway);
+        for round in 0..PIPELINES {
+            let script = |at| {
+                request(&[
+                    "EVAL",
+                    "return redis.call('incr', KEYS[1])",
+                    "1",
+                    &format!("k{}", (client + round + at) % 8),
+                ])
+            };
+            wire.send(&(0..16).flat_map(script).collect::<Vec<u8>>());
+            (0..16).for_each(|_| assert!(wire.reply().starts_with(b":")));
+        }
+    };
+    std::thread::scope(|scope| (0..CLIENTS).for_each(|client| _ = scope.spawn(move || count(client))));
+    assert_eq!(Wire::connect(&node.gateway).ask(&["GET", "k0"]), format!("$4\r\n{}\r\n", CLIENTS * PIPELINES * 2));
+}
+
 fn answers_in_order(door: &str, keys: &[String; 3]) {
     let mut client = Wire::connect(door);
     let up = "return redis.call('incrby', KEYS[1], ARGV[1])";
