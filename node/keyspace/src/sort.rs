@@ -59,7 +59,7 @@ fn parse<'a>(context: &Context<'a>, may_store: bool) -> Result<Options<'a>, Wire
             at += 1;
         } else if is(word, "get") && left >= 1 {
             let pattern = context.arg(at + 1);
-            if pattern != b"#" {
+            if pattern.contains(&b'*') {
                 check_pattern(context, pattern, "GET")?;
             }
             options.gets.push(pattern);
@@ -86,10 +86,7 @@ fn check_pattern(context: &Context<'_>, pattern: &[u8], option: &str) -> Result<
 
 /// Whether all keys that follow from a pattern are in a key's slot: by their tag alone, whatever is put in the place of the star.
 fn stays_with(pattern: &[u8], key: &[u8], slot_of: impl Fn(&[u8]) -> Slot) -> bool {
-    let named = pattern.split(|byte| *byte == b'-').next().unwrap_or_default();
-    let filled =
-        |by: u8| slot_of(&named.iter().map(|byte| if *byte == b'*' { by } else { *byte }).collect::<Vec<u8>>());
-    filled(b'a') == filled(b'b') && filled(b'a') == slot_of(key)
+    [b"a", b"b"].iter().all(|element| named(pattern, *element).is_none_or(|(named, _)| slot_of(&named) == slot_of(key)))
 }
 
 /// The patterns of a request's BY and GET that name keys.

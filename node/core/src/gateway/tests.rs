@@ -348,6 +348,10 @@ fn sort_looks_at_keys_of_all_nodes() {
         assert_eq!(client.ask("SORT list GET weight_* DESC STORE stored"), ":3|");
         assert_eq!(client.ask("LRANGE stored 0 -1"), "*3|$2|20|$2|10|$2|30|");
         assert_eq!(client.ask("SORT none BY weight_*"), "*0|");
+        assert_eq!(client.ask("SORT list GET constant LIMIT 0 1"), "*1|$-1|");
+        // The beginning of these keys is the sorted key, which says nothing of their slots.
+        assert_eq!(client.ask("MSET list-1 one list-2 two list-3 three"), "+OK|");
+        assert_eq!(client.ask("SORT list GET list-*"), "*3|$3|one|$3|two|$5|three|");
         assert!(client.ask("SORT weight_1 BY weight_*").starts_with("-WRONGTYPE "));
     }
 }
