@@ -725,7 +725,12 @@ impl<'a> Item<'a> {
         let fresh = self.fresh(flags, &value);
         let state = if is_stale { STALE } else { 0 };
         let note = ItemMeta { id: options.new_id.unwrap_or(fresh.id), state, ..fresh };
+        // The client that was told to make the value anew is still at it.
+        let keeps_lease = is_stale && guard.is_leased(0, self.key, self.context.now_ms);
         self.put(&mut guard, &value, note, expires_at_ms, "set")?;
+        if keeps_lease {
+            guard.ask_for_lease(0, self.key, self.namespace, self.context.now_ms);
+        }
         drop(guard);
         if !options.is_quiet {
             self.show(&options, &Found::stored(value, expires_at_ms, note), code, "");

@@ -467,6 +467,8 @@ fn one_client_wins_the_right_to_make_a_value_anew() {
             ("md a I T30|", "HD|"),
             ("mg a v t|", "VA 3 t30 X W|old|"),
             ("mg a v t|", "VA 3 t30 Z X|old|"),
+            ("ms a 4 I C1|late|", "HD|"),
+            ("mg a v t|", "VA 4 t30 Z X|late|"),
             ("ms a 4|next|", "HD|"),
             ("mg a v|", "VA 4|next|"),
             // What was made from an older value is stored as stale.

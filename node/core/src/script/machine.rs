@@ -211,6 +211,7 @@ impl Host {
             && !is_elsewhere
             && self.node.has_no_room_for(&self.node.view_of_worker(self.worker), command, args, running.state.database)
         {
+            self.node.stats().worker(self.worker).record(usize::from(command.id), Duration::ZERO, Outcome::Rejected, 1);
             return Ok(Some(WireError::OutOfMemory.to_string()));
         }
         if command.is_read() && running.job.request().tracks {

@@ -342,6 +342,15 @@ fn memory_is_asked_for_where_a_script_writes() {
     let script = "return redis.call('SET', ARGV[1], 1)";
     assert_eq!(client.call(&["EVAL", script, "0", &there]), "+OK\r\n");
     assert!(client.call(&["EVAL", script, "0", &here]).starts_with("-OOM"));
+    client.say("CONFIG RESETSTAT");
+    assert!(
+        client.call(&["EVAL", "return redis.call('set', KEYS[1], ARGV[1])", "1", &here, &value]).starts_with("-OOM")
+    );
+    let counted = client.say("INFO commandstats");
+    assert!(
+        counted.lines().any(|line| line.starts_with("cmdstat_set:calls=0,") && line.contains("rejected_calls=1")),
+        "{counted}"
+    );
     let library = "#!lua name=l\nredis.register_function('f', function() end)";
     assert!(client.call(&["FUNCTION", "LOAD", library]).starts_with("-OOM"));
 }
