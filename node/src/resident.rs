@@ -7,7 +7,9 @@
 //!
 //! The rest may be an allowance. What it is above that for longer than a moment is taken off the engine's limit, so that the next
 //! writes make room for it; before, the heap is asked to give back what it keeps. That way nothing that takes memory has to be known
-//! here. Left out: bounds of each of them, which are where they are.
+//! here. On a node that is nearly full, the first [`BURST_BYTES_MAX`] of it are taken off at once.
+//!
+//! Left out: bounds of each of them, which are where they are.
 
 #![allow(unsafe_code)]
 
@@ -20,6 +22,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// The same while the node rests.
 const LOOK_AT_REST: Duration = Duration::from_secs(1);
+
+/// The same while entries have most of the limit, and requests come: a burst of large writes fills buffers and logs in a tenth of a second.
+const LOOK_WHEN_FULL: Duration = Duration::from_millis(10);
+
+/// What is taken off the limit at the first look, at most, and in how many looks that goes back to entries.
+const BURST_BYTES_MAX: u64 = 24 << 20;
+const BURST_LOOKS: u64 = 128;
 
 /// Looks in a row that must all show too much: a large request that is over soon costs no entry.
 const LOOKS: usize = 5;
@@ -35,12 +44,18 @@ const TRIM_EVERY_MAX: Duration = Duration::from_secs(60);
 
 /// Runs until the process ends.
 pub fn watch(core: &Node) {
-    let mut excess = Excess::default();
-    let (mut trimmed_at, mut every) = (Instant::now(), TRIM_EVERY);
+    let (mut excess, mut burst, mut is_full) = (Excess::default(), 0, false);
+    let (mut trimmed_at, mut every, mut counted_at) = (Instant::now(), TRIM_EVERY, Instant::now());
     loop {
-        std::thread::sleep(if core.is_resting() { LOOK_AT_REST } else { LOOK_EVERY });
+        std::thread::sleep(match (core.is_resting(), is_full) {
+            (true, false) => LOOK_AT_REST,
+            (false, true) => LOOK_WHEN_FULL,
+            _ => LOOK_EVERY,
+        });
         let (engine, limit) = core.memory();
         let mut taken = process::anonymous_bytes();
+        let before = excess.told.max(burst);
+        is_full = engine + before > limit / 4 * 3;
         if taken > engine + HEAP_KEEPS_BYTES + limit / 32 && trimmed_at.elapsed() >= every {
             trim_heap();
             let after = process::anonymous_bytes();
@@ -52,10 +67,27 @@ pub fn watch(core: &Node) {
             };
             (taken, trimmed_at) = (after, Instant::now());
         }
-        if let Some(outside) = excess.look(taken, engine, limit) {
-            core.set_outside_bytes(outside);
+        burst = if is_full { burst_after(burst, taken, engine, limit) } else { 0 };
+        if counted_at.elapsed() >= LOOK_EVERY {
+            counted_at = Instant::now();
+            excess.look(taken, engine, limit);
+        }
+        // Also when it is the same: pages that entries have given up meanwhile go back to the system.
+        if before > 0 || excess.told > 0 || burst > 0 {
+            core.set_outside_bytes(excess.told.max(burst));
         }
     }
+}
+
+/// What others than entries take above their allowance. `taken`: all that the process allocated.
+fn above_allowance(taken: u64, engine: u64, limit: u64) -> u64 {
+    taken.saturating_sub(engine).saturating_sub(ALLOWED_BYTES + limit / ALLOWED_PART)
+}
+
+/// What is taken off the limit without waiting whether it lasts. It goes down slowly, since the next burst is often near.
+fn burst_after(before: u64, taken: u64, engine: u64, limit: u64) -> u64 {
+    let most = BURST_BYTES_MAX.min(limit / 8 * 3);
+    above_allowance(taken, engine, limit).min(most).max(before.saturating_sub(most / BURST_LOOKS))
 }
 
 /// What others than entries take above their allowance.
@@ -70,8 +102,7 @@ impl Excess {
     /// One look: bytes the process allocated, those of the engine, and the engine's limit. What is to be taken off that limit, if it
     /// is another amount than before.
     fn look(&mut self, taken: u64, engine: u64, limit: u64) -> Option<u64> {
-        let allowed = ALLOWED_BYTES + limit / ALLOWED_PART;
-        self.last[self.next] = taken.saturating_sub(engine).saturating_sub(allowed);
+        self.last[self.next] = above_allowance(taken, engine, limit);
         self.next = (self.next + 1) % LOOKS;
         let lasting = self.last.iter().copied().min().unwrap_or(0);
         // Not for each page.
@@ -97,6 +128,16 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn a_burst_is_taken_off_at_once_up_to_a_bound_and_given_back_by_and_by() {
+        let (limit, allowed) = (64 * MIB, ALLOWED_BYTES + 4 * MIB);
+        assert_eq!(burst_after(0, 60 * MIB + allowed, 60 * MIB, limit), 0);
+        assert_eq!(burst_after(0, 65 * MIB + allowed, 60 * MIB, limit), 5 * MIB);
+        let most = burst_after(0, 400 * MIB, 60 * MIB, limit);
+        let after = |looks| (0..looks).fold(most, |burst, _| burst_after(burst, 50 * MIB, 50 * MIB, limit));
+        assert_eq!([most, after(BURST_LOOKS / 2), after(BURST_LOOKS)], [24 * MIB, 12 * MIB, 0]);
+    }
 
     #[test]
     fn what_lasts_above_the_allowance_is_taken_off_the_limit_and_given_back() {
