@@ -80,6 +80,20 @@ fn man_pages_are_fresh() {
     generated_is_fresh("man", "man");
 }
 
+/// What a node tells operators to type is not seen by the parser of the command line.
+#[test]
+fn flags_that_nodes_name_exist() {
+    let manual = content(&root().join("man")).into_iter().filter(|(name, _)| name.ends_with(".1"));
+    let manual = manual.map(|(_, text)| text).collect::<String>().replace("\\-", "-");
+    let is_of_node = |path: &Path| path.starts_with(root().join("node")) && path.iter().any(|part| part == "src");
+    for (path, text) in rust_files().into_iter().filter(|(path, _)| is_of_node(path) && !path.ends_with("tests.rs")) {
+        for rest in text.split("#[cfg(test)]\nmod tests {").next().unwrap().split(" --").skip(1) {
+            let flag = rest.split(|letter: char| !letter.is_ascii_lowercase() && letter != '-').next().unwrap();
+            assert!(flag.starts_with('-') || manual.contains(&format!("--{flag}")), "{}: --{flag}", path.display());
+        }
+    }
+}
+
 #[test]
 fn every_file_begins_with_what_it_holds() {
     for (path, text) in rust_files() {

@@ -35,6 +35,8 @@ impl Cluster {
         let mut report = self.shared.core.report(process::resident_bytes(), self.shared.buffers.held());
         report.links = self.shared.links.figures();
         report.disk = self.metadata().persists().then(|| self.shared.store.figures());
+        report.connections_cut = self.shared.cut.all();
+        report.host = self.shared.host.figures();
         report.insecure = self.shared.is_insecure;
         report.log_stopped = self.log().and_then(|log| log.leadership().borrow().stopped.clone());
         report

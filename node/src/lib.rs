@@ -35,6 +35,7 @@ mod forming;
 mod give_back;
 mod happened;
 mod heartbeat;
+mod host;
 mod http;
 mod identity;
 mod interests;
@@ -272,6 +273,7 @@ fn serve(
         book,
         buffers: Buffers::new(config.memory_bytes),
         cut: CutCounters::default(),
+        host: host::Host::new(identity.dir.clone()),
         connections: Connections::default(),
         tls: tls.clone(),
         links: Arc::new(links),

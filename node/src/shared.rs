@@ -26,6 +26,7 @@ pub struct Shared {
     pub book: AddressBook,
     pub buffers: Buffers,
     pub cut: CutCounters,
+    pub host: crate::host::Host,
     pub connections: Connections,
     /// None: no door takes encrypted connections.
     pub tls: Option<Arc<Tls>>,
@@ -291,6 +292,12 @@ pub struct CutCounters {
     pub stalled: AtomicU64,
     /// Stood still in the middle of a large request, or of reading a reply, while all clients' buffers together were full.
     pub buffers_full: AtomicU64,
+}
+
+impl CutCounters {
+    pub fn all(&self) -> u64 {
+        [&self.unread, &self.stalled, &self.buffers_full].iter().map(|count| count.load(Ordering::Relaxed)).sum()
+    }
 }
 
 /// Connections that each door took since the node's start.

@@ -57,6 +57,7 @@ pub const CHECKS: &[Check] = &[
         "a process has a fifth and 28 MiB more memory than limit and buffers",
         "the system may kill it",
     ),
+    check("DISK-01", Warning, "the disk of a data directory is nearly full", "a node whose disk is full does not vote"),
     check("DISK-02", Warning, "keys cannot be written to disk or read from it", "a node would start without them"),
     check(
         "LOAD-01",
@@ -79,7 +80,15 @@ pub const CHECKS: &[Check] = &[
         "more than one of 100 requests fails",
         "a program does what it should not, or a node cannot",
     ),
-    check("CLNT-01", Info, "clients were refused for their number", "raise --max-clients, or find who opens so many"),
+    check("CLNT-01", Info, "clients were refused for their number", "programs cannot connect"),
+    check("CLNT-02", Info, "clients were closed for not reading their replies", "what they had asked is lost to them"),
+    check("OS-01", Warning, "a twentieth of a node's memory is in swap", "requests wait for the disk"),
+    check(
+        "OS-02",
+        Info,
+        "a fifth of the processors' time goes to other guests",
+        "requests wait, and leases may run out",
+    ),
     check(
         "SEC-01",
         Info,

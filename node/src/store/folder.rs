@@ -31,7 +31,7 @@ fn kept_free(all: u64) -> u64 {
 }
 
 /// Bytes that a folder's disk has free, and that are to stay so.
-fn free_in(dir: &Path) -> Option<(u64, u64)> {
+pub fn free_in(dir: &Path) -> Option<(u64, u64)> {
     let disk = rustix::fs::statvfs(dir).ok()?;
     let (free, all) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
     Some((free, kept_free(all)))

@@ -13,7 +13,7 @@
 //! to in `core` (`replication/saving.rs`).
 
 mod file;
-mod folder;
+pub mod folder;
 mod key;
 mod marks;
 mod reading;

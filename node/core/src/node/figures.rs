@@ -81,7 +81,9 @@ impl Node {
             namespaces: self.namespace_figures(),
             replication: self.replication_figures(),
             // The node crate's.
+            connections_cut: 0,
             links: Default::default(),
+            host: Default::default(),
             disk: None,
             moves: self.move_progress(),
             windows,

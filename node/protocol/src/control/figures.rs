@@ -29,6 +29,8 @@ pub struct NodeReport {
     pub connections: u64,
     pub connections_total: u64,
     pub connections_rejected: u64,
+    /// Clients that were closed because they left replies unread, or stood still in a large request.
+    pub connections_cut: u64,
     /// Client buffers held now.
     pub buffer_bytes: u64,
     pub traffic: Traffic,
@@ -39,6 +41,7 @@ pub struct NodeReport {
     pub namespaces: Vec<NamespaceFigures>,
     pub replication: ReplicationFigures,
     pub links: LinkFigures,
+    pub host: HostFigures,
     /// None: no keys are to be on its disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskFigures>,
@@ -46,6 +49,19 @@ pub struct NodeReport {
     pub moves: Vec<MoveProgress>,
     /// Rates over recent time: `now` (last 5 s), `1m`, `1h`, `24h`; a window longer than the uptime is left out, save `now`.
     pub windows: Vec<Window>,
+}
+
+/// Of the machine that a node runs on; none: the system does not tell.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct HostFigures {
+    /// Of the node's own memory.
+    pub swapped_bytes: Option<u64>,
+    /// Of all processor time, what the hypervisor gave to others: between the last two reports that were a minute or more apart.
+    pub stolen_share: Option<f64>,
+    /// On the disk of the data directory, and what is to stay free there for the metadata log.
+    pub disk_free_bytes: Option<u64>,
+    pub disk_reserve_bytes: Option<u64>,
 }
 
 /// Keys on a node's disk.

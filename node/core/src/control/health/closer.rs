@@ -23,6 +23,10 @@ const BIG_BYTES: u64 = 16 << 20;
 /// What a process has beside its keys, however few these are.
 const PROGRAM_BYTES: u64 = 28 << 20;
 
+/// The share of a node's memory that may be in swap, and of the processors' time that may go to other guests.
+const SWAPPED: f64 = 0.05;
+const STOLEN: f64 = 0.2;
+
 /// Copies may be so far behind.
 const BEHIND_MS: u64 = 1000;
 
@@ -68,6 +72,10 @@ pub fn look(evidence: Evidence<'_>) -> Vec<Finding> {
                     slow(nodes, node, report),
                     failing(report),
                     refused(report),
+                    cut_off(report),
+                    swapped(report),
+                    stolen(report),
+                    short_of_disk(report),
                 ]
             })
             .flatten(),
@@ -145,12 +153,7 @@ fn failing(report: &NodeReport) -> Option<Finding> {
     is_failing.then(|| {
         let (errors, all) = (format_count(window.errors_per_second), format_count(window.ops_per_second));
         let message = format!("{} answers {errors} of {all} requests a second with an error", report.name);
-        finding(
-            "ERR-01",
-            Some(&report.name),
-            message,
-            "see which commands and clients: dcache stats commands, dcache stats clients",
-        )
+        finding("ERR-01", Some(&report.name), message, "see which commands and clients: dcache stats errors")
     })
 }
 
@@ -161,7 +164,44 @@ fn refused(report: &NodeReport) -> Option<Finding> {
             report.name,
             format_count(report.connections_rejected as f64)
         );
-        finding("CLNT-01", Some(&report.name), message, "raise --max-clients, or find who opens so many: CLIENT LIST")
+        finding(
+            "CLNT-01",
+            Some(&report.name),
+            message,
+            "find who opens so many (CLIENT LIST), or let the node open more files (ulimit -n, LimitNOFILE)",
+        )
+    })
+}
+
+fn cut_off(report: &NodeReport) -> Option<Finding> {
+    (report.connections_cut > 0).then(|| {
+        let count = format_count(report.connections_cut as f64);
+        let message =
+            format!("{} closed {count} clients that did not read or stood still, since its start", report.name);
+        finding("CLNT-02", Some(&report.name), message, "see which: dcache node logs --level warn")
+    })
+}
+
+fn swapped(report: &NodeReport) -> Option<Finding> {
+    let swapped = report.host.swapped_bytes?;
+    (swapped as f64 > (swapped + report.resident_bytes) as f64 * SWAPPED).then(|| {
+        let message = format!("{} of the memory of {} are in swap", format_size(swapped), report.name);
+        finding("OS-01", Some(&report.name), message, "lower --memory, or take other programs off its host")
+    })
+}
+
+fn stolen(report: &NodeReport) -> Option<Finding> {
+    let share = report.host.stolen_share.filter(|share| *share > STOLEN)?;
+    let message =
+        format!("{:.0}% of the processors' time on the host of {} went to other guests", share * 100.0, report.name);
+    Some(finding("OS-02", Some(&report.name), message, "move the node to a machine with cores of its own"))
+}
+
+fn short_of_disk(report: &NodeReport) -> Option<Finding> {
+    let (free, reserve) = report.host.disk_free_bytes.zip(report.host.disk_reserve_bytes)?;
+    (free < reserve).then(|| {
+        let message = format!("the data directory of {} has {} free", report.name, format_size(free));
+        finding("DISK-01", Some(&report.name), message, &format!("make room for {} at least", format_size(reserve)))
     })
 }
 

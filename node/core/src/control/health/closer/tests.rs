@@ -2,7 +2,7 @@
 
 use super::*;
 use dcache_protocol::checks::CHECKS;
-use dcache_protocol::control::{DiskFigures, Latency, LinkLag, ReplicationFigures, Window};
+use dcache_protocol::control::{DiskFigures, HostFigures, Latency, LinkLag, ReplicationFigures, Window};
 use dcache_protocol::misses::Share;
 use dcache_protocol::usage::{StoredKey, UsageBy, UsageRow};
 use dcache_protocol::{Epoch, NodeId};
@@ -17,6 +17,12 @@ fn report(name: &str) -> NodeReport {
         latency: Latency { count: 1000, p99_us: 400.0, ..Latency::default() },
         windows: vec![window],
         disk: Some(DiskFigures::default()),
+        host: HostFigures {
+            swapped_bytes: Some(1 << 20),
+            stolen_share: Some(0.03),
+            disk_free_bytes: Some(9 << 30),
+            disk_reserve_bytes: Some(1 << 30),
+        },
         replication: ReplicationFigures {
             links: vec![LinkLag { node: "n9".into(), in_sync: 3, building: 0, entries: 5, lag_ms: 20 }],
             ..ReplicationFigures::default()
@@ -78,6 +84,10 @@ fn each_check_finds_what_it_is_for() {
     assert_eq!(found(|reports, _, _, _| reports[2].latency.p99_us = 9000.0), ["LAT-01"]);
     assert_eq!(found(|reports, _, _, _| reports[2].windows[0].errors_per_second = 80.0), ["ERR-01"]);
     assert_eq!(found(|reports, _, _, _| reports[0].connections_rejected = 4), ["CLNT-01"]);
+    assert_eq!(found(|reports, _, _, _| reports[0].connections_cut = 1), ["CLNT-02"]);
+    assert_eq!(found(|reports, _, _, _| reports[1].host.swapped_bytes = Some(30 << 20)), ["OS-01"]);
+    assert_eq!(found(|reports, _, _, _| reports[1].host.stolen_share = Some(0.3)), ["OS-02"]);
+    assert_eq!(found(|reports, _, _, _| reports[2].host.disk_free_bytes = Some(200 << 20)), ["DISK-01"]);
     assert_eq!(found(|reports, _, _, _| reports[0].insecure = true), ["SEC-01"]);
     assert_eq!(found(|_, table, _, _| table.ops_a_second[7] = 3000), ["HOT-01"]);
     assert_eq!(found(|_, _, hot, _| hot.items[0].share = 0.3), ["HOT-02"]);
