@@ -98,11 +98,10 @@ fn cut(rest: &str, is_last: bool) -> (&str, &str) {
 /// What stands for one thing among many: digits, or hexadecimal ones that no word has. `group`: what precedes it.
 fn is_number(group: &str, part: &str) -> bool {
     let is_hex = part.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let has_digit = || part.bytes().any(|byte| byte.is_ascii_digit());
     // The middle of a UUID is short, and may be all letters.
     let is_in_uuid = || part.len() == 4 && group.ends_with("*-");
-    let is_long = || part.len() >= HEX_MIN && has_digit();
-    !part.is_empty() && (part.bytes().all(|byte| byte.is_ascii_digit()) || is_hex && (is_long() || is_in_uuid()))
+    !part.is_empty()
+        && (part.bytes().all(|byte| byte.is_ascii_digit()) || is_hex && (part.len() >= HEX_MIN || is_in_uuid()))
 }
 
 /// Without digits at its end.
@@ -121,6 +120,7 @@ mod tests {
         names.extend(
             (0..30).map(|n| format!("sess:{:08x}-{:04x}-4{:03x}-a{:03x}-{:012x}", n * 77777, n, n, n, n * 999)),
         );
+        names.push("sess:facecccc-d86d-4abc-beef-abcdefabcdef".into());
         names.extend((0..30).map(|n| format!("item{n}")));
         names.extend(
             (0..30u8).map(|n| format!("by-name/{}{}", char::from(b'a' + n % 26), "xyzw".repeat(usize::from(n)))),

@@ -355,9 +355,14 @@ impl Shadows {
         let other = candidates.iter().enumerate().filter(|(index, _)| *index != self.chosen).map(|(_, other)| other);
         let best = other.min_by(|a, b| a.1.total_cmp(&b.1)).copied().unwrap_or((Policy::Lru, 1.0));
         let (policy, ratio) = candidates[self.chosen];
+        // The sample counts writes too and knows no expiry: its ratios are not the clients', but they compare.
+        let percent = 100.0 * ((ratio - best.1) / best.1.max(f64::MIN_POSITIVE)).min(9.99);
+        let word = if percent > 0.0 { "more" } else { "less" };
         format!(
-            "{policy} misses {ratio:.3} of sampled requests, {} {:.3}, over {:.0} requests",
-            best.0, best.1, self.requests
+            "{policy} misses {:.1} % {word} than {}, in a sample of {:.0} requests",
+            percent.abs(),
+            best.0,
+            self.requests
         )
     }
 
