@@ -1,6 +1,6 @@
 //! The foreground of a local cluster: relays the nodes' logs, sees when one ends, and stops all of them at a signal.
 
-use super::record::{LocalCluster, LocalNode, lock};
+use super::record::{LocalCluster, LocalNode, Ports, lock};
 use crate::command::signals::Signals;
 use crate::command::{App, process};
 use crate::error::{CliError, Result};
@@ -14,6 +14,9 @@ use std::time::{Duration, Instant};
 
 /// How long nodes may take to stop before they are killed: they hand over what they serve, and write keys to disk.
 const STOP_DEADLINE: Duration = Duration::from_secs(45);
+
+/// How long their ports may stay taken afterwards; another program may have one by then.
+const PORTS_DEADLINE: Duration = Duration::from_secs(2);
 
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
@@ -41,6 +44,7 @@ pub(super) fn last_lines(path: &Path, count: usize) -> String {
 pub(super) async fn stop(nodes: &[LocalNode], keeps_data: bool, signals: &mut Signals) {
     let running = |node: &&LocalNode| LocalCluster::is_running(node);
     let each = |end: fn(u32)| nodes.iter().filter(running).filter_map(|node| node.pid).for_each(end);
+    let ports: Vec<Ports> = nodes.iter().filter(running).map(|node| node.ports).collect();
     each(process::terminate);
     let until = Instant::now() + STOP_DEADLINE;
     while nodes.iter().any(LocalCluster::is_running) {
@@ -53,6 +57,11 @@ pub(super) async fn stop(nodes: &[LocalNode], keeps_data: bool, signals: &mut Si
             _ = signals.next() => each(process::kill),
             () = tokio::time::sleep(POLL_EVERY) => {}
         }
+    }
+    // A process gives up its command line before its sockets, and a cluster that is started at once would take other ports.
+    let until = Instant::now() + PORTS_DEADLINE;
+    while !ports.iter().all(|ports| ports.are_free()) && Instant::now() < until {
+        tokio::time::sleep(POLL_EVERY).await;
     }
 }
 
