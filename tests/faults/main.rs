@@ -10,6 +10,7 @@
 //! | `disk.rs` | disks that are full |
 //! | `first_process.rs` | signals to process 1 of a container |
 //! | `frozen.rs` | single threads that stand still; needs `python3` |
+//! | `names.rs` | a slow name service, and a name with several addresses; needs a C compiler |
 //! | `storm.rs` | all of these together |
 //! | `strangers.rs` | none: clients and nodes of another machine, which a fresh node refuses |
 //! | `tags.rs` | cuts while something is invalidated |
@@ -29,6 +30,7 @@ mod first_process;
 mod frozen;
 mod lab;
 mod links;
+mod names;
 mod net;
 mod proxy;
 mod storm;

@@ -270,8 +270,8 @@ impl Node {
         });
         let door = |word: &str| {
             let mut lines = text.lines().map(|line| line.split_whitespace().skip_while(|w| *w != word));
-            let address = |text: &str| text.rsplit('/').next()?.parse::<std::net::SocketAddr>().ok();
-            let address = lines.find_map(|mut words| words.nth(1).and_then(address));
+            let has_port = |text: &&str| text.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+            let address = lines.find_map(|mut words| words.nth(1)?.rsplit('/').next().filter(has_port));
             address.unwrap_or_else(|| panic!("no {word} door in\n{text}")).to_string()
         };
         let (gateway, cluster, control, peers) = (door("gateway"), door("cluster"), door("control"), door("peers"));
