@@ -36,6 +36,13 @@ check(one.cas("none", "x", token) is None, "cas of none")
 check(one.touch("a", 100) and not two.touch("none", 100), "touch")
 check(one.delete("a") and not two.delete("a"), "delete")
 check(b"dcache" in one.version() and one.stats()[b"cmd_get"] > 0, "version and stats")
+
+# memcached_exporter says `memcached_up 0` unless these are there, and all that it reads are numbers.
+for kind, needed in (("", "cmd_set cas_hits cas_misses cas_badval"), ("slabs", "1:cmd_set 1:cas_hits 1:cas_badval"), ("items", "items:1:number")):
+    figures = {name.decode(): value for name, value in one.stats(*kind.split()).items() if name != b"version"}
+    check(set(needed.split()) <= set(figures), f"stats {kind} has {needed}")
+    check(all(isinstance(value, (int, float)) for value in figures.values()), f"stats {kind} has numbers: {figures}")
+check(one.stats("settings")[b"maxconns"] > 0, "stats settings")
 picklers = [Client(door, serde=serde.pickle_serde, default_noreply=False, **TLS) for door in doors]
 check(picklers[0].set("object", {"a": [1, 2]}) and picklers[1].get("object") == {"a": [1, 2]}, "flags tell how to read it")
 check(one.set_many({f"many:{n}": str(n) for n in range(50)}) == [], "set_many")
