@@ -50,14 +50,16 @@ impl Happened {
 
 pub fn tell(event: &ClusterEvent) {
     let what = event.message();
+    // Most sentences go on from the node's name.
+    let colon = if what.starts_with("its ") || what.starts_with("copies ") { ":" } else { "" };
     // Whoever filters by node has it as a field, too.
     match (&event.node, event.level) {
         (None, Severity::Info) => tracing::info!("{what}"),
         (None, Severity::Warning) => tracing::warn!("{what}"),
         (None, Severity::Critical) => tracing::error!("{what}"),
-        (Some(node), Severity::Info) => tracing::info!(node, "{node} {what}"),
-        (Some(node), Severity::Warning) => tracing::warn!(node, "{node} {what}"),
-        (Some(node), Severity::Critical) => tracing::error!(node, "{node} {what}"),
+        (Some(node), Severity::Info) => tracing::info!(node, "{node}{colon} {what}"),
+        (Some(node), Severity::Warning) => tracing::warn!(node, "{node}{colon} {what}"),
+        (Some(node), Severity::Critical) => tracing::error!(node, "{node}{colon} {what}"),
     }
 }
 

@@ -4,9 +4,9 @@
 //! answered when all nodes act on them. The log of refusals is the node's own.
 
 use super::Context;
-use crate::node::Node;
 use crate::access::acl_log::{Entry, Reason, Within};
 use crate::access::rights::{Denied, Rights, Scope, check_command};
+use crate::node::Node;
 use crate::view::View;
 use dcache_cluster::metadata::Command as Change;
 use dcache_cluster::metadata::users::{self, UserRoles, UserRules};

@@ -35,7 +35,7 @@ enum Change {
 }
 
 const NODE_START: &str = "dcache node start";
-const NOT_ON_DISK: &str = "dcache node start (a cache keeps nothing on disk)";
+const NOT_ON_DISK: &str = "dcache namespace set NAME --persist, or dcache snapshot schedule";
 const BY_ITSELF: &str = "it by itself in a request, or dcache user passwd default";
 const ALWAYS: &str = "dcache node start (values are always freed in the background)";
 

@@ -2,7 +2,7 @@
 //! ([`super::client`]).
 //!
 //! All of them are answered by the node that was asked, for itself: `CLIENT LIST` shows and `CLIENT KILL` ends clients of this
-//! node only. Who a client is stands in `session/access.rs`.
+//! node only. Who a client is stands in `access.rs`.
 
 use super::{Context, Door, acl, pubsub};
 use crate::access::Limits;

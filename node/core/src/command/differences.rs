@@ -45,7 +45,7 @@ const REDIS_7_4: &str = "From Redis 7.4.";
 const REDIS_8: &str = "From Redis 8.";
 const VALKEY_8_1: &str = "From Valkey 8.1. Of the node asked.";
 const KEPT: &str = "Answers OK: users are kept by all nodes as soon as they are set, and there is no file.";
-const NOT_ON_DISK: &str = "Refused: a cache keeps nothing on disk.";
+const NOT_ON_DISK: &str = "Refused: see dcache namespace set --persist and dcache snapshot.";
 const OF_NODE: &str = "Of the node asked.";
 const COPIES: &str =
     "Refused: nodes hold copies of each other's keys. See dcache cluster init --copies and dcache cluster failover.";
@@ -90,7 +90,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ),
     ("client|no-evict", "Always granted, and only shown in CLIENT LIST: no client is ended to free memory for others."),
     ("client|no-touch", "Holds for keys of the node asked, not for what the gateway passes on."),
-    ("client|pause", "Pauses clients of the node asked, for 24 hours at most."),
+    ("client|pause", "Pauses clients of the node asked, for 24 hours at most. Keys go on expiring."),
     (
         "client|tracking",
         "Keys of all nodes are tracked, whichever node the client is connected to. It may name 1,024 prefixes; REDIRECT is to a client \
@@ -126,8 +126,8 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("config|rewrite", "Refused: a node's file is its operator's."),
     (
         "config|set",
-        "Changes maxmemory and maxmemory-policy of the database's namespace, requirepass and notify-keyspace-events, on all nodes. On the \
-         node asked, until it ends: acllog-max-len, client-output-buffer-limit, timeout, the settings of COMMANDLOG, SLOWLOG and LATENCY, and up to which size a \
+        "Changes maxmemory and maxmemory-policy of the database's namespace, requirepass and notify-keyspace-events, on all nodes; so too \
+         acllog-max-len, client-output-buffer-limit, timeout, the settings of COMMANDLOG, SLOWLOG and LATENCY, and up to which size a \
          collection is one block. Of others the error names the dcache verb.",
     ),
     ("copy", "Between a pinned database and another one -CROSSSLOT, unless one node has both keys."),
@@ -144,9 +144,9 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
         "eval",
         "Atomic on the slots of its keys, and others go on meanwhile. Over several nodes its keys have one slot, as those of one \
          hash tag or of a pinned database. A key that it does not name in KEYS may be of another node, where each call is by itself: other \
-         clients may come between.",
+         clients may come between. Memory is never exceeded: with allow-oom a script runs, and a write of it that does not fit is refused.",
     ),
-    ("evalsha", "A script that one node knows by its sum all know."),
+    ("evalsha", "A script that was loaded on one node can be called on all."),
     (
         "exec",
         "Atomic where one node has all keys, whatever requests without keys stand between them. Over several nodes the gateway runs one \

@@ -179,7 +179,7 @@ pub fn refused(context: &mut Context<'_>) -> Result<(), WireError> {
         "REPLICAOF" | "SLAVEOF" | "FAILOVER" => {
             "dcache cluster failover NODE; copies are the cluster's: dcache cluster init --copies N"
         }
-        _ => "dcache node start (a cache keeps nothing on disk)",
+        _ => "dcache snapshot create, or dcache namespace set NAME --persist",
     };
     Err(WireError::UseVerb { what: name, verb })
 }

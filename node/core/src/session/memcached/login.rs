@@ -5,11 +5,11 @@
 
 use super::Session;
 use super::read::Request;
-use crate::node::Node;
 use crate::access::acl_log::{Reason, Within};
 use crate::access::rights::{Denied, Scope};
 use crate::access::{Limits, denied_text};
 use crate::command::Command;
+use crate::node::Node;
 use crate::transaction::with_request;
 use crate::view::View;
 use dcache_protocol::resp::parse::Args;
