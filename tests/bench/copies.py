@@ -5,6 +5,7 @@ two nodes. Python 3 and redis-benchmark. Not here: full syncs (sync.py), failove
 
     copies.py cost [--rounds 7] [--requests 200000] [--gateway] PATH_TO_DCACHE
     copies.py latency [--rounds 5] [--requests 20000] PATH_TO_DCACHE
+    copies.py growth [--rounds 7] [--requests 200000] PATH_TO_DCACHE
 
 `cost`: three nodes, one further copy each, 100 B values, 50 connections, pipeline 16, by redis-benchmark as a cluster-aware client,
 whose connections keep to a slot each; with --gateway by a plain client of one node's gateway, keys at random over all slots.
@@ -12,9 +13,11 @@ The namespaces take turns within each round; printed are medians over the rounds
 system time of the three processes, so it has the copying and acknowledging of all nodes in it; what heartbeats and such take
 meanwhile is measured on the idle cluster and printed beside it.
 `latency`: one connection, one request at a time, to a key's own node; the round trip is that of PING between two nodes' doors, which
-is what one process of this machine needs to ask another and hear back."""
+is what one process of this machine needs to ask another and hear back.
+`growth`: as `cost` of an eventual namespace, in clusters with more nodes or more partitions."""
 
 import argparse
+import contextlib
 import json
 import os
 import random
@@ -31,17 +34,17 @@ NAMESPACES = {"none": "n:", "eventual": "e:", "strong": "s:"}
 
 
 class Cluster:
-    """Three nodes in the background of a home of their own, gone with it."""
+    """Nodes in the background of a home of their own, gone with it."""
 
-    def __init__(self, dcache, memory="1GiB", copies=1):
+    def __init__(self, dcache, memory="1GiB", copies=1, count: int = 3, partitions: int = 1024):
         self.dcache = os.path.realpath(dcache)
         self.home = tempfile.mkdtemp(prefix="copies-bench-")
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("DCACHE_")}
         for name in ("HOME", "XDG_CONFIG_HOME", "XDG_STATE_HOME", "XDG_DATA_HOME", "XDG_CACHE_HOME"):
             self.environment[name] = os.path.join(self.home, name.lower())
         try:
-            self.nodes = self.run_json("cluster", "init", "--local", "3", "--copies", str(copies), "--name", "bench", "--detach",
-                                       "--memory", memory)["nodes"]
+            self.nodes = self.run_json("cluster", "init", "--local", str(count), "--copies", str(copies), "--name", "bench", "--detach",
+                                       "--memory", memory, "--partitions", str(partitions))["nodes"]
             self.run("namespace", "set", "none", "--prefix", "n:", "--replicas", "0")
             self.run("namespace", "set", "eventual", "--prefix", "e:")
             self.run("namespace", "set", "strong", "--prefix", "s:", "--consistency", "strong")
@@ -133,6 +136,29 @@ def cost(cluster, rounds, requests, gateway):
             print(f"{verb} {name:10} {statistics.median(row):14.2f} {ratio:7.2f}   of {base}")
 
 
+def growth(dcache: str, rounds: int, requests: int) -> None:
+    shapes = [(3, 1024), (9, 1024), (30, 1024), (3, 256), (3, 4096)]
+    commands = {"SET": ("SET", "e:{tag}:__rand_int__", "x" * 100), "GET": ("GET", "e:{tag}:__rand_int__")}
+    with contextlib.ExitStack() as stack:
+        clusters = [stack.enter_context(Cluster(dcache, "256MiB", 1, count, partitions)) for count, partitions in shapes]
+        time.sleep(5)
+        before = [cluster.cpu() for cluster in clusters]
+        time.sleep(10)
+        idle = [(cluster.cpu() - cpu) / 10 for cluster, cpu in zip(clusters, before)]
+
+        def microseconds(at: int, command: tuple[str, ...]) -> float:
+            began, before = time.monotonic(), clusters[at].cpu()
+            benchmark(clusters[at], requests, *command, clients=60)
+            time.sleep(0.2)
+            return (clusters[at].cpu() - before - idle[at] * (time.monotonic() - began)) / requests * 1e6
+
+        for verb, command in commands.items():
+            rows = [[microseconds(at, command) for at in range(len(shapes))] for _ in range(rounds + 1)][1:]
+            for at, (count, partitions) in enumerate(shapes):
+                cpu, ratio = statistics.median(row[at] for row in rows), statistics.median(row[at] / row[0] for row in rows)
+                print(f"{verb} {count:3} nodes {partitions:5} partitions {cpu:6.2f} us {ratio:5.2f}   idle: {idle[at] / count:.2%} of a core each")
+
+
 class Wire:
     def __init__(self, address):
         host, port = address.rsplit(":", 1)
@@ -182,12 +208,15 @@ def latency(cluster, rounds, requests):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("part", choices=["cost", "latency"])
+    parser.add_argument("part", choices=["cost", "latency", "growth"])
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--requests", type=int, default=200_000)
     parser.add_argument("--gateway", action="store_true")
     parser.add_argument("dcache")
     args = parser.parse_args()
+    if args.part == "growth":
+        growth(args.dcache, args.rounds, args.requests)
+        return 0
     with Cluster(args.dcache) as cluster:
         if args.part == "cost":
             cost(cluster, args.rounds, args.requests, args.gateway)

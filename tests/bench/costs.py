@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Server CPU of a request in several settings side by side, and what a crowd of new TLS clients costs the others.
 
-    costs.py [--rounds N] [--parts plain,rules,tags,tls,crowd,growth] [--before DCACHE] [--valkey VALKEY_SERVER] PATH_TO_DCACHE
+    costs.py [--rounds N] [--parts plain,rules,tags,tls,crowd,growth,observing,cores,tail] [--before DCACHE] [--valkey VALKEY_SERVER]
+             [--unobserved DCACHE] PATH_TO_DCACHE
 
 One server thread on one core, redis-benchmark on another; 50 connections, pipeline 16, 100,000 keys of 100 B unless a line says otherwise.
 The cases of a group take turns. Printed are their medians, and the medians of their ratios to the group's first case.
@@ -11,6 +12,7 @@ from __future__ import annotations
 
 import argparse
 import glob
+import json
 import os
 import statistics
 import subprocess
@@ -18,6 +20,7 @@ import tempfile
 import time
 from contextlib import ExitStack
 from dataclasses import dataclass
+from typing import Any
 
 from tags import Client, Server, start
 
@@ -128,14 +131,64 @@ class Bench(ExitStack):
         quiet, busy = zip(*((p99_ms(["sleep", "0.5"]), p99_ms(crowd)) for _ in range(self.args.rounds)), strict=True)
         print(f"p99 of a GET: {statistics.median(quiet):.2f} ms, and {statistics.median(busy):.2f} ms while 1,000 clients connect by TLS")
 
+    def observing(self) -> None:
+        """Beside a build without samples, in a namespace that evicts; and `auto` beside `lru` where all keys are hot and sampled."""
+        nodes = {"without samples": self.node(program=self.args.unobserved), "dcache": self.node()}
+        for node in nodes.values():
+            self.operate(node, "namespace set default --memory-max 32MiB")
+        for words in (SET, GET):
+            self.compare(words[:3], [Case(name, node, f"-r 400000 {words}") for name, node in nodes.items()], 320_000)
+        print("resident:", ", ".join(f"{name} {node.resident() / 2**20:.1f} MiB" for name, node in nodes.items()))
+        small = {policy: self.node() for policy in ("lru", "auto")}
+        for policy, node in small.items():
+            self.operate(node, f"namespace set default --memory-max 1MiB --eviction {policy}")
+            Case("fill", node, f"-r 12000 {SET}").run(200_000)
+        self.compare("GET in 1 MiB", [Case(policy, node, f"-r 12000 {GET}") for policy, node in small.items()])
+
+    def cores(self) -> None:
+        """Requests a second when servers and generator share all cores."""
+        valkey = f"{self.args.valkey} --bind 127.0.0.1 --port {{port}} --save '' --io-threads"
+        servers = {f"Valkey, {count} I/O": self.serve(f"{valkey} {count}") for count in (1, 2)} | {"dcache": self.node(cores="0,1")}
+
+        def rate(server: Server, words: str, requests: int) -> float:
+            begun = time.monotonic()
+            subprocess.run(Case("", server, words).load(requests, 0)[3:], check=True, capture_output=True)
+            return requests / (time.monotonic() - begun)
+
+        for what, words, requests in (("SET", SET, 600_000), ("GET", GET, 600_000), ("GET, no pipeline", f"-P 1 {GET}", 50_000)):
+            rounds = [[rate(server, words, requests) for server in servers.values()] for _ in range(self.args.rounds)]
+            rates = ", ".join(f"{name} {statistics.median(one[at] for one in rounds):.0f}" for at, name in enumerate(servers))
+            print(f"{what}: {rates}; of Valkey's best {statistics.median(one[2] / max(one[:2]) for one in rounds):.2f}", flush=True)
+
+    def tail(self) -> None:
+        """Latency in an open loop at 70 % of Valkey's highest rate. `dcache bench` reaches Valkey at the address that a node announces."""
+        sign = self.node("--announce 127.0.0.2")
+        words = f"taskset -c 0 {self.args.valkey} --bind 127.0.0.2 --port {sign.port}"
+        valkey = subprocess.Popen([*words.split(), "--save", ""], stdout=subprocess.DEVNULL)
+        self.callback(valkey.wait)
+        self.callback(valkey.kill)
+        servers = {"Valkey": sign, "dcache": self.node()}
+
+        def bench(server: Server, flags: str = "") -> dict[str, Any]:
+            words = f"taskset -c 1 {self.args.dcache} bench --duration 3s --yes -o json --endpoint 127.0.0.1:{server.port + 1} {flags}"
+            return json.loads(subprocess.run(words.split(), check=True, capture_output=True).stdout)
+
+        rate = int(0.7 * bench(sign)["rate"])
+        rounds = [[bench(server, f"--rate {rate}")["latencyUs"] for server in servers.values()] for _ in range(self.args.rounds)]
+        for field in ("p50", "p99", "p999"):
+            medians = ", ".join(f"{name} {statistics.median(one[at][field] for one in rounds):.0f}" for at, name in enumerate(servers))
+            print(f"{field} in us at {rate} a second: {medians}; {statistics.median(one[1][field] / one[0][field] for one in rounds):.2f}")
+
+    def operate(self, node: Server, words: str) -> None:
+        subprocess.run([self.args.dcache, *words.split(), "--endpoint", f"127.0.0.1:{node.port + 1}"], check=True, capture_output=True)
+
     def growth(self) -> None:
         small, large = self.node(), self.node()
         Case("fill", large, f"-r 1000000 {SET}").run(4_000_000)
         spaces = {count: self.node() for count in (20, 200)}
         for count, node in spaces.items():
             for number in range(count):
-                words = f"namespace set n{number} --prefix key:{number * 1000 // count:010} --endpoint 127.0.0.1:{node.port + 1}"
-                subprocess.run([self.args.dcache, *words.split()], check=True, capture_output=True)
+                self.operate(node, f"namespace set n{number} --prefix key:{number * 1000 // count:010}")
         for words in (SET, GET):
             cases = [Case("as above", small, words), Case("1 M keys", large, f"-r 1000000 {words}"), Case("500 connections", small, f"-c 500 {words}")]
             self.compare(words[:3], cases + [Case(f"{count} namespaces", node, words) for count, node in spaces.items()])
@@ -147,6 +200,7 @@ def main() -> None:
     parser.add_argument("--parts", default="plain,rules,tags,crowd,growth")
     parser.add_argument("--client-core", type=int, default=1, help="0: the server's, which then never sleeps and wakes for a slow client")
     parser.add_argument("--before", type=os.path.realpath)
+    parser.add_argument("--unobserved", type=os.path.realpath, help="a build with that feature; needed by the part observing")
     parser.add_argument("--valkey", help="needed by the part tls")
     parser.add_argument("dcache", type=os.path.realpath)
     args = parser.parse_args()

@@ -4,7 +4,7 @@
     tests/bench/hot_keys.py DCACHE HOST:PORT,HOST:PORT… TRACE
 
 DCACHE is the program, with `--endpoint` if it needs one. TRACE is CSV, packed with gzip or not, with the columns key_id, key_size,
-value_size and op (g, s or d). The last minute counts, so what is sent takes less than that.
+value_size and op (g, s or d). The last minute counts, so the trace is spread over less than that.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ import time
 from collections import Counter
 from typing import IO
 
-SECONDS = 40.0
+SECONDS = 50.0
 BATCH = 32
 
 
@@ -43,6 +43,8 @@ def replay(address: str, requests: list[tuple[bytes, bytes]], sent: Counter[str]
         for first in range(0, len(requests), BATCH):
             if time.monotonic() > until:
                 return
+            # Nodes sample so many requests a second: what comes in a moment has few samples.
+            time.sleep(max(0.0, until - SECONDS * (1 - first / len(requests)) - time.monotonic() - 1))
             batch = requests[first : first + BATCH]
             connection.sendall(b"".join(words for _, words in batch))
             for key, _ in batch:

@@ -3,16 +3,14 @@
 
     tests/bench/scripts.py [--requests N] [--rounds N] [--pin] NAME=COMMAND …
 
-COMMAND starts a server in the foreground; `{port}`, `{dir}` and `{other}` (free ports: also `{another}`, `{third}`) are filled in.
+COMMAND starts a server in the foreground; `{port}`, `{control}` and other free ports (`{other}`, `{another}`, `{third}`), `{dir}`
+and `{mem}` (MiB) are filled in.
 Each round asks every server in turn, by redis-benchmark with 50 connections, at a pipeline of 1 and of 16, keys at random of 100,000;
 with --pin servers and client have a core each.
 """
 
-import sys
-
-sys.path.pop(0)  # A script beside this one has the name of a module of Python's.
-
 import argparse
+import atexit
 import os
 import re
 import shlex
@@ -45,9 +43,10 @@ def free_port():
 class Server:
     def __init__(self, command, core):
         self.port = free_port()
-        others = {name: free_port() for name in ("other", "another", "third")}
-        filled = command.format(port=self.port, dir=tempfile.mkdtemp(), **others)
+        others = {name: free_port() for name in ("other", "another", "third", "control")}
+        filled = command.format(port=self.port, dir=tempfile.mkdtemp(), mem=1024, **others)
         self.process = subprocess.Popen(on_core(core, shlex.split(filled)), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        atexit.register(self.process.terminate)
         for _ in range(200):
             try:
                 socket.create_connection(("127.0.0.1", self.port)).close()
@@ -92,8 +91,6 @@ def main():
         for name, rounds in found.items():
             rate, cpu = (statistics.median(column) for column in zip(*rounds))
             print(f"pipeline {pipeline:2}  {name:12} {rate:10.0f} a second  {cpu:6.2f} µs of CPU each")
-    for server in servers.values():
-        server.process.terminate()
 
 
 if __name__ == "__main__":

@@ -95,7 +95,7 @@ impl CurveView {
 
     #[inline]
     pub fn has(&self, hash: u64) -> bool {
-        u64::from(mixed(hash)) & ((1 << self.halvings) - 1) == 0
+        !cfg!(feature = "unobserved") && u64::from(mixed(hash)) & ((1 << self.halvings) - 1) == 0
     }
 }
 
