@@ -12,6 +12,7 @@ use crate::harness::*;
 use crate::lab::{Lab, Path, pass};
 use crate::net::{Way, With};
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 const NODES: usize = 4;
@@ -198,7 +199,7 @@ fn nothing_acknowledged_under_strong_is_lost_under_all_faults_together() {
         "partitions: 64\ncopies: {COPIES}\nnamespaces:\n  - {{name: strong, match: {{prefix: \"s:\"}}, consistency: strong}}\n"
     );
     let mut nodes = formed_of(&site.lab.home, started, &spec);
-    let mut guest = Guest::default();
+    let (mut guest, mut told) = (Guest::default(), BTreeSet::new());
     let times = survive_rounds("storm", &site.lab.home, &mut nodes, |round, nodes| {
         let places = site.places();
         let (victims, others) = places.split_at(1 + site.chance() as usize % COPIES);
@@ -244,8 +245,12 @@ fn nothing_acknowledged_under_strong_is_lost_under_all_faults_together() {
         }
         wait_until("what moves has moved", || guest.is_settled(&site.lab, &nodes[witness]).then_some(()));
         nodes.iter().for_each(|node| wait_until_healthy(&site.lab.home, node));
-        println!("storm {round}: healthy after {:?}", ended.elapsed());
-        ended.elapsed()
+        let took = ended.elapsed();
+        println!("storm {round}: healthy after {took:?}");
+        // The cluster keeps its newest events only, and a loss is found when all rounds are over.
+        let events = nodes[witness].run(&site.lab.home, &["events", "--no-headers"]);
+        events.text().lines().filter(|line| told.insert(line.to_string())).for_each(|line| println!("  {line}"));
+        took
     });
     print_times("storm, from the last fault until all see the cluster healthy", times);
     for node in &nodes {
