@@ -249,7 +249,8 @@ fn nothing_acknowledged_under_strong_is_lost_under_all_faults_together() {
         println!("storm {round}: healthy after {took:?}");
         // The cluster keeps its newest events only, and a loss is found when all rounds are over.
         let events = nodes[witness].run(&site.lab.home, &["events", "--no-headers"]);
-        events.text().lines().filter(|line| told.insert(line.to_string())).for_each(|line| println!("  {line}"));
+        let lines = events.text().lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
+        lines.filter(|line| told.insert(line.clone())).for_each(|line| println!("  {line}"));
         took
     });
     print_times("storm, from the last fault until all see the cluster healthy", times);

@@ -48,6 +48,11 @@ impl Membership {
         *self = Membership { leases: Some(Leases::lead(since)), judges_from, ..Membership::default() };
     }
 
+    /// This node was out of touch with the majority until `now`: others were silent because they could not reach it.
+    pub fn hear_out(&mut self, now: Duration) {
+        self.judges_from = now + HEARD_OUT_AFTER;
+    }
+
     pub fn follow(&mut self) {
         *self = Membership::default();
     }

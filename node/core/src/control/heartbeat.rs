@@ -9,6 +9,9 @@
 //! One confirmation answers every heartbeat that came before it began, so a leader that was deposed without knowing it grants
 //! nothing that a new one does not wait for.
 //!
+//! Only a leader that was confirmed lately judges others. One that is cut off hears nobody, and what it wrote into its log then could be
+//! agreed after the cut: healthy nodes would leave the copies in sync one by one, until a dead one is the last.
+//!
 //! A lease is granted upon a state of the metadata, and counts once this node acts on that state or a later one: a node that
 //! was silent for long may have been replaced and registered again without having heard of it, and must not serve what it had
 //! before. The machine has a thread of its own, apart from the control path, since a node
@@ -47,6 +50,9 @@ const GRANTED_MAX: usize = 16;
 
 /// A confirmation that does not come this long is given up.
 const CONFIRM_WITHIN: Duration = Duration::from_millis(1000);
+
+/// A leader judges others up to this long after it was confirmed: less than a lease lasts beyond the last heartbeat before a cut.
+const JUDGES_FOR: Duration = Duration::from_millis(1000);
 
 /// What the machine is told.
 #[derive(Clone, Debug)]
@@ -118,6 +124,8 @@ pub struct Heartbeats {
     /// When the last confirmation began.
     round_at: Duration,
     led_since: Duration,
+    /// When the last confirmation began that a majority answered, or the lead itself.
+    confirmed_at: Duration,
     /// Leases granted upon states that this node does not act on yet.
     granted: VecDeque<(Epoch, Duration)>,
 }
@@ -154,6 +162,7 @@ impl Heartbeats {
             asked_at: None,
             round_at: Duration::ZERO,
             led_since: Duration::ZERO,
+            confirmed_at: Duration::ZERO,
             granted: VecDeque::new(),
         }
     }
@@ -223,8 +232,14 @@ impl Heartbeats {
             self.beat(now, out);
         }
         self.confirm(now, out);
-        out.extend(self.membership.expired(now, &self.metadata).map(Output::Propose));
+        if self.is_confirmed_lately(now) {
+            out.extend(self.membership.expired(now, &self.metadata).map(Output::Propose));
+        }
         self.misses_somebody = self.membership.misses_somebody(now, &self.metadata);
+    }
+
+    fn is_confirmed_lately(&self, now: Duration) -> bool {
+        now.saturating_sub(self.confirmed_at) <= JUDGES_FOR || is_broken(Rule::GrantsAreConfirmed)
     }
 
     /// When the next [`Input::Tick`] is due.
@@ -292,6 +307,12 @@ impl Heartbeats {
         if round != self.round || self.asked_at.take().is_none() {
             return;
         }
+        if upon.is_some() {
+            if !self.is_confirmed_lately(now) {
+                self.membership.hear_out(now);
+            }
+            self.confirmed_at = self.round_at;
+        }
         let answered = std::mem::take(&mut self.confirming);
         self.answer(&answered, upon.as_deref(), out);
         self.confirm(now, out);
@@ -316,7 +337,7 @@ impl Heartbeats {
             self.membership.follow();
             self.confirmed(now, self.round, None, out);
             if let Some(lead) = lead {
-                self.led_since = now;
+                (self.led_since, self.confirmed_at) = (now, now);
                 self.membership.lead(now, now.saturating_sub(lead.quiet));
             }
             self.term = lead.map(|lead| lead.term);
@@ -497,11 +518,37 @@ mod tests {
     fn the_leader_expires_who_is_silent() {
         let mut heartbeats = leader();
         step(&mut heartbeats, 1000, heard(1, 2));
+        step(&mut heartbeats, 1000, Input::Confirmed { round: 1, upon: Some(cluster()) });
         let stranger = Input::Heard { ask: 2, cluster_id: NodeId(98), node: node(3) };
         assert_eq!(step(&mut heartbeats, 1000, stranger), [Output::Answer { ask: 2, lease: None }]);
         let out = step(&mut heartbeats, 1600, TICKED);
         let expire = Output::Propose(Command::Expire { node: NodeId(3), incarnation: Incarnation(3) });
         assert!(out.contains(&expire), "{out:?}");
+    }
+
+    #[test]
+    fn a_leader_that_is_cut_off_judges_nobody_and_hears_all_out_when_it_is_back() {
+        let mut heartbeats = leader();
+        let proposals = |out: Vec<Output>| out.into_iter().filter(|output| matches!(output, Output::Propose(_)));
+        step(&mut heartbeats, 10, heard(1, 2));
+        step(&mut heartbeats, 150, heard(2, 3));
+        step(&mut heartbeats, 190, Input::Confirmed { round: 1, upon: Some(cluster()) });
+        for ms in (200..6000).step_by(20) {
+            assert_eq!(proposals(step(&mut heartbeats, ms, TICKED)).count(), 0, "at {ms} ms");
+        }
+        for ms in (6000..6400).step_by(20) {
+            let round = heartbeats.round;
+            step(&mut heartbeats, ms, Input::Confirmed { round, upon: Some(cluster()) });
+            assert_eq!(proposals(step(&mut heartbeats, ms, TICKED)).count(), 0, "at {ms} ms");
+        }
+        step(&mut heartbeats, 6390, heard(3, 2));
+        let expire = Output::Propose(Command::Expire { node: NodeId(3), incarnation: Incarnation(3) });
+        let is_expired = (6400..7000).step_by(20).any(|ms| {
+            let round = heartbeats.round;
+            step(&mut heartbeats, ms, Input::Confirmed { round, upon: Some(cluster()) });
+            proposals(step(&mut heartbeats, ms, TICKED)).eq([expire.clone()])
+        });
+        assert!(is_expired, "node 3 alone stayed silent");
     }
 
     #[test]
