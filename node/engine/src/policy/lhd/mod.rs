@@ -35,9 +35,8 @@ const EARLY: f32 = 0.0625;
 /// Ticks; less cannot be told apart by the wheel.
 const HORIZON_MIN: f32 = 8.0;
 
-/// How much of a segment's lateness goes into the threshold at each reclaim. With more it overshoots where the keys nearly fit, and
-/// entries go that LRU would have kept.
-const GAIN: f32 = 0.01;
+/// How much of a segment's lateness goes into the threshold at each reclaim.
+const GAIN: f32 = 0.02;
 
 /// What is added to that at first, when the threshold may be far off, and the reclaims after which half of it is left.
 const GAIN_FIRST: f32 = 0.2;
