@@ -11,7 +11,7 @@ use crate::timers;
 use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::level::GIVES_BACK;
-use dcache_protocol::{NodeId, PartitionId, Share};
+use dcache_protocol::{NodeId, NodeState, PartitionId, Share};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -73,6 +73,11 @@ impl Cluster {
     /// Hands some of what this node serves in another one's place over to it.
     pub(crate) fn give_back(&self, to: Member) {
         let (metadata, me) = (self.metadata(), self.shared.core.config().member());
+        // Writes wait until the change is agreed, which takes an election if the leader goes meanwhile.
+        let leader = self.lead().leader.and_then(|leader| metadata.nodes.get(&leader));
+        if !leader.is_some_and(|leader| leader.state == NodeState::Up && !leader.is_stopping) {
+            return;
+        }
         let is_lent = |partition: &Configuration| partition.primary == Some(me) && is_lent_by(partition, to);
         let lent = metadata.table.iter().enumerate().filter(|(_, partition)| is_lent(partition));
         for (number, _) in lent.take(AT_ONCE) {

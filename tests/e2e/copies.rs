@@ -81,8 +81,7 @@ fn a_planned_failover_loses_nothing_in_either_mode_and_no_client_sees_an_error()
             }
         });
         if prefix == "e:" {
-            // While it changes hands an older value may be read; what is promised is where it ends.
-            history.violations.lock().unwrap().clear();
+            history.converge(&nodes[0].gateway);
         }
         history.check_end(&nodes[0].gateway);
         history.say(&format!("planned, {prefix}"));

@@ -23,8 +23,7 @@ fn a_node_that_is_asked_to_stop_hands_over_and_no_client_of_the_others_notices()
                 stop(&home, &mut victim, &nodes[0])
             });
             if prefix == "e:" {
-                // While it changes hands an older value may be read; what is promised is where it ends.
-                history.violations.lock().unwrap().clear();
+                history.converge(&nodes[0].gateway);
             }
             history.check_end(&nodes[0].gateway);
             history.say(&format!("SIGTERM, {prefix} {went}"));

@@ -167,7 +167,7 @@ impl History {
 
     /// What a read that began when `acknowledged` and `seen` were known may say.
     pub fn judge(&self, key: &Key, reply: &str, acknowledged: u64, seen: u64) {
-        let value = reply.split("\r\n").nth(1).and_then(|text| text.parse().ok()).unwrap_or(0);
+        let value = value_of(reply);
         let newest = key.tried.load(SeqCst);
         let is_old = value < acknowledged || value < seen;
         if is_old && key.unknown.lock().unwrap().contains(&value) {
@@ -194,6 +194,17 @@ impl History {
             drop(over);
             result
         })
+    }
+
+    /// An eventual namespace promises only where it ends: the old primary answers reads until it hears that another node took over.
+    pub fn converge(&self, door: &str) {
+        self.violations.lock().unwrap().clear();
+        let mut wire = Wire::connect(door);
+        for key in &self.keys {
+            let is_newest = |reply: String| value_of(&reply) >= key.acknowledged.load(SeqCst);
+            let what = format!("{} has its last acknowledged value", key.name);
+            wait_until(&what, || is_newest(wire.ask(&["GET", &key.name])).then_some(()));
+        }
     }
 
     pub fn check_end(&self, door: &str) {
@@ -230,6 +241,11 @@ impl History {
         assert!(violations.is_empty(), "{} violations:\n{}", violations.len(), violations.join("\n"));
         assert!(self.written.load(SeqCst) > 100 && self.read.load(SeqCst) > 100, "the clients hardly ran");
     }
+}
+
+/// The number in the reply to a GET; 0 for a miss.
+fn value_of(reply: &str) -> u64 {
+    reply.split("\r\n").nth(1).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 /// What the cluster says happened, for who looks for the reason.
