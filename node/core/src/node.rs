@@ -352,7 +352,8 @@ impl Node {
     pub fn sampled_usage(&self, by: UsageBy) -> SampledUsage {
         let now = self.now();
         let sample = self.sampler.since(now.saturating_sub(WINDOW));
-        usage::sum(sample, by, now.saturating_sub(self.started))
+        let rows = usage::rows_of_a_node(self.view().metadata.nodes.len());
+        usage::sum(sample, by, now.saturating_sub(self.started), rows)
     }
 
     /// Memory that entries and tables take, with what could go back at once, and the limit for them, in bytes.

@@ -9,22 +9,20 @@ pub mod errors;
 pub mod groups;
 pub mod keys;
 pub mod misses;
+mod node_sum;
 pub mod sampler;
 
 use dcache_protocol::advice::NamespaceCurve;
 use dcache_protocol::misses::NodeMisses;
 use dcache_protocol::usage::{
-    NAME_BYTES_MAX, ROWS_MAX, RequestCounts, SampledKeys, SampledRow, SampledUsage, StoredKey, Usage, UsageBy, UsageRow,
+    NAME_BYTES_MAX, RequestCounts, SampledKeys, SampledRow, SampledUsage, StoredKey, Usage, UsageBy, UsageRow,
 };
-use sampler::{Found, SampledRequest, WINDOW};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+
+pub(crate) use node_sum::{rows_of_a_node, sum};
 
 /// Clients named beside a key.
 const CLIENTS_SHOWN: usize = 3;
-
-/// Clients that are told apart by key and node.
-const CLIENTS_OF_A_KEY: usize = 8;
 
 /// Within so many standard errors an estimate is right in 95 of 100 cases.
 const ERRORS: f64 = 1.96;
@@ -42,34 +40,6 @@ pub struct Question {
     pub by: UsageBy,
     pub namespace: Option<String>,
     pub rows: usize,
-}
-
-/// Adds up a node's sample; the rows with the most requests stay.
-pub(crate) fn sum(sample: impl Iterator<Item = SampledRequest>, by: UsageBy, uptime: Duration) -> SampledUsage {
-    let mut usage = SampledUsage { window_ms: uptime.min(WINDOW).as_millis() as u64, ..SampledUsage::default() };
-    let mut rows = Rows::default();
-    for request in sample {
-        let (counts, weight) = (request.counts(), f64::from(request.weight));
-        usage.sampled += 1;
-        usage.requests += weight;
-        usage.variance += weight * (weight - 1.0);
-        let client = String::from(request.client);
-        let row = match (by, request.key) {
-            (UsageBy::Clients, _) => SampledRow { name: client, counts, ..SampledRow::default() },
-            (UsageBy::Keys | UsageBy::Groups, None) => continue,
-            (UsageBy::Keys | UsageBy::Groups, Some(key)) => SampledRow {
-                name: key.name.into(),
-                namespace: key.namespace.into(),
-                partition: Some(key.partition),
-                counts,
-                clients: BTreeMap::from([(client, weight)]),
-            },
-        };
-        rows.merge(row, CLIENTS_OF_A_KEY);
-    }
-    usage.rows = rows.0.into_values().collect();
-    keep_most(&mut usage.rows, ROWS_MAX);
-    usage
 }
 
 fn keep_most(rows: &mut Vec<SampledRow>, most: usize) {
@@ -115,7 +85,7 @@ pub fn answer(
     let is_asked_for = |namespace: &str| question.namespace.as_ref().is_none_or(|asked| asked == namespace);
     let mut rows = Rows::default();
     for row in nodes.into_iter().flat_map(|usage| usage.rows).filter(|row| is_asked_for(&row.namespace)) {
-        rows.merge(row, usize::MAX);
+        rows.merge(row);
     }
     let stored: Vec<(StoredKey, f64)> =
         keys::weighted(stored).filter(|(key, _)| is_asked_for(&key.namespace)).collect();
@@ -171,11 +141,11 @@ fn group(rows: Rows, stored: &[(StoredKey, f64)]) -> (Vec<SampledRow>, StoredGro
     for (key, weight) in stored {
         let (group, namespace) = (groups[key.name.as_str()].clone(), key.namespace.clone());
         stored_groups.entry((namespace.clone(), group.clone())).or_default().push((key.clone(), *weight));
-        grouped.merge(SampledRow { name: group, namespace, ..SampledRow::default() }, usize::MAX);
+        grouped.merge(SampledRow { name: group, namespace, ..SampledRow::default() });
     }
     for row in rows.0.values() {
         let name = groups[row.name.as_str()].clone();
-        grouped.merge(SampledRow { name, partition: None, ..row.clone() }, usize::MAX);
+        grouped.merge(SampledRow { name, partition: None, ..row.clone() });
     }
     (grouped.0.into_values().collect(), stored_groups)
 }
@@ -185,8 +155,8 @@ fn group(rows: Rows, stored: &[(StoredKey, f64)]) -> (Vec<SampledRow>, StoredGro
 struct Rows(BTreeMap<(String, String), SampledRow>);
 
 impl Rows {
-    /// Adds to the row of the same name. Further clients than `clients_max` are not told apart.
-    fn merge(&mut self, row: SampledRow, clients_max: usize) {
+    /// Adds to the row of the same name.
+    fn merge(&mut self, row: SampledRow) {
         let found = self.0.entry((row.namespace.clone(), row.name.clone())).or_insert_with(|| SampledRow {
             name: row.name,
             namespace: row.namespace,
@@ -195,24 +165,7 @@ impl Rows {
         });
         found.counts.add(&row.counts);
         for (client, requests) in row.clients {
-            if found.clients.len() < clients_max || found.clients.contains_key(&client) {
-                *found.clients.entry(client).or_default() += requests;
-            }
-        }
-    }
-}
-
-impl SampledRequest {
-    fn counts(&self) -> RequestCounts {
-        let weight = f64::from(self.weight);
-        let if_so = |is_so: bool| if is_so { weight } else { 0.0 };
-        RequestCounts {
-            requests: weight,
-            reads: if_so(matches!(self.found, Found::Hit | Found::Miss)),
-            hits: if_so(self.found == Found::Hit),
-            errors: if_so(self.found == Found::Error),
-            bytes_in: weight * f64::from(self.bytes_in),
-            bytes_out: weight * f64::from(self.bytes_out),
+            *found.clients.entry(client).or_default() += requests;
         }
     }
 }

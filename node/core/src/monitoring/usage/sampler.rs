@@ -12,6 +12,7 @@ use dcache_keyspace::SplitMix;
 use dcache_protocol::slot_in;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -73,7 +74,7 @@ pub struct WorkerSampler {
     /// Sampled since the mean was last looked at.
     sampled: AtomicU32,
     random: SplitMix,
-    kept: Mutex<VecDeque<SampledRequest>>,
+    kept: Mutex<VecDeque<Arc<SampledRequest>>>,
 }
 
 impl Sampler {
@@ -102,11 +103,12 @@ impl Sampler {
         self.0.iter().for_each(|worker| worker.follow(fitting));
     }
 
-    pub fn since(&self, from: Duration) -> impl Iterator<Item = SampledRequest> {
-        self.0.iter().flat_map(move |worker| {
-            let kept = worker.kept.lock();
-            kept.iter().filter(|request| request.at >= from).cloned().collect::<Vec<_>>()
-        })
+    pub fn since(&self, from: Duration) -> Vec<Arc<SampledRequest>> {
+        let mut sample = Vec::new();
+        for worker in &self.0 {
+            sample.extend(worker.kept.lock().iter().filter(|request| request.at >= from).cloned());
+        }
+        sample
     }
 }
 
@@ -160,7 +162,7 @@ impl WorkerSampler {
         while kept.front().is_some_and(|first| first.at + WINDOW < request.at) || kept.len() >= KEPT_MAX {
             kept.pop_front();
         }
-        kept.push_back(request);
+        kept.push_back(Arc::new(request));
     }
 }
 

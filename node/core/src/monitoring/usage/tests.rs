@@ -1,7 +1,10 @@
 //! Estimates against what was asked for, and what groups are made of.
 
-use super::sampler::{SampledKey, Sampler};
+use super::sampler::{Found, SampledKey, SampledRequest, Sampler};
 use super::*;
+use dcache_protocol::usage::ROWS_MAX;
+use std::sync::Arc;
+use std::time::Duration;
 
 fn one(key: &str, weight: u32) -> SampledRequest {
     SampledRequest {
@@ -35,7 +38,7 @@ fn sampled(counts: &[u32]) -> SampledUsage {
         }
         requests.follow_load();
     }
-    sum(requests.since(Duration::ZERO), UsageBy::Keys, Duration::from_secs(60))
+    sum(requests.since(Duration::ZERO), UsageBy::Keys, Duration::from_secs(60), ROWS_MAX)
 }
 
 fn asked(by: UsageBy) -> Question {
@@ -80,7 +83,7 @@ fn a_sudden_load_is_not_sampled_whole() {
 #[test]
 fn groups_have_what_is_asked_for_and_what_is_stored() {
     let keys = (0..100).map(|n| one(&format!("user:{n}:profile"), 3)).chain([one("config", 100)]);
-    let usage = sum(keys, UsageBy::Groups, Duration::from_secs(60));
+    let usage = sum(keys.map(Arc::new).collect(), UsageBy::Groups, Duration::from_secs(60), ROWS_MAX);
     let key = |name: String, bytes, ttl_ms| StoredKey {
         name,
         namespace: "default".into(),
@@ -103,6 +106,28 @@ fn groups_have_what_is_asked_for_and_what_is_stored() {
     assert_eq!(rows, expected);
     assert!((usage.items[0].share - 0.75).abs() < 1e-9, "{:?}", usage.items[0]);
     assert_eq!(usage.missing, ["n3"]);
+}
+
+#[test]
+fn groups_of_rare_keys_keep_their_shares_when_there_are_more_keys_than_rows() {
+    let random = dcache_keyspace::SplitMix::new(3);
+    let key = |_| match (random.draw() % 10, random.draw() % 1_000_000) {
+        (0, _) => "config".to_string(),
+        (1..=2, id) => format!("cart:{id}"),
+        (3..=5, id) => format!("user:{id}:avatar"),
+        (_, id) => format!("user:{id}:profile"),
+    };
+    let sample: Vec<_> = (0..30_000).map(key).map(|key| Arc::new(one(&key, 40))).collect();
+    for nodes in [1, 3, 100] {
+        let usage = sum(sample.clone(), UsageBy::Groups, Duration::from_secs(60), rows_of_a_node(nodes));
+        assert!(usage.rows.len() <= rows_of_a_node(nodes) + 1, "{} rows", usage.rows.len());
+        let usage = answer(&asked(UsageBy::Groups), vec![usage], Vec::new(), Vec::new(), |_| None);
+        assert!((usage.items.iter().map(|row| row.share).sum::<f64>() - 1.0).abs() < 1e-9, "{:?}", usage.items);
+        for (name, share) in [("config", 0.1), ("cart:*", 0.2), ("user:*:avatar", 0.3), ("user:*:profile", 0.4)] {
+            let row = usage.items.iter().find(|row| row.name == name).expect("a group");
+            assert!((row.share - share).abs() <= 2.0 * row.share_error, "{nodes} nodes: {row:?}");
+        }
+    }
 }
 
 #[test]

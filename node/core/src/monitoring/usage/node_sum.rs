@@ -1,0 +1,109 @@
+//! Adds up one node's sample to a bounded number of rows, without copying the sample.
+//!
+//! Hot keys and clients are the rows with the most requests. Groups need the rare keys too, which together may be most of the traffic: keys
+//! that follow each other by name are joined into one row, so no request is left out. (Systematic sampling: W. G. Madow, 1949.)
+
+use super::sampler::{Found, SampledRequest, WINDOW};
+use dcache_protocol::usage::{ROWS_MAX, RequestCounts, SampledRow, SampledUsage, UsageBy};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Clients that are told apart in one row.
+const CLIENTS_OF_A_ROW: usize = 8;
+
+/// Rows that a node tells of, however many nodes there are.
+const ROWS_MIN: usize = 256;
+
+/// Requests for one key, or of one client.
+type Run<'s> = &'s [Arc<SampledRequest>];
+
+/// The node that asks keeps the rows of all nodes in memory, so they share one bound.
+pub(crate) fn rows_of_a_node(nodes: usize) -> usize {
+    (ROWS_MAX / nodes.max(1)).max(ROWS_MIN)
+}
+
+pub(crate) fn sum(mut sample: Vec<Arc<SampledRequest>>, by: UsageBy, uptime: Duration, rows: usize) -> SampledUsage {
+    let weights = || sample.iter().map(|request| f64::from(request.weight));
+    let mut usage = SampledUsage {
+        window_ms: uptime.min(WINDOW).as_millis() as u64,
+        sampled: sample.len() as u64,
+        requests: weights().sum(),
+        variance: weights().map(|weight| weight * (weight - 1.0)).sum(),
+        rows: Vec::new(),
+    };
+    sample.retain(|request| by == UsageBy::Clients || request.key.is_some());
+    sample.sort_unstable_by(|a, b| a.subject(by).cmp(&b.subject(by)));
+    let mut runs: Vec<Run<'_>> = sample.chunk_by(|a, b| a.subject(by) == b.subject(by)).collect();
+    if by == UsageBy::Groups && runs.len() > rows {
+        join_neighbours(&runs, rows, &mut usage);
+    } else {
+        runs.sort_by_cached_key(|run| std::cmp::Reverse(requests(run)));
+        usage.rows = runs.iter().take(rows).map(|run| row(run, by)).collect();
+    }
+    usage
+}
+
+/// Makes about `rows` rows of runs in the order of their names. The key that fills a row gives it its name.
+fn join_neighbours(runs: &[Run<'_>], rows: usize, usage: &mut SampledUsage) {
+    let step = runs.iter().map(|run| requests(run)).sum::<u64>().div_ceil(rows as u64);
+    let (frequent, rare): (Vec<Run<'_>>, Vec<Run<'_>>) = runs.iter().partition(|run| requests(run) >= step);
+    usage.rows.extend(frequent.iter().map(|run| row(run, UsageBy::Groups)));
+    for of_namespace in rare.chunk_by(|a, b| a[0].subject(UsageBy::Groups).0 == b[0].subject(UsageBy::Groups).0) {
+        let (mut counts, mut squares, mut filled) = (RequestCounts::default(), 0.0, 0);
+        for (index, run) in of_namespace.iter().enumerate() {
+            run.iter().for_each(|request| counts.add(&request.counts()));
+            squares += (requests(run) as f64).powi(2);
+            filled += requests(run);
+            if filled >= step || index + 1 == of_namespace.len() {
+                // Neighbours may belong to other groups: the row is as uncertain as one sampled request of its weight.
+                usage.variance += counts.requests.powi(2) - squares;
+                usage.rows.push(SampledRow { counts, ..row(run, UsageBy::Groups) });
+                (counts, squares, filled) = (RequestCounts::default(), 0.0, filled % step);
+            }
+        }
+    }
+}
+
+fn requests(run: Run<'_>) -> u64 {
+    run.iter().map(|request| u64::from(request.weight)).sum()
+}
+
+fn row(run: Run<'_>, by: UsageBy) -> SampledRow {
+    let (namespace, name) = run[0].subject(by);
+    let partition = run[0].key.as_ref().filter(|_| by != UsageBy::Clients).map(|key| key.partition);
+    let (mut counts, mut clients) = (RequestCounts::default(), BTreeMap::<String, f64>::new());
+    for request in run {
+        counts.add(&request.counts());
+        let has_room = clients.len() < CLIENTS_OF_A_ROW && by != UsageBy::Clients;
+        if let Some(requests) = clients.get_mut(&*request.client) {
+            *requests += f64::from(request.weight);
+        } else if has_room {
+            clients.insert(request.client.to_string(), f64::from(request.weight));
+        }
+    }
+    SampledRow { name: name.into(), namespace: namespace.into(), partition, counts, clients }
+}
+
+impl SampledRequest {
+    /// The namespace and name of the row that this request counts in.
+    fn subject(&self, by: UsageBy) -> (&str, &str) {
+        match &self.key {
+            Some(key) if by != UsageBy::Clients => (&key.namespace, &key.name),
+            _ => ("", &self.client),
+        }
+    }
+
+    fn counts(&self) -> RequestCounts {
+        let weight = f64::from(self.weight);
+        let if_so = |is_so: bool| if is_so { weight } else { 0.0 };
+        RequestCounts {
+            requests: weight,
+            reads: if_so(matches!(self.found, Found::Hit | Found::Miss)),
+            hits: if_so(self.found == Found::Hit),
+            errors: if_so(self.found == Found::Error),
+            bytes_in: weight * f64::from(self.bytes_in),
+            bytes_out: weight * f64::from(self.bytes_out),
+        }
+    }
+}
