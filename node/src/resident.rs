@@ -99,18 +99,15 @@ struct Excess {
 }
 
 impl Excess {
-    /// One look: bytes the process allocated, those of the engine, and the engine's limit. What is to be taken off that limit, if it
-    /// is another amount than before.
-    fn look(&mut self, taken: u64, engine: u64, limit: u64) -> Option<u64> {
+    /// One look: bytes the process allocated, those of the engine, and the engine's limit.
+    fn look(&mut self, taken: u64, engine: u64, limit: u64) {
         self.last[self.next] = above_allowance(taken, engine, limit);
         self.next = (self.next + 1) % LOOKS;
         let lasting = self.last.iter().copied().min().unwrap_or(0);
         // Not for each page.
-        let is_other = lasting.abs_diff(self.told) > limit / 256 || lasting == 0 && self.told > 0;
-        is_other.then(|| {
+        if lasting.abs_diff(self.told) > limit / 256 || lasting == 0 {
             self.told = lasting;
-            lasting
-        })
+        }
     }
 }
 
@@ -144,19 +141,15 @@ mod tests {
         let mut excess = Excess::default();
         let limit = 160 * MIB;
         let allowed = ALLOWED_BYTES + 10 * MIB;
-        for _ in 0..20 {
-            assert_eq!(excess.look(100 * MIB + allowed, 100 * MIB, limit), None);
-        }
-        // A moment of much is nothing.
-        for _ in 0..LOOKS - 1 {
-            assert_eq!(excess.look(400 * MIB, 100 * MIB, limit), None);
-        }
-        assert_eq!(excess.look(100 * MIB, 100 * MIB, limit), None);
-        let told: Vec<u64> =
-            (0..LOOKS * 2).filter_map(|_| excess.look(130 * MIB + allowed, 100 * MIB, limit)).collect();
-        assert_eq!(told, [30 * MIB]);
-        // The engine gave way; the others take what they took.
-        assert_eq!(excess.look(100 * MIB + allowed, 70 * MIB, limit), None);
-        assert_eq!(excess.look(80 * MIB, 70 * MIB, limit), Some(0));
+        let mut after = |looks: usize, taken: u64, engine: u64| {
+            (0..looks).for_each(|_| excess.look(taken, engine, limit));
+            excess.told
+        };
+        assert_eq!(after(20, 100 * MIB + allowed, 100 * MIB), 0);
+        assert_eq!(after(LOOKS - 1, 400 * MIB, 100 * MIB), 0, "a short peak costs no entry");
+        assert_eq!(after(1, 100 * MIB, 100 * MIB), 0);
+        assert_eq!(after(LOOKS, 130 * MIB + allowed, 100 * MIB), 30 * MIB);
+        assert_eq!(after(1, 100 * MIB + allowed, 70 * MIB), 30 * MIB, "the engine gave way, the others did not");
+        assert_eq!(after(1, 80 * MIB, 70 * MIB), 0);
     }
 }
