@@ -31,10 +31,10 @@ use self::bench::Bench;
 use self::bundle::BundleVerb;
 use self::cert::Cert;
 use self::cluster::ClusterVerb;
-use self::config::Config;
+use self::config::ConfigVerb;
 use self::context::ContextVerb;
 use self::data::{Del, Exists, Get, Incr, Invalidate, Mget, Scan, Set, Ttl};
-use self::figures::{Doctor, EventsArgs, SlowLog, StatsArgs, Top, Trace};
+use self::figures::{Doctor, EventsArgs, SlowLog, StatsArgs, Top, TraceArgs};
 use self::keys::KeysVerb;
 use self::manual::{Completions, Help, Man};
 use self::metrics::MetricsVerb;
@@ -44,9 +44,9 @@ use self::operation::OpVerb;
 use self::rebalance::Rebalance;
 use self::snapshot::SnapshotVerb;
 use self::tls::TrustFlags;
-use self::token::{Login, Token};
-use self::transfer::{Export, Import};
-use self::user::User;
+use self::token::{LoginArgs, TokenVerb};
+use self::transfer::{ExportArgs, Import};
+use self::user::UserVerb;
 use self::value::duration;
 use crate::complete;
 use clap::builder::FalseyValueParser;
@@ -180,7 +180,7 @@ pub enum Verb {
     /// Bring the keys of a file that Redis, Valkey or KeyDB saved, or of rows of text
     Import(Import),
     /// Write all keys into a file that Redis and Valkey load, or as rows of text
-    Export(Export),
+    Export(ExportArgs),
     /// Start a node on this machine, list and show nodes
     #[command(subcommand, disable_help_subcommand = true)]
     Node(NodeVerb),
@@ -200,14 +200,14 @@ pub enum Verb {
     Namespace(NamespaceVerb),
     /// Who may log in, and what each may do
     #[command(subcommand, disable_help_subcommand = true)]
-    User(User),
+    User(UserVerb),
     /// Log in once, for the commands of some hours
-    Login(Login),
+    Login(LoginArgs),
     /// Forget that login, here and in the cluster
     Logout,
     /// Passwords for programs, made by the cluster, with an end
     #[command(subcommand, disable_help_subcommand = true)]
-    Token(Token),
+    Token(TokenVerb),
     /// Certificates by which the nodes of a cluster know each other
     #[command(subcommand, disable_help_subcommand = true)]
     Cert(Cert),
@@ -219,7 +219,7 @@ pub enum Verb {
     /// Requests that took long or were large, of all nodes
     Slowlog(SlowLog),
     /// Requests as they are answered, of all nodes: by client, key, or how long they take
-    Trace(Trace),
+    Trace(TraceArgs),
     /// What happened to the cluster, oldest first
     Events(EventsArgs),
     /// What Prometheus and Grafana need: metrics, scrape section, alert rules, dashboard
@@ -238,7 +238,7 @@ pub enum Verb {
     Bench(Bench),
     /// Settings of the cluster, which hold on all nodes: read, change, take back
     #[command(subcommand, disable_help_subcommand = true)]
-    Config(Config),
+    Config(ConfigVerb),
     /// Named clusters in the config file
     #[command(subcommand, disable_help_subcommand = true, visible_alias = "ctx")]
     Context(ContextVerb),

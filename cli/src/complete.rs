@@ -272,14 +272,14 @@ async fn scan_keys(target: &Target, typed: &str) -> Option<Vec<String>> {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct Names {
+struct CompletionNames {
     nodes: Vec<String>,
     namespaces: Vec<String>,
 }
 
 /// Names as of at most five seconds ago.
-fn names() -> Names {
-    let Some((target, _)) = target() else { return Names::default() };
+fn names() -> CompletionNames {
+    let Some((target, _)) = target() else { return CompletionNames::default() };
     let cache = cache_path(&target);
     if let Some(names) = cache.as_deref().and_then(read_fresh) {
         return names;
@@ -289,7 +289,7 @@ fn names() -> Names {
         let namespaces = control.namespaces().await.ok()?;
         let status = control.cluster().await.ok()?;
         let nodes = status.nodes.into_iter().map(|node| node.name).collect();
-        Some(Names { nodes, namespaces: namespaces.into_iter().map(|n| n.spec.name).collect() })
+        Some(CompletionNames { nodes, namespaces: namespaces.into_iter().map(|n| n.spec.name).collect() })
     });
     if let (Some(names), Some(path)) = (&fetched, &cache)
         && let Ok(text) = serde_json::to_vec(names)

@@ -15,11 +15,11 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Logins {
     pub user: Option<String>,
-    source: Source,
+    source: SecretSource,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Source {
+enum SecretSource {
     PasswordFile(PathBuf),
     TokenFile(PathBuf),
     /// Prints a token.
@@ -28,9 +28,9 @@ enum Source {
     Saved(Vec<String>),
 }
 
-impl Default for Source {
-    fn default() -> Source {
-        Source::Saved(Vec::new())
+impl Default for SecretSource {
+    fn default() -> SecretSource {
+        SecretSource::Saved(Vec::new())
     }
 }
 
@@ -38,25 +38,25 @@ impl Logins {
     pub fn of(global: &Global, context: Option<&Context>, endpoints: &[String]) -> Logins {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
         let file = |name: &str| variable(name).map(PathBuf::from);
-        let password = |path: PathBuf| Source::PasswordFile(path);
+        let password = |path: PathBuf| SecretSource::PasswordFile(path);
         let source = None
-            .or_else(|| global.token_file.clone().map(Source::TokenFile))
+            .or_else(|| global.token_file.clone().map(SecretSource::TokenFile))
             .or_else(|| global.password_file.clone().map(password))
-            .or_else(|| file("DCACHE_TOKEN_FILE").map(Source::TokenFile))
+            .or_else(|| file("DCACHE_TOKEN_FILE").map(SecretSource::TokenFile))
             .or_else(|| file("DCACHE_PASSWORD_FILE").map(password))
-            .or_else(|| context?.token_command.clone().map(Source::TokenCommand))
-            .or_else(|| context?.token_file.clone().map(Source::TokenFile))
+            .or_else(|| context?.token_command.clone().map(SecretSource::TokenCommand))
+            .or_else(|| context?.token_file.clone().map(SecretSource::TokenFile))
             .or_else(|| context?.password_file.clone().map(password));
         Logins {
             user: global.user.clone().or_else(|| variable("DCACHE_USER")).or_else(|| context?.user.clone()),
-            source: source.unwrap_or_else(|| Source::Saved(endpoints.to_vec())),
+            source: source.unwrap_or_else(|| SecretSource::Saved(endpoints.to_vec())),
         }
     }
 
     /// The same for completions, which must neither wait for a program nor ask anything.
     pub fn without_command(self) -> Logins {
         match self.source {
-            Source::TokenCommand(_) => Logins { source: Source::default(), ..self },
+            SecretSource::TokenCommand(_) => Logins { source: SecretSource::default(), ..self },
             _ => self,
         }
     }
@@ -65,11 +65,11 @@ impl Logins {
     pub fn find(&self) -> Result<Option<Login>> {
         let folder = |path: &PathBuf| dcache_node::folder(path.clone());
         Ok(match &self.source {
-            Source::PasswordFile(_) => self.password()?,
-            Source::TokenFile(path) => Some(Login::Token(secret::token_from_file(&folder(path)?)?)),
-            Source::TokenCommand(command) => Some(Login::Token(secret::token_of_command(command)?)),
-            Source::Saved(endpoints) if endpoints.is_empty() => None,
-            Source::Saved(endpoints) => {
+            SecretSource::PasswordFile(_) => self.password()?,
+            SecretSource::TokenFile(path) => Some(Login::Token(secret::token_from_file(&folder(path)?)?)),
+            SecretSource::TokenCommand(command) => Some(Login::Token(secret::token_of_command(command)?)),
+            SecretSource::Saved(endpoints) if endpoints.is_empty() => None,
+            SecretSource::Saved(endpoints) => {
                 let logins = SavedLogins::load()?;
                 let saved = logins.find(endpoints);
                 let is_meant = |name: &str| self.user.as_deref().is_none_or(|user| user == name);
@@ -80,7 +80,7 @@ impl Logins {
 
     /// The password alone, which is worth more than a token.
     pub fn password(&self) -> Result<Option<Login>> {
-        let Source::PasswordFile(file) = &self.source else { return Ok(None) };
+        let SecretSource::PasswordFile(file) = &self.source else { return Ok(None) };
         let password = secret::from_file(&dcache_node::folder(file.clone())?)?;
         Ok(Some(Login::Password { user: self.user.clone().unwrap_or_else(|| DEFAULT_USER.into()), password }))
     }

@@ -282,7 +282,7 @@ fn error_text(error: &CliError) -> String {
 
 fn error_json(error: &CliError) -> String {
     #[derive(Serialize)]
-    struct Body<'a> {
+    struct PrintedError<'a> {
         code: &'a str,
         exit: u8,
         message: &'a str,
@@ -293,7 +293,7 @@ fn error_json(error: &CliError) -> String {
     }
     let hint = (!error.hints.is_empty()).then(|| error.hints.join("\n"));
     let (code, exit, details) = (error.exit.name(), error.exit.code(), error.why.as_deref().map(str::trim));
-    let body = Body { code, exit, message: &error.message, hint, details };
+    let body = PrintedError { code, exit, message: &error.message, hint, details };
     let value = serde_json::json!({ "error": body });
     format!("{value}\n")
 }

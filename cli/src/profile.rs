@@ -6,7 +6,7 @@
 use crate::args::Global;
 use crate::error::{CliError, Result};
 use crate::login::Logins;
-use crate::trust::Trust;
+use crate::trust::TrustFiles;
 use dcache_client::Control;
 use dcache_protocol::control::API_VERSION;
 use dcache_protocol::namespace::is_name;
@@ -88,7 +88,7 @@ pub struct Target {
     /// Where this was found, in words.
     pub source: &'static str,
     /// What nodes are trusted by, and this user's certificate.
-    pub trust: Trust,
+    pub trust: TrustFiles,
     /// Who this user is.
     pub logins: Logins,
 }
@@ -106,8 +106,8 @@ impl Target {
 
     /// Whoever names an authority means https, where an endpoint does not say. What the environment names is not meant for contexts,
     /// which have a field for it.
-    fn trusting(self, global: &Global, environment: Trust) -> Target {
-        let chosen = Trust::of_flags(&global.trust).or(self.trust);
+    fn trusting(self, global: &Global, environment: TrustFiles) -> Target {
+        let chosen = TrustFiles::of_flags(&global.trust).or(self.trust);
         let is_https = chosen.cacert.is_some() || self.context.is_none() && environment.cacert.is_some();
         let secure = |endpoint: String| match is_https && !endpoint.contains("://") {
             true => format!("https://{endpoint}"),
@@ -169,12 +169,12 @@ impl Profiles {
     pub fn target(&self, global: &Global) -> Result<Target> {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
         let target = self.choose(global, variable("DCACHE_CONTEXT"), variable("DCACHE_ENDPOINTS"))?;
-        Ok(self.logging_in(target.trusting(global, Trust::of_environment()), global))
+        Ok(self.logging_in(target.trusting(global, TrustFiles::of_environment()), global))
     }
 
     /// The cluster of a context, whatever is selected.
     pub fn target_named(&self, name: &str, global: &Global) -> Result<Target> {
-        Ok(self.logging_in(self.named(name, "its name")?.trusting(global, Trust::of_environment()), global))
+        Ok(self.logging_in(self.named(name, "its name")?.trusting(global, TrustFiles::of_environment()), global))
     }
 
     fn logging_in(&self, target: Target, global: &Global) -> Target {
@@ -185,7 +185,8 @@ impl Profiles {
     /// The context of that name, as it is in the file.
     fn named(&self, name: &str, source: &'static str) -> Result<Target> {
         let context = self.context(name)?;
-        let (endpoints, protected, trust) = (context.endpoints.clone(), context.protected, Trust::of_context(context));
+        let (endpoints, protected, trust) =
+            (context.endpoints.clone(), context.protected, TrustFiles::of_context(context));
         Ok(Target { endpoints, context: Some(name.into()), protected, source, trust, logins: Logins::default() })
     }
 
@@ -283,7 +284,7 @@ mod tests {
         assert_eq!(target(&[], Some("two"), None), ["two:2"]);
         assert_eq!(target(&[], None, None), ["one:1"]);
         let secure = |args: &[&str], environment: Option<&str>| {
-            let environment = Trust { cacert: environment.map(PathBuf::from), ..Trust::default() };
+            let environment = TrustFiles { cacert: environment.map(PathBuf::from), ..TrustFiles::default() };
             profiles.choose(&global(args), None, None).unwrap().trusting(&global(args), environment).endpoints
         };
         assert_eq!(secure(&["--cacert", "ca.crt"], None), ["https://one:1"]);

@@ -10,9 +10,9 @@
 //! when fields of hashes expire.
 
 use crate::encoding::{Encoded, KeyEncoding};
-use dcache_protocol::rdb::file::{Key, Record};
+use dcache_protocol::rdb::file::{KeyRecord, Record};
 use dcache_protocol::rdb::value::Element;
-use dcache_protocol::rdb::{Id, Kind};
+use dcache_protocol::rdb::{Id, RdbKind};
 use dcache_protocol::size::parse_duration_ms;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -55,7 +55,8 @@ fn is_first(database: &u16) -> bool {
     *database == 0
 }
 
-const KINDS: [Kind; 6] = [Kind::String, Kind::List, Kind::Set, Kind::SortedSet, Kind::Hash, Kind::Stream];
+const KINDS: [RdbKind; 6] =
+    [RdbKind::String, RdbKind::List, RdbKind::Set, RdbKind::SortedSet, RdbKind::Hash, RdbKind::Stream];
 
 impl Row {
     /// The records that say the same in Redis's format. The error is for a person.
@@ -63,12 +64,12 @@ impl Row {
         let kind = match &self.kind {
             Some(name) => KINDS.into_iter().find(|kind| kind.name().eq_ignore_ascii_case(name)),
             None => match &self.value {
-                Value::Array(_) => Some(Kind::List),
-                Value::Object(_) => Some(Kind::Hash),
-                _ => Some(Kind::String),
+                Value::Array(_) => Some(RdbKind::List),
+                Value::Object(_) => Some(RdbKind::Hash),
+                _ => Some(RdbKind::String),
             },
         };
-        let names = || KINDS.map(Kind::name).join(", ");
+        let names = || KINDS.map(RdbKind::name).join(", ");
         let kind = kind
             .ok_or_else(|| format!("{:?} is no type; there are {}", self.kind.clone().unwrap_or_default(), names()))?;
         let name = bytes_of(&self.key, self.key_encoding.as_deref())?;
@@ -85,7 +86,7 @@ impl Row {
         if elements.is_empty() {
             return Err(format!("a {} without anything in it is no value", kind.name()));
         }
-        let key = Key { database: self.database.into(), name, expires_at_ms, used: None, kind: Ok(kind) };
+        let key = KeyRecord { database: self.database.into(), name, expires_at_ms, used: None, kind: Ok(kind) };
         let elements = elements.into_iter().map(Record::Element);
         Ok([Record::Key(key)].into_iter().chain(elements).chain([Record::KeyEnd { lost: None }]).collect())
     }
@@ -117,26 +118,28 @@ fn score_of(value: &Value) -> Result<f64, String> {
     score.filter(|score| !score.is_nan()).ok_or_else(|| format!("{value} is no score"))
 }
 
-fn elements_of(kind: Kind, value: Value, encoding: Option<&str>) -> Result<Vec<Element>, String> {
+fn elements_of(kind: RdbKind, value: Value, encoding: Option<&str>) -> Result<Vec<Element>, String> {
     let text = |value: &Value| text_of(value, encoding);
     let wanted = |what: &str| format!("the value of a {} is {what}", kind.name());
     match (kind, value) {
-        (Kind::String, value) => Ok(vec![Element::Text(text(&value)?)]),
-        (Kind::List, Value::Array(items)) => items.iter().map(|item| Ok(Element::Item(text(item)?))).collect(),
-        (Kind::Set, Value::Array(members)) => members.iter().map(|member| Ok(Element::Member(text(member)?))).collect(),
-        (Kind::SortedSet, Value::Object(scores)) => {
+        (RdbKind::String, value) => Ok(vec![Element::Text(text(&value)?)]),
+        (RdbKind::List, Value::Array(items)) => items.iter().map(|item| Ok(Element::Item(text(item)?))).collect(),
+        (RdbKind::Set, Value::Array(members)) => {
+            members.iter().map(|member| Ok(Element::Member(text(member)?))).collect()
+        }
+        (RdbKind::SortedSet, Value::Object(scores)) => {
             let scored = |(member, score): (&String, &Value)| {
                 Ok(Element::Scored { member: bytes_of(member, encoding)?, score: score_of(score)? })
             };
             scores.iter().map(scored).collect()
         }
-        (Kind::Hash, Value::Object(fields)) => {
+        (RdbKind::Hash, Value::Object(fields)) => {
             let field = |(field, value): (&String, &Value)| {
                 Ok(Element::Field { field: bytes_of(field, encoding)?, value: text(value)?, expires_at_ms: None })
             };
             fields.iter().map(field).collect()
         }
-        (Kind::Stream, Value::Array(entries)) => {
+        (RdbKind::Stream, Value::Array(entries)) => {
             let mut elements = Vec::new();
             let mut last_id = Id::default();
             for entry in &entries {
@@ -154,8 +157,8 @@ fn elements_of(kind: Kind, value: Value, encoding: Option<&str>) -> Result<Vec<E
             }
             Ok(elements)
         }
-        (Kind::List | Kind::Set | Kind::Stream, _) => Err(wanted("a list")),
-        (Kind::SortedSet | Kind::Hash, _) => Err(wanted("an object")),
+        (RdbKind::List | RdbKind::Set | RdbKind::Stream, _) => Err(wanted("a list")),
+        (RdbKind::SortedSet | RdbKind::Hash, _) => Err(wanted("an object")),
     }
 }
 
@@ -166,14 +169,14 @@ fn id_in(text: &str) -> Option<Id> {
 
 /// Makes rows of records, as they come.
 #[derive(Default)]
-pub struct Rows {
-    key: Option<Key>,
+pub struct RowMaker {
+    key: Option<KeyRecord>,
     elements: Vec<Element>,
     /// Keys of which something has no place in a row, by what that is.
     pub partly: BTreeMap<&'static str, u64>,
 }
 
-impl Rows {
+impl RowMaker {
     /// The row that a record completes.
     pub fn take(&mut self, record: Record) -> Option<Row> {
         match record {
@@ -194,8 +197,8 @@ impl Rows {
         }
     }
 
-    fn row(&mut self, key: Key, elements: Vec<Element>) -> Row {
-        let kind = key.kind.unwrap_or(Kind::String);
+    fn row(&mut self, key: KeyRecord, elements: Vec<Element>) -> Row {
+        let kind = key.kind.unwrap_or(RdbKind::String);
         let is_text = elements.iter().all(|element| texts(element).all(|text| std::str::from_utf8(text).is_ok()));
         let text = |bytes: &[u8]| match std::str::from_utf8(bytes) {
             Ok(text) if is_text => text.to_owned(),
@@ -203,17 +206,17 @@ impl Rows {
         };
         let mut lost = BTreeMap::new();
         let value = match kind {
-            Kind::String => {
+            RdbKind::String => {
                 let parts: Vec<u8> = elements.iter().flat_map(texts).flatten().copied().collect();
                 // Parts of one text may end within a letter.
                 let whole = Encoded::new(&parts);
                 let encoding = (whole.encoding != "utf8").then(|| whole.encoding.to_owned());
                 return self.finished(key, kind, Value::String(whole.text), encoding, lost);
             }
-            Kind::List | Kind::Set => {
+            RdbKind::List | RdbKind::Set => {
                 Value::Array(elements.iter().flat_map(texts).map(|item| text(item).into()).collect())
             }
-            Kind::SortedSet => Value::Object(
+            RdbKind::SortedSet => Value::Object(
                 elements
                     .iter()
                     .filter_map(|element| match element {
@@ -222,7 +225,7 @@ impl Rows {
                     })
                     .collect::<Map<_, _>>(),
             ),
-            Kind::Hash => Value::Object(
+            RdbKind::Hash => Value::Object(
                 elements
                     .iter()
                     .filter_map(|element| match element {
@@ -236,7 +239,7 @@ impl Rows {
                     })
                     .collect::<Map<_, _>>(),
             ),
-            Kind::Stream => Value::Array(
+            RdbKind::Stream => Value::Array(
                 elements
                     .iter()
                     .filter_map(|element| match element {
@@ -260,8 +263,8 @@ impl Rows {
 
     fn finished(
         &mut self,
-        key: Key,
-        kind: Kind,
+        key: KeyRecord,
+        kind: RdbKind,
         value: Value,
         encoding: Option<String>,
         lost: BTreeMap<&'static str, ()>,
@@ -308,7 +311,7 @@ mod tests {
 
     fn again(line: &str) -> Result<String, String> {
         let row: Row = serde_json::from_str(line).map_err(|error| error.to_string())?;
-        let mut rows = Rows::default();
+        let mut rows = RowMaker::default();
         let last = row.records(1_000_000)?.into_iter().filter_map(|record| rows.take(record)).last().unwrap();
         Ok(serde_json::to_string(&last).unwrap())
     }

@@ -12,14 +12,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Saved {
+pub struct SavedLogin {
     pub endpoints: Vec<String>,
     pub user: String,
     pub token: String,
     pub ends_unix_ms: u64,
 }
 
-impl Saved {
+impl SavedLogin {
     pub fn id(&self) -> &str {
         id_in(self.token.as_bytes()).unwrap_or_default()
     }
@@ -31,7 +31,7 @@ impl Saved {
 
 pub struct SavedLogins {
     path: PathBuf,
-    all: Vec<Saved>,
+    all: Vec<SavedLogin>,
 }
 
 impl SavedLogins {
@@ -43,7 +43,7 @@ impl SavedLogins {
         let failed = |why: String| {
             CliError::failed(format!("cannot read {}", path.display())).why(why).hint("delete it and log in anew")
         };
-        let mut all: Vec<Saved> = match fs::read(&path) {
+        let mut all: Vec<SavedLogin> = match fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| failed(error.to_string()))?,
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             Err(error) => return Err(failed(error.to_string())),
@@ -53,16 +53,16 @@ impl SavedLogins {
         Ok(SavedLogins { path, all })
     }
 
-    pub fn find(&self, endpoints: &[String]) -> Option<&Saved> {
+    pub fn find(&self, endpoints: &[String]) -> Option<&SavedLogin> {
         self.all.iter().find(|saved| saved.is_for(endpoints))
     }
 
-    pub fn take(&mut self, endpoints: &[String]) -> Option<Saved> {
+    pub fn take(&mut self, endpoints: &[String]) -> Option<SavedLogin> {
         let place = self.all.iter().position(|saved| saved.is_for(endpoints))?;
         Some(self.all.remove(place))
     }
 
-    pub fn add(&mut self, saved: Saved) {
+    pub fn add(&mut self, saved: SavedLogin) {
         self.all.push(saved);
     }
 
@@ -89,7 +89,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state").join("logins.json");
         let mut logins = SavedLogins::load_from(path.clone()).unwrap();
-        let saved = |endpoint: &str, ends_unix_ms| Saved {
+        let saved = |endpoint: &str, ends_unix_ms| SavedLogin {
             endpoints: vec![endpoint.into()],
             user: "ana".into(),
             token: "dct_00010203_0405060708090a0b0c0d0e0f1011121314151617".into(),

@@ -11,39 +11,40 @@ use std::time::Duration;
 
 /// Files in PEM form.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Trust {
+pub struct TrustFiles {
     pub cacert: Option<PathBuf>,
     pub cert: Option<PathBuf>,
     pub cert_key: Option<PathBuf>,
 }
 
-impl Trust {
-    pub fn of_flags(flags: &TrustFlags) -> Trust {
-        Trust { cacert: flags.cacert.clone(), cert: flags.client_cert.clone(), cert_key: flags.client_key.clone() }
+impl TrustFiles {
+    pub fn of_flags(flags: &TrustFlags) -> TrustFiles {
+        TrustFiles { cacert: flags.cacert.clone(), cert: flags.client_cert.clone(), cert_key: flags.client_key.clone() }
     }
 
-    pub fn of_context(context: &Context) -> Trust {
-        Trust { cacert: context.cacert.clone(), cert: context.cert.clone(), cert_key: context.cert_key.clone() }
+    pub fn of_context(context: &Context) -> TrustFiles {
+        TrustFiles { cacert: context.cacert.clone(), cert: context.cert.clone(), cert_key: context.cert_key.clone() }
     }
 
-    pub fn of_environment() -> Trust {
+    pub fn of_environment() -> TrustFiles {
         let file = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-        Trust { cacert: file("DCACHE_CACERT"), cert: file("DCACHE_CERT"), cert_key: file("DCACHE_CERT_KEY") }
+        TrustFiles { cacert: file("DCACHE_CACERT"), cert: file("DCACHE_CERT"), cert_key: file("DCACHE_CERT_KEY") }
     }
 
     /// What `other` says where this says nothing. A certificate and its key come from one place.
-    pub fn or(self, other: Trust) -> Trust {
+    pub fn or(self, other: TrustFiles) -> TrustFiles {
         let cacert = self.cacert.or(other.cacert);
         match (self.cert, self.cert_key) {
-            (None, None) => Trust { cacert, ..other },
-            (cert, cert_key) => Trust { cacert, cert, cert_key },
+            (None, None) => TrustFiles { cacert, ..other },
+            (cert, cert_key) => TrustFiles { cacert, cert, cert_key },
         }
     }
 
     /// The same with whole paths, for a file that is read from other folders too.
-    pub fn in_full(self) -> Result<Trust> {
+    pub fn in_full(self) -> Result<TrustFiles> {
         let full = |path: Option<PathBuf>| path.map(std::path::absolute).transpose();
-        let whole = || Ok(Trust { cacert: full(self.cacert)?, cert: full(self.cert)?, cert_key: full(self.cert_key)? });
+        let whole =
+            || Ok(TrustFiles { cacert: full(self.cacert)?, cert: full(self.cert)?, cert_key: full(self.cert_key)? });
         whole().map_err(|error: std::io::Error| CliError::usage("a path is of no use").why(error))
     }
 
@@ -88,7 +89,7 @@ mod tests {
 
     #[test]
     fn each_place_adds_what_the_ones_before_do_not_say() {
-        let trust = |cacert: Option<&str>, cert: Option<&str>, key: Option<&str>| Trust {
+        let trust = |cacert: Option<&str>, cert: Option<&str>, key: Option<&str>| TrustFiles {
             cacert: cacert.map(PathBuf::from),
             cert: cert.map(PathBuf::from),
             cert_key: key.map(PathBuf::from),
@@ -96,7 +97,7 @@ mod tests {
         let own = trust(None, Some("a.crt"), Some("a.key"));
         let other = trust(Some("ca.crt"), Some("b.crt"), Some("b.key"));
         assert_eq!(own.clone().or(other.clone()), trust(Some("ca.crt"), Some("a.crt"), Some("a.key")));
-        assert_eq!(Trust::default().or(other.clone()), other);
+        assert_eq!(TrustFiles::default().or(other.clone()), other);
         let half = trust(None, Some("a.crt"), None).or(other);
         assert!(half.tls().is_err(), "a key of another place is not this certificate's");
     }

@@ -46,7 +46,7 @@ const FINISH_WITHIN: Duration = Duration::from_secs(1);
 
 /// One event. Fields without a value are left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize)]
-pub struct Event {
+pub struct AuditEvent {
     pub event: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
@@ -69,19 +69,19 @@ pub struct Event {
 }
 
 #[derive(Serialize)]
-struct Line<'a> {
+struct AuditLine<'a> {
     at: String,
     node: &'a str,
     #[serde(flatten)]
-    event: &'a Event,
+    event: &'a AuditEvent,
     #[serde(skip_serializing_if = "Option::is_none")]
     count: Option<u64>,
 }
 
-enum Told {
+enum AuditMessage {
     Event {
         at_unix_ms: u64,
-        event: Event,
+        event: AuditEvent,
         /// It may come again and again.
         is_counted: bool,
     },
@@ -92,7 +92,7 @@ enum Told {
 /// Where events go.
 #[derive(Debug)]
 pub struct Audit {
-    queue: Option<SyncSender<Told>>,
+    queue: Option<SyncSender<AuditMessage>>,
     missing: Arc<AtomicU64>,
 }
 
@@ -103,27 +103,32 @@ impl Audit {
         let sink = match to {
             AuditTo::Off => return Ok(Audit { queue: None, missing }),
             AuditTo::Stderr => Sink::Stderr,
-            AuditTo::File => Sink::File(Files::new(dir.join("audit.log"), FILE_BYTES_MAX)),
+            AuditTo::File => Sink::File(AuditFiles::new(dir.join("audit.log"), FILE_BYTES_MAX)),
         };
         let (queue, told) = sync_channel(QUEUED_MAX);
-        let writer =
-            Writer { node: node.into(), sink, missing: missing.clone(), counted: HashMap::new(), has_failed: false };
+        let writer = AuditWriter {
+            node: node.into(),
+            sink,
+            missing: missing.clone(),
+            counted: HashMap::new(),
+            has_failed: false,
+        };
         threads::spawn_beside("audit", move || writer.run(&told))?;
         Ok(Audit { queue: Some(queue), missing })
     }
 
-    pub fn tell(&self, event: Event) {
+    pub fn tell(&self, event: AuditEvent) {
         self.queue(event, false);
     }
 
     /// The same of what may happen again and again.
-    pub fn tell_counted(&self, event: Event) {
+    pub fn tell_counted(&self, event: AuditEvent) {
         self.queue(event, true);
     }
 
-    fn queue(&self, event: Event, is_counted: bool) {
+    fn queue(&self, event: AuditEvent, is_counted: bool) {
         let Some(queue) = &self.queue else { return };
-        if queue.try_send(Told::Event { at_unix_ms: unix_ms(), event: event.bounded(), is_counted }).is_err() {
+        if queue.try_send(AuditMessage::Event { at_unix_ms: unix_ms(), event: event.bounded(), is_counted }).is_err() {
             self.missing.fetch_add(1, Relaxed);
         }
     }
@@ -132,7 +137,7 @@ impl Audit {
     pub fn finish(&self) {
         let Some(queue) = &self.queue else { return };
         let (written, is_written) = sync_channel(1);
-        if queue.try_send(Told::End(written)).is_ok() {
+        if queue.try_send(AuditMessage::End(written)).is_ok() {
             // A disk that stands still keeps no node from stopping.
             let _ = is_written.recv_timeout(FINISH_WITHIN);
         }
@@ -144,7 +149,7 @@ pub fn listen(shared: &Shared) {
     let audit = shared.audit.clone();
     shared.core.on_audited(move |audited| {
         let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-        let event = Event {
+        let event = AuditEvent {
             event: audited.event.into(),
             user: text(audited.user),
             from: audited.client.map(|client| client.remote.to_string()),
@@ -153,7 +158,7 @@ pub fn listen(shared: &Shared) {
             target: text(audited.target),
             result: audited.result,
             reason: audited.reason.map(str::to_owned),
-            ..Event::default()
+            ..AuditEvent::default()
         };
         match audited.result {
             "refused" => audit.tell_counted(event),
@@ -162,9 +167,9 @@ pub fn listen(shared: &Shared) {
     });
 }
 
-impl Event {
+impl AuditEvent {
     /// Texts come from outside, and may be of any length.
-    fn bounded(mut self) -> Event {
+    fn bounded(mut self) -> AuditEvent {
         for text in [&mut self.user, &mut self.from, &mut self.target, &mut self.reason].into_iter().flatten() {
             if let Some((end, _)) = text.char_indices().nth(TEXT_MAX) {
                 text.truncate(end);
@@ -176,30 +181,30 @@ impl Event {
 }
 
 /// How often an event came since its last line.
-struct Count {
+struct EventCount {
     since: Instant,
     more: u64,
 }
 
-struct Writer {
+struct AuditWriter {
     node: String,
     sink: Sink,
     missing: Arc<AtomicU64>,
-    counted: HashMap<Event, Count>,
+    counted: HashMap<AuditEvent, EventCount>,
     /// The last line could not be written, which was said.
     has_failed: bool,
 }
 
-impl Writer {
-    fn run(mut self, told: &Receiver<Told>) {
+impl AuditWriter {
+    fn run(mut self, told: &Receiver<AuditMessage>) {
         loop {
             match told.recv_timeout(Duration::from_secs(1)) {
-                Ok(Told::Event { at_unix_ms, event, is_counted }) => {
+                Ok(AuditMessage::Event { at_unix_ms, event, is_counted }) => {
                     if !is_counted || self.is_first(&event) {
                         self.write(at_unix_ms, &event, None);
                     }
                 }
-                Ok(Told::End(written)) => {
+                Ok(AuditMessage::End(written)) => {
                     self.write_counts(Duration::ZERO);
                     // Whoever waited for it may have given up.
                     let _ = written.send(());
@@ -212,7 +217,7 @@ impl Writer {
     }
 
     /// Whether it has not been told of lately. Otherwise it is counted.
-    fn is_first(&mut self, event: &Event) -> bool {
+    fn is_first(&mut self, event: &AuditEvent) -> bool {
         // Each connection has a port of its own.
         let event = event.without_port();
         if let Some(count) = self.counted.get_mut(&event) {
@@ -220,7 +225,7 @@ impl Writer {
             return false;
         }
         if self.counted.len() < COUNTED_MAX {
-            self.counted.insert(event, Count { since: Instant::now(), more: 0 });
+            self.counted.insert(event, EventCount { since: Instant::now(), more: 0 });
         }
         true
     }
@@ -240,10 +245,10 @@ impl Writer {
         }
     }
 
-    fn write(&mut self, at_unix_ms: u64, event: &Event, count: Option<u64>) {
+    fn write(&mut self, at_unix_ms: u64, event: &AuditEvent, count: Option<u64>) {
         let missing = self.missing.swap(0, Relaxed);
         if missing > 0 {
-            let gap = Event { event: "gap".into(), result: "missing", ..Event::default() };
+            let gap = AuditEvent { event: "gap".into(), result: "missing", ..AuditEvent::default() };
             if !self.write_line(at_unix_ms, &gap, Some(missing)) {
                 self.missing.fetch_add(missing + 1, Relaxed);
                 return;
@@ -254,8 +259,8 @@ impl Writer {
         }
     }
 
-    fn write_line(&mut self, at_unix_ms: u64, event: &Event, count: Option<u64>) -> bool {
-        let line = Line { at: rfc3339(at_unix_ms), node: &self.node, event, count };
+    fn write_line(&mut self, at_unix_ms: u64, event: &AuditEvent, count: Option<u64>) -> bool {
+        let line = AuditLine { at: rfc3339(at_unix_ms), node: &self.node, event, count };
         let written = serde_json::to_vec(&line).map_err(io::Error::from).and_then(|mut line| {
             line.push(b'\n');
             self.sink.write(&line)
@@ -270,16 +275,16 @@ impl Writer {
     }
 }
 
-impl Event {
-    fn without_port(&self) -> Event {
+impl AuditEvent {
+    fn without_port(&self) -> AuditEvent {
         let host = |from: &String| from.rsplit_once(':').map_or(from.clone(), |(host, _)| host.to_owned());
-        Event { from: self.from.as_ref().map(host), ..self.clone() }
+        AuditEvent { from: self.from.as_ref().map(host), ..self.clone() }
     }
 }
 
 enum Sink {
     Stderr,
-    File(Files),
+    File(AuditFiles),
 }
 
 impl Sink {
@@ -292,16 +297,16 @@ impl Sink {
 }
 
 /// `audit.log` and the full ones before it, `audit.log.1` the newest of these.
-struct Files {
+struct AuditFiles {
     path: PathBuf,
     bytes_max: u64,
     /// The open one, with its length.
     open: Option<(File, u64)>,
 }
 
-impl Files {
-    fn new(path: PathBuf, bytes_max: u64) -> Files {
-        Files { path, bytes_max, open: None }
+impl AuditFiles {
+    fn new(path: PathBuf, bytes_max: u64) -> AuditFiles {
+        AuditFiles { path, bytes_max, open: None }
     }
 
     /// A line is there whole or not at all.
@@ -348,13 +353,13 @@ impl Files {
 mod tests {
     use super::*;
 
-    fn event(name: &str) -> Event {
-        Event {
+    fn event(name: &str) -> AuditEvent {
+        AuditEvent {
             event: name.into(),
             user: Some("ana".into()),
             from: Some("10.0.0.1:5".into()),
             result: "ok",
-            ..Event::default()
+            ..AuditEvent::default()
         }
     }
 
@@ -369,9 +374,9 @@ mod tests {
         let audit = Audit::start(AuditTo::File, dir.path(), "n1").expect("started");
         audit.tell(event("user.set"));
         for port in 0..5 {
-            audit.tell_counted(Event { from: Some(format!("10.0.0.1:{port}")), ..event("login.failed") });
+            audit.tell_counted(AuditEvent { from: Some(format!("10.0.0.1:{port}")), ..event("login.failed") });
         }
-        audit.tell(Event { target: Some("x".repeat(10_000)), ..event("user.set") });
+        audit.tell(AuditEvent { target: Some("x".repeat(10_000)), ..event("user.set") });
         audit.finish();
         let lines = lines(&dir.path().join("audit.log"));
         let names: Vec<&str> = lines.iter().filter_map(|line| line["event"].as_str()).collect();
@@ -387,9 +392,14 @@ mod tests {
         let path = dir.path().join("audit.log");
         fs::create_dir(&path).expect("in its way");
         let missing = Arc::new(AtomicU64::new(3));
-        let sink = Sink::File(Files::new(path.clone(), FILE_BYTES_MAX));
-        let mut writer =
-            Writer { node: "n1".into(), sink, missing: missing.clone(), counted: HashMap::new(), has_failed: false };
+        let sink = Sink::File(AuditFiles::new(path.clone(), FILE_BYTES_MAX));
+        let mut writer = AuditWriter {
+            node: "n1".into(),
+            sink,
+            missing: missing.clone(),
+            counted: HashMap::new(),
+            has_failed: false,
+        };
         writer.write(0, &event("a"), None);
         assert_eq!(missing.load(Relaxed), 4);
         fs::remove_dir(&path).expect("out of its way");
@@ -405,7 +415,7 @@ mod tests {
         let path = dir.path().join("audit.log");
         for number in 0..20 {
             // As after restarts, too.
-            let mut files = Files::new(path.clone(), 10);
+            let mut files = AuditFiles::new(path.clone(), 10);
             files.write(format!("first {number:02}\n").as_bytes()).expect("written");
             files.write(format!("after {number:02}\n").as_bytes()).expect("written");
         }

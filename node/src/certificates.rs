@@ -1,7 +1,7 @@
 //! The certificate by which this node proves to others who it is: made, renewed, and handed the key it is made with. What it is made of is in
 //! `tls/authority.rs`, how links use it in `tls/links.rs`.
 
-use crate::audit::Event;
+use crate::audit::AuditEvent;
 use crate::cluster::{Cluster, internal, unavailable};
 use crate::peer::{Answer, Call};
 use crate::tls::handover::SealedKey;
@@ -112,7 +112,8 @@ impl Cluster {
         let certificate = self.shared.links.figures().certificate;
         let until =
             certificate.map(|certificate| format!("valid until {}", rfc3339_seconds(certificate.expires_unix_ms)));
-        let event = Event { event: "certificate.renewed".into(), result: "ok", reason: until, ..Event::default() };
+        let event =
+            AuditEvent { event: "certificate.renewed".into(), result: "ok", reason: until, ..AuditEvent::default() };
         self.shared.audit.tell(event);
     }
 

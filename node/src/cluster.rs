@@ -1,20 +1,20 @@
 //! This node as a member: what it acts on, how a change is agreed, and what it answers to other nodes' calls.
 //!
 //! A standalone node agrees with itself: commands apply at once and are kept in `node.json`. A member agrees through the
-//! metadata log (`raft/`). Either way the result reaches the control machine as [`Input::Committed`]. Forming and joining are in
+//! metadata log (`raft/`). Either way the result reaches the control machine as [`ControlInput::Committed`]. Forming and joining are in
 //! `forming.rs`, collecting figures from all nodes in `collect.rs`.
 
 use crate::heartbeat;
 use crate::identity::Identity;
 use crate::logs;
 use crate::peer::{Answer, Call, CallError, PartitionColumns, PeerIdentity, Peers};
-use crate::raft::{Files, LogOptions, MetadataLog, ProposeError, Transport, TransportError};
+use crate::raft::{LogDirectory, LogOptions, MetadataLog, ProposeError, Transport, TransportError};
 use crate::readiness::FirstSync;
 use crate::shared::Shared;
 use crate::telemetry;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_core::PartitionFigures;
-use dcache_core::control::Input;
+use dcache_core::control::ControlInput;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::peer::LinkKind;
 use dcache_protocol::{Addresses, Epoch, Incarnation, LEVEL, NodeId, NodeRecord};
@@ -43,7 +43,7 @@ pub struct Cluster {
     acting: watch::Sender<Arc<Metadata>>,
     /// What a standalone node applied last, perhaps a moment before it acts on it.
     applied: Mutex<Option<Arc<Metadata>>>,
-    pub(crate) inputs: mpsc::UnboundedSender<Input>,
+    pub(crate) inputs: mpsc::UnboundedSender<ControlInput>,
     beats: mpsc::UnboundedSender<heartbeat::HeartbeatInput>,
     /// The heartbeat thread's.
     pub heartbeats: tokio::runtime::Handle,
@@ -92,7 +92,7 @@ impl Cluster {
         identity: Identity,
         me: NodeRecord,
         metadata: Arc<Metadata>,
-        inputs: mpsc::UnboundedSender<Input>,
+        inputs: mpsc::UnboundedSender<ControlInput>,
         beats: mpsc::UnboundedSender<heartbeat::HeartbeatInput>,
         [runtime, heartbeats]: [tokio::runtime::Handle; 2],
     ) -> Arc<Cluster> {
@@ -210,7 +210,7 @@ impl Cluster {
         let failed = |error: &dyn std::fmt::Display| {
             internal(format!("cannot open the metadata log in {}: {error}", dir.display()))
         };
-        let disk = Files::open(&dir).map_err(|error| failed(&error))?;
+        let disk = LogDirectory::open(&dir).map_err(|error| failed(&error))?;
         let options = LogOptions { id: self.shared.id, disk, transport, unix_ms: crate::process::unix_ms, is_doubtful };
         let log = MetadataLog::open(options).await.map_err(|error| failed(&error))?;
         *self.log.write() = Some(log.clone());
@@ -249,10 +249,10 @@ impl Cluster {
         if metadata.is_formed() {
             self.note_level(metadata.level);
         }
-        let leadership = Input::Leadership { leader };
+        let leadership = ControlInput::Leadership { leader };
         // A log that is opened again begins with an earlier state than the one this node acts on.
         let is_news = metadata.is_formed() && metadata.epoch >= self.metadata().epoch;
-        let committed = is_news.then(|| Input::Committed(metadata.clone()));
+        let committed = is_news.then(|| ControlInput::Committed(metadata.clone()));
         for input in committed.into_iter().chain([leadership]) {
             // The control loop ends only with the process.
             let _ = self.inputs.send(input);
@@ -323,7 +323,7 @@ impl Cluster {
             let metadata = Arc::new(metadata);
             *applied = Some(metadata.clone());
             // The control loop has the node act on it, and ends only with the process.
-            let _ = self.inputs.send(Input::Committed(metadata));
+            let _ = self.inputs.send(ControlInput::Committed(metadata));
         }
         Ok(result)
     }

@@ -306,7 +306,7 @@ impl Config {
 /// Validates as [`Config::load`] does, reads the certificate, and tells the warnings.
 pub fn check(options: &StartOptions) -> Result<CheckReport, ConfigError> {
     let mut config = Config::load(options)?;
-    let tls = config.tls.map(crate::tls::Tls::open).transpose()?;
+    let tls = config.tls.map(crate::tls::DoorTls::open).transpose()?;
     config.warnings.extend(tls.and_then(|tls| tls.warning()));
     Ok(CheckReport { file: options.file.clone(), warnings: config.warnings })
 }

@@ -24,7 +24,7 @@ use crate::wire::Wire;
 use crate::worker::Worker;
 use dcache_core::clients::Wake;
 use dcache_core::session::PAUSE;
-use dcache_core::{Door, Fanout, Outcome, Session, Step};
+use dcache_core::{Door, Fanout, FanoutOutcome, Session, Step};
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -142,7 +142,7 @@ struct Connection {
 }
 
 /// What a turn begins with.
-enum Event {
+enum ConnectionEvent {
     /// So many bytes are in the worker's buffer, or behind `input` where that held some. 0: the client will send no more.
     Read(usize),
     Writable,
@@ -152,7 +152,7 @@ enum Event {
 
 /// What the loop waits for after a turn.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Turn {
+enum NextWait {
     /// More bytes of requests.
     Read,
     /// A forwarded request to be answered or replies to be read, before the session may go on.
@@ -163,9 +163,9 @@ enum Turn {
 
 impl Connection {
     async fn run(mut self) -> io::Result<()> {
-        let mut turn = Turn::Read;
+        let mut turn = NextWait::Read;
         loop {
-            let event = if turn == Turn::Read && self.is_at_rest() {
+            let event = if turn == NextWait::Read && self.is_at_rest() {
                 poll_fn(|context| self.poll_event(turn, true, context)).await?
             } else {
                 // What happened before an answer that the client waited for is told before it.
@@ -176,11 +176,11 @@ impl Connection {
                 }
                 self.tell_news(false)?;
                 self.write()?;
-                if turn == Turn::Unblock && !self.is_blocked() {
+                if turn == NextWait::Unblock && !self.is_blocked() {
                     turn = self.process_buffered();
                     self.write()?;
                 }
-                let is_ending = turn == Turn::Close || self.session.is_ending();
+                let is_ending = turn == NextWait::Close || self.session.is_ending();
                 let is_over = is_ending && (self.outbox.is_empty() || self.outbox.is_waiting());
                 if self.session.is_killed() || self.outbox.is_cut || is_over {
                     return if self.sends_file && is_over { self.send_file().await } else { Ok(()) };
@@ -193,7 +193,7 @@ impl Connection {
                 let waiting = self.outbox.waits_until(&self.shared.core);
                 // Decided once: other threads make room meanwhile, and who was refused some has to look again.
                 let may_read = self.may_read();
-                let lacks_room = !may_read || turn == Turn::Unblock && self.lacks_room.get();
+                let lacks_room = !may_read || turn == NextWait::Unblock && self.lacks_room.get();
                 let is_full = self.shared.buffers.is_full();
                 let room = (lacks_room || is_full && !self.input.is_empty()).then(|| Instant::now() + ROOM_EVERY);
                 if is_full && self.stands_still() {
@@ -216,19 +216,19 @@ impl Connection {
                         }
                         Err(_) => {
                             self.outbox.give_up_unconfirmed();
-                            Event::Nudged
+                            ConnectionEvent::Nudged
                         }
                     },
                 }
             };
-            if matches!(event, Event::Nudged) && std::mem::take(&mut self.waits) && self.is_blocked() {
+            if matches!(event, ConnectionEvent::Nudged) && std::mem::take(&mut self.waits) && self.is_blocked() {
                 // Others shall not wait for what this client does not read.
                 self.session.let_go();
             }
             match event {
                 // It may still read what it asked for.
-                Event::Read(0) => turn = Turn::Close,
-                Event::Read(length) => {
+                ConnectionEvent::Read(0) => turn = NextWait::Close,
+                ConnectionEvent::Read(length) => {
                     self.tell_news(false)?;
                     turn = self.process_read(length);
                     if !self.input.is_empty() {
@@ -236,7 +236,7 @@ impl Connection {
                     }
                     self.write()?;
                 }
-                Event::Writable | Event::Nudged => {}
+                ConnectionEvent::Writable | ConnectionEvent::Nudged => {}
             }
         }
     }
@@ -253,20 +253,25 @@ impl Connection {
             && self.account.is_set(self.input.capacity())
     }
 
-    fn poll_event(&mut self, turn: Turn, may_read: bool, context: &mut Context<'_>) -> Poll<io::Result<Event>> {
+    fn poll_event(
+        &mut self,
+        turn: NextWait,
+        may_read: bool,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<ConnectionEvent>> {
         if self.nudge.take() {
-            return Poll::Ready(Ok(Event::Nudged));
+            return Poll::Ready(Ok(ConnectionEvent::Nudged));
         }
         // The client of a request that waits may leave, or send more.
         let waits = || self.outbox.is_waiting() && self.input.len() < AHEAD_BYTES_MAX;
-        if (turn == Turn::Read || turn == Turn::Unblock && waits())
+        if (turn == NextWait::Read || turn == NextWait::Unblock && waits())
             && may_read
             && let Poll::Ready(length) = self.poll_read(context)
         {
-            return Poll::Ready(length.map(Event::Read));
+            return Poll::Ready(length.map(ConnectionEvent::Read));
         }
         if self.is_waiting {
-            return self.wire.stream().poll_write_ready(context).map_ok(|()| Event::Writable);
+            return self.wire.stream().poll_write_ready(context).map_ok(|()| ConnectionEvent::Writable);
         }
         Poll::Pending
     }
@@ -359,7 +364,7 @@ impl Connection {
     }
 
     /// Runs what was just read.
-    fn process_read(&mut self, length: usize) -> Turn {
+    fn process_read(&mut self, length: usize) -> NextWait {
         if !self.input.is_empty() {
             return self.process_buffered();
         }
@@ -370,7 +375,7 @@ impl Connection {
         turn
     }
 
-    fn process_buffered(&mut self) -> Turn {
+    fn process_buffered(&mut self) -> NextWait {
         let mut input = std::mem::take(&mut self.input);
         let (consumed, turn) = self.process(&input);
         if consumed == input.len() {
@@ -385,11 +390,11 @@ impl Connection {
     }
 
     /// Runs all whole requests of `input`; returns how many bytes they were.
-    fn process(&mut self, input: &[u8]) -> (usize, Turn) {
+    fn process(&mut self, input: &[u8]) -> (usize, NextWait) {
         let (mut consumed, gathers_until) = (0, self.gathers_until.take());
         loop {
             if self.is_blocked() {
-                return (consumed, Turn::Unblock);
+                return (consumed, NextWait::Unblock);
             }
             let before = self.outbox.unwritten_bytes();
             let advance =
@@ -407,10 +412,10 @@ impl Connection {
             }
             self.worker.send_copies();
             match advance.step {
-                Step::NeedInput { .. } => return (consumed, Turn::Read),
+                Step::NeedInput { .. } => return (consumed, NextWait::Read),
                 Step::OutputFull => {
                     if self.write().is_err() {
-                        return (consumed, Turn::Close);
+                        return (consumed, NextWait::Close);
                     }
                     // What waits behind a forwarded request cannot be written yet: later replies go into a buffer of their own.
                     self.outbox.seal();
@@ -427,17 +432,17 @@ impl Connection {
                         tokio::time::sleep(PAUSE).await;
                         nudge.nudge();
                     });
-                    return (consumed, Turn::Unblock);
+                    return (consumed, NextWait::Unblock);
                 }
                 Step::BlockedByScript => {
                     self.waits = true;
                     self.gathers_until = gathers_until.or_else(|| (consumed > 0).then(|| Instant::now() + GATHER_FOR));
-                    return (consumed, Turn::Unblock);
+                    return (consumed, NextWait::Unblock);
                 }
-                Step::Close => return (consumed, Turn::Close),
+                Step::Close => return (consumed, NextWait::Close),
                 Step::SendFile => {
                     self.sends_file = true;
-                    return (consumed, Turn::Close);
+                    return (consumed, NextWait::Close);
                 }
             }
         }
@@ -449,19 +454,19 @@ impl Connection {
             return Some(fanout);
         }
         match fanout.finish(&self.shared.core, Vec::new(), self.outbox.tail(&self.worker.spares)) {
-            Outcome::Done(holds, held) => {
+            FanoutOutcome::Done(holds, held) => {
                 if !holds.is_empty() {
                     self.outbox.hold(holds, held, &self.worker, &self.wake);
                 }
                 self.worker.send_copies();
                 None
             }
-            Outcome::Again(fanout) => Some(fanout),
-            Outcome::Wait(blocked) => {
+            FanoutOutcome::Again(fanout) => Some(fanout),
+            FanoutOutcome::Wait(blocked) => {
                 self.outbox.wait(blocked);
                 None
             }
-            Outcome::HangUp => {
+            FanoutOutcome::HangUp => {
                 self.outbox.is_cut = true;
                 None
             }

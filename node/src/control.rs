@@ -7,9 +7,9 @@ use crate::telemetry::filter;
 use crate::{process, store};
 use dcache_cluster::metadata::Command;
 use dcache_cluster::repair::{Repair, Task};
-use dcache_cluster::revival::Waiting;
-use dcache_core::control::Input;
-use dcache_core::control::{Control, Event, Output};
+use dcache_cluster::revival::LostSince;
+use dcache_core::control::ControlInput;
+use dcache_core::control::{ControlEvent, ControlMachine, ControlOutput};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
@@ -28,15 +28,15 @@ const MEND_EVERY: Duration = Duration::from_secs(1);
 const PROPOSALS_MAX: usize = 1;
 
 /// Runs until the process ends.
-pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Input>) {
-    let mut control = Control::new(cluster.metadata());
+pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<ControlInput>) {
+    let mut control = ControlMachine::new(cluster.metadata());
     let mut outputs = Vec::new();
     let mut discarded = 0;
     let mut happened = Happened::new(process::unix_ms());
     let (proposing, proposals) = (Arc::new(Semaphore::new(PROPOSALS_MAX)), Arc::new(Notify::new()));
     let told = proposals.clone();
     cluster.shared.core.replication().tell_of_proposals(Arc::new(move || told.notify_one()));
-    let repair = Arc::new(Mutex::new((Repair::default(), Waiting::default())));
+    let repair = Arc::new(Mutex::new((Repair::default(), LostSince::default())));
     let every = [SAMPLE_EVERY, REMEMBER_EVERY, MEND_EVERY];
     let [mut sample, mut remember, mut mending] = every.map(|every| {
         let mut timer = tokio::time::interval(every);
@@ -84,13 +84,13 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Inpu
     }
 }
 
-fn perform(cluster: &Arc<Cluster>, output: Output) {
+fn perform(cluster: &Arc<Cluster>, output: ControlOutput) {
     match output {
-        Output::Publish { metadata, leader } => {
+        ControlOutput::Publish { metadata, leader } => {
             cluster.shared.core.publish(metadata.clone(), leader);
             cluster.acts_on(metadata);
         }
-        Output::Report(event) => report(event),
+        ControlOutput::Report(event) => report(event),
     }
 }
 
@@ -113,20 +113,20 @@ fn propose_changes(cluster: &Arc<Cluster>, proposing: &Arc<Semaphore>, proposals
     });
 }
 
-fn report(event: Event) {
+fn report(event: ControlEvent) {
     match event {
-        Event::Leader { name: Some(name) } => tracing::info!(leader = name, "metadata leader"),
-        Event::Leader { name: None } => tracing::warn!("no metadata leader is known"),
+        ControlEvent::Leader { name: Some(name) } => tracing::info!(leader = name, "metadata leader"),
+        ControlEvent::Leader { name: None } => tracing::warn!("no metadata leader is known"),
     }
 }
 
 /// On the leader: mends what is to be mended, one round at a time.
-async fn mend(cluster: Arc<Cluster>, repair: Arc<Mutex<(Repair, Waiting)>>) {
+async fn mend(cluster: Arc<Cluster>, repair: Arc<Mutex<(Repair, LostSince)>>) {
     let Ok(mut leading) = repair.try_lock() else { return };
     let (repair, waiting) = &mut *leading;
     let Some(log) = cluster.log() else { return };
     let Some(members) = log.members().filter(|_| log.leadership().borrow().is_me) else {
-        *waiting = Waiting::default();
+        *waiting = LostSince::default();
         return repair.follow();
     };
     store::decide(&cluster, &log, waiting).await;

@@ -11,7 +11,7 @@ use crate::sockets;
 use crate::wire::Wire;
 use crate::worker::Worker;
 use dcache_cluster::failover::Member;
-use dcache_core::replication::queue::{Queue, empty};
+use dcache_core::replication::queue::{CopyQueue, empty};
 use dcache_protocol::peer::{CopiesHello, LinkKind};
 use dcache_protocol::{Incarnation, NodeId};
 use parking_lot::{Mutex, RwLock};
@@ -36,7 +36,7 @@ const RETRY_EVERY: Duration = Duration::from_millis(50);
 pub struct CopyLinks(RwLock<BTreeMap<NodeId, Arc<CopyLink>>>);
 
 struct CopyLink {
-    queue: Arc<Queue>,
+    queue: Arc<CopyQueue>,
     carrier: Mutex<Carrier>,
     /// The socket did not take all, or broke.
     is_full: Notify,
@@ -53,7 +53,7 @@ struct Carrier {
 }
 
 impl CopyLinks {
-    fn of(&self, node: NodeId, queue: &Arc<Queue>) -> Arc<CopyLink> {
+    fn of(&self, node: NodeId, queue: &Arc<CopyQueue>) -> Arc<CopyLink> {
         if let Some(link) = self.0.read().get(&node) {
             return link.clone();
         }
@@ -174,8 +174,8 @@ async fn carry(node: NodeId, worker: Rc<Worker>) {
     while shared.core.view().node(node).is_some() {
         match carry_once(node, &link, &worker).await {
             // Copies go by the old stream until the new one is there.
-            Ok(Ended::Outdated) => continue,
-            Ok(Ended::Gone) => {}
+            Ok(StreamEnd::Outdated) => continue,
+            Ok(StreamEnd::Gone) => {}
             Err(error) => tracing::debug!(peer = %node, "link for copies: {error}"),
         }
         link.disconnect();
@@ -184,14 +184,14 @@ async fn carry(node: NodeId, worker: Rc<Worker>) {
 }
 
 /// Why a stream is carried no more.
-enum Ended {
+enum StreamEnd {
     /// Its node is gone, or is another process now.
     Gone,
     /// It is plain, and links are encrypted by now.
     Outdated,
 }
 
-async fn carry_once(node: NodeId, link: &CopyLink, worker: &Worker) -> io::Result<Ended> {
+async fn carry_once(node: NodeId, link: &CopyLink, worker: &Worker) -> io::Result<StreamEnd> {
     let shared = &worker.shared;
     let address = shared.book.peers_door(node).ok_or_else(|| io::Error::other("no address is known"))?;
     let me = shared.core.config().member();
@@ -208,10 +208,10 @@ async fn carry_once(node: NodeId, link: &CopyLink, worker: &Worker) -> io::Resul
             () = worker.pulse.next() => {
                 // The node started again, maybe elsewhere: what listens where it was may be another one, which would end nothing.
                 if process().is_some_and(|now| known != Some(now)) {
-                    return Ok(Ended::Gone);
+                    return Ok(StreamEnd::Gone);
                 }
                 if opened.is_outdated() {
-                    return Ok(Ended::Outdated);
+                    return Ok(StreamEnd::Outdated);
                 }
             }
             ready = link.ready(number, interest) => {
@@ -222,7 +222,7 @@ async fn carry_once(node: NodeId, link: &CopyLink, worker: &Worker) -> io::Resul
                 }
                 // The other side sends nothing here; it can only end the stream.
                 match link.with(number, |wire| wire.try_read(&mut nothing)) {
-                    Ok(0) => return Ok(Ended::Gone),
+                    Ok(0) => return Ok(StreamEnd::Gone),
                     Ok(_) => return Err(io::Error::from(io::ErrorKind::InvalidData)),
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                     Err(error) => return Err(error),

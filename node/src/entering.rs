@@ -16,7 +16,7 @@ use crate::config::ConfigError;
 use crate::dial;
 use crate::peer::{Answer, CONTROL_FRAME_BYTES_MAX, Call, read_frame, write_frame};
 use crate::tls::authority::ClusterKey;
-use crate::tls::token::{Token, hash_of};
+use crate::tls::token::{JoinSecret, hash_of};
 use crate::tls::trust::newcomer;
 use dcache_cluster::metadata::authority::Authority;
 use dcache_cluster::metadata::join_tokens::JoinTokenChange;
@@ -66,7 +66,7 @@ enum Failed {
 }
 
 /// Asks the given doors until one answers. The error is for whoever started the node: the cluster does not let it in.
-pub fn enter(doors: &[String], token: &Token, node: NodeId) -> Result<Admission, ConfigError> {
+pub fn enter(doors: &[String], token: &JoinSecret, node: NodeId) -> Result<Admission, ConfigError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| ConfigError::failed("cannot ask the cluster").why(error.to_string()))?;
     let config = newcomer(&token.fingerprint).map_err(|error| ConfigError::failed(error.to_string()))?;
@@ -90,7 +90,7 @@ pub fn enter(doors: &[String], token: &Token, node: NodeId) -> Result<Admission,
     })
 }
 
-async fn ask(door: &str, config: &Arc<ClientConfig>, token: &Token, node: NodeId) -> Result<Admission, Failed> {
+async fn ask(door: &str, config: &Arc<ClientConfig>, token: &JoinSecret, node: NodeId) -> Result<Admission, Failed> {
     let later = |error: io::Error| Failed::NotYet(error.to_string());
     let stream = dial::connect(door).await.map_err(later)?;
     let nameless = stream.peer_addr().map_err(later)?.ip().into();
@@ -152,7 +152,7 @@ impl Cluster {
                 hints: vec!["encrypt them: dcache cluster secure".into()],
             });
         };
-        let token = Token::new(&authority.root);
+        let token = JoinSecret::new(&authority.root);
         let expires_unix_ms = crate::process::unix_ms() + lasts.as_millis() as u64;
         let change = JoinTokenChange::Create { hash: hash_of(&token.secret), expires_unix_ms, uses };
         match self.propose(Command::ChangeTokens { change }).await? {

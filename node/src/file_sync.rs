@@ -14,7 +14,7 @@ use crate::worker::Worker;
 use dcache_core::View;
 use dcache_protocol::NodeId;
 use dcache_protocol::namespace::DATABASES;
-use dcache_protocol::rdb::export::{Ask, Export};
+use dcache_protocol::rdb::export::{Export, RequestBatch};
 use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::value::{Value, encode_request, parse_value};
 use dcache_protocol::slot::SlotRange;
@@ -76,7 +76,7 @@ fn owners(view: &View) -> Vec<(NodeId, Vec<SlotRange>)> {
     view.nodes().iter().filter(|node| !node.slots.is_empty()).map(|node| (node.id, node.slots.clone())).collect()
 }
 
-async fn ask_all(worker: &Rc<Worker>, ask: &Ask) -> Vec<Value> {
+async fn ask_all(worker: &Rc<Worker>, ask: &RequestBatch) -> Vec<Value> {
     let mut replies = Vec::with_capacity(ask.requests.len());
     for requests in ask.requests.chunks(REQUESTS_A_TURN) {
         replies.extend(join_all(requests.iter().map(|request| ask_one(worker, ask.database, request))).await);

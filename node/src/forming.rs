@@ -6,13 +6,13 @@
 
 use crate::cluster::{Cluster, internal, unavailable};
 use crate::dial;
-use crate::identity::{Membership, random_u64};
+use crate::identity::{KnownMembership, random_u64};
 use crate::peer::{Answer, Call, PeerIdentity};
 use dcache_cluster::failover::Configuration;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_cluster::placement::{self, Assignment, Candidate};
 use dcache_cluster::repair::voters_of;
-use dcache_core::control::Input;
+use dcache_core::control::ControlInput;
 use dcache_protocol::control::{ApiError, ClusterSpec, ErrorCode, InitOutcome, InitRequest, InitResult, InitShare};
 use dcache_protocol::namespace::{COPIES_MAX, is_name};
 use dcache_protocol::{Addresses, NodeId, NodeRecord, NodeState, SLOTS, Share, VERSION};
@@ -160,7 +160,7 @@ impl Cluster {
         }
         {
             let mut identity = self.identity.lock();
-            identity.state.cluster = Some(Membership { cluster_id, cluster_name });
+            identity.state.cluster = Some(KnownMembership { cluster_id, cluster_name });
             identity.state.known = known.clone();
             identity.save().map_err(|e| internal(format!("cannot write node.json: {e}")))?;
         }
@@ -168,7 +168,7 @@ impl Cluster {
             self.shared.book.learn(*id, addresses);
         }
         // The control loop ends only with the process.
-        let _ = self.inputs.send(Input::Committed(Arc::new(Metadata { cluster_id: None, ..Metadata::empty() })));
+        let _ = self.inputs.send(ControlInput::Committed(Arc::new(Metadata { cluster_id: None, ..Metadata::empty() })));
         self.open_log().await
     }
 
@@ -243,8 +243,8 @@ impl Cluster {
         let mut result = Err("only this node itself answers there".into());
         for address in addresses {
             match self.try_join(&address.to_string()).await {
-                Ok(Asked::Myself) => {}
-                Ok(Asked::Other) => result = Ok(()),
+                Ok(Contact::Myself) => {}
+                Ok(Contact::Other) => result = Ok(()),
                 Err(why) if result.is_err() => result = Err(why),
                 Err(_) => {}
             }
@@ -252,10 +252,10 @@ impl Cluster {
         result
     }
 
-    async fn try_join(self: &Arc<Cluster>, door: &str) -> Result<Asked, String> {
+    async fn try_join(self: &Arc<Cluster>, door: &str) -> Result<Contact, String> {
         let identity = self.identify_at(door).await?;
         if identity.node.id == self.shared.id {
-            return Ok(Asked::Myself);
+            return Ok(Contact::Myself);
         }
         let mine = self.identity.lock().state.cluster.clone();
         if let Some(mine) = mine {
@@ -267,7 +267,7 @@ impl Cluster {
                 self.shared.book.learn(*id, addresses);
             }
             self.shared.book.meet(identity.node.id, &identity.node.addresses);
-            return Ok(Asked::Other);
+            return Ok(Contact::Other);
         }
         if !identity.formed {
             return Err(format!("{} at {door} is in no cluster yet; run: dcache cluster init", identity.node.name));
@@ -278,7 +278,7 @@ impl Cluster {
             match self.peers.call(&ask, &Call::Join { node: node.clone() }, ADOPT_DEADLINE).await {
                 Ok(Answer::Joined { cluster_id, cluster_name, known }) => {
                     let adopted = self.adopt(cluster_id, cluster_name, known, false).await;
-                    return adopted.map(|()| Asked::Other).map_err(|error| error.message);
+                    return adopted.map(|()| Contact::Other).map_err(|error| error.message);
                 }
                 Ok(Answer::NotLeader { leader: Some(leader) }) => {
                     let addresses = identity.known.get(&leader).ok_or("the leader's address is unknown")?;
@@ -316,7 +316,7 @@ impl Cluster {
 }
 
 /// Who answered at a door.
-enum Asked {
+enum Contact {
     Myself,
     Other,
 }

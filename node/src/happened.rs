@@ -3,7 +3,7 @@
 //! Events that are counted, as copies that come in sync one after the other, are told when no more of them come. What happened before this
 //! process began is in the logs of its time.
 
-use dcache_cluster::events::{Events, JOINED_WITHIN_MS, is_counted};
+use dcache_cluster::events::{EventLog, JOINED_WITHIN_MS, is_counted};
 use dcache_protocol::NodeId;
 use dcache_protocol::control::{ClusterEvent, Severity};
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ impl Happened {
     }
 
     /// What is to be told now.
-    pub fn news<'e>(&mut self, cluster: Option<NodeId>, events: &'e Events, unix_ms: u64) -> Vec<&'e ClusterEvent> {
+    pub fn news<'e>(&mut self, cluster: Option<NodeId>, events: &'e EventLog, unix_ms: u64) -> Vec<&'e ClusterEvent> {
         if self.cluster != cluster {
             *self = Happened { cluster, ..Happened::new(self.began_unix_ms) };
         }
@@ -71,13 +71,13 @@ mod tests {
 
     #[test]
     fn events_are_told_once_and_those_that_are_counted_with_their_sum() {
-        let mut events = Events::default();
+        let mut events = EventLog::default();
         let in_sync = |count| NewEvent { count, ..NewEvent::of_node(EventKind::CopiesInSync, "n1") };
         events.record(1000, NewEvent::of_node(EventKind::NodeJoined, "n1"));
         events.record(99_000, in_sync(3));
         events.record(99_100, NewEvent::of_node(EventKind::NodeDown, "n2"));
         let mut happened = Happened::new(90_000);
-        let mut told = |events: &Events, unix_ms| {
+        let mut told = |events: &EventLog, unix_ms| {
             let news = happened.news(Some(NodeId(1)), events, unix_ms);
             news.iter().map(|event| (event.kind, event.count)).collect::<Vec<_>>()
         };

@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::peer::{Answer, Call, Peers};
 use crate::turns::Thread;
 use crate::{process, timers};
-use dcache_core::control::heartbeat::{Heartbeats, Input, LeadingTerm, Output};
+use dcache_core::control::heartbeat::{HeartbeatOutput, Heartbeats, Input, LeadingTerm};
 use dcache_protocol::{Epoch, NodeId, NodeRecord};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -68,16 +68,16 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
         machine.step(process::monotonic(), input, &mut outputs);
         for output in outputs.drain(..) {
             match output {
-                Output::Answer { ask, lease } => {
+                HeartbeatOutput::Answer { ask, lease } => {
                     if let Some(answer) = asked.borrow_mut().remove(&ask) {
                         // Who asked may be gone; it asks again.
                         let _ = answer.send(lease);
                     }
                 }
-                Output::Lease { until } => cluster.shared.core.renew_lease(until),
-                Output::Send { to } => drop(tokio::spawn(send(cluster.clone(), peers.clone(), to))),
-                Output::Confirm { round } => drop(tokio::spawn(confirm(cluster.clone(), round))),
-                Output::Propose(command) => {
+                HeartbeatOutput::Lease { until } => cluster.shared.core.renew_lease(until),
+                HeartbeatOutput::Send { to } => drop(tokio::spawn(send(cluster.clone(), peers.clone(), to))),
+                HeartbeatOutput::Confirm { round } => drop(tokio::spawn(confirm(cluster.clone(), round))),
+                HeartbeatOutput::Propose(command) => {
                     let cluster = cluster.clone();
                     tokio::spawn(async move {
                         // Never through another leader: what this one judged is not for another to say, who granted leases since.

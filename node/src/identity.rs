@@ -35,7 +35,7 @@ pub struct IdentityFile {
     pub id: NodeId,
     /// Cluster this node was taken into; none: standalone.
     #[serde(default)]
-    pub cluster: Option<Membership>,
+    pub cluster: Option<KnownMembership>,
     /// What a standalone node acts on, kept over restarts.
     #[serde(default)]
     pub standalone: Option<Metadata>,
@@ -59,7 +59,7 @@ pub struct IdentityFile {
 /// What a member knows without its log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Membership {
+pub struct KnownMembership {
     pub cluster_id: NodeId,
     pub cluster_name: String,
 }

@@ -79,7 +79,7 @@ mod yaml;
 pub use dcache_core::command as commands;
 
 pub use config::{CheckReport, Config, ConfigError, StartOptions, TlsOptions, check, distance, folder};
-pub use http::{Route, control_routes};
+pub use http::{HttpRoute, control_routes};
 pub use sockets::holder_of;
 pub use store::KeySource;
 pub use store::snapshot;
@@ -91,7 +91,7 @@ use audit::Audit;
 use cluster::{Cluster, Parted};
 use copies::CopyLinks;
 use dcache_cluster::metadata::users::find;
-use dcache_core::control::Input;
+use dcache_core::control::ControlInput;
 use dcache_core::{Clock, Door};
 use dcache_protocol::control::API_VERSION;
 use dcache_protocol::peer::LinkKind;
@@ -102,17 +102,17 @@ use dcache_protocol::{Addresses, LEVEL, NodeId, NodeRecord, VERSION};
 use entering::Admission;
 use futures_util::future::join_all;
 use identity::Identity;
-use shared::{AddressBook, Buffers, Connections, CutCounters, Shared, Stop};
+use shared::{AddressBook, Buffers, Connections, CutCounters, Shared, StopPhase};
 use std::io::IsTerminal;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use store::Store;
-use tls::Tls;
+use tls::DoorTls;
 use tls::arrival::Entrance;
 use tls::links::LinkTls;
-use tls::token::Token;
+use tls::token::JoinSecret;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use turns::{Thread, Turns};
@@ -137,17 +137,17 @@ pub enum StartError {
 
 /// How a node ended in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum NodeEnd {
     Stopped,
     /// It was asked to start again, which the caller has to see to.
     Restarts,
 }
 
 /// Starts a node and runs it until a signal ends it.
-pub fn run(options: StartOptions) -> Result<Ended, StartError> {
+pub fn run(options: StartOptions) -> Result<NodeEnd, StartError> {
     let begun = Instant::now();
     let config = Config::load(&options)?;
-    let tls = config.tls.clone().map(Tls::open).transpose()?.map(Arc::new);
+    let tls = config.tls.clone().map(DoorTls::open).transpose()?.map(Arc::new);
     process::monotonic();
     process::decline_huge_pages();
     process::keep_files_private();
@@ -179,7 +179,7 @@ fn newcomer(config: &Config) -> Result<Option<(NodeId, Admission)>, StartError> 
         Some(state) => state.id,
         None => NodeId(identity::random_u64().map_err(|error| StartError::Failed(error.into()))?),
     };
-    let token = Token::from_file(path.clone())?;
+    let token = JoinSecret::from_file(path.clone())?;
     let admission = entering::enter(&config.join, &token, node).map_err(StartError::Refused)?;
     Ok(Some((node, admission)))
 }
@@ -223,13 +223,13 @@ impl Doors {
 
 fn serve(
     config: Config,
-    tls: Option<Arc<Tls>>,
+    tls: Option<Arc<DoorTls>>,
     links: LinkTls,
     doors: Doors,
     identity: Identity,
     admin_token: AdminToken,
     begun: Instant,
-) -> anyhow::Result<Ended> {
+) -> anyhow::Result<NodeEnd> {
     let me = NodeRecord {
         zone: config.zone.clone(),
         weight: config.weight,
@@ -238,7 +238,7 @@ fn serve(
         ..NodeRecord::new(identity.state.id, identity.incarnation, &config.name)
     };
     let mut metadata = identity.first_metadata(&me, !config.join.is_empty());
-    let (stop, stopping) = watch::channel(Stop::No);
+    let (stop, stopping) = watch::channel(StopPhase::No);
     let files = process::raise_open_files();
     let clients_max = files.saturating_sub(FILES_RESERVED).clamp(16, CLIENTS_MAX) as usize;
     let core = Arc::new(dcache_core::Node::new(
@@ -283,19 +283,19 @@ fn serve(
         is_insecure: config.insecure,
         admin_token,
         audit: Arc::new(audit),
-        requests: requests::Requests::new(),
+        requests: requests::ApiRequests::new(),
         spans: config.otlp.is_some().then(Arc::default),
     });
     audit::listen(&shared);
     if config.insecure {
-        shared.audit.tell(audit::Event { event: "insecure".into(), result: "ok", ..audit::Event::default() });
+        shared.audit.tell(audit::AuditEvent { event: "insecure".into(), result: "ok", ..audit::AuditEvent::default() });
     }
     scripts::start(&shared).context("starting the threads for scripts")?;
     shared.core.set_system_memory(limits::memory_bytes().unwrap_or(0));
     let (hands, workers) = worker::start(&shared, config.workers, clients_max).context("starting the workers")?;
     let runtime = timers::Runtime::new;
     let control_runtime = runtime().context("making the control runtime")?;
-    let (inputs, control_inputs) = mpsc::unbounded_channel::<Input>();
+    let (inputs, control_inputs) = mpsc::unbounded_channel::<ControlInput>();
     let heartbeat_runtime = runtime().context("making the heartbeat runtime")?;
     let (beats, heartbeat_messages) = mpsc::unbounded_channel();
     let handles = [&control_runtime, &heartbeat_runtime].map(|runtime| runtime.handle().clone());
@@ -344,7 +344,7 @@ fn serve(
             .await;
         });
     })?);
-    let export = otlp::Export::start(config.otlp, &cluster).context("starting the export to OpenTelemetry")?;
+    let export = otlp::OtlpExporter::start(config.otlp, &cluster).context("starting the export to OpenTelemetry")?;
     let watched = shared.clone();
     // As the two above it carries no clients, and ends with the process.
     let memory_thread = threads::spawn_beside("memory", move || resident::watch(&watched.core))?;
@@ -352,11 +352,11 @@ fn serve(
     let disk_thread = threads::spawn_beside("disk", move || store::run(&disk_cluster, &disk_runtime))?;
     let main_runtime = runtime().context("making the signal runtime")?;
     // Before it is said that the node is ready: from then on it may be asked to stop.
-    let signals = main_runtime.block_on(async { Signals::listen(tls) })?;
+    let signals = main_runtime.block_on(async { StopSignals::listen(tls) })?;
     let running = running.into_iter().chain(workers).collect();
     let parted = main_runtime.block_on(wait_and_stop(signals, stop, &cluster, running, config.persist_within, begun));
     cluster.remember_addresses();
-    export.into_iter().for_each(otlp::Export::finish);
+    export.into_iter().for_each(otlp::OtlpExporter::finish);
     if let Some(log) = cluster.log() {
         main_runtime.block_on(async {
             // What was agreed is on disk; a log that does not stop in time is left to the process's end.
@@ -374,14 +374,14 @@ fn serve(
     }
     if parted == Some(Parted::Restarts) {
         tracing::info!(node = me.name, "stopped, starting again");
-        return Ok(Ended::Restarts);
+        return Ok(NodeEnd::Restarts);
     }
     tracing::info!(node = me.name, "stopped, bye");
-    Ok(Ended::Stopped)
+    Ok(NodeEnd::Stopped)
 }
 
 /// Starts the thread that makes TLS handshakes and looks at the certificate's files. It ends with the process.
-fn open_entrance(tls: &Arc<Tls>, shared: &Arc<Shared>) -> anyhow::Result<Arc<Entrance>> {
+fn open_entrance(tls: &Arc<DoorTls>, shared: &Arc<Shared>) -> anyhow::Result<Arc<Entrance>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("making the runtime for TLS")?;
     let entrance = Arc::new(Entrance::new(tls.clone(), runtime.handle().clone()));
@@ -395,7 +395,7 @@ async fn control_thread(
     cluster: Arc<Cluster>,
     hands: worker::Hands,
     peers: TcpListener,
-    inputs: mpsc::UnboundedReceiver<Input>,
+    inputs: mpsc::UnboundedReceiver<ControlInput>,
     join: Vec<String>,
 ) {
     tokio::spawn(turns::keep(Thread::Control, cluster.shared.clone()));
@@ -425,20 +425,20 @@ const END_WITHIN: Duration = Duration::from_secs(10);
 
 /// By which an operator asks a node to stop, and those that mean nothing to a node but would end it if nobody listened: a closed
 /// terminal, a log rotation, a unit that was made for another server.
-struct Signals {
+struct StopSignals {
     stop: [Signal; 2],
     hangup: Signal,
     other: [Signal; 2],
     /// Whoever closes the terminal wants the node to go.
     is_on_terminal: bool,
     /// Looks at its files at SIGHUP.
-    tls: Option<Arc<Tls>>,
+    tls: Option<Arc<DoorTls>>,
 }
 
-impl Signals {
-    fn listen(tls: Option<Arc<Tls>>) -> anyhow::Result<Signals> {
+impl StopSignals {
+    fn listen(tls: Option<Arc<DoorTls>>) -> anyhow::Result<StopSignals> {
         let listen = |kind, name| signal(kind).with_context(|| format!("listening for {name}"));
-        Ok(Signals {
+        Ok(StopSignals {
             stop: [listen(SignalKind::terminate(), "SIGTERM")?, listen(SignalKind::interrupt(), "SIGINT")?],
             hangup: listen(SignalKind::hangup(), "SIGHUP")?,
             other: [listen(SignalKind::user_defined1(), "SIGUSR1")?, listen(SignalKind::user_defined2(), "SIGUSR2")?],
@@ -475,8 +475,8 @@ impl Signals {
 /// Waits for the first signal, or for what parts the node from its cluster, and stops in order; a second signal ends the process
 /// at once.
 async fn wait_and_stop(
-    mut signals: Signals,
-    stop: watch::Sender<Stop>,
+    mut signals: StopSignals,
+    stop: watch::Sender<StopPhase>,
     cluster: &Arc<Cluster>,
     threads: Vec<JoinHandle<()>>,
     persist_within: Duration,
@@ -507,7 +507,7 @@ async fn wait_and_stop(
             }
         }
     }
-    stop.send_replace(Stop::Orderly);
+    stop.send_replace(StopPhase::Orderly);
     let (last, is_removed) = (cluster.clone(), matches!(parted, Some(Parted::Removed)));
     let ended = tokio::task::spawn_blocking(move || {
         for thread in threads {

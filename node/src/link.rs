@@ -17,7 +17,7 @@ use crate::wire::Wire;
 use crate::worker::Worker;
 use dcache_core::clients::Wake;
 use dcache_core::gateway::{LINE_SHIFT, SCRIPTS};
-use dcache_core::replication::hold::{Held, Hold};
+use dcache_core::replication::hold::{HeldReplies, Hold};
 use dcache_core::script::Job;
 use dcache_core::{Fanout, ForwardError, Part, Served, Settled, Stages};
 use dcache_protocol::NodeId;
@@ -354,7 +354,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
         }
     };
     let (mut has_read, mut sent) = (false, 0);
-    let mut turn = Turn::default();
+    let mut turn = StreamRetirement::default();
     loop {
         if opened.is_outdated() && turn.may_begin() && link.unsent.borrow().is_empty() {
             turn.begin();
@@ -417,11 +417,11 @@ async fn next_look(link: &Link, timer: &mut tokio::time::Interval, worker: &Work
 
 /// When nothing is sent on a stream any more, because another one is to follow it.
 #[derive(Default)]
-struct Turn {
+struct StreamRetirement {
     begun_at: Option<Instant>,
 }
 
-impl Turn {
+impl StreamRetirement {
     fn may_begin(&self) -> bool {
         self.begun_at.is_none_or(|at| at.elapsed() >= TURN_AGAIN_AFTER)
     }
@@ -471,7 +471,7 @@ async fn answer_requests(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()>
     let mut replies: Vec<u8> = Vec::new();
     let mut held: VecDeque<HeldReply> = VecDeque::new();
     let mut jobs: VecDeque<(u64, Arc<Job>)> = VecDeque::new();
-    let mut lines = Lines::default();
+    let mut lines = RequestQueues::default();
     let settled = Arc::new(Notify::new());
     let wake: Wake = {
         let settled = settled.clone();
@@ -487,7 +487,7 @@ async fn answer_requests(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()>
             is_open
         });
         while let Some((header, request)) = lines.next() {
-            let mut watch = Watch::new(core);
+            let mut watch = RequestTimer::new(core);
             serve_one(worker, header, &request, &wake, &mut replies, &mut held, &mut jobs, &mut lines, &mut watch);
         }
         held.retain_mut(|reply| {
@@ -539,7 +539,7 @@ async fn answer_requests(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()>
                 return Ok(());
             }
             worker.shared.still_admits(peer)?;
-            let mut watch = Watch::new(core);
+            let mut watch = RequestTimer::new(core);
             input.each(|frame| {
                 let (header, request) = DataHeader::decode(frame).ok_or_else(malformed)?;
                 match lines.is_busy(header.id) {
@@ -564,15 +564,15 @@ async fn answer_requests(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()>
 }
 
 /// Times requests that run one after the other.
-struct Watch {
+struct RequestTimer {
     /// When the last one was through.
     since: Duration,
     told_from: Duration,
 }
 
-impl Watch {
-    fn new(core: &dcache_core::Node) -> Watch {
-        Watch { since: core.monotonic(), told_from: core.told_from() }
+impl RequestTimer {
+    fn new(core: &dcache_core::Node) -> RequestTimer {
+        RequestTimer { since: core.monotonic(), told_from: core.told_from() }
     }
 
     fn look(&mut self, core: &dcache_core::Node) -> Stages {
@@ -599,8 +599,8 @@ fn serve_one(
     replies: &mut Vec<u8>,
     held: &mut VecDeque<HeldReply>,
     jobs: &mut VecDeque<(u64, Arc<Job>)>,
-    lines: &mut Lines,
-    watch: &mut Watch,
+    lines: &mut RequestQueues,
+    watch: &mut RequestTimer,
 ) {
     let core = &worker.shared.core;
     let mark = open_data_reply(header.id, replies);
@@ -672,21 +672,21 @@ fn hold(
     wake: &Wake,
 ) {
     holds.iter_mut().for_each(|hold| (hold.start, hold.end) = (0, bytes.len()));
-    let waiting = Held::new(bytes, holds, core.replication(), wake);
+    let waiting = HeldReplies::new(bytes, holds, core.replication(), wake);
     held.push_back(HeldReply { id, held: waiting, stages, since: Instant::now() });
 }
 
 /// Requests that stand behind another one of their client, which a script thread has not answered yet.
 #[derive(Default)]
-struct Lines {
+struct RequestQueues {
     /// By client: requests on script threads, one at most.
     busy: HashSet<u64>,
     waiting: VecDeque<(DataHeader, Vec<u8>)>,
     waiting_bytes: usize,
 }
 
-impl Lines {
-    /// Nobody waits in a line that is not busy once [`Lines::next`] has nothing.
+impl RequestQueues {
+    /// Nobody waits in a line that is not busy once [`RequestQueues::next`] has nothing.
     fn is_busy(&self, id: u64) -> bool {
         !self.busy.is_empty() && self.busy.contains(&(id >> LINE_SHIFT))
     }
@@ -718,7 +718,7 @@ impl Lines {
 /// A reply that may not go out before what it says is committed.
 struct HeldReply {
     id: u64,
-    held: Held,
+    held: HeldReplies,
     /// Until it was held.
     stages: Stages,
     since: Instant,

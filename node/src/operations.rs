@@ -7,7 +7,7 @@ use crate::cluster::{Cluster, unavailable};
 use crate::peer::{Answer, Call};
 use crate::process;
 use crate::{secure, upgrade};
-use dcache_cluster::metadata::{ChangeRefused, Command, Metadata, Start, Step};
+use dcache_cluster::metadata::{ChangeRefused, Command, Metadata, OperationStep, Start};
 use dcache_cluster::operation::{Operations, Pressure};
 use dcache_cluster::plan::{self, Load, NodeLoad, PartitionLoad, PlanError};
 use dcache_protocol::control::{ApiError, ErrorCode, NodeReport};
@@ -246,9 +246,13 @@ impl Cluster {
     }
 
     /// `POST /v1/operations/{id}/{verb}` and `PUT /v1/operations/{id}/pace`.
-    pub async fn steer_operation(self: &Arc<Cluster>, id: &str, step: Step) -> Result<OperationStatus, ApiError> {
+    pub async fn steer_operation(
+        self: &Arc<Cluster>,
+        id: &str,
+        step: OperationStep,
+    ) -> Result<OperationStatus, ApiError> {
         let parsed: OperationId = id.parse().map_err(|_| no_such_operation(id))?;
-        if let Step::Pace(pace) = &step
+        if let OperationStep::Pace(pace) = &step
             && !(1..=Pace::MOVES_AT_ONCE_MAX).contains(&pace.moves_at_once)
         {
             return Err(invalid(format!("moves at once: 1 to {}", Pace::MOVES_AT_ONCE_MAX)));

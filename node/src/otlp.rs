@@ -16,7 +16,7 @@ use crate::config::OtlpEndpoint;
 use crate::http::metrics;
 use crate::threads;
 use anyhow::Context as _;
-use messages::RequestSpan;
+use messages::QueuedSpan;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use prost::Message;
 use reqwest::header::{CONTENT_TYPE, HeaderMap};
@@ -51,14 +51,14 @@ pub struct SpanCounts {
 }
 
 /// Sends until it is told to finish.
-pub struct Export {
+pub struct OtlpExporter {
     end: watch::Sender<bool>,
     ended: Receiver<()>,
 }
 
-impl Export {
+impl OtlpExporter {
     /// Starts the thread that sends, if there is somebody to send to.
-    pub fn start(endpoint: Option<OtlpEndpoint>, cluster: &Arc<Cluster>) -> anyhow::Result<Option<Export>> {
+    pub fn start(endpoint: Option<OtlpEndpoint>, cluster: &Arc<Cluster>) -> anyhow::Result<Option<OtlpExporter>> {
         let Some(endpoint) = endpoint else { return Ok(None) };
         let counts = cluster.shared.spans.clone().unwrap_or_default();
         let (queue, spans) = sync_channel(QUEUED_MAX);
@@ -70,8 +70,8 @@ impl Export {
             spans,
             batch: Vec::new(),
             counts: counts.clone(),
-            traces_to: Destination::new("spans", endpoint.traces),
-            metrics_to: Destination::new("metrics", endpoint.metrics),
+            traces_to: OtlpDestination::new("spans", endpoint.traces),
+            metrics_to: OtlpDestination::new("metrics", endpoint.metrics),
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.context("making the runtime for OpenTelemetry")?;
@@ -81,7 +81,7 @@ impl Export {
             let _ = say_ended.send(());
         })?;
         listen(cluster, queue, counts);
-        Ok(Some(Export { end, ended }))
+        Ok(Some(OtlpExporter { end, ended }))
     }
 
     /// Sends what is still there.
@@ -92,9 +92,9 @@ impl Export {
 }
 
 /// Puts spans into the queue.
-fn listen(cluster: &Cluster, queue: SyncSender<RequestSpan>, counts: Arc<SpanCounts>) {
+fn listen(cluster: &Cluster, queue: SyncSender<QueuedSpan>, counts: Arc<SpanCounts>) {
     cluster.shared.core.on_span(move |span| {
-        let span = RequestSpan {
+        let span = QueuedSpan {
             parent: span.parent,
             command: span.command,
             database: span.database,
@@ -130,12 +130,12 @@ fn client(endpoint: &OtlpEndpoint) -> anyhow::Result<reqwest::Client> {
 struct Exporter {
     http: reqwest::Client,
     cluster: Arc<Cluster>,
-    spans: Receiver<RequestSpan>,
+    spans: Receiver<QueuedSpan>,
     /// Out of the queue, and not taken by the collector yet.
-    batch: Vec<RequestSpan>,
+    batch: Vec<QueuedSpan>,
     counts: Arc<SpanCounts>,
-    traces_to: Destination,
-    metrics_to: Destination,
+    traces_to: OtlpDestination,
+    metrics_to: OtlpDestination,
 }
 
 impl Exporter {
@@ -171,8 +171,8 @@ impl Exporter {
             let message = messages::spans(&self.cluster, &self.batch);
             let refused = match self.traces_to.send(&self.http, message.encode_to_vec()).await {
                 Ok(answer) => answer.min(self.batch.len() as u64),
-                Err(Failure::Later) => return,
-                Err(Failure::Refused) => self.batch.len() as u64,
+                Err(SendFailure::Later) => return,
+                Err(SendFailure::Refused) => self.batch.len() as u64,
             };
             self.counts.sent.fetch_add(self.batch.len() as u64 - refused, Relaxed);
             self.counts.dropped.fetch_add(refused, Relaxed);
@@ -182,26 +182,26 @@ impl Exporter {
 }
 
 /// Where one kind of data goes, and whether it arrives there.
-struct Destination {
+struct OtlpDestination {
     what: &'static str,
     url: Url,
     has_failed: bool,
 }
 
-enum Failure {
+enum SendFailure {
     /// The same may be taken another time.
     Later,
     Refused,
 }
 
-impl Destination {
-    fn new(what: &'static str, url: Url) -> Destination {
-        Destination { what, url, has_failed: false }
+impl OtlpDestination {
+    fn new(what: &'static str, url: Url) -> OtlpDestination {
+        OtlpDestination { what, url, has_failed: false }
     }
 
     /// Posts a message. Answers how many spans of it the collector refused. The log has one line when it begins to fail, and one when that
     /// is over.
-    async fn send(&mut self, http: &reqwest::Client, message: Vec<u8>) -> Result<u64, Failure> {
+    async fn send(&mut self, http: &reqwest::Client, message: Vec<u8>) -> Result<u64, SendFailure> {
         let (what, url) = (self.what, self.url.as_str());
         let failed = match post(http, &self.url, message).await {
             Ok(refused) => {
@@ -220,17 +220,17 @@ impl Destination {
     }
 }
 
-async fn post(http: &reqwest::Client, url: &Url, message: Vec<u8>) -> Result<u64, (String, Failure)> {
+async fn post(http: &reqwest::Client, url: &Url, message: Vec<u8>) -> Result<u64, (String, SendFailure)> {
     let headers = HeaderMap::from_iter([(CONTENT_TYPE, "application/x-protobuf".parse().expect("a valid header"))]);
     let request = http.post(url.clone()).headers(headers).body(message);
-    let mut response = request.send().await.map_err(|error| (root(&error), Failure::Later))?;
+    let mut response = request.send().await.map_err(|error| (root(&error), SendFailure::Later))?;
     match response.status() {
         StatusCode::OK => {}
         status @ (StatusCode::TOO_MANY_REQUESTS
         | StatusCode::BAD_GATEWAY
         | StatusCode::SERVICE_UNAVAILABLE
-        | StatusCode::GATEWAY_TIMEOUT) => return Err((format!("it answers {status}"), Failure::Later)),
-        status => return Err((format!("it answers {status}"), Failure::Refused)),
+        | StatusCode::GATEWAY_TIMEOUT) => return Err((format!("it answers {status}"), SendFailure::Later)),
+        status => return Err((format!("it answers {status}"), SendFailure::Refused)),
     }
     let mut answer = Vec::new();
     while let Ok(Some(bytes)) = response.chunk().await {

@@ -5,8 +5,8 @@ use crate::link::OpenFanout;
 use crate::nudge::Nudge;
 use crate::worker::Worker;
 use dcache_core::clients::Wake;
-use dcache_core::replication::hold::{Held, Hold};
-use dcache_core::{Blocked, HeldRequest, Node, Outcome, Waited};
+use dcache_core::replication::hold::{HeldReplies, Hold};
+use dcache_core::{Blocked, FanoutOutcome, HeldRequest, Node, Waited};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -63,7 +63,7 @@ impl Spares {
 
 /// Replies in the order of their requests: encoded bytes, and places held for forwarded requests.
 pub struct Outbox {
-    queue: VecDeque<Entry>,
+    queue: VecDeque<OutboxEntry>,
     /// Bytes of the front entry that are written already.
     front_written: usize,
     /// Bytes of all entries but the last.
@@ -86,21 +86,21 @@ impl Default for Outbox {
     }
 }
 
-enum Entry {
+enum OutboxEntry {
     Bytes(Vec<u8>),
     Open(Rc<RefCell<OpenFanout>>),
     /// Replies that may not go out yet, and since when.
-    Held(Held, Instant),
+    Held(HeldReplies, Instant),
     /// The client waits for keys.
     Waiting(Blocked),
 }
 
-impl Entry {
+impl OutboxEntry {
     fn len(&self) -> usize {
         match self {
-            Entry::Bytes(bytes) => bytes.len(),
-            Entry::Held(held, _) => held.bytes.len(),
-            Entry::Open(_) | Entry::Waiting(_) => 0,
+            OutboxEntry::Bytes(bytes) => bytes.len(),
+            OutboxEntry::Held(held, _) => held.bytes.len(),
+            OutboxEntry::Open(_) | OutboxEntry::Waiting(_) => 0,
         }
     }
 }
@@ -112,36 +112,36 @@ impl Outbox {
 
     /// Where the next local reply goes.
     pub fn tail(&mut self, spares: &Spares) -> &mut Vec<u8> {
-        if !matches!(self.queue.back(), Some(Entry::Bytes(_))) {
-            self.push_entry(Entry::Bytes(spares.take()));
+        if !matches!(self.queue.back(), Some(OutboxEntry::Bytes(_))) {
+            self.push_entry(OutboxEntry::Bytes(spares.take()));
         }
         match self.queue.back_mut() {
-            Some(Entry::Bytes(bytes)) => bytes,
+            Some(OutboxEntry::Bytes(bytes)) => bytes,
             _ => unreachable!("bytes were pushed just now"),
         }
     }
 
     /// The replies in the last buffer wait for what `holds` says.
     pub fn hold(&mut self, holds: Vec<Hold>, requests: Vec<HeldRequest>, worker: &Worker, wake: &Wake) {
-        let Some(Entry::Bytes(bytes)) = self.queue.back_mut() else { return };
-        let held = Held::new(std::mem::take(bytes), holds, worker.shared.core.replication(), wake).of(requests);
+        let Some(OutboxEntry::Bytes(bytes)) = self.queue.back_mut() else { return };
+        let held = HeldReplies::new(std::mem::take(bytes), holds, worker.shared.core.replication(), wake).of(requests);
         self.open += 1;
         if let Some(last) = self.queue.back_mut() {
-            *last = Entry::Held(held, Instant::now());
+            *last = OutboxEntry::Held(held, Instant::now());
         }
     }
 
     /// When replies that are not confirmed by then are said not to be.
     pub fn unconfirmed_until(&self) -> Option<Instant> {
         self.queue.iter().find_map(|entry| match entry {
-            Entry::Held(_, since) => Some(*since + CONFIRM_WITHIN),
+            OutboxEntry::Held(_, since) => Some(*since + CONFIRM_WITHIN),
             _ => None,
         })
     }
 
     pub fn give_up_unconfirmed(&mut self) {
         for entry in &mut self.queue {
-            if let Entry::Held(held, since) = entry
+            if let OutboxEntry::Held(held, since) = entry
                 && since.elapsed() >= CONFIRM_WITHIN
             {
                 let before = held.bytes.len();
@@ -156,36 +156,36 @@ impl Outbox {
     /// Later local replies go into a new buffer.
     pub fn seal(&mut self) {
         if self.queue.back().is_some_and(|entry| entry.len() > 0) {
-            self.push_entry(Entry::Bytes(Vec::new()));
+            self.push_entry(OutboxEntry::Bytes(Vec::new()));
         }
     }
 
     pub fn push(&mut self, fanout: Rc<RefCell<OpenFanout>>) {
         self.open += 1;
         self.forwarded += 1;
-        self.push_entry(Entry::Open(fanout));
+        self.push_entry(OutboxEntry::Open(fanout));
     }
 
     pub fn wait(&mut self, blocked: Blocked) {
         self.open += 1;
-        self.push_entry(Entry::Waiting(blocked));
+        self.push_entry(OutboxEntry::Waiting(blocked));
     }
 
     /// The client waits for keys; nothing stands behind that.
     pub fn is_waiting(&self) -> bool {
-        matches!(self.queue.back(), Some(Entry::Waiting(_)))
+        matches!(self.queue.back(), Some(OutboxEntry::Waiting(_)))
     }
 
     /// When it is to be looked at what it waits for, if nobody says so before.
     pub fn waits_until(&self, core: &Node) -> Option<Instant> {
-        let Some(Entry::Waiting(blocked)) = self.queue.back() else { return None };
+        let Some(OutboxEntry::Waiting(blocked)) = self.queue.back() else { return None };
         let left = blocked.deadline()?.saturating_sub(core.monotonic());
         Instant::now().checked_add(left)
     }
 
     pub fn put_before_last(&mut self, bytes: Vec<u8>) {
         self.sealed_bytes += bytes.len();
-        self.queue.insert(self.queue.len().saturating_sub(1), Entry::Bytes(bytes));
+        self.queue.insert(self.queue.len().saturating_sub(1), OutboxEntry::Bytes(bytes));
     }
 
     /// The node stops: nobody waits any more.
@@ -193,12 +193,12 @@ impl Outbox {
         if self.is_waiting() {
             self.queue.pop_back();
             self.open -= 1;
-            self.sealed_bytes -= self.queue.back().map_or(0, Entry::len);
+            self.sealed_bytes -= self.queue.back().map_or(0, OutboxEntry::len);
         }
     }
 
-    fn push_entry(&mut self, entry: Entry) {
-        self.sealed_bytes += self.queue.back().map_or(0, Entry::len);
+    fn push_entry(&mut self, entry: OutboxEntry) {
+        self.sealed_bytes += self.queue.back().map_or(0, OutboxEntry::len);
         self.queue.push_back(entry);
     }
 
@@ -225,8 +225,8 @@ impl Outbox {
     /// Nothing stands behind the last reply before that is there.
     pub fn is_barred(&self) -> bool {
         match self.queue.back() {
-            Some(Entry::Open(fanout)) => fanout.borrow().is_barrier(),
-            Some(Entry::Waiting(_)) => true,
+            Some(OutboxEntry::Open(fanout)) => fanout.borrow().is_barrier(),
+            Some(OutboxEntry::Waiting(_)) => true,
             _ => false,
         }
     }
@@ -238,8 +238,8 @@ impl Outbox {
         while index < self.queue.len() {
             let is_last = index + 1 == self.queue.len();
             match &mut self.queue[index] {
-                Entry::Bytes(_) => index += 1,
-                Entry::Held(held, _) => {
+                OutboxEntry::Bytes(_) => index += 1,
+                OutboxEntry::Held(held, _) => {
                     let before = held.bytes.len();
                     let is_settled = held.settle(replication);
                     let bytes = std::mem::take(&mut held.bytes);
@@ -252,9 +252,9 @@ impl Outbox {
                     }
                     worker.shared.core.answered(held.take_requests());
                     self.open -= 1;
-                    self.queue[index] = Entry::Bytes(bytes);
+                    self.queue[index] = OutboxEntry::Bytes(bytes);
                 }
-                Entry::Open(open) => {
+                OutboxEntry::Open(open) => {
                     if !open.borrow().is_answered() {
                         return;
                     }
@@ -262,13 +262,13 @@ impl Outbox {
                     let (fanout, replies, nudge) = open.borrow_mut().take();
                     let mut bytes = std::mem::take(&mut self.reply);
                     match fanout.finish(&worker.shared.core, replies, &mut bytes) {
-                        Outcome::Done(holds, _) if holds.is_empty() && self.may_join(index, &bytes) => {
+                        FanoutOutcome::Done(holds, _) if holds.is_empty() && self.may_join(index, &bytes) => {
                             self.forwarded -= 1;
                             self.note_forwarded(came);
                             self.join(index, bytes);
                             worker.send_copies();
                         }
-                        Outcome::Done(holds, held) => {
+                        FanoutOutcome::Done(holds, held) => {
                             self.forwarded -= 1;
                             self.note_forwarded(came);
                             if !is_last {
@@ -276,41 +276,41 @@ impl Outbox {
                             }
                             self.answer(index, bytes, (holds, held), worker, wake);
                         }
-                        Outcome::Again(fanout) => {
+                        FanoutOutcome::Again(fanout) => {
                             let is_script = fanout.job().is_some();
-                            self.queue[index] = Entry::Open(worker.links.send(fanout, nudge, wake, worker));
+                            self.queue[index] = OutboxEntry::Open(worker.links.send(fanout, nudge, wake, worker));
                             // It may have run already.
                             if !is_script {
                                 return;
                             }
                         }
                         // Its turn may have come already.
-                        Outcome::Wait(blocked) => {
+                        FanoutOutcome::Wait(blocked) => {
                             self.forwarded -= 1;
-                            self.queue[index] = Entry::Waiting(blocked);
+                            self.queue[index] = OutboxEntry::Waiting(blocked);
                         }
-                        Outcome::HangUp => {
+                        FanoutOutcome::HangUp => {
                             self.is_cut = true;
                             self.queue.truncate(index);
-                            self.queue.push_back(Entry::Bytes(Vec::new()));
+                            self.queue.push_back(OutboxEntry::Bytes(Vec::new()));
                             return;
                         }
                     }
                 }
                 // It is the last entry, being a barrier.
-                Entry::Waiting(_) => {
-                    let Some(Entry::Waiting(blocked)) = self.queue.pop_back() else { return };
+                OutboxEntry::Waiting(_) => {
+                    let Some(OutboxEntry::Waiting(blocked)) = self.queue.pop_back() else { return };
                     let entry = match blocked.look(&worker.shared.core) {
                         Waited::Done(bytes, holds) => {
-                            self.queue.push_back(Entry::Bytes(Vec::new()));
+                            self.queue.push_back(OutboxEntry::Bytes(Vec::new()));
                             self.answer(index, bytes, (holds, Vec::new()), worker, wake);
                             continue;
                         }
                         Waited::Ask(fanout) => {
                             self.forwarded += 1;
-                            Entry::Open(worker.links.send(fanout, nudge.clone(), wake, worker))
+                            OutboxEntry::Open(worker.links.send(fanout, nudge.clone(), wake, worker))
                         }
-                        Waited::Still(blocked) => Entry::Waiting(blocked),
+                        Waited::Still(blocked) => OutboxEntry::Waiting(blocked),
                     };
                     self.queue.push_back(entry);
                     return;
@@ -321,12 +321,12 @@ impl Outbox {
 
     /// Whether a reply is short, and stands behind bytes that may go.
     fn may_join(&self, index: usize, reply: &[u8]) -> bool {
-        reply.len() <= JOINED_BYTES_MAX && index > 0 && matches!(self.queue[index - 1], Entry::Bytes(_))
+        reply.len() <= JOINED_BYTES_MAX && index > 0 && matches!(self.queue[index - 1], OutboxEntry::Bytes(_))
     }
 
     /// The place at `index` has its reply, which goes into the buffer before it: memory for each would cost more than the copy.
     fn join(&mut self, index: usize, mut reply: Vec<u8>) {
-        let Entry::Bytes(before) = &mut self.queue[index - 1] else { return };
+        let OutboxEntry::Bytes(before) = &mut self.queue[index - 1] else { return };
         let length = before.len();
         before.extend_from_slice(&reply);
         self.queue.remove(index);
@@ -351,11 +351,11 @@ impl Outbox {
         self.queue[index] = match holds.is_empty() {
             true => {
                 self.open -= 1;
-                Entry::Bytes(bytes)
+                OutboxEntry::Bytes(bytes)
             }
             false => {
-                let held = Held::new(bytes, holds, worker.shared.core.replication(), wake).of(requests);
-                Entry::Held(held, Instant::now())
+                let held = HeldReplies::new(bytes, holds, worker.shared.core.replication(), wake).of(requests);
+                OutboxEntry::Held(held, Instant::now())
             }
         };
         worker.send_copies();
@@ -363,12 +363,12 @@ impl Outbox {
 
     /// Bytes of replies that are not written, whether they could be now or not.
     pub fn unwritten_bytes(&self) -> usize {
-        self.sealed_bytes + self.queue.back().map_or(0, Entry::len) - self.front_written
+        self.sealed_bytes + self.queue.back().map_or(0, OutboxEntry::len) - self.front_written
     }
 
     /// Bytes that could be written now.
     pub fn ready_bytes(&self) -> usize {
-        let ready = self.queue.iter().take_while(|entry| matches!(entry, Entry::Bytes(_))).map(Entry::len);
+        let ready = self.queue.iter().take_while(|entry| matches!(entry, OutboxEntry::Bytes(_))).map(OutboxEntry::len);
         ready.sum::<usize>() - self.front_written
     }
 
@@ -377,10 +377,10 @@ impl Outbox {
         self.queue
             .iter()
             .map(|entry| match entry {
-                Entry::Bytes(bytes) => bytes.capacity(),
-                Entry::Open(fanout) => fanout.borrow().held_bytes(),
-                Entry::Held(held, _) => held.bytes.capacity(),
-                Entry::Waiting(blocked) => blocked.bytes(),
+                OutboxEntry::Bytes(bytes) => bytes.capacity(),
+                OutboxEntry::Open(fanout) => fanout.borrow().held_bytes(),
+                OutboxEntry::Held(held, _) => held.bytes.capacity(),
+                OutboxEntry::Waiting(blocked) => blocked.bytes(),
             })
             .sum()
     }
@@ -388,7 +388,7 @@ impl Outbox {
     /// What could be written now, when it is in one piece and nothing waits behind it: the usual case.
     pub fn only(&self) -> Option<&[u8]> {
         match self.queue.front() {
-            Some(Entry::Bytes(bytes)) if self.queue.len() == 1 && bytes.len() > self.front_written => {
+            Some(OutboxEntry::Bytes(bytes)) if self.queue.len() == 1 && bytes.len() > self.front_written => {
                 Some(&bytes[self.front_written..])
             }
             _ => None,
@@ -400,7 +400,7 @@ impl Outbox {
         self.drop_written(spares);
         let mut count = 0;
         for entry in self.queue.iter().take(SLICES_MAX) {
-            let Entry::Bytes(bytes) = entry else { break };
+            let OutboxEntry::Bytes(bytes) = entry else { break };
             let skip = if count == 0 { self.front_written } else { 0 };
             if bytes.len() > skip {
                 slices[count] = IoSlice::new(&bytes[skip..]);
@@ -417,13 +417,13 @@ impl Outbox {
 
     /// Removes entries that are written to their end; the last one's buffer goes to the `spares`.
     fn drop_written(&mut self, spares: &Spares) {
-        while let Some(Entry::Bytes(bytes)) = self.queue.front() {
+        while let Some(OutboxEntry::Bytes(bytes)) = self.queue.front() {
             let length = bytes.len();
             if self.front_written < length {
                 return;
             }
             self.front_written -= length;
-            let Some(Entry::Bytes(bytes)) = self.queue.pop_front() else { return };
+            let Some(OutboxEntry::Bytes(bytes)) = self.queue.pop_front() else { return };
             spares.give(bytes);
             if !self.queue.is_empty() {
                 self.sealed_bytes -= length;
@@ -470,7 +470,7 @@ mod tests {
         let (mut outbox, spares) = (Outbox::default(), Spares::default());
         outbox.tail(&spares).extend_from_slice(b"one");
         for bytes in [&b""[..], b"", b"four", b""] {
-            outbox.push_entry(Entry::Bytes(bytes.to_vec()));
+            outbox.push_entry(OutboxEntry::Bytes(bytes.to_vec()));
         }
         outbox.open = 3;
         for (place, reply) in [(1, &b"two"[..]), (1, b"three"), (2, b"five")] {

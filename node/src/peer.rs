@@ -287,7 +287,7 @@ const ANSWERED_EVERY: Duration = Duration::from_millis(5);
 /// Calls waiting on one link; more fail at once.
 pub const CALLS_MAX: usize = 1024;
 
-type Pending = Arc<Mutex<Option<HashMap<u64, oneshot::Sender<Result<Answer, CallError>>>>>>;
+type PendingCalls = Arc<Mutex<Option<HashMap<u64, oneshot::Sender<Result<Answer, CallError>>>>>>;
 
 /// The calling side, shared by everything that asks other nodes. Links live on the runtime it was made with.
 pub struct Peers {
@@ -298,7 +298,7 @@ pub struct Peers {
 }
 
 /// A call on its way, and who waits for its answer.
-struct Asked {
+struct OutgoingCall {
     id: u64,
     /// Whom it is meant for; none: whoever answers.
     to: Option<NodeId>,
@@ -311,7 +311,7 @@ const IDENTIFY_ID: u64 = 0;
 
 #[derive(Clone)]
 struct ControlLink {
-    frames: mpsc::Sender<Asked>,
+    frames: mpsc::Sender<OutgoingCall>,
     next_id: Arc<AtomicU64>,
 }
 
@@ -347,7 +347,7 @@ impl Peers {
         let ask = async {
             let (answer, answered) = oneshot::channel();
             let unreachable = |why: &str| CallError::Unreachable { address: address.into(), why: why.into() };
-            let mut asked = Asked { id: 0, to, body, answer };
+            let mut asked = OutgoingCall { id: 0, to, body, answer };
             for is_last in [false, true] {
                 let link = self.link(address);
                 asked.id = link.next_id.fetch_add(1, Ordering::Relaxed);
@@ -388,7 +388,12 @@ impl Peers {
     }
 }
 
-async fn carry(shared: &Shared, address: &str, kind: LinkKind, mut outgoing: mpsc::Receiver<Asked>) -> io::Result<()> {
+async fn carry(
+    shared: &Shared,
+    address: &str,
+    kind: LinkKind,
+    mut outgoing: mpsc::Receiver<OutgoingCall>,
+) -> io::Result<()> {
     let (mut wire, opened) = dial::reach(shared, None, address).await?;
     wire.write_all(&Hello { kind, is_addressed: false }.encode()).await?;
     let (mut reader, mut writer) = tokio::io::split(wire);
@@ -396,17 +401,17 @@ async fn carry(shared: &Shared, address: &str, kind: LinkKind, mut outgoing: mps
         Ok(there) => there,
         Err(why) => {
             outgoing.close();
-            while let Some(Asked { answer, .. }) = outgoing.recv().await {
+            while let Some(OutgoingCall { answer, .. }) = outgoing.recv().await {
                 // A caller past its deadline is gone.
                 let _ = answer.send(Err(CallError::Refused { address: address.into(), why: why.clone() }));
             }
             return Err(io::Error::other(why));
         }
     };
-    let pending: Pending = Arc::new(Mutex::new(Some(HashMap::new())));
+    let pending: PendingCalls = Arc::new(Mutex::new(Some(HashMap::new())));
     let reading = read_answers(reader, pending.clone());
     let writing = async {
-        while let Some(Asked { id, to, body, answer }) = next_call(&mut outgoing, &opened).await {
+        while let Some(OutgoingCall { id, to, body, answer }) = next_call(&mut outgoing, &opened).await {
             if to.is_some_and(|node| node != there.id) {
                 let stranger = CallError::Stranger { address: address.into(), name: there.name.clone() };
                 // A caller past its deadline is gone.
@@ -443,7 +448,7 @@ async fn carry(shared: &Shared, address: &str, kind: LinkKind, mut outgoing: mps
 }
 
 /// None: no more calls go out here. A plain link takes none once links are encrypted, but for those that wait in it.
-async fn next_call(outgoing: &mut mpsc::Receiver<Asked>, opened: &OpenLink) -> Option<Asked> {
+async fn next_call(outgoing: &mut mpsc::Receiver<OutgoingCall>, opened: &OpenLink) -> Option<OutgoingCall> {
     if !opened.is_outdated() {
         tokio::select! {
             asked = outgoing.recv() => return asked,
@@ -465,7 +470,7 @@ async fn identify(reader: &mut ReadHalf<Wire>, writer: &mut WriteHalf<Wire>) -> 
     }
 }
 
-async fn read_answers(mut reader: ReadHalf<Wire>, pending: Pending) -> io::Result<()> {
+async fn read_answers(mut reader: ReadHalf<Wire>, pending: PendingCalls) -> io::Result<()> {
     loop {
         let (id, body) = read_frame(&mut reader, CONTROL_FRAME_BYTES_MAX).await?;
         let answer: Answer = serde_json::from_slice(&body)?;

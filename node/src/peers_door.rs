@@ -78,7 +78,7 @@ pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, hand
     };
     let stop = cluster.shared.stop.clone();
     let mut refusals = sockets::Refusals::of("the peers door");
-    let mut arriving = Arriving::default();
+    let mut arriving = Unidentified::default();
     loop {
         match listener.accept().await {
             Ok((stream, remote)) => {
@@ -108,9 +108,9 @@ pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, hand
 
 /// Connections that have not said yet what they are, the oldest first. A place that is dropped ends its connection.
 #[derive(Default)]
-struct Arriving(VecDeque<oneshot::Sender<()>>);
+struct Unidentified(VecDeque<oneshot::Sender<()>>);
 
-impl Arriving {
+impl Unidentified {
     /// A place for a new connection, which it has until it drops the receiver, or the receiver hears that the place is lost.
     fn take_place(&mut self) -> oneshot::Receiver<()> {
         if self.0.len() >= ARRIVING_MAX {
@@ -191,7 +191,7 @@ async fn serve(
     greeted: Greeted,
     cluster: Arc<Cluster>,
     hands: Hands,
-    stop: watch::Receiver<crate::shared::Stop>,
+    stop: watch::Receiver<crate::shared::StopPhase>,
 ) -> io::Result<()> {
     let (kind, incoming) = match greeted {
         Greeted::Link(kind, incoming) => (kind, incoming),
@@ -253,7 +253,7 @@ async fn hear_hello(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), cluster:
 async fn answer_calls(
     incoming: Incoming,
     cluster: Arc<Cluster>,
-    mut stop: watch::Receiver<crate::shared::Stop>,
+    mut stop: watch::Receiver<crate::shared::StopPhase>,
 ) -> io::Result<()> {
     let wire = Wire::new(incoming)?;
     sockets::tune_link(wire.stream())?;
@@ -286,6 +286,6 @@ async fn answer_calls(
     tokio::select! {
         result = reading => result,
         result = writing => result,
-        _ = stop.wait_for(|stop| *stop >= crate::shared::Stop::Orderly) => Ok(()),
+        _ = stop.wait_for(|stop| *stop >= crate::shared::StopPhase::Orderly) => Ok(()),
     }
 }

@@ -38,14 +38,14 @@ struct SyncProgress {
 
 /// How many copies a process holds in sync, and how many it is to hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Held {
+struct CopyCount {
     in_sync: usize,
     wanted: usize,
 }
 
 impl FirstSync {
     /// None: it is over, since all copies were in sync once or nothing advances.
-    fn missing(&self, now: Duration, held: Held) -> Option<Held> {
+    fn missing(&self, now: Duration, held: CopyCount) -> Option<CopyCount> {
         let mut progress = self.0.lock();
         if held.in_sync != progress.in_sync {
             (progress.in_sync, progress.since) = (held.in_sync, now);
@@ -101,7 +101,7 @@ impl Cluster {
         if !metadata.is_formed() {
             return None;
         }
-        let Held { in_sync, wanted } = self.first_sync.missing(now, self.held(&metadata))?;
+        let CopyCount { in_sync, wanted } = self.first_sync.missing(now, self.held(&metadata))?;
         Some(format!("{in_sync} of {wanted} copies are in sync"))
     }
 
@@ -123,10 +123,10 @@ impl Cluster {
         std::future::pending().await
     }
 
-    fn held(&self, metadata: &Metadata) -> Held {
+    fn held(&self, metadata: &Metadata) -> CopyCount {
         let me = self.shared.core.config().member();
         let mine = metadata.table.iter().filter(|partition| partition.copies.contains(&me.node));
-        mine.fold(Held { in_sync: 0, wanted: 0 }, |held, partition| Held {
+        mine.fold(CopyCount { in_sync: 0, wanted: 0 }, |held, partition| CopyCount {
             in_sync: held.in_sync + usize::from(partition.in_sync.contains(&me)),
             wanted: held.wanted + 1,
         })
@@ -137,8 +137,8 @@ impl Cluster {
 mod tests {
     use super::*;
 
-    fn held(in_sync: usize) -> Held {
-        Held { in_sync, wanted: 9 }
+    fn held(in_sync: usize) -> CopyCount {
+        CopyCount { in_sync, wanted: 9 }
     }
 
     #[test]

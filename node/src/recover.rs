@@ -60,7 +60,7 @@ impl Cluster {
         log.shutdown().await;
         let (dir, me) = (self.identity.lock().raft_dir(), self.shared.id);
         let rewriting = tokio::task::spawn_blocking(move || {
-            let disk = raft::Files::open(&dir).map_err(|error| error.to_string())?;
+            let disk = raft::LogDirectory::open(&dir).map_err(|error| error.to_string())?;
             raft::vote_alone(disk, me).map_err(|error| error.to_string())
         });
         let rewritten = rewriting.await.map_err(|error| internal(error.to_string()))?;

@@ -3,9 +3,9 @@
 
 use crate::worker::Worker;
 use dcache_core::clients::Wake;
-use dcache_core::replication::hold::{Held, Hold};
+use dcache_core::replication::hold::{HeldReplies, Hold};
 use dcache_core::session::PAUSE;
-use dcache_core::{Fanout, ForwardError, HeldRequest, Outcome, Part, Session, Step};
+use dcache_core::{Fanout, FanoutOutcome, ForwardError, HeldRequest, Part, Session, Step};
 use dcache_protocol::resp::value::encode_request;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -25,21 +25,21 @@ const RUNNING_MAX: usize = 64;
 const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
 
 /// A request, and where its reply goes.
-struct Asked {
+struct ApiRequest {
     request: Vec<u8>,
     reply: oneshot::Sender<Vec<u8>>,
 }
 
 /// The way from the control API to the worker.
-pub struct Requests {
-    sender: mpsc::Sender<Asked>,
-    receiver: Mutex<Option<mpsc::Receiver<Asked>>>,
+pub struct ApiRequests {
+    sender: mpsc::Sender<ApiRequest>,
+    receiver: Mutex<Option<mpsc::Receiver<ApiRequest>>>,
 }
 
-impl Requests {
-    pub fn new() -> Requests {
+impl ApiRequests {
+    pub fn new() -> ApiRequests {
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
-        Requests { sender, receiver: Mutex::new(Some(receiver)) }
+        ApiRequests { sender, receiver: Mutex::new(Some(receiver)) }
     }
 
     /// The reply as a client of RESP2 reads it, in that database; none: too many wait, or the node stops.
@@ -48,7 +48,7 @@ impl Requests {
         encode_request(&[b"SELECT", database.as_bytes()], &mut request);
         encode_request(words, &mut request);
         let (reply, answered) = oneshot::channel();
-        self.sender.try_send(Asked { request, reply }).ok()?;
+        self.sender.try_send(ApiRequest { request, reply }).ok()?;
         let replies = answered.await.ok()?;
         Some(replies.strip_prefix(b"+OK\r\n").map(<[u8]>::to_vec).unwrap_or(replies))
     }
@@ -58,7 +58,7 @@ impl Requests {
 pub async fn run(worker: Rc<Worker>) {
     let Some(mut receiver) = worker.shared.requests.receiver.lock().take() else { return };
     let places = Arc::new(tokio::sync::Semaphore::new(RUNNING_MAX));
-    while let Some(Asked { request, reply }) = receiver.recv().await {
+    while let Some(ApiRequest { request, reply }) = receiver.recv().await {
         let Ok(place) = places.clone().acquire_owned().await else { return };
         let worker = worker.clone();
         tokio::task::spawn_local(async move {
@@ -95,10 +95,10 @@ pub async fn answer(worker: &Rc<Worker>, request: &[u8]) -> Vec<u8> {
 }
 
 /// What a reply waits for, and the requests behind it.
-type Waits = (Vec<Hold>, Vec<HeldRequest>);
+type ReplyWait = (Vec<Hold>, Vec<HeldRequest>);
 
 /// Has other nodes do their part, as often as it takes.
-async fn carry(worker: &Rc<Worker>, mut fanout: Fanout, out: &mut Vec<u8>) -> Waits {
+async fn carry(worker: &Rc<Worker>, mut fanout: Fanout, out: &mut Vec<u8>) -> ReplyWait {
     loop {
         sleep(fanout.delay).await;
         let line = fanout.client();
@@ -111,16 +111,22 @@ async fn carry(worker: &Rc<Worker>, mut fanout: Fanout, out: &mut Vec<u8>) -> Wa
         let outcome = fanout.finish(&worker.shared.core, replies, out);
         worker.send_copies();
         match outcome {
-            Outcome::Again(again) => fanout = again,
-            Outcome::Done(holds, held) => return (holds, held),
-            Outcome::Wait(_) | Outcome::HangUp => return Waits::default(),
+            FanoutOutcome::Again(again) => fanout = again,
+            FanoutOutcome::Done(holds, held) => return (holds, held),
+            FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => return ReplyWait::default(),
         }
     }
 }
 
-async fn confirmed(worker: &Rc<Worker>, out: Vec<u8>, (holds, requests): Waits, news: &Notify, wake: &Wake) -> Vec<u8> {
+async fn confirmed(
+    worker: &Rc<Worker>,
+    out: Vec<u8>,
+    (holds, requests): ReplyWait,
+    news: &Notify,
+    wake: &Wake,
+) -> Vec<u8> {
     let replication = worker.shared.core.replication();
-    let mut held = Held::new(out, holds, replication, wake).of(requests);
+    let mut held = HeldReplies::new(out, holds, replication, wake).of(requests);
     while !held.settle(replication) {
         if timeout(CONFIRM_WITHIN, news.notified()).await.is_err() {
             held.give_up();

@@ -23,7 +23,7 @@ use crate::tls::authority::{ClusterKey, fingerprint, make_root};
 use crate::tls::handover::seal_for;
 use crate::upgrade::plan_id;
 use dcache_cluster::metadata::authority::{Authority, AuthorityChange, Renewal};
-use dcache_cluster::metadata::{Command, Metadata, Step};
+use dcache_cluster::metadata::{Command, Metadata, OperationStep};
 use dcache_protocol::control::{ApiError, ErrorCode, NodeReport};
 use dcache_protocol::level::SECURE_LINKS;
 use dcache_protocol::operation::{Balance, Operation, OperationKind, OperationState, Plan, PlanRequest};
@@ -102,9 +102,9 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
     let step = |step| Command::StepOperation { operation: operation.id, step };
     let command = match next(cluster, metadata, id).await {
         Ok(Some(change)) => Command::ChangeAuthority { change },
-        Ok(None) => step(Step::End { state: OperationState::Done, why: None }),
+        Ok(None) => step(OperationStep::End { state: OperationState::Done, why: None }),
         Err(held) if operation.held.as_ref() == Some(&held) => return,
-        Err(held) => step(Step::Held(Some(held))),
+        Err(held) => step(OperationStep::Held(Some(held))),
     };
     // What fails is looked at again.
     let _ = cluster.propose(command).await;

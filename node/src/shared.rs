@@ -5,9 +5,9 @@ use crate::admin_token::AdminToken;
 use crate::audit::Audit;
 use crate::copies::CopyLinks;
 use crate::otlp::SpanCounts;
-use crate::requests::Requests;
+use crate::requests::ApiRequests;
 use crate::store::Store;
-use crate::tls::Tls;
+use crate::tls::DoorTls;
 use crate::tls::links::LinkTls;
 use crate::turns::Turns;
 use dcache_core::Door;
@@ -29,14 +29,14 @@ pub struct Shared {
     pub host: crate::host::Host,
     pub connections: Connections,
     /// None: no door takes encrypted connections.
-    pub tls: Option<Arc<Tls>>,
+    pub tls: Option<Arc<DoorTls>>,
     /// Of links to other nodes.
     pub links: Arc<LinkTls>,
     pub copies: CopyLinks,
     /// Keys on this node's disk.
     pub store: Arc<Store>,
     pub turns: Turns,
-    pub stop: watch::Receiver<Stop>,
+    pub stop: watch::Receiver<StopPhase>,
     /// Other machines are served without a login.
     pub is_insecure: bool,
     pub admin_token: AdminToken,
@@ -44,7 +44,7 @@ pub struct Shared {
     /// What became of spans; none: nobody is sent any.
     pub spans: Option<Arc<SpanCounts>>,
     /// Of clients that come by the control API.
-    pub requests: Requests,
+    pub requests: ApiRequests,
 }
 
 impl Shared {
@@ -68,7 +68,7 @@ impl Shared {
 
 /// How far a node's stop has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Stop {
+pub enum StopPhase {
     #[default]
     No,
     /// Accept nothing new, answer what was sent, close.
@@ -83,11 +83,11 @@ pub enum Stop {
 /// at the other.
 #[derive(Debug, Default)]
 pub struct AddressBook {
-    entries: RwLock<BTreeMap<NodeId, Entry>>,
+    entries: RwLock<BTreeMap<NodeId, AddressEntry>>,
 }
 
 #[derive(Debug, Default)]
-struct Entry {
+struct AddressEntry {
     said: Option<Addresses>,
     /// `said` is the node's own word to this process, and it was reached there since: no hearsay is newer.
     is_own_word: bool,
@@ -96,7 +96,7 @@ struct Entry {
     is_agreed_first: bool,
 }
 
-impl Entry {
+impl AddressEntry {
     fn first(&self) -> Option<&Addresses> {
         match self.is_agreed_first {
             true => self.agreed.as_ref().or(self.said.as_ref()),
@@ -112,7 +112,7 @@ impl AddressBook {
 
     /// A node says where another one is, or this one remembers it.
     pub fn learn(&self, node: NodeId, addresses: &Addresses) {
-        let knows_better = |entry: &Entry| entry.is_own_word || entry.said.as_ref() == Some(addresses);
+        let knows_better = |entry: &AddressEntry| entry.is_own_word || entry.said.as_ref() == Some(addresses);
         if self.entries.read().get(&node).is_some_and(knows_better) {
             return;
         }
@@ -123,7 +123,7 @@ impl AddressBook {
 
     /// A node says itself where it is.
     pub fn meet(&self, node: NodeId, addresses: &Addresses) {
-        let is_known = |entry: &Entry| entry.is_own_word && entry.said.as_ref() == Some(addresses);
+        let is_known = |entry: &AddressEntry| entry.is_own_word && entry.said.as_ref() == Some(addresses);
         if self.entries.read().get(&node).is_some_and(is_known) {
             return;
         }
@@ -154,15 +154,16 @@ impl AddressBook {
 
     /// The node was not reached there.
     pub fn missed(&self, node: NodeId, peers_door: &str) {
-        let was_there =
-            |entry: &Entry| entry.is_own_word && entry.said.as_ref().is_some_and(|said| said.peers == peers_door);
+        let was_there = |entry: &AddressEntry| {
+            entry.is_own_word && entry.said.as_ref().is_some_and(|said| said.peers == peers_door)
+        };
         if self.entries.read().get(&node).is_some_and(was_there)
             && let Some(entry) = self.entries.write().get_mut(&node).filter(|entry| was_there(entry))
         {
             entry.is_own_word = false;
         }
         let is_there = |addresses: &Option<Addresses>| addresses.as_ref().is_none_or(|known| known.peers == peers_door);
-        let may_turn = |entry: &Entry| {
+        let may_turn = |entry: &AddressEntry| {
             let (first, other) = match entry.is_agreed_first {
                 true => (&entry.agreed, &entry.said),
                 false => (&entry.said, &entry.agreed),

@@ -31,7 +31,7 @@ use crate::config::{ConfigError, TlsSettings};
 use crate::process;
 use crate::shared::Shared;
 use dcache_protocol::tls::Certificate;
-use files::Files;
+use files::TlsFileContents;
 use parking_lot::{Mutex, RwLock};
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs::Ticketer;
@@ -47,10 +47,10 @@ const LOOK_EVERY: Duration = Duration::from_secs(60);
 /// An operator is warned this long before the certificate runs out.
 const RUNS_OUT_SOON_S: i64 = 14 * 24 * 3600;
 
-pub struct Tls {
+pub struct DoorTls {
     pub settings: TlsSettings,
     serving: RwLock<Serving>,
-    seen: Mutex<Seen>,
+    seen: Mutex<LastFiles>,
     /// The operator asks for the files to be looked at now.
     hangup: Notify,
 }
@@ -66,7 +66,7 @@ struct Serving {
 }
 
 /// The files as they were looked at last.
-struct Seen {
+struct LastFiles {
     digest: u64,
     /// Why they could not serve.
     refused: Option<ConfigError>,
@@ -74,18 +74,18 @@ struct Seen {
 
 /// What came of looking at the files.
 #[derive(Debug, PartialEq, Eq)]
-enum Look {
+enum FileCheck {
     Unchanged,
     Renewed,
     Refused(ConfigError),
 }
 
-impl Tls {
-    pub fn open(settings: TlsSettings) -> Result<Tls, ConfigError> {
-        let files = Files::read(&settings)?;
+impl DoorTls {
+    pub fn open(settings: TlsSettings) -> Result<DoorTls, ConfigError> {
+        let files = TlsFileContents::read(&settings)?;
         let serving = Serving::new(&files, &settings, None)?;
-        let seen = Mutex::new(Seen { digest: files.digest(), refused: None });
-        Ok(Tls { settings, serving: RwLock::new(serving), seen, hangup: Notify::new() })
+        let seen = Mutex::new(LastFiles { digest: files.digest(), refused: None });
+        Ok(DoorTls { settings, serving: RwLock::new(serving), seen, hangup: Notify::new() })
     }
 
     /// For one new connection.
@@ -115,11 +115,11 @@ impl Tls {
     }
 
     /// Takes the files over if they changed and can serve. An operator who asks is told again what is wrong with them.
-    fn look(&self, is_asked: bool) -> Look {
-        let (digest, serving) = match Files::read(&self.settings) {
+    fn look(&self, is_asked: bool) -> FileCheck {
+        let (digest, serving) = match TlsFileContents::read(&self.settings) {
             Ok(files) if self.seen.lock().digest == files.digest() => {
                 let refused = self.seen.lock().refused.clone();
-                return refused.filter(|_| is_asked).map_or(Look::Unchanged, Look::Refused);
+                return refused.filter(|_| is_asked).map_or(FileCheck::Unchanged, FileCheck::Refused);
             }
             Ok(files) => (files.digest(), Serving::new(&files, &self.settings, Some(&self.serving.read()))),
             Err(error) => (0, Err(error)),
@@ -129,21 +129,21 @@ impl Tls {
             false => Ok(serving),
         });
         let refused = serving.as_ref().err().cloned();
-        let before = std::mem::replace(&mut *self.seen.lock(), Seen { digest, refused: refused.clone() });
+        let before = std::mem::replace(&mut *self.seen.lock(), LastFiles { digest, refused: refused.clone() });
         match serving {
             Ok(serving) => {
                 *self.serving.write() = serving;
-                Look::Renewed
+                FileCheck::Renewed
             }
-            Err(error) if is_asked || before.refused != refused => Look::Refused(error),
-            Err(_) => Look::Unchanged,
+            Err(error) if is_asked || before.refused != refused => FileCheck::Refused(error),
+            Err(_) => FileCheck::Unchanged,
         }
     }
 }
 
 impl Serving {
     /// Tickets of `before` stay good, unless other clients may come now: a ticket spares them to show their certificates.
-    fn new(files: &Files, settings: &TlsSettings, before: Option<&Serving>) -> Result<Serving, ConfigError> {
+    fn new(files: &TlsFileContents, settings: &TlsSettings, before: Option<&Serving>) -> Result<Serving, ConfigError> {
         let ca_digest = files.ca_digest();
         let tickets = match before.filter(|before| before.ca_digest == ca_digest) {
             Some(before) => before.tickets.clone(),
@@ -156,7 +156,7 @@ impl Serving {
 }
 
 /// Looks at the files for as long as the node runs.
-pub async fn watch(tls: Arc<Tls>, shared: Arc<Shared>) {
+pub async fn watch(tls: Arc<DoorTls>, shared: Arc<Shared>) {
     let mut timer = tokio::time::interval_at((std::time::Instant::now() + LOOK_EVERY).into(), LOOK_EVERY);
     timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut warned = tls.warning();
@@ -166,17 +166,17 @@ pub async fn watch(tls: Arc<Tls>, shared: Arc<Shared>) {
             _ = timer.tick() => false,
         };
         match tls.look(is_asked) {
-            Look::Renewed => {
+            FileCheck::Renewed => {
                 shared.core.set_certificate(tls.certificate());
                 tracing::info!(certificate = %tls.settings.cert.display(), "new connections have the new certificate");
             }
-            Look::Refused(error) => {
+            FileCheck::Refused(error) => {
                 let (cert, key) = (tls.settings.cert.display(), tls.settings.key.display());
                 let why = error.why.map(|why| format!(": {why}")).unwrap_or_default();
                 tracing::warn!(%cert, %key, "{}{why}; the certificate from before stays", error.message);
             }
-            Look::Unchanged if is_asked => tracing::info!("the certificate's files are as they were"),
-            Look::Unchanged => {}
+            FileCheck::Unchanged if is_asked => tracing::info!("the certificate's files are as they were"),
+            FileCheck::Unchanged => {}
         }
         let warning = tls.warning();
         if let Some(text) = warning.as_ref().filter(|_| warning != warned) {

@@ -6,7 +6,7 @@
 
 use crate::cluster::Cluster;
 use crate::peer::Call;
-use dcache_cluster::metadata::{Command, Metadata, Step};
+use dcache_cluster::metadata::{Command, Metadata, OperationStep};
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::operation::{
     Balance, Doing, Operation, OperationKind, OperationState, Plan, PlanRequest, Upgrade, UpgradeStatus,
@@ -117,17 +117,17 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
     let Some(upgrade) = &operation.upgrade else { return };
     let step = match upgrade.current.and_then(|node| metadata.nodes.get(&node)) {
         None => match next(cluster.shared.id, metadata, operation, upgrade) {
-            Some(next) => Step::Turn(next),
-            None => Step::End { state: OperationState::Done, why: None },
+            Some(next) => OperationStep::Turn(next),
+            None => OperationStep::End { state: OperationState::Done, why: None },
         },
         Some(node) => match doing(metadata, upgrade, node) {
-            Doing::Done => Step::TurnOver(node.id),
+            Doing::Done => OperationStep::TurnOver(node.id),
             Doing::HandsOver => {
                 let held = Some(format!("{} hands over what it serves", node.name));
                 if let Err(error) = cluster.failover(&node.name).await {
                     tracing::debug!("the node whose turn it is does not hand over: {}", error.message);
                 }
-                Step::Held(held)
+                OperationStep::Held(held)
             }
             Doing::Restarts if is_restart(upgrade) => {
                 if node.id == cluster.shared.id {
@@ -138,13 +138,15 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
                 {
                     tracing::debug!("the node whose turn it is does not hear that it is to start again: {error}");
                 }
-                Step::Held(Some(format!("{} starts again", node.name)))
+                OperationStep::Held(Some(format!("{} starts again", node.name)))
             }
-            Doing::Restarts => Step::Held(Some(format!("{} is to be started again with {}", node.name, upgrade.to))),
-            Doing::ComesInSync => Step::Held(Some(format!("the copies of {} come in sync", node.name))),
+            Doing::Restarts => {
+                OperationStep::Held(Some(format!("{} is to be started again with {}", node.name, upgrade.to)))
+            }
+            Doing::ComesInSync => OperationStep::Held(Some(format!("the copies of {} come in sync", node.name))),
         },
     };
-    if matches!(&step, Step::Held(held) if *held == operation.held) {
+    if matches!(&step, OperationStep::Held(held) if *held == operation.held) {
         return;
     }
     // What fails is looked at again.

@@ -3,7 +3,7 @@
 
 use crate::cluster::Cluster;
 use crate::peer::{Answer, Call};
-use dcache_core::monitoring::usage::advice::{self, Setting};
+use dcache_core::monitoring::usage::advice::{self, ClusterSetup};
 use dcache_core::monitoring::usage::{self, Question, errors, groups, keys, misses};
 use dcache_protocol::advice::Advice;
 use dcache_protocol::client_errors::ClientErrors;
@@ -26,7 +26,7 @@ const DEADLINE: Duration = Duration::from_secs(3);
 const DEADLINE_WHEN_DOWN: Duration = Duration::from_millis(250);
 
 /// Answers by node, and the names of those that gave none.
-pub(crate) type Told<T> = (Vec<(String, T)>, Vec<String>);
+pub(crate) type NodeAnswers<T> = (Vec<(String, T)>, Vec<String>);
 
 fn unnamed<T>(answers: Vec<(String, T)>) -> Vec<T> {
     answers.into_iter().map(|(_, answer)| answer).collect()
@@ -48,7 +48,7 @@ impl Cluster {
         looking.await.unwrap_or_else(|error| Answer::Failed(crate::cluster::internal(error.to_string())))
     }
 
-    async fn ask_all<T>(self: &Arc<Cluster>, call: Call, told: impl Fn(Answer) -> Option<T>) -> Told<T> {
+    async fn ask_all<T>(self: &Arc<Cluster>, call: Call, told: impl Fn(Answer) -> Option<T>) -> NodeAnswers<T> {
         self.ask_those(|_| true, call, told).await
     }
 
@@ -58,7 +58,7 @@ impl Cluster {
         node: Option<&str>,
         call: Call,
         told: impl Fn(Answer) -> Option<T>,
-    ) -> Result<Told<T>, ApiError> {
+    ) -> Result<NodeAnswers<T>, ApiError> {
         let metadata = self.metadata();
         let is_asked = |record: &NodeRecord| node.is_none_or(|name| record.name == name);
         if let (Some(name), false) = (node, metadata.nodes.values().any(is_asked)) {
@@ -77,7 +77,7 @@ impl Cluster {
         is_asked: impl Fn(&NodeRecord) -> bool,
         call: Call,
         told: impl Fn(Answer) -> Option<T>,
-    ) -> Told<T> {
+    ) -> NodeAnswers<T> {
         let metadata = self.metadata();
         let nodes = metadata.nodes.values().filter(|node| is_asked(node));
         let asked = nodes.map(|node| async { (node.name.clone(), self.ask_one(node, &call).await) });
@@ -143,7 +143,7 @@ impl Cluster {
         }
     }
 
-    async fn counted_misses(self: &Arc<Cluster>) -> Told<NodeMisses> {
+    async fn counted_misses(self: &Arc<Cluster>) -> NodeAnswers<NodeMisses> {
         let told = |answer| match answer {
             Answer::Misses(misses) => Some(misses),
             _ => None,
@@ -189,11 +189,11 @@ impl Cluster {
         let metadata = self.metadata();
         let namespaces: Vec<_> = metadata.namespaces.values().collect();
         let node_bytes: Vec<u64> = metadata.nodes.values().map(|node| node.memory_bytes).collect();
-        let setting = Setting { namespaces: &namespaces, node_bytes: &node_bytes };
+        let setting = ClusterSetup { namespaces: &namespaces, node_bytes: &node_bytes };
         advice::advise(unnamed(nodes), missing, setting)
     }
 
-    async fn sampled_keys(self: &Arc<Cluster>) -> Told<SampledKeys> {
+    async fn sampled_keys(self: &Arc<Cluster>) -> NodeAnswers<SampledKeys> {
         let told = |answer| match answer {
             Answer::SampledKeys(keys) => Some(keys),
             _ => None,

@@ -7,7 +7,7 @@
 use crate::link::{self, Links};
 use crate::nudge::{Bell, Nudge};
 use crate::outbox::Spares;
-use crate::shared::{Shared, Stop};
+use crate::shared::{Shared, StopPhase};
 use crate::tls::arrival::Entrance;
 use crate::turns::Thread;
 use crate::wire::{Incoming, Wire};
@@ -119,11 +119,11 @@ impl Worker {
     }
 
     /// Has the connection woken when the worker stops, until the returned guard drops.
-    pub fn register(self: &Rc<Worker>, nudge: Arc<Nudge>) -> Registered {
+    pub fn register(self: &Rc<Worker>, nudge: Arc<Nudge>) -> WorkerListing {
         let id = self.next_connection.get();
         self.next_connection.set(id + 1);
         self.connections.borrow_mut().insert(id, nudge);
-        Registered { worker: self.clone(), id }
+        WorkerListing { worker: self.clone(), id }
     }
 
     /// Has copies sent once every task that is ready now had its turn.
@@ -140,12 +140,12 @@ impl Worker {
 }
 
 /// A connection's place in its worker's list.
-pub struct Registered {
+pub struct WorkerListing {
     worker: Rc<Worker>,
     id: u64,
 }
 
-impl Drop for Registered {
+impl Drop for WorkerListing {
     fn drop(&mut self) {
         self.worker.connections.borrow_mut().remove(&self.id);
     }
@@ -181,15 +181,15 @@ struct Hand {
 }
 
 /// A client's place among those on their way to a worker, until it drops.
-pub struct Arriving(Hands);
+pub struct ArrivalPermit(Hands);
 
-impl Arriving {
+impl ArrivalPermit {
     pub fn hands(&self) -> &Hands {
         &self.0
     }
 }
 
-impl Drop for Arriving {
+impl Drop for ArrivalPermit {
     fn drop(&mut self) {
         self.0.arriving.fetch_sub(1, Ordering::Relaxed);
     }
@@ -198,9 +198,9 @@ impl Drop for Arriving {
 impl Hands {
     /// A place for a client that a worker cannot serve yet; none: there are too many. A few more than may be clients have one, to be
     /// told that the node is full.
-    pub fn arrive(&self) -> Option<Arriving> {
+    pub fn arrive(&self) -> Option<ArrivalPermit> {
         let served: usize = self.workers.iter().map(|hand| hand.connections.load(Ordering::Relaxed)).sum();
-        let arriving = Arriving(self.clone());
+        let arriving = ArrivalPermit(self.clone());
         let before = self.arriving.fetch_add(1, Ordering::Relaxed);
         (served + before < self.clients_max + ARRIVING_ABOVE_MAX).then_some(arriving)
     }
@@ -311,7 +311,7 @@ fn run(
                 }
                 // Then it has less time.
                 () = stirred.notified() => {}
-                _ = stop.wait_for(|stop| *stop >= Stop::Orderly) => break,
+                _ = stop.wait_for(|stop| *stop >= StopPhase::Orderly) => break,
             }
         }
         worker.stop();
@@ -378,7 +378,7 @@ pub async fn accept(
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
-            _ = stop.wait_for(|stop| *stop >= Stop::Orderly) => return,
+            _ = stop.wait_for(|stop| *stop >= StopPhase::Orderly) => return,
         };
         match accepted {
             Ok((stream, _)) => {

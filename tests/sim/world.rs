@@ -12,7 +12,7 @@ use crate::random::Random;
 use dcache_cluster::failover::{Change, Configuration, Member, Registry};
 use dcache_cluster::lease::{Leases, lease_end};
 use dcache_cluster::membership;
-use dcache_cluster::replication::{EffectBytes, Message, Output, Position, Replica};
+use dcache_cluster::replication::{EffectBytes, Message, Position, Replica, ReplicaOutput};
 use dcache_protocol::{Incarnation, NodeId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -484,7 +484,7 @@ impl World {
         now: Duration,
         configuration: &Configuration,
         learners: Vec<Member>,
-        out: &mut Vec<Output>,
+        out: &mut Vec<ReplicaOutput>,
     ) {
         self.nodes[index].knows = configuration.version;
         let member = self.nodes[index].member;
@@ -573,35 +573,35 @@ impl World {
         self.later(delay, None, Event::Answer { client, number, answer });
     }
 
-    fn carry_out(&mut self, index: usize, out: Vec<Output>) {
+    fn carry_out(&mut self, index: usize, out: Vec<ReplicaOutput>) {
         for output in out {
             let node = &mut self.nodes[index];
             match output {
-                Output::Send(to, message) => {
+                ReplicaOutput::Send(to, message) => {
                     let to = to.node.0 as usize;
                     let whom = (to, self.nodes[to].life);
                     self.send(index, to, Some(whom), Event::Message(message));
                 }
-                Output::Propose { version, change } => {
+                ReplicaOutput::Propose { version, change } => {
                     let from = node.member;
                     let to = self.leader.node;
                     self.send(index, to, None, Event::Proposal { from, version, change });
                 }
-                Output::Apply(effects) => effects.iter().for_each(|effect| node.apply(effect)),
-                Output::Clear => node.store.clear(),
-                Output::Load(state) => node.apply(&state),
-                Output::ReadChunk { to, attempt, cursor } => {
+                ReplicaOutput::Apply(effects) => effects.iter().for_each(|effect| node.apply(effect)),
+                ReplicaOutput::Clear => node.store.clear(),
+                ReplicaOutput::Load(state) => node.apply(&state),
+                ReplicaOutput::ReadChunk { to, attempt, cursor } => {
                     self.outcome.syncs += u64::from(cursor.is_none());
                     let whom = Some((index, node.life));
                     let delay = self.random.within(MS..self.reads_within);
                     self.later(delay, whom, Event::ReadChunk { to, attempt, cursor });
                 }
-                Output::ReadRest { to, .. } => {
+                ReplicaOutput::ReadRest { to, .. } => {
                     let whom = Some((index, node.life));
                     let delay = self.random.within(MS..self.reads_within);
                     self.later(delay, whom, Event::ReadRest { to });
                 }
-                Output::FetchConfiguration => {
+                ReplicaOutput::FetchConfiguration => {
                     let to = self.leader.node;
                     self.send(index, to, None, Event::Fetch { from: index });
                 }

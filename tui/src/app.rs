@@ -7,12 +7,12 @@ mod curve;
 mod events;
 mod screen;
 
-pub use ask::{Ask, Stage};
+pub use ask::{PendingChange, Stage};
 pub use curve::CurveView;
-pub use events::{Seen, seen_of};
+pub use events::{SeenEvent, seen_of};
 pub use screen::Screen;
 
-use crate::event::{Event, Fetched, KeyUsage, LoopEffect, Wants};
+use crate::event::{Event, KeyUsage, LoopEffect, PollResult, Wants};
 use crate::history::{Counters, SampleRing};
 use crate::keymap::{self, Action};
 use crate::tab;
@@ -61,7 +61,7 @@ impl Sort {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum View {
+pub enum MapColouring {
     Ops,
     Memory,
     Keys,
@@ -70,7 +70,7 @@ pub enum View {
 
 /// What is being typed on the last line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Input {
+pub enum LineInput {
     Filter(String),
     Go(String),
 }
@@ -141,7 +141,7 @@ pub struct App {
     pub unix_ms: u64,
     pub paused: bool,
     pub help: bool,
-    pub input: Option<Input>,
+    pub input: Option<LineInput>,
     pub filter: String,
     pub sort: Sort,
     pub reverse: bool,
@@ -152,8 +152,8 @@ pub struct App {
     pub cluster: SampleRing,
     pub last_seen: BTreeMap<String, Duration>,
     /// What only this screen has seen, the newest first.
-    pub events: VecDeque<Seen>,
-    pub view: View,
+    pub events: VecDeque<SeenEvent>,
+    pub view: MapColouring,
     pub partition: usize,
     pub partitions: Option<PartitionPoll>,
     pub partitions_error: Option<String>,
@@ -165,7 +165,7 @@ pub struct App {
     pub usage: Option<UsagePoll>,
     pub curve: CurveView,
     /// The change that is asked about or under way.
-    pub ask: Option<Ask>,
+    pub ask: Option<PendingChange>,
     /// One line about the last key, as why a place cannot be gone to.
     pub notice: Option<String>,
 }
@@ -201,7 +201,7 @@ impl App {
             cluster: SampleRing::default(),
             last_seen: BTreeMap::new(),
             events: VecDeque::new(),
-            view: View::Ops,
+            view: MapColouring::Ops,
             partition: 0,
             partitions: None,
             partitions_error: None,
@@ -337,10 +337,10 @@ impl App {
         action.map_or(LoopEffect::None, |action| self.act(action))
     }
 
-    fn typed(&mut self, input: Input, key: KeyEvent) {
-        let is_filter = matches!(input, Input::Filter(_));
+    fn typed(&mut self, input: LineInput, key: KeyEvent) {
+        let is_filter = matches!(input, LineInput::Filter(_));
         let mut text = match input {
-            Input::Filter(text) | Input::Go(text) => text,
+            LineInput::Filter(text) | LineInput::Go(text) => text,
         };
         match key.code {
             KeyCode::Esc => {
@@ -365,7 +365,7 @@ impl App {
             self.filter = text.clone();
             self.selected = 0;
         }
-        self.input = Some(if is_filter { Input::Filter(text) } else { Input::Go(text) });
+        self.input = Some(if is_filter { LineInput::Filter(text) } else { LineInput::Go(text) });
     }
 
     /// A number is a partition, anything else a key.
@@ -398,8 +398,8 @@ impl App {
             Action::Later if self.playing.is_some() => return LoopEffect::Skip(SKIPPED_SECONDS),
             Action::Earlier | Action::Later => {}
             Action::Pause => self.paused = !self.paused,
-            Action::Filter => self.input = Some(Input::Filter(self.filter.clone())),
-            Action::Go => self.input = Some(Input::Go(String::new())),
+            Action::Filter => self.input = Some(LineInput::Filter(self.filter.clone())),
+            Action::Go => self.input = Some(LineInput::Go(String::new())),
             Action::Sort => {
                 let at = Sort::ALL.iter().position(|sort| *sort == self.sort).unwrap_or_default();
                 let name = self.selected_name();
@@ -432,10 +432,10 @@ impl App {
             Action::Left => self.step(0, -1),
             Action::Right => self.step(0, 1),
             Action::NextNamespace => self.curve.next_namespace(),
-            Action::ViewOps => self.view = View::Ops,
-            Action::ViewMemory => self.view = View::Memory,
-            Action::ViewKeys => self.view = View::Keys,
-            Action::ViewOwner => self.view = View::Owner,
+            Action::ViewOps => self.view = MapColouring::Ops,
+            Action::ViewMemory => self.view = MapColouring::Memory,
+            Action::ViewKeys => self.view = MapColouring::Keys,
+            Action::ViewOwner => self.view = MapColouring::Owner,
             Action::Drain | Action::Failover | Action::PauseOperation | Action::CancelOperation => {
                 return self.ask(action);
             }
@@ -476,7 +476,7 @@ impl App {
         self.selected = self.selected.saturating_add_signed(rows).min(last);
     }
 
-    fn fetched(&mut self, fetched: Fetched) {
+    fn fetched(&mut self, fetched: PollResult) {
         match &fetched.cluster {
             Ok(_) => self.failures = 0,
             Err(_) => self.failures += 1,

@@ -7,7 +7,7 @@ use dcache_protocol::operation::{OperationId, OperationKind, OperationState, Ope
 use dcache_protocol::size::format_size;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum ClusterChange {
     Drain { node: String },
     Failover { node: String },
     Pause { id: OperationId },
@@ -23,34 +23,34 @@ pub enum Accepted {
 }
 
 /// Lines to be read, each with how bad it is.
-pub type Told = Vec<(Meaning, String)>;
+pub type Notice = Vec<(Meaning, String)>;
 
-impl Change {
+impl ClusterChange {
     /// The command line that does the same.
     pub fn command(&self) -> String {
         match self {
-            Change::Drain { node } => format!("dcache cluster drain {node}"),
-            Change::Failover { node } => format!("dcache cluster failover {node}"),
-            Change::Pause { id } => format!("dcache op pause {id}"),
-            Change::Resume { id } => format!("dcache op resume {id}"),
-            Change::Cancel { id } => format!("dcache op cancel {id}"),
+            ClusterChange::Drain { node } => format!("dcache cluster drain {node}"),
+            ClusterChange::Failover { node } => format!("dcache cluster failover {node}"),
+            ClusterChange::Pause { id } => format!("dcache op pause {id}"),
+            ClusterChange::Resume { id } => format!("dcache op resume {id}"),
+            ClusterChange::Cancel { id } => format!("dcache op cancel {id}"),
         }
     }
 
     /// In a few words, as `drain cache-b2`.
     pub fn name(&self) -> String {
         match self {
-            Change::Drain { node } => format!("drain {node}"),
-            Change::Failover { node } => format!("failover of {node}"),
-            Change::Pause { id } => format!("pause operation {id}"),
-            Change::Resume { id } => format!("resume operation {id}"),
-            Change::Cancel { id } => format!("cancel operation {id}"),
+            ClusterChange::Drain { node } => format!("drain {node}"),
+            ClusterChange::Failover { node } => format!("failover of {node}"),
+            ClusterChange::Pause { id } => format!("pause operation {id}"),
+            ClusterChange::Resume { id } => format!("resume operation {id}"),
+            ClusterChange::Cancel { id } => format!("cancel operation {id}"),
         }
     }
 }
 
 /// What a drain would do, by its plan; first what matters most, for a terminal that has no room for all.
-pub fn told_of_plan(plan: &Plan) -> Told {
+pub fn told_of_plan(plan: &Plan) -> Notice {
     let pace = Pace::default();
     let of_those = |text| (Meaning::Plain, text);
     let mut told =
@@ -80,7 +80,7 @@ pub fn told_of_plan(plan: &Plan) -> Told {
     told
 }
 
-pub fn told_of_failover(status: &ClusterStatus, node: &NodeStatus) -> Told {
+pub fn told_of_failover(status: &ClusterStatus, node: &NodeStatus) -> Notice {
     let mut told = vec![
         (
             Meaning::Plain,
@@ -101,7 +101,7 @@ pub fn told_of_failover(status: &ClusterStatus, node: &NodeStatus) -> Told {
 }
 
 /// What pausing, resuming or cancelling would do to an operation.
-pub fn told_of_steering(change: &Change, operation: &OperationStatus) -> Told {
+pub fn told_of_steering(change: &ClusterChange, operation: &OperationStatus) -> Notice {
     let plain = |text: String| (Meaning::Plain, text);
     let moving = operation.moving.len();
     let mut told = vec![plain(format!(
@@ -111,8 +111,8 @@ pub fn told_of_steering(change: &Change, operation: &OperationStatus) -> Told {
         operation.moves_total
     ))];
     match change {
-        Change::Pause { .. } => told.push(plain("no further move begins; those under way are finished".into())),
-        Change::Resume { .. } => told.push(plain("further moves begin again, at its pace".into())),
+        ClusterChange::Pause { .. } => told.push(plain("no further move begins; those under way are finished".into())),
+        ClusterChange::Resume { .. } => told.push(plain("further moves begin again, at its pace".into())),
         _ => {
             told.push(plain("moves that are made stay; those under way are taken back, no other begins".into()));
             if matches!(operation.kind, OperationKind::Drain | OperationKind::Remove) {
@@ -130,7 +130,7 @@ pub fn named(operation: &OperationStatus) -> String {
 }
 
 /// What came of it.
-pub fn told_of_done(change: &Change, done: &Accepted) -> Told {
+pub fn told_of_done(change: &ClusterChange, done: &Accepted) -> Notice {
     match (change, done) {
         (_, Accepted::Failover(FailoverResult { node, moved, kept, took_ms })) => {
             let mut told = Vec::new();
@@ -143,7 +143,7 @@ pub fn told_of_done(change: &Change, done: &Accepted) -> Told {
             }
             told
         }
-        (Change::Drain { .. }, Accepted::Operation(operation)) => {
+        (ClusterChange::Drain { .. }, Accepted::Operation(operation)) => {
             vec![(Meaning::Good, format!("{} began", named(operation)))]
         }
         (_, Accepted::Operation(operation)) => {

@@ -1,6 +1,6 @@
 //! Everything that can happen to the dashboard, and everything it can have done. Doing it is in `fetch.rs` and the loop.
 
-use crate::change::{Accepted, Change};
+use crate::change::{Accepted, ClusterChange};
 use crossterm::event::KeyEvent;
 use dcache_protocol::advice::Advice;
 use dcache_protocol::control::{ClusterEvent, ClusterStatus, PartitionTable};
@@ -23,21 +23,21 @@ pub enum Event {
         now: Duration,
         unix_ms: u64,
     },
-    Fetched(Box<Fetched>),
-    Answered(Answer),
+    Fetched(Box<PollResult>),
+    Answered(ApiAnswer),
 }
 
-/// What the cluster answered to a [`Call`]. A failure is lines to be read, the first of them what failed.
+/// What the cluster answered to a [`ApiCall`]. A failure is lines to be read, the first of them what failed.
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum ApiAnswer {
     Planned { node: String, result: Result<Box<Plan>, Vec<String>> },
-    Changed { change: Change, result: Result<Accepted, Vec<String>> },
+    Changed { change: ClusterChange, result: Result<Accepted, Vec<String>> },
 }
 
 /// What one poll brought; also a line of a recording.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Fetched {
+pub struct PollResult {
     /// When it was complete, since the dashboard was opened.
     #[serde(with = "milliseconds")]
     pub at: Duration,
@@ -97,10 +97,10 @@ mod milliseconds {
     }
 }
 
-impl Fetched {
+impl PollResult {
     /// A poll that brought nothing.
-    pub fn failed(at: Duration, why: String) -> Fetched {
-        Fetched {
+    pub fn failed(at: Duration, why: String) -> PollResult {
+        PollResult {
             at,
             cluster: Err(why),
             needs_login: false,
@@ -132,14 +132,14 @@ pub enum LoopEffect {
     /// So many seconds on in the recording, or back.
     Skip(i64),
     /// Ask the cluster; the answer is an [`Event::Answered`].
-    Call(Call),
+    Call(ApiCall),
     Suspend,
     Quit,
 }
 
 /// What the cluster is asked beside polls. All but the first were confirmed.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Call {
+pub enum ApiCall {
     /// What a drain of the node would do. Changes nothing.
     Plan {
         node: String,
@@ -163,21 +163,21 @@ pub enum Call {
     },
 }
 
-impl Call {
-    pub fn answer(self, result: Result<Accepted, Vec<String>>) -> Answer {
+impl ApiCall {
+    pub fn answer(self, result: Result<Accepted, Vec<String>>) -> ApiAnswer {
         let change = match self {
-            Call::Plan { node } | Call::Drain { node, .. } => Change::Drain { node },
-            Call::Failover { node } => Change::Failover { node },
-            Call::Pause { id } => Change::Pause { id },
-            Call::Resume { id } => Change::Resume { id },
-            Call::Cancel { id } => Change::Cancel { id },
+            ApiCall::Plan { node } | ApiCall::Drain { node, .. } => ClusterChange::Drain { node },
+            ApiCall::Failover { node } => ClusterChange::Failover { node },
+            ApiCall::Pause { id } => ClusterChange::Pause { id },
+            ApiCall::Resume { id } => ClusterChange::Resume { id },
+            ApiCall::Cancel { id } => ClusterChange::Cancel { id },
         };
-        Answer::Changed { change, result }
+        ApiAnswer::Changed { change, result }
     }
 
-    pub fn failed(self, why: Vec<String>) -> Answer {
+    pub fn failed(self, why: Vec<String>) -> ApiAnswer {
         match self {
-            Call::Plan { node } => Answer::Planned { node, result: Err(why) },
+            ApiCall::Plan { node } => ApiAnswer::Planned { node, result: Err(why) },
             other => other.answer(Err(why)),
         }
     }

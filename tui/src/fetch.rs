@@ -3,7 +3,7 @@
 //! waits for any of it; HTTP itself is the client's.
 
 use crate::change::Accepted;
-use crate::event::{Answer, Call, Fetched, KeyUsage, Wants};
+use crate::event::{ApiAnswer, ApiCall, KeyUsage, PollResult, Wants};
 use dcache_client::{Control, Error};
 use dcache_protocol::control::ErrorCode;
 use dcache_protocol::operation::{OperationKind, Pace, PlanRequest, StartRequest};
@@ -19,7 +19,7 @@ pub(crate) const STATUS_AGE_MAX: Duration = Duration::from_millis(500);
 const KEYS_SHOWN: u16 = 60;
 
 /// One poll.
-pub async fn poll(control: Control, wants: Wants, opened: tokio::time::Instant) -> Fetched {
+pub async fn poll(control: Control, wants: Wants, opened: tokio::time::Instant) -> PollResult {
     let mut cluster = control.cluster().await;
     let answered = tokio::time::Instant::now();
     let partitions = match wants.partitions && cluster.is_ok() {
@@ -44,7 +44,7 @@ pub async fn poll(control: Control, wants: Wants, opened: tokio::time::Instant) 
     }
     let needs_login = cluster.as_ref().is_err_and(is_refusal);
     let cluster = cluster.map_err(|error| error.to_string());
-    Fetched { at: opened.elapsed(), cluster, needs_login, partitions, log, operations, usage, advice }
+    PollResult { at: opened.elapsed(), cluster, needs_login, partitions, log, operations, usage, advice }
 }
 
 async fn usage(control: &Control) -> KeyUsage {
@@ -63,24 +63,24 @@ fn is_refusal(error: &Error) -> bool {
 }
 
 /// Asks the cluster something, or has it change something.
-pub async fn call(control: Control, call: Call) -> Answer {
+pub async fn call(control: Control, call: ApiCall) -> ApiAnswer {
     let operation = match &call {
-        Call::Plan { node } => {
+        ApiCall::Plan { node } => {
             let request = PlanRequest { nodes: vec![node.clone()], ..PlanRequest::of(OperationKind::Drain) };
             let result = control.plan(&request).await.map(Box::new).map_err(|error| told(&error));
-            return Answer::Planned { node: node.clone(), result };
+            return ApiAnswer::Planned { node: node.clone(), result };
         }
-        Call::Failover { node } => {
+        ApiCall::Failover { node } => {
             let result = control.failover(node).await.map(Accepted::Failover).map_err(|error| told(&error));
             return call.answer(result);
         }
-        Call::Drain { plan, .. } => {
+        ApiCall::Drain { plan, .. } => {
             let plan = plan.as_ref().clone();
             control.start_operation(&StartRequest { plan, pace: Pace::default(), force: Vec::new() }).await
         }
-        Call::Pause { id } => control.pause_operation(*id).await,
-        Call::Resume { id } => control.resume_operation(*id).await,
-        Call::Cancel { id } => control.cancel_operation(*id).await,
+        ApiCall::Pause { id } => control.pause_operation(*id).await,
+        ApiCall::Resume { id } => control.resume_operation(*id).await,
+        ApiCall::Cancel { id } => control.cancel_operation(*id).await,
     };
     let result = operation.map(|status| Accepted::Operation(Box::new(status))).map_err(|error| told(&error));
     call.answer(result)

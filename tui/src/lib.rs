@@ -32,11 +32,11 @@ use app::App;
 use crossterm::event::{Event as TerminalEvent, EventStream, KeyEventKind};
 use dcache_client::Control;
 use dcache_protocol::control::{ClusterStatus, PartitionTable};
-use event::{Answer, Call, Event, Fetched, LoopEffect, Wants};
+use event::{ApiAnswer, ApiCall, Event, LoopEffect, PollResult, Wants};
 use futures_util::StreamExt;
 use recording::Recorder;
 use serde::Serialize;
-use signals::{Asked, Signals};
+use signals::{SignalAction, Signals};
 use std::fs::File;
 use std::io::IsTerminal;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -94,7 +94,7 @@ pub enum LeftBy {
 /// One look at the cluster, for scripts.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Snapshot {
+pub struct Glance {
     pub cluster: ClusterStatus,
     pub partitions: PartitionTable,
 }
@@ -103,8 +103,8 @@ pub struct Snapshot {
 const FRAME: Duration = Duration::from_millis(100);
 
 /// One snapshot, as `top --once` prints it.
-pub async fn once(control: &Control) -> Result<Snapshot, dcache_client::Error> {
-    Ok(Snapshot { cluster: control.cluster().await?, partitions: control.partitions().await? })
+pub async fn once(control: &Control) -> Result<Glance, dcache_client::Error> {
+    Ok(Glance { cluster: control.cluster().await?, partitions: control.partitions().await? })
 }
 
 /// Shows the dashboard until it is left. Fails at once when stdout is no terminal.
@@ -136,7 +136,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
     let mut poll_at = Instant::now();
     // What is asked for while a poll is under way may not be in it.
     let mut is_asked_again = false;
-    let mut calls: JoinSet<Answer> = JoinSet::new();
+    let mut calls: JoinSet<ApiAnswer> = JoinSet::new();
     loop {
         let event = tokio::select! {
             biased;
@@ -149,13 +149,13 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
                 None => return Ok(left(&app, LeftBy::Terminate, recorder)),
             },
             asked = signals.next() => match asked {
-                Asked::Interrupt => return Ok(left(&app, LeftBy::Interrupt, recorder)),
-                Asked::Terminate => return Ok(left(&app, LeftBy::Terminate, recorder)),
-                Asked::Suspend => {
+                SignalAction::Interrupt => return Ok(left(&app, LeftBy::Interrupt, recorder)),
+                SignalAction::Terminate => return Ok(left(&app, LeftBy::Terminate, recorder)),
+                SignalAction::Suspend => {
                     suspend(terminal)?;
                     continue;
                 }
-                Asked::GoOn => {
+                SignalAction::GoOn => {
                     take_again(terminal)?;
                     continue;
                 }
@@ -204,7 +204,7 @@ fn begin_recording(options: &Options) -> anyhow::Result<Option<Recorder>> {
     Ok(Some(recorder.context("beginning the recording")?))
 }
 
-fn start(options: &Options, wants: Wants, recorder: &Option<Recorder>, opened: Instant) -> JoinHandle<Fetched> {
+fn start(options: &Options, wants: Wants, recorder: &Option<Recorder>, opened: Instant) -> JoinHandle<PollResult> {
     let wants = recorder.as_ref().map_or(wants, |recorder| recorder.wants(wants, opened.elapsed()));
     tokio::spawn(fetch::poll(options.control.clone(), wants, opened))
 }
@@ -226,10 +226,10 @@ pub async fn record(options: Options) -> anyhow::Result<Left> {
         };
         tokio::select! {
             asked = signals.next() => match asked {
-                Asked::Interrupt => break LeftBy::Interrupt,
-                Asked::Terminate => break LeftBy::Terminate,
-                Asked::Suspend => signals::stop_here().context("stopping this process")?,
-                Asked::GoOn => {}
+                SignalAction::Interrupt => break LeftBy::Interrupt,
+                SignalAction::Terminate => break LeftBy::Terminate,
+                SignalAction::Suspend => signals::stop_here().context("stopping this process")?,
+                SignalAction::GoOn => {}
             },
             () = next => {}
         }
@@ -241,17 +241,17 @@ pub async fn record(options: Options) -> anyhow::Result<Left> {
 }
 
 /// Its answer, also where the task that asks ends before it has one.
-async fn carry_out(control: Control, call: Call) -> Answer {
+async fn carry_out(control: Control, call: ApiCall) -> ApiAnswer {
     let asked = tokio::spawn(fetch::call(control, call.clone()));
     asked.await.unwrap_or_else(|error| call.failed(vec![error.to_string()]))
 }
 
 /// The poll under way; never, when there is none.
-async fn answer(poll: &mut Option<JoinHandle<Fetched>>) -> Fetched {
+async fn answer(poll: &mut Option<JoinHandle<PollResult>>) -> PollResult {
     let Some(handle) = poll else { return std::future::pending().await };
     let fetched = handle.await;
     *poll = None;
-    fetched.unwrap_or_else(|error| Fetched::failed(Duration::ZERO, error.to_string()))
+    fetched.unwrap_or_else(|error| PollResult::failed(Duration::ZERO, error.to_string()))
 }
 
 /// Ctrl-Z: gives the terminal back, stops this process, and takes the terminal again when it goes on.

@@ -4,7 +4,7 @@
 //! What seldom changes is written once a minute, or when it did change. Playing it is `replay.rs`'s.
 
 use crate::Recorded;
-use crate::event::{Fetched, Wants};
+use crate::event::{PollResult, Wants};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
@@ -24,7 +24,7 @@ const KIND: &str = "TopRecording";
 /// The first line.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Head {
+pub struct RecordingHead {
     kind: String,
     /// Raised when older programs would take it for something else.
     format: u32,
@@ -49,7 +49,7 @@ impl Recorder {
     pub fn begin(file: File, context: &str, opened_unix_ms: u64, refresh: Duration) -> io::Result<Recorder> {
         let mut recorder =
             Recorder { file: BufWriter::new(file), done: Recorded::default(), whole_at: None, log: None };
-        recorder.line(&Head {
+        recorder.line(&RecordingHead {
             kind: KIND.into(),
             format: FORMAT,
             context: context.into(),
@@ -67,13 +67,13 @@ impl Recorder {
         }
     }
 
-    pub fn note(&mut self, fetched: &Fetched) {
+    pub fn note(&mut self, fetched: &PollResult) {
         if self.done.broke_off.is_none() {
             self.done.broke_off = self.write(fetched).err().map(|error| error.to_string());
         }
     }
 
-    fn write(&mut self, fetched: &Fetched) -> io::Result<()> {
+    fn write(&mut self, fetched: &PollResult) -> io::Result<()> {
         let is_whole = !fetched.lacks(Wants::ALL);
         if is_whole {
             self.whole_at = Some(fetched.at);
@@ -82,7 +82,7 @@ impl Recorder {
         let is_known =
             |(seq, at): (u64, Duration)| newest == Some(seq) && fetched.at.saturating_sub(at) < REPEATED_EVERY;
         if self.log.is_some_and(is_known) {
-            self.line(&Fetched { log: None, ..fetched.clone() })?;
+            self.line(&PollResult { log: None, ..fetched.clone() })?;
         } else {
             self.log = newest.map(|seq| (seq, fetched.at)).or(self.log);
             self.line(fetched)?;
@@ -103,7 +103,7 @@ impl Recorder {
 
 /// A recording that is read.
 pub struct Recording {
-    pub head: Head,
+    pub head: RecordingHead,
     file: BufReader<File>,
     /// When each poll was complete, since the dashboard was opened, and where its line begins.
     polls: Vec<(Duration, u64)>,
@@ -111,7 +111,7 @@ pub struct Recording {
 
 /// As much of a poll as is needed to find it.
 #[derive(Deserialize)]
-struct Place {
+struct PollIndex {
     at: u64,
 }
 
@@ -123,9 +123,9 @@ impl Recording {
         let mut offset = read_line(&mut file, &mut line)?;
         anyhow::ensure!(!line.starts_with(b"\x1f\x8b"), "it is compressed: unpack it with gunzip first");
         let text = line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&line);
-        let head: Head = serde_json::from_slice(text)
+        let head: RecordingHead = serde_json::from_slice(text)
             .ok()
-            .filter(|head: &Head| head.kind == KIND)
+            .filter(|head: &RecordingHead| head.kind == KIND)
             .ok_or_else(|| anyhow::anyhow!("this is no recording of dcache top"))?;
         anyhow::ensure!(head.format <= FORMAT, "a newer dcache wrote this recording, and only such a one can play it");
         let mut polls: Vec<(Duration, u64)> = Vec::new();
@@ -135,8 +135,8 @@ impl Recording {
                 break;
             }
             let text = line.trim_ascii();
-            match serde_json::from_slice::<Place>(text) {
-                Ok(Place { at }) => polls.push((Duration::from_millis(at), offset)),
+            match serde_json::from_slice::<PollIndex>(text) {
+                Ok(PollIndex { at }) => polls.push((Duration::from_millis(at), offset)),
                 Err(_) if text.is_empty() => {}
                 Err(_) if line.last() != Some(&b'\n') => break,
                 Err(error) => anyhow::bail!("line {} is not what dcache top writes: {error}", polls.len() + 2),
@@ -161,7 +161,7 @@ impl Recording {
         self.polls.last().map_or(Duration::ZERO, |(at, _)| *at)
     }
 
-    pub fn poll(&mut self, number: usize) -> anyhow::Result<Fetched> {
+    pub fn poll(&mut self, number: usize) -> anyhow::Result<PollResult> {
         let offset = self.polls.get(number).map_or(0, |(_, offset)| *offset);
         self.file.seek(SeekFrom::Start(offset))?;
         let mut line = Vec::new();
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
     use dcache_protocol::control::{ClusterEvent, EventKind, Severity};
 
-    fn fetched(second: u64, newest: u64) -> Fetched {
+    fn fetched(second: u64, newest: u64) -> PollResult {
         let event = ClusterEvent {
             seq: newest,
             at_unix_ms: 1,
@@ -194,7 +194,7 @@ mod tests {
             detail: String::new(),
         };
         let at = Duration::from_secs(second);
-        Fetched { log: Some(Ok(vec![event])), ..Fetched::failed(at, "cut off".into()) }
+        PollResult { log: Some(Ok(vec![event])), ..PollResult::failed(at, "cut off".into()) }
     }
 
     fn file_of(text: &[u8]) -> File {
@@ -204,7 +204,7 @@ mod tests {
         file
     }
 
-    fn written(polls: &[Fetched]) -> Vec<u8> {
+    fn written(polls: &[PollResult]) -> Vec<u8> {
         let file = tempfile::tempfile().expect("a file");
         let mut copy = file.try_clone().expect("a second handle");
         let mut recorder = Recorder::begin(file, "prod", 1000, Duration::from_secs(1)).expect("begun");
@@ -221,7 +221,7 @@ mod tests {
         let text = written(&[fetched(1, 7), fetched(2, 7), fetched(3, 8), fetched(64, 8)]);
         let mut recording = Recording::open(file_of(&text)).expect("a recording");
         assert_eq!((recording.head.context.as_str(), recording.ends_at().as_secs()), ("prod", 64));
-        let newest = |fetched: Fetched| fetched.log.map(|log| log.expect("events")[0].seq);
+        let newest = |fetched: PollResult| fetched.log.map(|log| log.expect("events")[0].seq);
         let all = [0, 1, 2, 3].map(|number| newest(recording.poll(number).expect("a poll")));
         assert_eq!(all, [Some(7), None, Some(8), Some(8)]);
         assert_eq!(recording.poll(0).expect("a poll").cluster, Err("cut off".into()));

@@ -3,7 +3,7 @@
 use crate::app::App;
 use crate::event::{Event, LoopEffect};
 use crate::recording::{REPEATED_EVERY, Recording};
-use crate::signals::{Asked, Signals};
+use crate::signals::{SignalAction, Signals};
 use crate::{FRAME, LeftBy, Theme, suspend, tab, take_again};
 use anyhow::Context as _;
 use crossterm::event::{Event as TerminalEvent, EventStream, KeyEventKind};
@@ -121,10 +121,10 @@ async fn show(
             },
             asked = signals.next() => {
                 match asked {
-                    Asked::Interrupt => return Ok(LeftBy::Interrupt),
-                    Asked::Terminate => return Ok(LeftBy::Terminate),
-                    Asked::Suspend => suspend(terminal)?,
-                    Asked::GoOn => take_again(terminal)?,
+                    SignalAction::Interrupt => return Ok(LeftBy::Interrupt),
+                    SignalAction::Terminate => return Ok(LeftBy::Terminate),
+                    SignalAction::Suspend => suspend(terminal)?,
+                    SignalAction::GoOn => take_again(terminal)?,
                 }
                 last = Instant::now();
                 continue;
@@ -151,7 +151,7 @@ async fn show(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::event::Fetched;
+    use crate::event::PollResult;
     use crate::recording::Recorder;
     use std::io::Seek;
 
@@ -161,7 +161,7 @@ mod tests {
         let copy = file.try_clone().expect("a second handle");
         let mut recorder = Recorder::begin(copy, "prod", 5000, Duration::from_secs(1)).expect("begun");
         for second in 1..=40 {
-            recorder.note(&Fetched::failed(Duration::from_secs(second), format!("why {second}")));
+            recorder.note(&PollResult::failed(Duration::from_secs(second), format!("why {second}")));
         }
         file.rewind().expect("at its begin");
         let recording = Recording::open(file).expect("a recording");

@@ -5,7 +5,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// What a signal asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum SignalAction {
     /// SIGINT, SIGQUIT.
     Interrupt,
     /// SIGTERM, SIGHUP.
@@ -38,14 +38,14 @@ impl Signals {
         })
     }
 
-    pub async fn next(&mut self) -> Asked {
+    pub async fn next(&mut self) -> SignalAction {
         tokio::select! {
-            _ = self.interrupt.recv() => Asked::Interrupt,
-            _ = self.quit.recv() => Asked::Interrupt,
-            _ = self.terminate.recv() => Asked::Terminate,
-            _ = self.hangup.recv() => Asked::Terminate,
-            _ = self.suspend.recv() => Asked::Suspend,
-            _ = self.go_on.recv() => Asked::GoOn,
+            _ = self.interrupt.recv() => SignalAction::Interrupt,
+            _ = self.quit.recv() => SignalAction::Interrupt,
+            _ = self.terminate.recv() => SignalAction::Terminate,
+            _ = self.hangup.recv() => SignalAction::Terminate,
+            _ = self.suspend.recv() => SignalAction::Suspend,
+            _ = self.go_on.recv() => SignalAction::GoOn,
         }
     }
 }

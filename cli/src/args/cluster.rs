@@ -1,6 +1,6 @@
 //! `cluster`: forming one, its health, who is in it, and running another build.
 
-use super::operation::{Check, OpCancel, OpName, OpWatch, StartFlags, WaitFlags};
+use super::operation::{OpCancel, OpName, OpWatch, SafetyCheck, StartFlags, WaitFlags};
 use super::value::{duration, size_text, version};
 use crate::complete;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum, ValueHint};
@@ -48,11 +48,11 @@ pub enum ClusterVerb {
 #[derive(Debug, Subcommand)]
 pub enum ClusterToken {
     /// Make a token and print it; it is shown only once
-    Create(TokenCreate),
+    Create(JoinTokenCreate),
 }
 
 #[derive(Debug, Args)]
-pub struct TokenCreate {
+pub struct JoinTokenCreate {
     /// How long it is good for
     #[arg(long = "for", value_name = "DURATION", value_parser = duration, default_value = "24h")]
     pub time: Duration,
@@ -183,7 +183,7 @@ pub struct ClusterForget {
 
     /// Override a safety check: `last-replica` gives up the keys of which the node has the only copy
     #[arg(long, value_name = "CHECK", require_equals = true)]
-    pub force: Option<Check>,
+    pub force: Option<SafetyCheck>,
 
     /// Say what would change and change nothing
     #[arg(long)]

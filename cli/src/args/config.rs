@@ -5,7 +5,7 @@ use clap::{Args, Subcommand};
 use clap_complete::engine::ArgValueCandidates;
 
 #[derive(Debug, Subcommand)]
-pub enum Config {
+pub enum ConfigVerb {
     /// Show settings of the cluster, all or those whose names match
     Get(ConfigGet),
     /// Change settings on all nodes, at once and for good
@@ -36,7 +36,7 @@ pub struct ConfigSet {
     pub settings: Vec<String>,
 
     #[command(flatten)]
-    pub trial: Trial,
+    pub trial: DryRunFlag,
 }
 
 #[derive(Debug, Args)]
@@ -46,7 +46,7 @@ pub struct ConfigUnset {
     pub names: Vec<String>,
 
     #[command(flatten)]
-    pub trial: Trial,
+    pub trial: DryRunFlag,
 }
 
 #[derive(Debug, Args)]
@@ -62,12 +62,12 @@ pub struct ConfigRollback {
     pub revision: Option<u64>,
 
     #[command(flatten)]
-    pub trial: Trial,
+    pub trial: DryRunFlag,
 }
 
 /// Whether anything is changed at all.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Trial {
+pub struct DryRunFlag {
     /// Tell what would change, and change nothing
     #[arg(long)]
     pub dry_run: bool,

@@ -131,7 +131,7 @@ pub enum SlowBy {
 }
 
 #[derive(Debug, Args)]
-pub struct Trace {
+pub struct TraceArgs {
     /// Only those of clients with this name or address
     #[arg(long, value_name = "CLIENT")]
     pub client: Option<String>,

@@ -81,7 +81,7 @@ pub struct StartFlags {
 
     /// Override a safety check: `last-replica` leaves partitions with one copy where there is no node for another
     #[arg(long, value_name = "CHECK", require_equals = true)]
-    pub force: Option<Check>,
+    pub force: Option<SafetyCheck>,
 
     #[command(flatten)]
     pub pace: PaceFlags,
@@ -92,15 +92,15 @@ pub struct StartFlags {
 
 /// A safety check that can be overridden by its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Check {
+pub enum SafetyCheck {
     LastReplica,
 }
 
-impl Check {
+impl SafetyCheck {
     /// As the control API calls it.
     pub fn name(self) -> &'static str {
         match self {
-            Check::LastReplica => "last-replica",
+            SafetyCheck::LastReplica => "last-replica",
         }
     }
 }

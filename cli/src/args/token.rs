@@ -8,14 +8,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 #[derive(Debug, Args)]
-pub struct Login {
+pub struct LoginArgs {
     /// How long the login is good, as 30m, 12h or 7d
     #[arg(long = "for", value_name = "DUR", default_value = "12h", value_parser = duration)]
     pub life: Duration,
 }
 
 #[derive(Debug, Subcommand)]
-pub enum Token {
+pub enum TokenVerb {
     /// Make a token: a password for a program, shown once
     Create(TokenCreate),
     /// List tokens; an admin sees those of all users

@@ -2,7 +2,7 @@
 
 use crate::command::FileFormat;
 use clap::{ArgGroup, Args, ValueEnum, ValueHint};
-use dcache_protocol::rdb::Version;
+use dcache_protocol::rdb::RdbVersion;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -68,7 +68,7 @@ pub enum OnConflict {
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("what").required(true).args(["rdb", "ndjson", "csv"]))]
-pub struct Export {
+pub struct ExportArgs {
     /// Write a file that Redis and Valkey load (RDB); it takes the place of one that is there
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub rdb: Option<PathBuf>,
@@ -92,12 +92,12 @@ pub struct Export {
     /// The format's version: 9 for Redis 5 and 6, 10 for Redis 7 and later and Valkey, 12 for Redis 7.4 and later, 80 for Valkey 9 and later
     /// [default: 10, or 12 if fields of hashes expire]
     #[arg(long, requires = "rdb", value_parser = version)]
-    pub version: Option<Version>,
+    pub version: Option<RdbVersion>,
 }
 
-fn version(text: &str) -> Result<Version, String> {
-    let known = [Version::REDIS_5, Version::REDIS_7, Version::REDIS_7_4, Version::VALKEY_9];
-    let version = text.parse().ok().map(Version).filter(|version| known.contains(version));
+fn version(text: &str) -> Result<RdbVersion, String> {
+    let known = [RdbVersion::REDIS_5, RdbVersion::REDIS_7, RdbVersion::REDIS_7_4, RdbVersion::VALKEY_9];
+    let version = text.parse().ok().map(RdbVersion).filter(|version| known.contains(version));
     version.ok_or_else(|| "it can be 9, 10, 12 or 80".into())
 }
 

@@ -8,7 +8,7 @@ use dcache_protocol::Role;
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
-pub enum User {
+pub enum UserVerb {
     /// List the users and their rules
     #[command(visible_alias = "ls")]
     List,
@@ -27,7 +27,7 @@ pub enum User {
     /// Take the users of a Redis server's ACL file, or of the `user` lines of its redis.conf
     Import(UserImport),
     /// Write all users as a Redis server's ACL file, with hashes of their passwords
-    Export(UserExport),
+    Export(UserExportArgs),
 }
 
 fn roles() -> impl TypedValueParser<Value = Role> {
@@ -114,7 +114,7 @@ pub struct UserImport {
 }
 
 #[derive(Debug, Args)]
-pub struct UserExport {
+pub struct UserExportArgs {
     /// The new file, which the user alone can read [default: stdout]
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: Option<PathBuf>,

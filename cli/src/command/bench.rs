@@ -21,7 +21,7 @@ mod worker;
 
 use super::door::{DataDoor, Gateways};
 use super::node::format_us;
-use super::signals::Signals;
+use super::signals::CliSignals;
 use super::{App, is_describing};
 use crate::args::bench::{Bench, Workload};
 use crate::confirm::Danger;
@@ -31,14 +31,14 @@ use crate::output::LiveLine;
 use dcache_client::Value;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
-use processor::Load;
-use report::{Report, Settings};
-use requests::{Data, TTL_EXTRA};
+use processor::ProcessorLoad;
+use report::{BenchReport, BenchSettings};
+use requests::{Dataset, TTL_EXTRA};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tally::Tally;
 use tokio::sync::{mpsc, watch};
-use worker::{News, Order, Worker};
+use worker::{BenchWorker, WorkerNews, WorkerOrder};
 
 /// What all clients together may have on its way, in values.
 const SENT_BYTES_MAX: usize = 1 << 30;
@@ -47,7 +47,7 @@ const THREADS_MAX: usize = 16;
 
 /// What threads are to do.
 #[derive(Debug)]
-pub struct Plan {
+pub struct BenchPlan {
     workload: Workload,
     threads: u32,
     clients: u32,
@@ -57,7 +57,7 @@ pub struct Plan {
     rate: Option<u32>,
     /// Zipf's; 0: all keys are asked for equally often.
     exponent: f64,
-    data: Arc<Data>,
+    data: Arc<Dataset>,
 }
 
 pub async fn run(app: &App, args: &Bench) -> Result<Exit> {
@@ -71,17 +71,17 @@ pub async fn run(app: &App, args: &Bench) -> Result<Exit> {
         return Err(CliError::usage(format!("clients would send {asked} at once, and {most} is the most"))
             .hint("fewer --clients, a shorter --pipeline, or a smaller --size"));
     }
-    let before = args.compare.as_deref().map(Report::load).transpose()?;
+    let before = args.compare.as_deref().map(BenchReport::load).transpose()?;
     if let Some(path) = args.save.as_deref().filter(|path| path.is_dir()) {
         return Err(CliError::usage(format!("{} is a folder", path.display())).hint("name a file: --save before.json"));
     }
     let mut door = DataDoor::open(app, args.namespace.as_deref()).await?;
-    let data = Data::new(door.prefix().unwrap_or_default(), args.keys, args.size, args.duration);
+    let data = Dataset::new(door.prefix().unwrap_or_default(), args.keys, args.size, args.duration);
     door.check_inside(&data.name(0))?;
     ask(app, &mut door, &data).await?;
-    let mut signals = Signals::listen()?;
+    let mut signals = CliSignals::listen()?;
     let gateways = Arc::new(door.gateways().await);
-    let plan = Arc::new(Plan {
+    let plan = Arc::new(BenchPlan {
         workload: args.workload,
         threads: threads(args.clients),
         clients: args.clients.into(),
@@ -91,7 +91,7 @@ pub async fn run(app: &App, args: &Bench) -> Result<Exit> {
         exponent: args.zipf.unwrap_or_default(),
         data: Arc::new(data),
     });
-    let settings = Settings::new(&plan, gateways.addresses.len());
+    let settings = BenchSettings::new(&plan, gateways.addresses.len());
     app.out.say(&settings.to_string());
     let line = LiveLine::start(&app.out);
     if args.workload != Workload::Write {
@@ -102,7 +102,7 @@ pub async fn run(app: &App, args: &Bench) -> Result<Exit> {
                 say_what_stays(app, &plan);
                 return Ok(signal);
             }
-            written = fill::for_each_key(&gateways, &plan.data, Data::set, show) => written?,
+            written = fill::for_each_key(&gateways, &plan.data, Dataset::set, show) => written?,
         }
     }
     let measured = measure(&plan, &gateways, &mut signals, &line).await;
@@ -111,7 +111,7 @@ pub async fn run(app: &App, args: &Bench) -> Result<Exit> {
         let show = |done| line.show(format!("removing keys: {done} of {}", args.keys));
         tokio::select! {
             _ = signals.next() => false,
-            removed = fill::for_each_key(&gateways, &plan.data, Data::unlink, show) => removed.is_ok(),
+            removed = fill::for_each_key(&gateways, &plan.data, Dataset::unlink, show) => removed.is_ok(),
         }
     };
     line.finish();
@@ -122,7 +122,7 @@ pub async fn run(app: &App, args: &Bench) -> Result<Exit> {
     if measured.begun.is_none() {
         return Ok(measured.ended.unwrap_or(Exit::Failed));
     }
-    let report = Report::new(settings, &measured);
+    let report = BenchReport::new(settings, &measured);
     report.print(&app.out, before.as_ref())?;
     if let Some(path) = &args.save {
         report.save(path)?;
@@ -142,7 +142,7 @@ fn threads(clients: u16) -> u32 {
 }
 
 /// Asks before keys are written where others are, which may have to go for them.
-async fn ask(app: &App, door: &mut DataDoor, data: &Data) -> Result<()> {
+async fn ask(app: &App, door: &mut DataDoor, data: &Dataset) -> Result<()> {
     let mut requests = Vec::new();
     for database in 0..DATABASES {
         requests.push(vec![b"SELECT".to_vec(), database.to_string().into_bytes()]);
@@ -173,63 +173,63 @@ async fn ask(app: &App, door: &mut DataDoor, data: &Data) -> Result<()> {
     app.confirm(&question, Danger::Moderate, &target)
 }
 
-fn say_what_stays(app: &App, plan: &Plan) {
+fn say_what_stays(app: &App, plan: &BenchPlan) {
     let time = format_duration_ms((plan.duration + TTL_EXTRA).as_millis() as u64);
     app.out.say(&format!("keys that begin with {} are not removed; they expire within {time}", plan.data.prefix));
 }
 
 /// What was counted.
 #[derive(Debug, Default)]
-pub struct Measured {
+pub struct BenchCounts {
     tally: Tally,
     /// None: it was interrupted before.
     begun: Option<Instant>,
     took: Duration,
     /// Of the busiest thread.
-    load: Load,
+    load: ProcessorLoad,
     /// The signal that ended it early.
     ended: Option<Exit>,
 }
 
 async fn measure(
-    plan: &Arc<Plan>,
+    plan: &Arc<BenchPlan>,
     gateways: &Arc<Gateways>,
-    signals: &mut Signals,
+    signals: &mut CliSignals,
     line: &LiveLine,
-) -> Result<Measured> {
-    let (orders, ordered) = watch::channel(Order::Wait);
+) -> Result<BenchCounts> {
+    let (orders, ordered) = watch::channel(WorkerOrder::Wait);
     let (news, mut told) = mpsc::channel(64);
     for thread in 0..plan.threads {
         let (plan, gateways) = (plan.clone(), gateways.clone());
-        Worker { plan, gateways, thread, orders: ordered.clone(), news: news.clone() }.start()?;
+        BenchWorker { plan, gateways, thread, orders: ordered.clone(), news: news.clone() }.start()?;
     }
     drop(news);
     line.show(format!("connecting {} clients", plan.clients));
-    let mut measured = Measured::default();
+    let mut measured = BenchCounts::default();
     let (mut ready, mut done) = (0, 0);
     let mut end = Instant::now();
     while done < plan.threads {
         tokio::select! {
             news = told.recv() => match news {
-                Some(News::Ready) => {
+                Some(WorkerNews::Ready) => {
                     ready += 1;
                     if ready == plan.threads {
                         let begun = Instant::now();
                         (measured.begun, end) = (Some(begun), begun + plan.duration);
-                        orders.send_replace(Order::Run(begun));
+                        orders.send_replace(WorkerOrder::Run(begun));
                     }
                 }
-                Some(News::Counted(tally)) => {
+                Some(WorkerNews::Counted(tally)) => {
                     measured.tally.merge(&tally);
                     line.show(progress(plan, &measured));
                 }
-                Some(News::Done(load)) => {
+                Some(WorkerNews::Done(load)) => {
                     done += 1;
                     if load.total() > measured.load.total() {
                         measured.load = load;
                     }
                 }
-                Some(News::Failed(error)) => return Err(error),
+                Some(WorkerNews::Failed(error)) => return Err(error),
                 None => return Err(CliError::new(Exit::Bug, "a thread ended early")),
             },
             signal = signals.next() => {
@@ -238,7 +238,7 @@ async fn measure(
                     break;
                 }
                 end = end.min(Instant::now());
-                orders.send_replace(Order::Stop);
+                orders.send_replace(WorkerOrder::Stop);
             }
         }
     }
@@ -248,7 +248,7 @@ async fn measure(
     Ok(measured)
 }
 
-fn progress(plan: &Plan, measured: &Measured) -> String {
+fn progress(plan: &BenchPlan, measured: &BenchCounts) -> String {
     let passed = measured.begun.map(|begun| begun.elapsed().min(plan.duration)).unwrap_or_default();
     let rate = measured.tally.done() as f64 / passed.as_secs_f64().max(0.001);
     let p99 = measured.tally.waits.quantile(0.99).map_or_else(|| "-".into(), |p99| format_us(p99.as_secs_f64() * 1e6));

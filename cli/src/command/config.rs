@@ -2,7 +2,7 @@
 
 use super::{App, is_describing};
 use crate::args::Format;
-use crate::args::config::{Config as Verb, ConfigSet, Trial};
+use crate::args::config::{ConfigSet, ConfigVerb as Verb, DryRunFlag};
 use crate::confirm::Danger;
 use crate::edit;
 use crate::error::{CliError, Result};
@@ -158,7 +158,7 @@ async fn change(
     control: &Control,
     values: SettingValues,
     revision: Option<u64>,
-    trial: Trial,
+    trial: DryRunFlag,
 ) -> Result<Exit> {
     let before = control.settings().await?;
     for name in values.keys() {
@@ -256,7 +256,7 @@ async fn edit_all(app: &App, control: &Control) -> Result<Exit> {
             })
         };
         values.retain(|name, value| !is_as_before(name, value));
-        change(app, control, values, Some(before.revision), Trial { dry_run: false, exit_code: false }).await
+        change(app, control, values, Some(before.revision), DryRunFlag { dry_run: false, exit_code: false }).await
     };
     match result.await {
         Ok(exit) => Ok(exit),

@@ -7,7 +7,7 @@ use crate::error::{CliError, Result};
 use crate::exit::Exit;
 use crate::output::{Column, Style, Table, clean, paint};
 use crate::profile::{Context, Profiles, Target, check_name};
-use crate::trust::Trust;
+use crate::trust::TrustFiles;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 
@@ -20,7 +20,7 @@ const COLUMNS: &[Column] = &[
 /// A context as programs get it.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Row<'a> {
+struct ContextRow<'a> {
     name: Option<&'a str>,
     endpoints: &'a [String],
     protected: bool,
@@ -63,7 +63,7 @@ fn list(app: &App, profiles: &Profiles) -> Result<Exit> {
     let is_selected = |name: &String| profiles.current.as_ref() == Some(name);
     if app.out.is_machine() {
         let row = |(name, context)| row(Some(name), context, is_selected(name));
-        let rows: Vec<Row<'_>> = profiles.contexts.iter().map(row).collect();
+        let rows: Vec<ContextRow<'_>> = profiles.contexts.iter().map(row).collect();
         app.out.list("ContextList", &rows)?;
         return Ok(Exit::Ok);
     }
@@ -84,9 +84,9 @@ fn list(app: &App, profiles: &Profiles) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-fn row<'a>(name: Option<&'a String>, context: &'a Context, selected: bool) -> Row<'a> {
+fn row<'a>(name: Option<&'a String>, context: &'a Context, selected: bool) -> ContextRow<'a> {
     let (name, cacert) = (name.map(String::as_str), context.cacert.as_deref());
-    Row { name, endpoints: &context.endpoints, protected: context.protected, selected, source: None, cacert }
+    ContextRow { name, endpoints: &context.endpoints, protected: context.protected, selected, source: None, cacert }
 }
 
 /// The named context, or whatever this run would talk to.
@@ -100,7 +100,7 @@ fn target(app: &App, profiles: &Profiles, name: Option<&str>) -> Result<Target> 
 fn show(app: &App, profiles: &Profiles, name: Option<&str>) -> Result<Exit> {
     let target = target(app, profiles, name)?;
     if app.out.is_machine() {
-        let row = Row {
+        let row = ContextRow {
             name: target.context.as_deref(),
             endpoints: &target.endpoints,
             protected: target.protected,
@@ -129,7 +129,7 @@ fn show(app: &App, profiles: &Profiles, name: Option<&str>) -> Result<Exit> {
 fn add(app: &App, profiles: &mut Profiles, args: ContextAdd) -> Result<Exit> {
     check_name(&args.name)?;
     // Only whether they can be endpoints; whether anybody is there is `context test`.
-    let Trust { cacert, cert, cert_key } = Trust::of_flags(&app.global.trust).in_full()?;
+    let TrustFiles { cacert, cert, cert_key } = TrustFiles::of_flags(&app.global.trust).in_full()?;
     let whole = |path: &Option<PathBuf>, what: &str| {
         let path = path.as_ref().map(std::path::absolute).transpose();
         path.map_err(|error| CliError::usage(format!("no such {what} file")).why(error))
@@ -146,7 +146,7 @@ fn add(app: &App, profiles: &mut Profiles, args: ContextAdd) -> Result<Exit> {
         token_file: whole(&app.global.token_file, "token")?,
         token_command: args.token_command,
     };
-    Trust::of_context(&context).control(&context.endpoints, app.global.timeout)?;
+    TrustFiles::of_context(&context).control(&context.endpoints, app.global.timeout)?;
     match profiles.contexts.get(&args.name) {
         Some(existing) if *existing != context => {
             return Err(CliError::new(Exit::Conflict, format!("context {} exists and differs", args.name))

@@ -23,7 +23,7 @@ const COLUMNS: &[Column] = &[
 
 /// One event as programs read it.
 #[derive(Serialize)]
-struct Told<'a> {
+struct EventRow<'a> {
     #[serde(flatten)]
     event: &'a ClusterEvent,
     message: String,
@@ -52,7 +52,7 @@ pub async fn events(app: &App, args: &Args) -> Result<Exit> {
     loop {
         for event in seen.iter().filter(is_wanted) {
             if app.out.is_machine() {
-                app.out.json_line(&Told { event, message: event.message() })?;
+                app.out.json_line(&EventRow { event, message: event.message() })?;
             } else {
                 app.out.line(&line(event))?;
             }
@@ -71,7 +71,7 @@ pub async fn events(app: &App, args: &Args) -> Result<Exit> {
 
 fn show(app: &App, events: &[&ClusterEvent]) -> Result<Exit> {
     if app.out.is_machine() {
-        let told: Vec<Told<'_>> = events.iter().map(|event| Told { event, message: event.message() }).collect();
+        let told: Vec<EventRow<'_>> = events.iter().map(|event| EventRow { event, message: event.message() }).collect();
         app.out.list("EventList", &told)?;
         return Ok(Exit::Ok);
     }

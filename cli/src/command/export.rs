@@ -5,15 +5,15 @@ mod rows;
 
 use super::door::DataDoor;
 use super::scan::glob_of_prefix;
-use super::signals::Signals;
+use super::signals::CliSignals;
 use super::{App, is_describing};
-use crate::args::transfer::Export as Args;
+use crate::args::transfer::ExportArgs as Args;
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
 use crate::output::{Style, TransferProgress, paint};
 use dcache_client::Control;
-use dcache_protocol::rdb::Version;
-use dcache_protocol::rdb::export::{Export, Wanted};
+use dcache_protocol::rdb::RdbVersion;
+use dcache_protocol::rdb::export::{Export, ExportFilter};
 use dcache_protocol::size::format_size;
 use rows::{RowWriter, TextFormat};
 use serde::Serialize;
@@ -28,7 +28,7 @@ const TRIES: u32 = 3;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Report<'a> {
+struct ExportReport<'a> {
     file: String,
     keys: u64,
     bytes: u64,
@@ -41,7 +41,7 @@ pub async fn export(app: &App, args: &Args) -> Result<Exit> {
         app.out.describe(&[], "ExportReport", &["file", "keys", "bytes", "partly (by what was left out)"])?;
         return Ok(Exit::Ok);
     }
-    let mut signals = Signals::listen()?;
+    let mut signals = CliSignals::listen()?;
     tokio::select! {
         // Dropping the other future removes what it wrote.
         signal = signals.next() => Ok(signal),
@@ -105,19 +105,19 @@ async fn owners(control: &Control) -> Result<Vec<Option<String>>> {
     Ok(table.primary.iter().map(name).collect())
 }
 
-async fn fill<'a>(app: &App, args: &Args, door: &mut DataDoor, file: &mut NewFile) -> Result<Report<'a>> {
+async fn fill<'a>(app: &App, args: &Args, door: &mut DataDoor, file: &mut NewFile) -> Result<ExportReport<'a>> {
     let (path, format) = target(args);
     let mut rows = format.map(RowWriter::new);
     let own_pattern = args.pattern.as_ref().map(|pattern| pattern.as_bytes().to_vec());
-    let mut export = Export::new(Wanted {
+    let mut export = Export::new(ExportFilter {
         databases: door.databases(),
         pattern: own_pattern.or_else(|| door.prefix().map(|prefix| glob_of_prefix(prefix.as_bytes()))),
         // Redis 5 and 6 have none, and end where a file has one.
         has_libraries: format.is_none()
             && args.namespace.is_none()
             && args.pattern.is_none()
-            && args.version.is_none_or(|version| version >= Version::REDIS_7),
-        version: args.version.or(format.map(|_| Version::REDIS_7_4)),
+            && args.version.is_none_or(|version| version >= RdbVersion::REDIS_7),
+        version: args.version.or(format.map(|_| RdbVersion::REDIS_7_4)),
     });
     let shown = TransferProgress::start(&app.out, None);
     let mut selected = None;
@@ -146,10 +146,10 @@ async fn fill<'a>(app: &App, args: &Args, door: &mut DataDoor, file: &mut NewFil
             file.write(&end).and_then(|()| file.replace_head(head)).map_err(|error| unwritable(path, &error))?;
         }
     }
-    Ok(Report { file: path.display().to_string(), keys, bytes: file.bytes, partly })
+    Ok(ExportReport { file: path.display().to_string(), keys, bytes: file.bytes, partly })
 }
 
-fn print(app: &App, report: &Report<'_>) -> Result<()> {
+fn print(app: &App, report: &ExportReport<'_>) -> Result<()> {
     if app.out.is_machine() {
         return app.out.object("ExportReport", report);
     }

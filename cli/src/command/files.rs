@@ -33,7 +33,7 @@ struct ClusterFile {
     rebuild_after_ms: Milliseconds,
     #[serde(default, alias = "autoRebalance")]
     auto_rebalance: bool,
-    nodes: Vec<Node>,
+    nodes: Vec<NodeItem>,
     #[serde(default)]
     namespaces: Vec<NamespaceFile>,
 }
@@ -51,9 +51,9 @@ struct NamespaceFile {
     #[serde(default)]
     eviction: Eviction,
     #[serde(default, alias = "memoryMax", alias = "memory-max-bytes", alias = "memoryMaxBytes")]
-    memory_max: Size,
+    memory_max: ByteSize,
     #[serde(default, alias = "memoryMin", alias = "memory-min-bytes", alias = "memoryMinBytes")]
-    memory_min: Size,
+    memory_min: ByteSize,
     #[serde(default, alias = "defaultTtl")]
     default_ttl: DurationMs,
     #[serde(default, alias = "defaultTtlMs")]
@@ -118,7 +118,7 @@ pub fn load_cluster(path: &Path) -> Result<ClusterSpec> {
         copies: file.copies,
         rebuild_after_ms: rebuild_after.unwrap_or_else(rebuild_after_default),
         auto_rebalance: file.auto_rebalance,
-        nodes: file.nodes.into_iter().map(|Node(node)| node).collect(),
+        nodes: file.nodes.into_iter().map(|NodeItem(node)| node).collect(),
         namespaces: file.namespaces.into_iter().map(|namespace| namespace.spec(path)).collect::<Result<_>>()?,
     })
 }
@@ -180,7 +180,7 @@ fn either(path: &Path, name: &str, time: DurationMs, ms: Milliseconds) -> Result
 
 /// Bytes: a number, or one with a unit.
 #[derive(Default)]
-struct Size(Option<u64>);
+struct ByteSize(Option<u64>);
 
 /// Milliseconds, written as a duration; a bare number is seconds.
 #[derive(Default)]
@@ -194,9 +194,9 @@ struct Milliseconds(Option<u64>);
 #[derive(Default)]
 struct Percent(Option<u64>);
 
-impl<'de> Deserialize<'de> for Size {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Size, D::Error> {
-        measure(deserializer, parse_size).map(Size)
+impl<'de> Deserialize<'de> for ByteSize {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<ByteSize, D::Error> {
+        measure(deserializer, parse_size).map(ByteSize)
     }
 }
 
@@ -235,10 +235,10 @@ fn measure<'de, D: Deserializer<'de>>(
 }
 
 /// A node of the cluster: `peers: host:port` with what is said about it, or that address alone.
-struct Node(ClusterSpecNode);
+struct NodeItem(ClusterSpecNode);
 
-impl<'de> Deserialize<'de> for Node {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Node, D::Error> {
+impl<'de> Deserialize<'de> for NodeItem {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<NodeItem, D::Error> {
         struct AddressOrFields;
 
         impl<'de> Visitor<'de> for AddressOrFields {
@@ -259,7 +259,7 @@ impl<'de> Deserialize<'de> for Node {
 
         let node = deserializer.deserialize_any(AddressOrFields)?;
         let peers = parse_address(&node.peers, "127.0.0.1", 7402).map_err(D::Error::custom)?;
-        Ok(Node(ClusterSpecNode { peers, ..node }))
+        Ok(NodeItem(ClusterSpecNode { peers, ..node }))
     }
 }
 

@@ -14,21 +14,21 @@ mod snapshot;
 mod source;
 pub mod text;
 
-pub use requests::Wanted;
+pub use requests::ImportFilter;
 pub use snapshot::SnapshotSource;
 
 use super::door::DataDoor;
-use super::signals::Signals;
+use super::signals::CliSignals;
 use super::{App, is_describing};
 use crate::args::transfer::{Import, OnConflict};
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
 use crate::output::{TransferProgress, show_bytes};
 use dcache_client::Value;
-use report::Report;
-use requests::{Batch, Purpose, Request};
-pub use source::Source;
-use source::{Kept, Progress};
+use report::ImportReport;
+use requests::{ImportBatch, ImportRequest, Purpose};
+pub use source::ImportSource;
+use source::{ImportProgress, ProgressFile};
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
@@ -62,15 +62,15 @@ pub async fn import(app: &App, args: &Import) -> Result<Exit> {
     if is_describing(app) {
         return describe(app);
     }
-    if let Some(server) = live::Server::named(args)? {
+    if let Some(server) = live::SourceServer::named(args)? {
         return live::import(app, args, server).await;
     }
     if args.live || args.switch.is_some() {
         let error = CliError::usage(format!("{} is a file, which nothing follows", args.file.display()));
         return Err(error.hint("a server: dcache import redis://HOST:PORT --live"));
     }
-    let source = Source::open(&args.file, args.format)?;
-    let wanted = Wanted {
+    let source = ImportSource::open(&args.file, args.format)?;
+    let wanted = ImportFilter {
         databases: args.database.clone(),
         pattern: args.pattern.as_ref().map(|pattern| pattern.as_bytes().to_vec()),
         replaces: args.on_conflict == OnConflict::Replace,
@@ -82,14 +82,14 @@ pub async fn import(app: &App, args: &Import) -> Result<Exit> {
 /// Brings what is in the source into the cluster. `is_dry`: it is only told; `words`: what was done with it, and what would be.
 pub async fn run(
     app: &App,
-    source: Source,
-    wanted: Wanted,
+    source: ImportSource,
+    wanted: ImportFilter,
     (is_dry, from_start): (bool, bool),
     words: [&str; 2],
 ) -> Result<Exit> {
     let done = words[usize::from(is_dry)];
     let endpoints = if is_dry { Vec::new() } else { app.target()?.endpoints };
-    let kept = Kept::of(&source, &format!("{wanted:?} {endpoints:?}"))?;
+    let kept = ProgressFile::of(&source, &format!("{wanted:?} {endpoints:?}"))?;
     let begun = if is_dry || from_start { None } else { kept.load() };
     if let Some(begun) = begun.as_ref().filter(|begun| begun.at > 0) {
         app.out.say(&format!("going on at byte {}, where it was interrupted (anew: --from-start)", begun.at));
@@ -98,8 +98,9 @@ pub async fn run(
     let progress = begun.unwrap_or_default();
     let door = if is_dry { None } else { Some(DataDoor::open(app, None).await?) };
     let report = progress.report.clone();
-    let mut run = Run { app, source, wanted, kept, door, progress, report, shown, errors: 0, saved: Instant::now() };
-    let mut signals = Signals::listen()?;
+    let mut run =
+        ImportRun { app, source, wanted, kept, door, progress, report, shown, errors: 0, saved: Instant::now() };
+    let mut signals = CliSignals::listen()?;
     let ended = tokio::select! {
         ended = run.finish() => ended,
         signal = signals.next() => {
@@ -125,23 +126,23 @@ pub async fn run(
     }
 }
 
-struct Run<'a> {
+struct ImportRun<'a> {
     app: &'a App,
-    source: Source,
-    wanted: Wanted,
-    kept: Kept,
+    source: ImportSource,
+    wanted: ImportFilter,
+    kept: ProgressFile,
     /// None: nothing is changed.
     door: Option<DataDoor>,
     /// Where reading can go on, and what was done up to there.
-    progress: Progress,
+    progress: ImportProgress,
     /// What was done up to the last answer.
-    report: Report,
+    report: ImportReport,
     shown: TransferProgress,
     errors: u32,
     saved: Instant,
 }
 
-impl Run<'_> {
+impl ImportRun<'_> {
     fn interrupted(&self, signal: Exit) -> Result<Exit> {
         if self.door.is_some() && self.source.can_resume() {
             self.kept.save(&self.progress)?;
@@ -188,17 +189,17 @@ impl Run<'_> {
 
     /// Reads from the bookmark on.
     async fn once(&mut self) -> Result<()> {
-        let wanted = Wanted { begun: self.progress.begun.clone(), ..self.wanted.clone() };
+        let wanted = ImportFilter { begun: self.progress.begun.clone(), ..self.wanted.clone() };
         let mut batches = self.source.read(wanted, self.progress.bookmark());
         self.report = self.progress.report.clone();
-        let mut large = Large { begun: self.progress.begun.clone(), ..Large::default() };
+        let mut large = LargeImport { begun: self.progress.begun.clone(), ..LargeImport::default() };
         while let Some(batch) = batches.recv().await {
-            let Batch { requests, report, bookmark, .. } = batch?;
+            let ImportBatch { requests, report, bookmark, .. } = batch?;
             self.report.add(report);
             self.send(requests, &mut large).await?;
             self.shown.show(self.report.bytes, self.report.keys(), self.report.skipped_keys());
             if let Some(bookmark) = bookmark {
-                self.progress = Progress::new(bookmark, self.report.clone());
+                self.progress = ImportProgress::new(bookmark, self.report.clone());
             }
             let is_begun = self.progress.begun != large.begun;
             self.progress.begun.clone_from(&large.begun);
@@ -210,7 +211,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn send(&mut self, mut requests: Vec<Request>, large: &mut Large) -> Result<()> {
+    async fn send(&mut self, mut requests: Vec<ImportRequest>, large: &mut LargeImport) -> Result<()> {
         let Some(door) = &mut self.door else {
             for request in &requests {
                 match request.purpose {
@@ -234,7 +235,7 @@ impl Run<'_> {
                 Value::Error(text) if text.starts_with("BUSYKEY") => {
                     self.report.kept += 1;
                     if purpose == Purpose::First {
-                        *large = Large::refused();
+                        *large = LargeImport::refused();
                     }
                     continue;
                 }
@@ -258,10 +259,10 @@ impl Run<'_> {
                         (Purpose::Library, _) => self.report.libraries += 1,
                         (Purpose::Look(_), Some(1..)) => {
                             self.report.kept += 1;
-                            *large = Large::refused();
+                            *large = LargeImport::refused();
                         }
                         (Purpose::Look(database), _) => {
-                            *large = Large { begun: Some((database, key.to_vec())), ..Large::default() };
+                            *large = LargeImport { begun: Some((database, key.to_vec())), ..LargeImport::default() };
                         }
                         (Purpose::First, _) => (large.is_refused, large.error) = (false, None),
                         (Purpose::Select | Purpose::Next, _) => {}
@@ -282,7 +283,7 @@ impl Run<'_> {
                 Purpose::Library => self.report.skipped(&error.message, b"a library of functions"),
                 _ => {
                     if matches!(purpose, Purpose::Look(_) | Purpose::First) {
-                        *large = Large::refused();
+                        *large = LargeImport::refused();
                     }
                     self.report.skipped(&error.message, key);
                 }
@@ -297,7 +298,7 @@ impl Run<'_> {
 
 /// A value that goes over in parts.
 #[derive(Default)]
-struct Large {
+struct LargeImport {
     /// The key stays as it is, or the first part was not taken.
     is_refused: bool,
     /// Why a later part was not.
@@ -306,8 +307,8 @@ struct Large {
     begun: Option<(u64, Vec<u8>)>,
 }
 
-impl Large {
-    fn refused() -> Large {
-        Large { is_refused: true, ..Large::default() }
+impl LargeImport {
+    fn refused() -> LargeImport {
+        LargeImport { is_refused: true, ..LargeImport::default() }
     }
 }

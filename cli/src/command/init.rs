@@ -7,7 +7,7 @@ use crate::error::{CliError, Result};
 use crate::exit::Exit;
 use crate::output::{Column, Style, Table, clean, paint};
 use crate::profile::{Context, Profiles, Target};
-use crate::trust::{Trust, is_https};
+use crate::trust::{TrustFiles, is_https};
 use dcache_client::Control;
 use dcache_protocol::control::{ClusterSpec, ClusterSpecNode, Finding, InitOutcome, InitRequest, InitResult};
 use std::net::SocketAddr;
@@ -197,7 +197,7 @@ async fn remember(app: &App, name: &str, control: &Control) -> Result<()> {
     let context = profiles.contexts.entry(name.into()).or_default();
     *context = match endpoints.iter().any(|endpoint| is_https(endpoint)) {
         true => {
-            let Trust { cacert, cert, cert_key } = app.target()?.trust.in_full()?;
+            let TrustFiles { cacert, cert, cert_key } = app.target()?.trust.in_full()?;
             Context { endpoints, cacert, cert, cert_key, ..context.clone() }
         }
         false => Context { endpoints, ..context.clone() },

@@ -45,7 +45,7 @@ fn unexpected(value: &Value) -> CliError {
 /// One key with its value, in JSON.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Entry {
+struct KeyWithValue {
     key: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_encoding: Option<&'static str>,
@@ -60,12 +60,12 @@ struct Entry {
     error: Option<String>,
 }
 
-impl Entry {
-    fn new(key: &[u8], value: Option<&[u8]>) -> Entry {
+impl KeyWithValue {
+    fn new(key: &[u8], value: Option<&[u8]>) -> KeyWithValue {
         let (key, value) = (Encoded::new(key), value.map(Encoded::new));
         let key_encoding = key.unusual();
         let (encoding, value) = value.map(|value| (value.encoding, value.text)).unzip();
-        Entry { key: key.text, key_encoding, value, encoding, ..Entry::default() }
+        KeyWithValue { key: key.text, key_encoding, value, encoding, ..KeyWithValue::default() }
     }
 }
 
@@ -98,12 +98,12 @@ pub async fn get(app: &App, args: &Get) -> Result<Exit> {
     let mut replies = door.pipeline(&[request, vec![b"PTTL".to_vec(), key.clone()]]).await?.into_iter();
     let (value, ttl) = (checked(replies.next().unwrap_or(Value::Null))?, replies.next());
     let entry = match (&value, &args.default) {
-        (Value::Bulk(value), _) => Entry {
+        (Value::Bulk(value), _) => KeyWithValue {
             ttl_ms: ttl.and_then(|ttl| ttl.as_integer()).and_then(|ms| u64::try_from(ms).ok()),
             node: door.control.locate(door.database(), &key).await?.node,
-            ..Entry::new(&key, Some(value))
+            ..KeyWithValue::new(&key, Some(value))
         },
-        (Value::Null, Some(default)) => Entry::new(&key, Some(default.as_bytes())),
+        (Value::Null, Some(default)) => KeyWithValue::new(&key, Some(default.as_bytes())),
         (Value::Null, None) => return Err(no_such_key(&key)),
         (other, _) => return Err(unexpected(other)),
     };
@@ -143,7 +143,7 @@ pub async fn mget(app: &App, args: &Mget) -> Result<Exit> {
     keys.iter().try_for_each(|key| door.check_inside(key))?;
     let requests: Vec<Vec<Vec<u8>>> = keys.iter().map(|key| vec![b"GET".to_vec(), key.clone()]).collect();
     let replies = door.pipeline(&requests).await?;
-    let mut found = Found::default();
+    let mut found = KeyCounts::default();
     let (mut entries, mut bytes) = (Vec::new(), Vec::new());
     for (key, reply) in keys.iter().zip(&replies) {
         let value = match reply {
@@ -153,7 +153,7 @@ pub async fn mget(app: &App, args: &Mget) -> Result<Exit> {
         let error = found.count(app, key, reply, value.is_some(), !args.null);
         bytes.extend_from_slice(value.unwrap_or_default());
         bytes.push(0);
-        entries.push(Entry { error, ..Entry::new(key, value) });
+        entries.push(KeyWithValue { error, ..KeyWithValue::new(key, value) });
     }
     match args.null {
         true => app.out.data(&bytes)?,
@@ -164,7 +164,7 @@ pub async fn mget(app: &App, args: &Mget) -> Result<Exit> {
 
 /// How many keys of a list were there, were missing, or failed.
 #[derive(Debug, Default)]
-struct Found {
+struct KeyCounts {
     there: usize,
     missing: usize,
     failed: usize,
@@ -172,7 +172,7 @@ struct Found {
     first_failure: Option<CliError>,
 }
 
-impl Found {
+impl KeyCounts {
     /// Counts a reply. What is wrong with it is told on stderr unless the row itself shows it, and is returned.
     fn count(&mut self, app: &App, key: &[u8], reply: &Value, is_there: bool, is_shown: bool) -> Option<String> {
         if let Value::Error(text) = reply {
@@ -323,7 +323,7 @@ pub async fn del(app: &App, args: &Del) -> Result<Exit> {
     }
     let keys = keys_of(&args.options, &args.keys)?;
     keys.iter().try_for_each(|key| door.check_inside(key))?;
-    let mut found = Found::default();
+    let mut found = KeyCounts::default();
     unlink(app, &mut door, &keys, &mut found, keys.len() == 1).await?;
     if app.out.is_machine() {
         let count = |n: usize| n as u64;
@@ -334,10 +334,10 @@ pub async fn del(app: &App, args: &Del) -> Result<Exit> {
         app.out.say(&format!("dcache: deleted {} of {} keys", found.there, keys.len()));
     }
     // A key that is gone already is what was wanted.
-    Found { missing: 0, there: found.there + found.missing, ..found }.exit()
+    KeyCounts { missing: 0, there: found.there + found.missing, ..found }.exit()
 }
 
-async fn unlink(app: &App, door: &mut DataDoor, keys: &[Vec<u8>], found: &mut Found, is_told: bool) -> Result<()> {
+async fn unlink(app: &App, door: &mut DataDoor, keys: &[Vec<u8>], found: &mut KeyCounts, is_told: bool) -> Result<()> {
     let requests: Vec<Vec<Vec<u8>>> = keys.iter().map(|key| vec![b"UNLINK".to_vec(), key.clone()]).collect();
     for (key, reply) in keys.iter().zip(door.pipeline(&requests).await?) {
         let is_failure = matches!(reply, Value::Error(_));
@@ -350,7 +350,7 @@ async fn del_pattern(app: &App, door: &mut DataDoor, pattern: &[u8], args: &Del)
     let limit = args.limit.unwrap_or(u64::MAX);
     let shown_pattern = show_bytes(pattern);
     let (mut matched, mut first) = (0u64, Vec::new());
-    let mut walk = super::scan::Walk::new(door, Some(pattern), 0, BATCH as u64);
+    let mut walk = super::scan::ScanWalk::new(door, Some(pattern), 0, BATCH as u64);
     while let Some(keys) = walk.next(door).await? {
         first.extend(keys.iter().take(3 - first.len().min(3)).map(|key| show_bytes(key)));
         matched = matched.saturating_add(keys.len() as u64).min(limit);
@@ -377,8 +377,8 @@ async fn del_pattern(app: &App, door: &mut DataDoor, pattern: &[u8], args: &Del)
     app.confirm(&format!("Delete about {matched} keys that match {shown_pattern}?"), danger, &app.target()?)?;
     let begun = Instant::now();
     let mut progress = WorkProgress::start(&app.out, "deleting", matched);
-    let mut found = Found::default();
-    let mut walk = super::scan::Walk::new(door, Some(pattern), 0, BATCH as u64);
+    let mut found = KeyCounts::default();
+    let mut walk = super::scan::ScanWalk::new(door, Some(pattern), 0, BATCH as u64);
     let mut left = limit;
     while left > 0
         && let Some(mut keys) = walk.next(door).await?
@@ -397,7 +397,7 @@ async fn del_pattern(app: &App, door: &mut DataDoor, pattern: &[u8], args: &Del)
         told(found.there as u64, found.failed as u64)?;
     }
     // What went away by itself between the two passes is no failure.
-    Found { missing: 0, there: found.there + found.missing, ..found }.exit()
+    KeyCounts { missing: 0, there: found.there + found.missing, ..found }.exit()
 }
 
 const EXISTS_COLUMNS: &[Column] =
@@ -410,7 +410,7 @@ pub async fn exists(app: &App, args: &Exists) -> Result<Exit> {
     }
     #[derive(Serialize)]
     #[serde(rename_all = "camelCase")]
-    struct Row {
+    struct KeyRow {
         key: String,
         #[serde(skip_serializing_if = "Option::is_none")]
         key_encoding: Option<&'static str>,
@@ -423,7 +423,7 @@ pub async fn exists(app: &App, args: &Exists) -> Result<Exit> {
     keys.iter().try_for_each(|key| door.check_inside(key))?;
     let requests: Vec<Vec<Vec<u8>>> = keys.iter().map(|key| vec![b"EXISTS".to_vec(), key.clone()]).collect();
     let replies = door.pipeline(&requests).await?;
-    let (mut found, mut table, mut rows) = (Found::default(), Table::new(EXISTS_COLUMNS), Vec::new());
+    let (mut found, mut table, mut rows) = (KeyCounts::default(), Table::new(EXISTS_COLUMNS), Vec::new());
     for (key, reply) in keys.iter().zip(&replies) {
         let is_there = reply.as_integer() == Some(1);
         let error = found.count(app, key, reply, is_there, true);
@@ -431,7 +431,7 @@ pub async fn exists(app: &App, args: &Exists) -> Result<Exit> {
         table.row(vec![show_bytes(key), word]);
         let encoded = Encoded::new(key);
         let key_encoding = encoded.unusual();
-        rows.push(Row { key: encoded.text, key_encoding, exists: error.is_none().then_some(is_there), error });
+        rows.push(KeyRow { key: encoded.text, key_encoding, exists: error.is_none().then_some(is_there), error });
     }
     match app.out.is_machine() {
         true => app.out.list("ExistsList", &rows)?,
@@ -528,7 +528,7 @@ mod tests {
     #[test]
     fn lists_of_keys_have_their_exit_codes() {
         let failure = || Some(CliError::from_reply("CLUSTERDOWN Hash slot not served: node n2 is down"));
-        let exit = |there, missing, failed, first_failure| Found { there, missing, failed, first_failure }.exit();
+        let exit = |there, missing, failed, first_failure| KeyCounts { there, missing, failed, first_failure }.exit();
         assert_eq!(exit(2, 0, 0, None), Ok(Exit::Ok));
         assert_eq!(exit(0, 2, 0, None), Ok(Exit::NotFound));
         assert_eq!(exit(1, 1, 0, None), Ok(Exit::Partial));
@@ -538,7 +538,7 @@ mod tests {
 
     #[test]
     fn a_missing_value_is_null() {
-        let json = serde_json::to_value(Entry::new(b"k", None)).expect("JSON");
+        let json = serde_json::to_value(KeyWithValue::new(b"k", None)).expect("JSON");
         assert_eq!(json, serde_json::json!({"key": "k", "value": null}));
     }
 }

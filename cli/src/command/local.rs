@@ -12,7 +12,7 @@ mod stay;
 pub use record::names;
 
 use super::App;
-use super::signals::Signals;
+use super::signals::CliSignals;
 use crate::args::cluster::{ClusterDestroy, ClusterInit};
 use crate::confirm::Danger;
 use crate::error::{CliError, Result};
@@ -83,7 +83,7 @@ pub async fn init(app: &App, args: &ClusterInit, count: u16) -> Result<Exit> {
     }
     let in_foreground = !args.detach && missing.len() == cluster.nodes.len();
     announce(app, &cluster, is_new, &missing);
-    let mut signals = Signals::listen()?;
+    let mut signals = CliSignals::listen()?;
     let mut children = BTreeMap::new();
     let started = tokio::select! {
         result = start(app, args, &mut cluster, &missing, &mut children) => result,
@@ -452,7 +452,7 @@ async fn await_ready(app: &App, cluster: &LocalCluster, until: Instant, waits_fo
 }
 
 /// Takes back what a start that failed has done: a new cluster goes, of an old one only what was started now stops.
-async fn undo(cluster: &mut LocalCluster, is_new: bool, missing: &[usize], signals: &mut Signals) -> Result<()> {
+async fn undo(cluster: &mut LocalCluster, is_new: bool, missing: &[usize], signals: &mut CliSignals) -> Result<()> {
     let started: Vec<LocalNode> = missing.iter().map(|&index| cluster.nodes[index].clone()).collect();
     stop(&started, cluster.keeps_data || !is_new, signals).await;
     match (is_new, cluster.keeps_data) {
@@ -495,7 +495,7 @@ pub async fn destroy(app: &App, args: &ClusterDestroy) -> Result<Exit> {
     let target = Target { context: Some(name.into()), protected, source: "its name", ..Target::default() };
     app.out.say(&format!("{name}: {what}"));
     app.confirm(&format!("Stop {name} and drop its data?"), Danger::Moderate, &target)?;
-    let mut signals = Signals::listen()?;
+    let mut signals = CliSignals::listen()?;
     stop(&cluster.nodes, false, &mut signals).await;
     cluster.remove()?;
     app.out.say(&format!("{} {name} stopped, data dropped, context removed", paint(Style::Green, "✔")));

@@ -8,7 +8,7 @@ use super::{App, is_describing, node, operation, plan};
 use crate::args::cluster::{
     ClusterAdd, ClusterDrain, ClusterForget, ClusterMaintenance, ClusterRemove, ClusterUndrain, OnOff,
 };
-use crate::args::operation::{Check, StartFlags};
+use crate::args::operation::{SafetyCheck, StartFlags};
 use crate::confirm::Danger;
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
@@ -261,7 +261,7 @@ pub async fn forget(app: &App, args: &ClusterForget) -> Result<Exit> {
             }
         });
     }
-    let loses = args.force == Some(Check::LastReplica);
+    let loses = args.force == Some(SafetyCheck::LastReplica);
     let copies = holdings(node);
     if args.dry_run {
         app.out.say(&format!("would forget {name}, which is to hold {copies}; they are built on other nodes"));

@@ -4,7 +4,7 @@ use super::{App, is_describing, keys};
 use crate::error::Result;
 use crate::exit::Exit;
 use crate::output::{Column, Table, clean};
-use dcache_protocol::misses::Share;
+use dcache_protocol::misses::Fraction;
 use dcache_protocol::size::{format_count, format_duration_ms};
 
 const COLUMNS: &[Column] = &[
@@ -28,7 +28,7 @@ pub async fn run(app: &App) -> Result<Exit> {
         app.out.object("Misses", &misses)?;
         return Ok(keys::told_missing(app, &misses.missing));
     }
-    let share = |share: Option<Share>| share.map_or_else(|| "-".into(), |share| share.text("±"));
+    let share = |share: Option<Fraction>| share.map_or_else(|| "-".into(), |share| share.text("±"));
     let mut table = Table::new(COLUMNS);
     for one in &misses.items {
         table.row(vec![

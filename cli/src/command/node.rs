@@ -5,7 +5,7 @@ use crate::args::node::NodeStart;
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
 use crate::output::{Column, Output, Style, Table, clean, paint};
-use dcache_node::{Ended, StartOptions, TlsOptions};
+use dcache_node::{NodeEnd, StartOptions, TlsOptions};
 use dcache_protocol::control::{ClusterStatus, DiskFigures, NodeStatus, Window};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::time::rfc3339_seconds;
@@ -60,8 +60,8 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
     let program =
         std::env::current_exe().map_err(|error| CliError::failed("cannot tell which program this is").why(error))?;
     match dcache_node::run(options)? {
-        Ended::Stopped => Ok(Exit::Ok),
-        Ended::Restarts => {
+        NodeEnd::Stopped => Ok(Exit::Ok),
+        NodeEnd::Restarts => {
             let mut words = std::env::args_os();
             let mut successor = Command::new(&program);
             successor.arg0(words.next().unwrap_or_else(|| program.clone().into())).args(words);

@@ -6,7 +6,7 @@ mod stages;
 mod start;
 pub mod watch;
 
-use super::signals::Signals;
+use super::signals::CliSignals;
 use super::{App, is_describing, upgrade};
 use crate::args::operation::{OpCancel, OpName, OpShow, OpThrottle, OpVerb, OpWatch, WaitFlags, WatchFlags};
 use crate::error::{CliError, Result};
@@ -16,10 +16,10 @@ use dcache_client::Control;
 use dcache_protocol::operation::{MoveState, MoveStatus, OperationKind, OperationState, OperationStatus, Pace};
 use dcache_protocol::size::{format_duration_ms, format_size};
 use dcache_protocol::time::rfc3339_seconds;
-pub use stages::Stages;
+pub use stages::OperationStages;
 pub use start::{Agreement, begun, start};
 use std::time::Duration;
-use watch::End;
+use watch::WatchEnd;
 
 /// How long one node may take to answer somebody who watches, before another one is asked.
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
@@ -346,7 +346,7 @@ pub async fn watch(app: &App, args: &OpWatch, kinds: &[OperationKind]) -> Result
         return describe(app);
     }
     let found = find(&app.control()?, &args.name, kinds).await?;
-    let mut signals = Signals::listen()?;
+    let mut signals = CliSignals::listen()?;
     see_through(app, found, &args.watch, &mut signals, None).await
 }
 
@@ -409,15 +409,15 @@ pub async fn cancel(app: &App, args: &OpCancel, kinds: &[OperationKind]) -> Resu
         };
         return steered(app, &status, so, None);
     }
-    let mut signals = Signals::listen()?;
+    let mut signals = CliSignals::listen()?;
     let control = watching(app, &status).await?;
     match watch::to_end(app, &control, status, &args.wait.watch, &mut signals).await? {
-        End::Left(exit) => Ok(exit),
-        End::Over(status) if status.state == OperationState::Cancelled => {
+        WatchEnd::Left(exit) => Ok(exit),
+        WatchEnd::Over(status) if status.state == OperationState::Cancelled => {
             let why = status.why.as_deref().map(|why| format!(": {}", clean(why))).unwrap_or_default();
             steered(app, &status, &format!("cancelled{why}"), None)
         }
-        End::Over(status) => Err(CliError::new(
+        WatchEnd::Over(status) => Err(CliError::new(
             Exit::Conflict,
             format!("{} was {} before it was cancelled", named(&status), status.state),
         )),
@@ -430,7 +430,7 @@ pub async fn join(app: &App, running: OperationStatus, wait: &WaitFlags) -> Resu
     if wait.no_wait {
         return not_waited_for(app, &running);
     }
-    let mut signals = Signals::listen()?;
+    let mut signals = CliSignals::listen()?;
     see_through(app, running, &wait.watch, &mut signals, None).await
 }
 
@@ -472,13 +472,13 @@ async fn see_through(
     app: &App,
     status: OperationStatus,
     flags: &WatchFlags,
-    signals: &mut Signals,
+    signals: &mut CliSignals,
     after: Option<String>,
 ) -> Result<Exit> {
     let control = watching(app, &status).await?;
     let status = match watch::to_end(app, &control, status, flags, signals).await? {
-        End::Left(exit) => return Ok(exit),
-        End::Over(status) => status,
+        WatchEnd::Left(exit) => return Ok(exit),
+        WatchEnd::Over(status) => status,
     };
     if app.out.is_machine() {
         app.out.object("Operation", &status)?;

@@ -1,7 +1,7 @@
 //! `dcache cluster restart`: nodes start again one after the other, while the others serve. It is an operation: watching and steering it is
 //! `operation.rs`'s.
 
-use super::operation::Stages;
+use super::operation::OperationStages;
 use super::{App, is_describing, node, plan};
 use crate::args::cluster::ClusterRestart;
 use crate::error::Result;
@@ -16,7 +16,7 @@ pub async fn run(app: &App, args: &ClusterRestart) -> Result<Exit> {
     let control = app.control()?;
     let status = control.cluster().await?;
     args.nodes.iter().try_for_each(|name| node::find(&status, name).map(drop))?;
-    let stages = Stages {
+    let stages = OperationStages {
         wanted: PlanRequest { nodes: args.nodes.clone(), ..PlanRequest::of(OperationKind::Restart) },
         joins: args.nodes.is_empty(),
         what: "to start again, one after the other",

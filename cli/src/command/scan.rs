@@ -16,19 +16,19 @@ use serde::Serialize;
 use std::os::unix::ffi::OsStrExt;
 
 /// A walk over all keys by SCAN's cursor.
-pub struct Walk {
+pub struct ScanWalk {
     pattern: Option<Vec<u8>>,
     cursor: u64,
     count: u64,
     is_over: bool,
 }
 
-impl Walk {
+impl ScanWalk {
     /// `count` is how much work one step asks for. In a namespace with a prefix only keys with that prefix are asked for.
-    pub fn new(door: &DataDoor, pattern: Option<&[u8]>, cursor: u64, count: u64) -> Walk {
+    pub fn new(door: &DataDoor, pattern: Option<&[u8]>, cursor: u64, count: u64) -> ScanWalk {
         let pattern =
             pattern.map(<[u8]>::to_vec).or_else(|| door.prefix().map(|prefix| glob_of_prefix(prefix.as_bytes())));
-        Walk { pattern, cursor, count: count.clamp(1, BATCH as u64), is_over: false }
+        ScanWalk { pattern, cursor, count: count.clamp(1, BATCH as u64), is_over: false }
     }
 
     /// Asks for about this many keys at the next steps.
@@ -90,7 +90,7 @@ const COLUMNS: &[Column] = &[
 /// One key as programs get it.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Row {
+struct ScanRow {
     key: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_encoding: Option<&'static str>,
@@ -118,7 +118,7 @@ pub async fn scan(app: &App, args: &Scan) -> Result<Exit> {
         false => None,
     };
     let limit = args.limit.unwrap_or(u64::MAX);
-    let mut walk = Walk::new(&door, args.pattern.as_ref().map(|p| p.as_bytes()), cursor, limit);
+    let mut walk = ScanWalk::new(&door, args.pattern.as_ref().map(|p| p.as_bytes()), cursor, limit);
     let mut printer = Printer::new(app, args);
     let mut seen = 0;
     while seen < limit
@@ -144,7 +144,7 @@ async fn describe_keys(
     keys: &[Vec<u8>],
     with: &[With],
     partitions: Option<&PartitionTable>,
-) -> Result<Vec<Row>> {
+) -> Result<Vec<ScanRow>> {
     let ask = |command: &str| keys.iter().map(|key| vec![command.as_bytes().to_vec(), key.clone()]).collect::<Vec<_>>();
     let sizes = match with.contains(&With::Size) {
         true => door.pipeline(&ask("STRLEN")).await?,
@@ -156,7 +156,7 @@ async fn describe_keys(
     };
     let rows = keys.iter().enumerate().map(|(position, key)| {
         let encoded = Encoded::new(key);
-        Row {
+        ScanRow {
             key_encoding: encoded.unusual(),
             key: encoded.text,
             size_bytes: sizes.get(position).and_then(Value::as_integer).and_then(|n| u64::try_from(n).ok()),
@@ -181,7 +181,7 @@ struct Printer<'a> {
     /// Rows of a table not printed yet: columns align within a thousand of them.
     pending: Table,
     /// For one JSON or YAML object at the end.
-    collected: Vec<Row>,
+    collected: Vec<ScanRow>,
 }
 
 impl<'a> Printer<'a> {
@@ -196,7 +196,7 @@ impl<'a> Printer<'a> {
         Printer { app, args, tables, pending: Table::new(COLUMNS), collected: Vec::new() }
     }
 
-    fn print(&mut self, keys: &[Vec<u8>], rows: Vec<Row>) -> Result<()> {
+    fn print(&mut self, keys: &[Vec<u8>], rows: Vec<ScanRow>) -> Result<()> {
         let out = &self.app.out;
         match out.format {
             // Lines may be split and keys may hold line ends, so NUL beats the format.
@@ -211,7 +211,7 @@ impl<'a> Printer<'a> {
         }
     }
 
-    fn table(&mut self, keys: &[Vec<u8>], rows: &[Row]) -> Result<()> {
+    fn table(&mut self, keys: &[Vec<u8>], rows: &[ScanRow]) -> Result<()> {
         for (key, row) in keys.iter().zip(rows) {
             let ttl = match row.ttl_ms {
                 Some(Some(ms)) => format_duration_ms(ms),
@@ -235,7 +235,7 @@ impl<'a> Printer<'a> {
     fn finish(mut self, cursor: u64) -> Result<()> {
         #[derive(Serialize)]
         struct KeyList {
-            items: Vec<Row>,
+            items: Vec<ScanRow>,
             #[serde(skip_serializing_if = "Option::is_none")]
             cursor: Option<String>,
         }
@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn a_key_without_end_is_null_and_an_unasked_one_absent() {
-        let row = |ttl_ms| Row { key: "k".into(), key_encoding: None, size_bytes: None, ttl_ms, node: None };
+        let row = |ttl_ms| ScanRow { key: "k".into(), key_encoding: None, size_bytes: None, ttl_ms, node: None };
         assert_eq!(serde_json::to_string(&row(None)).expect("JSON"), r#"{"key":"k"}"#);
         assert_eq!(serde_json::to_string(&row(Some(None))).expect("JSON"), r#"{"key":"k","ttlMs":null}"#);
     }

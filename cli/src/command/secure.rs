@@ -1,9 +1,9 @@
 //! `dcache cluster secure|token`: links between nodes go over to encryption, and new nodes join by it. The first is an operation: watching and
 //! steering it is `operation.rs`'s.
 
-use super::operation::{Agreement, Stages};
+use super::operation::{Agreement, OperationStages};
 use super::{App, is_describing, operation, plan};
-use crate::args::cluster::{ClusterSecure, TokenCreate};
+use crate::args::cluster::{ClusterSecure, JoinTokenCreate};
 use crate::args::operation::WaitFlags;
 use crate::confirm::Danger;
 use crate::error::Result;
@@ -19,7 +19,7 @@ pub async fn run(app: &App, args: &ClusterSecure) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
     let control = app.control()?;
-    let stages = Stages {
+    let stages = OperationStages {
         wanted: PlanRequest::of(OperationKind::Secure),
         joins: true,
         what: "what these nodes say to each other is to be encrypted while they serve",
@@ -48,7 +48,7 @@ pub async fn renew_root(app: &App, wait: &WaitFlags) -> Result<Exit> {
 }
 
 /// The token alone goes to stdout, so that it can go to a file.
-pub async fn create_token(app: &App, args: &TokenCreate) -> Result<Exit> {
+pub async fn create_token(app: &App, args: &JoinTokenCreate) -> Result<Exit> {
     if is_describing(app) {
         app.out.describe(&[], "JoinToken", &["token", "expiresUnixMs", "uses"])?;
         return Ok(Exit::Ok);

@@ -10,27 +10,27 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 static IS_HEARD: AtomicBool = AtomicBool::new(false);
 
 /// The signals, listened to instead of ending this process.
-pub struct Signals {
+pub struct CliSignals {
     interrupt: Signal,
     terminate: Signal,
     /// The terminal was closed; none where `nohup` says that it does not matter.
     hangup: Option<Signal>,
 }
 
-impl Signals {
-    pub fn listen() -> Result<Signals> {
+impl CliSignals {
+    pub fn listen() -> Result<CliSignals> {
         leave_to_command();
-        Signals::new()
+        CliSignals::new()
     }
 
-    fn new() -> Result<Signals> {
+    fn new() -> Result<CliSignals> {
         let interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
         let terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
         let hangup = match is_ignored(SignalKind::hangup()) {
             true => None,
             false => Some(signal(SignalKind::hangup()).context("cannot listen for SIGHUP")?),
         };
-        Ok(Signals { interrupt, terminate, hangup })
+        Ok(CliSignals { interrupt, terminate, hangup })
     }
 
     /// The next signal, as the exit code of a command that it ends.
@@ -72,7 +72,7 @@ pub fn end_first_process() -> Result<()> {
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot make a runtime")?;
     let mut signals = {
         let _inside = runtime.enter();
-        Signals::new()?
+        CliSignals::new()?
     };
     std::thread::spawn(move || {
         runtime.block_on(async {

@@ -4,14 +4,14 @@
 mod restore;
 
 use super::operation::begun;
-use super::signals::Signals;
+use super::signals::CliSignals;
 use super::{App, is_describing};
 use crate::args::Format;
 use crate::args::snapshot::{SnapshotCreate, SnapshotList, SnapshotSchedule, SnapshotVerb, SnapshotVerify};
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
 use crate::output::{Column, Style, Table, WorkProgress, clean, paint};
-use dcache_node::snapshot::{Loaded, Opened, SnapshotError, list};
+use dcache_node::snapshot::{LoadedSnapshot, Opened, SnapshotError, list};
 use dcache_protocol::settings::{SNAPSHOT_SCHEDULE, SettingsRequest};
 use dcache_protocol::size::{format_duration_ms, format_size};
 use dcache_protocol::snapshot::{Schedule, SnapshotRequest};
@@ -47,7 +47,7 @@ const FIELDS: &[&str] = &[
 /// A snapshot as programs are told of it.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Told<'a> {
+struct SnapshotRow<'a> {
     folder: String,
     cluster: &'a str,
     version: &'a str,
@@ -65,10 +65,10 @@ struct Told<'a> {
     damaged: Option<Vec<String>>,
 }
 
-impl<'a> Told<'a> {
-    fn of(snapshot: &'a Opened) -> Told<'a> {
+impl<'a> SnapshotRow<'a> {
+    fn of(snapshot: &'a Opened) -> SnapshotRow<'a> {
         let of = &snapshot.manifest;
-        Told {
+        SnapshotRow {
             folder: snapshot.folder.display().to_string(),
             cluster: &of.name,
             version: &of.version,
@@ -116,7 +116,7 @@ async fn create(app: &App, args: &SnapshotCreate) -> Result<Exit> {
     if is_describing(app) {
         return super::operation::describe(app);
     }
-    let mut signals = Signals::listen()?;
+    let mut signals = CliSignals::listen()?;
     let request = SnapshotRequest { to: args.to.clone(), rate_bytes: args.rate };
     let started = app.control()?.create_snapshot(&request).await?;
     begun(app, started, &args.wait, &mut signals, None).await
@@ -130,7 +130,7 @@ fn show_all(app: &App, args: &SnapshotList) -> Result<Exit> {
     let failed = |error| CliError::new(Exit::NotFound, format!("cannot read {}", args.dir.display())).why(error);
     let all = list(&args.dir).map_err(failed)?;
     if app.out.is_machine() {
-        app.out.list("SnapshotList", &all.iter().map(Told::of).collect::<Vec<_>>())?;
+        app.out.list("SnapshotList", &all.iter().map(SnapshotRow::of).collect::<Vec<_>>())?;
         return Ok(Exit::Ok);
     }
     let mut table = Table::new(COLUMNS);
@@ -169,7 +169,7 @@ fn verify(app: &App, args: &SnapshotVerify) -> Result<Exit> {
     for file in &of.files {
         let checked = snapshot.check(file).and_then(|()| {
             if args.deep {
-                let loaded = loaded.get_or_insert_with(|| Loaded::new(&snapshot, 0));
+                let loaded = loaded.get_or_insert_with(|| LoadedSnapshot::new(&snapshot, 0));
                 loaded.load(&snapshot, file, None)?;
                 entries += loaded.entries();
                 loaded.clear();
@@ -181,10 +181,10 @@ fn verify(app: &App, args: &SnapshotVerify) -> Result<Exit> {
     }
     shown.finish();
     if app.out.is_machine() {
-        let told = Told::of(&snapshot);
+        let told = SnapshotRow::of(&snapshot);
         let entries = if args.deep { entries } else { told.entries };
         let is_sealed = Some(snapshot.is_sealed());
-        app.out.object("Snapshot", &Told { entries, is_sealed, damaged: Some(damaged.clone()), ..told })?;
+        app.out.object("Snapshot", &SnapshotRow { entries, is_sealed, damaged: Some(damaged.clone()), ..told })?;
     }
     if let Some(first) = damaged.first() {
         let count = damaged.len();

@@ -116,7 +116,7 @@ struct Summary {
     at_unix_ms: u64,
     rates: Vec<Window>,
     latency: Latency,
-    memory: Memory,
+    memory: MemoryRow,
     clients: ClientTotals,
     replication: ReplicationTotals,
     commands: Vec<Calls>,
@@ -127,7 +127,7 @@ struct Summary {
 
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Memory {
+struct MemoryRow {
     used_bytes: u64,
     limit_bytes: u64,
     resident_bytes: u64,
@@ -227,7 +227,7 @@ impl Summary {
             at_unix_ms: status.at_unix_ms,
             rates: rates(&reports),
             latency: slowest(reports.iter().map(|report| &report.latency)),
-            memory: Memory {
+            memory: MemoryRow {
                 used_bytes: sum(|r| r.memory_used_bytes),
                 limit_bytes: nodes.iter().map(|node| node.memory_limit_bytes).sum(),
                 resident_bytes: sum(|r| r.resident_bytes),

@@ -1,12 +1,12 @@
 //! `dcache login`, `logout` and `token`: passwords that the cluster makes, with an end.
 
 use super::{App, is_describing};
-use crate::args::token::{Login as LoginArgs, Token as Verb, TokenCreate};
+use crate::args::token::{LoginArgs, TokenCreate, TokenVerb as Verb};
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
 use crate::output::{Column, Style, Table, clean, paint};
 use crate::profile::{Target, write_private};
-use crate::saved::{Saved, SavedLogins};
+use crate::saved::{SavedLogin, SavedLogins};
 use crate::secret;
 use dcache_client::{Control, Error, Login};
 use dcache_protocol::control::{TokenRequest, TokenStatus};
@@ -122,7 +122,7 @@ pub async fn login(app: &App, args: &LoginArgs) -> Result<Exit> {
     let TokenStatus { user, ends_unix_ms, .. } = made.status;
     let mut logins = SavedLogins::load()?;
     let before = logins.take(&target.endpoints);
-    logins.add(Saved { endpoints: target.endpoints.clone(), user: user.clone(), token: made.token, ends_unix_ms });
+    logins.add(SavedLogin { endpoints: target.endpoints.clone(), user: user.clone(), token: made.token, ends_unix_ms });
     logins.save()?;
     if let Some(before) = before {
         // It ends by itself in some hours.

@@ -1,7 +1,7 @@
 //! `dcache trace`: requests of all nodes as they are answered, a line each.
 
 use super::{App, is_describing, keys, node, slowlog};
-use crate::args::figures::Trace as Args;
+use crate::args::figures::TraceArgs as Args;
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
 use crate::output::clean;
@@ -15,15 +15,15 @@ const ASK_EVERY: Duration = Duration::from_millis(250);
 
 /// Of all nodes together: each has a bound of its own, too.
 #[derive(Default)]
-struct Lines {
+struct TraceLines {
     second: u64,
     of_second: u32,
 }
 
-impl Lines {
+impl TraceLines {
     fn has_room(&mut self, at_unix_ms: u64) -> bool {
         if self.second != at_unix_ms / 1000 {
-            *self = Lines { second: at_unix_ms / 1000, of_second: 0 };
+            *self = TraceLines { second: at_unix_ms / 1000, of_second: 0 };
         }
         self.of_second += 1;
         self.of_second <= A_SECOND
@@ -58,7 +58,7 @@ pub async fn run(app: &App, args: &Args) -> Result<Exit> {
     if !missing.is_empty() {
         keys::told_missing(app, &missing);
     }
-    let mut lines = Lines::default();
+    let mut lines = TraceLines::default();
     // Why nobody answered the last time; told once.
     let mut silence: Option<String> = None;
     let is_over = || args.lasts.is_some_and(|lasts| begun.elapsed() >= lasts);
@@ -86,7 +86,7 @@ pub async fn run(app: &App, args: &Args) -> Result<Exit> {
     Ok(if missing.is_empty() && silence.is_none() { Exit::Ok } else { Exit::Partial })
 }
 
-fn show(app: &App, found: &TracedRequests, lines: &mut Lines) -> Result<()> {
+fn show(app: &App, found: &TracedRequests, lines: &mut TraceLines) -> Result<()> {
     let mut left_out = found.left_out;
     for request in &found.items {
         if !lines.has_room(request.at_unix_ms) {

@@ -201,13 +201,13 @@ pub fn now(status: &OperationStatus, upgrade: &UpgradeStatus) -> Option<String> 
 /// How far an upgrade is. Kind `Upgrade`.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Standing<'a> {
+struct UpgradeProgress<'a> {
     id: OperationId,
     to: &'a str,
     state: OperationState,
     /// The cluster's; it rises when the last node runs a newer release.
     level: u16,
-    nodes: Vec<Turn<'a>>,
+    nodes: Vec<UpgradeRow<'a>>,
     current: Option<&'a str>,
     doing: Option<Doing>,
     now: Option<String>,
@@ -215,17 +215,17 @@ struct Standing<'a> {
 }
 
 #[derive(Serialize)]
-struct Turn<'a> {
+struct UpgradeRow<'a> {
     name: &'a str,
     version: &'a str,
     state: NodeState,
-    turn: Place,
+    turn: UpgradeTurn,
 }
 
 /// Where a node is in the order.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Place {
+enum UpgradeTurn {
     Done,
     Now,
     Waits,
@@ -271,14 +271,18 @@ async fn latest(control: &Control, id: Option<&str>) -> Result<OperationStatus> 
     found.cloned()
 }
 
-fn standing<'a>(status: &'a OperationStatus, upgrade: &'a UpgradeStatus, cluster: &'a ClusterStatus) -> Standing<'a> {
+fn standing<'a>(
+    status: &'a OperationStatus,
+    upgrade: &'a UpgradeStatus,
+    cluster: &'a ClusterStatus,
+) -> UpgradeProgress<'a> {
     let place = |name: &String| match () {
-        () if upgrade.current.as_ref() == Some(name) => Place::Now,
-        () if upgrade.done.contains(name) => Place::Done,
-        () if status.nodes.contains(name) => Place::Waits,
-        () => Place::None,
+        () if upgrade.current.as_ref() == Some(name) => UpgradeTurn::Now,
+        () if upgrade.done.contains(name) => UpgradeTurn::Done,
+        () if status.nodes.contains(name) => UpgradeTurn::Waits,
+        () => UpgradeTurn::None,
     };
-    let turn = |node: &'a NodeStatus| Turn {
+    let turn = |node: &'a NodeStatus| UpgradeRow {
         name: &node.name,
         version: &node.version,
         state: node.state,
@@ -287,7 +291,7 @@ fn standing<'a>(status: &'a OperationStatus, upgrade: &'a UpgradeStatus, cluster
     let planned = |node: &NodeStatus| status.nodes.iter().position(|name| *name == node.name).unwrap_or(usize::MAX);
     let mut nodes: Vec<&NodeStatus> = cluster.nodes.iter().collect();
     nodes.sort_by_key(|node| (planned(node), &node.name));
-    Standing {
+    UpgradeProgress {
         id: status.id,
         to: &upgrade.to,
         state: status.state,
@@ -300,14 +304,14 @@ fn standing<'a>(status: &'a OperationStatus, upgrade: &'a UpgradeStatus, cluster
     }
 }
 
-fn print(app: &App, status: &OperationStatus, standing: &Standing<'_>) -> Result<()> {
+fn print(app: &App, status: &OperationStatus, standing: &UpgradeProgress<'_>) -> Result<()> {
     let mut table = Table::new(STATUS_COLUMNS);
-    for Turn { name, version, state, turn } in &standing.nodes {
+    for UpgradeRow { name, version, state, turn } in &standing.nodes {
         let turn = match turn {
-            Place::Done => paint(Style::Green, "done"),
-            Place::Now => paint(Style::Yellow, "now"),
-            Place::Waits => "waits".into(),
-            Place::None => "-".into(),
+            UpgradeTurn::Done => paint(Style::Green, "done"),
+            UpgradeTurn::Now => paint(Style::Yellow, "now"),
+            UpgradeTurn::Waits => "waits".into(),
+            UpgradeTurn::None => "-".into(),
         };
         table.row(vec![clean(name), clean(version), state.to_string(), turn]);
     }

@@ -5,7 +5,7 @@
 
 use super::{App, is_describing};
 use crate::args::Format;
-use crate::args::user::{User as Verb, UserImport, UserPasswd, UserSet};
+use crate::args::user::{UserImport, UserPasswd, UserSet, UserVerb as Verb};
 use crate::confirm::Danger;
 use crate::error::{CliError, Result};
 use crate::exit::Exit;

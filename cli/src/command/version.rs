@@ -20,14 +20,14 @@ struct Versions {
     /// The Redis version whose behaviour clients may expect.
     redis: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    server: Option<Server>,
+    server: Option<ServerVersion>,
     /// None when no node answered.
     compatible: Option<bool>,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Server {
+struct ServerVersion {
     endpoint: String,
     node: String,
     version: String,
@@ -40,7 +40,9 @@ pub async fn version(app: &App) -> Result<Exit> {
     }
     let control = app.control()?;
     let (server, unreachable) = match control.node().await {
-        Ok(node) => (Some(Server { endpoint: control.endpoint(), node: node.name, version: node.version }), None),
+        Ok(node) => {
+            (Some(ServerVersion { endpoint: control.endpoint(), node: node.name, version: node.version }), None)
+        }
         Err(error @ (ClientError::Unreachable { .. } | ClientError::Timeout { .. })) => (None, Some(error)),
         Err(error) => return Err(error.into()),
     };

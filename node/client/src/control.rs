@@ -57,7 +57,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Control {
     http: reqwest::Client,
     timeout: Duration,
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<KnownEndpoints>>,
     watcher: Option<Watcher>,
     login: Option<Login>,
 }
@@ -73,10 +73,10 @@ pub struct Exchange<'a> {
     pub took: Duration,
 }
 
-type Watch = dyn Fn(&Exchange<'_>) + Send + Sync;
+type ExchangeWatcher = dyn Fn(&Exchange<'_>) + Send + Sync;
 
 #[derive(Clone)]
-struct Watcher(Arc<Watch>);
+struct Watcher(Arc<ExchangeWatcher>);
 
 impl std::fmt::Debug for Watcher {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -85,7 +85,7 @@ impl std::fmt::Debug for Watcher {
 }
 
 #[derive(Debug)]
-struct Known {
+struct KnownEndpoints {
     /// Base URLs: those given, then those learned.
     endpoints: Vec<String>,
     given: usize,
@@ -133,7 +133,7 @@ impl Control {
             .build()
             .map_err(|error| failed(&error))?;
         let given = urls.len();
-        let known = Arc::new(Mutex::new(Known { endpoints: urls, given, last: 0, answered_at: None }));
+        let known = Arc::new(Mutex::new(KnownEndpoints { endpoints: urls, given, last: 0, answered_at: None }));
         Ok(Control { http, timeout, known, watcher: None, login: None })
     }
 
@@ -573,8 +573,15 @@ impl Control {
             request = request.header("content-type", "application/json").body(body.clone());
         }
         let Some(Watcher(watch)) = &self.watcher else { return exchange(request).await };
-        let mut told =
-            Told { watch: watch.as_ref(), method, url, sent: body, begun: Instant::now(), deadline, is_told: false };
+        let mut told = ExchangeReport {
+            watch: watch.as_ref(),
+            method,
+            url,
+            sent: body,
+            begun: Instant::now(),
+            deadline,
+            is_told: false,
+        };
         let result = exchange(request).await;
         match &result {
             Ok((status, body)) => told.tell(Ok((*status, body))),
@@ -604,15 +611,15 @@ impl Control {
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, KnownEndpoints> {
         // A panic elsewhere cannot leave a list of addresses half-made.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Tells a watcher of one try, at the latest when it is given up.
-struct Told<'a> {
-    watch: &'a Watch,
+struct ExchangeReport<'a> {
+    watch: &'a ExchangeWatcher,
     method: Method,
     url: String,
     sent: Vec<u8>,
@@ -621,7 +628,7 @@ struct Told<'a> {
     is_told: bool,
 }
 
-impl Told<'_> {
+impl ExchangeReport<'_> {
     fn tell(&mut self, answer: Result<(u16, &[u8]), &str>) {
         let (method, took) = (self.method.as_str(), self.begun.elapsed());
         (self.watch)(&Exchange { method, url: &self.url, sent: &self.sent, answer, took });
@@ -629,7 +636,7 @@ impl Told<'_> {
     }
 }
 
-impl Drop for Told<'_> {
+impl Drop for ExchangeReport<'_> {
     fn drop(&mut self) {
         if !self.is_told {
             let is_late = Instant::now() >= self.deadline;

@@ -73,11 +73,11 @@ impl Tls {
     }
 
     /// Makes this side's part of a handshake with the node at `address`, whose certificate has to be for the host in it.
-    pub(crate) async fn connect(&self, address: &str, stream: TcpStream) -> io::Result<Stream> {
+    pub(crate) async fn connect(&self, address: &str, stream: TcpStream) -> io::Result<DoorStream> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_string()).map_err(io::Error::other)?;
         let stream = TlsConnector::from(self.0.clone()).connect(name, stream).await?;
-        Ok(Stream::Tls(Box::new(stream)))
+        Ok(DoorStream::Tls(Box::new(stream)))
     }
 }
 
@@ -161,43 +161,43 @@ impl Distrust {
 
 /// A connection to a data door.
 #[derive(Debug)]
-pub(crate) enum Stream {
+pub(crate) enum DoorStream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for DoorStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match &mut *self {
-            Stream::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            Stream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
+            DoorStream::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
+            DoorStream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
         }
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for DoorStream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match &mut *self {
-            Stream::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-            Stream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
+            DoorStream::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
+            DoorStream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
         }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
-            Stream::Plain(stream) => Pin::new(stream).poll_flush(context),
-            Stream::Tls(stream) => Pin::new(stream).poll_flush(context),
+            DoorStream::Plain(stream) => Pin::new(stream).poll_flush(context),
+            DoorStream::Tls(stream) => Pin::new(stream).poll_flush(context),
         }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
-            Stream::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            Stream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
+            DoorStream::Plain(stream) => Pin::new(stream).poll_shutdown(context),
+            DoorStream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
         }
     }
 }

@@ -22,7 +22,7 @@ pub fn is_counted(kind: EventKind) -> bool {
 /// The newest events.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Events {
+pub struct EventLog {
     newest: VecDeque<Arc<ClusterEvent>>,
     /// Of the last one.
     seq: u64,
@@ -45,7 +45,7 @@ impl NewEvent {
     }
 }
 
-impl Events {
+impl EventLog {
     pub fn record(&mut self, at_unix_ms: u64, news: NewEvent) {
         let NewEvent { kind, level, node, mut count, of, detail } = news;
         let goes_on = |last: &&Arc<ClusterEvent>| {
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn events_are_numbered_bounded_and_counts_near_each_other_are_one() {
-        let mut events = Events::default();
+        let mut events = EventLog::default();
         events.record(1000, NewEvent::of_node(EventKind::NodeUp, "n1"));
         events.record(2000, in_sync("n1", 3));
         events.record(2100, in_sync("n2", 5));

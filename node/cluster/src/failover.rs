@@ -22,10 +22,10 @@ pub struct Member {
 
 /// The processes registered, and whether their leases run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Registry(BTreeMap<NodeId, Registered>);
+pub struct Registry(BTreeMap<NodeId, RegisteredProcess>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Registered {
+struct RegisteredProcess {
     incarnation: Incarnation,
     is_alive: bool,
 }
@@ -35,13 +35,13 @@ impl Registry {
     pub fn of<'a>(nodes: impl Iterator<Item = &'a NodeRecord>) -> Registry {
         let registered = |node: &NodeRecord| {
             let is_alive = node.state == NodeState::Up;
-            (node.id, Registered { incarnation: node.incarnation, is_alive })
+            (node.id, RegisteredProcess { incarnation: node.incarnation, is_alive })
         };
         Registry(nodes.map(registered).collect())
     }
 
     pub fn register(&mut self, member: Member) {
-        self.0.insert(member.node, Registered { incarnation: member.incarnation, is_alive: true });
+        self.0.insert(member.node, RegisteredProcess { incarnation: member.incarnation, is_alive: true });
     }
 
     /// False when that process was not registered as alive.
@@ -134,7 +134,7 @@ pub enum Change {
 /// A change that was not made: the partition is not as its proposer saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("the partition's copies have changed meanwhile")]
-pub struct Stale;
+pub struct StaleProposal;
 
 impl Configuration {
     /// Nobody holds anything yet.
@@ -153,13 +153,19 @@ impl Configuration {
     }
 
     /// A change the primary asked for, compared and set.
-    pub fn change(&mut self, version: u64, from: Member, change: Change, registry: &Registry) -> Result<(), Stale> {
+    pub fn change(
+        &mut self,
+        version: u64,
+        from: Member,
+        change: Change,
+        registry: &Registry,
+    ) -> Result<(), StaleProposal> {
         let proposer = match change {
             Change::Revive => self.reviving.map(|reviving| reviving.member),
             _ => self.primary,
         };
         if version != self.version || proposer != Some(from) {
-            return Err(Stale);
+            return Err(StaleProposal);
         }
         match change {
             Change::Revive => {
@@ -171,7 +177,7 @@ impl Configuration {
             Change::Expand(member) => {
                 let is_wanted = self.copies.contains(&member.node) && !self.in_sync.contains(&member);
                 if !is_wanted || !registry.is_alive(member) {
-                    return Err(Stale);
+                    return Err(StaleProposal);
                 }
                 self.in_sync.push(member);
                 self.order();
@@ -186,11 +192,11 @@ impl Configuration {
                     let is_in_sync = |node: &NodeId| self.in_sync.iter().any(|member| member.node == *node);
                     moving.to.first() == Some(&from.node) && moving.to.iter().all(is_in_sync)
                 }) else {
-                    return Err(Stale);
+                    return Err(StaleProposal);
                 };
                 self.hold(to);
             }
-            Change::Shrink(_) | Change::Transfer(_) => return Err(Stale),
+            Change::Shrink(_) | Change::Transfer(_) => return Err(StaleProposal),
         }
         self.version += 1;
         Ok(())
@@ -204,13 +210,13 @@ impl Configuration {
     }
 
     /// Sends the partition to other copies, the first of which is to be primary. Nothing is given up before they are in sync.
-    pub fn begin_move(&mut self, version: u64, to: &[NodeId]) -> Result<(), Stale> {
+    pub fn begin_move(&mut self, version: u64, to: &[NodeId]) -> Result<(), StaleProposal> {
         let is_twice = to.iter().enumerate().any(|(index, node)| to[..index].contains(node));
         let Some(primary) = self.primary.filter(|_| version == self.version && self.moving.is_none()) else {
-            return Err(Stale);
+            return Err(StaleProposal);
         };
         if to.is_empty() || is_twice {
-            return Err(Stale);
+            return Err(StaleProposal);
         }
         let mut from = vec![primary.node];
         from.extend(self.copies.iter().filter(|node| **node != primary.node));
@@ -223,9 +229,9 @@ impl Configuration {
 
     /// Ends a move where it stands: as long as a node that had a copy before is primary, the partition is where it was; after
     /// that it is where it was to go, with copies in sync in place of those that do not answer.
-    pub fn end_move(&mut self, version: u64, registry: &Registry) -> Result<(), Stale> {
-        let Some(primary) = self.primary.filter(|_| version == self.version) else { return Err(Stale) };
-        let Some(Moving { from, to }) = self.moving.take() else { return Err(Stale) };
+    pub fn end_move(&mut self, version: u64, registry: &Registry) -> Result<(), StaleProposal> {
+        let Some(primary) = self.primary.filter(|_| version == self.version) else { return Err(StaleProposal) };
+        let Some(Moving { from, to }) = self.moving.take() else { return Err(StaleProposal) };
         let mut copies = if from.contains(&primary.node) { from } else { to };
         let is_there = |node: &NodeId| registry.alive(*node).is_some();
         let spare = self.in_sync.iter().map(|member| member.node).filter(|node| !copies.contains(node));
@@ -241,11 +247,11 @@ impl Configuration {
     }
 
     /// Other copies, in the order they would take over. Whoever is in sync stays one.
-    pub fn place(&mut self, version: u64, copies: &[NodeId]) -> Result<(), Stale> {
+    pub fn place(&mut self, version: u64, copies: &[NodeId]) -> Result<(), StaleProposal> {
         let is_listed = |member: &Member| copies.contains(&member.node);
         let is_twice = copies.iter().enumerate().any(|(index, node)| copies[..index].contains(node));
         if version != self.version || self.moving.is_some() || is_twice || !self.in_sync.iter().all(is_listed) {
-            return Err(Stale);
+            return Err(StaleProposal);
         }
         self.copies = copies.to_vec();
         self.order();
@@ -315,10 +321,15 @@ impl Configuration {
     }
 
     /// One of the partition's nodes is to read it from its disk.
-    pub fn begin_reviving(&mut self, version: u64, reviving: Reviving, registry: &Registry) -> Result<(), Stale> {
+    pub fn begin_reviving(
+        &mut self,
+        version: u64,
+        reviving: Reviving,
+        registry: &Registry,
+    ) -> Result<(), StaleProposal> {
         let may = self.is_lost(registry) && registry.is_alive(reviving.member);
         if version != self.version || !may || !self.copies.contains(&reviving.member.node) {
-            return Err(Stale);
+            return Err(StaleProposal);
         }
         self.reviving = Some(reviving);
         self.version += 1;
@@ -533,7 +544,7 @@ mod tests {
         registry: &Registry,
         from: Member,
         change: Change,
-    ) -> Result<(), Stale> {
+    ) -> Result<(), StaleProposal> {
         let result = configuration.change(configuration.version, from, change, registry);
         configuration.check().expect("sound");
         result
@@ -544,12 +555,12 @@ mod tests {
         let (mut moved, registry) = moving();
         let (one, four) = (member(1, 10), member(4, 40));
         assert_eq!((&moved.copies, moved.in_sync.len()), (&ids(&[1, 2, 4]), 2));
-        assert_eq!(moved.begin_move(moved.version, &ids(&[3])), Err(Stale), "one at a time");
-        assert_eq!(moved.place(moved.version, &ids(&[1, 2, 4])), Err(Stale), "repair waits");
-        assert_eq!(change(&mut moved, &registry, one, Change::Transfer(four)), Err(Stale));
-        assert_eq!(change(&mut moved, &registry, one, Change::Settle), Err(Stale));
+        assert_eq!(moved.begin_move(moved.version, &ids(&[3])), Err(StaleProposal), "one at a time");
+        assert_eq!(moved.place(moved.version, &ids(&[1, 2, 4])), Err(StaleProposal), "repair waits");
+        assert_eq!(change(&mut moved, &registry, one, Change::Transfer(four)), Err(StaleProposal));
+        assert_eq!(change(&mut moved, &registry, one, Change::Settle), Err(StaleProposal));
         change(&mut moved, &registry, one, Change::Expand(four)).expect("a copy");
-        assert_eq!(change(&mut moved, &registry, one, Change::Settle), Err(Stale), "another is to be primary");
+        assert_eq!(change(&mut moved, &registry, one, Change::Settle), Err(StaleProposal), "another is to be primary");
         change(&mut moved, &registry, one, Change::Transfer(four)).expect("in sync");
         change(&mut moved, &registry, four, Change::Settle).expect("all are in sync");
         assert_eq!((moved.copies, moved.moving), (ids(&[4, 2]), None));
@@ -600,10 +611,13 @@ mod tests {
             (version, primary, Change::Shrink(primary)),
             (version, primary, Change::Transfer(member(3, 30))),
         ] {
-            assert_eq!(configuration.change(version, from, change, &registry), Err(Stale), "{change:?}");
+            assert_eq!(configuration.change(version, from, change, &registry), Err(StaleProposal), "{change:?}");
         }
         assert_eq!(configuration, before);
         configuration.change(version, primary, Change::Shrink(member(3, 30)), &registry).expect("cancels an expand");
-        assert_eq!(configuration.change(version, primary, Change::Expand(member(3, 30)), &registry), Err(Stale));
+        assert_eq!(
+            configuration.change(version, primary, Change::Expand(member(3, 30)), &registry),
+            Err(StaleProposal)
+        );
     }
 }

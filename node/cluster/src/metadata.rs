@@ -13,10 +13,10 @@ pub mod settings;
 mod table;
 pub mod users;
 
-pub use operations::{OPERATIONS_MAX, Start, Step};
-pub use table::Table;
+pub use operations::{OPERATIONS_MAX, OperationStep, Start};
+pub use table::Configurations;
 
-use crate::events::Events;
+use crate::events::EventLog;
 use crate::failover::{Change, Configuration, Member, Registry};
 use crate::placement::{Assignment, runs};
 use crate::revival::Revival;
@@ -61,7 +61,7 @@ pub struct Metadata {
     pub epoch: Epoch,
     pub nodes: BTreeMap<NodeId, NodeRecord>,
     /// One entry a partition, by number.
-    pub table: Table,
+    pub table: Configurations,
     /// By name; `default` is always there.
     pub namespaces: BTreeMap<String, NamespaceSpec>,
     /// Of functions.
@@ -82,7 +82,7 @@ pub struct Metadata {
     /// What `cluster init` was given, to tell a repeat from another request.
     pub spec: Option<ClusterSpec>,
     #[serde(default)]
-    pub events: Events,
+    pub events: EventLog,
     /// The epoch of the last change of nodes, of their shares or of who holds what: what a plan is made for.
     #[serde(default)]
     pub topology: Epoch,
@@ -190,7 +190,7 @@ pub enum Command {
     },
     StepOperation {
         operation: OperationId,
-        step: Step,
+        step: OperationStep,
     },
     SetShare {
         node: NodeId,
@@ -298,7 +298,7 @@ impl Metadata {
             tokens: Vec::new(),
             settings: AgreedSettings::default(),
             spec: None,
-            events: Events::default(),
+            events: EventLog::default(),
             topology: Epoch(0),
             operations: BTreeMap::new(),
             last_operation: 0,
@@ -315,7 +315,7 @@ impl Metadata {
             level: level_first(),
             epoch: Epoch(0),
             nodes: BTreeMap::new(),
-            table: Table::from_iter([Configuration::default()]),
+            table: Configurations::from_iter([Configuration::default()]),
             namespaces: BTreeMap::from([(namespace::DEFAULT.to_string(), NamespaceSpec::default_namespace())]),
             libraries: Libraries::new(),
             users: Users::new(),
@@ -323,7 +323,7 @@ impl Metadata {
             tokens: Vec::new(),
             settings: AgreedSettings::default(),
             spec: None,
-            events: Events::default(),
+            events: EventLog::default(),
             topology: Epoch(0),
             operations: BTreeMap::new(),
             last_operation: 0,

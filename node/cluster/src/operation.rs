@@ -23,7 +23,7 @@
 //! Left out: what moves ([`crate::plan`]), how one partition moves ([`crate::replication`]).
 
 use crate::failover::Configuration;
-use crate::metadata::{Command, Metadata, Step};
+use crate::metadata::{Command, Metadata, OperationStep};
 use crate::snapshot;
 use dcache_protocol::operation::{Move, MoveState, Operation, OperationId, OperationKind, OperationState};
 use dcache_protocol::{NodeId, NodeState, PartitionId, Share};
@@ -60,7 +60,7 @@ pub struct Operations {
     adapted_at: Duration,
     /// When moves may begin again.
     next_turn: Duration,
-    snapshot: snapshot::Progress,
+    snapshot: snapshot::SnapshotWatch,
 }
 
 impl Operations {
@@ -110,17 +110,17 @@ impl Operations {
             }
             OperationState::Cancelling => self.cancel(operation, metadata),
             _ if operation.kind == OperationKind::Snapshot => {
-                self.snapshot.step(now, metadata, operation).map(Next::Step).into_iter().collect()
+                self.snapshot.step(now, metadata, operation).map(NextAction::Step).into_iter().collect()
             }
             _ => self.go_on(now, operation, metadata, pressure),
         };
         steps.into_iter().map(|step| self.command(id, step)).collect()
     }
 
-    fn command(&self, operation: OperationId, step: Next) -> Command {
+    fn command(&self, operation: OperationId, step: NextAction) -> Command {
         match step {
-            Next::Step(step) => Command::StepOperation { operation, step },
-            Next::Remove(node) => Command::RemoveNode { node, loses: false },
+            NextAction::Step(step) => Command::StepOperation { operation, step },
+            NextAction::Remove(node) => Command::RemoveNode { node, loses: false },
         }
     }
 
@@ -143,7 +143,13 @@ impl Operations {
         self.allowed = Some(next).filter(|next| *next < most);
     }
 
-    fn go_on(&mut self, now: Duration, operation: &Operation, metadata: &Metadata, pressure: Pressure) -> Vec<Next> {
+    fn go_on(
+        &mut self,
+        now: Duration,
+        operation: &Operation,
+        metadata: &Metadata,
+        pressure: Pressure,
+    ) -> Vec<NextAction> {
         let mut steps = Vec::new();
         let away = |node: &NodeId| self.away_since.get(node).map(|since| now.saturating_sub(*since));
         let longest_away = |each: &Move| each.to.iter().filter_map(|node| Some((away(node)?, *node))).max();
@@ -175,10 +181,10 @@ impl Operations {
             let (begin, held) = self.begin(now, operation, metadata, pressure);
             if !begin.is_empty() {
                 self.next_turn = now + operation.pace.turn();
-                steps.push(Next::Step(Step::Begin(begin)));
+                steps.push(NextAction::Step(OperationStep::Begin(begin)));
             }
             if operation.held != held {
-                steps.push(Next::Step(Step::Held(held)));
+                steps.push(NextAction::Step(OperationStep::Held(held)));
             }
         }
         let is_under_way = |each: &Move| matches!(each.state, MoveState::Waiting | MoveState::Moving);
@@ -233,7 +239,7 @@ impl Operations {
         (begin, held.filter(|_| !is_any))
     }
 
-    fn cancel(&self, operation: &Operation, metadata: &Metadata) -> Vec<Next> {
+    fn cancel(&self, operation: &Operation, metadata: &Metadata) -> Vec<NextAction> {
         let mut steps = Vec::new();
         let mut is_any = false;
         for (each, partition) in of_state(operation, metadata, MoveState::Moving) {
@@ -251,14 +257,14 @@ impl Operations {
             let done = operation.count(MoveState::Done);
             let what = if operation.snapshot.is_some() { "partitions had been written" } else { "moves had been made" };
             let why = Some(format!("by a person; {done} of {} {what}", operation.moves.len()));
-            steps.push(Next::Step(Step::End { state: OperationState::Cancelled, why }));
+            steps.push(NextAction::Step(OperationStep::End { state: OperationState::Cancelled, why }));
         }
         steps
     }
 }
 
-enum Next {
-    Step(Step),
+enum NextAction {
+    Step(OperationStep),
     Remove(NodeId),
 }
 
@@ -281,30 +287,32 @@ fn parts_of(each: &Move, partition: &Configuration) -> BTreeSet<NodeId> {
     partition.holder().into_iter().chain(changed).collect()
 }
 
-fn push_take_back(steps: &mut Vec<Next>, each: (PartitionId, u64), again: bool, reason: String) {
+fn push_take_back(steps: &mut Vec<NextAction>, each: (PartitionId, u64), again: bool, reason: String) {
     let same = steps.iter_mut().find_map(|step| match step {
-        Next::Step(Step::TakeBack { moves, waits, why }) if *waits == again && *why == reason => Some(moves),
+        NextAction::Step(OperationStep::TakeBack { moves, waits, why }) if *waits == again && *why == reason => {
+            Some(moves)
+        }
         _ => None,
     });
     match same {
         Some(moves) => moves.push(each),
-        None => steps.push(Next::Step(Step::TakeBack { moves: vec![each], waits: again, why: reason })),
+        None => steps.push(NextAction::Step(OperationStep::TakeBack { moves: vec![each], waits: again, why: reason })),
     }
 }
 
-fn push_give_up(steps: &mut Vec<Next>, partition: PartitionId, reason: String) {
+fn push_give_up(steps: &mut Vec<NextAction>, partition: PartitionId, reason: String) {
     let same = steps.iter_mut().find_map(|step| match step {
-        Next::Step(Step::GiveUp { moves, why }) if *why == reason => Some(moves),
+        NextAction::Step(OperationStep::GiveUp { moves, why }) if *why == reason => Some(moves),
         _ => None,
     });
     match same {
         Some(moves) => moves.push(partition),
-        None => steps.push(Next::Step(Step::GiveUp { moves: vec![partition], why: reason })),
+        None => steps.push(NextAction::Step(OperationStep::GiveUp { moves: vec![partition], why: reason })),
     }
 }
 
 /// All moves are made or given up.
-fn end(operation: &Operation, metadata: &Metadata) -> Vec<Next> {
+fn end(operation: &Operation, metadata: &Metadata) -> Vec<NextAction> {
     let failed = operation.count(MoveState::Failed);
     let lacks = |node: &NodeId| metadata.table.iter().filter(|partition| partition.copies.contains(node)).count();
     let is_emptied = matches!(operation.kind, OperationKind::Drain | OperationKind::Remove);
@@ -319,12 +327,12 @@ fn end(operation: &Operation, metadata: &Metadata) -> Vec<Next> {
     let mut steps = Vec::new();
     if operation.kind == OperationKind::Remove && state == OperationState::Done {
         let is_member = |node: &&NodeId| metadata.nodes.get(node).is_some_and(|node| node.share == Share::Drained);
-        steps.extend(operation.nodes.iter().filter(is_member).map(|node| Next::Remove(*node)));
+        steps.extend(operation.nodes.iter().filter(is_member).map(|node| NextAction::Remove(*node)));
         if !steps.is_empty() {
             return steps;
         }
     }
-    steps.push(Next::Step(Step::End { state, why }));
+    steps.push(NextAction::Step(OperationStep::End { state, why }));
     steps
 }
 
@@ -362,10 +370,10 @@ mod tests {
         for ms in ms {
             for command in operations.step(Duration::from_millis(ms), metadata, Pressure::default()) {
                 metadata.apply(&command, 0).expect("what is proposed is possible");
-                let Command::StepOperation { operation, step: Step::Begin(moves) } = command else { continue };
+                let Command::StepOperation { operation, step: OperationStep::Begin(moves) } = command else { continue };
                 begun.push((ms, moves.len()));
                 let moves = moves.iter().map(|(number, _)| (*number, metadata.table[number.index()].version)).collect();
-                let step = Step::TakeBack { moves, waits: true, why: String::new() };
+                let step = OperationStep::TakeBack { moves, waits: true, why: String::new() };
                 metadata.apply(&Command::StepOperation { operation, step }, 0).expect("they are under way");
             }
         }

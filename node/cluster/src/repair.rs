@@ -194,7 +194,7 @@ fn rebuilt(metadata: &Metadata, away: &BTreeSet<NodeId>) -> Vec<(PartitionId, u6
 mod tests {
     use super::*;
     use crate::metadata::tests::{cluster, node};
-    use crate::metadata::{Start, Step};
+    use crate::metadata::{OperationStep, Start};
     use dcache_protocol::operation::{OperationKind, OperationState};
 
     fn secs(secs: u64) -> Duration {
@@ -308,13 +308,13 @@ mod tests {
         };
         metadata.apply(&Command::StartOperation { start }, 0).expect("nothing is under way");
         let operation = metadata.operation().expect("under way").id;
-        let turn = Command::StepOperation { operation, step: Step::Turn(NodeId(4)) };
+        let turn = Command::StepOperation { operation, step: OperationStep::Turn(NodeId(4)) };
         metadata.apply(&turn, 0).expect("under way");
         expire(&mut metadata, 4);
         repair.step(secs(1), &metadata, &log);
         assert_eq!(repair.step(secs(1000), &metadata, &log).iter().find(is_placing), None);
-        metadata.apply(&Command::StepOperation { operation, step: Step::Cancel }, 0).expect("under way");
-        let end = Step::End { state: OperationState::Cancelled, why: None };
+        metadata.apply(&Command::StepOperation { operation, step: OperationStep::Cancel }, 0).expect("under way");
+        let end = OperationStep::End { state: OperationState::Cancelled, why: None };
         metadata.apply(&Command::StepOperation { operation, step: end }, 0).expect("under way");
         assert!(repair.step(secs(1001), &metadata, &log).iter().any(|task| is_placing(&task)));
     }

@@ -27,7 +27,7 @@
 //! Sources: PacificA (Lin et al., 2008), Viewstamped Replication Revisited (Liskov, Cowling, 2012); what is agreed is in
 //! [`crate::failover`].
 //!
-//! Pure: the host says what came and what time it is, and does what [`Output`] asks, in order. Left out: the store, how messages
+//! Pure: the host says what came and what time it is, and does what [`ReplicaOutput`] asks, in order. Left out: the store, how messages
 //! travel, how many syncs a node runs at once, leases' length.
 //!
 //! With the feature `mutants` each rule can be broken, so that the simulator can show that it would notice.
@@ -48,7 +48,7 @@ use moving::Carry;
 use primary::CopyState;
 use std::time::Duration;
 
-pub use primary::{Lag, Standing};
+pub use primary::{Lag, SyncState};
 
 /// What a write did, to be done again by the other copies: absolute values and times, nothing left to decide. Empty: nothing.
 pub type EffectBytes = Bytes;
@@ -124,7 +124,7 @@ pub enum Body {
 
 /// What the host is to do, in this order.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Output {
+pub enum ReplicaOutput {
     Send(Member, Message),
     /// Bring to the metadata leader.
     Propose {
@@ -493,7 +493,13 @@ impl Replica {
     }
 
     /// What is agreed now. `learners`: live copies that are not in sync.
-    pub fn configure(&mut self, now: Duration, new: &Configuration, learners: Vec<Member>, out: &mut Vec<Output>) {
+    pub fn configure(
+        &mut self,
+        now: Duration,
+        new: &Configuration,
+        learners: Vec<Member>,
+        out: &mut Vec<ReplicaOutput>,
+    ) {
         if new.version < self.configuration.version {
             return;
         }
@@ -514,7 +520,7 @@ impl Replica {
         }
     }
 
-    fn adopt(&mut self, new: &Configuration, out: &mut Vec<Output>) {
+    fn adopt(&mut self, new: &Configuration, out: &mut Vec<ReplicaOutput>) {
         let old = std::mem::replace(&mut self.configuration, new.clone());
         (self.pending, self.parked, self.proposed_at) = (None, None, None);
         self.keep_carry(new.version > old.version + 1);
@@ -570,11 +576,11 @@ impl Replica {
     }
 
     /// Gives up what is held; a full sync will bring what the others have.
-    fn clear(&mut self, out: &mut Vec<Output>) {
+    fn clear(&mut self, out: &mut Vec<ReplicaOutput>) {
         self.log.begin(Position::default());
         (self.data, self.applied, self.is_lossy) = (CopyData::None, 0, false);
         (self.attempt, self.awaits_sync) = (self.attempt + 1, false);
-        out.push(Output::Clear);
+        out.push(ReplicaOutput::Clear);
     }
 
     fn message(&self, body: Body) -> Message {
@@ -587,16 +593,16 @@ impl Replica {
     }
 
     /// A message of another copy.
-    pub fn receive(&mut self, now: Duration, message: Message, out: &mut Vec<Output>) {
+    pub fn receive(&mut self, now: Duration, message: Message, out: &mut Vec<ReplicaOutput>) {
         let Message { from, generation, term, body } = message;
         let mine = (self.configuration.generation, self.configuration.term);
         if (generation, term) > mine {
-            out.push(Output::FetchConfiguration);
+            out.push(ReplicaOutput::FetchConfiguration);
             return;
         }
         if (generation, term) < mine {
             if !matches!(body, Body::Newer) {
-                out.push(Output::Send(from, self.message(Body::Newer)));
+                out.push(ReplicaOutput::Send(from, self.message(Body::Newer)));
             }
             return;
         }
@@ -604,16 +610,16 @@ impl Replica {
         match body {
             Body::Append { previous, entries, commit, term_start } if is_primarys => {
                 let answer = self.append(previous, entries, commit, term_start, out);
-                out.push(Output::Send(from, self.message(answer)));
+                out.push(ReplicaOutput::Send(from, self.message(answer)));
             }
             Body::Chunk { attempt, index, start, as_of, state, end } if is_primarys => {
                 if let Some(answer) = self.load(attempt, index, start, as_of, state, end, out) {
-                    out.push(Output::Send(from, self.message(answer)));
+                    out.push(ReplicaOutput::Send(from, self.message(answer)));
                 }
             }
             Body::GivenUp { attempt } if is_primarys && attempt == self.attempt => {
                 if let Some(answer) = self.ask_anew(out) {
-                    out.push(Output::Send(from, self.message(answer)));
+                    out.push(ReplicaOutput::Send(from, self.message(answer)));
                 }
             }
             Body::Ack { seq, applied, attempt, has_data, agreed } if self.is_primary() => {

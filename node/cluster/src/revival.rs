@@ -58,7 +58,7 @@ pub struct Revival {
 
 /// The leader's memory of how long partitions have been lost.
 #[derive(Debug, Default)]
-pub struct Waiting {
+pub struct LostSince {
     since: BTreeMap<PartitionId, Duration>,
 }
 
@@ -91,7 +91,7 @@ impl Unserved {
     }
 }
 
-impl Waiting {
+impl LostSince {
     /// On the leader, as long as there are lost partitions. `files`: of the processes that answered.
     pub fn step(
         &mut self,
@@ -217,7 +217,7 @@ mod tests {
     }
 
     fn decided(metadata: &Metadata, after: u64, of: &[(u64, Option<(bool, u64)>)]) -> Option<Option<(NodeId, bool)>> {
-        let (mut waiting, files) = (Waiting::default(), files(metadata, of));
+        let (mut waiting, files) = (LostSince::default(), files(metadata, of));
         waiting.step(Duration::ZERO, metadata, &BTreeMap::new());
         match waiting.step(Duration::from_secs(after), metadata, &files)? {
             Command::Revive { revivals } => revivals
@@ -249,7 +249,7 @@ mod tests {
         metadata.table = std::iter::once(metadata.table[0].clone()).collect();
         assert_eq!([1, 2, 3].map(|id| unserved(&metadata, id)), [(0, 1), (0, 0), (0, 0)], "nobody knows yet who reads");
         let files = files(&metadata, &[(1, Some((false, 7))), (2, Some((false, 9)))]);
-        let command = Waiting::default().step(Duration::ZERO, &metadata, &files).expect("all are back");
+        let command = LostSince::default().step(Duration::ZERO, &metadata, &files).expect("all are back");
         metadata.apply(&command, 0).expect("it is lost");
         assert_eq!([1, 2, 3].map(|id| unserved(&metadata, id)), [(0, 1), (1, 0), (0, 0)], "node 2 reads");
         let (reader, version) = (process(&metadata, 2), metadata.table[0].version);
@@ -282,7 +282,7 @@ mod tests {
         let empty = stored.get_mut(&process(&metadata, 1)).expect("it answered");
         empty[0].is_empty = true;
         let decided = |stored: &BTreeMap<Member, Vec<StoredPartition>>| {
-            let command = Waiting::default().step(Duration::ZERO, &metadata, stored);
+            let command = LostSince::default().step(Duration::ZERO, &metadata, stored);
             let Some(Command::Revive { revivals }) = command else { panic!("{command:?}") };
             revivals[0].from.map(|(reviving, _)| (reviving.member.node, reviving.is_complete))
         };
@@ -294,7 +294,7 @@ mod tests {
     #[test]
     fn a_copy_that_was_only_cut_off_serves_again_whoever_reads_a_file() {
         let mut metadata = killed(&[3]);
-        let (mut waiting, files) = (Waiting::default(), files(&metadata, &[(3, Some((false, 5)))]));
+        let (mut waiting, files) = (LostSince::default(), files(&metadata, &[(3, Some((false, 5)))]));
         waiting.step(Duration::ZERO, &metadata, &BTreeMap::new());
         let command = waiting.step(REVIVE_AFTER, &metadata, &files).expect("nobody else returned");
         metadata.apply(&command, 0).expect("it is lost");
@@ -314,7 +314,7 @@ mod tests {
     fn who_reads_is_left_to_it_and_who_cannot_is_replaced() {
         let mut metadata = killed(&[1, 2]);
         let of = [(1, Some((false, 7))), (2, Some((false, 9)))];
-        let command = Waiting::default().step(Duration::ZERO, &metadata, &files(&metadata, &of)).expect("decided");
+        let command = LostSince::default().step(Duration::ZERO, &metadata, &files(&metadata, &of)).expect("decided");
         metadata.apply(&command, 0).expect("it is lost");
         assert_eq!(decided(&metadata, 1, &of), None, "node 2 reads");
         assert_eq!(decided(&metadata, 1, &[of[0], (2, None)]), Some(Some((NodeId(1), false))));
@@ -334,7 +334,7 @@ mod tests {
         again.incarnation = Incarnation(reader.incarnation.0 + 10);
         metadata.apply(&Command::Register { node: again }, 0).expect("it is back");
         let stored = [(process(&metadata, 2), vec![StoredPartition { generation, ..older[0].clone() }])].into();
-        let command = Waiting::default().step(Duration::ZERO, &metadata, &stored);
+        let command = LostSince::default().step(Duration::ZERO, &metadata, &stored);
         let Some(Command::Revive { revivals }) = command else { panic!("{command:?}") };
         assert!(revivals[0].from.is_some());
     }

@@ -8,7 +8,7 @@
 //! them, and writes what it does not find. All that has to be remembered is in the metadata, so nodes and leaders may change at any moment.
 //! Left out: files, which are the node crate's.
 
-use crate::metadata::{Metadata, Step};
+use crate::metadata::{Metadata, OperationStep};
 use dcache_protocol::operation::{Operation, OperationState};
 use dcache_protocol::snapshot::{FORMAT, Manifest, Snapshot, SnapshotFile};
 use dcache_protocol::{NodeId, NodeState, PartitionId};
@@ -66,13 +66,13 @@ pub fn manifest(metadata: &Metadata, operation: &Operation, snapshot: &Snapshot,
 
 /// The leader's memory of one: since when nothing came of it.
 #[derive(Debug, Default)]
-pub struct Progress {
+pub struct SnapshotWatch {
     seen: Option<(Duration, usize)>,
 }
 
-impl Progress {
+impl SnapshotWatch {
     /// What is to be agreed on next.
-    pub fn step(&mut self, now: Duration, metadata: &Metadata, operation: &Operation) -> Option<Step> {
+    pub fn step(&mut self, now: Duration, metadata: &Metadata, operation: &Operation) -> Option<OperationStep> {
         let snapshot = operation.snapshot.as_ref()?;
         if operation.state != OperationState::Running {
             self.seen = None;
@@ -82,7 +82,7 @@ impl Progress {
         let first = missing.next();
         let all_told = snapshot.files.values().all(|file| snapshot.told_by.contains(&file.node));
         if first.is_none() && all_told {
-            return Some(Step::End { state: OperationState::Done, why: None });
+            return Some(OperationStep::End { state: OperationState::Done, why: None });
         }
         let left = missing.count() + usize::from(first.is_some());
         let done = usize::from(metadata.partitions) - left + snapshot.told_by.len();
@@ -93,10 +93,10 @@ impl Progress {
         if now.saturating_sub(since) < GIVE_UP_AFTER {
             // What a node waits for, it says itself.
             let is_own = operation.held.as_ref().is_none_or(|held| held.starts_with(LOST));
-            return (is_own && operation.held != lost).then_some(Step::Held(lost));
+            return (is_own && operation.held != lost).then_some(OperationStep::Held(lost));
         }
         let why = operation.held.clone().or(lost).unwrap_or_else(|| "a node does not go on".into());
-        Some(Step::End { state: OperationState::Failed, why: Some(why) })
+        Some(OperationStep::End { state: OperationState::Failed, why: Some(why) })
     }
 }
 
@@ -107,7 +107,7 @@ mod tests {
     use crate::metadata::{Command, Start};
     use dcache_protocol::operation::{Move, MoveState, OperationId, OperationKind, Pace};
 
-    fn step(metadata: &mut Metadata, step: Step) {
+    fn step(metadata: &mut Metadata, step: OperationStep) {
         metadata.apply(&Command::StepOperation { operation: OperationId(1), step }, 5).expect("it is under way");
     }
 
@@ -153,13 +153,13 @@ mod tests {
         };
         let files: Vec<SnapshotFile> = missing(metadata, snapshot).map(file).collect();
         let count = files.len();
-        step(metadata, Step::Wrote(files));
+        step(metadata, OperationStep::Wrote(files));
         count
     }
 
     #[test]
     fn what_a_lost_node_had_is_written_again_and_then_the_manifest() {
-        let (mut metadata, mut progress) = (begun(), Progress::default());
+        let (mut metadata, mut progress) = (begun(), SnapshotWatch::default());
         let partitions = usize::from(metadata.partitions);
         let tells = |metadata: &Metadata, number| {
             under_way(metadata).is_some_and(|(_, snapshot)| is_to_tell(metadata, snapshot, NodeId(number)))
@@ -167,7 +167,7 @@ mod tests {
         assert!(!tells(&metadata, 1));
         assert_eq!(write(&mut metadata), partitions);
         assert!(tells(&metadata, 1) && tells(&metadata, 2));
-        step(&mut metadata, Step::Told(NodeId(1)));
+        step(&mut metadata, OperationStep::Told(NodeId(1)));
         assert!(!tells(&metadata, 1));
 
         let (gone, had) = (node(2, 1), metadata.partitions_of(NodeId(2)).count());
@@ -177,7 +177,7 @@ mod tests {
         if !served(&metadata) {
             // Without other copies they wait for it, and so does the snapshot.
             let lost = progress.step(Duration::ZERO, &metadata, metadata.operation().expect("one"));
-            assert!(matches!(lost, Some(Step::Held(Some(_)))), "{lost:?}");
+            assert!(matches!(lost, Some(OperationStep::Held(Some(_)))), "{lost:?}");
             metadata.apply(&Command::Register { node: node(2, 9) }, 0).expect("another process");
         }
         assert_eq!(write(&mut metadata), had);
@@ -188,7 +188,7 @@ mod tests {
         for number in 1..=3 {
             if tells(&metadata, number) {
                 assert_eq!(progress.step(Duration::ZERO, &metadata, metadata.operation().expect("one")), None);
-                step(&mut metadata, Step::Told(NodeId(number)));
+                step(&mut metadata, OperationStep::Told(NodeId(number)));
             }
         }
         let end = progress.step(Duration::ZERO, &metadata, metadata.operation().expect("one")).expect("all is there");
@@ -199,20 +199,20 @@ mod tests {
 
     #[test]
     fn one_of_which_nothing_comes_is_given_up_unless_it_is_paused() {
-        let (mut metadata, mut progress) = (begun(), Progress::default());
-        step(&mut metadata, Step::Held(Some("n1: the disk is full".into())));
+        let (mut metadata, mut progress) = (begun(), SnapshotWatch::default());
+        step(&mut metadata, OperationStep::Held(Some("n1: the disk is full".into())));
         let mut at = |metadata: &Metadata, seconds| {
             progress.step(Duration::from_secs(seconds), metadata, metadata.operation().expect("one"))
         };
         assert_eq!(at(&metadata, 0), None);
         assert_eq!(at(&metadata, GIVE_UP_AFTER.as_secs() - 1), None);
-        step(&mut metadata, Step::Pause);
+        step(&mut metadata, OperationStep::Pause);
         assert_eq!(at(&metadata, 10_000), None);
-        step(&mut metadata, Step::Resume);
-        step(&mut metadata, Step::Held(Some("n1: the disk is full".into())));
+        step(&mut metadata, OperationStep::Resume);
+        step(&mut metadata, OperationStep::Held(Some("n1: the disk is full".into())));
         assert_eq!(at(&metadata, 20_000), None);
         let why = Some("n1: the disk is full".into());
         let given_up = at(&metadata, 20_000 + GIVE_UP_AFTER.as_secs());
-        assert_eq!(given_up, Some(Step::End { state: OperationState::Failed, why }));
+        assert_eq!(given_up, Some(OperationStep::End { state: OperationState::Failed, why }));
     }
 }

@@ -6,7 +6,7 @@ pub(crate) mod audited;
 pub mod rights;
 
 use crate::command::Command;
-use rights::{Denied, Rights, Users};
+use rights::{Denied, Rights, UserRights};
 use std::sync::{Arc, LazyLock};
 
 static WHILE_UNKNOWN: LazyLock<Arc<Rights>> = LazyLock::new(|| Arc::new(Rights::while_unknown()));
@@ -15,10 +15,10 @@ static WHILE_UNKNOWN: LazyLock<Arc<Rights>> = LazyLock::new(|| Arc::new(Rights::
 #[derive(Debug, Default)]
 pub(crate) struct Access {
     /// Those it was looked up in.
-    users: Option<Arc<Users>>,
+    users: Option<Arc<UserRights>>,
     /// It logged in as this one, or came when `default` needed no password.
     who: Option<Arc<Rights>>,
-    pub limits: Limits,
+    pub limits: AccessChecks,
     /// Whose namespaces requests about a whole database are limited to; none: they have all. Also for requests of another node.
     pub database_limits: Option<Arc<Rights>>,
     /// The password was wrong: the answer waits a little.
@@ -27,7 +27,7 @@ pub(crate) struct Access {
 
 /// What is to be checked before a request runs.
 #[derive(Clone, Debug, Default)]
-pub(crate) enum Limits {
+pub(crate) enum AccessChecks {
     /// Nothing.
     #[default]
     None,
@@ -38,7 +38,7 @@ pub(crate) enum Limits {
 
 impl Access {
     /// Of a client that has just connected, or begins anew.
-    pub fn begin(users: &Arc<Users>) -> Access {
+    pub fn begin(users: &Arc<UserRights>) -> Access {
         let who = users.without_login().filter(|_| users.are_known()).cloned();
         let mut access = Access { users: Some(Arc::clone(users)), who, ..Access::default() };
         access.find_limits();
@@ -58,12 +58,12 @@ impl Access {
 
     /// Whether it was looked up in these users.
     #[inline]
-    pub fn is_of(&self, users: &Arc<Users>) -> bool {
+    pub fn is_of(&self, users: &Arc<UserRights>) -> bool {
         self.users.as_ref().is_some_and(|known| Arc::ptr_eq(known, users))
     }
 
     /// Looks the client up in users that have changed. False: its own user is gone.
-    pub fn follow(&mut self, users: &Arc<Users>) -> bool {
+    pub fn follow(&mut self, users: &Arc<UserRights>) -> bool {
         let were_known = self.users.replace(Arc::clone(users)).is_some_and(|before| before.are_known());
         if users.are_known()
             && let Some(who) = self.who.take()
@@ -85,10 +85,10 @@ impl Access {
     fn find_limits(&mut self) {
         let Some(users) = &self.users else { return };
         self.limits = match self.user() {
-            _ if !users.are_known() => Limits::Rights(Arc::clone(&WHILE_UNKNOWN)),
-            None => Limits::Login,
-            Some(user) if user.are_unlimited => Limits::None,
-            Some(user) => Limits::Rights(Arc::clone(user)),
+            _ if !users.are_known() => AccessChecks::Rights(Arc::clone(&WHILE_UNKNOWN)),
+            None => AccessChecks::Login,
+            Some(user) if user.are_unlimited => AccessChecks::None,
+            Some(user) => AccessChecks::Rights(Arc::clone(user)),
         };
         self.database_limits = self.user().filter(|rights| rights.have_namespaces).cloned();
     }
@@ -101,16 +101,16 @@ impl Access {
     /// What scripts that run for it are to check.
     pub fn rights(&self) -> Option<Arc<Rights>> {
         match &self.limits {
-            Limits::Rights(rights) => Some(Arc::clone(rights)),
-            Limits::None | Limits::Login => None,
+            AccessChecks::Rights(rights) => Some(Arc::clone(rights)),
+            AccessChecks::None | AccessChecks::Login => None,
         }
     }
 
     /// The number of its user, for the nodes where its scripts run; 0: it may do everything.
     pub fn number(&self) -> u64 {
         match &self.limits {
-            Limits::Rights(rights) => rights.account.number,
-            Limits::None | Limits::Login => 0,
+            AccessChecks::Rights(rights) => rights.account.number,
+            AccessChecks::None | AccessChecks::Login => 0,
         }
     }
 }

@@ -22,7 +22,7 @@ mod serve;
 #[cfg(test)]
 mod tests;
 
-use crate::access::acl_log::Within;
+use crate::access::acl_log::DenialContext;
 use crate::access::denied_text;
 use crate::access::rights::Scope;
 use crate::clients::door::Door;
@@ -31,7 +31,7 @@ use crate::command::Command;
 use crate::gateway::{Fanout, Origin};
 use crate::monitoring::spans::TracedRequest;
 use crate::monitoring::stages::Stages;
-use crate::monitoring::stats::Outcome;
+use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use crate::view::{Owner, View};
@@ -44,7 +44,7 @@ use dcache_protocol::{NodeId, Slot, slot_in, slot_of};
 use parking_lot::Mutex;
 pub(crate) use peers::Asker;
 use peers::Registration;
-pub(crate) use serve::Key;
+pub(crate) use serve::WaitedKey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -78,21 +78,21 @@ pub(crate) struct Waiter {
     /// Nodes, this one too, that keep a place for it as for an asker.
     known_at: Mutex<BTreeSet<NodeId>>,
     request: Mutex<Arc<[u8]>>,
-    standing: Mutex<Standing>,
+    standing: Mutex<WaiterState>,
 }
 
 #[derive(Debug, Default)]
-struct Standing {
+struct WaiterState {
     /// Its request runs, or is on its way.
     is_busy: bool,
     /// It is to be asked again.
     again: bool,
-    end: Option<End>,
+    end: Option<WaitEnd>,
 }
 
 /// How a client's waiting ended.
 #[derive(Debug)]
-pub(crate) enum End {
+pub(crate) enum WaitEnd {
     Served(Vec<u8>, Vec<Hold>),
     TimedOut,
     Failed(WireError),
@@ -127,14 +127,14 @@ impl Waiter {
     }
 
     /// Ends it if nothing else has.
-    fn end(&self, end: End) {
+    fn end(&self, end: WaitEnd) {
         self.standing.lock().end.get_or_insert(end);
         self.client.wake();
     }
 
     /// What was taken for it is handed to it, whatever else was about to end it.
     fn serve(&self, reply: Vec<u8>, holds: Vec<Hold>) {
-        *self.standing.lock() = Standing { end: Some(End::Served(reply, holds)), ..Standing::default() };
+        *self.standing.lock() = WaiterState { end: Some(WaitEnd::Served(reply, holds)), ..WaiterState::default() };
         self.client.wake();
     }
 
@@ -145,13 +145,13 @@ impl Waiter {
 
 /// One waiter's place in the queue of one key.
 #[derive(Clone)]
-struct Place {
+struct QueuePlace {
     who: Who,
     kind: Kind,
     when_gone: bool,
 }
 
-impl Place {
+impl QueuePlace {
     /// Whether what is taken for it is missing to those behind it. What streams have new is for all that wait.
     fn takes_turns(&self) -> bool {
         self.kind != Kind::Stream
@@ -166,9 +166,9 @@ enum Who {
 }
 
 #[derive(Default)]
-struct Queue {
+struct WaiterQueue {
     /// By age.
-    places: BTreeMap<u64, Place>,
+    places: BTreeMap<u64, QueuePlace>,
     when_gone: usize,
 }
 
@@ -188,7 +188,7 @@ pub(crate) struct Waiters {
 
 #[derive(Default)]
 struct KeyQueues {
-    keys: BTreeMap<(u16, Box<[u8]>), Queue>,
+    keys: BTreeMap<(u16, Box<[u8]>), WaiterQueue>,
     /// Places by database.
     databases: BTreeMap<u16, usize>,
     own: BTreeMap<u64, Arc<Waiter>>,
@@ -198,7 +198,7 @@ struct KeyQueues {
     bytes: usize,
     /// Keys to be looked at with the next background step.
     soon: Vec<(u16, Box<[u8]>)>,
-    walk: peers::Walk,
+    walk: peers::WaitedKeysWalk,
 }
 
 impl fmt::Debug for Waiters {
@@ -222,7 +222,7 @@ impl Default for Waiters {
 }
 
 impl KeyQueues {
-    fn put(&mut self, registry: &Waiters, at: (u16, &[u8]), age: u64, place: Place) -> Result<(), WireError> {
+    fn put(&mut self, registry: &Waiters, at: (u16, &[u8]), age: u64, place: QueuePlace) -> Result<(), WireError> {
         let (database, key) = at;
         if registry.places.load(Relaxed) >= PLACES_MAX || self.bytes + key.len() > BYTES_MAX {
             return Err(WireError::Other("ERR too many clients wait for keys".into()));
@@ -278,7 +278,7 @@ impl Waiters {
     }
 
     /// A client is about to wait. It has no place in a queue yet.
-    pub fn begin(self: &Arc<Self>, origin: Origin, asked: Asked<'_>) -> Result<Blocked, WireError> {
+    pub fn begin(self: &Arc<Self>, origin: Origin, asked: WaitRequest<'_>) -> Result<Blocked, WireError> {
         let keys: Vec<Box<[u8]>> = asked.keys;
         if keys.len() > KEYS_MAX {
             return Err(WireError::Other(format!("ERR a client may wait for {KEYS_MAX} keys")));
@@ -294,7 +294,7 @@ impl Waiters {
             placed: Mutex::default(),
             known_at: Mutex::default(),
             request: Mutex::new(asked.request.into()),
-            standing: Mutex::new(Standing { is_busy: true, ..Standing::default() }),
+            standing: Mutex::new(WaiterState { is_busy: true, ..WaiterState::default() }),
         });
         self.queues.lock().own.insert(waiter.token, Arc::clone(&waiter));
         self.own_count.fetch_add(1, Relaxed);
@@ -308,7 +308,7 @@ impl Waiters {
         let mut placed = waiter.placed.lock();
         for key in &waits_for.keys {
             let place =
-                Place { who: Who::Own(Arc::clone(waiter)), kind: waits_for.kind, when_gone: waits_for.when_gone };
+                QueuePlace { who: Who::Own(Arc::clone(waiter)), kind: waits_for.kind, when_gone: waits_for.when_gone };
             queues.put(self, (waiter.database, key), waiter.token, place)?;
             placed.push(key.clone());
         }
@@ -348,7 +348,7 @@ impl Waiters {
         let waiter = queues.own.values().find(|waiter| waiter.client.id == client && waiter.is_waiting());
         let Some(waiter) = waiter.filter(|waiter| waiter.standing.lock().end.is_none()) else { return false };
         let error = || WireError::Other("UNBLOCKED client unblocked via CLIENT UNBLOCK".into());
-        waiter.end(if with_error { End::Failed(error()) } else { End::TimedOut });
+        waiter.end(if with_error { WaitEnd::Failed(error()) } else { WaitEnd::TimedOut });
         true
     }
 
@@ -361,9 +361,9 @@ impl Waiters {
             let request = Arc::clone(&waiter.request.lock());
             transaction::with_request(&request, |command, args| {
                 let Err(denied) = user.check(command, args, Scope::new(view.by_key(), waiter.database)) else { return };
-                node.note_denied(denied, Within::TopLevel, &user, command, args, Some(&waiter.client));
+                node.note_denied(denied, DenialContext::TopLevel, &user, command, args, Some(&waiter.client));
                 let text = format!("NOPERM {}", denied_text(denied, &user, command));
-                waiter.end(End::Refused(WireError::Other(text)));
+                waiter.end(WaitEnd::Refused(WireError::Other(text)));
             });
         }
     }
@@ -394,16 +394,16 @@ impl Waiter {
             Owner::Me => {}
             Owner::Other(node) => {
                 let address = format!("{}:{}", node.host, node.port);
-                self.end(End::Failed(WireError::Moved { slot, address }));
+                self.end(WaitEnd::Failed(WireError::Moved { slot, address }));
             }
-            Owner::Down(node) => self.end(End::Failed(route::down(node))),
-            Owner::Nobody => self.end(End::Failed(route::nobody())),
+            Owner::Down(node) => self.end(WaitEnd::Failed(route::down(node))),
+            Owner::Nobody => self.end(WaitEnd::Failed(route::nobody())),
         }
     }
 }
 
 /// Of a client that is about to wait.
-pub(crate) struct Asked<'a> {
+pub(crate) struct WaitRequest<'a> {
     pub me: NodeId,
     pub client: &'a Arc<Client>,
     pub door: Door,
@@ -525,7 +525,7 @@ impl Blocked {
             }
             if self.until.is_some_and(|until| until <= now) {
                 drop(standing);
-                return self.over(node, End::TimedOut);
+                return self.over(node, WaitEnd::TimedOut);
             }
             let is_due = self.retry_at.is_some_and(|at| at <= now);
             if !standing.again && !is_due {
@@ -542,15 +542,15 @@ impl Blocked {
     }
 
     /// The reply to how it ended.
-    pub(crate) fn over(self, node: &Node, end: End) -> Waited {
+    pub(crate) fn over(self, node: &Node, end: WaitEnd) -> Waited {
         let origin = self.origin;
         let (mut reply, mut holds, mut is_refused) = (Vec::new(), Vec::new(), false);
         match end {
-            End::Served(bytes, held) => (reply, holds) = (bytes, held),
+            WaitEnd::Served(bytes, held) => (reply, holds) = (bytes, held),
             // Whatever the command: as Redis.
-            End::TimedOut => Reply::new(&mut reply, origin.version).null_array(),
-            End::Failed(error) => Reply::new(&mut reply, origin.version).error(&error),
-            End::Refused(error) => {
+            WaitEnd::TimedOut => Reply::new(&mut reply, origin.version).null_array(),
+            WaitEnd::Failed(error) => Reply::new(&mut reply, origin.version).error(&error),
+            WaitEnd::Refused(error) => {
                 Reply::new(&mut reply, origin.version).error(&error);
                 is_refused = true;
             }
@@ -565,9 +565,9 @@ impl Blocked {
             traced.end(node, Stages::default());
         }
         let outcome = match is_error {
-            _ if is_refused => Outcome::Rejected,
-            true => Outcome::Failed,
-            false => Outcome::Answered,
+            _ if is_refused => CommandOutcome::Rejected,
+            true => CommandOutcome::Failed,
+            false => CommandOutcome::Answered,
         };
         // How long it waited is not how long it took.
         stats.record(usize::from(origin.command.id), Duration::ZERO, outcome, 1);

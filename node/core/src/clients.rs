@@ -13,7 +13,7 @@ pub(crate) mod tls;
 use crate::access::rights::Rights;
 use crate::clients::door::Door;
 use crate::clients::push::PushQueue;
-use crate::clients::subscribed::{Kind, Subscribed};
+use crate::clients::subscribed::{Subscribed, SubscriptionKind};
 use crate::monitoring::spans::TracedRequest;
 use crate::monitoring::usage::name_text;
 use dcache_protocol::user::DEFAULT_USER;
@@ -62,7 +62,7 @@ pub struct Client {
     pub(crate) no_evict: AtomicBool,
     pub(crate) no_touch: AtomicBool,
     pub(crate) wants_news: AtomicBool,
-    pub(crate) names: Mutex<Names>,
+    pub(crate) names: Mutex<ClientNames>,
     pub(crate) pushes: PushQueue,
     pub(crate) subscribed: Mutex<Subscribed>,
     /// How many channels, patterns and shard channels it is subscribed to.
@@ -89,7 +89,7 @@ pub struct Client {
 
 /// What a client calls itself; printable ASCII without spaces, checked where it comes in.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Names {
+pub struct ClientNames {
     pub name: String,
     pub library: String,
     pub library_version: String,
@@ -155,7 +155,7 @@ impl Client {
         (self.wake)();
     }
 
-    pub(crate) fn subscriptions_of(&self, kind: Kind) -> usize {
+    pub(crate) fn subscriptions_of(&self, kind: SubscriptionKind) -> usize {
         self.subscriptions[kind as usize].load(Relaxed) as usize
     }
 
@@ -226,9 +226,9 @@ impl Client {
             now.saturating_sub(self.since).as_secs(),
             self.flags(),
             self.database.load(Relaxed),
-            self.subscriptions_of(Kind::Channel),
-            self.subscriptions_of(Kind::Pattern),
-            self.subscriptions_of(Kind::Shard),
+            self.subscriptions_of(SubscriptionKind::Channel),
+            self.subscriptions_of(SubscriptionKind::Pattern),
+            self.subscriptions_of(SubscriptionKind::Shard),
             i64::from(self.queued.load(Relaxed)) - 1,
             self.watched.load(Relaxed),
             self.waiting_bytes.load(Relaxed),

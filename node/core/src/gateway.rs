@@ -50,12 +50,12 @@ pub(crate) use split::split;
 use crate::access::audited::AuditedRequest;
 use crate::blocking::Blocked;
 use crate::clients::Client;
-use crate::clients::order::{Order, Place, Underway};
+use crate::clients::order::{OrderedTarget, RequestOrder, Underway};
 use crate::command::{self, Command, Merge};
 use crate::monitoring::held::HeldRequest;
 use crate::monitoring::spans::TracedRequest;
 use crate::monitoring::stages::Stages;
-use crate::monitoring::stats::Outcome as Counted;
+use crate::monitoring::stats::CommandOutcome;
 use crate::monitoring::usage::sampler::SampledRequest;
 use crate::node::Node;
 use crate::part::{ForwardError, Part};
@@ -63,7 +63,7 @@ use crate::replication::hold::Hold;
 use crate::transaction::WatchedKeys;
 use crate::view::{View, ViewNode};
 use crate::{memcached, transaction};
-use asked::Asked;
+use asked::AnsweredFanout;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::peer::{DataHeader, DataStatus, PeerCommand, ServedTimes};
@@ -116,7 +116,7 @@ pub struct Fanout {
 
 /// What became of a finished fan-out.
 #[derive(Debug)]
-pub enum Outcome {
+pub enum FanoutOutcome {
     /// The reply is written; it waits for these, and the request is timed when it may go.
     Done(Vec<Hold>, Vec<HeldRequest>),
     /// Ownership changed meanwhile: carry this one out in its place.
@@ -165,9 +165,9 @@ enum FanoutPlan {
     /// `SCAN` on one node.
     Cursor(scan::Page),
     /// Other copies have so much of what the client wrote.
-    Copies(copies::Awaited),
+    Copies(copies::AwaitedCopies),
     /// It is done; other nodes are told of it.
-    Told(told::Told),
+    Told(told::NotifiedReply),
     /// Marks of invalidated tags go to all nodes.
     Marked(Box<marked::Marking>),
     /// What watched keys hold.
@@ -177,7 +177,7 @@ enum FanoutPlan {
     /// What was agreed on is to be acted on by all nodes.
     Acted(acted::Spread),
     /// Other nodes may know the script's text.
-    Search(scripts::Search),
+    Search(scripts::ScriptSearch),
     /// Answers of memcached's protocol, one behind the other.
     InOrder(in_order::InOrder),
     /// Values are brought, and what a request makes of them is sent off.
@@ -191,11 +191,11 @@ enum FanoutPlan {
 struct Piece {
     /// Their places among the request's keys, ascending.
     places: Vec<usize>,
-    answer: Answer,
+    answer: PieceAnswer,
 }
 
 #[derive(Debug)]
-enum Answer {
+enum PieceAnswer {
     Have(Vec<u8>),
     /// That of the part with this index.
     OfPart(usize),
@@ -205,8 +205,8 @@ impl Piece {
     /// Its keys' places and its reply, once there is one.
     fn answered(&self) -> Option<(&[usize], &[u8])> {
         match &self.answer {
-            Answer::Have(reply) => Some((&self.places, reply)),
-            Answer::OfPart(_) => None,
+            PieceAnswer::Have(reply) => Some((&self.places, reply)),
+            PieceAnswer::OfPart(_) => None,
         }
     }
 }
@@ -257,18 +257,18 @@ impl Fanout {
     }
 
     /// Has later requests of the client look at what this one is about before they go on.
-    pub(crate) fn followed(self, order: &Option<Arc<Order>>) -> Fanout {
+    pub(crate) fn followed(self, order: &Option<Arc<RequestOrder>>) -> Fanout {
         let is_read = self.origin.command.is_read();
         let place = match (&self.plan, self.parts.first()) {
             // Messages reach their subscribers when they do.
             (FanoutPlan::Told(_), _) => return self,
-            (FanoutPlan::Marked(_), _) => Place::AllNodes,
+            (FanoutPlan::Marked(_), _) => OrderedTarget::AllNodes,
             (FanoutPlan::Script(running), _) => match running.job.slots[..] {
-                [slot] => Place::Slot(slot),
-                _ => Place::Several,
+                [slot] => OrderedTarget::Slot(slot),
+                _ => OrderedTarget::Several,
             },
-            (FanoutPlan::Whole, Some(part)) if self.parts.len() == 1 => Place::Node(part.to),
-            _ => Place::Several,
+            (FanoutPlan::Whole, Some(part)) if self.parts.len() == 1 => OrderedTarget::Node(part.to),
+            _ => OrderedTarget::Several,
         };
         Fanout { underway: order.as_ref().map(|order| order.begin(place, is_read)), ..self }
     }
@@ -294,30 +294,35 @@ impl Fanout {
     }
 
     /// Turns the parts' answers, in their order, into the client's reply, appended to `out`.
-    pub fn finish(mut self, node: &Node, replies: Vec<Result<Vec<u8>, ForwardError>>, out: &mut Vec<u8>) -> Outcome {
+    pub fn finish(
+        mut self,
+        node: &Node,
+        replies: Vec<Result<Vec<u8>, ForwardError>>,
+        out: &mut Vec<u8>,
+    ) -> FanoutOutcome {
         let (underway, kept, mut reply) = (self.underway.take(), self.kept.take(), Vec::new());
         let (audited, mut traced, mark) = (self.audited.take(), self.traced.take(), out.len());
         let outcome = self.conclude(node, replies, if kept.is_some() { &mut reply } else { out }, &mut traced);
         let outcome = match outcome {
-            Outcome::Again(again) => {
+            FanoutOutcome::Again(again) => {
                 underway.iter().for_each(Underway::leave_line);
-                return Outcome::Again(Fanout { underway, kept, audited, traced, ..again });
+                return FanoutOutcome::Again(Fanout { underway, kept, audited, traced, ..again });
             }
-            Outcome::Wait(blocked) => {
+            FanoutOutcome::Wait(blocked) => {
                 traced.into_iter().for_each(|traced| blocked.trace(*traced));
-                Outcome::Wait(blocked)
+                FanoutOutcome::Wait(blocked)
             }
             outcome => outcome,
         };
-        if let (Some(audited), Outcome::Done(..)) = (audited, &outcome) {
+        if let (Some(audited), FanoutOutcome::Done(..)) = (audited, &outcome) {
             let answer = if kept.is_some() { &reply[..] } else { out.get(mark..).unwrap_or_default() };
             audited.end(answer.starts_with(b"-"));
         }
         match (outcome, kept) {
-            (Outcome::Done(holds, held), Some(kept)) => {
+            (FanoutOutcome::Done(holds, held), Some(kept)) => {
                 node.answered(held);
                 *kept.lock() = Some((reply, holds));
-                Outcome::Done(Vec::new(), Vec::new())
+                FanoutOutcome::Done(Vec::new(), Vec::new())
             }
             (outcome, _) => outcome,
         }
@@ -329,7 +334,7 @@ impl Fanout {
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
         traced: &mut Option<Box<TracedRequest>>,
-    ) -> Outcome {
+    ) -> FanoutOutcome {
         let origin = self.origin;
         let stats = node.stats().worker(origin.worker);
         let errors = replies.iter().filter(|reply| reply.is_err()).count() as u64;
@@ -345,9 +350,9 @@ impl Fanout {
         }
         let result = match self.plan {
             FanoutPlan::Blocking(_) => match self.settle_blocking(node, replies, out, &mut holds) {
-                Ok(blocking::Next::Wait(blocked)) => return Outcome::Wait(blocked),
-                Ok(blocking::Next::Ask(fanout)) => Ok(Some(fanout)),
-                Ok(blocking::Next::Done) => Ok(None),
+                Ok(blocking::NextAttempt::Wait(blocked)) => return FanoutOutcome::Wait(blocked),
+                Ok(blocking::NextAttempt::Ask(fanout)) => Ok(Some(fanout)),
+                Ok(blocking::NextAttempt::Done) => Ok(None),
                 Err(error) => Err(error),
             },
             _ => self.settle(node, replies, out, &mut holds),
@@ -355,7 +360,7 @@ impl Fanout {
         match result {
             Ok(Some(again)) => {
                 stats.forwarded.add(again.parts.len() as u64);
-                return Outcome::Again(again);
+                return FanoutOutcome::Again(again);
             }
             Ok(None) => {}
             Err(error) => {
@@ -364,7 +369,7 @@ impl Fanout {
                 if origin.database & PINNED != 0 && matches!(error, WireError::NotConfirmed { .. }) {
                     // Whoever works on a pinned database takes it for one server, and knows what to do when that goes; an error reply
                     // ends its work.
-                    return Outcome::HangUp;
+                    return FanoutOutcome::HangUp;
                 }
                 match origin.is_memcached {
                     true => out.extend_from_slice(memcached::error_line(&error).as_bytes()),
@@ -427,13 +432,13 @@ impl Fanout {
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
         holds: &mut Vec<Hold>,
-    ) -> Result<blocking::Next, WireError> {
+    ) -> Result<blocking::NextAttempt, WireError> {
         let Fanout { parts, plan: FanoutPlan::Blocking(trying), origin, holds: held, .. } = self else {
             return Err(WireError::Syntax);
         };
         *holds = held;
         let view = node.view();
-        let asked = Asked { node, view: &view, parts: &parts, origin };
+        let asked = AnsweredFanout { node, view: &view, parts: &parts, origin };
         let reply = replies.into_iter().next();
         trying.settle(node, origin, reply, |error| asked.explain(0, error), out, holds)
     }
@@ -448,7 +453,7 @@ impl Fanout {
     ) -> Result<Option<Fanout>, WireError> {
         let view = node.view();
         let Fanout { parts, plan, origin, holds: held, .. } = self;
-        let asked = Asked { node, view: &view, parts: &parts, origin };
+        let asked = AnsweredFanout { node, view: &view, parts: &parts, origin };
         *holds = held;
         match plan {
             FanoutPlan::Whole => asked.settle_whole(replies, out, holds),
@@ -481,7 +486,7 @@ fn done(
     out: &mut Vec<u8>,
     holds: &mut Vec<Hold>,
     traced: Option<Box<TracedRequest>>,
-) -> Outcome {
+) -> FanoutOutcome {
     let stats = node.stats().worker(origin.worker);
     let failed = out.get(mark) == Some(&b'-');
     if failed {
@@ -489,7 +494,7 @@ fn done(
     }
     let mut traced = traced.or_else(|| origin.waited(node));
     traced.iter_mut().for_each(|traced| traced.answered(&out[mark..]));
-    let counted = if failed { Counted::Failed } else { Counted::Answered };
+    let counted = if failed { CommandOutcome::Failed } else { CommandOutcome::Answered };
     let stages = timed::completed(stages, node.now().saturating_sub(origin.started) + origin.queue);
     stats.count(usize::from(origin.command.id), counted, 1);
     if origin.is_silent {
@@ -502,9 +507,12 @@ fn done(
     if holds.is_empty() {
         stats.time(usize::from(origin.command.id), &stages, 1);
         traced.iter().for_each(|traced| traced.end(node, stages));
-        return Outcome::Done(Vec::new(), Vec::new());
+        return FanoutOutcome::Done(Vec::new(), Vec::new());
     }
-    Outcome::Done(std::mem::take(holds), vec![HeldRequest { traced, ..origin.held(node, stages, mark..out.len()) }])
+    FanoutOutcome::Done(
+        std::mem::take(holds),
+        vec![HeldRequest { traced, ..origin.held(node, stages, mark..out.len()) }],
+    )
 }
 
 /// Has a reply wait for all that its pieces do: one of them may wait for this, another for that, but it is one reply.

@@ -26,7 +26,7 @@ use crate::node::Node;
 use crate::part::ForwardError;
 use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_engine::{KnownMarks, Subject, TagHash};
+use dcache_engine::{KnownMarks, MarkSubject, TagHash};
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::TAGS;
 use dcache_protocol::peer::PeerCommand;
@@ -50,7 +50,7 @@ const DONE_MAX: usize = 100_000;
 
 /// Ids of events that were done, by when that was, and the same by id.
 #[derive(Debug, Default)]
-struct Done {
+struct DoneEvents {
     queue: VecDeque<(Duration, Box<[u8]>)>,
     ids: BTreeSet<Box<[u8]>>,
 }
@@ -73,7 +73,7 @@ pub(crate) struct MarksStanding {
     were_kept: AtomicBool,
     catching_up: Mutex<CatchingUp>,
     relays: Relays,
-    done: Mutex<Done>,
+    done: Mutex<DoneEvents>,
 }
 
 #[derive(Debug, Default)]
@@ -90,7 +90,7 @@ struct CatchingUp {
     is_gap_known: bool,
 }
 
-impl Done {
+impl DoneEvents {
     fn forget_first(&mut self) {
         if let Some((_, id)) = self.queue.pop_front() {
             self.ids.remove(&id);
@@ -186,7 +186,7 @@ impl Node {
 
     /// Another node's marks have come. False: it is to be asked again.
     pub(crate) fn take_marks(&self, of: NodeId, reply: &Result<Vec<u8>, ForwardError>) -> bool {
-        let Some(theirs) = reply.as_ref().ok().and_then(|reply| Answer::decode(reply)) else { return false };
+        let Some(theirs) = reply.as_ref().ok().and_then(|reply| MarksAnswer::decode(reply)) else { return false };
         let view = self.view();
         let mut catching_up = self.marks.catching_up.lock();
         if !self.is_behind_marks() {
@@ -202,9 +202,9 @@ impl Node {
         let is_gap_known = catching_up.is_gap_known
             || is_on_disks
             || theirs.knows_from.is_some_and(|from| from <= catching_up.leased_at);
-        let own_era = |subject: &Subject| match subject {
+        let own_era = |subject: &MarkSubject| match subject {
             // All that has tags ends in a moment.
-            Subject::Tag(_) | Subject::SoftTag(_) if !theirs.is_behind && !is_gap_known => 0,
+            MarkSubject::Tag(_) | MarkSubject::SoftTag(_) if !theirs.is_behind && !is_gap_known => 0,
             _ if self.marks.has_begun.load(Acquire) => u64::MAX,
             _ => self.marks.disk_era.load(Relaxed),
         };
@@ -247,7 +247,7 @@ impl Node {
     /// What this node says to one that lacks marks.
     pub(crate) fn tell_marks(&self, version: Version, out: &mut Vec<u8>) {
         let catching_up = self.marks.catching_up.lock();
-        let answer = Answer {
+        let answer = MarksAnswer {
             epoch: self.epoch_in_force().0,
             knows_from: catching_up.knows_from,
             // A process that has begun and had no lease yet knows nothing either.
@@ -328,7 +328,7 @@ impl Node {
 
 impl Node {
     /// Puts marks on this node alone; its era.
-    pub(crate) fn put_marks(&self, subjects: &[Subject], era: u64, is_last: bool) -> Result<u64, WireError> {
+    pub(crate) fn put_marks(&self, subjects: &[MarkSubject], era: u64, is_last: bool) -> Result<u64, WireError> {
         let put = self.engine().marks().put(subjects, era, is_last, self.unix_ms());
         let own = put.map_err(|full| WireError::Other(format!("BUSY {full}; try again in a minute")))?;
         self.keep_marks(subjects, era);
@@ -337,7 +337,7 @@ impl Node {
 }
 
 /// Subjects as words of a request: all tags together, and each beginning of keys. Capital letters are soft.
-pub(crate) fn words_of(subjects: &[Subject]) -> Vec<Vec<u8>> {
+pub(crate) fn words_of(subjects: &[MarkSubject]) -> Vec<Vec<u8>> {
     let (mut tags, mut soft) = (vec![b't'], vec![b'T']);
     let mut words = Vec::new();
     let mut prefix = |kind: &[u8], database: &u16, bytes: &[u8]| {
@@ -345,27 +345,27 @@ pub(crate) fn words_of(subjects: &[Subject]) -> Vec<Vec<u8>> {
     };
     for subject in subjects {
         match subject {
-            Subject::Tag(TagHash(hash)) => tags.extend_from_slice(&hash.to_le_bytes()),
-            Subject::SoftTag(TagHash(hash)) => soft.extend_from_slice(&hash.to_le_bytes()),
-            Subject::Prefix(database, bytes) => prefix(b"p", database, bytes),
-            Subject::SoftPrefix(database, bytes) => prefix(b"P", database, bytes),
+            MarkSubject::Tag(TagHash(hash)) => tags.extend_from_slice(&hash.to_le_bytes()),
+            MarkSubject::SoftTag(TagHash(hash)) => soft.extend_from_slice(&hash.to_le_bytes()),
+            MarkSubject::Prefix(database, bytes) => prefix(b"p", database, bytes),
+            MarkSubject::SoftPrefix(database, bytes) => prefix(b"P", database, bytes),
         }
     }
     words.extend([tags, soft].into_iter().filter(|tags| tags.len() > 1));
     words
 }
 
-fn subjects_of(word: &[u8]) -> Option<Vec<Subject>> {
+fn subjects_of(word: &[u8]) -> Option<Vec<MarkSubject>> {
     match word.split_first()? {
         (kind @ (b't' | b'T'), tags) => {
             let (hashes, rest) = tags.as_chunks::<4>();
-            let subject = if *kind == b't' { Subject::Tag } else { Subject::SoftTag };
+            let subject = if *kind == b't' { MarkSubject::Tag } else { MarkSubject::SoftTag };
             let tag = |hash: &[u8; 4]| subject(TagHash(u32::from_le_bytes(*hash)));
             rest.is_empty().then(|| hashes.iter().map(tag).collect())
         }
         (kind @ (b'p' | b'P'), prefix) => {
             let (database, bytes) = prefix.split_first_chunk::<2>()?;
-            let subject = if *kind == b'p' { Subject::Prefix } else { Subject::SoftPrefix };
+            let subject = if *kind == b'p' { MarkSubject::Prefix } else { MarkSubject::SoftPrefix };
             Some(vec![subject(u16::from_le_bytes(*database), bytes.into())])
         }
         _ => None,
@@ -373,7 +373,7 @@ fn subjects_of(word: &[u8]) -> Option<Vec<Subject>> {
 }
 
 /// Marks one behind another: era u64, length u32, its word.
-fn append_marks(marks: &[(Subject, u64)], bytes: &mut Vec<u8>) {
+fn append_marks(marks: &[(MarkSubject, u64)], bytes: &mut Vec<u8>) {
     for (subject, era) in marks {
         let word = words_of(std::slice::from_ref(subject)).concat();
         bytes.extend_from_slice(&era.to_le_bytes());
@@ -382,7 +382,7 @@ fn append_marks(marks: &[(Subject, u64)], bytes: &mut Vec<u8>) {
     }
 }
 
-fn marks_of(mut bytes: &[u8]) -> Option<Vec<(Subject, u64)>> {
+fn marks_of(mut bytes: &[u8]) -> Option<Vec<(MarkSubject, u64)>> {
     let mut marks = Vec::new();
     while !bytes.is_empty() {
         let (era, rest) = bytes.split_first_chunk::<8>()?;
@@ -401,7 +401,7 @@ fn marks_of(mut bytes: &[u8]) -> Option<Vec<(Subject, u64)>> {
 /// its word
 /// ```
 #[derive(Debug, PartialEq, Eq)]
-struct Answer {
+struct MarksAnswer {
     epoch: u64,
     knows_from: Option<u64>,
     is_behind: bool,
@@ -410,7 +410,7 @@ struct Answer {
     known: KnownMarks,
 }
 
-impl Answer {
+impl MarksAnswer {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(40 + 20 * self.known.marks.len());
         bytes.extend_from_slice(&self.epoch.to_le_bytes());
@@ -423,7 +423,7 @@ impl Answer {
     }
 
     /// Of a reply.
-    fn decode(reply: &[u8]) -> Option<Answer> {
+    fn decode(reply: &[u8]) -> Option<MarksAnswer> {
         let Ok(Some((Value::Bulk(bytes), _))) = parse_value(reply, &Default::default()) else { return None };
         let number = |bytes: &mut &[u8]| {
             let (number, rest) = bytes.split_first_chunk::<8>()?;
@@ -436,7 +436,7 @@ impl Answer {
         rest = after;
         let (era, floor, marks) = (number(&mut rest)?, number(&mut rest)?, marks_of(rest)?);
         let (is_behind, were_kept) = (is_behind & 1 == 1, is_behind & 2 == 2);
-        Some(Answer { epoch, knows_from, is_behind, were_kept, known: KnownMarks { era, floor, marks } })
+        Some(MarksAnswer { epoch, knows_from, is_behind, were_kept, known: KnownMarks { era, floor, marks } })
     }
 }
 
@@ -447,22 +447,22 @@ mod answer_tests {
     #[test]
     fn marks_read_back_and_no_part_of_them_is_all() {
         let marks = vec![
-            (Subject::Tag(TagHash(7)), 3),
-            (Subject::Prefix(0x103, b"page:"[..].into()), u64::MAX),
-            (Subject::Prefix(0, Box::default()), 0),
-            (Subject::SoftTag(TagHash(8)), 4),
-            (Subject::SoftPrefix(1, b"x"[..].into()), 5),
+            (MarkSubject::Tag(TagHash(7)), 3),
+            (MarkSubject::Prefix(0x103, b"page:"[..].into()), u64::MAX),
+            (MarkSubject::Prefix(0, Box::default()), 0),
+            (MarkSubject::SoftTag(TagHash(8)), 4),
+            (MarkSubject::SoftPrefix(1, b"x"[..].into()), 5),
         ];
         let known = KnownMarks { era: 9, floor: 2, marks };
         for (knows_from, is_behind) in [(Some(5), false), (None, true)] {
-            let answer = Answer { epoch: 11, knows_from, is_behind, were_kept: !is_behind, known: known.clone() };
+            let answer = MarksAnswer { epoch: 11, knows_from, is_behind, were_kept: !is_behind, known: known.clone() };
             let (bytes, mut reply) = (answer.encode(), Vec::new());
             Reply::new(&mut reply, Version::Resp2).bulk(&bytes);
-            assert_eq!(Answer::decode(&reply), Some(answer));
+            assert_eq!(MarksAnswer::decode(&reply), Some(answer));
             for length in (33..bytes.len()).filter(|length| ![33, 50, 70, 85, 102].contains(length)) {
                 let mut reply = Vec::new();
                 Reply::new(&mut reply, Version::Resp2).bulk(&bytes[..length]);
-                assert_eq!(Answer::decode(&reply), None, "{length}");
+                assert_eq!(MarksAnswer::decode(&reply), None, "{length}");
             }
         }
         for other in [&b""[..], b"x", b"t\0\0\0", b"p\0"] {

@@ -40,7 +40,7 @@ pub use access::audited::Audited;
 pub use blocking::{Blocked, Waited};
 pub use clients::door::Door;
 pub use gateway::scripts::Settled;
-pub use gateway::{Fanout, Outcome, Served};
+pub use gateway::{Fanout, FanoutOutcome, Served};
 pub use monitoring::held::HeldRequest;
 pub use monitoring::spans::{RequestSpan, TraceParent};
 pub use monitoring::stages::Stages;

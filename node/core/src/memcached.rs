@@ -35,14 +35,14 @@ pub(crate) mod stats;
 
 use crate::command::{self, Categories, Command, Context, Find, Flags, Gateway, KeySpec, Run};
 use dcache_engine::{Guard, NamespaceId, ValueRef};
-use dcache_keyspace::events::Class;
+use dcache_keyspace::events::EventClass;
 use dcache_keyspace::number::parse_integer;
 use dcache_keyspace::{refused, string_of};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
-use figures::{Count, Deed, Figures};
+use figures::{Deed, Figures, MemcachedCounter};
 use flush::Delayed;
-use options::Options;
+use options::MetaOptions;
 use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -66,7 +66,7 @@ const AWAITED: u8 = 2;
 
 /// What a node has for its memcached clients beside their entries.
 #[derive(Debug, Default)]
-pub(crate) struct State {
+pub(crate) struct MemcachedState {
     pub figures: Figures,
     pub base: Mutex<stats::Base>,
     pub delayed: Delayed,
@@ -151,18 +151,18 @@ pub(crate) fn row_of<'w>(verb: &[u8], mut words: impl Iterator<Item = &'w [u8]>)
 pub(crate) const BAD_FORMAT: &str = "CLIENT_ERROR bad command line format\r\n";
 
 /// Why a request was not done, in memcached's words.
-enum Failure {
+enum MemcachedError {
     Client(&'static str),
     Server(WireError),
 }
 
-impl From<WireError> for Failure {
-    fn from(error: WireError) -> Failure {
-        Failure::Server(error)
+impl From<WireError> for MemcachedError {
+    fn from(error: WireError) -> MemcachedError {
+        MemcachedError::Server(error)
     }
 }
 
-type Done<T = ()> = Result<T, Failure>;
+type MemcachedResult<T = ()> = Result<T, MemcachedError>;
 
 /// An error of ours in memcached's words.
 pub(crate) fn error_line(error: &WireError) -> String {
@@ -188,13 +188,13 @@ fn run(context: &mut Context<'_>) -> Result<(), WireError> {
     let ran = Item::new(context).run();
     match ran {
         Ok(()) => Ok(()),
-        Err(Failure::Client(text)) => {
+        Err(MemcachedError::Client(text)) => {
             context.reply.truncate(mark);
             context.reply.raw(text.as_bytes());
             Ok(())
         }
-        Err(Failure::Server(error)) if matches!(error, WireError::NotServing | WireError::NoLease) => Err(error),
-        Err(Failure::Server(error)) => {
+        Err(MemcachedError::Server(error)) if matches!(error, WireError::NotServing | WireError::NoLease) => Err(error),
+        Err(MemcachedError::Server(error)) => {
             context.reply.truncate(mark);
             context.reply.raw(error_line(&error).as_bytes());
             Ok(())
@@ -212,7 +212,7 @@ struct Item<'a> {
 
 /// How a value is looked for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Reads {
+enum Lookup {
     /// As a read: a hit or a miss, and a use.
     Counted,
     Unnoticed,
@@ -221,7 +221,7 @@ enum Reads {
 }
 
 /// What is there.
-struct Found<'a> {
+struct FoundItem<'a> {
     value: Cow<'a, [u8]>,
     expires_at_ms: Option<u64>,
     note: ItemMeta,
@@ -247,7 +247,7 @@ impl<'a> Item<'a> {
         self.context.reply.raw(text.as_ref());
     }
 
-    fn run(&mut self) -> Done {
+    fn run(&mut self) -> MemcachedResult {
         match self.context.arg(2) {
             b"get" => self.get(false, None),
             b"gets" => self.get(true, None),
@@ -263,7 +263,7 @@ impl<'a> Item<'a> {
             b"md" => self.meta_delete(),
             b"ma" => self.meta_add(),
             b"me" => self.meta_debug(),
-            _ => Err(Failure::Client("ERROR\r\n")),
+            _ => Err(MemcachedError::Client("ERROR\r\n")),
         }
     }
 
@@ -282,8 +282,8 @@ impl<'a> Item<'a> {
         }
     }
 
-    fn expiry(&self, word: &[u8]) -> Done<Option<u64>> {
-        let seconds = parse_integer(word).ok_or(Failure::Client("CLIENT_ERROR invalid exptime argument\r\n"))?;
+    fn expiry(&self, word: &[u8]) -> MemcachedResult<Option<u64>> {
+        let seconds = parse_integer(word).ok_or(MemcachedError::Client("CLIENT_ERROR invalid exptime argument\r\n"))?;
         Ok(self.moment(seconds))
     }
 
@@ -291,7 +291,7 @@ impl<'a> Item<'a> {
         self.context.lock(self.key)
     }
 
-    fn lock_with_room(&self, value_bytes: usize) -> Done<Guard<'a>> {
+    fn lock_with_room(&self, value_bytes: usize) -> MemcachedResult<Guard<'a>> {
         // A note beside it takes its own key along.
         let room = value_bytes + self.key.len() + NOTE_BYTES + dcache_engine::ENTRY_OVERHEAD as usize;
         Ok(self.context.lock_with_room(self.key, self.namespace, room)?)
@@ -304,7 +304,7 @@ impl<'a> Item<'a> {
         note.unwrap_or_else(|| ItemMeta::plain(value))
     }
 
-    fn count(&self, what: Count) {
+    fn count(&self, what: MemcachedCounter) {
         self.figures.count(what);
     }
 
@@ -318,8 +318,8 @@ impl<'a> Item<'a> {
     }
 
     /// What is there; counted as a hit or a miss, and as a use, if that is said.
-    fn find(&self, guard: &mut Guard<'_>, counts: bool) -> Done<Option<Found<'a>>> {
-        self.find_as(guard, if counts { Reads::Counted } else { Reads::Unnoticed })
+    fn find(&self, guard: &mut Guard<'_>, counts: bool) -> MemcachedResult<Option<FoundItem<'a>>> {
+        self.find_as(guard, if counts { Lookup::Counted } else { Lookup::Unnoticed })
     }
 
     /// Whether this client is to make a value anew that is past its time; none: there is none of that kind.
@@ -329,7 +329,7 @@ impl<'a> Item<'a> {
         (expires_at_ms <= now_ms).then(|| guard.lease(0, self.key, self.namespace, now_ms).token.is_some())
     }
 
-    fn find_as(&self, guard: &mut Guard<'_>, reads: Reads) -> Done<Option<Found<'a>>> {
+    fn find_as(&self, guard: &mut Guard<'_>, reads: Lookup) -> MemcachedResult<Option<FoundItem<'a>>> {
         let now_ms = self.context.now_ms;
         // As of long ago, or an entry that has expired would be gone before it is seen.
         let before = guard.peek(0, self.key, 0).map(|entry| {
@@ -338,22 +338,22 @@ impl<'a> Item<'a> {
         });
         let (idle_seconds, is_used, has_expired) = before.unwrap_or_default();
         let entry = match reads {
-            Reads::Counted => self.context.read(guard, self.key, self.namespace),
-            Reads::Unnoticed => guard.peek(0, self.key, now_ms),
-            Reads::Old => guard.peek_held(0, self.key, now_ms),
+            Lookup::Counted => self.context.read(guard, self.key, self.namespace),
+            Lookup::Unnoticed => guard.peek(0, self.key, now_ms),
+            Lookup::Old => guard.peek_held(0, self.key, now_ms),
         };
         let Some(entry) = entry else {
-            if reads == Reads::Counted && has_expired {
-                self.count(Count::GetExpired);
+            if reads == Lookup::Counted && has_expired {
+                self.count(MemcachedCounter::GetExpired);
             }
             return Ok(None);
         };
         let Ok(value) = string_of(entry.value()) else {
-            return Err(Failure::Client("SERVER_ERROR the key holds another type of Redis than a string\r\n"));
+            return Err(MemcachedError::Client("SERVER_ERROR the key holds another type of Redis than a string\r\n"));
         };
         let (value, expires_at_ms, bytes) = (value.to_vec(), entry.expires_at_ms(), entry.charged_bytes());
         let note = self.note_at(guard, &value);
-        Ok(Some(Found { value: value.into(), expires_at_ms, note, idle_seconds, is_used, bytes }))
+        Ok(Some(FoundItem { value: value.into(), expires_at_ms, note, idle_seconds, is_used, bytes }))
     }
 
     /// Puts value and note. One that has expired already goes instead.
@@ -364,11 +364,11 @@ impl<'a> Item<'a> {
         note: ItemMeta,
         expires_at_ms: Option<u64>,
         event: &'static str,
-    ) -> Done {
+    ) -> MemcachedResult {
         let now_ms = self.context.now_ms;
         self.context.put(guard, self.key, ValueRef::String(value), expires_at_ms, self.namespace)?;
-        self.count(Count::ItemsStored);
-        self.context.notify(Class::STRING, event, self.key);
+        self.count(MemcachedCounter::ItemsStored);
+        self.context.notify(EventClass::STRING, event, self.key);
         if note.is_plain(value) || expires_at_ms.is_some_and(|at| at <= now_ms) {
             guard.remove(NOTES_DATABASE, self.key, now_ms).map_err(refused)?;
         } else {
@@ -380,20 +380,20 @@ impl<'a> Item<'a> {
         Ok(())
     }
 
-    fn remove(&self, guard: &mut Guard<'_>) -> Done<bool> {
+    fn remove(&self, guard: &mut Guard<'_>) -> MemcachedResult<bool> {
         let is_gone = self.context.remove(guard, self.key)?;
         guard.remove(NOTES_DATABASE, self.key, self.context.now_ms).map_err(refused)?;
         if is_gone {
-            self.context.notify(Class::GENERIC, "del", self.key);
+            self.context.notify(EventClass::GENERIC, "del", self.key);
         }
         Ok(is_gone)
     }
 
-    fn set_expiry(&self, guard: &mut Guard<'_>, expires_at_ms: Option<u64>) -> Done {
+    fn set_expiry(&self, guard: &mut Guard<'_>, expires_at_ms: Option<u64>) -> MemcachedResult {
         let expires_at_ms = self.context.expiry_within(self.namespace, expires_at_ms);
         self.context.expire(guard, self.key, expires_at_ms)?;
         let event = self.context.event_of_expiry(expires_at_ms, "expire");
-        self.context.notify(Class::GENERIC, event, self.key);
+        self.context.notify(EventClass::GENERIC, event, self.key);
         if guard.peek(NOTES_DATABASE, self.key, self.context.now_ms).is_some() {
             let set = guard.set_expiry(NOTES_DATABASE, self.key, expires_at_ms, self.context.now_ms);
             set.map_err(refused)?;
@@ -409,17 +409,17 @@ impl<'a> Item<'a> {
         }
     }
 
-    fn get(&mut self, shows_id: bool, expiry: Option<&[u8]>) -> Done {
+    fn get(&mut self, shows_id: bool, expiry: Option<&[u8]>) -> MemcachedResult {
         let (hit, miss) = match expiry {
-            Some(_) => (Count::TouchHits, Count::TouchMisses),
-            None => (Count::GetHits, Count::GetMisses),
+            Some(_) => (MemcachedCounter::TouchHits, MemcachedCounter::TouchMisses),
+            None => (MemcachedCounter::GetHits, MemcachedCounter::GetMisses),
         };
         let expiry = expiry.map(|word| self.expiry(word)).transpose()?;
         let mut guard = self.lock();
         let found = self.find(&mut guard, true)?;
         self.count(if found.is_some() { hit } else { miss });
         self.detail(Deed::Get { is_hit: found.is_some() });
-        let Some(Found { value, note, .. }) = found else { return Ok(()) };
+        let Some(FoundItem { value, note, .. }) = found else { return Ok(()) };
         if let Some(expires_at_ms) = expiry {
             self.set_expiry(&mut guard, expires_at_ms)?;
         }
@@ -434,8 +434,8 @@ impl<'a> Item<'a> {
     }
 
     /// `flags exptime [id]` and data.
-    fn store(&mut self, verb: &[u8]) -> Done {
-        self.count(Count::SetCommands);
+    fn store(&mut self, verb: &[u8]) -> MemcachedResult {
+        self.count(MemcachedCounter::SetCommands);
         self.detail(Deed::Set);
         let stored = self.store_if(verb);
         self.or_forget(stored, verb == b"set")
@@ -443,10 +443,10 @@ impl<'a> Item<'a> {
 
     /// What found no room takes the value before it along, where it was to replace it whatever that was: clients would read the old
     /// one for the new.
-    fn or_forget(&mut self, stored: Done, replaces: bool) -> Done {
+    fn or_forget(&mut self, stored: MemcachedResult, replaces: bool) -> MemcachedResult {
         match stored {
-            Err(Failure::Server(WireError::OutOfMemory)) => self.count(Count::NoMemory),
-            Err(Failure::Server(WireError::ValueTooLarge)) => self.count(Count::TooLarge),
+            Err(MemcachedError::Server(WireError::OutOfMemory)) => self.count(MemcachedCounter::NoMemory),
+            Err(MemcachedError::Server(WireError::ValueTooLarge)) => self.count(MemcachedCounter::TooLarge),
             _ => return stored,
         }
         if replaces {
@@ -455,14 +455,14 @@ impl<'a> Item<'a> {
         stored
     }
 
-    fn store_if(&mut self, verb: &[u8]) -> Done {
+    fn store_if(&mut self, verb: &[u8]) -> MemcachedResult {
         let data = self.context.arg(self.context.args.len() - 1);
         let flags = number_of(self.word(0)).and_then(|flags| u32::try_from(flags).ok());
-        let flags = flags.ok_or(Failure::Client(BAD_FORMAT))?;
-        let seconds = parse_integer(self.word(1)).ok_or(Failure::Client(BAD_FORMAT))?;
+        let flags = flags.ok_or(MemcachedError::Client(BAD_FORMAT))?;
+        let seconds = parse_integer(self.word(1)).ok_or(MemcachedError::Client(BAD_FORMAT))?;
         let expires_at_ms = self.moment(seconds);
         let wanted = match verb {
-            b"cas" => Some(number_of(self.word(3)).ok_or(Failure::Client(BAD_FORMAT))?),
+            b"cas" => Some(number_of(self.word(3)).ok_or(MemcachedError::Client(BAD_FORMAT))?),
             _ => None,
         };
         let mut guard = self.lock_with_room(data.len())?;
@@ -494,19 +494,20 @@ impl<'a> Item<'a> {
     }
 
     /// What `cas` answers when the value is not the one that the client read.
-    fn outdated(&self, guard: &mut Guard<'_>, wanted: Option<u64>) -> Done<Option<&'static str>> {
+    fn outdated(&self, guard: &mut Guard<'_>, wanted: Option<u64>) -> MemcachedResult<Option<&'static str>> {
         let Some(wanted) = wanted else { return Ok(None) };
         let (what, answer) = match self.find(guard, false)? {
-            None => (Count::CasMisses, Some("NOT_FOUND\r\n")),
-            Some(found) if found.note.id != wanted => (Count::CasBadValues, Some("EXISTS\r\n")),
-            Some(_) => (Count::CasHits, None),
+            None => (MemcachedCounter::CasMisses, Some("NOT_FOUND\r\n")),
+            Some(found) if found.note.id != wanted => (MemcachedCounter::CasBadValues, Some("EXISTS\r\n")),
+            Some(_) => (MemcachedCounter::CasHits, None),
         };
         self.count(what);
         Ok(answer)
     }
 
-    fn add(&mut self, is_less: bool) -> Done {
-        let by = number_of(self.word(0)).ok_or(Failure::Client("CLIENT_ERROR invalid numeric delta argument\r\n"))?;
+    fn add(&mut self, is_less: bool) -> MemcachedResult {
+        let by =
+            number_of(self.word(0)).ok_or(MemcachedError::Client("CLIENT_ERROR invalid numeric delta argument\r\n"))?;
         let mut guard = self.lock_with_room(20)?;
         let found = self.find(&mut guard, false)?;
         self.count(counted_sum(is_less, found.is_some()));
@@ -523,7 +524,7 @@ impl<'a> Item<'a> {
         Ok(())
     }
 
-    fn touch(&mut self) -> Done {
+    fn touch(&mut self) -> MemcachedResult {
         let expires_at_ms = self.expiry(self.word(0))?;
         let mut guard = self.lock();
         let is_there = self.is_there(&mut guard);
@@ -531,29 +532,29 @@ impl<'a> Item<'a> {
             self.set_expiry(&mut guard, expires_at_ms)?;
         }
         drop(guard);
-        self.count(if is_there { Count::TouchHits } else { Count::TouchMisses });
+        self.count(if is_there { MemcachedCounter::TouchHits } else { MemcachedCounter::TouchMisses });
         self.say(if is_there { "TOUCHED\r\n" } else { "NOT_FOUND\r\n" });
         Ok(())
     }
 
-    fn delete(&mut self) -> Done {
+    fn delete(&mut self) -> MemcachedResult {
         let mut guard = self.lock();
         let is_there = self.remove(&mut guard)?;
         drop(guard);
-        self.count(if is_there { Count::DeleteHits } else { Count::DeleteMisses });
+        self.count(if is_there { MemcachedCounter::DeleteHits } else { MemcachedCounter::DeleteMisses });
         self.detail(Deed::Delete);
         self.say(if is_there { "DELETED\r\n" } else { "NOT_FOUND\r\n" });
         Ok(())
     }
 
     /// The words behind a meta command's key, or behind its length. `shows` are the flags that it answers.
-    fn options(&self, first: usize, ends_before: usize, shows: &[u8]) -> Done<Options<'a>> {
+    fn options(&self, first: usize, ends_before: usize, shows: &[u8]) -> MemcachedResult<MetaOptions<'a>> {
         let words = self.context.args.iter().skip(3 + first);
         let count = self.context.args.len().saturating_sub(3 + first + ends_before);
-        Options::parse(words.take(count), shows)
+        MetaOptions::parse(words.take(count), shows)
     }
 
-    fn meta_get(&mut self) -> Done {
+    fn meta_get(&mut self) -> MemcachedResult {
         let mut options = self.options(0, 0, b"cfhklst")?;
         let expiry = options.ttl.map(|seconds| self.moment(seconds));
         // A write makes its room before it locks; a read that might mark what it finds does not wait for any.
@@ -563,14 +564,14 @@ impl<'a> Item<'a> {
         };
         let turn = self.turn_at_stale(&mut guard);
         let mut found = match turn {
-            Some(_) => self.find_as(&mut guard, Reads::Old)?,
+            Some(_) => self.find_as(&mut guard, Lookup::Old)?,
             None => self.find(&mut guard, !options.is_untouched)?,
         };
         self.count(match (expiry, &found) {
-            (None, Some(_)) => Count::GetHits,
-            (None, None) => Count::GetMisses,
-            (Some(_), Some(_)) => Count::TouchHits,
-            (Some(_), None) => Count::TouchMisses,
+            (None, Some(_)) => MemcachedCounter::GetHits,
+            (None, None) => MemcachedCounter::GetMisses,
+            (Some(_), Some(_)) => MemcachedCounter::TouchHits,
+            (Some(_), None) => MemcachedCounter::TouchMisses,
         });
         self.detail(Deed::Get { is_hit: found.is_some() });
         if let (None, Some(seconds)) = (&found, options.vivify) {
@@ -608,7 +609,7 @@ impl<'a> Item<'a> {
     }
 
     /// The reply of a meta command about an entry, with what it asked to be shown.
-    fn show(&mut self, options: &Options<'a>, found: &Found<'_>, code: &str, marks: &str) {
+    fn show(&mut self, options: &MetaOptions<'a>, found: &FoundItem<'_>, code: &str, marks: &str) {
         match options.shows_value {
             true => self.say(format!("VA {}", found.value.len())),
             false => self.say(code),
@@ -637,13 +638,13 @@ impl<'a> Item<'a> {
     }
 
     /// The reply when no entry stands behind it: clients match replies to requests by the key and the token.
-    fn show_without_entry(&mut self, options: &Options<'a>, code: &str) {
+    fn show_without_entry(&mut self, options: &MetaOptions<'a>, code: &str) {
         self.say(code);
         options.shown.iter().for_each(|flag| self.show_of_request(options, flag));
         self.say("\r\n");
     }
 
-    fn show_of_request(&mut self, options: &Options<'a>, flag: &[u8]) {
+    fn show_of_request(&mut self, options: &MetaOptions<'a>, flag: &[u8]) {
         match flag[0] {
             b'k' => {
                 self.say(" k");
@@ -659,19 +660,19 @@ impl<'a> Item<'a> {
     }
 
     /// `datalen flags…` and data.
-    fn meta_set(&mut self) -> Done {
-        self.count(Count::SetCommands);
+    fn meta_set(&mut self) -> MemcachedResult {
+        self.count(MemcachedCounter::SetCommands);
         self.detail(Deed::Set);
         let stored = self.meta_set_if();
         self.or_forget(stored, true)
     }
 
-    fn meta_set_if(&mut self) -> Done {
-        let options = Options { shows_value: false, ..self.options(1, 1, b"cks")? };
+    fn meta_set_if(&mut self) -> MemcachedResult {
+        let options = MetaOptions { shows_value: false, ..self.options(1, 1, b"cks")? };
         let data = self.context.arg(self.context.args.len() - 1);
         let mode = options.mode.unwrap_or(b'S').to_ascii_uppercase();
         if !b"SEARP".contains(&mode) {
-            return Err(Failure::Client("CLIENT_ERROR invalid mode for ms M token\r\n"));
+            return Err(MemcachedError::Client("CLIENT_ERROR invalid mode for ms M token\r\n"));
         }
         let expires_at_ms = options.ttl.and_then(|seconds| self.moment(seconds));
         let mut guard = self.lock_with_room(data.len())?;
@@ -687,9 +688,9 @@ impl<'a> Item<'a> {
         let is_stale = differs && options.invalidates && matches!(mode, b'S' | b'R');
         if let (b'S' | b'R', Some(_)) = (mode, wanted_id) {
             self.count(match (&found, differs) {
-                (None, _) => Count::CasMisses,
-                (Some(_), true) => Count::CasBadValues,
-                (Some(_), false) => Count::CasHits,
+                (None, _) => MemcachedCounter::CasMisses,
+                (Some(_), true) => MemcachedCounter::CasBadValues,
+                (Some(_), false) => MemcachedCounter::CasHits,
             });
         }
         let code = match (mode, &found) {
@@ -703,7 +704,7 @@ impl<'a> Item<'a> {
             drop(guard);
             // Nothing was stored, so there is no id.
             let (note, value) = (ItemMeta { flags: 0, id: 0, state: 0 }, Cow::Borrowed(data));
-            self.show(&options, &Found::stored(value, None, note), code, "");
+            self.show(&options, &FoundItem::stored(value, None, note), code, "");
             return Ok(());
         }
         let (value, flags, expires_at_ms) = match (mode, &found) {
@@ -733,12 +734,12 @@ impl<'a> Item<'a> {
         }
         drop(guard);
         if !options.is_quiet {
-            self.show(&options, &Found::stored(value, expires_at_ms, note), code, "");
+            self.show(&options, &FoundItem::stored(value, expires_at_ms, note), code, "");
         }
         Ok(())
     }
 
-    fn meta_delete(&mut self) -> Done {
+    fn meta_delete(&mut self) -> MemcachedResult {
         let options = self.options(0, 0, b"k")?;
         let mut guard = self.lock_with_room(0)?;
         let found = self.find(&mut guard, false)?;
@@ -772,7 +773,7 @@ impl<'a> Item<'a> {
             }
         }
         drop(guard);
-        self.count(if code == "HD" { Count::DeleteHits } else { Count::DeleteMisses });
+        self.count(if code == "HD" { MemcachedCounter::DeleteHits } else { MemcachedCounter::DeleteMisses });
         self.detail(Deed::Delete);
         if !(options.is_quiet && matches!(code, "HD" | "NF")) {
             self.show_without_entry(&options, code);
@@ -780,12 +781,12 @@ impl<'a> Item<'a> {
         Ok(())
     }
 
-    fn meta_add(&mut self) -> Done {
+    fn meta_add(&mut self) -> MemcachedResult {
         let options = self.options(0, 0, b"ckt")?;
         let is_less = match options.mode.unwrap_or(b'I') {
             b'I' | b'i' | b'+' => false,
             b'D' | b'd' | b'-' => true,
-            _ => return Err(Failure::Client("CLIENT_ERROR invalid mode for ma M token\r\n")),
+            _ => return Err(MemcachedError::Client("CLIENT_ERROR invalid mode for ma M token\r\n")),
         };
         let mut guard = self.lock_with_room(20)?;
         let found = self.find(&mut guard, false)?;
@@ -820,13 +821,13 @@ impl<'a> Item<'a> {
         self.put(&mut guard, value.as_bytes(), note, expires_at_ms, "incrby")?;
         drop(guard);
         if !options.is_quiet {
-            self.show(&options, &Found::stored(value.into_bytes().into(), expires_at_ms, note), "HD", "");
+            self.show(&options, &FoundItem::stored(value.into_bytes().into(), expires_at_ms, note), "HD", "");
         }
         Ok(())
     }
 
-    fn meta_debug(&mut self) -> Done {
-        self.count(Count::MetaCommands);
+    fn meta_debug(&mut self) -> MemcachedResult {
+        self.count(MemcachedCounter::MetaCommands);
         let mut guard = self.lock();
         let found = self.find(&mut guard, false)?;
         drop(guard);
@@ -849,19 +850,19 @@ impl<'a> Item<'a> {
     }
 }
 
-impl<'a> Found<'a> {
+impl<'a> FoundItem<'a> {
     /// An entry that was written just now.
-    fn stored(value: Cow<'a, [u8]>, expires_at_ms: Option<u64>, note: ItemMeta) -> Found<'a> {
-        Found { value, expires_at_ms, note, idle_seconds: 0, is_used: false, bytes: 0 }
+    fn stored(value: Cow<'a, [u8]>, expires_at_ms: Option<u64>, note: ItemMeta) -> FoundItem<'a> {
+        FoundItem { value, expires_at_ms, note, idle_seconds: 0, is_used: false, bytes: 0 }
     }
 }
 
-fn counted_sum(is_less: bool, is_there: bool) -> Count {
+fn counted_sum(is_less: bool, is_there: bool) -> MemcachedCounter {
     match (is_less, is_there) {
-        (false, true) => Count::IncrHits,
-        (false, false) => Count::IncrMisses,
-        (true, true) => Count::DecrHits,
-        (true, false) => Count::DecrMisses,
+        (false, true) => MemcachedCounter::IncrHits,
+        (false, false) => MemcachedCounter::IncrMisses,
+        (true, true) => MemcachedCounter::DecrHits,
+        (true, false) => MemcachedCounter::DecrMisses,
     }
 }
 
@@ -870,7 +871,7 @@ pub(crate) fn number_of(text: &[u8]) -> Option<u64> {
     command::key::parse_cursor(text)
 }
 
-fn joined(is_behind: bool, value: &[u8], more: &[u8]) -> Done<Vec<u8>> {
+fn joined(is_behind: bool, value: &[u8], more: &[u8]) -> MemcachedResult<Vec<u8>> {
     if value.len() + more.len() > VALUE_BYTES_MAX {
         return Err(WireError::ValueTooLarge.into());
     }
@@ -878,9 +879,10 @@ fn joined(is_behind: bool, value: &[u8], more: &[u8]) -> Done<Vec<u8>> {
 }
 
 /// As memcached counts: up it wraps at 64 bits, down it stops at 0.
-fn sum(value: &[u8], by: u64, is_less: bool) -> Done<String> {
+fn sum(value: &[u8], by: u64, is_less: bool) -> MemcachedResult<String> {
     let number = number_of(value.trim_ascii_end());
-    let number = number.ok_or(Failure::Client("CLIENT_ERROR cannot increment or decrement non-numeric value\r\n"))?;
+    let number =
+        number.ok_or(MemcachedError::Client("CLIENT_ERROR cannot increment or decrement non-numeric value\r\n"))?;
     Ok(if is_less { number.saturating_sub(by) } else { number.wrapping_add(by) }.to_string())
 }
 

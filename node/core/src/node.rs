@@ -20,7 +20,7 @@ use crate::clients::{self, Clients};
 use crate::command::Command;
 use crate::invalidation::MarksStanding;
 use crate::monitoring::history::History;
-use crate::monitoring::slow::Slow;
+use crate::monitoring::slow::SlowLogs;
 use crate::monitoring::spans::SpanListener;
 use crate::monitoring::stats::Stats;
 use crate::monitoring::tracer::Tracer;
@@ -29,7 +29,7 @@ use crate::monitoring::usage::errors::ErrorTables;
 use crate::monitoring::usage::sampler::{Sampler, WINDOW};
 use crate::notifications::interests::Interests;
 use crate::notifications::news;
-use crate::notifications::news::News;
+use crate::notifications::news::TopologyNews;
 use crate::replication::Replication;
 use crate::time::Clock;
 use crate::view::{Alone, NamespaceIds, Published, View};
@@ -48,7 +48,7 @@ use dcache_protocol::{Epoch, Incarnation, NodeId, PartitionId, SLOTS};
 use parking_lot::{MappedMutexGuard, Mutex};
 use pause::Pause;
 use policies::{configure, configure_tags};
-use rest::Rest;
+use rest::Idleness;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -97,13 +97,13 @@ pub struct Node {
     in_force: AtomicU64,
     namespace_ids: Mutex<NamespaceIds>,
     pub(crate) clients: Clients,
-    news: News,
+    news: TopologyNews,
     pub(crate) scripts: Arc<script::Scripts>,
     pub(crate) interests: Interests,
-    pub(crate) memcached: memcached::State,
+    pub(crate) memcached: memcached::MemcachedState,
     pub(crate) blocking: Arc<blocking::Waiters>,
     pub(crate) pause: Mutex<Option<Pause>>,
-    pub(crate) slow: Slow,
+    pub(crate) slow: SlowLogs,
     pub(crate) tracer: Tracer,
     pub(crate) spans: SpanListener,
     pub(crate) acl_log: AclLog,
@@ -122,7 +122,7 @@ pub struct Node {
     pub(crate) errors: ErrorTables,
     history: Mutex<History>,
     upkeep: Upkeep,
-    rest: Rest,
+    rest: Idleness,
     /// Nanoseconds of the monotonic clock.
     lease_until: AtomicU64,
     /// Leases that end before this do not count; the same clock.
@@ -156,7 +156,7 @@ impl std::fmt::Debug for ScratchNode {
 impl Node {
     /// A node that acts on `metadata` at once.
     pub fn new(config: Config, metadata: Arc<Metadata>) -> Node {
-        let engine = Engine::new(dcache_engine::Config {
+        let engine = Engine::new(dcache_engine::EngineConfig {
             memory_bytes: config.memory_bytes,
             slots: SLOTS,
             threads: config.workers,
@@ -191,13 +191,13 @@ impl Node {
             view: Published::new(view, threads),
             namespace_ids: Mutex::new(namespace_ids),
             clients: Clients::new(config.clients_max),
-            news: News::default(),
+            news: TopologyNews::default(),
             scripts: Arc::new(script::Scripts::new(threads, config.workers.div_ceil(2))),
             interests: Interests::default(),
-            memcached: memcached::State::default(),
+            memcached: memcached::MemcachedState::default(),
             blocking: Arc::default(),
             pause: Mutex::default(),
-            slow: Slow::default(),
+            slow: SlowLogs::default(),
             tracer: Tracer::default(),
             spans: SpanListener::default(),
             acl_log: AclLog::default(),
@@ -212,7 +212,7 @@ impl Node {
             errors: ErrorTables::new(threads),
             history: Mutex::new(History::new(started, command::COMMANDS.len())),
             upkeep: Upkeep::default(),
-            rest: Rest::new(),
+            rest: Idleness::new(),
             lease_until: AtomicU64::new(0),
             lease_beyond: AtomicU64::new(0),
             leased_since: AtomicU64::new(0),
@@ -477,7 +477,7 @@ impl Node {
         command.needs_room() && self.engine().is_full(namespace())
     }
 
-    pub(crate) fn news(&self) -> &News {
+    pub(crate) fn news(&self) -> &TopologyNews {
         &self.news
     }
 

@@ -50,12 +50,12 @@ pub enum ForwardError {
 }
 
 /// Requests for other nodes.
-pub(crate) type Requests = Vec<(NodeId, Vec<u8>)>;
+pub(crate) type PartRequests = Vec<(NodeId, Vec<u8>)>;
 
 /// What other nodes are told, and what becomes of their answers.
 #[derive(Clone, Debug)]
 pub(crate) struct Tell {
-    pub requests: Requests,
+    pub requests: PartRequests,
     pub answers: Answers,
 }
 

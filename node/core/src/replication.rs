@@ -52,23 +52,22 @@ use dcache_cluster::failover::Change as Proposal;
 use dcache_cluster::failover::Member;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_cluster::replication::Standing as Copy;
-use dcache_cluster::replication::{Lag, Output, Replica};
-use dcache_engine::{Cause, Change, Invalidations, Journal, NamespaceId, Tags};
-use dcache_keyspace::events::{Class, Event, Events};
+use dcache_cluster::replication::{Lag, Replica, ReplicaOutput, SyncState};
+use dcache_engine::{Cause, EntryChange, Invalidations, Journal, NamespaceId, Tags};
+use dcache_keyspace::events::{EventClass, Events, KeyEvent};
 use dcache_protocol::level::level_first;
 use dcache_protocol::namespace::{DATABASES, PINNED};
 use dcache_protocol::{NodeId, PartitionId, SLOTS, SlotRange};
 use effect::Effect;
-use freshness::Freshness;
-use hold::{Hold, Standing};
-use keeper::Kept;
+use freshness::CopyFreshness;
+use hold::{Hold, HoldState};
+use keeper::KeeperSlot;
 use parking_lot::Mutex;
 use queue::Queues;
-use returning::Awaited;
+use returning::AwaitedFromDisk;
 use saving::Tap;
 use staging::Stagings;
-use stale::Stale;
+use stale::StaleSweep;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -149,16 +148,16 @@ pub struct Replication {
     has_changed: AtomicBool,
     proposals: Proposals,
     /// Of files that partitions are written to.
-    keeper: Kept,
+    keeper: KeeperSlot,
     /// Generations of the files that there were at the start.
     files: Mutex<BTreeMap<PartitionId, u64>>,
-    pieces: Mutex<VecDeque<Piece>>,
-    rests: Mutex<VecDeque<Rest>>,
+    pieces: Mutex<VecDeque<WantedChunk>>,
+    rests: Mutex<VecDeque<UncopiedPiece>>,
     /// Of what goes along with partitions that move.
     throttle: Throttle,
     /// What is to go to other nodes.
     pub queues: Queues,
-    freshness: Freshness,
+    freshness: CopyFreshness,
     taken_over: AtomicU64,
     discarded: AtomicU64,
     syncs: figures::Syncs,
@@ -190,7 +189,7 @@ struct Partitions {
 
 /// A piece of a full sync that somebody waits for.
 #[derive(Clone, Copy, Debug)]
-struct Piece {
+struct WantedChunk {
     partition: PartitionId,
     to: Member,
     attempt: u64,
@@ -199,7 +198,7 @@ struct Piece {
 
 /// A piece of what is not copied and goes along with a partition that moves.
 #[derive(Clone, Copy, Debug)]
-struct Rest {
+struct UncopiedPiece {
     partition: PartitionId,
     to: Member,
     cursor: Option<u64>,
@@ -243,24 +242,24 @@ struct Partition {
     /// Its part of [`Replication::log_bytes`].
     log_bytes: AtomicU64,
     /// What is being dropped; none: nothing. LOCK: taken before the stripes'.
-    stale: Mutex<Option<Stale>>,
+    stale: Mutex<Option<StaleSweep>>,
     has_stale: AtomicBool,
     /// Changes are kept for the file that is being written.
     is_tapped: AtomicBool,
     /// It was read from this node's disk, and is not served yet.
     is_revived: AtomicBool,
     /// Its machine begins once this was read from disk. LOCK: taken last.
-    awaited: Mutex<Option<Awaited>>,
+    awaited: Mutex<Option<AwaitedFromDisk>>,
     order: Mutex<()>,
     /// Who is told of changes to its slots. LOCK: taken after `order`, and before the stripes' and `state`.
     roles: Mutex<()>,
     /// What comes in parts and is not whole yet. LOCK: taken under `order`, and before the stripes'.
     stagings: Mutex<Stagings>,
-    state: Mutex<State>,
+    state: Mutex<PartitionState>,
 }
 
 #[derive(Default)]
-struct State {
+struct PartitionState {
     replica: Option<Replica>,
     /// Whom to wake when a seq is committed.
     waiters: Vec<(u64, Wake)>,
@@ -272,12 +271,12 @@ struct State {
     awaited_level: Option<(u64, u64)>,
     /// Where the next effects are written.
     room: BytesMut,
-    outputs: Vec<Output>,
+    outputs: Vec<ReplicaOutput>,
     tap: Option<Tap>,
     comparing: Comparing,
 }
 
-impl std::fmt::Debug for State {
+impl std::fmt::Debug for PartitionState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("State").field("replica", &self.replica).finish_non_exhaustive()
     }
@@ -307,56 +306,56 @@ impl Journal for Replication {
     fn gone(&self, database: u16, key: &[u8], cause: Cause) {
         let (class, name) = match cause {
             Cause::Deleted => return,
-            Cause::Expired => (Class::EXPIRED, "expired"),
-            Cause::Invalidated => (Class::GENERIC, "del"),
-            Cause::Evicted => (Class::EVICTED, "evicted"),
+            Cause::Expired => (EventClass::EXPIRED, "expired"),
+            Cause::Invalidated => (EventClass::GENERIC, "del"),
+            Cause::Evicted => (EventClass::EVICTED, "evicted"),
         };
         // What memcached's clients have beside a value goes with it, and is no key.
         let database = database & !PINNED;
         if database < DATABASES && self.events.is_of_use(class) {
-            self.events.note(Event { class, name, database, key: key.into(), by: 0 });
+            self.events.note(KeyEvent { class, name, database, key: key.into(), by: 0 });
         }
     }
 
     fn stale(&self, database: u16, key: &[u8]) {
-        let (class, database) = (Class::STALE, database & !PINNED);
+        let (class, database) = (EventClass::STALE, database & !PINNED);
         if database < DATABASES && self.events.is_of_use(class) {
-            self.events.note(Event { class, name: "stale", database, key: key.into(), by: 0 });
+            self.events.note(KeyEvent { class, name: "stale", database, key: key.into(), by: 0 });
         }
     }
 
     fn fields_gone(&self, database: u16, key: &[u8], is_last: bool) {
-        let events = [(Class::HASH, "hexpired"), (Class::GENERIC, "del")];
+        let events = [(EventClass::HASH, "hexpired"), (EventClass::GENERIC, "del")];
         for (class, name) in events.into_iter().take(1 + usize::from(is_last)) {
             if self.events.is_of_use(class) {
-                self.events.note(Event { class, name, database: database % DATABASES, key: key.into(), by: 0 });
+                self.events.note(KeyEvent { class, name, database: database % DATABASES, key: key.into(), by: 0 });
             }
         }
     }
 
     /// Called by the engine before it changes an entry of a slot of which this node holds a copy.
-    fn record(&self, slot: u16, change: Change<'_>) -> bool {
+    fn record(&self, slot: u16, change: EntryChange<'_>) -> bool {
         let Some((number, partition)) = self.of_slot(slot) else { return true };
         let mut ops = Vec::new();
         let mut tags_of_value = Tags::NONE;
         let (namespace, key, effect, is_asked_for) = match change {
-            Change::Set { database, key, hash, value, expires_at_ms, tags, namespace } => {
+            EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace } => {
                 tags_of_value = tags;
                 (namespace, hash, Effect::set((database, slot), key, value, expires_at_ms, &mut ops), true)
             }
-            Change::Tags { database, key, hash, tags, namespace } => {
+            EntryChange::Tags { database, key, hash, tags, namespace } => {
                 (namespace, hash, Effect::Tags { database, slot, key, tags }, true)
             }
-            Change::Edit { database, key, hash, ops, namespace } => {
+            EntryChange::Edit { database, key, hash, ops, namespace } => {
                 (namespace, hash, Effect::Edit { database, slot, key, ops }, true)
             }
-            Change::Splice { database, key, hash, at, bytes, namespace } => {
+            EntryChange::Splice { database, key, hash, at, bytes, namespace } => {
                 (namespace, hash, Effect::Splice { database, slot, key, at, bytes }, true)
             }
-            Change::Expiry { database, key, hash, expires_at_ms, namespace } => {
+            EntryChange::Expiry { database, key, hash, expires_at_ms, namespace } => {
                 (namespace, hash, Effect::Expiry { database, slot, key, expires_at_ms }, true)
             }
-            Change::Remove { database, key, hash, namespace, cause } => {
+            EntryChange::Remove { database, key, hash, namespace, cause } => {
                 (namespace, hash, Effect::Remove { database, slot, key }, cause != Cause::Evicted)
             }
         };
@@ -380,7 +379,7 @@ impl Journal for Replication {
             return true;
         }
         let kind = self.kinds[usize::from(namespace.0)].load(Relaxed);
-        let is_expiry = matches!(change, Change::Remove { cause: Cause::Expired, .. });
+        let is_expiry = matches!(change, EntryChange::Remove { cause: Cause::Expired, .. });
         if is_expiry && is_broken(Rule::ExpiryIsLogged) {
             return true;
         }
@@ -422,13 +421,13 @@ impl Replication {
             changed: Mutex::default(),
             has_changed: AtomicBool::new(false),
             proposals: Proposals::default(),
-            keeper: Kept::default(),
+            keeper: KeeperSlot::default(),
             files: Mutex::default(),
             pieces: Mutex::default(),
             rests: Mutex::default(),
             throttle: Throttle::default(),
             queues: Queues::new(memory_bytes),
-            freshness: Freshness::default(),
+            freshness: CopyFreshness::default(),
             taken_over: AtomicU64::new(0),
             discarded: AtomicU64::new(0),
             syncs: figures::Syncs::default(),
@@ -484,7 +483,7 @@ impl Replication {
             return None;
         }
         // The lease is looked at once a batch, by the session.
-        let State { replica, room, tap, .. } = &mut *state;
+        let PartitionState { replica, room, tap, .. } = &mut *state;
         let bytes = large.unwrap_or_else(|| {
             if room.capacity() < length {
                 *room = BytesMut::with_capacity(ROOM_BYTES);
@@ -533,7 +532,7 @@ impl Replication {
             let Some(partition) = self.of(number) else { continue };
             partition.is_changed.store(false, Relaxed);
             let mut state = partition.state.lock();
-            let State { replica: Some(replica), waiters, outputs, marks, .. } = &mut *state else { continue };
+            let PartitionState { replica: Some(replica), waiters, outputs, marks, .. } = &mut *state else { continue };
             replica.flush(now, outputs);
             figures::mark(marks, now, replica);
             self.hand_out(number, outputs, |_| unreachable!("a flush only sends"));
@@ -561,29 +560,29 @@ impl Replication {
     }
 
     /// Sends to the queues, keeps proposals and wanted pieces, and hands everything else to `rest`, in order.
-    fn hand_out(&self, number: PartitionId, outputs: &mut Vec<Output>, mut rest: impl FnMut(Output)) {
+    fn hand_out(&self, number: PartitionId, outputs: &mut Vec<ReplicaOutput>, mut rest: impl FnMut(ReplicaOutput)) {
         for output in outputs.drain(..) {
             match output {
-                Output::Send(to, message) => {
+                ReplicaOutput::Send(to, message) => {
                     let level = self.level.load(Relaxed);
                     let era = (self.marks.are_used() && !is_broken(Rule::ErasAreTold)).then(|| self.marks.era());
                     self.queues.of(to.node).push(|out| wire::encode(number, &message, level, era, out));
                 }
-                Output::Propose { version, change } => {
+                ReplicaOutput::Propose { version, change } => {
                     let mut newest = self.proposals.newest.lock();
                     newest.insert(number, (version, change));
                     if newest.len() == 1 {
                         self.proposals.teller.get().into_iter().for_each(|tell| tell());
                     }
                 }
-                Output::ReadChunk { to, attempt, cursor } => {
-                    self.pieces.lock().push_back(Piece { partition: number, to, attempt, cursor });
+                ReplicaOutput::ReadChunk { to, attempt, cursor } => {
+                    self.pieces.lock().push_back(WantedChunk { partition: number, to, attempt, cursor });
                 }
-                Output::ReadRest { to, cursor } => {
-                    self.rests.lock().push_back(Rest { partition: number, to, cursor });
+                ReplicaOutput::ReadRest { to, cursor } => {
+                    self.rests.lock().push_back(UncopiedPiece { partition: number, to, cursor });
                 }
                 // The metadata log brings it by itself.
-                Output::FetchConfiguration => {}
+                ReplicaOutput::FetchConfiguration => {}
                 other => rest(other),
             }
         }
@@ -657,20 +656,20 @@ impl Replication {
     }
 
     /// What a key's present value waits for, told after it was read in that term.
-    pub(crate) fn standing_of_key(&self, number: PartitionId, term: u64, key: u64) -> Standing {
-        let Some(partition) = self.of(number) else { return Standing::Lost };
+    pub(crate) fn standing_of_key(&self, number: PartitionId, term: u64, key: u64) -> HoldState {
+        let Some(partition) = self.of(number) else { return HoldState::Lost };
         // Looked at after the read: whoever took over did so after this node had stopped serving.
         if partition.serving.load(Acquire) == term && !partition.is_unsettled.load(Acquire) {
-            return Standing::Ready;
+            return HoldState::Ready;
         }
         let state = partition.state.lock();
         let Some(replica) = state.replica.as_ref().filter(|_| partition.serving.load(Relaxed) == term) else {
-            return Standing::Lost;
+            return HoldState::Lost;
         };
         match replica.read(Duration::ZERO, key) {
-            Ok(seq) if seq <= replica.commit() || is_broken(Rule::ReadsAreHeld) => Standing::Ready,
-            Ok(seq) => Standing::Waiting(seq),
-            Err(_) => Standing::Lost,
+            Ok(seq) if seq <= replica.commit() || is_broken(Rule::ReadsAreHeld) => HoldState::Ready,
+            Ok(seq) => HoldState::Waiting(seq),
+            Err(_) => HoldState::Lost,
         }
     }
 
@@ -700,29 +699,29 @@ impl Replication {
         };
         let end = replica.last().seq;
         let (term, seq) = if term == serving { (term, seq.min(end)) } else { (serving, end) };
-        let has_it = |lag: &Lag| lag.standing == Copy::InSync && lag.unacknowledged <= end - seq;
+        let has_it = |lag: &Lag| lag.standing == SyncState::InSync && lag.unacknowledged <= end - seq;
         Reached { term, seq, copies: replica.lags().filter(has_it).count() as u64 }
     }
 
     /// How it stands with what a reply waits for.
-    pub fn standing(&self, hold: &Hold) -> Standing {
-        let Some(partition) = self.of(hold.partition) else { return Standing::Lost };
+    pub fn standing(&self, hold: &Hold) -> HoldState {
+        let Some(partition) = self.of(hold.partition) else { return HoldState::Lost };
         if is_broken(Rule::WritesAreHeld) {
-            return Standing::Ready;
+            return HoldState::Ready;
         }
         // What is read between two looks at the term is of that term: it is set to 0 before anything else of another one.
         let serves = || partition.serving.load(Acquire) == hold.term;
         if serves() && partition.committed.load(Acquire) >= hold.seq && serves() {
-            return Standing::Ready;
+            return HoldState::Ready;
         }
         let state = partition.state.lock();
         let had_all = state.ended.0 == hold.term && hold.seq <= state.ended.1;
-        let Some(replica) = &state.replica else { return if had_all { Standing::Ready } else { Standing::Lost } };
+        let Some(replica) = &state.replica else { return if had_all { HoldState::Ready } else { HoldState::Lost } };
         if replica.configuration().term == hold.term && replica.is_primary() {
-            return if hold.seq <= replica.commit() { Standing::Ready } else { Standing::Waiting(hold.seq) };
+            return if hold.seq <= replica.commit() { HoldState::Ready } else { HoldState::Waiting(hold.seq) };
         }
         // What every copy in sync had before the term ended is in the next one.
-        if had_all { Standing::Ready } else { Standing::Lost }
+        if had_all { HoldState::Ready } else { HoldState::Lost }
     }
 
     /// Calls `wake` when it stands otherwise with a hold.

@@ -36,17 +36,17 @@ pub(crate) mod strings;
 pub(crate) mod structs;
 
 pub use change::Proposal;
-pub use elsewhere::Call;
-pub use job::{Answer, Job};
+pub use elsewhere::RemoteCall;
+pub use job::{Job, JobAnswer};
 pub use machine::{Machine, Outside};
 
 use crate::clients::Wake;
 use crate::replication::hold::Hold;
 use cache::Cache;
 use dcache_protocol::error::WireError;
-use job::State;
+use job::JobState;
 use parking_lot::Mutex;
-use queue::Queue;
+use queue::ScriptQueue;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -79,15 +79,15 @@ fn busy_with(job: &Job) -> &'static str {
 
 #[derive(Debug)]
 pub struct Scripts {
-    pub(crate) queue: Queue,
+    pub(crate) queue: ScriptQueue,
     pub(crate) cache: Mutex<Cache>,
     /// The cache's.
     flushes: Arc<AtomicU64>,
     /// What each thread runs, and behind those each worker.
     running: Box<[Mutex<Option<Arc<Job>>>]>,
-    answered: Box<[Mutex<Answered>]>,
+    answered: Box<[Mutex<AnsweredJobs>]>,
     /// What scripts ask of other nodes, and nobody has sent yet.
-    calls: Mutex<Vec<Arc<Call>>>,
+    calls: Mutex<Vec<Arc<RemoteCall>>>,
     wake: WakeCell,
     agreements: change::Agreements,
     pub(crate) repeats: repeats::Repeats,
@@ -99,7 +99,7 @@ pub struct Scripts {
 
 /// Jobs of one thread that are answered, whose clients are woken together.
 #[derive(Debug, Default)]
-struct Answered {
+struct AnsweredJobs {
     jobs: Vec<Arc<Job>>,
     /// Since when the first of them waits.
     since: Duration,
@@ -130,7 +130,7 @@ impl Scripts {
     pub(crate) fn new(workers: usize, threads: usize) -> Scripts {
         let cache = Cache::default();
         Scripts {
-            queue: Queue::new(workers, threads),
+            queue: ScriptQueue::new(workers, threads),
             flushes: Arc::clone(cache.flushes()),
             cache: Mutex::new(cache),
             running: (0..workers).map(|_| Mutex::default()).collect(),
@@ -145,12 +145,12 @@ impl Scripts {
         }
     }
 
-    pub(crate) fn ask(&self, calls: impl Iterator<Item = Arc<Call>>) {
+    pub(crate) fn ask(&self, calls: impl Iterator<Item = Arc<RemoteCall>>) {
         self.calls.lock().extend(calls);
     }
 
     /// What scripts ask of other nodes: to be sent now, each by itself.
-    pub fn take_calls(&self) -> Vec<Arc<Call>> {
+    pub fn take_calls(&self) -> Vec<Arc<RemoteCall>> {
         std::mem::take(&mut *self.calls.lock())
     }
 
@@ -166,7 +166,7 @@ impl Scripts {
         if self.queue.is_used()
             && let Some(text) = job.slots.iter().find_map(|slot| self.overdue(*slot))
         {
-            job.answer.settle(State::Busy(text));
+            job.answer.settle(JobState::Busy(text));
             job.wake();
             return;
         }
@@ -271,7 +271,7 @@ impl Scripts {
         }
         let (busy, most) = (self.busy_limit(), self.time_limit());
         let ran = |job: &Arc<Job>| now.saturating_sub(job.began());
-        running.iter().filter(|job| ran(job) >= most).for_each(|job| job.end_by(job::End::TimeLimit));
+        running.iter().filter(|job| ran(job) >= most).for_each(|job| job.end_by(job::AbortReason::TimeLimit));
         running.iter().filter(|job| ran(job) >= busy).for_each(|job| job.set_overdue());
         let long: Vec<Arc<Job>> = running.iter().filter(|job| ran(job) >= LONG).cloned().collect();
         let wants_thread = self.queue.set_stuck(long.len());
@@ -280,8 +280,8 @@ impl Scripts {
         for job in self.queue.waiting(&overdue, now.checked_sub(PEER_WAITS)) {
             let before = overdue.iter().find(|other| other.all_slots().into_iter().any(|slot| job.has_slot(slot)));
             let state = match before {
-                Some(before) => State::Busy(busy_with(before)),
-                None if job.is_of_peer() => State::Refused(WireError::NotServing),
+                Some(before) => JobState::Busy(busy_with(before)),
+                None if job.is_of_peer() => JobState::Refused(WireError::NotServing),
                 None => continue,
             };
             // One that begins at this moment is answered by who runs it.
@@ -303,7 +303,7 @@ impl Scripts {
         let mut killed = Killed::Unkillable;
         for job in long.iter().filter(|job| !job.has_written()) {
             if job.function().is_some() == functions {
-                job.end_by(job::End::Killed);
+                job.end_by(job::AbortReason::Killed);
                 killed = Killed::Yes;
             } else if killed == Killed::Unkillable {
                 killed = Killed::Other(busy_with(job));

@@ -43,7 +43,7 @@ use crate::gateway::{ASK_AGAIN_WITHIN, Fanout};
 use crate::monitoring::held::HeldRequest;
 use crate::node::Node;
 use crate::replication::hold::Hold;
-use crate::session::batch::{Batch, Next};
+use crate::session::batch::{Batch, NextInBatch};
 use dcache_cluster::membership::LEASE;
 use dcache_engine::TagHash;
 use dcache_protocol::namespace::DATABASES;
@@ -207,12 +207,12 @@ impl Session {
             }
             let rest = &input[consumed..];
             match self.batch.next(node, self.state.database, rest) {
-                Next::Request => {}
-                Next::Incomplete { consumed: bytes, wanted } => {
+                NextInBatch::Request => {}
+                NextInBatch::Incomplete { consumed: bytes, wanted } => {
                     consumed += bytes;
                     break Step::NeedInput { wanted };
                 }
-                Next::Broken(error) => {
+                NextInBatch::Broken(error) => {
                     Reply::new(out, self.state.version).error(&format_args!("ERR {error}"));
                     node.record_error(self.worker, b"ERR", None, Some(&self.client));
                     break Step::Close;

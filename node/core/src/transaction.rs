@@ -20,8 +20,8 @@ mod place;
 pub(crate) mod rest;
 mod run;
 
-pub(crate) use place::{Place, RequestPlace, place_of, shares_of};
-pub(crate) use run::{Queued, Together};
+pub(crate) use place::{RequestPlace, TransactionPlace, place_of, shares_of};
+pub(crate) use run::{LocalTransaction, QueuedRequest};
 
 use crate::command::{self, Categories, Command, Context, Find, Flags, Gateway, KeySpec, Marks, Run};
 use crate::node::Node;

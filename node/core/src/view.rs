@@ -14,7 +14,7 @@
 
 pub(crate) mod topology;
 
-use crate::access::rights::Users;
+use crate::access::rights::UserRights;
 use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::metadata::Metadata;
 use dcache_engine::NamespaceId;
@@ -72,7 +72,7 @@ pub struct View {
     slot_shift: u32,
     owns_everything: bool,
     namespaces: Namespaces,
-    pub(crate) users: Arc<Users>,
+    pub(crate) users: Arc<UserRights>,
     /// As in the metadata, beside what each request looks at.
     level: u16,
     pub(crate) topology: Topology,
@@ -119,7 +119,7 @@ impl View {
         let me = member.node;
         let users = match before.filter(|before| before.users.are_of(&metadata, &before.metadata)) {
             Some(before) => Arc::clone(&before.users),
-            None => Arc::new(Users::new(&metadata, before.map(|before| &*before.users))),
+            None => Arc::new(UserRights::new(&metadata, before.map(|before| &*before.users))),
         };
         // What is the same of an earlier view is taken from there: while partitions move, few entries of many differ.
         let before = before.filter(|before| before.is_of(&metadata, member));
@@ -284,7 +284,7 @@ impl View {
     }
 
     /// Who may log in, and what each may do.
-    pub fn users(&self) -> &Users {
+    pub fn users(&self) -> &UserRights {
         &self.users
     }
 
@@ -388,7 +388,7 @@ pub(crate) struct Published {
     newest: RwLock<Arc<View>>,
     /// How many views came before; written after `newest`.
     number: AtomicU64,
-    workers: Box<[Held]>,
+    workers: Box<[WorkerView]>,
     /// LOCK: tried only, before other workers' views are locked; so two workers never wait for each other.
     alone: Mutex<()>,
 }
@@ -402,12 +402,12 @@ pub(crate) struct Alone<'a> {
 /// One worker's. LOCK: by that worker alone, for one batch of requests, in which it must not be taken again.
 #[derive(Debug)]
 #[repr(align(128))]
-struct Held(Mutex<(u64, Arc<View>)>);
+struct WorkerView(Mutex<(u64, Arc<View>)>);
 
 impl Published {
     pub fn new(view: View, workers: usize) -> Published {
         let view = Arc::new(view);
-        let held = || Held(Mutex::new((0, Arc::clone(&view))));
+        let held = || WorkerView(Mutex::new((0, Arc::clone(&view))));
         Published {
             workers: (0..workers.max(1)).map(|_| held()).collect(),
             newest: RwLock::new(view),

@@ -38,7 +38,7 @@ fn set(engine: &Engine, key: &[u8], value: &[u8]) {
 }
 
 fn engine(bytes: usize) -> Engine {
-    let engine = Engine::new(Config {
+    let engine = Engine::new(EngineConfig {
         memory_bytes: bytes as u64 * 5 / 4 + (64 << 20),
         slots: 1,
         threads: 1,

@@ -4,7 +4,7 @@
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 use dcache_engine::Policy;
-use dcache_engine::sim::{ReplayClock, Report, Shape, Trace};
+use dcache_engine::sim::{ReplayClock, ReplayReport, Trace, WorkloadShape};
 use flate2::bufread::MultiGzDecoder;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
@@ -41,7 +41,7 @@ fn main() -> ExitCode {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
-    let mut report = Report::new(&options.policies, options.clock);
+    let mut report = ReplayReport::new(&options.policies, options.clock);
     println!("{}", report.heading());
     for file in &options.files {
         match read(file, options.all_get) {
@@ -52,7 +52,8 @@ fn main() -> ExitCode {
             }
         }
     }
-    for (shape, seed) in Shape::ALL.into_iter().flat_map(|shape| options.shapes.iter().map(move |seed| (shape, *seed)))
+    for (shape, seed) in
+        WorkloadShape::ALL.into_iter().flat_map(|shape| options.shapes.iter().map(move |seed| (shape, *seed)))
     {
         print!("{}", report.add(&format!("{shape:?}-{seed}"), &shape.trace(seed), &options.shares));
     }

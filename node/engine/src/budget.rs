@@ -18,7 +18,7 @@
 //! gives to another. Namespaces that evict nothing ([`Policy::None`]) give dead space only. Within a namespace the stripe of
 //! the write gives, unless it has less than its share; then the stripe that has most.
 
-use crate::pages::{Arena, Need, PAGE, Run};
+use crate::pages::{Arena, Need, PAGE, PageRun};
 use crate::policy::Policy;
 use crate::stripe::{Gives, Prepared, Stripe};
 use crate::{Engine, NAMESPACES, NamespaceConfig, NamespaceCounters, NamespaceId, OutOfMemory};
@@ -115,7 +115,7 @@ impl Budget {
     }
 
     /// A run for a namespace's part of a stripe, within both accounts.
-    pub fn take(&self, namespace: NamespaceId, stripe: usize, pages: u32, need: Need) -> Option<Run> {
+    pub fn take(&self, namespace: NamespaceId, stripe: usize, pages: u32, need: Need) -> Option<PageRun> {
         let account = self.of(namespace);
         let bytes = account.raise(pages, need)?;
         let run = self.arena.take(pages, need);
@@ -171,7 +171,7 @@ impl Budget {
     }
 
     /// The same for a run that is of no stripe yet, so that nobody looks for something to evict in it.
-    pub fn grow(&self, namespace: NamespaceId, run: &mut Run, pages: u32) -> bool {
+    pub fn grow(&self, namespace: NamespaceId, run: &mut PageRun, pages: u32) -> bool {
         let account = self.of(namespace);
         let Some(bytes) = account.raise(pages, Need::Write) else { return false };
         let has_grown = run.grow(pages, Need::Write);
@@ -347,15 +347,15 @@ fn soft(max: u64) -> u64 {
 
 /// How far the search for room for one write has come.
 #[derive(Debug)]
-pub(crate) struct Search {
+pub(crate) struct RoomSearch {
     steps: usize,
     /// Namespaces with this surplus or more have nothing to give.
     victims_below: u64,
 }
 
-impl Default for Search {
-    fn default() -> Search {
-        Search { steps: 0, victims_below: u64::MAX }
+impl Default for RoomSearch {
+    fn default() -> RoomSearch {
+        RoomSearch { steps: 0, victims_below: u64::MAX }
     }
 }
 
@@ -370,7 +370,7 @@ impl Engine {
     ) -> Result<(MutexGuard<'_, Stripe>, Prepared), OutOfMemory> {
         self.budget.notice(namespace);
         let mut locked = self.stripes[stripe].lock();
-        let mut search = Search::default();
+        let mut search = RoomSearch::default();
         let length = usize::try_from(bytes).map_err(|_| OutOfMemory)?;
         loop {
             if let Some(prepared) = locked.prepare(namespace, length) {
@@ -390,12 +390,12 @@ impl Engine {
         &self,
         stripe: usize,
         namespace: NamespaceId,
-        run: &mut Run,
+        run: &mut PageRun,
         pages: u32,
         now_ms: u64,
     ) -> Result<(), OutOfMemory> {
         let bytes = u64::from(pages) * PAGE as u64;
-        let mut search = Search::default();
+        let mut search = RoomSearch::default();
         while !self.budget.grow(namespace, run, pages) {
             self.make_room(&mut search, stripe, namespace, bytes, now_ms)?;
         }
@@ -414,7 +414,7 @@ impl Engine {
         now_ms: u64,
     ) -> Result<(), OutOfMemory> {
         let bytes = u64::from(pages) * PAGE as u64;
-        let mut search = Search::default();
+        let mut search = RoomSearch::default();
         while !self.budget.charge_unsettled(namespace, pages) {
             self.make_room(&mut search, stripe, namespace, bytes, now_ms)?;
         }
@@ -424,7 +424,7 @@ impl Engine {
     /// One step of making room for a write, under one stripe's lock at a time.
     fn make_room(
         &self,
-        search: &mut Search,
+        search: &mut RoomSearch,
         stripe: usize,
         namespace: NamespaceId,
         bytes: u64,
@@ -439,7 +439,7 @@ impl Engine {
 
     fn give_way(
         &self,
-        search: &mut Search,
+        search: &mut RoomSearch,
         stripe: usize,
         namespace: NamespaceId,
         bytes: u64,
@@ -476,7 +476,7 @@ impl Engine {
     /// there is nothing more to be had.
     pub(crate) fn make_room_beside(
         &self,
-        search: &mut Search,
+        search: &mut RoomSearch,
         stripe: usize,
         locked: &mut Stripe,
         (writer, bytes): (NamespaceId, u64),

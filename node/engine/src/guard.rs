@@ -13,7 +13,7 @@ pub use fills::Fill;
 pub use stale::{Freshness, Leased};
 
 use crate::item::{Draft, HEADER_MAX, Layout, NEVER, TICK_MS, tick_of};
-use crate::journal::{Cause, Change, SlotRole};
+use crate::journal::{Cause, EntryChange, SlotRole};
 use crate::pages::Need;
 use crate::staged::Staged;
 use crate::stripe::{Found, Gives, Prepared, ROOM_TO_GROW, Stripe};
@@ -22,7 +22,7 @@ use crate::tags::Tags;
 use crate::value::ValueRef;
 use crate::{Engine, NamespaceId, OutOfMemory, Refused, TABLE_SHARE};
 use parking_lot::MutexGuard;
-use stale::Look;
+use stale::LookupPurpose;
 
 /// The lock of one slot's stripe. Keys given to it must be keys of that slot.
 pub struct Guard<'a> {
@@ -57,7 +57,7 @@ pub struct EntryRef<'a> {
 
 /// What is known of an entry's use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Used {
+pub enum EntryUse {
     /// At this moment, in Unix milliseconds.
     LastAt(u64),
     /// So often, as its policy counts.
@@ -141,7 +141,7 @@ impl<'a> Guard<'a> {
     /// be one whose time is over, and one reader misses it before.
     #[inline]
     pub fn get(&mut self, database: u16, key: &[u8], namespace: NamespaceId, now_ms: u64) -> Option<EntryRef<'_>> {
-        self.get_as(Look::Read, database, key, namespace, now_ms)
+        self.get_as(LookupPurpose::Read, database, key, namespace, now_ms)
     }
 
     /// The same for a client that changes the key: it never gets an old value.
@@ -152,13 +152,13 @@ impl<'a> Guard<'a> {
         namespace: NamespaceId,
         now_ms: u64,
     ) -> Option<EntryRef<'_>> {
-        self.get_as(Look::Peek, database, key, namespace, now_ms)
+        self.get_as(LookupPurpose::Peek, database, key, namespace, now_ms)
     }
 
     #[inline]
     fn get_as(
         &mut self,
-        look: Look,
+        look: LookupPurpose,
         database: u16,
         key: &[u8],
         namespace: NamespaceId,
@@ -176,7 +176,7 @@ impl<'a> Guard<'a> {
 
     /// [`Guard::get`] that counts neither a hit, a miss nor a use.
     pub fn get_unnoticed(&mut self, database: u16, key: &[u8], now_ms: u64) -> Option<EntryRef<'_>> {
-        let (_, found, is_seen) = self.look(database, key, now_ms, Look::Read);
+        let (_, found, is_seen) = self.look(database, key, now_ms, LookupPurpose::Read);
         Some(self.entry(found.filter(|_| is_seen)?))
     }
 
@@ -188,7 +188,7 @@ impl<'a> Guard<'a> {
 
     /// The same of an entry that may be past its time, as long as it is there.
     pub fn peek_held(&mut self, database: u16, key: &[u8], now_ms: u64) -> Option<EntryRef<'_>> {
-        let found = self.look(database, key, now_ms, Look::Peek).1?;
+        let found = self.look(database, key, now_ms, LookupPurpose::Peek).1?;
         Some(self.entry(found))
     }
 
@@ -200,7 +200,7 @@ impl<'a> Guard<'a> {
     }
 
     /// Takes over what another server knew of an entry's use: when it was last used, or how often ([`EntryRef::frequency`]).
-    pub fn set_use(&mut self, database: u16, key: &[u8], used: Used, now_ms: u64) {
+    pub fn set_use(&mut self, database: u16, key: &[u8], used: EntryUse, now_ms: u64) {
         if let (_, Some(mut found)) = self.living(database, key, now_ms) {
             self.stripe.set_use(&mut found, used);
         }
@@ -249,7 +249,7 @@ impl<'a> Guard<'a> {
         let (database, key) = (draft.database, draft.key);
         if is_journaled {
             let (expires_at_ms, tags) = (Some(draft.expires_at_ms).filter(|at| *at != NEVER), draft.tags);
-            let change = Change::Set { database, key, hash, value, expires_at_ms, tags, namespace };
+            let change = EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace };
             if !self.stripe.record(self.slot, change) {
                 return Err(Refused::Journal);
             }
@@ -284,7 +284,7 @@ impl<'a> Guard<'a> {
         }
         let namespace = self.stripe.namespace_of(found.word);
         let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled;
-        let change = Change::Splice { database, key, hash, at: at as u64, bytes: patch, namespace };
+        let change = EntryChange::Splice { database, key, hash, at: at as u64, bytes: patch, namespace };
         if fits {
             if is_journaled && !self.stripe.record(self.slot, change) {
                 return Err(Refused::Journal);
@@ -314,7 +314,7 @@ impl<'a> Guard<'a> {
         let expires_at_ms = Some(expires_at_ms).filter(|at| *at != NEVER);
         let change = match found {
             Some(_) => change,
-            None => Change::Set { database, key, hash, value, expires_at_ms, tags, namespace },
+            None => EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace },
         };
         if is_journaled && !self.stripe.record(self.slot, change) {
             let layout = Layout::read(self.stripe.bytes_at(word));
@@ -342,7 +342,7 @@ impl<'a> Guard<'a> {
             let value = ValueRef::String(&bytes[layout.value()]);
             let expires_at_ms = Some(layout.expires_at_ms(bytes)).filter(|at| *at != NEVER);
             let tags = layout.tags(bytes);
-            let change = Change::Set { database, key: &key, hash, value, expires_at_ms, tags, namespace };
+            let change = EntryChange::Set { database, key: &key, hash, value, expires_at_ms, tags, namespace };
             if !self.stripe.record(self.slot, change) {
                 return Err(Refused::Journal);
             }
@@ -476,7 +476,7 @@ impl<'a> Guard<'a> {
     ) -> Result<(), Refused> {
         if self.stripe.role(self.slot) == SlotRole::Journaled {
             let namespace = self.stripe.namespace_of(found.word);
-            let change = Change::Expiry { database, key, hash, expires_at_ms, namespace };
+            let change = EntryChange::Expiry { database, key, hash, expires_at_ms, namespace };
             if !self.stripe.record(self.slot, change) {
                 return Err(Refused::Journal);
             }
@@ -545,21 +545,21 @@ impl<'a> Guard<'a> {
     /// The hash of a key and its entry; one whose time has come is dropped, where that is not for others to say.
     #[inline]
     fn living(&mut self, database: u16, key: &[u8], now_ms: u64) -> (u64, Option<Found>) {
-        let (hash, found, is_living) = self.look(database, key, now_ms, Look::Peek);
+        let (hash, found, is_living) = self.look(database, key, now_ms, LookupPurpose::Peek);
         (hash, found.filter(|_| is_living))
     }
 
     /// The same for a change, which must find an entry whose time has come and that is still there. Ends the key's lease.
     #[inline]
     fn present(&mut self, database: u16, key: &[u8], now_ms: u64) -> (u64, Option<Found>) {
-        let (hash, found, _) = self.look(database, key, now_ms, Look::Change);
+        let (hash, found, _) = self.look(database, key, now_ms, LookupPurpose::Change);
         self.stripe.leases.end(hash);
         (hash, found)
     }
 
     /// The hash of a key, its entry, and whether who looks is to see it.
     #[inline]
-    fn look(&mut self, database: u16, key: &[u8], now_ms: u64, look: Look) -> (u64, Option<Found>, bool) {
+    fn look(&mut self, database: u16, key: &[u8], now_ms: u64, look: LookupPurpose) -> (u64, Option<Found>, bool) {
         let hash = self.hash(database, key);
         let Some(mut found) = self.stripe.find(self.slot, hash, database, key) else { return (hash, None, false) };
         if found.layout.has_tags() || self.stripe.are_all_marked() {
@@ -569,7 +569,7 @@ impl<'a> Guard<'a> {
             }
         }
         if found.layout.has_expiry() {
-            let ahead_ms = if look == Look::Read { self.stripe.leases.ahead_ms() } else { 0 };
+            let ahead_ms = if look == LookupPurpose::Read { self.stripe.leases.ahead_ms() } else { 0 };
             let expires_at_ms = found.layout.expires_at_ms(self.stripe.bytes_at(found.word));
             if expires_at_ms <= now_ms.saturating_add(ahead_ms)
                 && let Some(due) = self.look_at_due(hash, found, now_ms, look)

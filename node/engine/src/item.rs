@@ -212,7 +212,7 @@ pub struct Layout {
 
 /// What stands at a place of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Record {
+pub enum SegmentRecord {
     Entry(Layout),
     /// Nothing, for so many bytes.
     Filler(usize),
@@ -220,11 +220,11 @@ pub enum Record {
 
 /// Reads what stands at the start of `bytes`.
 #[inline]
-pub fn read(bytes: &[u8]) -> Record {
+pub fn read(bytes: &[u8]) -> SegmentRecord {
     match bytes[0] {
-        FILLER => Record::Filler(1),
-        LONG_FILLER => Record::Filler(word(bytes, 1) as usize),
-        _ => Record::Entry(Layout::read(bytes)),
+        FILLER => SegmentRecord::Filler(1),
+        LONG_FILLER => SegmentRecord::Filler(word(bytes, 1) as usize),
+        _ => SegmentRecord::Entry(Layout::read(bytes)),
     }
 }
 
@@ -495,7 +495,7 @@ mod tests {
                             tags,
                         };
                         let mut bytes = written(draft);
-                        let Record::Entry(layout) = read(&bytes) else { panic!("a filler") };
+                        let SegmentRecord::Entry(layout) = read(&bytes) else { panic!("a filler") };
                         assert_eq!(layout.len(), bytes.len());
                         assert_eq!((&bytes[layout.key()], &bytes[layout.value()]), (&key[..], &value[..]));
                         assert_eq!((layout.database(&bytes), layout.used(&bytes)), (database, 77));
@@ -505,7 +505,7 @@ mod tests {
                         assert_eq!((layout.used(&bytes), &bytes[layout.key()]), (78, &key[..]));
                         assert!(!layout.is_dead());
                         layout.kill(&mut bytes);
-                        let Record::Entry(layout) = read(&bytes) else { panic!("a filler") };
+                        let SegmentRecord::Entry(layout) = read(&bytes) else { panic!("a filler") };
                         assert!(layout.is_dead() && layout.len() == bytes.len());
                     }
                 }
@@ -546,7 +546,7 @@ mod tests {
             fill(&mut bytes[..length]);
             let mut at = 0;
             while at < length {
-                let Record::Filler(step) = read(&bytes[at..]) else { panic!("an entry") };
+                let SegmentRecord::Filler(step) = read(&bytes[at..]) else { panic!("an entry") };
                 at += step;
             }
             assert_eq!((at, bytes[length]), (length, 0xaa));

@@ -25,7 +25,7 @@ pub enum SlotRole {
 
 /// A change that is about to be made to one entry.
 #[derive(Clone, Copy, Debug)]
-pub enum Change<'a> {
+pub enum EntryChange<'a> {
     Set {
         database: u16,
         key: &'a [u8],
@@ -94,7 +94,7 @@ pub enum Cause {
 pub trait Journal: Send + Sync + Debug {
     /// Told under the stripe's lock, before the change is made; it is made before the lock is released, unless this answers
     /// false: then it is not made. Of a [`SlotRole::Kept`] slot only evictions are told. Must not call the engine.
-    fn record(&self, slot: u16, change: Change<'_>) -> bool;
+    fn record(&self, slot: u16, change: EntryChange<'_>) -> bool;
 
     /// Told under the stripe's lock of an entry that goes by itself, of slots of which the engine decides, while
     /// [`crate::Engine::watch_removals`] says so. Must not call the engine.
@@ -115,15 +115,15 @@ pub trait Journal: Send + Sync + Debug {
 
 /// Roles of all slots, and the journal.
 #[derive(Debug)]
-pub(crate) struct Watch {
+pub(crate) struct JournalRoles {
     roles: Box<[AtomicU8]>,
     pub journal: OnceLock<Arc<dyn Journal>>,
     is_watched: AtomicBool,
 }
 
-impl Watch {
-    pub fn new(slots: u16) -> Watch {
-        Watch {
+impl JournalRoles {
+    pub fn new(slots: u16) -> JournalRoles {
+        JournalRoles {
             roles: (0..slots).map(|_| AtomicU8::new(0)).collect(),
             journal: OnceLock::new(),
             is_watched: AtomicBool::new(false),
@@ -171,7 +171,7 @@ impl Watch {
     }
 
     /// Whether the change may be made.
-    pub fn record(&self, slot: u16, change: Change<'_>) -> bool {
+    pub fn record(&self, slot: u16, change: EntryChange<'_>) -> bool {
         self.journal.get().is_none_or(|journal| journal.record(slot, change))
     }
 }

@@ -64,36 +64,36 @@ mod table;
 mod tags;
 mod value;
 
-pub use guard::{EntryRef, Fill, Freshness, Guard, Leased, Spliced, Unedited, Used};
+pub use guard::{EntryRef, EntryUse, Fill, Freshness, Guard, Leased, Spliced, Unedited};
 pub use inspect::{EntrySummary, Largest};
-pub use journal::{Cause, Change, Journal, SlotRole};
-pub use marks::{Full, Invalidations, KnownMarks, PREFIXES_MAX, Subject};
-pub use policy::{CURVE_MISSES_MIN, Choice, CurveFigures, CurvePoint, Policy, UnknownPolicy};
+pub use journal::{Cause, EntryChange, Journal, SlotRole};
+pub use marks::{Invalidations, KnownMarks, MarkSubject, MarksFull, PREFIXES_MAX};
+pub use policy::{CURVE_MISSES_MIN, Choice, CurveFigures, MissesAtSize, Policy, UnknownPolicy};
 pub use refresh::Refresh;
 pub use scan::{EntryPart, Visit};
 pub use staged::{Staged, StagedCollection};
 pub use stats::NamespaceCounters;
-pub use stripe::{GROUPS as MISS_GROUPS, KNOWN_MS, MissCounts, MissFigures};
+pub use stripe::{FateCounts, GROUPS as MISS_GROUPS, KNOWN_MS, MissFigures};
 pub use tags::{TAGS_MAX, TagHash, Tags, TagsOf, room_for_tags};
 pub use value::packed::is_block;
 pub use value::{
-    Consumer, Edit, Entry, Group, HashRef, Keep, Kind, Large, Limit, ListRef, Met, Op, Pending, Precision, SetRef,
-    SortedSetRef, Stream, StreamId, Value, ValueRef, ops_in,
+    Consumer, Edit, Group, HashRef, Keep, Kind, Large, Limit, ListRef, Met, Op, PendingEntry, Precision, SetRef,
+    SortedSetRef, Stream, StreamEntry, StreamId, Value, ValueRef, ops_in,
 };
 
 use budget::Budget;
 use foldhash::SharedSeed;
 use foldhash::quality::SeedableRandomState;
-use journal::Watch;
+use journal::JournalRoles;
 use pages::Arena;
 use parking_lot::Mutex;
-use policy::Shared;
+use policy::NamespacePolicy;
 use std::hash::{BuildHasher, Hasher as _};
 use std::ops::Deref;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use stripe::{Parts, Stripe};
+use stripe::{Stripe, StripeSetup};
 use table::{CHUNK_BYTES, SEGMENT_BYTES_MAX, Tables};
 use tags::NamedTags;
 
@@ -148,7 +148,7 @@ impl NamespaceId {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Config {
+pub struct EngineConfig {
     /// Most bytes of memory for entries and tables; rounded down to the system's pages.
     pub memory_bytes: u64,
     /// Slots are numbered below this; at least 1, at most 16384.
@@ -188,16 +188,16 @@ pub enum Refused {
 #[derive(Debug)]
 pub struct Engine {
     slots: u16,
-    watch: Arc<Watch>,
+    watch: Arc<JournalRoles>,
     marks: Arc<Invalidations>,
     stripes: Vec<Locked>,
     budget: Arc<Budget>,
     hasher: Arc<Hasher>,
-    limits: value::Limits,
+    limits: value::PackingLimits,
     /// Where each slot's table begins; 0: it has none. Written under the stripes' locks, read by anyone.
     hints: Arc<[AtomicU64]>,
     /// By namespace, what its policy knows in all stripes.
-    shared: Arc<[Arc<Shared>]>,
+    shared: Arc<[Arc<NamespacePolicy>]>,
     /// Whether each namespace's policy is `auto`.
     is_auto: [AtomicBool; NAMESPACES],
     /// What [`Engine::configure`] was told last. LOCK: taken before the stripes' locks; keeps two calls of it apart.
@@ -223,22 +223,22 @@ const CLEAR_STEP: usize = 256;
 impl Engine {
     /// An empty engine in which every namespace has the default policy and no bounds. Panics when the system has not even
     /// addresses for the memory.
-    pub fn new(config: Config) -> Engine {
+    pub fn new(config: EngineConfig) -> Engine {
         Engine::made(config, SeedableRandomState::random(), 0)
     }
 
     /// [`Engine::new`] where the same operations are the same work each time, for tests and benches; clients who know the seed
     /// can choose keys that collide.
-    pub fn with_seed(config: Config, seed: u64) -> Engine {
+    pub fn with_seed(config: EngineConfig, seed: u64) -> Engine {
         Engine::made(config, SeedableRandomState::with_seed(seed, SharedSeed::global_fixed()), 0)
     }
 
     /// [`Engine::new`] as it is on a kernel with pages of so many bytes, for tests. Larger ones than this machine's only.
-    pub fn with_pages(config: Config, page_bytes: usize) -> Engine {
+    pub fn with_pages(config: EngineConfig, page_bytes: usize) -> Engine {
         Engine::made(config, SeedableRandomState::random(), page_bytes)
     }
 
-    fn made(config: Config, hashing: SeedableRandomState, page_bytes: usize) -> Engine {
+    fn made(config: EngineConfig, hashing: SeedableRandomState, page_bytes: usize) -> Engine {
         let page_bytes = page_bytes.max(pages::system_page_bytes());
         let slots = config.slots.clamp(1, 1 << 14);
         let by_memory = (config.memory_bytes / STRIPE_BYTES_MIN).max(1);
@@ -254,12 +254,13 @@ impl Engine {
         let budget = Arc::new(Budget::new(Arc::clone(&arena), count, segment_bytes_max));
         let hasher = Arc::new(Hasher(hashing));
         let hints: Arc<[AtomicU64]> = (0..slots).map(|_| AtomicU64::new(0)).collect();
-        let watch = Arc::new(Watch::new(slots));
+        let watch = Arc::new(JournalRoles::new(slots));
         let marks = Arc::new(Invalidations::new(config.memory_bytes, count));
-        let shared: Arc<[Arc<Shared>]> = (0..NAMESPACES).map(|_| Arc::new(Shared::in_arena(&arena))).collect();
+        let shared: Arc<[Arc<NamespacePolicy>]> =
+            (0..NAMESPACES).map(|_| Arc::new(NamespacePolicy::in_arena(&arena))).collect();
         let stripe = |number: usize| {
             let own_slots = (u32::from(slots) - number as u32).div_ceil(count as u32);
-            let parts = Parts {
+            let parts = StripeSetup {
                 number,
                 stride: count as u16,
                 slots: own_slots,
@@ -282,7 +283,7 @@ impl Engine {
             stripes,
             budget,
             hasher,
-            limits: value::Limits::default(),
+            limits: value::PackingLimits::default(),
             hints,
             shared,
             is_auto: std::array::from_fn(|_| AtomicBool::new(Policy::default() == Policy::Auto)),
@@ -388,15 +389,16 @@ impl Engine {
 
     /// A collection that is nobody's yet; none if it is left empty.
     pub fn build(&self, kind: Kind, now_ms: u64, change: impl FnOnce(&mut Edit)) -> Option<Value> {
-        let mut edit = Edit::new(value::Body::empty(kind), &self.hasher, self.limits.of(kind), now_ms, false);
+        let mut edit =
+            Edit::new(value::EditedCollection::empty(kind), &self.hasher, self.limits.of(kind), now_ms, false);
         edit.is_new = true;
         change(&mut edit);
         if edit.is_empty() {
             return None;
         }
         Some(match edit.into_body() {
-            value::Body::Packed(block) => Value::Packed(block.into()),
-            value::Body::Large(large) => Value::Large(large),
+            value::EditedCollection::Packed(block) => Value::Packed(block.into()),
+            value::EditedCollection::Large(large) => Value::Large(large),
         })
     }
 
@@ -448,7 +450,7 @@ impl Engine {
     }
 
     /// Locks the stripe of a slot, for reads and for changes that add nothing. Panics unless `slot` is below
-    /// [`Config::slots`]. Whoever holds a guard must call nothing else of the engine: stripes are shared by many slots.
+    /// [`EngineConfig::slots`]. Whoever holds a guard must call nothing else of the engine: stripes are shared by many slots.
     #[inline]
     pub fn lock(&self, slot: u16) -> Guard<'_> {
         let number = self.stripe_of(slot);

@@ -22,7 +22,7 @@ use crate::tags::{ERA_END, TagHash, Tags, encode};
 use parking_lot::{Mutex, RwLock};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use table::Table;
+use table::MarkTable;
 use timeline::Timeline;
 
 /// Most beginnings of keys that are marked at a time.
@@ -38,11 +38,11 @@ const KEPT_MS: u64 = 60_000;
 /// There is no room for a mark, until old ones are forgotten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("too many tags or prefixes were invalidated in the last minute")]
-pub struct Full;
+pub struct MarksFull;
 
 /// What a mark is about.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Subject {
+pub enum MarkSubject {
     Tag(TagHash),
     /// Keys of a database that begin with these bytes.
     Prefix(u16, Box<[u8]>),
@@ -53,7 +53,7 @@ pub enum Subject {
 
 /// What marks make of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Verdict {
+pub enum MarkVerdict {
     Lives,
     /// Its time is over.
     Stale,
@@ -61,7 +61,7 @@ pub enum Verdict {
 }
 
 #[derive(Clone, Debug)]
-struct Prefix {
+struct PrefixMark {
     database: u16,
     bytes: Box<[u8]>,
     is_soft: bool,
@@ -74,7 +74,7 @@ struct Prefix {
 pub struct KnownMarks {
     pub era: u64,
     pub floor: u64,
-    pub marks: Vec<(Subject, u64)>,
+    pub marks: Vec<(MarkSubject, u64)>,
 }
 
 /// The marks of one node.
@@ -88,10 +88,10 @@ pub struct Invalidations {
     /// Tagged entries are not to be shown: this node may lack marks that others have.
     hides: AtomicBool,
     /// The present table and the one put aside, in turns; and the same of soft marks.
-    tables: [Table; 2],
-    soft: [Table; 2],
+    tables: [MarkTable; 2],
+    soft: [MarkTable; 2],
     has_prefixes: AtomicBool,
-    prefixes: RwLock<Vec<Prefix>>,
+    prefixes: RwLock<Vec<PrefixMark>>,
     /// LOCK: taken by who adds marks, before `prefixes`.
     forgetting: Mutex<Forgetting>,
     /// Invalidations that were put, ever: the sweeper goes on when there are more.
@@ -114,7 +114,7 @@ struct Forgetting {
     passes: Vec<(Option<u64>, u64)>,
 }
 
-impl Prefix {
+impl PrefixMark {
     fn is_of(&self, database: u16, bytes: &[u8], is_soft: bool) -> bool {
         self.database == database && *self.bytes == *bytes && self.is_soft == is_soft
     }
@@ -128,8 +128,8 @@ impl Invalidations {
             newest: AtomicU64::new(0),
             floor: AtomicU64::new(0),
             hides: AtomicBool::new(false),
-            tables: [Table::new(marks_max), Table::new(marks_max)],
-            soft: [Table::new(marks_max), Table::new(marks_max)],
+            tables: [MarkTable::new(marks_max), MarkTable::new(marks_max)],
+            soft: [MarkTable::new(marks_max), MarkTable::new(marks_max)],
             has_prefixes: AtomicBool::new(false),
             prefixes: RwLock::default(),
             forgetting: Mutex::new(Forgetting { passes: vec![(None, 0); stripes], ..Forgetting::default() }),
@@ -175,7 +175,7 @@ impl Invalidations {
 
     /// Puts marks of an era. The answer is the present era, which no entry has that was written before: if it is above that of the marks,
     /// they are to be put again with it. `is_last`: it was asked for before.
-    pub fn put(&self, subjects: &[Subject], era: u64, is_last: bool, now_ms: u64) -> Result<u64, Full> {
+    pub fn put(&self, subjects: &[MarkSubject], era: u64, is_last: bool, now_ms: u64) -> Result<u64, MarksFull> {
         let era = era.min(ERA_END - 1);
         let mut forgetting = self.forgetting.lock();
         let before = self.era.fetch_max(era, Release);
@@ -193,41 +193,41 @@ impl Invalidations {
         put.map(|()| after)
     }
 
-    fn put_one(&self, forgetting: &Forgetting, subject: &Subject, era: u64, now_ms: u64) -> Result<(), Full> {
+    fn put_one(&self, forgetting: &Forgetting, subject: &MarkSubject, era: u64, now_ms: u64) -> Result<(), MarksFull> {
         self.timeline.write().note(era, now_ms, self.kept_ms.load(Relaxed));
         match subject {
-            Subject::Tag(hash) => {
+            MarkSubject::Tag(hash) => {
                 self.newest.fetch_max(era, Release);
                 self.tables[forgetting.present].put(*hash, era)
             }
-            Subject::SoftTag(hash) => {
+            MarkSubject::SoftTag(hash) => {
                 self.newest.fetch_max(era, Release);
                 self.soft[forgetting.present].put(*hash, era)
             }
-            Subject::Prefix(database, bytes) => self.put_prefix(*database, bytes, false, era, now_ms),
-            Subject::SoftPrefix(database, bytes) => self.put_prefix(*database, bytes, true, era, now_ms),
+            MarkSubject::Prefix(database, bytes) => self.put_prefix(*database, bytes, false, era, now_ms),
+            MarkSubject::SoftPrefix(database, bytes) => self.put_prefix(*database, bytes, true, era, now_ms),
         }
     }
 
-    fn put_prefix(&self, database: u16, bytes: &[u8], is_soft: bool, era: u64, now_ms: u64) -> Result<(), Full> {
+    fn put_prefix(&self, database: u16, bytes: &[u8], is_soft: bool, era: u64, now_ms: u64) -> Result<(), MarksFull> {
         let mut prefixes = self.prefixes.write();
         if let Some(known) = prefixes.iter_mut().find(|known| known.is_of(database, bytes, is_soft)) {
             (known.era, known.put_at_ms) = (known.era.max(era), now_ms);
             return Ok(());
         }
         if prefixes.len() >= PREFIXES_MAX {
-            return Err(Full);
+            return Err(MarksFull);
         }
-        prefixes.push(Prefix { database, bytes: bytes.into(), is_soft, era, put_at_ms: now_ms });
+        prefixes.push(PrefixMark { database, bytes: bytes.into(), is_soft, era, put_at_ms: now_ms });
         self.has_prefixes.store(true, Release);
         Ok(())
     }
 
     /// What becomes of an entry; `key` with its database, `named`: tags that it has by its name.
     #[inline]
-    pub(crate) fn verdict(&self, database: u16, key: &[u8], tags: Tags<'_>, named: &[TagHash]) -> Verdict {
+    pub(crate) fn verdict(&self, database: u16, key: &[u8], tags: Tags<'_>, named: &[TagHash]) -> MarkVerdict {
         match (self.verdict_of_tags(tags, named), self.has_prefixes()) {
-            (Verdict::Dead, _) => Verdict::Dead,
+            (MarkVerdict::Dead, _) => MarkVerdict::Dead,
             (by_tags, true) => by_tags.max(self.verdict_of_prefixes(database, key, tags)),
             (by_tags, false) => by_tags,
         }
@@ -238,39 +238,42 @@ impl Invalidations {
         self.has_prefixes.load(Relaxed)
     }
 
-    fn verdict_of_tags(&self, tags: Tags<'_>, named: &[TagHash]) -> Verdict {
+    fn verdict_of_tags(&self, tags: Tags<'_>, named: &[TagHash]) -> MarkVerdict {
         if tags.hashes().len() + named.len() == 0 {
-            return Verdict::Lives;
+            return MarkVerdict::Lives;
         }
         let era = tags.era().unwrap_or(0);
         match era < self.floor.load(Acquire) {
-            true => Verdict::Dead,
+            true => MarkVerdict::Dead,
             false => self.verdict_since(era, tags, named),
         }
     }
 
-    fn verdict_since(&self, era: u64, tags: Tags<'_>, named: &[TagHash]) -> Verdict {
+    fn verdict_since(&self, era: u64, tags: Tags<'_>, named: &[TagHash]) -> MarkVerdict {
         if era >= self.newest.load(Acquire) {
-            return Verdict::Lives;
+            return MarkVerdict::Lives;
         }
-        let is_marked = |tables: &[Table; 2]| {
+        let is_marked = |tables: &[MarkTable; 2]| {
             let mut hashes = tags.hashes().chain(named.iter().copied());
             hashes.any(|hash| tables.iter().any(|table| table.era_of(hash) > era))
         };
         match () {
-            () if is_marked(&self.tables) => Verdict::Dead,
-            () if is_marked(&self.soft) => Verdict::Stale,
-            () => Verdict::Lives,
+            () if is_marked(&self.tables) => MarkVerdict::Dead,
+            () if is_marked(&self.soft) => MarkVerdict::Stale,
+            () => MarkVerdict::Lives,
         }
     }
 
     #[cold]
-    fn verdict_of_prefixes(&self, database: u16, key: &[u8], tags: Tags<'_>) -> Verdict {
+    fn verdict_of_prefixes(&self, database: u16, key: &[u8], tags: Tags<'_>) -> MarkVerdict {
         let era = tags.era().unwrap_or(0);
         let prefixes = self.prefixes.read();
         let of_key =
             prefixes.iter().filter(|mark| mark.era > era && mark.database == database && key.starts_with(&mark.bytes));
-        of_key.map(|mark| if mark.is_soft { Verdict::Stale } else { Verdict::Dead }).max().unwrap_or(Verdict::Lives)
+        of_key
+            .map(|mark| if mark.is_soft { MarkVerdict::Stale } else { MarkVerdict::Dead })
+            .max()
+            .unwrap_or(MarkVerdict::Lives)
     }
 
     /// Whether tagged entries are there but not to be shown.
@@ -295,7 +298,7 @@ impl Invalidations {
     pub(crate) fn admit(&self, tags: Tags<'_>) -> Vec<u8> {
         let floor = self.floor.load(Acquire);
         match tags.era() {
-            Some(era) if era < floor && self.verdict_since(era, tags, &[]) == Verdict::Lives => {
+            Some(era) if era < floor && self.verdict_since(era, tags, &[]) == MarkVerdict::Lives => {
                 encode(floor, tags.hashes())
             }
             _ => tags.bytes().to_vec(),
@@ -323,7 +326,7 @@ impl Invalidations {
 
     /// Invalidations there are: of tags, and of beginnings of keys.
     pub fn count(&self) -> (u64, u64) {
-        (self.tables.iter().chain(&self.soft).map(Table::count).sum(), self.prefixes.read().len() as u64)
+        (self.tables.iter().chain(&self.soft).map(MarkTable::count).sum(), self.prefixes.read().len() as u64)
     }
 
     /// The era that entries get which the sweeper finds living, if marks are to be forgotten after its pass.
@@ -366,15 +369,15 @@ impl Invalidations {
 
     /// All there is, for a node that may lack some of it.
     pub fn all(&self) -> KnownMarks {
-        let mut marks: Vec<(Subject, u64)> = Vec::new();
+        let mut marks: Vec<(MarkSubject, u64)> = Vec::new();
         for table in &self.tables {
-            table.each(|hash, era| marks.push((Subject::Tag(hash), era)));
+            table.each(|hash, era| marks.push((MarkSubject::Tag(hash), era)));
         }
         for table in &self.soft {
-            table.each(|hash, era| marks.push((Subject::SoftTag(hash), era)));
+            table.each(|hash, era| marks.push((MarkSubject::SoftTag(hash), era)));
         }
         marks.extend(self.prefixes.read().iter().map(|mark| {
-            let subject = if mark.is_soft { Subject::SoftPrefix } else { Subject::Prefix };
+            let subject = if mark.is_soft { MarkSubject::SoftPrefix } else { MarkSubject::Prefix };
             (subject(mark.database, mark.bytes.clone()), mark.era)
         }));
         KnownMarks { era: self.era(), floor: self.floor.load(Acquire), marks }
@@ -382,13 +385,18 @@ impl Invalidations {
 
     /// Takes over what another node has. A mark that is new here ends what is here already: other copies of that are older than the mark,
     /// but of what this node alone has written it may have been ahead of the others.
-    pub fn merge(&self, all: &KnownMarks, now_ms: u64) -> Result<(), Full> {
+    pub fn merge(&self, all: &KnownMarks, now_ms: u64) -> Result<(), MarksFull> {
         self.merge_over(all, |_| u64::MAX, now_ms)
     }
 
     /// The same where the caller knows more: `own_era` is the highest era of the entries that a mark has to end here whatever its own era
     /// is. A mark that is raised without need also ends living entries that other nodes send later.
-    pub fn merge_over(&self, all: &KnownMarks, own_era: impl Fn(&Subject) -> u64, now_ms: u64) -> Result<(), Full> {
+    pub fn merge_over(
+        &self,
+        all: &KnownMarks,
+        own_era: impl Fn(&MarkSubject) -> u64,
+        now_ms: u64,
+    ) -> Result<(), MarksFull> {
         let mut forgetting = self.forgetting.lock();
         let before = self.era();
         self.raise(all.era);
@@ -407,17 +415,17 @@ impl Invalidations {
     }
 
     /// Of a mark; 0: there is none.
-    fn era_of(&self, subject: &Subject) -> u64 {
-        let of_tag = |tables: &[Table; 2], hash| tables.iter().map(|table| table.era_of(hash)).max().unwrap_or(0);
+    fn era_of(&self, subject: &MarkSubject) -> u64 {
+        let of_tag = |tables: &[MarkTable; 2], hash| tables.iter().map(|table| table.era_of(hash)).max().unwrap_or(0);
         let of_prefix = |database: u16, bytes: &[u8], is_soft| {
             let prefixes = self.prefixes.read();
             prefixes.iter().find(|mark| mark.is_of(database, bytes, is_soft)).map_or(0, |mark| mark.era)
         };
         match subject {
-            Subject::Tag(hash) => of_tag(&self.tables, *hash),
-            Subject::SoftTag(hash) => of_tag(&self.soft, *hash),
-            Subject::Prefix(database, bytes) => of_prefix(*database, bytes, false),
-            Subject::SoftPrefix(database, bytes) => of_prefix(*database, bytes, true),
+            MarkSubject::Tag(hash) => of_tag(&self.tables, *hash),
+            MarkSubject::SoftTag(hash) => of_tag(&self.soft, *hash),
+            MarkSubject::Prefix(database, bytes) => of_prefix(*database, bytes, false),
+            MarkSubject::SoftPrefix(database, bytes) => of_prefix(*database, bytes, true),
         }
     }
 

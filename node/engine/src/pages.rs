@@ -1,6 +1,6 @@
 //! Pages: the one place memory for entries comes from, counted to the page.
 //!
-//! An [`Arena`] reserves a range of addresses some times as large as its limit, which costs nothing, and hands out [`Run`]s:
+//! An [`Arena`] reserves a range of addresses some times as large as its limit, which costs nothing, and hands out [`PageRun`]s:
 //! whole pages, contiguous, zeroed when they come fresh from the system. Addresses are plenty, so a run of any length
 //! is found however the range is cut up; what is limited is pages with memory behind them.
 //!
@@ -211,7 +211,7 @@ pub enum Need {
 
 /// Some contiguous pages that have one owner. Dropped, they go back to their arena.
 #[derive(Debug)]
-pub struct Run {
+pub struct PageRun {
     arena: Arc<Arena>,
     base: NonNull<u8>,
     first: u32,
@@ -221,9 +221,9 @@ pub struct Run {
 }
 
 // SAFETY: a run owns its pages alone, as a `Box<[u8]>` owns its bytes.
-unsafe impl Send for Run {}
+unsafe impl Send for PageRun {}
 // SAFETY: `&Run` gives out shared slices only.
-unsafe impl Sync for Run {}
+unsafe impl Sync for PageRun {}
 
 impl Arena {
     /// An arena of `bytes`, rounded down to pages, of which writes leave `reserve_bytes` alone. Panics when the system has
@@ -316,7 +316,7 @@ impl Arena {
 
     /// A run of so many pages, as [`Arena::pages_for`] counts them, if the limit and the addresses allow it. What is in it is
     /// left over from anybody.
-    pub fn take(self: &Arc<Self>, pages: u32, need: Need) -> Option<Run> {
+    pub fn take(self: &Arc<Self>, pages: u32, need: Need) -> Option<PageRun> {
         let limit = self.bound(need);
         let pages = self.whole(pages);
         let mut holes = self.holes.lock();
@@ -344,11 +344,11 @@ impl Arena {
         };
         self.granted_pages.store(granted, Relaxed);
         drop(holes);
-        Some(Run { arena: Arc::clone(self), base: self.mapping.address(first), first, pages, reserved: 0 })
+        Some(PageRun { arena: Arc::clone(self), base: self.mapping.address(first), first, pages, reserved: 0 })
     }
 
     /// A run that has no page yet and can grow to so many.
-    pub fn reserve(self: &Arc<Self>, pages: u32) -> Option<Run> {
+    pub fn reserve(self: &Arc<Self>, pages: u32) -> Option<PageRun> {
         let pages = self.whole(pages);
         let mut holes = self.holes.lock();
         let first = holes.take_clean(pages, &self.mapping).or_else(|| {
@@ -358,7 +358,7 @@ impl Arena {
             holes.take_clean(pages, &self.mapping)
         })?;
         drop(holes);
-        Some(Run { arena: Arc::clone(self), base: self.mapping.address(first), first, pages: 0, reserved: pages })
+        Some(PageRun { arena: Arc::clone(self), base: self.mapping.address(first), first, pages: 0, reserved: pages })
     }
 
     /// Counts memory that is allocated elsewhere against the limit, as a write's, until the charge is dropped.
@@ -512,7 +512,7 @@ impl Holes {
     }
 }
 
-impl Run {
+impl PageRun {
     pub fn len(&self) -> usize {
         bytes_of(self.pages)
     }
@@ -574,7 +574,7 @@ impl Run {
     }
 }
 
-impl Drop for Run {
+impl Drop for PageRun {
     fn drop(&mut self) {
         self.arena.give_back(self.first, self.pages, self.reserved);
     }
@@ -602,7 +602,7 @@ mod tests {
     #[test]
     fn runs_are_disjoint_and_counted() {
         let arena = Arena::new(MIB, 0, PAGE);
-        let mut runs: Vec<Run> = (1..=20).map(|pages| arena.take(pages, Need::Write).expect("room")).collect();
+        let mut runs: Vec<PageRun> = (1..=20).map(|pages| arena.take(pages, Need::Write).expect("room")).collect();
         for (fill, run) in (0u8..).zip(&mut runs) {
             run.bytes_mut().fill(fill);
         }
@@ -633,7 +633,7 @@ mod tests {
     fn memory_behind_pages_never_passes_the_limit_whatever_lengths_come() {
         let arena = Arena::new(MIB, 0, PAGE);
         let mut state = 7u64;
-        let mut runs: Vec<Run> = Vec::new();
+        let mut runs: Vec<PageRun> = Vec::new();
         for _ in 0..if cfg!(miri) { 50 } else { 5000 } {
             state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
             let pages = (state >> 33) as u32 % 60 + 1;
@@ -653,7 +653,7 @@ mod tests {
     fn neighbours_stay_when_memory_goes_back(page_bytes: usize) {
         let arena = Arena::new(4 * MIB, 0, page_bytes);
         let mut state = 7u64;
-        let mut runs: Vec<(u8, Run)> = Vec::new();
+        let mut runs: Vec<(u8, PageRun)> = Vec::new();
         for round in 0..if cfg!(miri) { 20 } else { 3000u32 } {
             state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
             let bytes = (state >> 33) as usize % (200 << 10) + 1;
@@ -671,7 +671,7 @@ mod tests {
             }
             if round % 100 == 0 {
                 while arena.purge_step(1) {}
-                let is_whole = |(fill, run): &(u8, Run)| run.bytes().iter().all(|byte| byte == fill);
+                let is_whole = |(fill, run): &(u8, PageRun)| run.bytes().iter().all(|byte| byte == fill);
                 assert!(runs.iter().all(is_whole), "pages of {page_bytes} bytes, round {round}");
             }
             assert!(arena.resident_bytes() <= 4 * MIB);

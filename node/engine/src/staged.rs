@@ -15,7 +15,7 @@
 
 use crate::budget::Budget;
 use crate::item::{self, HEADER_MAX, Head, NEVER, tick_of};
-use crate::pages::{Run, pages_for};
+use crate::pages::{PageRun, pages_for};
 use crate::tags::{TAGS_MAX, Tags, room_for_tags};
 use crate::value::{Kind, Large, Value};
 use crate::{Engine, NamespaceId, OutOfMemory, Refused, charge};
@@ -29,7 +29,7 @@ const GAP: usize = HEADER_MAX + room_for_tags(TAGS_MAX);
 pub struct Staged {
     budget: Arc<Budget>,
     /// None: it is a segment's now.
-    run: Option<Run>,
+    run: Option<PageRun>,
     namespace: NamespaceId,
     slot: u16,
     database: u16,
@@ -68,7 +68,7 @@ impl Staged {
 
     /// All its pages.
     pub(crate) fn bytes(&self) -> &[u8] {
-        self.run.as_ref().map_or(&[], Run::bytes)
+        self.run.as_ref().map_or(&[], PageRun::bytes)
     }
 
     /// From now on it is of another namespace. That one is not asked for room: it may be above its maximum after, as after
@@ -111,7 +111,7 @@ impl Staged {
     }
 
     /// Its pages, which are a stripe's from now on.
-    pub(crate) fn settle(mut self, stripe: usize) -> Run {
+    pub(crate) fn settle(mut self, stripe: usize) -> PageRun {
         let run = self.run.take().expect("taken here alone, of a value that is not kept");
         self.budget.settle(self.namespace, stripe, run.len() as u64);
         run
@@ -170,7 +170,7 @@ const RESTAGED_AT_ONCE: usize = 1 << 20;
 const OPS_SLACK: usize = 32 << 10;
 
 impl Engine {
-    /// Begins a collection for a key of a slot. Panics unless `slot` is below [`crate::Config::slots`].
+    /// Begins a collection for a key of a slot. Panics unless `slot` is below [`crate::EngineConfig::slots`].
     pub fn stage_collection(
         &self,
         (slot, database, key): (u16, u16, &[u8]),
@@ -214,7 +214,7 @@ impl Engine {
         set.map_err(|(why, _)| why)
     }
 
-    /// Begins a value of `value_bytes` for a key of a slot. Panics unless `slot` is below [`crate::Config::slots`].
+    /// Begins a value of `value_bytes` for a key of a slot. Panics unless `slot` is below [`crate::EngineConfig::slots`].
     pub fn stage(
         &self,
         (slot, database, key): (u16, u16, &[u8]),

@@ -26,19 +26,21 @@ mod reclaim;
 mod segments;
 mod slots;
 
-pub use fates::{GROUPS, KNOWN_MS, MissCounts, MissFigures};
-pub use fills::{Misses, Moment, Stamp};
+pub use fates::{FateCounts, GROUPS, KNOWN_MS, MissFigures};
+pub use fills::{KeyMisses, Moment, Stamp};
 pub(crate) use heap::value_of;
-pub use leases::{LEASE_MS_DEFAULT, Turn};
+pub use leases::{LEASE_MS_DEFAULT, LeaseRole};
 pub use reclaim::{Gives, Reclaimed};
 
 use crate::budget::Budget;
-use crate::guard::Used;
-use crate::item::{self, Draft, Layout, NEVER, Record, tick_of};
-use crate::journal::{Cause, Change, SlotRole, Watch};
+use crate::guard::EntryUse;
+use crate::item::{self, Draft, Layout, NEVER, SegmentRecord, tick_of};
+use crate::journal::{Cause, EntryChange, JournalRoles, SlotRole};
 use crate::marks::Invalidations;
-use crate::pages::{Need, PAGE, Run, pages_for};
-use crate::policy::{CurveView, Meta, Policy, QUEUES, QueueFigures, Replacement, Request, Shared, Verdict, Written};
+use crate::pages::{Need, PAGE, PageRun, pages_for};
+use crate::policy::{
+    CurveSample, KeyAccess, Meta, NamespacePolicy, Policy, QUEUES, QueueFigures, Replacement, SampledWrite, Verdict,
+};
 use crate::staged::Staged;
 use crate::stats::NamespaceCounters;
 use crate::table::{BUCKET_BYTES, Place, SEGMENTS_MAX, Tables, Word};
@@ -48,7 +50,7 @@ use crate::{NAMESPACES, NamespaceId, TABLE_SHARE};
 use fates::{Fate, Fates};
 use fills::FillLog;
 use heap::Garbage;
-use leases::Leases;
+use leases::FillLeases;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
@@ -69,7 +71,7 @@ pub const ROOM_TO_GROW: usize = 8;
 const PREFETCHED_MAX: u32 = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum SegmentState {
     Open,
     Sealed,
     /// Being reclaimed; in no queue.
@@ -78,10 +80,10 @@ enum State {
 
 #[derive(Debug)]
 struct Segment {
-    run: Run,
+    run: PageRun,
     namespace: NamespaceId,
     queue: u8,
-    state: State,
+    state: SegmentState,
     /// On the list of those with much dead space.
     is_sparse: bool,
     /// An entry here has an era, or had one.
@@ -104,7 +106,7 @@ struct Segment {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Queue {
+struct SegmentQueue {
     oldest: u32,
     youngest: u32,
     open: u32,
@@ -113,7 +115,7 @@ struct Queue {
 
 /// What is being reclaimed.
 #[derive(Clone, Copy, Debug)]
-struct Walk {
+struct ReclaimWalk {
     segment: u32,
     at: u32,
     /// Only for its dead space: everything stays.
@@ -125,11 +127,11 @@ struct Walk {
 struct Space {
     policy: Policy,
     replacement: Box<dyn Replacement>,
-    queues: [Queue; QUEUES],
+    queues: [SegmentQueue; QUEUES],
     sparse: VecDeque<u32>,
-    walk: Option<Walk>,
+    walk: Option<ReclaimWalk>,
     /// A run for the next segment, so that a write that was given room has it whichever queue it goes to.
-    spare: Option<Run>,
+    spare: Option<PageRun>,
     /// Bytes of its segments, its spare and its part of the heap.
     run_bytes: u64,
     /// Bytes of its large collections, those that are not freed yet included, and pages charged for them.
@@ -144,7 +146,7 @@ struct Space {
     figures: NamespaceCounters,
     /// Why reads miss, and how many would with other amounts of memory.
     fates: Fates,
-    curve: CurveView,
+    curve: CurveSample,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -167,7 +169,7 @@ pub struct Stripe {
     budget: Arc<Budget>,
     slot_of: fn(u16, &[u8]) -> u16,
     hasher: Arc<crate::Hasher>,
-    watch: Arc<Watch>,
+    watch: Arc<JournalRoles>,
     marks: Arc<Invalidations>,
     named_tags: Option<Arc<NamedTags>>,
     tables: Tables,
@@ -184,7 +186,7 @@ pub struct Stripe {
     spaces: Vec<Option<Box<Space>>>,
     policies: Box<[Policy; NAMESPACES]>,
     /// By namespace, what its policy knows in all stripes.
-    shared: Arc<[Arc<Shared>]>,
+    shared: Arc<[Arc<NamespacePolicy>]>,
     /// Tick of the last use, write or walk.
     now: u32,
     slots: Vec<SlotState>,
@@ -198,7 +200,7 @@ pub struct Stripe {
     sweep: Sweep,
     invalid: invalid::Pass,
     /// Who makes which key anew.
-    pub leases: Leases,
+    pub leases: FillLeases,
     pub fills: FillLog,
     /// Records of what became of keys that namespaces may still have beside those they have.
     room_for_records: usize,
@@ -215,7 +217,7 @@ struct Sweep {
     began_at_ms: u64,
 }
 
-pub(crate) struct Parts {
+pub(crate) struct StripeSetup {
     pub number: usize,
     pub stride: u16,
     pub slots: u32,
@@ -223,14 +225,14 @@ pub(crate) struct Parts {
     pub budget: Arc<Budget>,
     pub slot_of: fn(u16, &[u8]) -> u16,
     pub hasher: Arc<crate::Hasher>,
-    pub shared: Arc<[Arc<Shared>]>,
-    pub watch: Arc<Watch>,
+    pub shared: Arc<[Arc<NamespacePolicy>]>,
+    pub watch: Arc<JournalRoles>,
     pub marks: Arc<Invalidations>,
     pub tables: Tables,
 }
 
 impl Stripe {
-    pub(crate) fn new(parts: Parts) -> Stripe {
+    pub(crate) fn new(parts: StripeSetup) -> Stripe {
         let bytes = parts.budget.arena().limit_bytes() / u64::from(parts.stride.max(1));
         Stripe {
             number: parts.number,
@@ -259,7 +261,7 @@ impl Stripe {
             others: BTreeMap::new(),
             sweep: Sweep::default(),
             invalid: invalid::Pass::default(),
-            leases: Leases::new(bytes),
+            leases: FillLeases::new(bytes),
             fills: FillLog::new(bytes),
             room_for_records: fates::room_for_records(bytes),
             debt: 0,
@@ -346,7 +348,7 @@ impl Stripe {
             Box::new(Space {
                 policy,
                 replacement: replacement_of(policy, shared, budget),
-                queues: [Queue::default(); QUEUES],
+                queues: [SegmentQueue::default(); QUEUES],
                 sparse: VecDeque::new(),
                 walk: None,
                 spare: None,
@@ -359,7 +361,7 @@ impl Stripe {
                 kept_max: KEPT_MAX,
                 figures: NamespaceCounters::default(),
                 fates,
-                curve: CurveView::default(),
+                curve: CurveSample::default(),
             })
         })
     }
@@ -397,14 +399,14 @@ impl Stripe {
         }
     }
 
-    pub fn set_use(&mut self, found: &mut Found, used: Used) {
+    pub fn set_use(&mut self, found: &mut Found, used: EntryUse) {
         match used {
-            Used::LastAt(at_ms) => {
+            EntryUse::LastAt(at_ms) => {
                 let segment = self.segment_mut(found.word.segment());
                 let bytes = &mut segment.run.bytes_mut()[found.word.offset() as usize..];
                 found.layout.set_used(bytes, tick_of(at_ms));
             }
-            Used::Times(uses) => {
+            EntryUse::Times(uses) => {
                 found.word = found.word.with_uses(uses);
                 self.tables.set(found.place, found.word);
             }
@@ -471,11 +473,11 @@ const KEPT_MAX: u64 = 32;
 #[derive(Debug)]
 pub struct Prepared {
     namespace: NamespaceId,
-    pub run: Option<Run>,
+    pub run: Option<PageRun>,
 }
 
 /// A policy's part for one stripe, whose memory stands against the limit.
-fn replacement_of(policy: Policy, shared: &Arc<Shared>, budget: &Budget) -> Box<dyn Replacement> {
+fn replacement_of(policy: Policy, shared: &Arc<NamespacePolicy>, budget: &Budget) -> Box<dyn Replacement> {
     let mut replacement = policy.replacement(shared);
     replacement.use_arena(budget.shared_arena());
     replacement

@@ -18,7 +18,7 @@
 //!
 //! What the words refer to is in `stripe.rs`.
 
-use crate::pages::{Arena, Need, Run, pages_for};
+use crate::pages::{Arena, Need, PageRun, pages_for};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -143,7 +143,7 @@ pub struct Place {
 
 /// One table.
 #[derive(Clone, Copy, Debug, Default)]
-struct Table {
+struct SlotTable {
     chunk: u32,
     /// First word within the chunk; of a split slot, its directory.
     first: u32,
@@ -153,7 +153,7 @@ struct Table {
     class: u8,
 }
 
-impl Table {
+impl SlotTable {
     fn buckets(&self) -> usize {
         self.words().div_ceil(BUCKET)
     }
@@ -171,7 +171,7 @@ struct Directory {
 
 /// All tables of one size.
 #[derive(Debug, Default)]
-struct Class {
+struct SizeClass {
     chunks: Vec<u32>,
     /// Which table each block belongs to, by position.
     owners: Vec<u32>,
@@ -182,15 +182,15 @@ struct Class {
 pub struct Tables {
     arena: Arc<Arena>,
     /// The first ones are the slots', by the slot's number within the stripe.
-    tables: Vec<Table>,
+    tables: Vec<SlotTable>,
     free_tables: Vec<u32>,
     slots: u32,
     directories: Vec<Option<Directory>>,
-    chunks: Vec<Option<Run>>,
+    chunks: Vec<Option<PageRun>>,
     /// Words in a chunk.
     chunk_words: usize,
     free_chunks: Vec<u32>,
-    classes: Vec<Class>,
+    classes: Vec<SizeClass>,
     /// By slot of the engine: where its table begins, for prefetching without a lock. Stripe `offset` of `stride`.
     hints: Arc<[AtomicU64]>,
     offset: usize,
@@ -199,20 +199,20 @@ pub struct Tables {
 
 /// No table could be made or grown: the limit is reached.
 #[derive(Debug)]
-pub struct Full;
+pub struct TableFull;
 
 impl Tables {
     pub fn new(arena: Arc<Arena>, hints: Arc<[AtomicU64]>, slots: u32, offset: usize, stride: usize) -> Tables {
         Tables {
             chunk_words: CHUNK_BYTES.max(arena.run_bytes_min()) / 8,
             arena,
-            tables: vec![Table::default(); slots as usize],
+            tables: vec![SlotTable::default(); slots as usize],
             free_tables: Vec::new(),
             slots,
             directories: Vec::new(),
             chunks: Vec::new(),
             free_chunks: Vec::new(),
-            classes: SIZES.iter().map(|_| Class::default()).collect(),
+            classes: SIZES.iter().map(|_| SizeClass::default()).collect(),
             hints,
             offset,
             stride,
@@ -284,7 +284,7 @@ impl Tables {
 
     /// Adds a word. A table that may not grow is filled to the last word; only then it refuses. `hash_of` knows the hash
     /// behind a word, which a slot that is split needs.
-    pub fn insert(&mut self, slot: u32, hash: u64, word: Word, hash_of: impl Fn(Word) -> u64) -> Result<(), Full> {
+    pub fn insert(&mut self, slot: u32, hash: u64, word: Word, hash_of: impl Fn(Word) -> u64) -> Result<(), TableFull> {
         let number = loop {
             let number = self.table_of(slot, hash);
             let table = self.tables[number as usize];
@@ -295,7 +295,7 @@ impl Tables {
                 if usize::from(table.used) < table.words() {
                     break number;
                 }
-                return Err(Full);
+                return Err(TableFull);
             }
         };
         let table = self.tables[number as usize];
@@ -387,7 +387,7 @@ impl Tables {
     }
 
     #[inline]
-    fn words_of(&self, table: &Table) -> &[u64] {
+    fn words_of(&self, table: &SlotTable) -> &[u64] {
         match self.chunks.get(table.chunk as usize) {
             Some(Some(chunk)) => &chunk.words()[table.first as usize..table.first as usize + table.words()],
             _ => &[],
@@ -395,14 +395,14 @@ impl Tables {
     }
 
     #[inline]
-    fn words_of_mut(&mut self, table: &Table) -> &mut [u64] {
+    fn words_of_mut(&mut self, table: &SlotTable) -> &mut [u64] {
         match self.chunks.get_mut(table.chunk as usize) {
             Some(Some(chunk)) => &mut chunk.words_mut()[table.first as usize..table.first as usize + table.words()],
             _ => &mut [],
         }
     }
 
-    fn grow(&mut self, slot: u32, number: u32, hash_of: &impl Fn(Word) -> u64) -> Result<(), Full> {
+    fn grow(&mut self, slot: u32, number: u32, hash_of: &impl Fn(Word) -> u64) -> Result<(), TableFull> {
         let class = self.tables[number as usize].class;
         if usize::from(class) + 1 < SIZES.len() {
             let words = self.tables[number as usize].words();
@@ -431,9 +431,9 @@ impl Tables {
     }
 
     /// Moves a table into a block of another class.
-    fn resize(&mut self, slot: u32, number: u32, class: u8) -> Result<(), Full> {
+    fn resize(&mut self, slot: u32, number: u32, class: u8) -> Result<(), TableFull> {
         let old = self.tables[number as usize];
-        let new = Table { used: old.used, ..self.block(number, class)? };
+        let new = SlotTable { used: old.used, ..self.block(number, class)? };
         // The new block may lie in the chunk of the old one only if the classes were the same.
         let mut to = self.chunks[new.chunk as usize].take().expect("a block's chunk exists");
         let words = &mut to.words_mut()[new.first as usize..new.first as usize + new.words()];
@@ -449,16 +449,16 @@ impl Tables {
     }
 
     /// Splits a full table of the largest class in two, by the next bit of the order.
-    fn split(&mut self, slot: u32, number: u32, hash_of: &impl Fn(Word) -> u64) -> Result<(), Full> {
+    fn split(&mut self, slot: u32, number: u32, hash_of: &impl Fn(Word) -> u64) -> Result<(), TableFull> {
         let (number, directory) = match self.directory(slot) {
             Some(_) => (number, self.tables[slot as usize].first as usize),
             None => self.begin_directory(slot),
         };
-        let Some(of_slot) = self.directories[directory].as_mut() else { return Err(Full) };
+        let Some(of_slot) = self.directories[directory].as_mut() else { return Err(TableFull) };
         let mut sharing = of_slot.tables.iter().filter(|table| **table == number).count();
         if sharing == 1 {
             if of_slot.depth == DEPTH_MAX {
-                return Err(Full);
+                return Err(TableFull);
             }
             of_slot.depth += 1;
             of_slot.tables = of_slot.tables.iter().flat_map(|table| [*table, *table]).collect();
@@ -476,9 +476,9 @@ impl Tables {
             (1..SIZES.len() as u8).find(fits).unwrap_or(SIZES.len() as u8 - 1)
         };
         let other = self.new_table();
-        let low = Table { used: lower.len() as u16, ..self.block(number, class_for(&lower))? };
+        let low = SlotTable { used: lower.len() as u16, ..self.block(number, class_for(&lower))? };
         let high = match self.block(other, class_for(&upper)) {
-            Ok(block) => Table { used: upper.len() as u16, ..block },
+            Ok(block) => SlotTable { used: upper.len() as u16, ..block },
             Err(full) => {
                 self.free_block(low, number);
                 return Err(full);
@@ -517,25 +517,25 @@ impl Tables {
                 self.directories.len() - 1
             }
         };
-        self.tables[slot as usize] = Table { class: SPLIT, first: at as u32, ..Table::default() };
+        self.tables[slot as usize] = SlotTable { class: SPLIT, first: at as u32, ..SlotTable::default() };
         self.hint(slot, SPLIT_HINT);
         (number, at)
     }
 
     fn new_table(&mut self) -> u32 {
         self.free_tables.pop().unwrap_or_else(|| {
-            self.tables.push(Table::default());
+            self.tables.push(SlotTable::default());
             self.tables.len() as u32 - 1
         })
     }
 
     /// A block of a class for a table, which is named its owner but does not know it yet. What is in it is left over.
-    fn block(&mut self, owner: u32, class: u8) -> Result<Table, Full> {
+    fn block(&mut self, owner: u32, class: u8) -> Result<SlotTable, TableFull> {
         let per_chunk = self.chunk_words / words_of_class(class);
         let of_class = &mut self.classes[usize::from(class)];
         let position = of_class.owners.len();
         if position == of_class.chunks.len() * per_chunk {
-            let run = self.arena.take(pages_for(self.chunk_words * 8), Need::Reclaim).ok_or(Full)?;
+            let run = self.arena.take(pages_for(self.chunk_words * 8), Need::Reclaim).ok_or(TableFull)?;
             let number = match self.free_chunks.pop() {
                 Some(number) => {
                     self.chunks[number as usize] = Some(run);
@@ -559,7 +559,7 @@ impl Tables {
     }
 
     /// Gives a block up: the last of its class moves into its place.
-    fn free_block(&mut self, block: Table, owner: u32) {
+    fn free_block(&mut self, block: SlotTable, owner: u32) {
         if block.class == 0 {
             return;
         }
@@ -573,7 +573,7 @@ impl Tables {
         if position != last {
             self.copy_block(&from, &block);
             let used = self.tables[moved as usize].used;
-            self.tables[moved as usize] = Table { used, ..block };
+            self.tables[moved as usize] = SlotTable { used, ..block };
             if moved < self.slots {
                 self.publish(moved);
             }
@@ -588,7 +588,7 @@ impl Tables {
         }
     }
 
-    fn copy_block(&mut self, from: &Table, to: &Table) {
+    fn copy_block(&mut self, from: &SlotTable, to: &SlotTable) {
         if from.chunk == to.chunk {
             let range = from.first as usize..from.first as usize + from.words();
             if let Some(chunk) = &mut self.chunks[to.chunk as usize] {
@@ -626,11 +626,11 @@ pub fn bucket_address(hint: u64, hash: u64) -> Option<usize> {
     (line != 0).then(|| (line + home(tag_of(hash), buckets)) * BUCKET_BYTES)
 }
 
-fn place_of(of_class: &Class, class: u8, position: usize, chunk_words: usize) -> Table {
+fn place_of(of_class: &SizeClass, class: u8, position: usize, chunk_words: usize) -> SlotTable {
     let words = words_of_class(class);
     let per_chunk = chunk_words / words;
     let first = (position % per_chunk) * words;
-    Table {
+    SlotTable {
         chunk: of_class.chunks[position / per_chunk],
         first: first as u32,
         position: position as u32,

@@ -23,14 +23,14 @@ mod stream;
 mod tests;
 
 pub use edit::Edit;
-pub(crate) use edit::{Body, Told};
+pub(crate) use edit::{EditedCollection, JournalNote};
 pub use large::Large;
 pub(crate) use large::PLACE_BITS;
 pub use limits::Limit;
-pub(crate) use limits::Limits;
+pub(crate) use limits::PackingLimits;
 pub use op::{Op, ops_in};
 pub use read::{HashRef, ListRef, Met, SetRef, SortedSetRef};
-pub use stream::{Consumer, Entry, Group, Keep, Pending, Precision, Stream, StreamId};
+pub use stream::{Consumer, Group, Keep, PendingEntry, Precision, Stream, StreamEntry, StreamId};
 
 /// A value of its own.
 #[derive(Clone, Debug)]

@@ -15,7 +15,7 @@ fn slot_of(key: &[u8]) -> u16 {
 
 fn engine(memory_bytes: u64, policy: Policy) -> Engine {
     let engine =
-        Engine::with_seed(Config { memory_bytes, slots: SLOTS, threads: 1, slot_of: |_, key| slot_of(key) }, 3);
+        Engine::with_seed(EngineConfig { memory_bytes, slots: SLOTS, threads: 1, slot_of: |_, key| slot_of(key) }, 3);
     engine.configure(&[Some(NamespaceConfig { policy, ..NamespaceConfig::default() })]);
     engine
 }
@@ -355,7 +355,7 @@ fn a_collection_grows_when_much_less_is_left_for_entries_than_they_have() {
 /// Some of them are alone in a segment with dead space, which is to be given back and not moved as it is.
 #[test]
 fn many_collections_give_way_to_each_other_when_less_is_left_for_them() {
-    let config = Config { memory_bytes: 96 << 20, slots: SLOTS, threads: 2, slot_of: |_, key| slot_of(key) };
+    let config = EngineConfig { memory_bytes: 96 << 20, slots: SLOTS, threads: 2, slot_of: |_, key| slot_of(key) };
     let engine = Engine::with_seed(config, 3);
     engine.configure(&[Some(NamespaceConfig { policy: Policy::Auto, ..NamespaceConfig::default() })]);
     let mut random = Random(7);

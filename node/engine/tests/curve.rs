@@ -23,7 +23,7 @@ struct Clients {
 impl Clients {
     fn new(memory_bytes: u64, policy: Policy, life_ms: Option<u64>) -> Clients {
         let engine =
-            Engine::with_seed(Config { memory_bytes, slots: 64, threads: 1, slot_of: |_, key| slot_of(key) }, 5);
+            Engine::with_seed(EngineConfig { memory_bytes, slots: 64, threads: 1, slot_of: |_, key| slot_of(key) }, 5);
         engine.configure(&[Some(NamespaceConfig { policy, ..NamespaceConfig::default() })]);
         Clients { engine, dice: 7, requests: 0, life_ms }
     }

@@ -3,8 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use dcache_engine::{
-    Cause, Change, Config, Engine, Freshness, Journal, Kind, NamespaceConfig, NamespaceId, Policy, Refresh, SlotRole,
-    ValueRef, charge,
+    Cause, Engine, EngineConfig, EntryChange, Freshness, Journal, Kind, NamespaceConfig, NamespaceId, Policy, Refresh,
+    SlotRole, ValueRef, charge,
 };
 use std::sync::{Arc, Mutex};
 
@@ -26,13 +26,13 @@ impl Told {
 }
 
 impl Journal for Told {
-    fn record(&self, _: u16, change: Change<'_>) -> bool {
+    fn record(&self, _: u16, change: EntryChange<'_>) -> bool {
         match change {
-            Change::Set { key, .. } => self.note("set", key),
-            Change::Expiry { key, .. } => self.note("expiry", key),
-            Change::Remove { key, cause, .. } => self.note(&format!("remove {cause:?}"), key),
-            Change::Tags { key, .. } => self.note("tags", key),
-            Change::Edit { key, .. } | Change::Splice { key, .. } => self.note("edit", key),
+            EntryChange::Set { key, .. } => self.note("set", key),
+            EntryChange::Expiry { key, .. } => self.note("expiry", key),
+            EntryChange::Remove { key, cause, .. } => self.note(&format!("remove {cause:?}"), key),
+            EntryChange::Tags { key, .. } => self.note("tags", key),
+            EntryChange::Edit { key, .. } | EntryChange::Splice { key, .. } => self.note("edit", key),
         }
         true
     }
@@ -47,7 +47,7 @@ impl Journal for Told {
 }
 
 fn new(refresh: Refresh) -> Engine {
-    let config = Config { memory_bytes: 4 << 20, slots: 4, threads: 1, slot_of: |_, _| 0 };
+    let config = EngineConfig { memory_bytes: 4 << 20, slots: 4, threads: 1, slot_of: |_, _| 0 };
     let engine = Engine::with_seed(config, 7);
     engine.configure(&[Some(NamespaceConfig { policy: Policy::Lru, refresh, ..NamespaceConfig::default() })]);
     engine

@@ -14,7 +14,7 @@ fn slot_of(key: &[u8]) -> u16 {
 
 fn filled(sizes: &[usize]) -> Engine {
     let engine =
-        Engine::new(Config { memory_bytes: 64 << 20, slots: SLOTS, threads: 2, slot_of: |_, key| slot_of(key) });
+        Engine::new(EngineConfig { memory_bytes: 64 << 20, slots: SLOTS, threads: 2, slot_of: |_, key| slot_of(key) });
     for (number, size) in sizes.iter().enumerate() {
         let (key, value) = (format!("key:{number}"), vec![b'v'; *size]);
         let slot = slot_of(key.as_bytes());

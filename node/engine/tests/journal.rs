@@ -29,9 +29,9 @@ struct Copy {
 }
 
 impl Journal for Copy {
-    fn record(&self, slot: u16, change: Change<'_>) -> bool {
+    fn record(&self, slot: u16, change: EntryChange<'_>) -> bool {
         if role_of(slot) == SlotRole::Kept {
-            assert!(matches!(change, Change::Remove { cause: Cause::Evicted, .. }), "{change:?}");
+            assert!(matches!(change, EntryChange::Remove { cause: Cause::Evicted, .. }), "{change:?}");
             self.evicted_kept.fetch_add(1, Relaxed);
             return true;
         }
@@ -41,22 +41,22 @@ impl Journal for Copy {
         }
         let mut items = self.items.lock().unwrap();
         match change {
-            Change::Set { database, key, value, expires_at_ms, .. } => {
+            EntryChange::Set { database, key, value, expires_at_ms, .. } => {
                 items.insert((database, key.to_vec()), (value.as_string().unwrap().to_vec(), expires_at_ms));
             }
-            Change::Expiry { database, key, expires_at_ms, .. } => {
+            EntryChange::Expiry { database, key, expires_at_ms, .. } => {
                 items.get_mut(&(database, key.to_vec())).unwrap().1 = expires_at_ms;
             }
-            Change::Splice { database, key, at, bytes, .. } => {
+            EntryChange::Splice { database, key, at, bytes, .. } => {
                 let value = &mut items.get_mut(&(database, key.to_vec())).unwrap().0;
                 let at = at as usize;
                 assert!(at <= value.len());
                 value.resize(value.len().max(at + bytes.len()), 0);
                 value[at..at + bytes.len()].copy_from_slice(bytes);
             }
-            Change::Edit { .. } => panic!("there are no collections"),
-            Change::Tags { .. } => unreachable!("nothing is tagged here"),
-            Change::Remove { database, key, .. } => assert!(items.remove(&(database, key.to_vec())).is_some()),
+            EntryChange::Edit { .. } => panic!("there are no collections"),
+            EntryChange::Tags { .. } => unreachable!("nothing is tagged here"),
+            EntryChange::Remove { database, key, .. } => assert!(items.remove(&(database, key.to_vec())).is_some()),
         }
         true
     }
@@ -73,7 +73,7 @@ fn role_of(slot: u16) -> SlotRole {
 
 fn new(memory_bytes: u64, policy: Policy) -> (Engine, Arc<Copy>) {
     let engine =
-        Engine::with_seed(Config { memory_bytes, slots: SLOTS, threads: 2, slot_of: |_, key| slot_of(key) }, 7);
+        Engine::with_seed(EngineConfig { memory_bytes, slots: SLOTS, threads: 2, slot_of: |_, key| slot_of(key) }, 7);
     engine.configure(&[Some(NamespaceConfig { policy, ..NamespaceConfig::default() })]);
     let copy = Arc::new(Copy::default());
     engine.set_journal(Arc::clone(&copy) as Arc<dyn Journal>);

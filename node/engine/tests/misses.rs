@@ -12,7 +12,7 @@ fn slot_of(key: &[u8]) -> u16 {
 }
 
 fn engine(memory_bytes: u64) -> Engine {
-    Engine::with_seed(Config { memory_bytes, slots: 64, threads: 1, slot_of: |_, key| slot_of(key) }, 3)
+    Engine::with_seed(EngineConfig { memory_bytes, slots: 64, threads: 1, slot_of: |_, key| slot_of(key) }, 3)
 }
 
 fn key(kind: &str, number: u32) -> Vec<u8> {
@@ -30,9 +30,9 @@ fn get(engine: &Engine, key: &[u8], now_ms: u64) -> bool {
 }
 
 /// Misses by cause: new, expired, evicted, deleted.
-fn causes(engine: &Engine, now_ms: u64) -> ([u64; 4], MissCounts) {
+fn causes(engine: &Engine, now_ms: u64) -> ([u64; 4], FateCounts) {
     let figures = engine.miss_figures(now_ms)[0];
-    let mut recent = MissCounts::default();
+    let mut recent = FateCounts::default();
     figures.recent.iter().for_each(|group| recent.add(group));
     assert_eq!(recent, figures.total, "all of it was lately");
     ([recent.new, recent.expired, recent.evicted, recent.deleted], recent)

@@ -18,7 +18,7 @@ fn slot_of(key: &[u8]) -> u16 {
 }
 
 fn engine(memory_bytes: u64) -> Engine {
-    Engine::new(Config { memory_bytes, slots: SLOTS, threads: 2, slot_of: |_, key| slot_of(key) })
+    Engine::new(EngineConfig { memory_bytes, slots: SLOTS, threads: 2, slot_of: |_, key| slot_of(key) })
 }
 
 fn config(policy: Policy) -> NamespaceConfig {
@@ -467,7 +467,7 @@ fn a_slot_is_dropped_in_steps_of_bounded_length_whatever_of_it_stays() {
 #[test]
 fn entries_of_all_databases_are_found_when_room_is_made() {
     let slot_in = |database: u16, key: &[u8]| (slot_of(key) + database) % SLOTS;
-    let config = Config { memory_bytes: MIB, slots: SLOTS, threads: 1, slot_of: slot_in };
+    let config = EngineConfig { memory_bytes: MIB, slots: SLOTS, threads: 1, slot_of: slot_in };
     let engine = Engine::new(config);
     for number in 0..20_000_u32 {
         let (database, key) = ((number % 3) as u16, number.to_be_bytes());

@@ -15,7 +15,7 @@ fn slot_of(key: &[u8]) -> u16 {
 }
 
 fn engine() -> Engine {
-    Engine::new(Config { memory_bytes: 8 << 20, slots: SLOTS, threads: 2, slot_of: |_, key| slot_of(key) })
+    Engine::new(EngineConfig { memory_bytes: 8 << 20, slots: SLOTS, threads: 2, slot_of: |_, key| slot_of(key) })
 }
 
 fn hashes(names: &[&str]) -> Vec<TagHash> {
@@ -36,14 +36,14 @@ fn has(engine: &Engine, key: &str) -> bool {
 }
 
 /// As a single node does it.
-fn invalidate(engine: &Engine, subjects: &[Subject], now_ms: u64) {
+fn invalidate(engine: &Engine, subjects: &[MarkSubject], now_ms: u64) {
     let marks = engine.marks();
     let era = marks.era() + 1;
     assert_eq!(marks.put(subjects, era, false, now_ms), Ok(era));
 }
 
-fn tag(name: &str) -> Subject {
-    Subject::Tag(TagHash::of(name.as_bytes()))
+fn tag(name: &str) -> MarkSubject {
+    MarkSubject::Tag(TagHash::of(name.as_bytes()))
 }
 
 fn sweep(engine: &Engine, now_ms: u64) -> usize {
@@ -131,7 +131,7 @@ fn a_beginning_of_keys_ends_all_below_it_and_nothing_written_after() {
     for key in ["page:1", "page:2", "pages", "other"] {
         set(&engine, key, text, None);
     }
-    invalidate(&engine, &[Subject::Prefix(0, b"page:"[..].into()), Subject::Prefix(3, b"other"[..].into())], 0);
+    invalidate(&engine, &[MarkSubject::Prefix(0, b"page:"[..].into()), MarkSubject::Prefix(3, b"other"[..].into())], 0);
     set(&engine, "page:new", text, None);
     assert_eq!(["page:1", "pages", "other", "page:new"].map(|key| has(&engine, key)), [false, true, true, true]);
     assert_eq!(sweep(&engine, 1000), 1, "one went when it was looked at");
@@ -151,7 +151,7 @@ fn a_soft_invalidation_ends_the_time_of_values() {
     for (config, values) in [(kept, [false, true, true]), (NamespaceConfig::default(), [false; 3])] {
         engine.configure(&[Some(config)]);
         for (key, subject) in
-            [("tagged", Subject::SoftTag(TagHash::of(b"t"))), ("p:1", Subject::SoftPrefix(0, b"p:"[..].into()))]
+            [("tagged", MarkSubject::SoftTag(TagHash::of(b"t"))), ("p:1", MarkSubject::SoftPrefix(0, b"p:"[..].into()))]
         {
             set(&engine, key, text, Some(&["t"]));
             set(&engine, "other", text, Some(&["u"]));
@@ -204,7 +204,7 @@ fn marks_are_forgotten_and_nothing_old_comes_back() {
         let now_ms = round * 100_000;
         set(&engine, "dies", text, Some(&["once"]));
         invalidate(&engine, &[tag("once")], now_ms);
-        let many: Vec<Subject> = (0..33_000).map(|n| tag(&format!("{round} {n}"))).collect();
+        let many: Vec<MarkSubject> = (0..33_000).map(|n| tag(&format!("{round} {n}"))).collect();
         invalidate(&engine, &many, now_ms + 1);
         sweep(&engine, now_ms + 70_000);
         assert_eq!(["lives", "dies"].map(|key| has(&engine, key)), [true, false], "round {round}");
@@ -307,7 +307,7 @@ proptest! {
                     prop_assert_eq!(lock(key).remove(0, &[key], 0).unwrap(), model.remove(&key).is_some());
                 }
                 Step::Invalidate(tags) => {
-                    let subjects: Vec<Subject> = tags.iter().map(|tag| Subject::Tag(numbered(*tag))).collect();
+                    let subjects: Vec<MarkSubject> = tags.iter().map(|tag| MarkSubject::Tag(numbered(*tag))).collect();
                     invalidate(&engine, &subjects, 0);
                     model.retain(|_, of_key| !tags.iter().any(|tag| of_key.contains(tag)));
                 }

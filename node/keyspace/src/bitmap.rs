@@ -2,7 +2,7 @@
 
 use super::collection::{SlotLock, error, is};
 use super::string::{STRING_BYTES_MAX, splice};
-use crate::events::Class;
+use crate::events::EventClass;
 use crate::number::parse_integer;
 use crate::{Context, string_of};
 use dcache_engine::ValueRef;
@@ -65,7 +65,7 @@ fn change<R>(
         }
     };
     if is_other {
-        context.notify(Class::STRING, "setbit", key);
+        context.notify(EventClass::STRING, "setbit", key);
     }
     Ok(result)
 }
@@ -246,7 +246,7 @@ pub fn bitop(context: &mut Context<'_>) -> Result<(), WireError> {
         let mut guard = context.lock_with_room(target, namespace, length)?;
         let expires_at_ms = context.expiry_of_write(namespace, None);
         context.put(&mut guard, target, ValueRef::String(&result), expires_at_ms, namespace)?;
-        context.notify(Class::STRING, "set", target);
+        context.notify(EventClass::STRING, "set", target);
     }
     context.reply.integer(length as i64);
     Ok(())

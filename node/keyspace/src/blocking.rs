@@ -3,7 +3,7 @@
 //! Left out: whether the client may wait, and how it is served later. The reply written here is the one for a client that may not.
 
 use super::collection::{error, parse_double, when};
-use super::list::{self, End};
+use super::list::{self, ListEnd};
 use super::sorted_set;
 use crate::{Context, WaitsFor};
 use dcache_engine::Kind;
@@ -67,7 +67,7 @@ fn pop_first(
     Ok(())
 }
 
-fn pop(context: &mut Context<'_>, end: End) -> Result<(), WireError> {
+fn pop(context: &mut Context<'_>, end: ListEnd) -> Result<(), WireError> {
     pop_first(context, Kind::List, |context, key| {
         let tells = |popped: &Vec<Vec<u8>>| when(!popped.is_empty(), end.popped());
         let popped = context.shrink(key, Kind::List, tells, |list| Ok(end.pop(list, 1)))?;
@@ -80,14 +80,14 @@ fn pop(context: &mut Context<'_>, end: End) -> Result<(), WireError> {
 }
 
 pub fn blpop(context: &mut Context<'_>) -> Result<(), WireError> {
-    pop(context, End::Left)
+    pop(context, ListEnd::Left)
 }
 
 pub fn brpop(context: &mut Context<'_>) -> Result<(), WireError> {
-    pop(context, End::Right)
+    pop(context, ListEnd::Right)
 }
 
-fn move_item(context: &mut Context<'_>, from: End, to: End, until: Option<Duration>) -> Result<(), WireError> {
+fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd, until: Option<Duration>) -> Result<(), WireError> {
     let source = context.arg(1);
     if context.is_promised(source) {
         context.reply.null();
@@ -99,14 +99,14 @@ fn move_item(context: &mut Context<'_>, from: End, to: End, until: Option<Durati
 }
 
 pub fn blmove(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (from, to) = (End::parse(context.arg(3))?, End::parse(context.arg(4))?);
+    let (from, to) = (ListEnd::parse(context.arg(3))?, ListEnd::parse(context.arg(4))?);
     let until = context.until(context.arg(5))?;
     move_item(context, from, to, until)
 }
 
 pub fn brpoplpush(context: &mut Context<'_>) -> Result<(), WireError> {
     let until = context.until(context.arg(3))?;
-    move_item(context, End::Right, End::Left, until)
+    move_item(context, ListEnd::Right, ListEnd::Left, until)
 }
 
 pub fn blmpop(context: &mut Context<'_>) -> Result<(), WireError> {

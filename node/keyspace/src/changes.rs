@@ -4,7 +4,7 @@
 //! its client tries again, as it does in any case. Nothing is counted until somebody watches a key, and for a while after that.
 
 use crate::Keyspace;
-use crate::events::Reason;
+use crate::events::WatchReason;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -27,14 +27,14 @@ impl Changes {
     pub fn watch(&self, keyspace: &Keyspace) {
         self.counters.get_or_init(|| (0..COUNTERS).map(|_| AtomicU32::new(0)).collect());
         self.watched_at.store((keyspace.monotonic)().as_secs(), Relaxed);
-        keyspace.events.set(Reason::WATCHED, true);
+        keyspace.events.set(WatchReason::WATCHED, true);
     }
 
     /// Called now and then.
     pub fn rest(&self, keyspace: &Keyspace) {
         let since = Duration::from_secs(self.watched_at.load(Relaxed));
-        if keyspace.events.has(Reason::WATCHED) && (keyspace.monotonic)().saturating_sub(since) > COUNTS_FOR {
-            keyspace.events.set(Reason::WATCHED, false);
+        if keyspace.events.has(WatchReason::WATCHED) && (keyspace.monotonic)().saturating_sub(since) > COUNTS_FOR {
+            keyspace.events.set(WatchReason::WATCHED, false);
         }
     }
 

@@ -7,7 +7,7 @@
 //!
 //! Each change says by which events it is told, once it is made; that the key is new or gone is told here.
 
-use crate::events::Class;
+use crate::events::EventClass;
 use crate::glob::{self, Case};
 use crate::number::{Extended, TEXT_BYTES_MAX, parse_integer};
 use crate::tag::NewTags;
@@ -58,14 +58,14 @@ pub enum KeyChange {
     Gone,
 }
 
-fn class_of(kind: Kind) -> Class {
+fn class_of(kind: Kind) -> EventClass {
     match kind {
-        Kind::Hash => Class::HASH,
-        Kind::List => Class::LIST,
-        Kind::Set => Class::SET,
-        Kind::SortedSet => Class::SORTED_SET,
-        Kind::Stream => Class::STREAM,
-        _ => Class::STRING,
+        Kind::Hash => EventClass::HASH,
+        Kind::List => EventClass::LIST,
+        Kind::Set => EventClass::SET,
+        Kind::SortedSet => EventClass::SORTED_SET,
+        Kind::Stream => EventClass::STREAM,
+        _ => EventClass::STRING,
     }
 }
 
@@ -257,11 +257,11 @@ impl<'a> Context<'a> {
     #[cold]
     pub fn tell(&self, key: &[u8], kind: Kind, names: EventNames, key_change: KeyChange) {
         if key_change == KeyChange::New {
-            self.notify(Class::NEW, "new", key);
+            self.notify(EventClass::NEW, "new", key);
         }
         names.iter().for_each(|name| self.notify(class_of(kind), name, key));
         if key_change == KeyChange::Gone {
-            self.notify(Class::GENERIC, "del", key);
+            self.notify(EventClass::GENERIC, "del", key);
         }
     }
 
@@ -280,7 +280,7 @@ impl<'a> Context<'a> {
         // Told under the lock.
         let (_guard, is_new) = self.put_collection(key, value, None, NewTags::default())?;
         if is_new {
-            self.notify(Class::NEW, "new", key);
+            self.notify(EventClass::NEW, "new", key);
         }
         self.notify(class, event, key);
         Ok(())
@@ -290,7 +290,7 @@ impl<'a> Context<'a> {
     pub fn delete_for_nothing(&self, key: &[u8]) -> Result<(), WireError> {
         let mut guard = self.lock(key);
         if self.remove(&mut guard, key)? {
-            self.notify(Class::GENERIC, "del", key);
+            self.notify(EventClass::GENERIC, "del", key);
         }
         Ok(())
     }
@@ -348,21 +348,21 @@ impl<'a> SlotLock<'a> {
 }
 
 /// What a walk over one collection is told: cursor, COUNT, MATCH and NOVALUES.
-pub(super) struct Walk<'a> {
+pub(super) struct ScanOptions<'a> {
     pub cursor: u64,
     pub count: usize,
     pattern: Option<&'a [u8]>,
     pub has_no_values: bool,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> ScanOptions<'a> {
     /// The cursor alone; nobody looks at the rest where there is no collection.
-    pub fn from(args: Args<'a>) -> Result<Walk<'a>, WireError> {
+    pub fn from(args: Args<'a>) -> Result<ScanOptions<'a>, WireError> {
         let cursor = super::key::parse_cursor(args.get(2).unwrap_or_default()).ok_or(WireError::InvalidCursor)?;
-        Ok(Walk { cursor, count: 10, pattern: None, has_no_values: false })
+        Ok(ScanOptions { cursor, count: 10, pattern: None, has_no_values: false })
     }
 
-    pub fn with_options(mut self, args: Args<'a>, may_omit_values: bool) -> Result<Walk<'a>, WireError> {
+    pub fn with_options(mut self, args: Args<'a>, may_omit_values: bool) -> Result<ScanOptions<'a>, WireError> {
         let walk = &mut self;
         let mut words = args.iter().skip(3);
         while let Some(word) = words.next() {
@@ -385,7 +385,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Answers the next cursor and what was met.
-    pub fn answer(&self, reply: &mut Reply<'_>, step: impl FnOnce(&Walk<'a>, &mut dyn FnMut(Met<'_>)) -> u64) {
+    pub fn answer(&self, reply: &mut Reply<'_>, step: impl FnOnce(&ScanOptions<'a>, &mut dyn FnMut(Met<'_>)) -> u64) {
         let (mut found, mut count) = (Vec::new(), 0);
         let mut items = Reply::new(&mut found, reply.version());
         let next = step(self, &mut |met| {

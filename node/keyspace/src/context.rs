@@ -4,7 +4,7 @@
 //! look beyond the slot of their own.
 
 use super::{KeyPlace, Keyspace};
-use crate::events::{Class, Event};
+use crate::events::{EventClass, KeyEvent};
 use crate::namespaces::Namespaces;
 use dcache_engine::{EntryRef, Guard, Kind, NamespaceId, OutOfMemory, Refused, ValueRef, charge};
 use dcache_protocol::error::WireError;
@@ -22,7 +22,7 @@ pub trait Slots {
 }
 
 /// What the rules of a client's user leave of a whole database.
-pub trait Limits {
+pub trait KeyRestrictions {
     /// Names of the namespaces that a request about a whole database may tell of, or empty; none: all.
     fn namespaces(&self, args: Args<'_>) -> Option<Vec<&str>>;
 }
@@ -46,7 +46,7 @@ pub struct Context<'a> {
     pub namespaces: &'a Namespaces,
     pub slots: &'a dyn Slots,
     /// None: a whole database is one.
-    pub limits: Option<&'a dyn Limits>,
+    pub limits: Option<&'a dyn KeyRestrictions>,
     /// What all nodes of the cluster understand ([`dcache_protocol::level`]).
     pub level: u16,
     pub database: u16,
@@ -103,14 +103,14 @@ pub fn refused(refused: Refused) -> WireError {
 }
 
 /// Keys of a database, by their namespaces.
-pub struct Shown<'a> {
+pub struct VisibleKeys<'a> {
     namespaces: &'a Namespaces,
     database: u16,
     /// None: all.
     names: Option<Vec<&'a str>>,
 }
 
-impl Shown<'_> {
+impl VisibleKeys<'_> {
     pub fn is_everything(&self) -> bool {
         self.names.is_none()
     }
@@ -140,7 +140,7 @@ impl<'a> Context<'a> {
     /// Tells that a command changed a key, or missed it. Call this for every change, under the key's lock or right after it: it is the
     /// only way in which clients that track or watch keys learn of it. Costs one load while nobody wants to know.
     #[inline]
-    pub fn notify(&self, class: Class, event: &'static str, key: &[u8]) {
+    pub fn notify(&self, class: EventClass, event: &'static str, key: &[u8]) {
         if self.keyspace.events.are_watched() {
             self.note(class, event, self.database, key);
         }
@@ -153,13 +153,13 @@ impl<'a> Context<'a> {
 
     /// The same as [`Context::notify`] in another database than the client's.
     #[cold]
-    pub fn note(&self, class: Class, name: &'static str, database: u16, key: &[u8]) {
+    pub fn note(&self, class: EventClass, name: &'static str, database: u16, key: &[u8]) {
         if class.is_change() {
             self.keyspace.changes.count(self.keyspace, database, key);
         }
         if self.keyspace.events.is_of_use(class) {
             let database = database % DATABASES;
-            self.keyspace.events.note(Event { class, name, database, key: key.into(), by: self.client });
+            self.keyspace.events.note(KeyEvent { class, name, database, key: key.into(), by: self.client });
         }
     }
 
@@ -169,9 +169,9 @@ impl<'a> Context<'a> {
     }
 
     /// Which keys of the client's database a request about all of them tells of, or drops.
-    pub fn shown(&self) -> Shown<'a> {
+    pub fn shown(&self) -> VisibleKeys<'a> {
         let names = self.limits.and_then(|limits| limits.namespaces(self.args));
-        Shown { namespaces: self.namespaces, database: self.database, names }
+        VisibleKeys { namespaces: self.namespaces, database: self.database, names }
     }
 
     pub fn namespace(&self, id: NamespaceId) -> &'a NamespaceSpec {
@@ -244,7 +244,7 @@ impl<'a> Context<'a> {
             false => self.read_otherwise(guard, key, namespace),
         };
         if entry.is_none() {
-            self.notify(Class::MISS, "keymiss", key);
+            self.notify(EventClass::MISS, "keymiss", key);
         }
         entry
     }
@@ -278,10 +278,10 @@ impl<'a> Context<'a> {
             return guard.remove(self.database, key, self.now_ms).map(|_| ()).map_err(refused);
         }
         let is_new = self.keyspace.events.are_watched()
-            && self.keyspace.events.is_of_use(Class::NEW)
+            && self.keyspace.events.is_of_use(EventClass::NEW)
             && guard.peek(self.database, key, self.now_ms).is_none();
         if is_new {
-            self.note(Class::NEW, "new", self.database, key);
+            self.note(EventClass::NEW, "new", self.database, key);
         }
         let set = guard.set(self.database, key, value, expires_at_ms, namespace, self.now_ms);
         set.map_err(refused)

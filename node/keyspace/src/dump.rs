@@ -10,28 +10,28 @@ mod stream;
 
 use super::collection::{error, is};
 use crate::Context;
-use crate::events::Class;
+use crate::events::EventClass;
 use crate::number::parse_integer;
 use crate::refused;
 use crate::tag::{NewTags, count_of};
-use dcache_engine::{Edit, Kind, Op, TagHash, Used, Value, ValueRef};
+use dcache_engine::{Edit, EntryUse, Kind, Op, TagHash, Value, ValueRef};
 use dcache_protocol::error::WireError;
 use dcache_protocol::rdb::payload::{PayloadReader, body_of, of_value};
 use dcache_protocol::rdb::value::Element;
 use dcache_protocol::rdb::write::ValueWriter;
-use dcache_protocol::rdb::{self, Version};
+use dcache_protocol::rdb::{self, RdbVersion};
 
 /// The payload of a value. Expiries of fields are told in Unix time, which is ahead of entry time by `ahead_ms`.
 fn dumped(value: ValueRef<'_>, ahead_ms: i64) -> Vec<u8> {
     let kind = match value.kind() {
-        Kind::List => rdb::Kind::List,
-        Kind::Set => rdb::Kind::Set,
-        Kind::SortedSet => rdb::Kind::SortedSet,
-        Kind::Hash => rdb::Kind::Hash,
-        Kind::Stream => rdb::Kind::Stream,
-        _ => rdb::Kind::String,
+        Kind::List => rdb::RdbKind::List,
+        Kind::Set => rdb::RdbKind::Set,
+        Kind::SortedSet => rdb::RdbKind::SortedSet,
+        Kind::Hash => rdb::RdbKind::Hash,
+        Kind::Stream => rdb::RdbKind::Stream,
+        _ => rdb::RdbKind::String,
     };
-    let mut writer = ValueWriter::new(kind, Version::REDIS_7_4);
+    let mut writer = ValueWriter::new(kind, RdbVersion::REDIS_7_4);
     if let Some(text) = value.as_string() {
         writer.text(text);
     } else if let Some(stream) = value.as_stream() {
@@ -63,18 +63,18 @@ pub fn dump(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// A value's bytes, turned into what is done to an empty one. None inside: all that was in it has expired. None: they are no value.
-fn restored(context: &Context<'_>, body: &[u8], version: Version) -> Option<Option<Value>> {
+fn restored(context: &Context<'_>, body: &[u8], version: RdbVersion) -> Option<Option<Value>> {
     let mut reader = PayloadReader::new(body, version).ok()?;
     let kind = match reader.kind()? {
-        rdb::Kind::String => {
+        rdb::RdbKind::String => {
             let Some(Element::Text(text)) = reader.next_element().ok()? else { return None };
             return reader.next_element().ok()?.is_none().then(|| Some(Value::string(text)));
         }
-        rdb::Kind::List => Kind::List,
-        rdb::Kind::Set => Kind::Set,
-        rdb::Kind::SortedSet => Kind::SortedSet,
-        rdb::Kind::Hash => Kind::Hash,
-        rdb::Kind::Stream => Kind::Stream,
+        rdb::RdbKind::List => Kind::List,
+        rdb::RdbKind::Set => Kind::Set,
+        rdb::RdbKind::SortedSet => Kind::SortedSet,
+        rdb::RdbKind::Hash => Kind::Hash,
+        rdb::RdbKind::Stream => Kind::Stream,
     };
     let mut is_whole = true;
     let epoch_ms = context.keyspace.unix.epoch_ms();
@@ -131,8 +131,8 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
                 return Err(error("Invalid FREQ value, must be >= 0 and <= 255"));
             }
             used = Some(match is(word, "freq") {
-                true => Used::Times(super::key::uses_of_frequency(number as u64)),
-                false => Used::LastAt(
+                true => EntryUse::Times(super::key::uses_of_frequency(number as u64)),
+                false => EntryUse::LastAt(
                     context.now_ms.saturating_sub((number.unsigned_abs().saturating_mul(1000)).min(IDLE_MS_MAX)),
                 ),
             });
@@ -173,14 +173,14 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
             // If they were invalidated since, the value is stored and dead, as the one it came from.
             tags.give(context, &mut guard, key);
             context.put(&mut guard, key, ValueRef::String(&text), expires_at_ms, namespace)?;
-            context.notify(Class::GENERIC, "restore", key);
+            context.notify(EventClass::GENERIC, "restore", key);
         }
         Some(value) => {
             let (_guard, is_new) = context.put_collection(key, value, asked_ms, tags)?;
             if is_new {
-                context.notify(Class::NEW, "new", key);
+                context.notify(EventClass::NEW, "new", key);
             }
-            context.notify(Class::GENERIC, "restore", key);
+            context.notify(EventClass::GENERIC, "restore", key);
         }
     }
     let namespace = context.namespace_of(key);

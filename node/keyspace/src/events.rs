@@ -14,51 +14,51 @@ const WAITING_MAX: usize = 1 << 16;
 
 /// A class of events, as `notify-keyspace-events` names it by a letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Class(u32);
+pub struct EventClass(u32);
 
-impl Class {
-    pub const GENERIC: Class = Class(1 << 2);
-    pub const STRING: Class = Class(1 << 3);
-    pub const LIST: Class = Class(1 << 4);
-    pub const SET: Class = Class(1 << 5);
-    pub const HASH: Class = Class(1 << 6);
-    pub const SORTED_SET: Class = Class(1 << 7);
-    pub const EXPIRED: Class = Class(1 << 8);
-    pub const EVICTED: Class = Class(1 << 9);
-    pub const STREAM: Class = Class(1 << 10);
+impl EventClass {
+    pub const GENERIC: EventClass = EventClass(1 << 2);
+    pub const STRING: EventClass = EventClass(1 << 3);
+    pub const LIST: EventClass = EventClass(1 << 4);
+    pub const SET: EventClass = EventClass(1 << 5);
+    pub const HASH: EventClass = EventClass(1 << 6);
+    pub const SORTED_SET: EventClass = EventClass(1 << 7);
+    pub const EXPIRED: EventClass = EventClass(1 << 8);
+    pub const EVICTED: EventClass = EventClass(1 << 9);
+    pub const STREAM: EventClass = EventClass(1 << 10);
     /// A key that was asked for is not there. Changes nothing.
-    pub const MISS: Class = Class(1 << 11);
+    pub const MISS: EventClass = EventClass(1 << 11);
     /// A key is there that was not. Told beside the event that made it.
-    pub const NEW: Class = Class(1 << 13);
+    pub const NEW: EventClass = EventClass(1 << 13);
 
     /// Its time is over, and it stays for a while. Never published: only clients that keep a copy are to ask again.
-    pub const STALE: Class = Class(1 << 14);
+    pub const STALE: EventClass = EventClass(1 << 14);
 
     /// Whether the key is another one afterwards.
     pub fn is_change(self) -> bool {
-        self != Class::MISS && self != Class::NEW
+        self != EventClass::MISS && self != EventClass::NEW
     }
 }
 
 const KEYSPACE: u32 = 1;
 const KEYEVENT: u32 = 1 << 1;
-const MISS: u32 = Class::MISS.0;
+const MISS: u32 = EventClass::MISS.0;
 const MODULE: u32 = 1 << 12;
-const NEW: u32 = Class::NEW.0;
+const NEW: u32 = EventClass::NEW.0;
 /// What `A` stands for.
 const ALL: u32 = 0b1_0111_1111_1100;
 
 /// Letters of classes, in the order in which Redis writes them.
 const LETTERS: [(u8, u32); 11] = [
-    (b'g', Class::GENERIC.0),
-    (b'$', Class::STRING.0),
-    (b'l', Class::LIST.0),
-    (b's', Class::SET.0),
-    (b'h', Class::HASH.0),
-    (b'z', Class::SORTED_SET.0),
-    (b'x', Class::EXPIRED.0),
-    (b'e', Class::EVICTED.0),
-    (b't', Class::STREAM.0),
+    (b'g', EventClass::GENERIC.0),
+    (b'$', EventClass::STRING.0),
+    (b'l', EventClass::LIST.0),
+    (b's', EventClass::SET.0),
+    (b'h', EventClass::HASH.0),
+    (b'z', EventClass::SORTED_SET.0),
+    (b'x', EventClass::EXPIRED.0),
+    (b'e', EventClass::EVICTED.0),
+    (b't', EventClass::STREAM.0),
     (b'd', MODULE),
     (b'n', NEW),
 ];
@@ -66,16 +66,16 @@ const DOORS: [(u8, u32); 3] = [(b'K', KEYSPACE), (b'E', KEYEVENT), (b'm', MISS)]
 
 /// Which events are published, and on which channels.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Wanted(pub u32);
+pub struct EventFilter(pub u32);
 
-impl Wanted {
+impl EventFilter {
     /// From the letters of `notify-keyspace-events`.
-    pub fn parse(letters: &[u8]) -> Option<Wanted> {
+    pub fn parse(letters: &[u8]) -> Option<EventFilter> {
         let of = |letter: &u8| match letter {
             b'A' => Some(ALL),
             letter => LETTERS.iter().chain(&DOORS).find(|(known, _)| known == letter).map(|(_, bits)| *bits),
         };
-        letters.iter().map(of).try_fold(0, |all, bits| Some(all | bits?)).map(Wanted)
+        letters.iter().map(of).try_fold(0, |all, bits| Some(all | bits?)).map(EventFilter)
     }
 
     /// The letters, as Redis writes them.
@@ -85,7 +85,7 @@ impl Wanted {
         classes.iter().chain(&DOORS).filter(set).map(|(letter, _)| char::from(*letter)).collect()
     }
 
-    pub fn has(self, class: Class) -> bool {
+    pub fn has(self, class: EventClass) -> bool {
         self.0 & class.0 != 0
     }
 
@@ -104,8 +104,8 @@ impl Wanted {
 
 /// What happened to a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
-    pub class: Class,
+pub struct KeyEvent {
+    pub class: EventClass,
     pub name: &'static str,
     pub database: u16,
     pub key: Box<[u8]>,
@@ -115,19 +115,19 @@ pub struct Event {
 
 /// Reasons to look twice, as bits of one word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reason(u32);
+pub struct WatchReason(u32);
 
-impl Reason {
+impl WatchReason {
     /// Events are published.
-    pub const PUBLISHED: Reason = Reason(1);
+    pub const PUBLISHED: WatchReason = WatchReason(1);
     /// Clients of this or another node keep copies of keys.
-    pub const TRACKED: Reason = Reason(1 << 1);
+    pub const TRACKED: WatchReason = WatchReason(1 << 1);
     /// Clients watch keys, here or from other nodes, for their transactions.
-    pub const WATCHED: Reason = Reason(1 << 2);
+    pub const WATCHED: WatchReason = WatchReason(1 << 2);
     /// Clients look on at what others run.
-    pub const MONITORED: Reason = Reason(1 << 3);
+    pub const MONITORED: WatchReason = WatchReason(1 << 3);
     /// Clients are paused.
-    pub const PAUSED: Reason = Reason(1 << 4);
+    pub const PAUSED: WatchReason = WatchReason(1 << 4);
 
     const OF_KEYS: u32 = 0b111;
     const OF_TELLING: u32 = 0b11;
@@ -140,56 +140,56 @@ pub struct Events {
     reasons: AtomicU32,
     wanted: AtomicU32,
     has_lost: AtomicBool,
-    waiting: Mutex<Vec<Event>>,
+    waiting: Mutex<Vec<KeyEvent>>,
 }
 
 impl Events {
     /// Whether anybody wants to know what happens to keys.
     #[inline]
     pub fn are_watched(&self) -> bool {
-        self.reasons.load(Relaxed) & Reason::OF_KEYS != 0
+        self.reasons.load(Relaxed) & WatchReason::OF_KEYS != 0
     }
 
     /// Whether anybody is told of it, and it is not only counted how often keys change.
     #[inline]
     pub fn are_told(&self) -> bool {
-        self.reasons.load(Relaxed) & Reason::OF_TELLING != 0
+        self.reasons.load(Relaxed) & WatchReason::OF_TELLING != 0
     }
 
     /// Whether requests are to be looked at before they run.
     #[inline]
     pub fn are_requests_watched(&self) -> bool {
-        self.reasons.load(Relaxed) & Reason::OF_REQUESTS != 0
+        self.reasons.load(Relaxed) & WatchReason::OF_REQUESTS != 0
     }
 
-    pub fn has(&self, reason: Reason) -> bool {
+    pub fn has(&self, reason: WatchReason) -> bool {
         self.reasons.load(Relaxed) & reason.0 != 0
     }
 
-    pub fn set(&self, reason: Reason, on: bool) {
+    pub fn set(&self, reason: WatchReason, on: bool) {
         match on {
             true => self.reasons.fetch_or(reason.0, Relaxed),
             false => self.reasons.fetch_and(!reason.0, Relaxed),
         };
     }
 
-    pub fn wanted(&self) -> Wanted {
-        Wanted(self.wanted.load(Relaxed))
+    pub fn wanted(&self) -> EventFilter {
+        EventFilter(self.wanted.load(Relaxed))
     }
 
-    pub fn want(&self, wanted: Wanted) {
+    pub fn want(&self, wanted: EventFilter) {
         self.wanted.store(wanted.0, Relaxed);
-        self.set(Reason::PUBLISHED, wanted.is_anything());
+        self.set(WatchReason::PUBLISHED, wanted.is_anything());
     }
 
     /// Whether an event of this class has any consequence.
-    pub fn is_of_use(&self, class: Class) -> bool {
-        let is_published = self.has(Reason::PUBLISHED) && self.wanted().has(class);
-        is_published || class.is_change() && self.has(Reason::TRACKED)
+    pub fn is_of_use(&self, class: EventClass) -> bool {
+        let is_published = self.has(WatchReason::PUBLISHED) && self.wanted().has(class);
+        is_published || class.is_change() && self.has(WatchReason::TRACKED)
     }
 
     /// Notes what happened. May be called under any lock: this one is a leaf.
-    pub fn note(&self, event: Event) {
+    pub fn note(&self, event: KeyEvent) {
         let mut waiting = self.waiting.lock();
         if waiting.len() >= WAITING_MAX {
             self.has_lost.store(true, Relaxed);
@@ -204,13 +204,13 @@ impl Events {
     }
 
     /// What was not told yet, and whether more happened than could be noted.
-    pub fn take(&self) -> (Vec<Event>, bool) {
+    pub fn take(&self) -> (Vec<KeyEvent>, bool) {
         let events = std::mem::take(&mut *self.waiting.lock());
         (events, self.has_lost.load(Relaxed) && self.has_lost.swap(false, Relaxed))
     }
 }
 
-impl Event {
+impl KeyEvent {
     pub fn is_change(&self) -> bool {
         self.class.is_change()
     }
@@ -231,17 +231,21 @@ mod tests {
             ("Kmn", "nKm"),
             ("Ex", "xE"),
         ] {
-            assert_eq!(Wanted::parse(letters.as_bytes()).map(Wanted::letters).as_deref(), Some(shown), "{letters}");
+            assert_eq!(
+                EventFilter::parse(letters.as_bytes()).map(EventFilter::letters).as_deref(),
+                Some(shown),
+                "{letters}"
+            );
         }
-        assert_eq!(Wanted::parse(b"Kq"), None);
-        assert!(!Wanted::parse(b"A").expect("letters").is_anything(), "on no channel");
-        assert!(!Wanted::parse(b"KE").expect("letters").is_anything(), "no class");
+        assert_eq!(EventFilter::parse(b"Kq"), None);
+        assert!(!EventFilter::parse(b"A").expect("letters").is_anything(), "on no channel");
+        assert!(!EventFilter::parse(b"KE").expect("letters").is_anything(), "no class");
     }
 
     #[test]
     fn events_beyond_the_bound_are_known_to_be_lost() {
         let events = Events::default();
-        let event = Event { class: Class::STRING, name: "set", database: 0, key: b"k"[..].into(), by: 0 };
+        let event = KeyEvent { class: EventClass::STRING, name: "set", database: 0, key: b"k"[..].into(), by: 0 };
         (0..=WAITING_MAX).for_each(|_| events.note(event.clone()));
         let (taken, has_lost) = events.take();
         assert_eq!((taken.len(), has_lost), (WAITING_MAX, true));

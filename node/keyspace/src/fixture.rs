@@ -4,7 +4,7 @@
 use crate::changes::Changes;
 use crate::namespaces::Namespaces;
 use crate::{Context, Keyspace, Slots, SplitMix, dump, stream};
-use dcache_engine::{Config, Engine};
+use dcache_engine::{Engine, EngineConfig};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_protocol::resp::reply::{Reply, Version};
@@ -35,7 +35,7 @@ impl Slots for All {
 
 impl Keys {
     pub fn new() -> Keys {
-        let engine = Engine::new(Config {
+        let engine = Engine::new(EngineConfig {
             memory_bytes: 64 << 20,
             slots: SLOTS,
             threads: 1,

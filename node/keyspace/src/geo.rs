@@ -19,7 +19,7 @@ const MERCATOR_MAX: f64 = 20_037_726.37;
 const STEPS: u32 = 26;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Place {
+struct Coordinates {
     longitude: f64,
     latitude: f64,
 }
@@ -50,33 +50,33 @@ fn gather(x: u64) -> u32 {
     (x | x >> 16) as u32
 }
 
-fn encode_within(place: Place, steps: u32, latitude_max: f64) -> GeoCell {
+fn encode_within(place: Coordinates, steps: u32, latitude_max: f64) -> GeoCell {
     let part = |value: f64, max: f64| ((value + max) / (2.0 * max) * (1u64 << steps) as f64) as u32;
     let (latitude, longitude) = (part(place.latitude, latitude_max), part(place.longitude, LONGITUDE_MAX));
     GeoCell { bits: spread(latitude) | spread(longitude) << 1, steps }
 }
 
-fn encode(place: Place, steps: u32) -> GeoCell {
+fn encode(place: Coordinates, steps: u32) -> GeoCell {
     encode_within(place, steps, LATITUDE_MAX)
 }
 
 impl GeoCell {
     /// Least and greatest coordinates.
-    fn area(self) -> (Place, Place) {
+    fn area(self) -> (Coordinates, Coordinates) {
         let scale = (1u64 << self.steps) as f64;
         let (latitude, longitude) = (f64::from(gather(self.bits)), f64::from(gather(self.bits >> 1)));
         let at = |part: f64, max: f64| -max + part / scale * (2.0 * max);
-        let corner = |more: f64| Place {
+        let corner = |more: f64| Coordinates {
             longitude: at(longitude + more, LONGITUDE_MAX),
             latitude: at(latitude + more, LATITUDE_MAX),
         };
         (corner(0.0), corner(1.0))
     }
 
-    fn center(self) -> Place {
+    fn center(self) -> Coordinates {
         let (least, most) = self.area();
         let middle = |one: f64, other: f64, max: f64| ((one + other) / 2.0).clamp(-max, max);
-        Place {
+        Coordinates {
             longitude: middle(least.longitude, most.longitude, LONGITUDE_MAX),
             latitude: middle(least.latitude, most.latitude, LATITUDE_MAX),
         }
@@ -96,11 +96,11 @@ impl GeoCell {
     }
 }
 
-fn place_of(score: f64) -> Place {
+fn place_of(score: f64) -> Coordinates {
     GeoCell { bits: score as u64, steps: STEPS }.center()
 }
 
-fn distance(one: Place, other: Place) -> f64 {
+fn distance(one: Coordinates, other: Coordinates) -> f64 {
     let (latitude, other_latitude) = (one.latitude.to_radians(), other.latitude.to_radians());
     let v = ((other.longitude.to_radians() - one.longitude.to_radians()) / 2.0).sin();
     if v == 0.0 {
@@ -121,12 +121,12 @@ fn unit_of(word: &[u8]) -> Result<f64, WireError> {
     }
 }
 
-fn parse_place(longitude: &[u8], latitude: &[u8]) -> Result<Place, WireError> {
+fn parse_place(longitude: &[u8], latitude: &[u8]) -> Result<Coordinates, WireError> {
     let number = |text: &[u8]| parse_double(text).ok_or(WireError::NotFloat);
-    let place = Place { longitude: number(longitude)?, latitude: number(latitude)? };
+    let place = Coordinates { longitude: number(longitude)?, latitude: number(latitude)? };
     let is_within = |value: f64, max: f64| (-max..=max).contains(&value);
     if !is_within(place.longitude, LONGITUDE_MAX) || !is_within(place.latitude, LATITUDE_MAX) {
-        let Place { longitude, latitude } = place;
+        let Coordinates { longitude, latitude } = place;
         return Err(error(format!("invalid longitude,latitude pair {longitude:.6},{latitude:.6}")));
     }
     Ok(place)
@@ -180,7 +180,7 @@ pub fn geopos(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// As Redis prints coordinates for people: 17 decimals, without zeros at the end; in RESP3 as doubles.
-fn coordinates(reply: &mut Reply<'_>, place: Place) {
+fn coordinates(reply: &mut Reply<'_>, place: Coordinates) {
     reply.array(2);
     for value in [place.longitude, place.latitude] {
         let text = format!("{value:.17}");
@@ -237,7 +237,7 @@ enum SearchArea {
 
 impl SearchArea {
     /// How far a place is, if it is inside.
-    fn distance(self, center: Place, place: Place) -> Option<f64> {
+    fn distance(self, center: Coordinates, place: Coordinates) -> Option<f64> {
         match self {
             SearchArea::Radius(radius) => Some(distance(center, place)).filter(|distance| *distance <= radius),
             SearchArea::Box { width, height } => {
@@ -246,7 +246,7 @@ impl SearchArea {
                 if along_latitude > height / 2.0 {
                     return None;
                 }
-                let beside = distance(place, Place { longitude: center.longitude, ..place });
+                let beside = distance(place, Coordinates { longitude: center.longitude, ..place });
                 (beside <= width / 2.0).then(|| distance(center, place))
             }
         }
@@ -268,7 +268,7 @@ impl SearchArea {
     }
 
     /// Least and greatest coordinates of the box around it.
-    fn bounds(self, center: Place) -> (Place, Place) {
+    fn bounds(self, center: Coordinates) -> (Coordinates, Coordinates) {
         let (width, height) = self.extent();
         let latitude = (height / EARTH_RADIUS_M).to_degrees();
         let at = |latitude: f64| (width / EARTH_RADIUS_M / latitude.to_radians().cos()).to_degrees();
@@ -280,7 +280,7 @@ impl SearchArea {
             true => bottom,
             false => top,
         };
-        let corner = |sign: f64| Place {
+        let corner = |sign: f64| Coordinates {
             longitude: center.longitude + sign * longitude,
             latitude: center.latitude + sign * latitude,
         };
@@ -288,7 +288,7 @@ impl SearchArea {
     }
 
     /// The cells to look at, the center's first.
-    fn cells(self, center: Place) -> Vec<GeoCell> {
+    fn cells(self, center: Coordinates) -> Vec<GeoCell> {
         let (least, most) = self.bounds(center);
         let mut steps = steps_for(self.radius(), center.latitude);
         let mut cell = encode(center, steps);
@@ -362,11 +362,11 @@ enum SortOrder {
 }
 
 /// Where a member is; none where there is no set at all.
-type PlaceOf<'a> = dyn Fn(&[u8]) -> Result<Option<Place>, WireError> + 'a;
+type PlaceOf<'a> = dyn Fn(&[u8]) -> Result<Option<Coordinates>, WireError> + 'a;
 
 /// A search as it is asked for.
 struct GeoSearch<'a> {
-    center: Option<Place>,
+    center: Option<Coordinates>,
     member: Option<&'a [u8]>,
     shape: Option<SearchArea>,
     unit: f64,
@@ -380,11 +380,11 @@ struct GeoSearch<'a> {
     stores_distance: bool,
 }
 
-struct Found {
+struct GeoMatch {
     member: Vec<u8>,
     score: f64,
     distance: f64,
-    place: Place,
+    place: Coordinates,
 }
 
 impl<'a> GeoSearch<'a> {
@@ -495,7 +495,7 @@ impl<'a> GeoSearch<'a> {
         self.center.is_none() && self.member.is_none()
     }
 
-    fn run(&self, set: SortedSetRef<'_>, center: Place, shape: SearchArea) -> Vec<Found> {
+    fn run(&self, set: SortedSetRef<'_>, center: Coordinates, shape: SearchArea) -> Vec<GeoMatch> {
         let mut found = Vec::new();
         for cell in shape.cells(center) {
             let (first, end) = cell.scores();
@@ -504,7 +504,7 @@ impl<'a> GeoSearch<'a> {
             set.each(start..end.max(start), |member, score| {
                 let place = place_of(score);
                 if let Some(distance) = shape.distance(center, place) {
-                    found.push(Found { member: member.to_vec(), score, distance, place });
+                    found.push(GeoMatch { member: member.to_vec(), score, distance, place });
                 }
                 !(self.takes_any && self.count > 0 && found.len() >= self.count)
             });
@@ -583,7 +583,7 @@ fn is_by_radius(context: &Context<'_>) -> bool {
 }
 
 /// Where a member is; none where there is no set at all.
-fn place_in(context: &Context<'_>, key: &[u8], member: &[u8]) -> Result<Option<Place>, WireError> {
+fn place_in(context: &Context<'_>, key: &[u8], member: &[u8]) -> Result<Option<Coordinates>, WireError> {
     let mut guard = context.lock(key);
     let Some(value) = context.value_unread(&mut guard, key) else { return Ok(None) };
     let set = value.as_sorted_set().ok_or(WireError::WrongType)?;

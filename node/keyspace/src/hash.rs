@@ -3,7 +3,7 @@
 //! A field whose time has come is not there, wherever it is asked for. What a change leaves of a field's expiry: HSET takes it
 //! away, HINCRBY and HINCRBYFLOAT keep it.
 
-use super::collection::{EventNames, Walk, distinct, error, is, parse_draws, room, when};
+use super::collection::{EventNames, ScanOptions, distinct, error, is, parse_draws, room, when};
 use crate::Context;
 use crate::number::{Extended, TEXT_BYTES_MAX, parse_integer};
 use dcache_engine::{Edit, HashRef, Kind};
@@ -206,7 +206,7 @@ pub fn hincrbyfloat(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn hscan(context: &mut Context<'_>) -> Result<(), WireError> {
-    let walk = Walk::from(context.args)?;
+    let walk = ScanOptions::from(context.args)?;
     let key = context.arg(1);
     let mut guard = context.lock(key);
     let hash = context.hash(&mut guard, key)?;

@@ -10,7 +10,7 @@
 //! sketches, 2017), as in Redis. A count is computed when it is asked for and never cached, so asking changes nothing.
 
 use super::collection::SlotLock;
-use crate::events::Class;
+use crate::events::EventClass;
 use crate::{Context, string_of};
 use dcache_engine::ValueRef;
 use dcache_protocol::error::WireError;
@@ -196,7 +196,7 @@ pub fn pfadd(context: &mut Context<'_>) -> Result<(), WireError> {
     if is_changed {
         let text = write(&registers, may_be_sparse);
         context.put(&mut guard, key, ValueRef::String(&text), expires_at_ms, namespace)?;
-        context.notify(Class::STRING, "pfadd", key);
+        context.notify(EventClass::STRING, "pfadd", key);
     }
     context.reply.integer(i64::from(is_changed));
     Ok(())
@@ -233,7 +233,7 @@ pub fn pfmerge(context: &mut Context<'_>) -> Result<(), WireError> {
         None => context.expiry_of_write(namespace, None),
     };
     context.put(&mut guard, key, ValueRef::String(&text), expires_at_ms, namespace)?;
-    context.notify(Class::STRING, "pfadd", key);
+    context.notify(EventClass::STRING, "pfadd", key);
     context.reply.ok();
     Ok(())
 }

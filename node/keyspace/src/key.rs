@@ -4,7 +4,7 @@
 //! that this node lost and has not dropped yet. RENAME and COPY lock source and destination one after the other when they
 //! are in different slots, so another client may come between.
 
-use crate::events::Class;
+use crate::events::EventClass;
 use crate::glob::{self, Case};
 use crate::number::parse_integer;
 use crate::{Context, refused, string_of, text};
@@ -33,7 +33,7 @@ pub fn del(context: &mut Context<'_>) -> Result<(), WireError> {
     for key in context.args.iter().skip(1) {
         let is_gone = context.remove(&mut context.lock(key), key)?;
         if is_gone {
-            context.notify(Class::GENERIC, "del", key);
+            context.notify(EventClass::GENERIC, "del", key);
         }
         count += i64::from(is_gone);
     }
@@ -99,7 +99,7 @@ fn expire_at(context: &mut Context<'_>, unit_ms: i64, base_ms: i64, command: &'s
     let is_set = now.is_some_and(|now| only.allows(now, at_ms));
     if is_set {
         context.expire(&mut guard, key, Some(at_ms))?;
-        context.notify(Class::GENERIC, context.event_of_expiry(Some(at_ms), "expire"), key);
+        context.notify(EventClass::GENERIC, context.event_of_expiry(Some(at_ms), "expire"), key);
     }
     context.reply.integer(i64::from(is_set));
     Ok(())
@@ -190,7 +190,7 @@ pub fn persist(context: &mut Context<'_>) -> Result<(), WireError> {
         guard.peek(context.database, key, context.now_ms).is_some_and(|entry| entry.expires_at_ms().is_some());
     if had_expiry {
         context.expire(&mut guard, key, longest)?;
-        context.notify(Class::GENERIC, "persist", key);
+        context.notify(EventClass::GENERIC, "persist", key);
     }
     context.reply.integer(i64::from(had_expiry));
     Ok(())
@@ -317,7 +317,7 @@ pub fn clear_shown(context: &Context<'_>) -> Result<(), WireError> {
         cursor = walk(context, cursor, VISITS_PER_LOCK, &mut |key, _| found.push(key.to_vec()));
         for key in found.drain(..) {
             if context.remove(&mut context.lock(&key), &key)? {
-                context.notify(Class::GENERIC, "del", &key);
+                context.notify(EventClass::GENERIC, "del", &key);
             }
         }
         if cursor == 0 {
@@ -396,9 +396,9 @@ fn rename_large(context: &Context<'_>, guard: &mut Guard<'_>, namespace: Namespa
 
 /// To Redis the target is a new key, whatever had its name before.
 fn renamed(context: &Context<'_>, source: &[u8], target: &[u8]) {
-    context.notify(Class::NEW, "new", target);
-    context.notify(Class::GENERIC, "rename_from", source);
-    context.notify(Class::GENERIC, "rename_to", target);
+    context.notify(EventClass::NEW, "new", target);
+    context.notify(EventClass::GENERIC, "rename_from", source);
+    context.notify(EventClass::GENERIC, "rename_to", target);
 }
 
 /// Under one lock after the other. The value goes back if there is no room for it under the new name.
@@ -491,8 +491,8 @@ fn put_copy(
     let set = guard.set_value(database, target, value, expires_at_ms, namespace, context.now_ms);
     set.map_err(|(why, _)| refused(why))?;
     if context.keyspace.events.are_watched() {
-        context.note(Class::NEW, "new", database, target);
-        context.note(Class::GENERIC, "copy_to", database, target);
+        context.note(EventClass::NEW, "new", database, target);
+        context.note(EventClass::GENERIC, "copy_to", database, target);
     }
     Ok(true)
 }
@@ -552,11 +552,11 @@ pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
         }
     }
     if context.keyspace.events.are_watched() {
-        context.note(Class::NEW, "new", database, key);
+        context.note(EventClass::NEW, "new", database, key);
     }
-    context.notify(Class::GENERIC, "move_from", key);
+    context.notify(EventClass::GENERIC, "move_from", key);
     if context.keyspace.events.are_watched() {
-        context.note(Class::GENERIC, "move_to", database, key);
+        context.note(EventClass::GENERIC, "move_to", database, key);
     }
     context.reply.integer(1);
     Ok(())

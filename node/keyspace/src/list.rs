@@ -29,33 +29,33 @@ fn index_of(number: i64, count: usize) -> Option<usize> {
 
 /// An end of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum ListEnd {
     Left,
     Right,
 }
 
-impl End {
-    pub fn parse(word: &[u8]) -> Result<End, WireError> {
+impl ListEnd {
+    pub fn parse(word: &[u8]) -> Result<ListEnd, WireError> {
         match word {
-            _ if is(word, "left") => Ok(End::Left),
-            _ if is(word, "right") => Ok(End::Right),
+            _ if is(word, "left") => Ok(ListEnd::Left),
+            _ if is(word, "right") => Ok(ListEnd::Right),
             _ => Err(WireError::Syntax),
         }
     }
 
     fn push(self, list: &mut Edit, item: &[u8]) {
         match self {
-            End::Left => list.push_front(item),
-            End::Right => list.push_back(item),
+            ListEnd::Left => list.push_front(item),
+            ListEnd::Right => list.push_back(item),
         }
     }
 
     fn pushed(self) -> EventNames {
-        if self == End::Left { &["lpush"] } else { &["rpush"] }
+        if self == ListEnd::Left { &["lpush"] } else { &["rpush"] }
     }
 
     pub fn popped(self) -> EventNames {
-        if self == End::Left { &["lpop"] } else { &["rpop"] }
+        if self == ListEnd::Left { &["lpop"] } else { &["rpop"] }
     }
 
     /// Takes items out at this end, the outermost first.
@@ -63,16 +63,16 @@ impl End {
         let all = list_of(list).len();
         let count = count.min(all);
         let mut popped = Vec::with_capacity(count);
-        let range = if self == End::Left { 0..count } else { all - count..all };
+        let range = if self == ListEnd::Left { 0..count } else { all - count..all };
         list.remove_items(range, |item| popped.push(item.to_vec()));
-        if self == End::Right {
+        if self == ListEnd::Right {
             popped.reverse();
         }
         popped
     }
 }
 
-fn push(context: &mut Context<'_>, end: End, if_there: bool) -> Result<(), WireError> {
+fn push(context: &mut Context<'_>, end: ListEnd, if_there: bool) -> Result<(), WireError> {
     let items = context.args.from(2);
     let tells = |length: &usize| when(*length > 0, end.pushed());
     let length = context.edit(context.arg(1), Kind::List, room(items.iter()), tells, |list| {
@@ -86,22 +86,22 @@ fn push(context: &mut Context<'_>, end: End, if_there: bool) -> Result<(), WireE
 }
 
 pub fn lpush(context: &mut Context<'_>) -> Result<(), WireError> {
-    push(context, End::Left, false)
+    push(context, ListEnd::Left, false)
 }
 
 pub fn rpush(context: &mut Context<'_>) -> Result<(), WireError> {
-    push(context, End::Right, false)
+    push(context, ListEnd::Right, false)
 }
 
 pub fn lpushx(context: &mut Context<'_>) -> Result<(), WireError> {
-    push(context, End::Left, true)
+    push(context, ListEnd::Left, true)
 }
 
 pub fn rpushx(context: &mut Context<'_>) -> Result<(), WireError> {
-    push(context, End::Right, true)
+    push(context, ListEnd::Right, true)
 }
 
-fn pop(context: &mut Context<'_>, end: End) -> Result<(), WireError> {
+fn pop(context: &mut Context<'_>, end: ListEnd) -> Result<(), WireError> {
     if context.args.len() > 3 {
         return Err(context.wrong_arity());
     }
@@ -127,11 +127,11 @@ fn pop(context: &mut Context<'_>, end: End) -> Result<(), WireError> {
 }
 
 pub fn lpop(context: &mut Context<'_>) -> Result<(), WireError> {
-    pop(context, End::Left)
+    pop(context, ListEnd::Left)
 }
 
 pub fn rpop(context: &mut Context<'_>) -> Result<(), WireError> {
-    pop(context, End::Right)
+    pop(context, ListEnd::Right)
 }
 
 pub fn llen(context: &mut Context<'_>) -> Result<(), WireError> {
@@ -362,17 +362,17 @@ pub fn lpos(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn lmove(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (from, to) = (End::parse(context.arg(3))?, End::parse(context.arg(4))?);
+    let (from, to) = (ListEnd::parse(context.arg(3))?, ListEnd::parse(context.arg(4))?);
     move_item(context, from, to).map(|_| ())
 }
 
 pub fn rpoplpush(context: &mut Context<'_>) -> Result<(), WireError> {
-    move_item(context, End::Right, End::Left).map(|_| ())
+    move_item(context, ListEnd::Right, ListEnd::Left).map(|_| ())
 }
 
 /// Takes an item from one list to another. With both in one slot under one lock; otherwise it goes back if it cannot arrive. Answers
 /// whether there was one.
-pub(super) fn move_item(context: &mut Context<'_>, from: End, to: End) -> Result<bool, WireError> {
+pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -> Result<bool, WireError> {
     let (source, target) = (context.arg(1), context.arg(2));
     let namespace = context.namespace_of(target);
     let longest = {
@@ -382,7 +382,7 @@ pub(super) fn move_item(context: &mut Context<'_>, from: End, to: End) -> Result
             return Ok(false);
         };
         let list = value.as_list().ok_or(WireError::WrongType)?;
-        let index = if from == End::Left { 0 } else { list.len() - 1 };
+        let index = if from == ListEnd::Left { 0 } else { list.len() - 1 };
         list.get(index).map_or(0, <[u8]>::len)
     };
     let room = longest + 64;
@@ -435,7 +435,7 @@ pub(super) fn move_item(context: &mut Context<'_>, from: End, to: End) -> Result
     let (moved, left) =
         context.edit_untold(&mut context.lock(source), source, Kind::List, 0, |list| Ok(from.pop(list, 1).pop()))?;
     if let Some(item) = &moved {
-        let push = |key: &[u8], end: End, names: EventNames| {
+        let push = |key: &[u8], end: ListEnd, names: EventNames| {
             context.edit(
                 key,
                 Kind::List,
@@ -472,7 +472,7 @@ pub fn lmpop(context: &mut Context<'_>) -> Result<(), WireError> {
 /// `numkeys key [key ...] LEFT|RIGHT [COUNT count]` from an argument on. Answers the keys if none of them has anything.
 pub(super) fn pop_first<'a>(context: &mut Context<'a>, at: usize) -> Result<Option<Vec<&'a [u8]>>, WireError> {
     let (keys, rest) = counted_keys(context.args, at)?;
-    let end = End::parse(rest.get(0).unwrap_or_default())?;
+    let end = ListEnd::parse(rest.get(0).unwrap_or_default())?;
     let count = pop_count(rest.from(1))?;
     for key in &keys {
         if context.is_promised(key) {

@@ -18,7 +18,7 @@ pub struct Namespaces {
     /// By id.
     specs: Vec<Option<NamespaceSpec>>,
     default: NamespaceSpec,
-    prefixes: Vec<Prefix>,
+    prefixes: Vec<NamespacePrefix>,
     databases: [NamespaceId; DATABASES as usize],
     /// A bit of each pinned database.
     pinned: u16,
@@ -27,7 +27,7 @@ pub struct Namespaces {
 
 /// A namespace's prefix; sorted, each with the place of the longest other one that it begins with.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Prefix {
+struct NamespacePrefix {
     bytes: Box<[u8]>,
     id: NamespaceId,
     shorter: Option<u16>,
@@ -64,7 +64,7 @@ impl Namespaces {
         prefixes.sort();
         for (bytes, id) in prefixes {
             let shorter = namespaces.longest(&bytes);
-            namespaces.prefixes.push(Prefix { bytes, id, shorter });
+            namespaces.prefixes.push(NamespacePrefix { bytes, id, shorter });
         }
         namespaces
     }

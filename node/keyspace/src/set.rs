@@ -1,6 +1,6 @@
 //! Commands on sets.
 
-use super::collection::{SetOperation, SlotLock, Walk, distinct, error, is, room, when};
+use super::collection::{ScanOptions, SetOperation, SlotLock, distinct, error, is, room, when};
 use super::sorted_set::positive;
 use crate::Context;
 use crate::number::parse_integer;
@@ -66,7 +66,7 @@ pub fn smembers(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn sscan(context: &mut Context<'_>) -> Result<(), WireError> {
-    let walk = Walk::from(context.args)?;
+    let walk = ScanOptions::from(context.args)?;
     let key = context.arg(1);
     let mut guard = context.lock(key);
     let set = context.set(&mut guard, key)?;

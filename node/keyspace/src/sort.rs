@@ -22,7 +22,7 @@ pub fn sort_ro(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 #[derive(Default)]
-struct Options<'a> {
+struct SortOptions<'a> {
     by: Option<&'a [u8]>,
     gets: Vec<&'a [u8]>,
     offset: i64,
@@ -32,8 +32,8 @@ struct Options<'a> {
     target: Option<&'a [u8]>,
 }
 
-fn parse<'a>(context: &Context<'a>, may_store: bool) -> Result<Options<'a>, WireError> {
-    let mut options = Options::default();
+fn parse<'a>(context: &Context<'a>, may_store: bool) -> Result<SortOptions<'a>, WireError> {
+    let mut options = SortOptions::default();
     let args = context.args;
     let mut at = 2;
     while let Some(word) = args.get(at) {

@@ -6,7 +6,9 @@
 
 pub mod combine;
 
-use super::collection::{EventNames, Walk, distinct, error, is, parse_bound, parse_double, parse_draws, room, when};
+use super::collection::{
+    EventNames, ScanOptions, distinct, error, is, parse_bound, parse_double, parse_draws, room, when,
+};
 use crate::Context;
 use crate::number::parse_integer;
 use dcache_engine::{Edit, Kind, SortedSetRef};
@@ -318,7 +320,7 @@ impl<'a> ElementRange<'a> {
 }
 
 /// A range as ZRANGE and its kin are asked for it.
-struct Wanted<'a> {
+struct RangeQuery<'a> {
     span: ElementRange<'a>,
     is_reverse: bool,
     has_scores: bool,
@@ -333,14 +335,14 @@ enum By {
     Member,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> RangeQuery<'a> {
     /// From the arguments behind the key. None of `by` and `is_reverse`: options say it.
     fn parse(
         args: Args<'a>,
         by: Option<By>,
         is_reverse: Option<bool>,
         is_stored: bool,
-    ) -> Result<Wanted<'a>, WireError> {
+    ) -> Result<RangeQuery<'a>, WireError> {
         let [mut first, mut last] = [0, 1].map(|at| args.get(at).unwrap_or_default());
         let (mut said_by, mut said_reverse) = (by, is_reverse);
         let (mut has_scores, mut offset, mut count) = (false, 0, -1);
@@ -378,7 +380,7 @@ impl<'a> Wanted<'a> {
             By::Score => ElementRange::of_scores(first, last)?,
             By::Member => ElementRange::of_members(first, last)?,
         };
-        Ok(Wanted { span, is_reverse, has_scores, offset, count })
+        Ok(RangeQuery { span, is_reverse, has_scores, offset, count })
     }
 
     fn ranks(&self, set: SortedSetRef<'_>) -> Range<usize> {
@@ -427,7 +429,7 @@ fn element(reply: &mut Reply<'_>, member: &[u8], score: f64, has_scores: bool) {
 
 fn range(context: &mut Context<'_>, by: Option<By>, is_reverse: Option<bool>) -> Result<(), WireError> {
     let key = context.arg(1);
-    let wanted = Wanted::parse(context.args.from(2), by, is_reverse, false)?;
+    let wanted = RangeQuery::parse(context.args.from(2), by, is_reverse, false)?;
     let mut guard = context.lock(key);
     let Some(set) = context.sorted_set(&mut guard, key)? else {
         context.reply.array(0);
@@ -464,7 +466,7 @@ pub fn zrevrangebylex(context: &mut Context<'_>) -> Result<(), WireError> {
 
 pub fn zrangestore(context: &mut Context<'_>) -> Result<(), WireError> {
     let (target, source) = (context.arg(1), context.arg(2));
-    let wanted = Wanted::parse(context.args.from(3), None, None, true)?;
+    let wanted = RangeQuery::parse(context.args.from(3), None, None, true)?;
     let mut found: Vec<(Vec<u8>, f64)> = Vec::new();
     {
         let mut guard = context.lock(source);
@@ -682,7 +684,7 @@ pub fn zrandmember(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn zscan(context: &mut Context<'_>) -> Result<(), WireError> {
-    let walk = Walk::from(context.args)?;
+    let walk = ScanOptions::from(context.args)?;
     let key = context.arg(1);
     let mut guard = context.lock(key);
     let set = context.sorted_set(&mut guard, key)?;

@@ -9,7 +9,7 @@ pub mod read;
 use super::collection::{error, is, room, when};
 use crate::number::parse_integer;
 use crate::{Context, wrong_arity};
-use dcache_engine::{Edit, Entry, Guard, Keep, Kind, Limit, Precision, Stream, StreamId};
+use dcache_engine::{Edit, Guard, Keep, Kind, Limit, Precision, Stream, StreamEntry, StreamId};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::Reply;
 use std::ops::RangeInclusive;
@@ -63,7 +63,7 @@ pub(super) fn parse_count(text: &[u8]) -> Result<usize, WireError> {
     Ok(usize::try_from(count).unwrap_or(0))
 }
 
-pub(super) fn put_entry(reply: &mut Reply<'_>, entry: Entry<'_>) {
+pub(super) fn put_entry(reply: &mut Reply<'_>, entry: StreamEntry<'_>) {
     reply.array(2);
     reply.bulk_display(&entry.id);
     reply.array(2 * entry.fields().count());
@@ -81,7 +81,7 @@ pub(super) fn put_all(reply: &mut Reply<'_>, put: impl FnOnce(&mut Reply<'_>) ->
     reply.raw(&bytes);
 }
 
-pub(super) fn put_entries<'e>(reply: &mut Reply<'_>, entries: impl Iterator<Item = Entry<'e>>) {
+pub(super) fn put_entries<'e>(reply: &mut Reply<'_>, entries: impl Iterator<Item = StreamEntry<'e>>) {
     put_all(reply, |reply| entries.map(|entry| put_entry(reply, entry)).count());
 }
 
@@ -103,36 +103,36 @@ impl Context<'_> {
 
 /// Options of XADD and XTRIM.
 #[derive(Default)]
-struct Options {
+struct AddOptions {
     trim: Option<(Keep, Precision)>,
     only_if_there: bool,
-    id: Asked,
+    id: NewId,
     /// Where the fields begin.
     end: usize,
 }
 
 /// Which ID a new entry is to have.
 #[derive(Clone, Copy, Default)]
-enum Asked {
+enum NewId {
     #[default]
     Any,
     Of(StreamId),
     In(u64),
 }
 
-impl Asked {
-    fn parse(text: &[u8]) -> Result<Asked, WireError> {
+impl NewId {
+    fn parse(text: &[u8]) -> Result<NewId, WireError> {
         match text {
-            [ms @ .., b'-', b'*'] if !ms.contains(&b'-') => parse_id(ms, 0).map(|id| Asked::In(id.ms)),
-            text => parse_id(text, 0).map(Asked::Of),
+            [ms @ .., b'-', b'*'] if !ms.contains(&b'-') => parse_id(ms, 0).map(|id| NewId::In(id.ms)),
+            text => parse_id(text, 0).map(NewId::Of),
         }
     }
 }
 
-impl Options {
-    fn parse(context: &Context<'_>, is_add: bool) -> Result<Options, WireError> {
+impl AddOptions {
+    fn parse(context: &Context<'_>, is_add: bool) -> Result<AddOptions, WireError> {
         let args = context.args;
-        let mut options = Options::default();
+        let mut options = AddOptions::default();
         let (mut keep, mut is_about, mut limit) = (None, false, None);
         let arg = |at: usize| args.get(at).unwrap_or_default();
         let mut at = 2;
@@ -161,7 +161,7 @@ impl Options {
             } else if is_add && is(word, "nomkstream") {
                 options.only_if_there = true;
             } else if is_add {
-                options.id = Asked::parse(word)?;
+                options.id = NewId::parse(word)?;
                 break;
             } else {
                 return Err(WireError::Syntax);
@@ -194,15 +194,15 @@ fn trim(edit: &mut Edit, (keep, precision): (Keep, Precision)) -> u64 {
     edit.trim_entries(keep, precision)
 }
 
-fn append(edit: &mut Edit, asked: Asked, now_ms: u64, fields: &[(&[u8], &[u8])]) -> Result<StreamId, WireError> {
+fn append(edit: &mut Edit, asked: NewId, now_ms: u64, fields: &[(&[u8], &[u8])]) -> Result<StreamId, WireError> {
     let stream = edit.stream();
     if stream.last_id() == StreamId::MAX {
         return Err(error("The stream has exhausted the last possible ID, unable to add more items"));
     }
     let id = match asked {
-        Asked::Any => stream.next_id(now_ms),
-        Asked::Of(id) => Some(id),
-        Asked::In(ms) => stream.next_id_in(ms),
+        NewId::Any => stream.next_id(now_ms),
+        NewId::Of(id) => Some(id),
+        NewId::In(ms) => stream.next_id_in(ms),
     };
     let too_low = || error("The ID specified in XADD is equal or smaller than the target stream top item");
     let id = id.ok_or_else(too_low)?;
@@ -218,13 +218,13 @@ fn append(edit: &mut Edit, asked: Asked, now_ms: u64, fields: &[(&[u8], &[u8])])
 
 pub fn xadd(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, args) = (context.arg(1), context.args);
-    let options = Options::parse(context, true)?;
+    let options = AddOptions::parse(context, true)?;
     let texts: Vec<&[u8]> = args.iter().skip(options.end).collect();
     let (pairs, rest) = texts.as_chunks::<2>();
     if pairs.is_empty() || !rest.is_empty() {
         return Err(wrong_arity("xadd"));
     }
-    if matches!(options.id, Asked::Of(StreamId::MIN)) {
+    if matches!(options.id, NewId::Of(StreamId::MIN)) {
         return Err(error("The ID specified in XADD must be greater than 0-0"));
     }
     let fields: Vec<(&[u8], &[u8])> = pairs.iter().map(|[name, value]| (*name, *value)).collect();
@@ -246,7 +246,7 @@ pub fn xadd(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn xtrim(context: &mut Context<'_>) -> Result<(), WireError> {
-    let options = Options::parse(context, false)?;
+    let options = AddOptions::parse(context, false)?;
     let tells = |trimmed: &u64| when(*trimmed > 0, &["xtrim"]);
     let trimmed = context
         .shrink(context.arg(1), Kind::Stream, tells, |edit| Ok(options.trim.map_or(0, |how| trim(edit, how))))?;

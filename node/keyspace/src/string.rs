@@ -5,7 +5,7 @@
 //! its namespace's default, and has no tags but those it names; one that changes a value in place (INCR, APPEND, SETRANGE) keeps what the
 //! key has.
 
-use crate::events::Class;
+use crate::events::EventClass;
 use crate::number::{Extended, parse_integer};
 use crate::tag::NewTags;
 use crate::{Context, refused, string_of as string, tag};
@@ -99,7 +99,7 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
         context.reply.ok();
         return Ok(());
     }
-    let options = Options::parse(context.args.from(SET_OPTIONS), OptionsOf::Set)?;
+    let options = SetOptions::parse(context.args.from(SET_OPTIONS), OptionsOf::Set)?;
     let asked_ms = options.expiry.at_ms(context, "set")?;
     let tags = options.tags.with_those_of(context, options.parts.map(|at| context.arg(SET_OPTIONS + at)))?;
     let namespace = context.namespace_of(key);
@@ -141,7 +141,7 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
         };
         put(context, &mut guard, key, value, expires_at_ms, namespace, "set")?;
         if !matches!(options.expiry, Expiry::None | Expiry::Keep) {
-            context.notify(Class::GENERIC, "expire", key);
+            context.notify(EventClass::GENERIC, "expire", key);
         }
     }
     match (options.answers_old, is_met) {
@@ -164,22 +164,22 @@ pub fn parts_of_set(args: Args<'_>) -> Range<usize> {
     if !args.iter().skip(SET_OPTIONS).any(|word| word.eq_ignore_ascii_case(b"tagsof")) {
         return 0..0;
     }
-    let parts = Options::parse(args.from(SET_OPTIONS), OptionsOf::Set).map_or(0..0, |options| options.parts);
+    let parts = SetOptions::parse(args.from(SET_OPTIONS), OptionsOf::Set).map_or(0..0, |options| options.parts);
     SET_OPTIONS + parts.start..SET_OPTIONS + parts.end
 }
 
 pub fn setex(context: &mut Context<'_>) -> Result<(), WireError> {
-    set_for(context, Unit::Seconds, "setex")
+    set_for(context, TimeUnit::Seconds, "setex")
 }
 
 pub fn psetex(context: &mut Context<'_>) -> Result<(), WireError> {
-    set_for(context, Unit::Milliseconds, "psetex")
+    set_for(context, TimeUnit::Milliseconds, "psetex")
 }
 
-fn set_for(context: &mut Context<'_>, unit: Unit, command: &'static str) -> Result<(), WireError> {
+fn set_for(context: &mut Context<'_>, unit: TimeUnit, command: &'static str) -> Result<(), WireError> {
     let asked_ms = Expiry::In(unit, context.arg(2)).at_ms(context, command)?;
     store(context, context.arg(1), context.arg(3), asked_ms)?;
-    context.notify(Class::GENERIC, "expire", context.arg(1));
+    context.notify(EventClass::GENERIC, "expire", context.arg(1));
     context.reply.ok();
     Ok(())
 }
@@ -268,13 +268,13 @@ pub fn getdel(context: &mut Context<'_>) -> Result<(), WireError> {
         }
     }
     context.remove(&mut guard, key)?;
-    context.notify(Class::GENERIC, "del", key);
+    context.notify(EventClass::GENERIC, "del", key);
     Ok(())
 }
 
 pub fn getex(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
-    let options = Options::parse(context.args.from(2), OptionsOf::Getex)?;
+    let options = SetOptions::parse(context.args.from(2), OptionsOf::Getex)?;
     let namespace = context.namespace_of(key);
     let mut guard = context.lock(key);
     let Some(entry) = context.read(&mut guard, key, namespace) else {
@@ -289,7 +289,7 @@ pub fn getex(context: &mut Context<'_>) -> Result<(), WireError> {
         let expires_at_ms = context.expiry_within(namespace, asked_ms);
         context.expire(&mut guard, key, expires_at_ms)?;
         let event = if expires_at_ms.is_none() { "persist" } else { "expire" };
-        context.notify(Class::GENERIC, context.event_of_expiry(expires_at_ms, event), key);
+        context.notify(EventClass::GENERIC, context.event_of_expiry(expires_at_ms, event), key);
     }
     Ok(())
 }
@@ -303,7 +303,7 @@ pub fn delifeq(context: &mut Context<'_>) -> Result<(), WireError> {
     };
     if is_equal {
         context.remove(&mut guard, key)?;
-        context.notify(Class::GENERIC, "del", key);
+        context.notify(EventClass::GENERIC, "del", key);
     }
     context.reply.integer(i64::from(is_equal));
     Ok(())
@@ -418,7 +418,7 @@ pub fn append(context: &mut Context<'_>) -> Result<(), WireError> {
     if !more.is_empty()
         && let Some((length, ())) = splice(context, key, namespace, behind)?
     {
-        context.notify(Class::STRING, "append", key);
+        context.notify(EventClass::STRING, "append", key);
         context.reply.integer(length as i64);
         return Ok(());
     }
@@ -457,7 +457,7 @@ pub fn setrange(context: &mut Context<'_>) -> Result<(), WireError> {
         return Err(WireError::ValueTooLarge);
     }
     if let Some((length, ())) = splice(context, key, namespace, |_| Ok((offset, patch.to_vec(), ())))? {
-        context.notify(Class::STRING, "setrange", key);
+        context.notify(EventClass::STRING, "setrange", key);
         context.reply.integer(length as i64);
         return Ok(());
     }
@@ -518,7 +518,7 @@ fn put(
     event: &'static str,
 ) -> Result<(), WireError> {
     context.put(guard, key, ValueRef::String(value), expires_at_ms, namespace)?;
-    context.notify(Class::STRING, event, key);
+    context.notify(EventClass::STRING, event, key);
     Ok(())
 }
 
@@ -530,7 +530,7 @@ enum OptionsOf {
 }
 
 /// What SET and GETEX may be told behind key and value.
-struct Options<'a> {
+struct SetOptions<'a> {
     condition: Condition<'a>,
     /// The reply is the value before.
     answers_old: bool,
@@ -559,22 +559,22 @@ enum Expiry<'a> {
     /// Never.
     Persist,
     /// From now.
-    In(Unit, &'a [u8]),
+    In(TimeUnit, &'a [u8]),
     /// At this Unix time.
-    At(Unit, &'a [u8]),
+    At(TimeUnit, &'a [u8]),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Unit {
+enum TimeUnit {
     Seconds,
     Milliseconds,
 }
 
-impl<'a> Options<'a> {
-    fn parse(args: Args<'a>, form: OptionsOf) -> Result<Options<'a>, WireError> {
+impl<'a> SetOptions<'a> {
+    fn parse(args: Args<'a>, form: OptionsOf) -> Result<SetOptions<'a>, WireError> {
         let (condition, tags) = (Condition::None, NewTags::default());
         let mut options =
-            Options { condition, answers_old: false, expiry: Expiry::None, tags, parts: 0..0, lease: None };
+            SetOptions { condition, answers_old: false, expiry: Expiry::None, tags, parts: 0..0, lease: None };
         let (total, mut args) = (args.len(), args.iter());
         while let Some(word) = args.next() {
             let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
@@ -627,10 +627,10 @@ impl<'a> Expiry<'a> {
     fn successor(&self, word: &[u8], number: &'a [u8]) -> Option<Expiry<'a>> {
         let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
         let next = match () {
-            _ if is("ex") => Expiry::In(Unit::Seconds, number),
-            _ if is("px") => Expiry::In(Unit::Milliseconds, number),
-            _ if is("exat") => Expiry::At(Unit::Seconds, number),
-            _ if is("pxat") => Expiry::At(Unit::Milliseconds, number),
+            _ if is("ex") => Expiry::In(TimeUnit::Seconds, number),
+            _ if is("px") => Expiry::In(TimeUnit::Milliseconds, number),
+            _ if is("exat") => Expiry::At(TimeUnit::Seconds, number),
+            _ if is("pxat") => Expiry::At(TimeUnit::Milliseconds, number),
             _ => return None,
         };
         let may_follow = match (self, &next) {
@@ -650,7 +650,7 @@ impl<'a> Expiry<'a> {
         };
         let invalid = WireError::InvalidExpire { command };
         let number = parse_integer(number).ok_or(WireError::NotInteger)?;
-        let factor = if *unit == Unit::Seconds { 1000 } else { 1 };
+        let factor = if *unit == TimeUnit::Seconds { 1000 } else { 1 };
         let at_ms = number.checked_mul(factor).filter(|ms| *ms > 0).and_then(|ms| ms.checked_add(base_ms));
         Ok(Some(u64::try_from(at_ms.ok_or(invalid)?).unwrap_or(0)))
     }

@@ -8,7 +8,7 @@ mod inherit;
 pub(crate) use inherit::NewTags;
 pub use inherit::dump;
 
-use crate::events::Class;
+use crate::events::EventClass;
 use crate::number::parse_integer;
 use crate::{Context, refused};
 use dcache_engine::{TAGS_MAX, TagHash};
@@ -99,7 +99,7 @@ fn change(
         if is_added {
             context.judge_stored(&mut guard, key, false)?;
         }
-        context.notify(Class::GENERIC, "tag", key);
+        context.notify(EventClass::GENERIC, "tag", key);
     }
     context.reply.integer(changed as i64);
     Ok(())
@@ -123,7 +123,7 @@ pub fn stale(context: &mut Context<'_>) -> Result<(), WireError> {
         context.note_deletion(&mut guard, key, true);
         let was_fresh = guard.expire_now(context.database, key, context.now_ms).map_err(refused)?;
         if was_fresh {
-            context.notify(Class::GENERIC, "expire", key);
+            context.notify(EventClass::GENERIC, "expire", key);
         }
     }
     context.reply.ok();

@@ -1,6 +1,6 @@
 //! What more memory, less memory or a longer time to live would bring. Nobody changes anything by it.
 
-use crate::misses::Share;
+use crate::misses::Fraction;
 use serde::{Deserialize, Serialize};
 
 /// One thing that could be done.
@@ -23,9 +23,9 @@ pub struct CurvePoint {
     pub times: f64,
     pub memory_bytes: u64,
     /// Of its reads.
-    pub miss_ratio: Share,
+    pub miss_ratio: Fraction,
     /// Its misses in parts of the present ones.
-    pub misses: Share,
+    pub misses: Fraction,
 }
 
 /// How a namespace's misses depend on its memory.

@@ -124,13 +124,13 @@ pub struct NodeMisses {
 /// A part of a whole, 0 to 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Share {
+pub struct Fraction {
     pub share: f64,
     /// The share is right within this in 95 of 100 cases.
     pub error: f64,
 }
 
-impl Share {
+impl Fraction {
     /// `2.1% ± 0.1`; see [`share_text`].
     pub fn text(self, around: &str) -> String {
         share_text(self.share, self.error, around)
@@ -146,15 +146,15 @@ pub struct NamespaceMisses {
     /// Misses that were looked at.
     pub sampled: u64,
     /// Of keys that were never there, or went half an hour ago or longer.
-    pub new: Share,
-    pub expired: Share,
-    pub evicted: Share,
+    pub new: Fraction,
+    pub expired: Fraction,
+    pub evicted: Fraction,
     /// Of keys that were deleted, invalidated or flushed.
-    pub deleted: Share,
+    pub deleted: Fraction,
     /// Of the evicted keys, those that were asked for again within a minute; none: nothing was evicted.
-    pub evicted_soon: Option<Share>,
+    pub evicted_soon: Option<Fraction>,
     /// Of the misses of expired keys, those that twice the time to live would make hits; none: there are no such misses.
-    pub expired_soon: Option<Share>,
+    pub expired_soon: Option<Fraction>,
 }
 
 /// `GET /v1/misses`.

@@ -16,7 +16,7 @@ const RULE_BYTES_MAX: usize = 512;
 pub const TAG_RULES_MAX: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Piece {
+enum TemplatePart {
     Text(Box<[u8]>),
     /// By its place among those of the pattern.
     Field(usize),
@@ -26,21 +26,21 @@ enum Piece {
 /// One rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TagRule {
-    pattern: Vec<Piece>,
-    tag: Vec<Piece>,
+    pattern: Vec<TemplatePart>,
+    tag: Vec<TemplatePart>,
 }
 
 /// Splits `a{name}b` into its parts; `names` are those of the pattern, which a tag may only repeat.
-fn pieces(text: &str, names: &mut Vec<String>, is_pattern: bool) -> Result<Vec<Piece>, String> {
+fn pieces(text: &str, names: &mut Vec<String>, is_pattern: bool) -> Result<Vec<TemplatePart>, String> {
     let mut pieces = Vec::new();
     let mut rest = text;
     while let Some(at) = rest.find(['{', '}', '*']) {
         let (before, special) = rest.split_at(at);
         if !before.is_empty() {
-            pieces.push(Piece::Text(before.as_bytes().into()));
+            pieces.push(TemplatePart::Text(before.as_bytes().into()));
         }
         if special == "*" && is_pattern {
-            pieces.push(Piece::Rest);
+            pieces.push(TemplatePart::Rest);
             return Ok(pieces);
         }
         let field = special.strip_prefix('{').and_then(|field| field.split_once('}'));
@@ -53,20 +53,20 @@ fn pieces(text: &str, names: &mut Vec<String>, is_pattern: bool) -> Result<Vec<P
         let known = names.iter().position(|known| known == name);
         match (is_pattern, known) {
             (true, None) => {
-                if matches!(pieces.last(), Some(Piece::Field(_))) {
+                if matches!(pieces.last(), Some(TemplatePart::Field(_))) {
                     return Err("two fields need something between them".into());
                 }
                 names.push(name.into());
-                pieces.push(Piece::Field(names.len() - 1));
+                pieces.push(TemplatePart::Field(names.len() - 1));
             }
             (true, Some(_)) => return Err(format!("{{{name}}} is there twice before the `=`")),
-            (false, Some(place)) => pieces.push(Piece::Field(place)),
+            (false, Some(place)) => pieces.push(TemplatePart::Field(place)),
             (false, None) => return Err(format!("{{{name}}} is not in the part before the `=`")),
         }
         rest = after;
     }
     if !rest.is_empty() {
-        pieces.push(Piece::Text(rest.as_bytes().into()));
+        pieces.push(TemplatePart::Text(rest.as_bytes().into()));
     }
     Ok(pieces)
 }
@@ -99,11 +99,11 @@ impl TagRule {
         let mut rest = key;
         for (place, piece) in self.pattern.iter().enumerate() {
             match piece {
-                Piece::Text(text) => rest = rest.strip_prefix(&text[..])?,
-                Piece::Rest => rest = &[],
-                Piece::Field(_) => {
+                TemplatePart::Text(text) => rest = rest.strip_prefix(&text[..])?,
+                TemplatePart::Rest => rest = &[],
+                TemplatePart::Field(_) => {
                     let next = match self.pattern.get(place + 1) {
-                        Some(Piece::Text(text)) => rest.iter().position(|byte| *byte == text[0])?,
+                        Some(TemplatePart::Text(text)) => rest.iter().position(|byte| *byte == text[0])?,
                         _ => rest.len(),
                     };
                     if next == 0 {
@@ -117,10 +117,10 @@ impl TagRule {
         if !rest.is_empty() {
             return None;
         }
-        let bytes = |piece: &Piece| match piece {
-            Piece::Text(text) => text.to_vec(),
-            Piece::Field(place) => fields[*place].to_vec(),
-            Piece::Rest => Vec::new(),
+        let bytes = |piece: &TemplatePart| match piece {
+            TemplatePart::Text(text) => text.to_vec(),
+            TemplatePart::Field(place) => fields[*place].to_vec(),
+            TemplatePart::Rest => Vec::new(),
         };
         Some(self.tag.iter().flat_map(bytes).collect())
     }

@@ -6,8 +6,8 @@
 //! ```
 
 use super::error::Failure;
-use super::routes::Route;
-use crate::audit::{Audit, Event};
+use super::routes::HttpRoute;
+use crate::audit::{Audit, AuditEvent};
 use crate::cluster::Cluster;
 use crate::process;
 use crate::strangers::{self, NO_PASSWORD};
@@ -54,7 +54,7 @@ pub struct Operator {
 
 /// What a request shows of its caller.
 #[derive(Debug, PartialEq, Eq)]
-enum Shown {
+enum Credentials {
     Nothing,
     Password {
         user: String,
@@ -74,9 +74,9 @@ enum NoLogin {
 
 /// What a request is about, where its path does not say it. Handlers get it as an extension.
 #[derive(Clone, Debug, Default)]
-pub struct Subject(Arc<OnceLock<String>>);
+pub struct AccessSubject(Arc<OnceLock<String>>);
 
-impl Subject {
+impl AccessSubject {
     pub fn is(&self, what: impl Into<String>) {
         // The first word counts.
         let _ = self.0.set(what.into());
@@ -84,12 +84,12 @@ impl Subject {
 }
 
 /// Has a request answered if its caller has this role, and tells the audit log of changes and refusals.
-pub async fn guard(route: Route, needs: Role, mut request: Request, next: Next) -> Response {
+pub async fn guard(route: HttpRoute, needs: Role, mut request: Request, next: Next) -> Response {
     let Some(caller) = request.extensions().get::<Caller>().cloned() else {
         return Failure::new(ErrorCode::Internal, "the request has no caller".into()).into_response();
     };
     let named = named_in(route.path, request.uri().path());
-    let refused = |event: &str, reason| Event {
+    let refused = |event: &str, reason| AuditEvent {
         target: Some(format!("{} {}", route.method, route.path)),
         result: "refused",
         reason: Some(reason),
@@ -98,13 +98,13 @@ pub async fn guard(route: Route, needs: Role, mut request: Request, next: Next) 
     let (refusal, event) = match caller.identify(request.headers(), route.path == FORMS_A_CLUSTER) {
         Ok(operator) if operator.role >= needs => {
             caller.note_login(&operator);
-            let (subject, who) = (Subject::default(), operator.clone());
+            let (subject, who) = (AccessSubject::default(), operator.clone());
             request.extensions_mut().insert(operator);
             request.extensions_mut().insert(subject.clone());
             let response = next.run(request).await;
             if let Some(event) = route.event {
                 let failed = response.extensions().get::<ErrorCode>();
-                caller.audit().tell(Event {
+                caller.audit().tell(AuditEvent {
                     target: Some(subject.0.get().cloned().unwrap_or(named)),
                     result: if response.status().is_success() { "ok" } else { "failed" },
                     reason: failed.and_then(|code| serde_json::to_value(code).ok()?.as_str().map(str::to_owned)),
@@ -115,14 +115,14 @@ pub async fn guard(route: Route, needs: Role, mut request: Request, next: Next) 
         }
         Ok(operator) => {
             let event = refused("refused", format!("it needs the role {needs}"));
-            let event = Event { user: operator.name(), role: Some(operator.role), ..event };
+            let event = AuditEvent { user: operator.name(), role: Some(operator.role), ..event };
             (caller.lacks(needs, &operator), event)
         }
         Err(why) => {
             let event = match &why {
                 NoLogin::Wrong { user, .. } => {
                     tokio::time::sleep(WRONG_LOGIN_TAKES).await;
-                    Event { user: user.clone(), ..refused("login.failed", "the login is wrong".into()) }
+                    AuditEvent { user: user.clone(), ..refused("login.failed", "the login is wrong".into()) }
                 }
                 NoLogin::NotTried => refused("refused", "nobody is logged in".into()),
             };
@@ -152,13 +152,19 @@ impl Caller {
         &self.cluster.shared.audit
     }
 
-    fn event(&self, event: &str) -> Event {
+    fn event(&self, event: &str) -> AuditEvent {
         let from = Some(self.remote.to_string());
-        Event { event: event.into(), from, via: Some("control"), tls: Some(self.is_encrypted), ..Event::default() }
+        AuditEvent {
+            event: event.into(),
+            from,
+            via: Some("control"),
+            tls: Some(self.is_encrypted),
+            ..AuditEvent::default()
+        }
     }
 
-    fn event_of(&self, event: &str, operator: &Operator) -> Event {
-        Event { user: operator.name(), role: Some(operator.role), ..self.event(event) }
+    fn event_of(&self, event: &str, operator: &Operator) -> AuditEvent {
+        AuditEvent { user: operator.name(), role: Some(operator.role), ..self.event(event) }
     }
 
     /// Each connection is told of once for each user.
@@ -166,7 +172,7 @@ impl Caller {
         let (mut known, name) = (self.known.lock(), operator.name());
         if name.is_some() && *known != name {
             *known = name;
-            self.audit().tell_counted(Event { result: "ok", ..self.event_of("login", operator) });
+            self.audit().tell_counted(AuditEvent { result: "ok", ..self.event_of("login", operator) });
         }
     }
 
@@ -185,7 +191,7 @@ impl Caller {
         }
     }
 
-    fn log_in(&self, shown: Shown) -> Result<Operator, NoLogin> {
+    fn log_in(&self, shown: Credentials) -> Result<Operator, NoLogin> {
         let shared = &self.cluster.shared;
         let (view, now) = (shared.core.view(), process::unix_ms());
         let known = |user: &Arc<Rights>, is_by_token| Operator {
@@ -194,11 +200,11 @@ impl Caller {
             is_by_token,
         };
         match shown {
-            Shown::Nothing => Err(NoLogin::NotTried),
-            Shown::Unclear => {
+            Credentials::Nothing => Err(NoLogin::NotTried),
+            Credentials::Unclear => {
                 Err(NoLogin::Wrong { user: None, why: "the header Authorization is neither Basic nor Bearer".into() })
             }
-            Shown::Password { user, password } => {
+            Credentials::Password { user, password } => {
                 // Whom any password lets in has proved nothing.
                 let found = view.users().find(&user).filter(|user| !user.account.rules.is_open);
                 let found = found.filter(|user| user.account.accepts(&password, now));
@@ -208,10 +214,10 @@ impl Caller {
                     NoLogin::Wrong { user: Some(user), why }
                 })
             }
-            Shown::Token(text) if !self.is_elsewhere && shared.admin_token.is(&text) => {
+            Credentials::Token(text) if !self.is_elsewhere && shared.admin_token.is(&text) => {
                 Ok(Operator { user: None, role: Role::Admin, is_by_token: true })
             }
-            Shown::Token(text) => {
+            Credentials::Token(text) => {
                 let found = view.users().iter().find(|user| user.account.accepts_token(&text, now));
                 let why = "the token is none of this cluster's, or was deleted, or its time is over";
                 found.map(|user| known(user, true)).ok_or_else(|| NoLogin::Wrong { user: None, why: why.into() })
@@ -266,21 +272,21 @@ impl Caller {
     }
 }
 
-fn shown(headers: &HeaderMap) -> Shown {
-    let Some(value) = headers.get(header::AUTHORIZATION) else { return Shown::Nothing };
+fn shown(headers: &HeaderMap) -> Credentials {
+    let Some(value) = headers.get(header::AUTHORIZATION) else { return Credentials::Nothing };
     let words = value.to_str().ok().and_then(|text| text.trim().split_once(' '));
     let (scheme, rest) = words.unwrap_or_default();
     match rest.trim() {
         rest if scheme.eq_ignore_ascii_case("basic") && rest.len() <= 2 * PASSWORD_BYTES_MAX => {
             let bytes = super::decode_base64(rest).unwrap_or_default();
-            let Some(colon) = bytes.iter().position(|byte| *byte == b':') else { return Shown::Unclear };
+            let Some(colon) = bytes.iter().position(|byte| *byte == b':') else { return Credentials::Unclear };
             let user = String::from_utf8_lossy(&bytes[..colon]).into_owned();
-            Shown::Password { user, password: bytes[colon + 1..].to_vec() }
+            Credentials::Password { user, password: bytes[colon + 1..].to_vec() }
         }
         rest if scheme.eq_ignore_ascii_case("bearer") && !rest.is_empty() && rest.len() <= PASSWORD_BYTES_MAX => {
-            Shown::Token(rest.into())
+            Credentials::Token(rest.into())
         }
-        _ => Shown::Unclear,
+        _ => Credentials::Unclear,
     }
 }
 
@@ -288,7 +294,7 @@ fn shown(headers: &HeaderMap) -> Shown {
 mod tests {
     use super::*;
 
-    fn shown_by(value: &str) -> Shown {
+    fn shown_by(value: &str) -> Credentials {
         let mut headers = HeaderMap::new();
         headers.insert(header::AUTHORIZATION, value.parse().expect("a header"));
         shown(&headers)
@@ -303,15 +309,15 @@ mod tests {
 
     #[test]
     fn headers_say_who_asks() {
-        let ana = |password: &str| Shown::Password { user: "ana".into(), password: password.into() };
-        assert_eq!(shown(&HeaderMap::new()), Shown::Nothing);
+        let ana = |password: &str| Credentials::Password { user: "ana".into(), password: password.into() };
+        assert_eq!(shown(&HeaderMap::new()), Credentials::Nothing);
         assert_eq!(shown_by("Basic YW5hOmE6Yg=="), ana("a:b"));
         assert_eq!(shown_by("basic  YW5hOg"), ana(""));
-        assert_eq!(shown_by("bearer dct_1"), Shown::Token(b"dct_1".into()));
+        assert_eq!(shown_by("bearer dct_1"), Credentials::Token(b"dct_1".into()));
         for wrong in
             ["", "Basic", "Bearer", "Basic YW5h", "Basic %", "Digest x", &format!("Basic {}", "YW5hOm".repeat(9000))]
         {
-            assert_eq!(shown_by(wrong), Shown::Unclear, "{wrong}");
+            assert_eq!(shown_by(wrong), Credentials::Unclear, "{wrong}");
         }
     }
 }

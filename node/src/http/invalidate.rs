@@ -2,7 +2,7 @@
 
 use super::error::{Failure, Json};
 use super::routes::Routes;
-use super::{Answer, App, wrap};
+use super::{ApiResult, ClusterState, wrap};
 use crate::cluster::Cluster;
 use axum::extract::{Query, State};
 use dcache_protocol::Role;
@@ -23,7 +23,7 @@ pub fn routes() -> Routes {
     )
 }
 
-async fn invalidate(State(cluster): App, Json(request): Json<InvalidateRequest>) -> Answer<Invalidation> {
+async fn invalidate(State(cluster): ClusterState, Json(request): Json<InvalidateRequest>) -> ApiResult<Invalidation> {
     wrap("Invalidation", carry_out(&cluster, &request).await?)
 }
 
@@ -69,10 +69,10 @@ async fn ask(cluster: &Cluster, database: &str, words: &[&[u8]]) -> Result<(), F
 /// Takes a change event as it comes, or an array of them: a row's values are put into templates, as `tag=product:{after.id}`. An event that
 /// names nothing is answered like any other: an error would stop the stream it comes from.
 async fn invalidate_change(
-    State(cluster): App,
+    State(cluster): ClusterState,
     Query(query): Query<Vec<(String, String)>>,
     Json(body): Json<Value>,
-) -> Answer<Invalidation> {
+) -> ApiResult<Invalidation> {
     let templates = templates_of(query)?;
     let events = match &body {
         Value::Array(events) => events.as_slice(),

@@ -2,7 +2,7 @@
 
 use super::error::{Failure, Json};
 use super::routes::Routes;
-use super::{Answer, App, wrap};
+use super::{ApiResult, ClusterState, wrap};
 use crate::cluster::internal;
 use axum::extract::State;
 use dcache_protocol::Role;
@@ -21,18 +21,18 @@ pub fn routes() -> Routes {
         .post(Role::Admin, "/v1/join-tokens", "token.join", token_create)
 }
 
-async fn certificate_list(State(cluster): App) -> Answer<List<CertificateStatus>> {
+async fn certificate_list(State(cluster): ClusterState) -> ApiResult<List<CertificateStatus>> {
     wrap("CertificateList", List { items: cluster.certificates().await })
 }
 
-async fn certificate_rotate(State(cluster): App) -> Answer<List<CertificateStatus>> {
+async fn certificate_rotate(State(cluster): ClusterState) -> ApiResult<List<CertificateStatus>> {
     // In a task of its own: a caller that hangs up must not stop it half-way.
     let rotating = tokio::spawn(async move { cluster.rotate_certificates().await });
     let items = rotating.await.map_err(|error| internal(error.to_string()))??;
     wrap("CertificateList", List { items })
 }
 
-async fn token_create(State(cluster): App, Json(request): Json<JoinTokenRequest>) -> Answer<JoinToken> {
+async fn token_create(State(cluster): ClusterState, Json(request): Json<JoinTokenRequest>) -> ApiResult<JoinToken> {
     let lasts = Duration::from_millis(request.lasts_ms);
     if lasts.is_zero() || lasts > TOKEN_LASTS_MAX {
         return Err(Failure::invalid("a token is good for at least a moment, and for a year at most".into()));

@@ -3,7 +3,7 @@
 
 use super::error::{Failure, Json};
 use super::routes::Routes;
-use super::{Answer, App, wrap};
+use super::{ApiResult, ClusterState, wrap};
 use crate::telemetry::filter;
 use axum::extract::{Query, State};
 use dcache_protocol::Role;
@@ -32,7 +32,7 @@ struct LinesQuery {
     limit: Option<usize>,
 }
 
-async fn lines(State(cluster): App, Query(query): Query<LinesQuery>) -> Answer<LogLines> {
+async fn lines(State(cluster): ClusterState, Query(query): Query<LinesQuery>) -> ApiResult<LogLines> {
     let limit = query.limit.unwrap_or(LIMIT);
     if !(1..=LINES_MAX).contains(&limit) {
         return Err(Failure::invalid(format!("limit is 1 to {LINES_MAX}, not {limit}")));
@@ -41,11 +41,11 @@ async fn lines(State(cluster): App, Query(query): Query<LinesQuery>) -> Answer<L
     wrap("LogLineList", cluster.log_lines(node.as_deref(), query).await?)
 }
 
-async fn filters(State(cluster): App) -> Answer<LogFilters> {
+async fn filters(State(cluster): ClusterState) -> ApiResult<LogFilters> {
     wrap("LogFilterList", cluster.log_filters(None, None).await?)
 }
 
-async fn change(State(cluster): App, Json(change): Json<LogFilterChange>) -> Answer<LogFilters> {
+async fn change(State(cluster): ClusterState, Json(change): Json<LogFilterChange>) -> ApiResult<LogFilters> {
     if let Some(words) = &change.filter {
         filter::check(words).map_err(Failure::invalid)?;
         if !(1..=FILTER_MS_MAX).contains(&change.for_ms) {

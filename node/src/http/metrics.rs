@@ -5,10 +5,10 @@
 mod table;
 mod whole;
 
-pub use self::table::{Kind, Metric, Metrics, Point, Value};
+pub use self::table::{Metric, MetricKind, MetricValue, Metrics, Point};
 
-use self::table::Buckets;
-use self::table::Kind::{Counter, Gauge, Histogram, Untyped};
+use self::table::HistogramBuckets;
+use self::table::MetricKind::{Counter, Gauge, Histogram, Untyped};
 use crate::cluster::Cluster;
 use crate::process;
 use crate::shared::ConnectionCounts;
@@ -232,7 +232,7 @@ fn command_figures(metrics: &mut Metrics, cluster: &Cluster) {
     );
     for (command, totals, latencies) in &called {
         let bounds = LATENCY_BOUNDS.iter().map(Duration::as_secs_f64);
-        let buckets = Buckets {
+        let buckets = HistogramBuckets {
             cumulative: bounds.zip(latencies.cumulative(&LATENCY_BOUNDS)).collect(),
             sum: totals.nanoseconds as f64 / 1e9,
             count: latencies.count(),
@@ -243,7 +243,7 @@ fn command_figures(metrics: &mut Metrics, cluster: &Cluster) {
 
 fn namespace_figures(metrics: &mut Metrics, report: &NodeReport, misses: &NodeMisses) {
     type Figure = fn(&NamespaceFigures) -> u64;
-    let figures: [(&str, Kind, &str, Figure); 13] = [
+    let figures: [(&str, MetricKind, &str, Figure); 13] = [
         ("dcache_namespace_items", Gauge, "Entries of the namespace.", |n| n.items),
         ("dcache_namespace_stored_bytes", Gauge, "Bytes of its keys and values.", |n| n.stored_bytes),
         ("dcache_namespace_memory_used_bytes", Gauge, "Memory of its entries.", |n| n.memory_used_bytes),

@@ -15,7 +15,7 @@ mod tokens;
 mod usage;
 mod users;
 
-pub use self::routes::Route;
+pub use self::routes::HttpRoute;
 
 use self::access::Operator;
 use self::routes::Routes;
@@ -25,7 +25,7 @@ use axum::Router;
 use axum::extract::{Extension, Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use dcache_cluster::metadata::{ChangeRefused, Command, Step};
+use dcache_cluster::metadata::{ChangeRefused, Command, OperationStep};
 use dcache_protocol::checks::Checkup;
 use dcache_protocol::control::{
     CallerStatus, ClusterEvent, ClusterStatus, Envelope, ErrorCode, FailoverResult, InitRequest, InitResult, List,
@@ -45,8 +45,8 @@ use std::time::Duration;
 /// Largest request body: a plan that moves 16384 partitions of three copies.
 const BODY_BYTES_MAX: usize = 4 << 20;
 
-type Answer<T> = Result<axum::Json<Envelope<T>>, Failure>;
-type App = State<Arc<Cluster>>;
+type ApiResult<T> = Result<axum::Json<Envelope<T>>, Failure>;
+type ClusterState = State<Arc<Cluster>>;
 
 fn routes() -> Routes {
     Routes::default()
@@ -92,7 +92,7 @@ fn routes() -> Routes {
 }
 
 /// What the control API has, for a test that asks for all of it.
-pub fn control_routes() -> Vec<Route> {
+pub fn control_routes() -> Vec<HttpRoute> {
     routes().list()
 }
 
@@ -114,7 +114,7 @@ fn next_release() -> Routes {
 }
 
 #[cfg(feature = "next")]
-async fn annotate(State(cluster): App, text: String) -> Answer<List<String>> {
+async fn annotate(State(cluster): ClusterState, text: String) -> ApiResult<List<String>> {
     agree(&cluster, Command::Annotate { text: text.clone() }).await?;
     wrap("AnnotationList", List { items: vec![text] })
 }
@@ -124,7 +124,7 @@ pub async fn serve(listeners: Vec<std::net::TcpListener>, cluster: Arc<Cluster>)
     let mut stop = cluster.shared.stop.clone();
     let stopped = async move {
         // The sender lives as long as the process.
-        let _ = stop.wait_for(|stop| *stop >= crate::shared::Stop::Orderly).await;
+        let _ = stop.wait_for(|stop| *stop >= crate::shared::StopPhase::Orderly).await;
     };
     let served = async {
         let listeners = listeners.into_iter().map(tokio::net::TcpListener::from_std);
@@ -141,43 +141,43 @@ pub async fn serve(listeners: Vec<std::net::TcpListener>, cluster: Arc<Cluster>)
     }
 }
 
-fn wrap<T>(kind: &str, body: T) -> Answer<T> {
+fn wrap<T>(kind: &str, body: T) -> ApiResult<T> {
     Ok(axum::Json(Envelope::new(kind, body)))
 }
 
-async fn whoami(State(cluster): App, Extension(operator): Extension<Operator>) -> Answer<CallerStatus> {
+async fn whoami(State(cluster): ClusterState, Extension(operator): Extension<Operator>) -> ApiResult<CallerStatus> {
     let needs_login = !cluster.shared.core.view().users().have_no_password();
     let user = operator.user.map(|name| name.to_string());
     wrap("Caller", CallerStatus { user, role: operator.role, needs_login })
 }
 
-async fn cluster_status(State(cluster): App) -> Answer<ClusterStatus> {
+async fn cluster_status(State(cluster): ClusterState) -> ApiResult<ClusterStatus> {
     wrap("ClusterStatus", cluster.status().await)
 }
 
-async fn doctor(State(cluster): App) -> Answer<Checkup> {
+async fn doctor(State(cluster): ClusterState) -> ApiResult<Checkup> {
     wrap("Checkup", cluster.checkup().await)
 }
 
-async fn cluster_init(State(cluster): App, Json(request): Json<InitRequest>) -> Answer<InitResult> {
+async fn cluster_init(State(cluster): ClusterState, Json(request): Json<InitRequest>) -> ApiResult<InitResult> {
     // In a task of its own: a caller that hangs up must not stop it half-way.
     let forming = tokio::spawn(async move { cluster.init(request).await });
     let result = forming.await.map_err(|error| crate::cluster::internal(error.to_string()))?;
     wrap("InitResult", result?)
 }
 
-async fn cluster_recover(State(cluster): App) -> Answer<RecoverResult> {
+async fn cluster_recover(State(cluster): ClusterState) -> ApiResult<RecoverResult> {
     // In a task of its own, as above.
     let recovering = tokio::spawn(async move { cluster.recover().await });
     let result = recovering.await.map_err(|error| crate::cluster::internal(error.to_string()))?;
     wrap("RecoverResult", result?)
 }
 
-async fn node(State(cluster): App) -> Answer<NodeIdentity> {
+async fn node(State(cluster): ClusterState) -> ApiResult<NodeIdentity> {
     wrap("Node", cluster.node_identity())
 }
 
-async fn node_failover(State(cluster): App, Path(name): Path<String>) -> Answer<FailoverResult> {
+async fn node_failover(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<FailoverResult> {
     // In a task of its own, as above.
     let failing_over = tokio::spawn(async move { cluster.failover(&name).await });
     let result = failing_over.await.map_err(|error| crate::cluster::internal(error.to_string()))?;
@@ -192,41 +192,41 @@ struct ForgetQuery {
 }
 
 async fn node_forget(
-    State(cluster): App,
+    State(cluster): ClusterState,
     Path(name): Path<String>,
     Query(query): Query<ForgetQuery>,
-) -> Answer<NodeName> {
+) -> ApiResult<NodeName> {
     cluster.forget(&name, query.loses).await?;
     wrap("Node", NodeName { name })
 }
 
-async fn node_undrain(State(cluster): App, Path(name): Path<String>) -> Answer<NodeName> {
+async fn node_undrain(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<NodeName> {
     cluster.undrain(&name).await?;
     wrap("Node", NodeName { name })
 }
 
 async fn node_maintenance(
-    State(cluster): App,
+    State(cluster): ClusterState,
     Path(name): Path<String>,
     Json(request): Json<MaintenanceRequest>,
-) -> Answer<NodeName> {
+) -> ApiResult<NodeName> {
     cluster.maintain(&name, request.until_unix_ms).await?;
     wrap("Node", NodeName { name })
 }
 
-async fn plan(State(cluster): App, Json(request): Json<PlanRequest>) -> Answer<Plan> {
+async fn plan(State(cluster): ClusterState, Json(request): Json<PlanRequest>) -> ApiResult<Plan> {
     wrap("Plan", cluster.plan(&request).await?)
 }
 
-async fn operation_list(State(cluster): App) -> Answer<List<OperationStatus>> {
+async fn operation_list(State(cluster): ClusterState) -> ApiResult<List<OperationStatus>> {
     wrap("OperationList", List { items: cluster.operations().await })
 }
 
 async fn operation_start(
-    State(cluster): App,
+    State(cluster): ClusterState,
     Extension(operator): Extension<Operator>,
     Json(request): Json<StartRequest>,
-) -> Answer<OperationStatus> {
+) -> ApiResult<OperationStatus> {
     if !request.force.is_empty() && operator.role < Role::Admin {
         let message = format!("only an admin can override a safety check, and the role here is {}", operator.role);
         return Err(Failure::new(ErrorCode::Forbidden, message).hint("leave --force out".into()));
@@ -237,7 +237,10 @@ async fn operation_start(
     wrap("Operation", result?)
 }
 
-async fn snapshot_create(State(cluster): App, Json(request): Json<SnapshotRequest>) -> Answer<OperationStatus> {
+async fn snapshot_create(
+    State(cluster): ClusterState,
+    Json(request): Json<SnapshotRequest>,
+) -> ApiResult<OperationStatus> {
     // In a task of its own, as above.
     let starting = tokio::spawn(async move { cluster.start_snapshot(request).await });
     let result = starting.await.map_err(|error| crate::cluster::internal(error.to_string()))?;
@@ -252,18 +255,21 @@ struct OperationQuery {
 }
 
 async fn operation_show(
-    State(cluster): App,
+    State(cluster): ClusterState,
     Path(id): Path<String>,
     Query(query): Query<OperationQuery>,
-) -> Answer<OperationStatus> {
+) -> ApiResult<OperationStatus> {
     wrap("Operation", cluster.operation(&id, query.moves).await?)
 }
 
-async fn operation_steer(State(cluster): App, Path((id, verb)): Path<(String, String)>) -> Answer<OperationStatus> {
+async fn operation_steer(
+    State(cluster): ClusterState,
+    Path((id, verb)): Path<(String, String)>,
+) -> ApiResult<OperationStatus> {
     let step = match verb.as_str() {
-        "pause" => Step::Pause,
-        "resume" => Step::Resume,
-        "cancel" => Step::Cancel,
+        "pause" => OperationStep::Pause,
+        "resume" => OperationStep::Resume,
+        "cancel" => OperationStep::Cancel,
         _ => {
             return Err(Failure::new(
                 ErrorCode::NotFound,
@@ -275,18 +281,18 @@ async fn operation_steer(State(cluster): App, Path((id, verb)): Path<(String, St
 }
 
 async fn operation_pace(
-    State(cluster): App,
+    State(cluster): ClusterState,
     Path(id): Path<String>,
     Json(pace): Json<Pace>,
-) -> Answer<OperationStatus> {
-    wrap("Operation", cluster.steer_operation(&id, Step::Pace(pace)).await?)
+) -> ApiResult<OperationStatus> {
+    wrap("Operation", cluster.steer_operation(&id, OperationStep::Pace(pace)).await?)
 }
 
-async fn report(State(cluster): App) -> Answer<NodeReport> {
+async fn report(State(cluster): ClusterState) -> ApiResult<NodeReport> {
     wrap("NodeReport", cluster.report())
 }
 
-async fn partitions(State(cluster): App) -> Answer<PartitionTable> {
+async fn partitions(State(cluster): ClusterState) -> ApiResult<PartitionTable> {
     wrap("PartitionTable", cluster.partition_table().await)
 }
 
@@ -296,15 +302,15 @@ struct EventsQuery {
     after: u64,
 }
 
-async fn events(State(cluster): App, Query(query): Query<EventsQuery>) -> Answer<List<ClusterEvent>> {
+async fn events(State(cluster): ClusterState, Query(query): Query<EventsQuery>) -> ApiResult<List<ClusterEvent>> {
     wrap("EventList", List { items: cluster.metadata().events.after(query.after).cloned().collect() })
 }
 
-async fn namespace_list(State(cluster): App) -> Answer<List<NamespaceStatus>> {
+async fn namespace_list(State(cluster): ClusterState) -> ApiResult<List<NamespaceStatus>> {
     wrap("NamespaceList", List { items: cluster.namespaces().await })
 }
 
-async fn namespace_show(State(cluster): App, Path(name): Path<String>) -> Answer<NamespaceStatus> {
+async fn namespace_show(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<NamespaceStatus> {
     wrap("Namespace", cluster.namespace(&name).await?)
 }
 
@@ -313,15 +319,15 @@ struct ReloadQuery {
     node: Option<String>,
 }
 
-async fn reload(State(cluster): App, Query(query): Query<ReloadQuery>) -> Answer<Reloads> {
+async fn reload(State(cluster): ClusterState, Query(query): Query<ReloadQuery>) -> ApiResult<Reloads> {
     wrap("ReloadList", cluster.reload(query.node.as_deref()).await?)
 }
 
 async fn namespace_set(
-    State(cluster): App,
+    State(cluster): ClusterState,
     Path(name): Path<String>,
     Json(spec): Json<NamespaceSpec>,
-) -> Answer<NamespaceStatus> {
+) -> ApiResult<NamespaceStatus> {
     if spec.name != name {
         return Err(Failure::invalid(format!("the path names {name:?}, the body {:?}", spec.name)));
     }
@@ -330,7 +336,7 @@ async fn namespace_set(
     wrap("Namespace", cluster.namespace(&name).await?)
 }
 
-async fn namespace_delete(State(cluster): App, Path(name): Path<String>) -> Answer<NamespaceStatus> {
+async fn namespace_delete(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<NamespaceStatus> {
     let before = cluster.namespace(&name).await?;
     agree(&cluster, Command::DeleteNamespace { name }).await?;
     wrap("Namespace", before)
@@ -368,7 +374,7 @@ struct LocateQuery {
     database: Option<u16>,
 }
 
-async fn locate(State(cluster): App, Query(query): Query<LocateQuery>) -> Answer<Location> {
+async fn locate(State(cluster): ClusterState, Query(query): Query<LocateQuery>) -> ApiResult<Location> {
     let key = match (query.key, query.key_base64) {
         (Some(key), None) => key.into_bytes(),
         (None, Some(text)) => decode_base64(&text).ok_or_else(|| Failure::invalid("keyBase64 is not base64".into()))?,
@@ -405,7 +411,7 @@ fn decode_base64(text: &str) -> Option<Vec<u8>> {
 }
 
 /// 200 while every thread of the node turns; restarting it is the only help otherwise.
-async fn healthy(State(cluster): App) -> Response {
+async fn healthy(State(cluster): ClusterState) -> Response {
     match cluster.shared.turns.standing(process::monotonic()) {
         None => "ok\n".into_response(),
         Some((thread, pause)) => {
@@ -416,7 +422,7 @@ async fn healthy(State(cluster): App) -> Response {
 }
 
 /// 200 once the node serves what it owns and holds its copies: the next one may be restarted.
-async fn ready(State(cluster): App) -> Response {
+async fn ready(State(cluster): ClusterState) -> Response {
     match cluster.unready() {
         None => "ready\n".into_response(),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")).into_response(),

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// One method of one path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Route {
+pub struct HttpRoute {
     pub method: &'static str,
     /// Parts in braces stand for any text.
     pub path: &'static str,
@@ -26,24 +26,24 @@ pub struct Route {
 #[derive(Default)]
 pub struct Routes {
     router: Router<Arc<Cluster>>,
-    list: Vec<Route>,
+    list: Vec<HttpRoute>,
 }
 
-type App = Arc<Cluster>;
+type RouterState = Arc<Cluster>;
 
 impl Routes {
     /// Anybody may ask.
-    pub fn open<T: 'static>(mut self, path: &'static str, handler: impl Handler<T, App>) -> Routes {
-        self.list.push(Route { method: "GET", path, needs: None, event: None });
+    pub fn open<T: 'static>(mut self, path: &'static str, handler: impl Handler<T, RouterState>) -> Routes {
+        self.list.push(HttpRoute { method: "GET", path, needs: None, event: None });
         Routes { router: self.router.route(path, get(handler)), ..self }
     }
 
-    pub fn get<T: 'static>(self, needs: Role, path: &'static str, handler: impl Handler<T, App>) -> Routes {
+    pub fn get<T: 'static>(self, needs: Role, path: &'static str, handler: impl Handler<T, RouterState>) -> Routes {
         self.with("GET", needs, path, None, get(handler))
     }
 
     /// A question that does not fit into a path.
-    pub fn ask<T: 'static>(self, needs: Role, path: &'static str, handler: impl Handler<T, App>) -> Routes {
+    pub fn ask<T: 'static>(self, needs: Role, path: &'static str, handler: impl Handler<T, RouterState>) -> Routes {
         self.with("POST", needs, path, None, post(handler))
     }
 
@@ -52,7 +52,7 @@ impl Routes {
         needs: Role,
         path: &'static str,
         event: &'static str,
-        handler: impl Handler<T, App>,
+        handler: impl Handler<T, RouterState>,
     ) -> Routes {
         self.with("POST", needs, path, Some(event), post(handler))
     }
@@ -62,7 +62,7 @@ impl Routes {
         needs: Role,
         path: &'static str,
         event: &'static str,
-        handler: impl Handler<T, App>,
+        handler: impl Handler<T, RouterState>,
     ) -> Routes {
         self.with("PUT", needs, path, Some(event), put(handler))
     }
@@ -72,7 +72,7 @@ impl Routes {
         needs: Role,
         path: &'static str,
         event: &'static str,
-        handler: impl Handler<T, App>,
+        handler: impl Handler<T, RouterState>,
     ) -> Routes {
         self.with("DELETE", needs, path, Some(event), delete(handler))
     }
@@ -83,9 +83,9 @@ impl Routes {
         needs: Role,
         path: &'static str,
         event: Option<&'static str>,
-        handler: MethodRouter<App>,
+        handler: MethodRouter<RouterState>,
     ) -> Routes {
-        let route = Route { method, path, needs: Some(needs), event };
+        let route = HttpRoute { method, path, needs: Some(needs), event };
         self.list.push(route);
         let guard = from_fn(move |request: Request, next: Next| access::guard(route, needs, request, next));
         Routes { router: self.router.route(path, handler.route_layer(guard)), ..self }
@@ -96,7 +96,7 @@ impl Routes {
         Routes { router: self.router.merge(other.router), ..self }
     }
 
-    pub fn list(self) -> Vec<Route> {
+    pub fn list(self) -> Vec<HttpRoute> {
         self.list
     }
 

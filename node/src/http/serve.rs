@@ -36,7 +36,7 @@ const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 /// Serves until it is dropped.
 pub async fn serve(listener: TcpListener, router: Router, cluster: Arc<Cluster>) {
-    let mut open: BTreeMap<u64, Open> = BTreeMap::new();
+    let mut open: BTreeMap<u64, OpenConnections> = BTreeMap::new();
     let uses = Arc::new(AtomicU64::new(0));
     let mut refusals = sockets::Refusals::of("the control door");
     for number in 0.. {
@@ -60,25 +60,25 @@ pub async fn serve(listener: TcpListener, router: Router, cluster: Arc<Cluster>)
         let is_elsewhere = stream.local_addr().is_ok_and(|local| strangers::is_elsewhere(remote, local));
         let caller =
             Caller { cluster: cluster.clone(), remote, is_encrypted: false, known: Arc::default(), is_elsewhere };
-        let uses = Uses { used: used.clone(), uses: uses.clone() };
+        let uses = ConnectionUse { used: used.clone(), uses: uses.clone() };
         let task = tokio::spawn(carry(stream, router.clone(), caller, uses));
-        open.insert(number, Open { used, task });
+        open.insert(number, OpenConnections { used, task });
     }
 }
 
-struct Open {
+struct OpenConnections {
     /// Grows with each request on any connection; the smallest was used longest ago.
     used: Arc<AtomicU64>,
     task: JoinHandle<()>,
 }
 
 /// When a connection is used.
-struct Uses {
+struct ConnectionUse {
     used: Arc<AtomicU64>,
     uses: Arc<AtomicU64>,
 }
 
-async fn carry(stream: TcpStream, router: Router, caller: Caller, uses: Uses) {
+async fn carry(stream: TcpStream, router: Router, caller: Caller, uses: ConnectionUse) {
     let shared = caller.cluster.shared.clone();
     if sockets::tune_client(&stream).is_err() {
         return;
@@ -118,7 +118,7 @@ async fn carry(stream: TcpStream, router: Router, caller: Caller, uses: Uses) {
     }
 }
 
-async fn converse(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router, caller: Caller, uses: Uses) {
+async fn converse(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router, caller: Caller, uses: ConnectionUse) {
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<Incoming>| {
         uses.used.store(uses.uses.fetch_add(1, Relaxed), Relaxed);

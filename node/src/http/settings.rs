@@ -3,7 +3,7 @@
 use super::access::Operator;
 use super::error::{Failure, Json};
 use super::routes::Routes;
-use super::{Answer, App, agree, wrap};
+use super::{ApiResult, ClusterState, agree, wrap};
 use axum::extract::{Extension, State};
 use dcache_cluster::metadata::Command;
 use dcache_protocol::Role;
@@ -19,19 +19,19 @@ pub fn routes() -> Routes {
     )
 }
 
-async fn list(State(cluster): App) -> Answer<Settings> {
+async fn list(State(cluster): ClusterState) -> ApiResult<Settings> {
     wrap("Settings", cluster.shared.core.settings())
 }
 
-async fn revisions(State(cluster): App) -> Answer<List<SettingsRevision>> {
+async fn revisions(State(cluster): ClusterState) -> ApiResult<List<SettingsRevision>> {
     wrap("SettingsRevisionList", List { items: cluster.metadata().settings.revisions().cloned().collect() })
 }
 
 async fn set(
-    State(cluster): App,
+    State(cluster): ClusterState,
     Extension(operator): Extension<Operator>,
     Json(request): Json<SettingsRequest>,
-) -> Answer<Settings> {
+) -> ApiResult<Settings> {
     let core = &cluster.shared.core;
     let values = core.understood(&request.set).map_err(Failure::invalid)?;
     if request.dry_run {

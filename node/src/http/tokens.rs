@@ -1,9 +1,9 @@
 //! The control API about tokens. Every user may make, see and delete its own; an admin those of others too.
 
-use super::access::{Operator, Subject};
+use super::access::{AccessSubject, Operator};
 use super::error::{Failure, Json};
 use super::routes::Routes;
-use super::{Answer, App, agree, wrap};
+use super::{ApiResult, ClusterState, agree, wrap};
 use crate::process::unix_ms;
 use axum::extract::{Extension, Path, State};
 use dcache_cluster::metadata::Command;
@@ -36,7 +36,10 @@ fn status(user: &str, token: &Token) -> TokenStatus {
     }
 }
 
-async fn token_list(State(cluster): App, Extension(operator): Extension<Operator>) -> Answer<List<TokenStatus>> {
+async fn token_list(
+    State(cluster): ClusterState,
+    Extension(operator): Extension<Operator>,
+) -> ApiResult<List<TokenStatus>> {
     let (metadata, now) = (cluster.metadata(), unix_ms());
     let users = metadata.users.iter().filter(|(name, _)| operator.may_have_tokens_of(name));
     let all = users.flat_map(|(name, account)| account.tokens.iter().map(move |token| (name, token)));
@@ -45,11 +48,11 @@ async fn token_list(State(cluster): App, Extension(operator): Extension<Operator
 }
 
 async fn token_make(
-    State(cluster): App,
+    State(cluster): ClusterState,
     Extension(operator): Extension<Operator>,
-    Extension(subject): Extension<Subject>,
+    Extension(subject): Extension<AccessSubject>,
     Json(request): Json<TokenRequest>,
-) -> Answer<NewToken> {
+) -> ApiResult<NewToken> {
     let user = request.user.or_else(|| operator.user.as_deref().map(str::to_owned));
     let user = user.unwrap_or_else(|| DEFAULT_USER.to_owned());
     subject.is(&user);
@@ -96,10 +99,10 @@ async fn token_make(
 }
 
 async fn token_delete(
-    State(cluster): App,
+    State(cluster): ClusterState,
     Extension(operator): Extension<Operator>,
     Path(id): Path<String>,
-) -> Answer<TokenStatus> {
+) -> ApiResult<TokenStatus> {
     let metadata = cluster.metadata();
     let mut users = metadata.users.iter().filter(|(name, _)| operator.may_have_tokens_of(name));
     let found = users.find_map(|(name, account)| {

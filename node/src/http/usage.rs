@@ -4,7 +4,7 @@
 
 use super::error::Failure;
 use super::routes::Routes;
-use super::{Answer, App, wrap};
+use super::{ApiResult, ClusterState, wrap};
 use axum::extract::{Query, State};
 use dcache_core::monitoring::usage::Question;
 use dcache_protocol::Role;
@@ -47,7 +47,7 @@ impl UsageQuery {
     }
 
     /// A misspelt namespace has no keys, which would look like an answer.
-    fn check(&self, State(cluster): &App) -> Result<(), Failure> {
+    fn check(&self, State(cluster): &ClusterState) -> Result<(), Failure> {
         let metadata = cluster.metadata();
         match &self.namespace {
             Some(name) if !metadata.namespaces.values().any(|spec| spec.name == *name) => {
@@ -60,43 +60,43 @@ impl UsageQuery {
     }
 }
 
-async fn answer(app: App, query: UsageQuery, by: UsageBy) -> Answer<Usage> {
+async fn answer(app: ClusterState, query: UsageQuery, by: UsageBy) -> ApiResult<Usage> {
     query.check(&app)?;
     let question = Question { by, rows: query.limit()?, namespace: query.namespace };
     wrap("Usage", app.usage(question).await)
 }
 
-async fn hot(app: App, Query(query): Query<UsageQuery>) -> Answer<Usage> {
+async fn hot(app: ClusterState, Query(query): Query<UsageQuery>) -> ApiResult<Usage> {
     answer(app, query, UsageBy::Keys).await
 }
 
-async fn groups(app: App, Query(query): Query<UsageQuery>) -> Answer<Usage> {
+async fn groups(app: ClusterState, Query(query): Query<UsageQuery>) -> ApiResult<Usage> {
     answer(app, query, UsageBy::Groups).await
 }
 
-async fn clients(app: App, Query(query): Query<UsageQuery>) -> Answer<Usage> {
+async fn clients(app: ClusterState, Query(query): Query<UsageQuery>) -> ApiResult<Usage> {
     if query.namespace.is_some() {
         return Err(Failure::invalid("clients are not told apart by namespace".into()));
     }
     answer(app, query, UsageBy::Clients).await
 }
 
-async fn misses(State(cluster): App) -> Answer<Misses> {
+async fn misses(State(cluster): ClusterState) -> ApiResult<Misses> {
     wrap("Misses", cluster.misses().await)
 }
 
-async fn errors(app: App, Query(query): Query<UsageQuery>) -> Answer<ClientErrors> {
+async fn errors(app: ClusterState, Query(query): Query<UsageQuery>) -> ApiResult<ClientErrors> {
     if query.namespace.is_some() {
         return Err(Failure::invalid("errors are not told apart by namespace".into()));
     }
     wrap("Errors", app.client_errors(query.limit()?).await)
 }
 
-async fn advice(State(cluster): App) -> Answer<Advice> {
+async fn advice(State(cluster): ClusterState) -> ApiResult<Advice> {
     wrap("Advice", cluster.advice().await)
 }
 
-async fn sample(State(cluster): App) -> Answer<KeySample> {
+async fn sample(State(cluster): ClusterState) -> ApiResult<KeySample> {
     wrap("KeySample", cluster.key_sample().await)
 }
 
@@ -107,7 +107,7 @@ struct SlowLogQuery {
     which: StoodOut,
 }
 
-async fn slow_log(app: App, Query(query): Query<SlowLogQuery>) -> Answer<SlowRequests> {
+async fn slow_log(app: ClusterState, Query(query): Query<SlowLogQuery>) -> ApiResult<SlowRequests> {
     let limit = UsageQuery { limit: query.limit, namespace: None }.limit()?;
     wrap("SlowLog", app.slow_requests(query.which, limit).await)
 }
@@ -124,7 +124,7 @@ struct TraceQuery {
     slower_us: u64,
 }
 
-async fn trace(State(cluster): App, Query(query): Query<TraceQuery>) -> Answer<TracedRequests> {
+async fn trace(State(cluster): ClusterState, Query(query): Query<TraceQuery>) -> ApiResult<TracedRequests> {
     let TraceQuery { id, client, key, group, slower_us } = query;
     if [&client, &key, &group].into_iter().flatten().any(|word| word.len() > WORD_BYTES_MAX) {
         return Err(Failure::invalid(format!("a client, key or group has at most {WORD_BYTES_MAX} bytes")));
@@ -132,7 +132,7 @@ async fn trace(State(cluster): App, Query(query): Query<TraceQuery>) -> Answer<T
     wrap("Trace", cluster.traced(id, TraceFilter { client, key, group, slower_us }).await)
 }
 
-async fn largest(app: App, Query(query): Query<UsageQuery>) -> Answer<LargestKeys> {
+async fn largest(app: ClusterState, Query(query): Query<UsageQuery>) -> ApiResult<LargestKeys> {
     query.check(&app)?;
     wrap("LargestKeys", app.largest_keys(query.limit()?, query.namespace.as_deref()).await)
 }

@@ -1,10 +1,10 @@
 //! The control API about users. Rules are checked here, since only a node knows the commands they name; passwords that come as text are
 //! hashed before anything else is done.
 
-use super::access::Subject;
+use super::access::AccessSubject;
 use super::error::{Failure, Json};
 use super::routes::Routes;
-use super::{Answer, App, agree, wrap};
+use super::{ApiResult, ClusterState, agree, wrap};
 use crate::cluster::Cluster;
 use axum::extract::{Extension, Path, State};
 use dcache_cluster::metadata::Command;
@@ -47,20 +47,20 @@ fn named(cluster: &Cluster, name: &str) -> Result<Arc<Account>, Failure> {
     find(&cluster.metadata().users, name).ok_or_else(missing)
 }
 
-async fn user_list(State(cluster): App) -> Answer<List<UserStatus>> {
+async fn user_list(State(cluster): ClusterState) -> ApiResult<List<UserStatus>> {
     let metadata = cluster.metadata();
     wrap("UserList", List { items: all(&metadata.users).map(|(name, account)| status(name, &account)).collect() })
 }
 
-async fn user_show(State(cluster): App, Path(name): Path<String>) -> Answer<UserStatus> {
+async fn user_show(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<UserStatus> {
     wrap("User", status(&name, &*named(&cluster, &name)?))
 }
 
 async fn user_change(
-    State(cluster): App,
-    Extension(subject): Extension<Subject>,
+    State(cluster): ClusterState,
+    Extension(subject): Extension<AccessSubject>,
     Json(change): Json<UserChange>,
-) -> Answer<List<UserStatus>> {
+) -> ApiResult<List<UserStatus>> {
     let names: BTreeSet<String> = change.users.keys().chain(change.roles.keys()).cloned().collect();
     subject.is(names.iter().map(String::as_str).collect::<Vec<_>>().join(" "));
     apply(&cluster, change).await?;
@@ -86,29 +86,29 @@ async fn apply(cluster: &Arc<Cluster>, change: UserChange) -> Result<(), Failure
     agree(cluster, Command::SetUsers { rules, roles }).await
 }
 
-async fn user_delete(State(cluster): App, Path(name): Path<String>) -> Answer<UserStatus> {
+async fn user_delete(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<UserStatus> {
     let before = status(&name, &*named(&cluster, &name)?);
     agree(&cluster, Command::DeleteUsers { names: vec![name] }).await?;
     wrap("User", before)
 }
 
 async fn user_can(
-    State(cluster): App,
+    State(cluster): ClusterState,
     Path(name): Path<String>,
     Json(question): Json<UserQuestion>,
-) -> Answer<UserAnswer> {
+) -> ApiResult<UserAnswer> {
     named(&cluster, &name)?;
     let words: Vec<&[u8]> = question.command.iter().map(String::as_bytes).collect();
     let why = cluster.shared.core.why_denied(&name, &words).map_err(Failure::invalid)?;
     wrap("UserAnswer", UserAnswer { allowed: why.is_none(), why })
 }
 
-async fn user_export(State(cluster): App) -> Answer<UserExport> {
+async fn user_export(State(cluster): ClusterState) -> ApiResult<UserExport> {
     let metadata = cluster.metadata();
     let lines = all(&metadata.users).map(|(name, account)| format!("user {name} {}", account.rules)).collect();
     wrap("UserExport", UserExport { lines })
 }
 
-async fn user_log(State(cluster): App) -> Answer<List<UserRefusal>> {
+async fn user_log(State(cluster): ClusterState) -> ApiResult<List<UserRefusal>> {
     wrap("UserLog", List { items: cluster.shared.core.user_refusals() })
 }

@@ -2,7 +2,7 @@
 //! unit beside them; spans and their attributes have those of OpenTelemetry's conventions for databases.
 
 use crate::cluster::Cluster;
-use crate::http::metrics::{Kind, Metric as Figure, Metrics, Point, Value};
+use crate::http::metrics::{Metric as Figure, MetricKind, MetricValue, Metrics, Point};
 use crate::process;
 use dcache_core::{Stages, TraceParent};
 use dcache_protocol::VERSION;
@@ -27,7 +27,7 @@ const IS_REMOTE: u32 = 0x200;
 
 /// A request that was answered, as it waits to be sent.
 #[derive(Clone, Debug)]
-pub struct RequestSpan {
+pub struct QueuedSpan {
     pub parent: Option<TraceParent>,
     pub command: &'static str,
     pub database: u16,
@@ -87,15 +87,15 @@ fn metric(figure: &Figure, now: u64) -> Metric {
     let since = process::started_at() * 1_000_000_000;
     let cumulative = AggregationTemporality::Cumulative as i32;
     let data = match figure.kind {
-        Kind::Counter => Data::Sum(Sum {
+        MetricKind::Counter => Data::Sum(Sum {
             data_points: figure.points.iter().filter_map(|point| number(point, since, now)).collect(),
             aggregation_temporality: cumulative,
             is_monotonic: true,
         }),
-        Kind::Gauge | Kind::Untyped => {
+        MetricKind::Gauge | MetricKind::Untyped => {
             Data::Gauge(Gauge { data_points: figure.points.iter().filter_map(|point| number(point, 0, now)).collect() })
         }
-        Kind::Histogram => Data::Histogram(Histogram {
+        MetricKind::Histogram => Data::Histogram(Histogram {
             data_points: figure.points.iter().filter_map(|point| histogram(point, since, now)).collect(),
             aggregation_temporality: cumulative,
         }),
@@ -125,9 +125,9 @@ fn labels(point: &Point) -> Vec<KeyValue> {
 
 fn number(point: &Point, since: u64, now: u64) -> Option<NumberDataPoint> {
     let value = match point.value {
-        Value::Whole(value) => number_data_point::Value::AsInt(i64::try_from(value).unwrap_or(i64::MAX)),
-        Value::Real(value) => number_data_point::Value::AsDouble(value),
-        Value::Buckets(_) => return None,
+        MetricValue::Whole(value) => number_data_point::Value::AsInt(i64::try_from(value).unwrap_or(i64::MAX)),
+        MetricValue::Real(value) => number_data_point::Value::AsDouble(value),
+        MetricValue::Buckets(_) => return None,
     };
     Some(NumberDataPoint {
         attributes: labels(point),
@@ -139,7 +139,7 @@ fn number(point: &Point, since: u64, now: u64) -> Option<NumberDataPoint> {
 }
 
 fn histogram(point: &Point, since: u64, now: u64) -> Option<HistogramDataPoint> {
-    let Value::Buckets(buckets) = &point.value else { return None };
+    let MetricValue::Buckets(buckets) = &point.value else { return None };
     let mut below = 0;
     let cumulative = buckets.cumulative.iter().map(|(_, count)| *count).chain([buckets.count]);
     let bucket_counts = cumulative.map(|count| count - std::mem::replace(&mut below, count)).collect();
@@ -155,14 +155,14 @@ fn histogram(point: &Point, since: u64, now: u64) -> Option<HistogramDataPoint> 
     })
 }
 
-pub fn spans(cluster: &Cluster, requests: &[RequestSpan]) -> ExportTraceServiceRequest {
+pub fn spans(cluster: &Cluster, requests: &[QueuedSpan]) -> ExportTraceServiceRequest {
     let spans = requests.iter().map(span).collect();
     let scope_spans = ScopeSpans { scope: Some(scope()), spans, ..ScopeSpans::default() };
     let all = ResourceSpans { resource: Some(resource(cluster)), scope_spans: vec![scope_spans], ..Default::default() };
     ExportTraceServiceRequest { resource_spans: vec![all] }
 }
 
-fn span(request: &RequestSpan) -> Span {
+fn span(request: &QueuedSpan) -> Span {
     let operation = request.command.to_uppercase().replace('|', " ");
     let mut attributes = vec![
         text("db.system.name", "redis"),

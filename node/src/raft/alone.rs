@@ -6,7 +6,7 @@
 
 use super::disk::Disk;
 use super::state_machine::StateMachine;
-use super::store::Store;
+use super::store::LogStore;
 use super::wal::StoreError;
 use super::{LogId, Vote};
 use dcache_cluster::metadata::Metadata;
@@ -19,7 +19,7 @@ const AHEAD: u64 = 1_000_000;
 
 /// Rewrites the log of a node whose log is not open. Returns what it begins with.
 pub fn vote_alone(disk: Arc<dyn Disk>, me: NodeId) -> Result<Arc<Metadata>, StoreError> {
-    let store = Store::open(disk.clone())?;
+    let store = LogStore::open(disk.clone())?;
     let state = StateMachine::open(disk.clone())?;
     let entries = store.entries();
     let last = entries.last().map(|entry| entry.log_id).max(state.applied());

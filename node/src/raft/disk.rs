@@ -40,16 +40,16 @@ pub trait Disk: std::fmt::Debug + Send + Sync + 'static {
 
 /// A directory.
 #[derive(Debug)]
-pub struct Files {
+pub struct LogDirectory {
     dir: PathBuf,
     open: Mutex<BTreeMap<String, Arc<File>>>,
 }
 
-impl Files {
+impl LogDirectory {
     /// Made when missing.
-    pub fn open(dir: &Path) -> io::Result<Arc<Files>> {
+    pub fn open(dir: &Path) -> io::Result<Arc<LogDirectory>> {
         fs::create_dir_all(dir)?;
-        Ok(Arc::new(Files { dir: dir.into(), open: Mutex::default() }))
+        Ok(Arc::new(LogDirectory { dir: dir.into(), open: Mutex::default() }))
     }
 
     fn file(&self, name: &str, options: &fs::OpenOptions) -> io::Result<Arc<File>> {
@@ -63,7 +63,7 @@ impl Files {
     }
 }
 
-impl Disk for Files {
+impl Disk for LogDirectory {
     fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }

@@ -7,7 +7,7 @@
 
 use super::network::{self, LogMessage};
 use super::runtime::Dice;
-use super::standing::Standing;
+use super::standing::VoterStanding;
 use super::{ELECTION, HEARTBEAT, Heard, LogId, RaftId, Transport, TypeConfig, Vote};
 use crate::timers;
 use dcache_protocol::NodeId;
@@ -127,7 +127,7 @@ fn between(least: Duration, most: Duration) -> Duration {
 }
 
 /// Whether this node would vote for one whose log ends there.
-pub(super) fn would_vote(raft: &Raft<TypeConfig>, standing: &Standing, last: Option<LogId>) -> bool {
+pub(super) fn would_vote(raft: &Raft<TypeConfig>, standing: &VoterStanding, last: Option<LogId>) -> bool {
     let known = raft.data_metrics();
     let known = known.borrow();
     let leads = known.millis_since_quorum_ack.is_some_and(|silence| Duration::from_millis(silence) < ELECTION.1);

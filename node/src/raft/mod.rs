@@ -29,7 +29,7 @@ mod store;
 mod wal;
 
 pub use alone::vote_alone;
-pub use disk::{Disk, Files};
+pub use disk::{Disk, LogDirectory};
 pub use network::{Transport, TransportError};
 pub use wal::StoreError;
 
@@ -42,24 +42,24 @@ use openraft::error::{ClientWriteError, Fatal, InitializeError, RaftError};
 use openraft::{Config, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use standing::Standing;
+use standing::VoterStanding;
 use state_machine::StateMachine;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Cursor;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use store::Store;
+use store::LogStore;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 type RaftId = u64;
 type RaftNode = openraft::EmptyNode;
-type Entry = openraft::Entry<TypeConfig>;
+type RaftEntry = openraft::Entry<TypeConfig>;
 type LogId = openraft::LogId<RaftId>;
 type Vote = openraft::Vote<RaftId>;
-type Membership = openraft::StoredMembership<RaftId, RaftNode>;
-type Metrics = openraft::RaftMetrics<RaftId, RaftNode>;
+type LogMembership = openraft::StoredMembership<RaftId, RaftNode>;
+type LogMetrics = openraft::RaftMetrics<RaftId, RaftNode>;
 type StorageError = openraft::StorageError<RaftId>;
 
 /// A command and when it was proposed, by the leader's wall clock.
@@ -79,7 +79,7 @@ openraft::declare_raft_types!(
         Node = RaftNode,
         Entry = openraft::Entry<TypeConfig>,
         SnapshotData = Cursor<Vec<u8>>,
-        AsyncRuntime = runtime::Runtime,
+        AsyncRuntime = runtime::RaftRuntime,
 );
 
 /// What applying an entry gave; none for entries that are the log's own.
@@ -205,7 +205,7 @@ pub struct MetadataLog {
     committed: watch::Receiver<Arc<Metadata>>,
     leadership: watch::Receiver<Leadership>,
     heard: Arc<Mutex<Heard>>,
-    standing: Arc<Standing>,
+    standing: Arc<VoterStanding>,
     answered: LastAnswers,
     /// When openraft was last told to say that it leads.
     beaten_at: Arc<Mutex<Instant>>,
@@ -222,7 +222,7 @@ impl MetadataLog {
     /// Opens the log; a restart finds what it had. Must be called on the runtime that is to run it.
     pub async fn open(options: LogOptions) -> Result<MetadataLog, OpenError> {
         let LogOptions { id, disk, transport, unix_ms, is_doubtful } = options;
-        let store = Store::open(disk.clone())?.awaiting_snapshots();
+        let store = LogStore::open(disk.clone())?.awaiting_snapshots();
         if is_doubtful {
             store.rewrite().map_err(StoreError::io(&disk.path("log")))?;
         }
@@ -247,7 +247,7 @@ impl MetadataLog {
         let config = Arc::new(config.validate().map_err(|error| stopped(&error))?);
         let committed = state.watch();
         let is_restart = store.has_voted();
-        let standing = Arc::new(Standing::new(is_restart));
+        let standing = Arc::new(VoterStanding::new(is_restart));
         let answered = LastAnswers::default();
         let network =
             network::Network { transport: transport.clone(), standing: standing.clone(), answered: answered.clone() };
@@ -448,7 +448,7 @@ fn follow(
     raft: &Raft<TypeConfig>,
     me: NodeId,
     heard: Arc<Mutex<Heard>>,
-    standing: Arc<Standing>,
+    standing: Arc<VoterStanding>,
 ) -> watch::Receiver<Leadership> {
     let mut metrics = raft.metrics();
     let first = leadership(&metrics.borrow_and_update(), me, *heard.lock());
@@ -483,7 +483,7 @@ fn follow(
     receiver
 }
 
-fn leadership(metrics: &Metrics, me: NodeId, heard: Heard) -> Leadership {
+fn leadership(metrics: &LogMetrics, me: NodeId, heard: Heard) -> Leadership {
     let is_recent = |silence: Duration| silence <= SILENCE_MAX;
     let is_heard = |leader: &NodeId| heard.is_some_and(|(node, at)| node == *leader && is_recent(at.elapsed()));
     let leader = metrics.current_leader.map(NodeId).filter(|leader| *leader == me || is_heard(leader));

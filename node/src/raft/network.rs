@@ -11,9 +11,9 @@
 //! replication to that node for good.
 
 use super::election;
-use super::standing::Standing;
-use super::state_machine::State;
-use super::{Entry, LastAnswers, LogId, RaftId, RaftNode, TypeConfig, Vote};
+use super::standing::VoterStanding;
+use super::state_machine::AppliedState;
+use super::{LastAnswers, LogId, RaftEntry, RaftId, RaftNode, TypeConfig, Vote};
 use dcache_protocol::NodeId;
 use openraft::error::{
     Fatal, InstallSnapshotError, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
@@ -101,13 +101,13 @@ struct Voted {
 
 pub struct Network {
     pub transport: Arc<dyn Transport>,
-    pub standing: Arc<Standing>,
+    pub standing: Arc<VoterStanding>,
     pub answered: LastAnswers,
 }
 
 pub struct RaftConnection {
     transport: Arc<dyn Transport>,
-    standing: Arc<Standing>,
+    standing: Arc<VoterStanding>,
     answered: LastAnswers,
     target: NodeId,
     /// Entries that one message takes: what the member cannot take in time, here or there, would be sent again and again. Fewer
@@ -233,7 +233,7 @@ impl RaftNetwork<TypeConfig> for RaftConnection {
 }
 
 /// Leaves only as many entries as one message takes; gives the last one left when others were cut off.
-fn cut(entries: &mut Vec<Entry>, most: usize) -> serde_json::Result<Option<LogId>> {
+fn cut(entries: &mut Vec<RaftEntry>, most: usize) -> serde_json::Result<Option<LogId>> {
     let is_cut = entries.len() > most;
     entries.truncate(most);
     let mut bytes = 0;
@@ -249,7 +249,12 @@ fn cut(entries: &mut Vec<Entry>, most: usize) -> serde_json::Result<Option<LogId
 }
 
 /// Answers another node's message to `me`. Gives the answer and, when it was the leader who spoke and was heard, who that is.
-pub async fn answer(raft: &Raft<TypeConfig>, me: NodeId, standing: &Standing, rpc: &[u8]) -> (Vec<u8>, Option<NodeId>) {
+pub async fn answer(
+    raft: &Raft<TypeConfig>,
+    me: NodeId,
+    standing: &VoterStanding,
+    rpc: &[u8],
+) -> (Vec<u8>, Option<NodeId>) {
     let (head, attached) = match rpc.iter().position(|byte| *byte == b'\n') {
         Some(end) => (&rpc[..end], &rpc[end + 1..]),
         None => (rpc, &b""[..]),
@@ -283,7 +288,7 @@ pub async fn answer(raft: &Raft<TypeConfig>, me: NodeId, standing: &Standing, rp
         }
         LogMessage::Snapshot { vote, meta } => {
             // openraft takes a snapshot that cannot be installed for a broken disk, and stops; so it is looked at before.
-            if let Err(why) = State::read(attached) {
+            if let Err(why) = AppliedState::read(attached) {
                 return (failed(format!("the snapshot cannot be used: {why}")), None);
             }
             let leader = vote.leader_id().voted_for().map(NodeId);
@@ -312,9 +317,9 @@ mod tests {
     use dcache_cluster::metadata::Command;
     use openraft::{CommittedLeaderId, EntryPayload};
 
-    fn entry(index: u64, bytes: usize) -> Entry {
+    fn entry(index: u64, bytes: usize) -> RaftEntry {
         let command = Command::DeleteNamespace { name: "x".repeat(bytes) };
-        Entry {
+        RaftEntry {
             log_id: LogId::new(CommittedLeaderId::new(1, 1), index),
             payload: EntryPayload::Normal(super::super::Stamped { at_unix_ms: 0, command }),
         }
@@ -323,7 +328,8 @@ mod tests {
     #[test]
     fn messages_are_cut_to_size_but_one_entry_always_goes() {
         let cut_to = |sizes: &[usize]| {
-            let mut entries: Vec<Entry> = sizes.iter().zip(1..).map(|(bytes, index)| entry(index, *bytes)).collect();
+            let mut entries: Vec<RaftEntry> =
+                sizes.iter().zip(1..).map(|(bytes, index)| entry(index, *bytes)).collect();
             let last = cut(&mut entries, 3).expect("entries are JSON");
             (entries.len(), last.map(|id| id.index))
         };

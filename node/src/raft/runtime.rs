@@ -16,7 +16,7 @@ pub fn seed(seed: u64) {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Runtime;
+pub struct RaftRuntime;
 
 /// SplitMix64, from where this thread's dice are.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl rand::RngCore for Dice {
     }
 }
 
-impl AsyncRuntime for Runtime {
+impl AsyncRuntime for RaftRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;

@@ -20,25 +20,25 @@ const DRIFT_PER_MILLE: u32 = 50;
 
 /// One voter's.
 #[derive(Debug, Default)]
-pub struct Standing {
+pub struct VoterStanding {
     /// Shared while a leader is heard; alone while a vote is given or a confirmation begins.
     turn: RwLock<()>,
-    known: Mutex<Known>,
+    known: Mutex<KnownVotes>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct KnownVotes {
     /// The last time this node confirmed a leader, itself included.
     confirmed_at: Option<Instant>,
     /// The term of the last votes for this node, and when the last of these voters had confirmed a leader.
     votes: Option<(u64, Instant)>,
 }
 
-impl Standing {
+impl VoterStanding {
     /// A voter that starts again may have confirmed a leader until just now.
-    pub fn new(is_restart: bool) -> Standing {
-        let known = Known { confirmed_at: is_restart.then(Instant::now), votes: None };
-        Standing { turn: RwLock::default(), known: Mutex::new(known) }
+    pub fn new(is_restart: bool) -> VoterStanding {
+        let known = KnownVotes { confirmed_at: is_restart.then(Instant::now), votes: None };
+        VoterStanding { turn: RwLock::default(), known: Mutex::new(known) }
     }
 
     /// This node, as leader, is about to ask whether it still leads.
@@ -47,7 +47,7 @@ impl Standing {
         self.note_confirmed();
     }
 
-    /// To be held while a leader is heard; say [`Standing::note_confirmed`] before it is let go.
+    /// To be held while a leader is heard; say [`VoterStanding::note_confirmed`] before it is let go.
     pub async fn hear(&self) -> RwLockReadGuard<'_, ()> {
         self.turn.read().await
     }
@@ -100,7 +100,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_voter_that_confirmed_a_leader_elects_no_other_for_a_while() {
         for is_restart in [true, false] {
-            let standing = Standing::new(is_restart);
+            let standing = VoterStanding::new(is_restart);
             if !is_restart {
                 assert!(standing.vote().await.is_some_and(|(_, quiet)| quiet.is_none()), "never confirmed any");
                 standing.begin_confirmation().await;
@@ -119,7 +119,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_new_leader_counts_from_the_last_voter_that_confirmed_any() {
-        let standing = Standing::default();
+        let standing = VoterStanding::default();
         assert_eq!(standing.quiet(7), None, "the first election of all");
         standing.note_confirmed();
         tokio::time::advance(ms(1000)).await;

@@ -6,7 +6,7 @@
 
 use super::disk::{self, Disk};
 use super::wal::{StoreError, crc32};
-use super::{Applied, Entry, LogId, Membership, RaftId, RaftNode, Stamped, StorageError, TypeConfig};
+use super::{Applied, LogId, LogMembership, RaftEntry, RaftId, RaftNode, Stamped, StorageError, TypeConfig};
 use dcache_cluster::metadata::Metadata;
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, StorageIOError};
@@ -35,7 +35,7 @@ pub struct StateMachine {
 
 #[derive(Debug)]
 struct Inner {
-    state: State,
+    state: AppliedState,
     published: watch::Sender<Arc<Metadata>>,
     snapshots: Snapshots,
 }
@@ -43,16 +43,16 @@ struct Inner {
 /// Content of a snapshot, on disk and between nodes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct State {
+pub struct AppliedState {
     applied: Option<LogId>,
-    membership: Membership,
+    membership: LogMembership,
     metadata: Arc<Metadata>,
 }
 
-impl State {
+impl AppliedState {
     /// Reads a snapshot's JSON, and refuses what could not be acted on.
-    pub fn read(json: &[u8]) -> Result<State, String> {
-        let state: State = serde_json::from_slice(json).map_err(|error| error.to_string())?;
+    pub fn read(json: &[u8]) -> Result<AppliedState, String> {
+        let state: AppliedState = serde_json::from_slice(json).map_err(|error| error.to_string())?;
         state.metadata.check()?;
         Ok(state)
     }
@@ -66,7 +66,8 @@ impl State {
 impl StateMachine {
     /// Begins with the newest readable snapshot, or empty.
     pub fn open(disk: Arc<dyn Disk>) -> Result<StateMachine, StoreError> {
-        let empty = State { applied: None, membership: Membership::default(), metadata: Arc::new(Metadata::empty()) };
+        let empty =
+            AppliedState { applied: None, membership: LogMembership::default(), metadata: Arc::new(Metadata::empty()) };
         let (snapshots, state) = Snapshots::open(disk.clone()).map_err(StoreError::io(&disk.path("")))?;
         let state = state.unwrap_or(empty);
         let published = watch::channel(state.metadata.clone()).0;
@@ -79,7 +80,7 @@ impl StateMachine {
 
     /// Applies what a log has behind the newest snapshot, and writes the result as the snapshot of `at`, where this node votes
     /// alone.
-    pub fn write_alone(&self, entries: Vec<Entry>, at: LogId, me: RaftId) -> io::Result<Arc<Metadata>> {
+    pub fn write_alone(&self, entries: Vec<RaftEntry>, at: LogId, me: RaftId) -> io::Result<Arc<Metadata>> {
         let mut inner = self.inner.lock();
         for entry in entries {
             if Some(entry.log_id) > inner.state.applied {
@@ -87,7 +88,7 @@ impl StateMachine {
             }
         }
         let membership = openraft::Membership::new(vec![BTreeSet::from([me])], None);
-        (inner.state.applied, inner.state.membership) = (Some(at), Membership::new(Some(at), membership));
+        (inner.state.applied, inner.state.membership) = (Some(at), LogMembership::new(Some(at), membership));
         // Nodes that knew more than this one must not take it for older.
         Arc::make_mut(&mut inner.state.metadata).epoch.0 += EPOCHS_AHEAD;
         let json = serde_json::to_vec(&inner.state)?;
@@ -110,7 +111,7 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
-    fn open(disk: Arc<dyn Disk>) -> io::Result<(Snapshots, Option<State>)> {
+    fn open(disk: Arc<dyn Disk>) -> io::Result<(Snapshots, Option<AppliedState>)> {
         for name in Snapshots::names(&*disk)?.into_iter().rev() {
             match Snapshots::read(&*disk, &name) {
                 Ok((state, json)) => {
@@ -123,14 +124,14 @@ impl Snapshots {
         Ok((Snapshots { disk, newest: None }, None))
     }
 
-    fn read(disk: &dyn Disk, name: &str) -> Result<(State, Vec<u8>), String> {
+    fn read(disk: &dyn Disk, name: &str) -> Result<(AppliedState, Vec<u8>), String> {
         let mut bytes = disk.read(name).map_err(|error| error.to_string())?.ok_or("it is gone")?;
         let end = bytes.iter().position(|byte| *byte == b'\n').ok_or("it has no first line")?;
         let json = bytes.split_off(end + 1);
         if bytes != header(&json).as_bytes() {
             return Err("wrong checksum".into());
         }
-        Ok((State::read(&json)?, json))
+        Ok((AppliedState::read(&json)?, json))
     }
 
     /// The last entry that a snapshot on disk has.
@@ -181,14 +182,14 @@ impl StateMachine {
 impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = Builder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), StorageError> {
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, LogMembership), StorageError> {
         let inner = self.inner.lock();
         Ok((inner.state.applied, inner.state.membership.clone()))
     }
 
     async fn apply<I>(&mut self, entries: I) -> Result<Vec<Applied>, StorageError>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut inner = self.inner.lock();
@@ -215,7 +216,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> Result<(), StorageError> {
         let json = snapshot.into_inner();
         let failed = |why: String| StorageIOError::read_snapshot(Some(meta.signature()), AnyError::error(why));
-        let state = State::read(&json).map_err(failed)?;
+        let state = AppliedState::read(&json).map_err(failed)?;
         if (state.applied, &state.membership) != (meta.last_log_id, &meta.last_membership) {
             return Err(failed("it is not of the entry it was announced for".into()).into());
         }
@@ -233,8 +234,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-impl State {
-    fn apply(&mut self, entry: Entry) -> Applied {
+impl AppliedState {
+    fn apply(&mut self, entry: RaftEntry) -> Applied {
         self.applied = Some(entry.log_id);
         match entry.payload {
             EntryPayload::Blank => Applied(None),
@@ -242,7 +243,7 @@ impl State {
                 Applied(Some(Arc::make_mut(&mut self.metadata).apply(&command, at_unix_ms)))
             }
             EntryPayload::Membership(membership) => {
-                self.membership = Membership::new(Some(entry.log_id), membership);
+                self.membership = LogMembership::new(Some(entry.log_id), membership);
                 Applied(None)
             }
         }
@@ -251,7 +252,7 @@ impl State {
 
 /// Writes the state of one moment as a snapshot while the log goes on.
 pub struct Builder {
-    state: State,
+    state: AppliedState,
     machine: StateMachine,
 }
 
@@ -267,7 +268,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
 #[cfg(test)]
 mod tests {
-    use super::super::disk::Files;
+    use super::super::disk::LogDirectory;
     use super::*;
     use dcache_cluster::metadata::Command;
     use dcache_protocol::{Epoch, Match, NamespaceSpec};
@@ -275,13 +276,13 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
-    fn entry(index: u64) -> Entry {
+    fn entry(index: u64) -> RaftEntry {
         let name = format!("n{index}");
         let matches = Some(Match::Prefix(name.clone()));
         let spec = NamespaceSpec { name, matches, ..NamespaceSpec::default_namespace() };
         let payload =
             EntryPayload::Normal(Stamped { at_unix_ms: 0, command: Command::SetNamespace { spec: Box::new(spec) } });
-        Entry { log_id: LogId::new(CommittedLeaderId::new(1, 1), index), payload }
+        RaftEntry { log_id: LogId::new(CommittedLeaderId::new(1, 1), index), payload }
     }
 
     fn run(test: impl Future<Output = ()>) {
@@ -289,7 +290,7 @@ mod tests {
     }
 
     fn files(dir: &Path) -> Arc<dyn Disk> {
-        Files::open(dir).expect("opens")
+        LogDirectory::open(dir).expect("opens")
     }
 
     async fn snapshots(dir: &Path, count: u64) -> StateMachine {
@@ -307,7 +308,7 @@ mod tests {
             let dir = tempfile::tempdir().expect("temporary directory");
             let mut machine = StateMachine::open(files(dir.path())).expect("opens");
             let mut watch = machine.watch();
-            let blank = Entry { payload: EntryPayload::Blank, ..entry(1) };
+            let blank = RaftEntry { payload: EntryPayload::Blank, ..entry(1) };
             assert_eq!(machine.apply([blank]).await.expect("applies"), [Applied(None)]);
             assert!(!watch.has_changed().expect("open"));
             let results = machine.apply([entry(2), entry(3)]).await.expect("applies");
@@ -357,10 +358,11 @@ mod tests {
             let mut machine = snapshots(dir.path(), 1).await;
             let good = machine.get_current_snapshot().await.expect("reads").expect("there is one");
             let text = String::from_utf8(good.snapshot.into_inner()).expect("JSON");
-            State::read(text.as_bytes()).expect("is good");
-            State::read(text.replace("\"partitions\":1,", "\"partitions\":2,").as_bytes()).expect_err("no such table");
-            State::read(text.replace("\"format\":2,", "\"format\":9,").as_bytes()).expect_err("another format");
-            State::read(&text.as_bytes()[1..]).expect_err("no JSON");
+            AppliedState::read(text.as_bytes()).expect("is good");
+            AppliedState::read(text.replace("\"partitions\":1,", "\"partitions\":2,").as_bytes())
+                .expect_err("no such table");
+            AppliedState::read(text.replace("\"format\":2,", "\"format\":9,").as_bytes()).expect_err("another format");
+            AppliedState::read(&text.as_bytes()[1..]).expect_err("no JSON");
         });
     }
 }

@@ -12,7 +12,7 @@
 use super::disk::{self, Disk};
 use super::state_machine::Snapshots;
 use super::wal::{StoreError, Wal, crc32};
-use super::{Entry, LogId, StorageError, TypeConfig, Vote};
+use super::{LogId, RaftEntry, StorageError, TypeConfig, Vote};
 use openraft::StorageIOError;
 use openraft::storage::{LogFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogId};
@@ -37,7 +37,7 @@ const HINT_BYTES: usize = 256;
 #[serde(rename_all = "camelCase")]
 enum LogRecord {
     Vote(Vote),
-    Append(Vec<Entry>),
+    Append(Vec<RaftEntry>),
     /// Everything from this index on is gone.
     Truncate(u64),
     /// Everything up to this id is gone: a snapshot has it.
@@ -46,7 +46,7 @@ enum LogRecord {
 
 /// The log of one node. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Store {
+pub struct LogStore {
     content: Arc<Mutex<Content>>,
     /// LOCK: taken on blocking threads only, for one write; never together with `content`.
     wal: Arc<Mutex<Wal>>,
@@ -65,12 +65,12 @@ struct Content {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
-    entries: BTreeMap<u64, Entry>,
+    entries: BTreeMap<u64, RaftEntry>,
 }
 
-impl Store {
+impl LogStore {
     /// Opens or makes the log.
-    pub fn open(disk: Arc<dyn Disk>) -> Result<Store, StoreError> {
+    pub fn open(disk: Arc<dyn Disk>) -> Result<LogStore, StoreError> {
         let mut content = Content::default();
         let wal = Wal::open(disk.clone(), LOG, |body| {
             let record: LogRecord = serde_json::from_slice(body).map_err(|error| error.to_string())?;
@@ -79,13 +79,13 @@ impl Store {
         let hint = disk.read(HINT).map_err(StoreError::io(&disk.path(HINT)))?.unwrap_or_default();
         content.committed = read_hint(&hint).filter(|committed| Some(committed.index) <= content.last_index());
         let (content, wal) = (Arc::new(Mutex::new(content)), Arc::new(Mutex::new(wal)));
-        Ok(Store { content, wal, disk, awaits_snapshots: false })
+        Ok(LogStore { content, wal, disk, awaits_snapshots: false })
     }
 
     /// For a log whose snapshots are in the same place. openraft installs a received snapshot and purges what it has at the same
     /// time; a crash in between must not leave a log that begins after every snapshot.
-    pub fn awaiting_snapshots(self) -> Store {
-        Store { awaits_snapshots: true, ..self }
+    pub fn awaiting_snapshots(self) -> LogStore {
+        LogStore { awaits_snapshots: true, ..self }
     }
 
     /// Writes the whole log anew: after a write that failed, what can be read of the file need not be on disk.
@@ -107,7 +107,7 @@ impl Store {
     }
 
     /// All there is, agreed on or not.
-    pub fn entries(&self) -> Vec<Entry> {
+    pub fn entries(&self) -> Vec<RaftEntry> {
         self.content.lock().entries.values().cloned().collect()
     }
 
@@ -145,7 +145,7 @@ impl Store {
 
     async fn on_disk<T: Send + 'static>(
         &self,
-        write: impl FnOnce(&Store) -> io::Result<T> + Send + 'static,
+        write: impl FnOnce(&LogStore) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let store = self.clone();
         disk::on(&self.disk, move || write(&store)).await
@@ -171,7 +171,7 @@ impl Content {
         Ok(())
     }
 
-    fn append(&mut self, entries: Vec<Entry>) -> Result<(), String> {
+    fn append(&mut self, entries: Vec<RaftEntry>) -> Result<(), String> {
         for entry in entries {
             let index = entry.log_id.index;
             // Invariant: no hole. (A log may begin anywhere and entries may be written again: openraft's own tests do both.)
@@ -207,17 +207,17 @@ fn read_hint(bytes: &[u8]) -> Option<LogId> {
     (crc32(body) == u32::from_le_bytes(*sum)).then(|| serde_json::from_slice(body).ok())??
 }
 
-impl RaftLogReader<TypeConfig> for Store {
+impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> Result<Vec<RaftEntry>, StorageError> {
         Ok(self.content.lock().entries.range(range).map(|(_, entry)| entry.clone()).collect())
     }
 }
 
-impl RaftLogStorage<TypeConfig> for Store {
-    type LogReader = Store;
+impl RaftLogStorage<TypeConfig> for LogStore {
+    type LogReader = LogStore;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
         let content = self.content.lock();
@@ -225,7 +225,7 @@ impl RaftLogStorage<TypeConfig> for Store {
         Ok(LogState { last_purged_log_id: content.purged, last_log_id: last.or(content.purged) })
     }
 
-    async fn get_log_reader(&mut self) -> Store {
+    async fn get_log_reader(&mut self) -> LogStore {
         self.clone()
     }
 
@@ -251,7 +251,7 @@ impl RaftLogStorage<TypeConfig> for Store {
 
     async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Result<(), StorageError>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let record = LogRecord::Append(entries.into_iter().collect());
@@ -272,7 +272,7 @@ impl RaftLogStorage<TypeConfig> for Store {
         if self.awaits_snapshots {
             self.until_snapshot(log_id.index).await.map_err(failed)?;
         }
-        let replace = move |store: &Store| {
+        let replace = move |store: &LogStore| {
             store.replace(&content)?;
             *store.content.lock() = content;
             Ok(())
@@ -283,7 +283,7 @@ impl RaftLogStorage<TypeConfig> for Store {
 
 #[cfg(test)]
 mod tests {
-    use super::super::disk::Files;
+    use super::super::disk::LogDirectory;
     use super::*;
     use openraft::storage::RaftLogStorageExt;
     use openraft::{CommittedLeaderId, EntryPayload};
@@ -292,15 +292,15 @@ mod tests {
         LogId::new(CommittedLeaderId::new(1, 1), index)
     }
 
-    fn entries(indexes: std::ops::Range<u64>) -> Vec<Entry> {
-        indexes.map(|index| Entry { log_id: id(index), payload: EntryPayload::Blank }).collect()
+    fn entries(indexes: std::ops::Range<u64>) -> Vec<RaftEntry> {
+        indexes.map(|index| RaftEntry { log_id: id(index), payload: EntryPayload::Blank }).collect()
     }
 
-    fn open(dir: &tempfile::TempDir) -> Store {
-        Store::open(Files::open(dir.path()).expect("opens")).expect("opens")
+    fn open(dir: &tempfile::TempDir) -> LogStore {
+        LogStore::open(LogDirectory::open(dir.path()).expect("opens")).expect("opens")
     }
 
-    fn indexes(store: &Store) -> Vec<u64> {
+    fn indexes(store: &LogStore) -> Vec<u64> {
         store.content.lock().entries.keys().copied().collect()
     }
 
@@ -374,7 +374,8 @@ mod tests {
                 let body = serde_json::to_vec(&record).expect("writes");
                 store.wal.lock().append(&body).expect("writes");
             }
-            let error = Store::open(Files::open(dir.path()).expect("opens")).expect_err("has a hole").to_string();
+            let error =
+                LogStore::open(LogDirectory::open(dir.path()).expect("opens")).expect_err("has a hole").to_string();
             assert!(error.contains("entry 4 does not follow entry Some(2)"), "{error}");
         });
     }

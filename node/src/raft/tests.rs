@@ -14,10 +14,10 @@ use tempfile::TempDir;
 
 struct Fresh;
 
-impl StoreBuilder<TypeConfig, Store, StateMachine, TempDir> for Fresh {
-    async fn build(&self) -> Result<(TempDir, Store, StateMachine), StorageError> {
+impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Fresh {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError> {
         let dir = temporary();
-        let store = Store::open(files(dir.path())).expect("opens");
+        let store = LogStore::open(files(dir.path())).expect("opens");
         let state = StateMachine::open(files(dir.path())).expect("opens");
         Ok((dir, store, state))
     }
@@ -93,13 +93,13 @@ impl Transport for Wire {
 }
 
 fn files(dir: &Path) -> Arc<dyn Disk> {
-    Files::open(dir).expect("opens")
+    LogDirectory::open(dir).expect("opens")
 }
 
 /// A directory that may be full: nothing can be added then, and the last write is there in part.
 #[derive(Debug)]
 struct Full {
-    files: Arc<Files>,
+    files: Arc<LogDirectory>,
     is_full: Arc<AtomicBool>,
 }
 
@@ -183,7 +183,7 @@ impl Nodes {
 
     async fn open(&self, id: u64) -> Result<MetadataLog, OpenError> {
         let transport = Arc::new(Wire { from: NodeId(id), wires: self.wires.clone() });
-        let files = Files::open(self.dir(id)).expect("opens");
+        let files = LogDirectory::open(self.dir(id)).expect("opens");
         let disk = Arc::new(Full { files, is_full: self.full[&NodeId(id)].clone() });
         MetadataLog::open(LogOptions { id: NodeId(id), disk, transport, unix_ms: || 0, is_doubtful: true }).await
     }

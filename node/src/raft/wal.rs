@@ -192,7 +192,7 @@ const CRC32_TABLE: [u32; 256] = {
 
 #[cfg(test)]
 mod tests {
-    use super::super::disk::Files;
+    use super::super::disk::LogDirectory;
     use super::*;
     use std::fs;
 
@@ -207,7 +207,7 @@ mod tests {
     }
 
     fn open(path: &Path, read: impl FnMut(&[u8]) -> Result<(), String>) -> Result<Wal, StoreError> {
-        let disk = Files::open(path.parent().expect("in a directory")).expect("opens");
+        let disk = LogDirectory::open(path.parent().expect("in a directory")).expect("opens");
         Wal::open(disk, "log", read)
     }
 

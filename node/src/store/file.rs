@@ -10,7 +10,7 @@
 //! is no file: its writer was interrupted. The foot is at the end, so what a disk has is known without reading all of it; the frames' sums
 //! are looked at when it is read.
 
-use super::seal::{Frames, SecretKey};
+use super::seal::{SealedFrames, SecretKey};
 use dcache_cluster::replication::Position;
 use dcache_protocol::{Incarnation, NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
@@ -34,7 +34,7 @@ const SYNC_EVERY: u64 = 4 << 20;
 /// What a file is of.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Head {
+pub struct FileHead {
     /// The cluster, or the node that stood alone.
     pub cluster: NodeId,
     pub partition: PartitionId,
@@ -59,15 +59,15 @@ pub struct Head {
 
 /// A whole file, as its two ends tell of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Known {
-    pub head: Head,
+pub struct FileSummary {
+    pub head: FileHead,
     pub position: Position,
     pub bytes: u64,
 }
 
 /// What was written in all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Written {
+pub struct WrittenTotals {
     pub bytes: u64,
     pub crc32: u32,
 }
@@ -93,26 +93,26 @@ impl Write for Summed {
 }
 
 /// A file that is being written.
-pub struct Writer {
+pub struct PartitionWriter {
     file: BufWriter<Summed>,
     bytes: u64,
     unsynced: u64,
-    seals: Option<Frames>,
+    seals: Option<SealedFrames>,
 }
 
 fn damaged(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-impl Writer {
+impl PartitionWriter {
     /// `key`: that of the directory, if frames are to be sealed; then the head has a salt.
-    pub fn create(path: &Path, head: &Head, key: Option<&SecretKey>) -> io::Result<Writer> {
+    pub fn create(path: &Path, head: &FileHead, key: Option<&SecretKey>) -> io::Result<PartitionWriter> {
         let file = Summed { file: File::create(path)?, sum: crc32fast::Hasher::new(), bytes: 0 };
         let mut file = BufWriter::with_capacity(1 << 18, file);
         file.write_all(FIRST)?;
         let bytes = serde_json::to_vec(head)?;
         write_framed(&mut file, &bytes)?;
-        Ok(Writer { file, bytes: 0, unsynced: 0, seals: frames(key, head, &bytes)? })
+        Ok(PartitionWriter { file, bytes: 0, unsynced: 0, seals: frames(key, head, &bytes)? })
     }
 
     pub fn add(&mut self, frame: &[u8]) -> io::Result<()> {
@@ -149,7 +149,7 @@ impl Writer {
     }
 
     /// The file is whole, and on disk.
-    pub fn finish(mut self, position: Position) -> io::Result<Written> {
+    pub fn finish(mut self, position: Position) -> io::Result<WrittenTotals> {
         if let Some(mut seals) = self.seals.take() {
             self.write(&seals.seal(&said(position), true)?)?;
         }
@@ -164,7 +164,7 @@ impl Writer {
         self.file.flush()?;
         let Summed { file, sum, bytes } = self.file.get_ref();
         file.sync_all()?;
-        Ok(Written { bytes: *bytes, crc32: sum.clone().finalize() })
+        Ok(WrittenTotals { bytes: *bytes, crc32: sum.clone().finalize() })
     }
 }
 
@@ -200,7 +200,7 @@ fn read_framed(file: &mut impl Read, bytes_max: u32, body: &mut Vec<u8>) -> io::
 }
 
 /// What seals or opens the frames of a file, if they are sealed.
-fn frames(key: Option<&SecretKey>, head: &Head, bytes: &[u8]) -> io::Result<Option<Frames>> {
+fn frames(key: Option<&SecretKey>, head: &FileHead, bytes: &[u8]) -> io::Result<Option<SealedFrames>> {
     match (&head.salt, key) {
         (Some(salt), Some(key)) => key.frames(salt, bytes).map(Some),
         (Some(_), None) => Err(io::Error::other("it is sealed, and there is no key")),
@@ -213,7 +213,7 @@ fn said(position: Position) -> Vec<u8> {
 }
 
 /// The head, and its bytes.
-fn read_head(file: &mut impl Read) -> io::Result<(Head, Vec<u8>)> {
+fn read_head(file: &mut impl Read) -> io::Result<(FileHead, Vec<u8>)> {
     let mut first = [0; FIRST.len()];
     file.read_exact(&mut first)?;
     if first != FIRST {
@@ -225,7 +225,7 @@ fn read_head(file: &mut impl Read) -> io::Result<(Head, Vec<u8>)> {
 }
 
 /// What a file is of, and how far it goes.
-pub fn look(path: &Path) -> io::Result<Known> {
+pub fn look(path: &Path) -> io::Result<FileSummary> {
     let mut file = File::open(path)?;
     let (head, _) = read_head(&mut file)?;
     file.seek(SeekFrom::End(-(FOOT_BYTES as i64)))?;
@@ -237,11 +237,11 @@ pub fn look(path: &Path) -> io::Result<Known> {
         return Err(damaged("its end is missing"));
     }
     let number = |at: usize| numbers[at..at + 8].iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
-    Ok(Known { head, position: Position { term: number(4), seq: number(12) }, bytes: number(20) })
+    Ok(FileSummary { head, position: Position { term: number(4), seq: number(12) }, bytes: number(20) })
 }
 
 /// Shows the frames of a file in order. An error: what was shown is not to be used.
-pub fn read(path: &Path, key: Option<&SecretKey>, mut show: impl FnMut(&Head, &[u8])) -> io::Result<()> {
+pub fn read(path: &Path, key: Option<&SecretKey>, mut show: impl FnMut(&FileHead, &[u8])) -> io::Result<()> {
     let known = look(path)?;
     let mut file = BufReader::with_capacity(1 << 18, File::open(path)?);
     let (head, head_bytes) = read_head(&mut file)?;
@@ -270,8 +270,8 @@ pub fn read(path: &Path, key: Option<&SecretKey>, mut show: impl FnMut(&Head, &[
 mod tests {
     use super::*;
 
-    fn head() -> Head {
-        Head {
+    fn head() -> FileHead {
+        FileHead {
             cluster: NodeId(7),
             partition: PartitionId(3),
             partitions: 16,
@@ -291,9 +291,9 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let (path, cut) = (dir.path().join("3.part"), dir.path().join("cut"));
         for key in [None, SecretKey::of(&[7; 32])] {
-            let head = Head { salt: key.as_ref().map(|_| SecretKey::salt()), ..head() };
+            let head = FileHead { salt: key.as_ref().map(|_| SecretKey::salt()), ..head() };
             let position = Position { term: 5, seq: u64::MAX - 1 };
-            let mut writer = Writer::create(&path, &head, key.as_ref()).expect("created");
+            let mut writer = PartitionWriter::create(&path, &head, key.as_ref()).expect("created");
             let frames = [b"first".to_vec(), vec![7; 70_000], b"last".to_vec()];
             frames.iter().for_each(|frame| writer.add(frame).expect("written"));
             writer.add(b"").expect("nothing");

@@ -6,7 +6,7 @@
 //! A process that ends does not write again what has not changed: `last.json` says which partitions were as their files have them, or
 //! empty.
 
-use super::file::{Head, Known, Writer, look};
+use super::file::{FileHead, FileSummary, PartitionWriter, look};
 use super::seal::{KEYS_FILE, SecretKey};
 use dcache_cluster::replication::Position;
 use dcache_protocol::{Incarnation, PartitionId};
@@ -58,7 +58,7 @@ pub struct Folder {
     dir: PathBuf,
     /// What files are sealed with.
     key: Option<SecretKey>,
-    state: Mutex<State>,
+    state: Mutex<FolderState>,
     /// Files came or went, and the disk may not have that yet.
     is_unsynced: AtomicBool,
 }
@@ -84,8 +84,8 @@ pub struct LastPartition {
 }
 
 #[derive(Debug, Default)]
-struct State {
-    files: BTreeMap<PartitionId, Known>,
+struct FolderState {
+    files: BTreeMap<PartitionId, FileSummary>,
     /// How often files of each partition became void, and those of all.
     voids: BTreeMap<PartitionId, u64>,
     voids_of_all: u64,
@@ -93,15 +93,15 @@ struct State {
 }
 
 /// A file on its way into the folder.
-pub struct Draft {
-    pub writer: Writer,
-    head: Head,
+pub struct DraftFile {
+    pub writer: PartitionWriter,
+    head: FileHead,
     voids: u64,
 }
 
 impl Folder {
     /// Looks at what is there, and drops what was left unfinished or void. `is_of_use`: whether this node may still need a file.
-    pub fn open(data_dir: &Path, key: Option<SecretKey>, is_of_use: impl Fn(&Head) -> bool) -> io::Result<Folder> {
+    pub fn open(data_dir: &Path, key: Option<SecretKey>, is_of_use: impl Fn(&FileHead) -> bool) -> io::Result<Folder> {
         let dir = data_dir.join("store");
         let mut files = BTreeMap::new();
         for entry in fs::read_dir(data_dir)? {
@@ -128,7 +128,7 @@ impl Folder {
             }
         }
         let last = fs::read(dir.join(LAST_FILE)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let state = Mutex::new(State { files, last, ..State::default() });
+        let state = Mutex::new(FolderState { files, last, ..FolderState::default() });
         Ok(Folder { dir, key, state, is_unsynced: AtomicBool::new(false) })
     }
 
@@ -136,7 +136,7 @@ impl Folder {
         self.dir.join(format!("{:05}.part", partition.0))
     }
 
-    pub fn files(&self) -> BTreeMap<PartitionId, Known> {
+    pub fn files(&self) -> BTreeMap<PartitionId, FileSummary> {
         self.state.lock().files.clone()
     }
 
@@ -185,17 +185,18 @@ impl Folder {
         }
     }
 
-    pub fn create(&self, head: Head) -> io::Result<Draft> {
-        let head = Head { salt: self.key.as_ref().map(|_| SecretKey::salt()), ..head };
+    pub fn create(&self, head: FileHead) -> io::Result<DraftFile> {
+        let head = FileHead { salt: self.key.as_ref().map(|_| SecretKey::salt()), ..head };
         let voids = self.state.lock().voids_of(head.partition);
         fs::create_dir_all(&self.dir)?;
-        let writer = Writer::create(&self.path(head.partition).with_extension("tmp"), &head, self.key.as_ref())?;
-        Ok(Draft { writer, head, voids })
+        let writer =
+            PartitionWriter::create(&self.path(head.partition).with_extension("tmp"), &head, self.key.as_ref())?;
+        Ok(DraftFile { writer, head, voids })
     }
 
     /// The file takes the place of the one before. False: it became void while it was written.
-    pub fn finish(&self, draft: Draft, position: Position) -> io::Result<bool> {
-        let Draft { writer, head, voids } = draft;
+    pub fn finish(&self, draft: DraftFile, position: Position) -> io::Result<bool> {
+        let DraftFile { writer, head, voids } = draft;
         let (path, bytes) = (self.path(head.partition), writer.bytes());
         writer.finish(position)?;
         let mut state = self.state.lock();
@@ -205,7 +206,7 @@ impl Folder {
             return Ok(false);
         }
         fs::rename(path.with_extension("tmp"), &path)?;
-        state.files.insert(head.partition, Known { head, position, bytes });
+        state.files.insert(head.partition, FileSummary { head, position, bytes });
         self.is_unsynced.store(true, Relaxed);
         Ok(true)
     }
@@ -229,7 +230,7 @@ impl Folder {
     }
 
     /// Shows the frames of a partition's file. One that cannot be read is put aside.
-    pub fn read(&self, partition: PartitionId, show: impl FnMut(&Head, &[u8])) -> io::Result<()> {
+    pub fn read(&self, partition: PartitionId, show: impl FnMut(&FileHead, &[u8])) -> io::Result<()> {
         let path = self.path(partition);
         if self.state.lock().was_empty(partition) {
             return Ok(());
@@ -288,7 +289,7 @@ impl Folder {
     }
 }
 
-impl State {
+impl FolderState {
     /// The process before this one had nothing in it, and no file has been written since.
     fn was_empty(&self, partition: PartitionId) -> bool {
         let is_it = |last: &LastPartition| last.partition == partition && last.is_empty;
@@ -319,8 +320,8 @@ mod tests {
         assert_eq!(kept_free(2_000_000_000), 100_000_000);
     }
 
-    fn head(partition: u16) -> Head {
-        Head {
+    fn head(partition: u16) -> FileHead {
+        FileHead {
             cluster: NodeId(7),
             partition: PartitionId(partition),
             partitions: 16,

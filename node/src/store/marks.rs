@@ -28,12 +28,12 @@ pub struct MarksLog {
     path: PathBuf,
     /// What records are sealed with: they may have beginnings of keys.
     key: Option<SecretKey>,
-    open: Mutex<Option<Open>>,
+    open: Mutex<Option<MarksFile>>,
     is_unsynced: AtomicBool,
 }
 
 #[derive(Debug)]
-struct Open {
+struct MarksFile {
     file: File,
     bytes: u64,
     /// At which it begins anew.
@@ -81,13 +81,13 @@ impl MarksLog {
         let bytes = self.write(&mut file, &all())?;
         file.sync_all()?;
         fs::rename(&fresh, &self.path)?;
-        *open = Some(Open { file, bytes, bytes_max: bytes * 2 + BYTES_MAX });
+        *open = Some(MarksFile { file, bytes, bytes_max: bytes * 2 + BYTES_MAX });
         Ok(())
     }
 
     pub fn add(&self, record: &[u8]) {
         let mut open = self.open.lock();
-        let Some(Open { file, bytes, .. }) = &mut *open else { return };
+        let Some(MarksFile { file, bytes, .. }) = &mut *open else { return };
         match self.write(file, record) {
             Ok(length) => {
                 *bytes += length;

@@ -40,7 +40,7 @@ use dcache_protocol::{LEVEL, NodeId, PartitionId};
 use folder::{Folder, Last, LastPartition};
 use marks::MarksLog;
 use parking_lot::Mutex;
-use rules::Rules;
+use rules::DiskRules;
 use seal::SecretKey;
 use std::collections::BTreeMap;
 use std::io;
@@ -48,7 +48,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use writing::Written;
+use writing::WrittenFiles;
 
 /// How often the thread looks for something to do.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -72,14 +72,14 @@ pub struct Store {
     /// The process ends: only what is written last is of use.
     is_ending: AtomicBool,
     /// Held while a file is written.
-    writing: Mutex<Written>,
-    snapshots: Mutex<snapshot::Memory>,
-    counts: Counts,
+    writing: Mutex<WrittenFiles>,
+    snapshots: Mutex<snapshot::SnapshotState>,
+    counts: DiskCounts,
 }
 
 /// Since the node's start.
 #[derive(Debug, Default)]
-struct Counts {
+struct DiskCounts {
     partitions_read: AtomicU64,
     bytes_read: AtomicU64,
     bytes_written: AtomicU64,
@@ -87,9 +87,9 @@ struct Counts {
 }
 
 /// What `core` tells the store.
-struct Told(Weak<Store>);
+struct StoreNews(Weak<Store>);
 
-impl Keeper for Told {
+impl Keeper for StoreNews {
     fn void(&self, partition: Option<PartitionId>) {
         let in_use = |store: &Arc<Store>| !store.folder.is_empty() || store.writing.is_locked();
         match (self.0.upgrade().filter(in_use), partition) {
@@ -120,7 +120,7 @@ impl Store {
             // What is invalidated from now on would be missing in it.
             marks.end();
             let store = Arc::new(Store { core, folder, marks, locked, key_sum, is_ending, writing, snapshots, counts });
-            store.core.replication().keep(Box::new(Told(Arc::downgrade(&store))));
+            store.core.replication().keep(Box::new(StoreNews(Arc::downgrade(&store))));
             return Ok(store);
         }
         let records = marks.read();
@@ -133,7 +133,7 @@ impl Store {
         // Marks that are put from now on are newer than what is in the files.
         folder.files().values().for_each(|known| core.raise_era(known.head.era));
         let store = Arc::new(Store { core, folder, marks, locked, key_sum, is_ending, writing, snapshots, counts });
-        store.core.replication().keep(Box::new(Told(Arc::downgrade(&store))));
+        store.core.replication().keep(Box::new(StoreNews(Arc::downgrade(&store))));
         Ok(store)
     }
 
@@ -192,8 +192,8 @@ impl Store {
     }
 
     /// Which keys go to disk. Files that are sealed otherwise are as those by other rules.
-    fn rules(&self, metadata: &Metadata) -> Option<Rules> {
-        Rules::of(metadata).map(|rules| Rules { sum: rules.sum ^ self.key_sum, ..rules })
+    fn rules(&self, metadata: &Metadata) -> Option<DiskRules> {
+        DiskRules::of(metadata).map(|rules| DiskRules { sum: rules.sum ^ self.key_sum, ..rules })
     }
 
     fn sweep(&self) {

@@ -1,7 +1,7 @@
 //! What a process reads from disk after its start: partitions that nobody serves before, and copies of what others serve.
 
-use super::file::Known;
-use super::rules::Rules;
+use super::file::FileSummary;
+use super::rules::DiskRules;
 use super::{Store, in_parallel};
 use dcache_cluster::failover::{Member, Reviving};
 use dcache_cluster::metadata::Metadata;
@@ -48,8 +48,8 @@ impl Store {
         }
         let (files, rules) = (self.folder.files(), self.rules(metadata));
         let rules = rules.filter(|rules| !rules.has_off && !rules.has_unlogged);
-        let has_all = |known: &&Known| {
-            let is_by = |rules: &Rules| known.head.rules == rules.sum && (known.head.is_final || !rules.has_stop);
+        let has_all = |known: &&FileSummary| {
+            let is_by = |rules: &DiskRules| known.head.rules == rules.sum && (known.head.is_final || !rules.has_stop);
             rules.as_ref().is_some_and(is_by)
         };
         let (begun, next, returned) = (Instant::now(), AtomicUsize::new(0), AtomicUsize::new(0));

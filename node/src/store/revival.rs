@@ -6,7 +6,7 @@ use crate::peer::{Answer, Call};
 use crate::process;
 use crate::raft::MetadataLog;
 use dcache_cluster::failover::Member;
-use dcache_cluster::revival::{StoredPartition, Waiting, lost};
+use dcache_cluster::revival::{LostSince, StoredPartition, lost};
 use dcache_protocol::NodeState;
 use dcache_protocol::level::PERSIST;
 use futures_util::future::join_all;
@@ -18,10 +18,10 @@ use std::time::Duration;
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// On the leader, about once a second.
-pub async fn decide(cluster: &Arc<Cluster>, log: &MetadataLog, waiting: &mut Waiting) {
+pub async fn decide(cluster: &Arc<Cluster>, log: &MetadataLog, waiting: &mut LostSince) {
     let metadata = cluster.metadata();
     if metadata.level < PERSIST || lost(&metadata).next().is_none() {
-        *waiting = Waiting::default();
+        *waiting = LostSince::default();
         return;
     }
     let up = metadata.nodes.values().filter(|node| node.state == NodeState::Up);

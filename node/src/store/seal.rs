@@ -63,7 +63,7 @@ impl SecretKey {
     pub fn name(&self) -> String {
         let mut name = [0; 4];
         let secret = Salt::new(HKDF_SHA256, b"").extract(&self.0);
-        let filled = secret.expand(&[b"dcache name"], Length(name.len())).and_then(|okm| okm.fill(&mut name));
+        let filled = secret.expand(&[b"dcache name"], KeyLength(name.len())).and_then(|okm| okm.fill(&mut name));
         if filled.is_ok() { to_hex(&name) } else { String::new() }
     }
 
@@ -89,10 +89,10 @@ impl SecretKey {
     }
 
     /// Seals or opens the frames of a file with this salt. `head`: its bytes.
-    pub fn frames(&self, salt: &str, head: &[u8]) -> io::Result<Frames> {
+    pub fn frames(&self, salt: &str, head: &[u8]) -> io::Result<SealedFrames> {
         let salt = from_hex(salt).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "its salt is none"))?;
         let key = LessSafeKey::new(self.derived(&salt, b"dcache frames")?);
-        Ok(Frames { key, head: head.to_vec(), next: 0 })
+        Ok(SealedFrames { key, head: head.to_vec(), next: 0 })
     }
 }
 
@@ -102,22 +102,22 @@ impl fmt::Debug for SecretKey {
     }
 }
 
-struct Length(usize);
+struct KeyLength(usize);
 
-impl aws_lc_rs::hkdf::KeyType for Length {
+impl aws_lc_rs::hkdf::KeyType for KeyLength {
     fn len(&self) -> usize {
         self.0
     }
 }
 
 /// The frames of one file, in their order.
-pub struct Frames {
+pub struct SealedFrames {
     key: LessSafeKey,
     head: Vec<u8>,
     next: u32,
 }
 
-impl Frames {
+impl SealedFrames {
     fn nonce(&mut self, is_last: bool) -> io::Result<Nonce> {
         let mut nonce = [0; NONCE_LEN];
         nonce[NONCE_LEN - 5..NONCE_LEN - 1].copy_from_slice(&self.next.to_be_bytes());

@@ -7,16 +7,16 @@
 mod loaded;
 mod opened;
 
-pub use loaded::Loaded;
+pub use loaded::LoadedSnapshot;
 pub use opened::{Opened, SnapshotError, list};
 
 use super::Store;
-use super::file::{Writer, Written};
+use super::file::{PartitionWriter, WrittenTotals};
 use super::folder::expect_room_in;
 use super::seal::{SecretKey, write_whole};
 use crate::process;
 use dcache_cluster::failover::Member;
-use dcache_cluster::metadata::{Metadata, Step};
+use dcache_cluster::metadata::{Metadata, OperationStep};
 use dcache_cluster::replication::Position;
 use dcache_cluster::snapshot::{is_to_tell, manifest, missing, under_way};
 use dcache_core::replication::saving::Savable;
@@ -43,7 +43,7 @@ const REMOVALS: u32 = 5;
 
 /// What the thread remembers.
 #[derive(Debug, Default)]
-pub struct Memory {
+pub struct SnapshotState {
     of: OperationId,
     /// Files that are whole, whether or not the cluster has heard of them.
     files: BTreeMap<PartitionId, SnapshotFile>,
@@ -53,7 +53,7 @@ pub struct Memory {
 }
 
 /// The snapshot under way, as this node sees it.
-struct Target<'a> {
+struct RunningSnapshot<'a> {
     metadata: &'a Metadata,
     operation: &'a Operation,
     snapshot: &'a Snapshot,
@@ -69,11 +69,11 @@ impl Store {
         &self,
         metadata: &Metadata,
         is_wanted: &dyn Fn() -> bool,
-    ) -> Option<(OperationId, Vec<Step>)> {
+    ) -> Option<(OperationId, Vec<OperationStep>)> {
         let (operation, snapshot) = under_way(metadata)?;
         let (me, now, mut memory) = (self.core.config().member(), process::monotonic(), self.snapshots.lock());
         if memory.of != operation.id {
-            *memory = Memory { of: operation.id, over: memory.over, ..Memory::default() };
+            *memory = SnapshotState { of: operation.id, over: memory.over, ..SnapshotState::default() };
         }
         if now < memory.not_before {
             return None;
@@ -82,33 +82,38 @@ impl Store {
         let _writing = self.writing.lock();
         let goes_on = || !self.is_ending.load(Relaxed) && is_wanted();
         let (folder, name) = (Path::new(&snapshot.folder), &*metadata.nodes.get(&me.node)?.name);
-        let target = Target { metadata, operation, snapshot, folder, name, goes_on: &goes_on };
+        let target = RunningSnapshot { metadata, operation, snapshot, folder, name, goes_on: &goes_on };
         let (mut steps, mut files) = (Vec::new(), Vec::new());
         let mut done = self.write_missing(&target, &mut memory, &mut files);
         if !files.is_empty() {
             done = done.and(File::open(folder.join(name)).and_then(|own| own.sync_all()));
-            steps.push(Step::Wrote(files));
+            steps.push(OperationStep::Wrote(files));
         } else if done.is_ok() && is_to_tell(metadata, snapshot, me.node) && goes_on() {
             done = target.write_manifest(me.node);
-            steps.extend(done.is_ok().then_some(Step::Told(me.node)));
+            steps.extend(done.is_ok().then_some(OperationStep::Told(me.node)));
         }
         let (own, held) = (format!("{name}: "), operation.held.as_deref());
         match done {
             Err(error) => {
                 memory.not_before = now + AGAIN_AFTER;
                 let why = format!("{own}{error}");
-                steps.extend((held != Some(&why)).then_some(Step::Held(Some(why))));
+                steps.extend((held != Some(&why)).then_some(OperationStep::Held(Some(why))));
             }
             Ok(()) => {
                 let was_held = !steps.is_empty() && held.is_some_and(|held| held.starts_with(&own));
-                steps.extend(was_held.then_some(Step::Held(None)));
+                steps.extend(was_held.then_some(OperationStep::Held(None)));
             }
         }
         (!steps.is_empty()).then_some((operation.id, steps))
     }
 
     /// Writes partitions that this node serves and that have no file, one after the other, until the turn is over.
-    fn write_missing(&self, target: &Target<'_>, memory: &mut Memory, files: &mut Vec<SnapshotFile>) -> io::Result<()> {
+    fn write_missing(
+        &self,
+        target: &RunningSnapshot<'_>,
+        memory: &mut SnapshotState,
+        files: &mut Vec<SnapshotFile>,
+    ) -> io::Result<()> {
         let (begun, me, table) = (Instant::now(), self.core.config().member(), &target.metadata.table);
         let is_own = |number: &PartitionId| table[number.index()].primary == Some(me);
         let due: Vec<PartitionId> = missing(target.metadata, target.snapshot).filter(is_own).collect();
@@ -135,7 +140,7 @@ impl Store {
     }
 
     /// Writes one partition. None: nothing came of it, and it is looked at again.
-    fn write_part(&self, target: &Target<'_>, part: &Savable) -> io::Result<Option<SnapshotFile>> {
+    fn write_part(&self, target: &RunningSnapshot<'_>, part: &Savable) -> io::Result<Option<SnapshotFile>> {
         let (own, number, me) = (target.folder.join(target.name), part.partition, self.core.config().member());
         make_folder(target.folder, &own)?;
         expect_room_in(&own, part.bytes)?;
@@ -147,16 +152,19 @@ impl Store {
         let mut head = self.head_of(target.metadata, number, 0, false);
         head.salt = key.as_ref().map(|_| SecretKey::salt());
         let fresh = own.join(format!("{:05}.tmp", number.0));
-        let written = Writer::create(&fresh, &head, key.as_ref().map(|(key, _)| *key)).and_then(|mut writer| {
-            let position = self.tell(&mut writer, &mut saving, target.operation.pace.rate_bytes, target.goes_on)?;
-            position.map(|position| Ok((position, process::unix_ms(), writer.finish(position)?))).transpose()
-        });
+        let written =
+            PartitionWriter::create(&fresh, &head, key.as_ref().map(|(key, _)| *key)).and_then(|mut writer| {
+                let position = self.tell(&mut writer, &mut saving, target.operation.pace.rate_bytes, target.goes_on)?;
+                position.map(|position| Ok((position, process::unix_ms(), writer.finish(position)?))).transpose()
+            });
         self.core.end_saving(&saving);
         if !matches!(written, Ok(Some(_))) {
             // It may have gone with the folder.
             let _ = fs::remove_file(&fresh);
         }
-        let Some((Position { term, seq }, at_unix_ms, Written { bytes, crc32 })) = written? else { return Ok(None) };
+        let Some((Position { term, seq }, at_unix_ms, WrittenTotals { bytes, crc32 })) = written? else {
+            return Ok(None);
+        };
         let file_name = format!("{:05}.part", number.0);
         fs::rename(&fresh, own.join(&file_name))?;
         let (path, entries) = (format!("{}/{file_name}", target.name), part.items);
@@ -234,9 +242,9 @@ fn no_folder(path: &Path) -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, format!("there is no folder {}", path.display()))
 }
 
-impl Target<'_> {
+impl RunningSnapshot<'_> {
     /// A file that was written before, and is there still: by this process, or by a node that is gone, in a folder that all see.
-    fn found<'m>(&'m self, memory: &'m Memory, number: PartitionId) -> Option<&'m SnapshotFile> {
+    fn found<'m>(&'m self, memory: &'m SnapshotState, number: PartitionId) -> Option<&'m SnapshotFile> {
         let is_here =
             |file: &&SnapshotFile| fs::metadata(self.folder.join(&file.path)).is_ok_and(|of| of.len() == file.bytes);
         [memory.files.get(&number), self.snapshot.files.get(&number)].into_iter().flatten().find(is_here)

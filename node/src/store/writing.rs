@@ -1,15 +1,15 @@
 //! Which partitions are written to disk, and when: while clients are served those whose files are too old, one after the other and paced; at
 //! the end all that have changed.
 
-use super::file::{Head, Known, Writer};
-use super::folder::{Draft, Last, LastPartition};
-use super::rules::Rules;
+use super::file::{FileHead, FileSummary, PartitionWriter};
+use super::folder::{DraftFile, Last, LastPartition};
+use super::rules::DiskRules;
 use super::{Store, in_parallel};
 use crate::process;
 use dcache_cluster::failover::Configuration;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::replication::Position;
-use dcache_core::replication::saving::{Savable, Saved, Saving};
+use dcache_core::replication::saving::{Savable, Saving, SavingStep};
 use dcache_protocol::PartitionId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ const AFTER_VOID: Duration = Duration::from_secs(30);
 
 /// What is known of files that were written.
 #[derive(Debug, Default)]
-pub struct Written {
+pub struct WrittenFiles {
     /// Requests to each partition until then: what has no log is known by that to have changed.
     ops: BTreeMap<PartitionId, u64>,
     /// Nothing is written before.
@@ -42,9 +42,9 @@ pub struct Written {
 
 impl Store {
     /// `rules`: sum of those by which keys are in the file.
-    pub(super) fn head_of(&self, metadata: &Metadata, partition: PartitionId, rules: u32, is_final: bool) -> Head {
+    pub(super) fn head_of(&self, metadata: &Metadata, partition: PartitionId, rules: u32, is_final: bool) -> FileHead {
         let me = self.core.config().member();
-        Head {
+        FileHead {
             cluster: metadata.cluster_id.unwrap_or(me.node),
             partition,
             partitions: metadata.partitions,
@@ -60,7 +60,7 @@ impl Store {
     }
 
     /// Files that no start can need, or that have keys which are not to be on disk any more, go.
-    fn drop_useless(&self, metadata: &Metadata, rules: Option<&Rules>) {
+    fn drop_useless(&self, metadata: &Metadata, rules: Option<&DiskRules>) {
         let Some(rules) = rules else {
             if !self.folder.is_empty() {
                 self.folder.void_all();
@@ -68,7 +68,7 @@ impl Store {
             return;
         };
         let (owner, me) = (metadata.cluster_id.unwrap_or(self.core.config().id), self.core.config().id);
-        for Known { head, .. } in self.folder.files().into_values() {
+        for FileSummary { head, .. } in self.folder.files().into_values() {
             let agreed = metadata.table.get(head.partition.index());
             let is_of_it =
                 |agreed: &Configuration| agreed.is_in_file_of(head.generation) && agreed.copies.contains(&me);
@@ -133,7 +133,7 @@ impl Store {
         metadata: &Metadata,
         partition: PartitionId,
         bytes: u64,
-        rules: &Rules,
+        rules: &DiskRules,
         last_until: Option<Instant>,
     ) -> io::Result<bool> {
         self.folder.expect_room(bytes)?;
@@ -150,7 +150,7 @@ impl Store {
         written
     }
 
-    fn fill(&self, mut draft: Draft, saving: &mut Saving, last_until: Option<Instant>) -> io::Result<bool> {
+    fn fill(&self, mut draft: DraftFile, saving: &mut Saving, last_until: Option<Instant>) -> io::Result<bool> {
         let told = match last_until {
             Some(until) => self.tell(&mut draft.writer, saving, 0, &|| Instant::now() < until),
             None => self.tell(&mut draft.writer, saving, RATE, &|| !self.is_ending.load(Relaxed)),
@@ -161,7 +161,7 @@ impl Store {
     /// Has a partition told into a file, at so many bytes a second at most; 0: as many as it takes. None: nothing comes of it.
     pub(super) fn tell(
         &self,
-        writer: &mut Writer,
+        writer: &mut PartitionWriter,
         saving: &mut Saving,
         rate: u64,
         goes_on: &dyn Fn() -> bool,
@@ -173,13 +173,13 @@ impl Store {
             writer.add(&frame)?;
             self.counts.bytes_written.fetch_add(frame.len() as u64, Relaxed);
             match saved {
-                Saved::More if !goes_on() => return Ok(None),
-                Saved::More => {
+                SavingStep::More if !goes_on() => return Ok(None),
+                SavingStep::More => {
                     let due = (writer.bytes() * 1_000_000).checked_div(rate).unwrap_or(0);
                     std::thread::sleep(Duration::from_micros(due).saturating_sub(begun.elapsed()));
                 }
-                Saved::All(position) => return Ok(Some(position)),
-                Saved::Void => return Ok(None),
+                SavingStep::All(position) => return Ok(Some(position)),
+                SavingStep::Void => return Ok(None),
             }
         }
     }
@@ -204,7 +204,7 @@ impl Store {
             while let Some(Savable { partition, position: done, items, bytes }) = all.get(next.fetch_add(1, Relaxed)) {
                 let (known, position) = (files.get(partition), self.core.last_position(*partition));
                 let generation = metadata.table[partition.index()].generation;
-                let is_same = |known: &Known| {
+                let is_same = |known: &FileSummary| {
                     let is_by_rules = known.head.rules == rules.sum && (known.head.is_final || !rules.has_stop);
                     let has_log = position.is_some_and(|position| position.seq > 0) && !rules.has_unlogged;
                     known.head.generation == generation && Some(known.position) == position && is_by_rules && has_log

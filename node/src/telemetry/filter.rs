@@ -11,18 +11,18 @@ const DEFAULT: &str = "info,openraft=off";
 const FILTER_BYTES_MAX: usize = 1024;
 
 /// Has the log take these lines from now on. False: there is no log any more.
-type Reload = Box<dyn Fn(EnvFilter) -> bool + Send>;
+type SetFilter = Box<dyn Fn(EnvFilter) -> bool + Send>;
 
-static LOG: Mutex<Option<Log>> = Mutex::new(None);
+static LOG: Mutex<Option<FilterState>> = Mutex::new(None);
 
-struct Log {
-    reload: Reload,
+struct FilterState {
+    reload: SetFilter,
     at_start: String,
-    changed: Option<Changed>,
+    changed: Option<TemporaryFilter>,
 }
 
 #[derive(Clone)]
-struct Changed {
+struct TemporaryFilter {
     filter: String,
     until: Instant,
 }
@@ -35,8 +35,8 @@ pub fn at_start() -> (String, EnvFilter) {
 }
 
 /// The log is there, and takes what it does at the start.
-pub fn installed(at_start: String, reload: Reload) {
-    *LOG.lock() = Some(Log { reload, at_start, changed: None });
+pub fn installed(at_start: String, reload: SetFilter) {
+    *LOG.lock() = Some(FilterState { reload, at_start, changed: None });
 }
 
 /// The directives that an operator's words stand for.
@@ -72,7 +72,7 @@ pub fn check(words: &str) -> Result<(), String> {
 /// Takes other lines for a while; none: those of the start again.
 pub fn change(words: Option<&str>, lasts: Duration) -> Result<(), String> {
     let changed = match words {
-        Some(words) => Some(Changed { filter: directives(words)?, until: Instant::now() + lasts }),
+        Some(words) => Some(TemporaryFilter { filter: directives(words)?, until: Instant::now() + lasts }),
         None => None,
     };
     let mut log = LOG.lock();
@@ -88,7 +88,7 @@ pub fn change(words: Option<&str>, lasts: Duration) -> Result<(), String> {
 
 /// Goes back to the lines of the start when the time is over.
 pub fn go_back_when_due() {
-    let is_due = |log: &Log| log.changed.as_ref().is_some_and(|changed| Instant::now() >= changed.until);
+    let is_due = |log: &FilterState| log.changed.as_ref().is_some_and(|changed| Instant::now() >= changed.until);
     if LOG.lock().as_ref().is_some_and(is_due) {
         // What was taken once is taken again.
         let _ = change(None, Duration::ZERO);
@@ -99,7 +99,7 @@ pub fn go_back_when_due() {
 pub fn in_force() -> LogFilter {
     let log = LOG.lock();
     let Some(log) = log.as_ref() else { return LogFilter::default() };
-    let left = |changed: &Changed| changed.until.saturating_duration_since(Instant::now()).as_millis() as u64;
+    let left = |changed: &TemporaryFilter| changed.until.saturating_duration_since(Instant::now()).as_millis() as u64;
     LogFilter {
         filter: log.changed.as_ref().map_or(&log.at_start, |changed| &changed.filter).clone(),
         back_in_ms: log.changed.as_ref().map(left),

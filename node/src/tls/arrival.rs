@@ -4,11 +4,11 @@
 //! Handshakes take a third of a millisecond each: a thread of its own makes them, so that many clients that come at once hold up
 //! nobody who is connected. A worker is given a connection that is ready for requests.
 
-use super::Tls;
+use super::DoorTls;
 use crate::shared::{ConnectionCounts, Shared};
 use crate::sockets::Refusals;
 use crate::wire::Incoming;
-use crate::worker::{Arriving, admit};
+use crate::worker::{ArrivalPermit, admit};
 use dcache_core::Door;
 use dcache_protocol::tls::TlsMode;
 use parking_lot::Mutex;
@@ -40,7 +40,7 @@ pub const TLS_ONLY: &str = "this port takes TLS only";
 
 /// Where new clients of doors that take TLS wait until a worker can serve them.
 pub struct Entrance {
-    tls: Arc<Tls>,
+    tls: Arc<DoorTls>,
     /// Of the thread that makes handshakes.
     handshakes: Handle,
     under_way: Semaphore,
@@ -48,7 +48,7 @@ pub struct Entrance {
 }
 
 impl Entrance {
-    pub fn new(tls: Arc<Tls>, handshakes: Handle) -> Entrance {
+    pub fn new(tls: Arc<DoorTls>, handshakes: Handle) -> Entrance {
         let failures = Mutex::new(Refusals::of("a door that takes TLS"));
         Entrance { tls, handshakes, under_way: Semaphore::new(HANDSHAKES_MAX), failures }
     }
@@ -58,7 +58,7 @@ impl Entrance {
     }
 
     /// Brings a new client to a worker, or tells it why not.
-    pub async fn receive(self: Arc<Self>, stream: TcpStream, door: Door, arriving: Arriving, shared: Arc<Shared>) {
+    pub async fn receive(self: Arc<Self>, stream: TcpStream, door: Door, arriving: ArrivalPermit, shared: Arc<Shared>) {
         let counts = shared.connections.of(door);
         match (is_encrypted(&stream).await, self.mode(door)) {
             (Ok(Some(true)), _) => {
@@ -85,7 +85,7 @@ impl Entrance {
         }
     }
 
-    async fn shake_hands(&self, stream: std::net::TcpStream, door: Door, arriving: Arriving, shared: Arc<Shared>) {
+    async fn shake_hands(&self, stream: std::net::TcpStream, door: Door, arriving: ArrivalPermit, shared: Arc<Shared>) {
         let client = stream.peer_addr().map(|address| address.to_string()).unwrap_or_default();
         let shaken = async {
             // The semaphore is never closed.
@@ -109,7 +109,7 @@ impl Entrance {
     }
 }
 
-impl Tls {
+impl DoorTls {
     /// Makes the node's part of one handshake.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         TlsAcceptor::from(self.config()).accept(stream).await

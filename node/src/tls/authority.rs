@@ -145,7 +145,7 @@ fn lasts(params: &mut CertificateParams, time: Duration) {
 
 /// A node's certificate with its private key, as they are stored.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pair {
+pub struct CertificatePair {
     /// As PEM.
     pub certificate: String,
     pub key: String,
@@ -159,7 +159,7 @@ pub fn certify(
     cluster: NodeId,
     node: NodeId,
     hosts: &[String],
-) -> Result<Pair, String> {
+) -> Result<CertificatePair, String> {
     let failed = |error: rcgen::Error| format!("cannot make a certificate: {error}");
     let root_key = key.open(&authority.sealed_key, cluster).ok_or("the cluster key is not that of the root")?;
     let issuer = Issuer::new(root_params(cluster), KeyPair::from_pem(&root_key).map_err(failed)?);
@@ -183,7 +183,7 @@ pub fn certify(
         expires_unix_ms: now + life as u64,
         renews_unix_ms: now + (life * rand::thread_rng().gen_range(RENEWED_WITHIN)) as u64,
     };
-    Ok(Pair { certificate: certificate.pem(), key: pair.serialize_pem(), about })
+    Ok(CertificatePair { certificate: certificate.pem(), key: pair.serialize_pem(), about })
 }
 
 fn serial_of(certificate: &CertificateDer<'_>) -> String {

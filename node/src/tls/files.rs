@@ -24,15 +24,15 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 const SESSIONS_MAX: usize = 1024;
 
 /// The files as they are now, not looked into yet.
-pub struct Files {
+pub struct TlsFileContents {
     cert: Vec<u8>,
     key: Vec<u8>,
     ca: Option<Vec<u8>>,
 }
 
-impl Files {
-    pub fn read(settings: &TlsSettings) -> Result<Files, ConfigError> {
-        Ok(Files {
+impl TlsFileContents {
+    pub fn read(settings: &TlsSettings) -> Result<TlsFileContents, ConfigError> {
+        Ok(TlsFileContents {
             cert: read(&settings.cert)?,
             key: read(&settings.key)?,
             ca: settings.ca.as_deref().map(read).transpose()?,

@@ -8,9 +8,9 @@
 //! Both are there before the node has heard of any other one, so it finds its cluster again by encrypted links. A link keeps what it was
 //! opened with: a new certificate, or another root, matters to new links only.
 
-use super::authority::{ClusterKey, Pair, certify, fingerprint, fingerprint_of, node_of};
+use super::authority::{CertificatePair, ClusterKey, certify, fingerprint, fingerprint_of, node_of};
 use super::handover::{Receiver, SealedKey};
-use super::trust::Trust;
+use super::trust::LinkVerifier;
 use crate::config::ConfigError;
 use crate::entering::Admission;
 use crate::process;
@@ -41,22 +41,22 @@ pub struct LinkTls {
     receiver: Receiver,
     /// Held while files are written. LOCK: before `state`, which workers read, and which is never held meanwhile.
     writing: Mutex<()>,
-    state: RwLock<State>,
-    standing: watch::Sender<Standing>,
+    state: RwLock<LinksState>,
+    standing: watch::Sender<LinkMode>,
     plain: AtomicU64,
     encrypted: AtomicU64,
     refused: AtomicU64,
 }
 
 #[derive(Default)]
-struct State {
-    stored: Stored,
+struct LinksState {
+    stored: LinksFile,
     /// The newest is the last.
     keys: Vec<ClusterKey>,
     proof: Option<Proof>,
 }
 
-impl State {
+impl LinksState {
     fn key_of(&self, cluster: NodeId, sealed_key: &str) -> Option<ClusterKey> {
         self.keys.iter().find(|key| key.opens(sealed_key, cluster)).cloned()
     }
@@ -64,15 +64,15 @@ impl State {
 
 /// How links are opened and taken.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Standing {
+struct LinkMode {
     mode: TlsMode,
     has_certificate: bool,
 }
 
-impl Standing {
-    fn of(stored: &Stored) -> Standing {
+impl LinkMode {
+    fn of(stored: &LinksFile) -> LinkMode {
         let mode = stored.authority.as_ref().map_or(TlsMode::Off, |authority| authority.links);
-        Standing { mode, has_certificate: stored.pair.is_some() }
+        LinkMode { mode, has_certificate: stored.pair.is_some() }
     }
 
     fn opens_encrypted(self) -> bool {
@@ -83,17 +83,17 @@ impl Standing {
 /// Content of `links.json`.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Stored {
+struct LinksFile {
     cluster: NodeId,
     authority: Option<Authority>,
-    pair: Option<Pair>,
+    pair: Option<CertificatePair>,
 }
 
 /// Whether a node with this data directory takes encrypted links only, from its start on.
 pub fn are_required(data_dir: &Path) -> bool {
     let stored = read(&data_dir.join("tls/links.json")).ok().flatten();
-    let stored: Option<Stored> = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-    stored.is_some_and(|stored| Standing::of(&stored).mode == TlsMode::Required)
+    let stored: Option<LinksFile> = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    stored.is_some_and(|stored| LinkMode::of(&stored).mode == TlsMode::Required)
 }
 
 /// With which new links are opened and taken.
@@ -117,16 +117,16 @@ impl LinkTls {
         let keys = keys.ok_or_else(|| unusable("cluster.key", "it is cut off".into()))?;
         let stored = read(&dir.join("links.json")).map_err(|error| unusable("links.json", error.to_string()))?;
         let stored = stored.map(|bytes| serde_json::from_slice(&bytes)).transpose();
-        let stored: Stored = stored.map_err(|error| unusable("links.json", error.to_string()))?.unwrap_or_default();
+        let stored: LinksFile = stored.map_err(|error| unusable("links.json", error.to_string()))?.unwrap_or_default();
         let proof = stored.proof().map_err(|why| unusable("links.json", why))?;
-        let standing = Standing::of(&stored);
+        let standing = LinkMode::of(&stored);
         let receiver = Receiver::new().map_err(ConfigError::failed)?;
         Ok(LinkTls {
             dir,
             me,
             receiver,
             writing: Mutex::new(()),
-            state: RwLock::new(State { stored, keys, proof }),
+            state: RwLock::new(LinksState { stored, keys, proof }),
             standing: watch::channel(standing).0,
             plain: AtomicU64::new(0),
             encrypted: AtomicU64::new(0),
@@ -145,8 +145,8 @@ impl LinkTls {
         if before.cluster == cluster && before.authority.as_ref() == Some(authority) {
             return Ok(());
         }
-        let counts = |pair: &Pair| authority.roots().any(|root| fingerprint(root) == pair.about.root);
-        self.keep(Stored { cluster, authority: Some(authority.clone()), pair: before.pair.filter(counts) })
+        let counts = |pair: &CertificatePair| authority.roots().any(|root| fingerprint(root) == pair.about.root);
+        self.keep(LinksFile { cluster, authority: Some(authority.clone()), pair: before.pair.filter(counts) })
     }
 
     /// With which certificates of the authority with this sealed key are made; none: this node does not have it.
@@ -195,7 +195,7 @@ impl LinkTls {
     pub fn needs_certificate(&self, hosts: &[String]) -> bool {
         let state = self.state.read();
         let Some(authority) = &state.stored.authority else { return false };
-        let is_good = state.stored.pair.as_ref().is_some_and(|Pair { about, .. }| {
+        let is_good = state.stored.pair.as_ref().is_some_and(|CertificatePair { about, .. }| {
             let is_of_root = about.root == fingerprint(&authority.root);
             about.renews_unix_ms > process::unix_ms() && about.hosts == hosts && is_of_root
         });
@@ -212,15 +212,15 @@ impl LinkTls {
         let key = self.key_of(before.cluster, &authority.sealed_key);
         let key = key.ok_or("this node does not have the key of the cluster's authority")?;
         let pair = certify(authority, &key, before.cluster, self.me, hosts)?;
-        self.keep(Stored { pair: Some(pair), ..before })
+        self.keep(LinksFile { pair: Some(pair), ..before })
             .map_err(|error| format!("{} cannot be written: {error}", self.dir.display()))
     }
 
     /// Written before anything is done by it: what others count on is so after a restart too.
-    fn keep(&self, stored: Stored) -> io::Result<()> {
+    fn keep(&self, stored: LinksFile) -> io::Result<()> {
         let proof = stored.proof().map_err(io::Error::other)?;
         write(&self.dir, "links.json", &serde_json::to_vec_pretty(&stored)?)?;
-        let standing = Standing::of(&stored);
+        let standing = LinkMode::of(&stored);
         {
             let mut state = self.state.write();
             (state.stored, state.proof) = (stored, proof);
@@ -296,7 +296,7 @@ impl Drop for OpenLink {
     }
 }
 
-impl Stored {
+impl LinksFile {
     fn proof(&self) -> Result<Option<Proof>, String> {
         let (Some(authority), Some(pair)) = (&self.authority, &self.pair) else { return Ok(None) };
         let said = |error: &dyn std::fmt::Display| error.to_string();
@@ -312,7 +312,7 @@ impl Stored {
                 chain.push(root);
             }
         }
-        let trust = Arc::new(Trust::new(roots));
+        let trust = Arc::new(LinkVerifier::new(roots));
         let provider = Arc::new(default_provider());
         let client = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
         let client = client.map_err(|error| said(&error))?.dangerous().with_custom_certificate_verifier(trust.clone());

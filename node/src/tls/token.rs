@@ -18,36 +18,36 @@ const FILE_BYTES_MAX: u64 = 1 << 10;
 
 /// It is never shown but once, to whoever made it.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Token {
+pub struct JoinSecret {
     /// Of the root's certificate.
     pub fingerprint: String,
     pub secret: String,
 }
 
-impl Token {
+impl JoinSecret {
     /// A new one for the cluster with this root.
-    pub fn new(root: &str) -> Token {
+    pub fn new(root: &str) -> JoinSecret {
         let mut secret = [0; SECRET_BYTES];
         rand::thread_rng().fill_bytes(&mut secret);
-        Token { fingerprint: fingerprint(root), secret: to_hex(&secret) }
+        JoinSecret { fingerprint: fingerprint(root), secret: to_hex(&secret) }
     }
 
     pub fn text(&self) -> String {
         format!("{KIND}-{}-{}", self.fingerprint, self.secret)
     }
 
-    pub fn parse(text: &str) -> Result<Token, String> {
+    pub fn parse(text: &str) -> Result<JoinSecret, String> {
         let is_hex = |text: &str, bytes: usize| text.len() == 2 * bytes && text.bytes().all(|b| b.is_ascii_hexdigit());
         match text.trim().split('-').collect::<Vec<_>>()[..] {
             [KIND, fingerprint, secret] if is_hex(fingerprint, 32) && is_hex(secret, SECRET_BYTES) => {
-                Ok(Token { fingerprint: fingerprint.to_lowercase(), secret: secret.to_lowercase() })
+                Ok(JoinSecret { fingerprint: fingerprint.to_lowercase(), secret: secret.to_lowercase() })
             }
             [KIND, ..] => Err("the token is cut off or changed".into()),
             _ => Err(format!("a token to join with begins with {KIND}-")),
         }
     }
 
-    pub fn from_file(path: PathBuf) -> Result<Token, ConfigError> {
+    pub fn from_file(path: PathBuf) -> Result<JoinSecret, ConfigError> {
         let path = folder(path)?;
         let wrong = |why: String| {
             ConfigError::usage(format!("no token in {}", path.display()))
@@ -57,7 +57,7 @@ impl Token {
         let mut text = String::new();
         let file = std::fs::File::open(&path).map_err(|error| wrong(error.to_string()))?;
         file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(|error| wrong(error.to_string()))?;
-        Token::parse(&text).map_err(wrong)
+        JoinSecret::parse(&text).map_err(wrong)
     }
 }
 
@@ -72,10 +72,10 @@ mod tests {
 
     #[test]
     fn a_token_reads_back_and_one_that_is_cut_off_is_none() {
-        let token = Token { fingerprint: "ab".repeat(32), secret: "01".repeat(16) };
-        assert!(Token::parse(&format!("{}\n", token.text())) == Ok(token.clone()));
+        let token = JoinSecret { fingerprint: "ab".repeat(32), secret: "01".repeat(16) };
+        assert!(JoinSecret::parse(&format!("{}\n", token.text())) == Ok(token.clone()));
         for wrong in ["", "secret", "dcj1-ab-01", &token.text()[..90]] {
-            assert!(Token::parse(wrong).is_err(), "{wrong}");
+            assert!(JoinSecret::parse(wrong).is_err(), "{wrong}");
         }
     }
 }

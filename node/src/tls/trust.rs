@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// Checks certificates of both sides of a link in the same way.
 #[derive(Debug)]
-pub struct Trust {
+pub struct LinkVerifier {
     roots: Roots,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -31,18 +31,18 @@ enum Roots {
 
 /// For a node without a certificate, which wants the root with this fingerprint.
 pub fn newcomer(fingerprint: &str) -> Result<Arc<ClientConfig>, Error> {
-    let trust = Trust::of(Roots::Pinned(fingerprint.into()));
+    let trust = LinkVerifier::of(Roots::Pinned(fingerprint.into()));
     let client = ClientConfig::builder_with_provider(Arc::new(default_provider())).with_protocol_versions(&[&TLS13])?;
     Ok(Arc::new(client.dangerous().with_custom_certificate_verifier(Arc::new(trust)).with_no_client_auth()))
 }
 
-impl Trust {
-    pub fn new(roots: RootCertStore) -> Trust {
-        Trust::of(Roots::Known(roots))
+impl LinkVerifier {
+    pub fn new(roots: RootCertStore) -> LinkVerifier {
+        LinkVerifier::of(Roots::Known(roots))
     }
 
-    fn of(roots: Roots) -> Trust {
-        Trust { roots, algorithms: default_provider().signature_verification_algorithms }
+    fn of(roots: Roots) -> LinkVerifier {
+        LinkVerifier { roots, algorithms: default_provider().signature_verification_algorithms }
     }
 
     fn check(&self, shown: &CertificateDer<'_>, others: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
@@ -75,7 +75,7 @@ fn only_tls13() -> Error {
     Error::General("links between nodes speak TLS 1.3".into())
 }
 
-impl ServerCertVerifier for Trust {
+impl ServerCertVerifier for LinkVerifier {
     fn verify_server_cert(
         &self,
         shown: &CertificateDer<'_>,
@@ -110,7 +110,7 @@ impl ServerCertVerifier for Trust {
     }
 }
 
-impl ClientCertVerifier for Trust {
+impl ClientCertVerifier for LinkVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

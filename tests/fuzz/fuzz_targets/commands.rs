@@ -169,7 +169,7 @@ fuzz_target!(|input: &[u8]| {
                 }
                 let mut reply = Vec::new();
                 match fanout.finish(node, Vec::new(), &mut reply) {
-                    dcache_core::Outcome::Done(..) => out.append(&mut reply),
+                    dcache_core::FanoutOutcome::Done(..) => out.append(&mut reply),
                     _ => break,
                 }
             }

@@ -2,8 +2,8 @@
 //! and the same records however the bytes were cut. What was read is written, and read again it is the same.
 #![no_main]
 
-use dcache_protocol::rdb::Version;
-use dcache_protocol::rdb::file::{Reader, Record};
+use dcache_protocol::rdb::RdbVersion;
+use dcache_protocol::rdb::file::{FileReader, Record};
 use dcache_protocol::rdb::payload::{PayloadReader, body_of, of_value};
 use dcache_protocol::rdb::value::Element;
 use dcache_protocol::rdb::write::ValueWriter;
@@ -13,7 +13,7 @@ use libfuzzer_sys::fuzz_target;
 const RECORDS_MAX: usize = 100_000;
 
 fn records(bytes: &[u8], piece: usize) -> (Vec<Record>, bool) {
-    let (mut reader, mut found) = (Reader::new(), Vec::new());
+    let (mut reader, mut found) = (FileReader::new(), Vec::new());
     for piece in bytes.chunks(piece) {
         reader.feed(piece);
         loop {
@@ -31,7 +31,7 @@ fn records(bytes: &[u8], piece: usize) -> (Vec<Record>, bool) {
 }
 
 /// The elements of a payload's value, if it is one.
-fn elements(body: &[u8], version: Version) -> Option<(dcache_protocol::rdb::Kind, Vec<Element>)> {
+fn elements(body: &[u8], version: RdbVersion) -> Option<(dcache_protocol::rdb::RdbKind, Vec<Element>)> {
     let mut reader = PayloadReader::new(body, version).ok()?;
     let (kind, mut found) = (reader.kind()?, Vec::new());
     while let Some(element) = reader.next_element().ok()? {
@@ -45,14 +45,14 @@ fn elements(body: &[u8], version: Version) -> Option<(dcache_protocol::rdb::Kind
 
 fuzz_target!(|input: (u8, u16, &[u8])| {
     let (piece, version, bytes) = input;
-    let version = Version(version % 90);
+    let version = RdbVersion(version % 90);
     let magic = if version.is_valkey() { format!("VALKEY{:03}", version.0) } else { format!("REDIS{:04}", version.0) };
     let file = [magic.as_bytes(), bytes].concat();
     assert_eq!(records(&file, file.len()), records(&file, usize::from(piece).max(1)));
     let _ = records(bytes, usize::from(piece).max(1));
     if let Some((kind, found)) = elements(bytes, version) {
         let write = |elements: &[Element]| {
-            let mut writer = ValueWriter::new(kind, Version::REDIS_7_4);
+            let mut writer = ValueWriter::new(kind, RdbVersion::REDIS_7_4);
             elements.iter().for_each(|element| writer.element(element));
             of_value(writer.finish())
         };

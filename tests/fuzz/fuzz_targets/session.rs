@@ -4,7 +4,7 @@
 
 mod node;
 
-use dcache_core::{Door, Outcome, Session, Step};
+use dcache_core::{Door, FanoutOutcome, Session, Step};
 use dcache_protocol::resp::value::skip_value;
 use libfuzzer_sys::fuzz_target;
 use node::{check_memory, node};
@@ -51,7 +51,7 @@ fuzz_target!(|input: (bool, bool, &[u8])| {
             Step::Forward(fanout) => {
                 assert!(fanout.parts.is_empty(), "a single node has nobody to forward to");
                 // The reply to a wrong password comes late.
-                assert!(matches!(fanout.finish(node, Vec::new(), &mut out), Outcome::Done(..)));
+                assert!(matches!(fanout.finish(node, Vec::new(), &mut out), FanoutOutcome::Done(..)));
             }
             // CLIENT PAUSE, and the clock stands still.
             Step::Pause | Step::BlockedByScript | Step::Wait(_) => break,

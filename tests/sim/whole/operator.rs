@@ -3,7 +3,7 @@
 use crate::net::{MS, now};
 use crate::process::Process;
 use crate::world::{CALM_FROM, CHECK_FROM, World};
-use dcache_cluster::metadata::{Command, Metadata, Start, Step};
+use dcache_cluster::metadata::{Command, Metadata, OperationStep, Start};
 use dcache_cluster::plan::{Load, check, plan};
 use dcache_protocol::Share;
 use dcache_protocol::operation::{OperationKind, OperationState, Pace, PlanRequest};
@@ -32,9 +32,9 @@ fn next(world: &Rc<World>, metadata: &Metadata) -> Option<Command> {
     let dice = world.dice(0..10);
     if let Some(operation) = metadata.operation() {
         let step = match (dice, operation.state) {
-            (0 | 1, OperationState::Running) => Step::Pause,
-            (0..=5, OperationState::Paused) => Step::Resume,
-            (6, _) => Step::Cancel,
+            (0 | 1, OperationState::Running) => OperationStep::Pause,
+            (0..=5, OperationState::Paused) => OperationStep::Resume,
+            (6, _) => OperationStep::Cancel,
             _ => return None,
         };
         return Some(Command::StepOperation { operation: operation.id, step });
@@ -77,7 +77,7 @@ async fn end(world: &Rc<World>) {
         if let Some(operation) = paused.filter(|operation| operation.state == OperationState::Paused)
             && let Some(process) = world.process(0)
         {
-            let resume = Command::StepOperation { operation: operation.id, step: Step::Resume };
+            let resume = Command::StepOperation { operation: operation.id, step: OperationStep::Resume };
             process.propose(world, resume).await;
         }
     }

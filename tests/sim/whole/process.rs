@@ -10,11 +10,11 @@ use dcache_cluster::failover::Member;
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_cluster::operation::{Operations, Pressure};
 use dcache_cluster::repair::{Repair, Task};
-use dcache_core::control::heartbeat::{Heartbeats, Input, LeadingTerm, Output};
-use dcache_core::control::{Control, Input as ControlInput, Output as ControlOutput};
-use dcache_core::replication::hold::{Held, Hold};
+use dcache_core::control::heartbeat::{HeartbeatOutput, Heartbeats, Input, LeadingTerm};
+use dcache_core::control::{ControlInput, ControlMachine, ControlOutput};
+use dcache_core::replication::hold::{HeldReplies, Hold};
 use dcache_core::session::PAUSE;
-use dcache_core::{Clock, Config, Fanout, ForwardError, Node, Outcome, Part, Served, Session, Step};
+use dcache_core::{Clock, Config, Fanout, FanoutOutcome, ForwardError, Node, Part, Served, Session, Step};
 use dcache_node::raft::{LogOptions, MetadataLog, ProposeError, Transport, TransportError};
 use dcache_protocol::peer::DataStatus;
 use dcache_protocol::{Epoch, NodeId, NodeRecord};
@@ -39,7 +39,7 @@ pub struct Process {
     clock: Rc<Cell<NodeClock>>,
     pub is_alive: Cell<bool>,
     beats: RefCell<Heartbeats>,
-    control: RefCell<Control>,
+    control: RefCell<ControlMachine>,
     /// Of heartbeats of other nodes that are not answered yet.
     asked: RefCell<BTreeMap<u64, oneshot::Sender<Option<Epoch>>>>,
     next_ask: Cell<u64>,
@@ -120,7 +120,7 @@ impl Process {
             clock,
             is_alive: Cell::new(true),
             beats: RefCell::new(Heartbeats::new(record.clone(), metadata.clone())),
-            control: RefCell::new(Control::new(metadata)),
+            control: RefCell::new(ControlMachine::new(metadata)),
             asked: RefCell::default(),
             next_ask: Cell::new(0),
             is_proposing: Cell::new(false),
@@ -214,19 +214,19 @@ impl Process {
         self.with(|_| self.beats.borrow_mut().step(net::monotonic(), input, &mut out));
         for output in out {
             match output {
-                Output::Answer { ask, lease } => {
+                HeartbeatOutput::Answer { ask, lease } => {
                     if let Some(answer) = self.asked.borrow_mut().remove(&ask) {
                         // Who asked may be gone.
                         let _ = answer.send(lease);
                     }
                 }
-                Output::Lease { until } => self.core.renew_lease(until),
-                Output::Send { to } => self.task(move |process, world| send_heartbeat(process, world, to)),
-                Output::Confirm { round } => self.task(move |process, _| async move {
+                HeartbeatOutput::Lease { until } => self.core.renew_lease(until),
+                HeartbeatOutput::Send { to } => self.task(move |process, world| send_heartbeat(process, world, to)),
+                HeartbeatOutput::Confirm { round } => self.task(move |process, _| async move {
                     let upon = timeout(Duration::from_secs(1), process.log.as_confirmed_leader()).await;
                     process.beat(Input::Confirmed { round, upon: upon.unwrap_or(None) });
                 }),
-                Output::Propose(command) => self.task(move |process, _| async move {
+                HeartbeatOutput::Propose(command) => self.task(move |process, _| async move {
                     // Whatever becomes of it, the machine asks again.
                     let _ = process.log.propose(command, MS * 500).await;
                 }),
@@ -311,9 +311,9 @@ impl Process {
             let outcome = self.with(|core| fanout.finish(core, replies, &mut out));
             self.flush();
             match outcome {
-                Outcome::Done(holds, _) => return self.settle(world, out, holds).await,
-                Outcome::Again(again) => fanout = again,
-                Outcome::Wait(_) | Outcome::HangUp => {
+                FanoutOutcome::Done(holds, _) => return self.settle(world, out, holds).await,
+                FanoutOutcome::Again(again) => fanout = again,
+                FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => {
                     panic!("no client of a simulation waits for keys, or has a pinned database")
                 }
             }
@@ -383,7 +383,7 @@ impl Process {
             Arc::new(move || news.notify_one())
         };
         let replication = self.core.replication();
-        let mut held = Held::new(out, holds, replication, &wake);
+        let mut held = HeldReplies::new(out, holds, replication, &wake);
         let until = now() + CONFIRM_WITHIN;
         while !held.settle(replication) {
             if timeout(until.saturating_sub(now()), news.notified()).await.is_err() {

@@ -2,8 +2,8 @@
 //! not shown and confirmed; a dashboard that only looks says how to do it elsewhere. The question is drawn by `tab/ask.rs`.
 
 use super::{App, Screen};
-use crate::change::{self, Accepted, Change, Told};
-use crate::event::{Answer, Call, LoopEffect};
+use crate::change::{self, Accepted, ClusterChange, Notice};
+use crate::event::{ApiAnswer, ApiCall, LoopEffect};
 use crate::keymap::Action;
 use crate::theme::Meaning;
 use crossterm::event::{KeyCode, KeyEvent};
@@ -17,10 +17,10 @@ const ASK_MIN: Size = Size { width: 60, height: 15 };
 
 /// A change on its way: from what it would do to what came of it.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Ask {
-    pub change: Change,
+pub struct PendingChange {
+    pub change: ClusterChange,
     pub stage: Stage,
-    pub told: Told,
+    pub told: Notice,
     /// What enter takes: at first to leave, as enter is also what opened the node.
     pub is_yes_marked: bool,
 }
@@ -30,7 +30,7 @@ pub enum Stage {
     /// The cluster is asked what it would do.
     Planning,
     /// Waits for yes or no; on yes this goes out.
-    Asking(Call),
+    Asking(ApiCall),
     /// Confirmed, not answered yet.
     Doing,
     Done,
@@ -52,21 +52,21 @@ impl App {
         }
         let told = self.told_before(&change);
         let call = match change.clone() {
-            Change::Drain { node } => {
-                self.ask = Some(Ask { change, stage: Stage::Planning, told, is_yes_marked: false });
-                return LoopEffect::Call(Call::Plan { node });
+            ClusterChange::Drain { node } => {
+                self.ask = Some(PendingChange { change, stage: Stage::Planning, told, is_yes_marked: false });
+                return LoopEffect::Call(ApiCall::Plan { node });
             }
-            Change::Failover { node } => Call::Failover { node },
-            Change::Pause { id } => Call::Pause { id },
-            Change::Resume { id } => Call::Resume { id },
-            Change::Cancel { id } => Call::Cancel { id },
+            ClusterChange::Failover { node } => ApiCall::Failover { node },
+            ClusterChange::Pause { id } => ApiCall::Pause { id },
+            ClusterChange::Resume { id } => ApiCall::Resume { id },
+            ClusterChange::Cancel { id } => ApiCall::Cancel { id },
         };
-        self.ask = Some(Ask { change, stage: Stage::Asking(call), told, is_yes_marked: false });
+        self.ask = Some(PendingChange { change, stage: Stage::Asking(call), told, is_yes_marked: false });
         LoopEffect::None
     }
 
     /// A key while a change is on its way.
-    pub(super) fn ask_key(&mut self, mut ask: Ask, key: KeyEvent) -> LoopEffect {
+    pub(super) fn ask_key(&mut self, mut ask: PendingChange, key: KeyEvent) -> LoopEffect {
         let is_enter = key.code == KeyCode::Enter && matches!(ask.stage, Stage::Asking(_));
         let is_yes = matches!(key.code, KeyCode::Char('y' | 'Y')) || is_enter && ask.is_yes_marked;
         let is_no = matches!(key.code, KeyCode::Esc | KeyCode::Char('n' | 'N' | 'q')) || is_enter && !ask.is_yes_marked;
@@ -90,26 +90,27 @@ impl App {
         LoopEffect::None
     }
 
-    pub(super) fn answered(&mut self, answer: Answer) -> LoopEffect {
+    pub(super) fn answered(&mut self, answer: ApiAnswer) -> LoopEffect {
         match answer {
-            Answer::Planned { node, result } => {
+            ApiAnswer::Planned { node, result } => {
                 self.planned(&node, result);
                 LoopEffect::None
             }
-            Answer::Changed { change, result } => self.changed(change, result),
+            ApiAnswer::Changed { change, result } => self.changed(change, result),
         }
     }
 
     fn planned(&mut self, node: &str, result: Result<Box<Plan>, Vec<String>>) {
-        let is_awaited = |ask: &&mut Ask| {
-            ask.stage == Stage::Planning && matches!(&ask.change, Change::Drain { node: awaited } if awaited == node)
+        let is_awaited = |ask: &&mut PendingChange| {
+            ask.stage == Stage::Planning
+                && matches!(&ask.change, ClusterChange::Drain { node: awaited } if awaited == node)
         };
         // Whoever left meanwhile wants it no more.
         let Some(ask) = self.ask.as_mut().filter(is_awaited) else { return };
         match result {
             Ok(plan) => {
                 ask.told = change::told_of_plan(&plan);
-                ask.stage = Stage::Asking(Call::Drain { node: node.into(), plan });
+                ask.stage = Stage::Asking(ApiCall::Drain { node: node.into(), plan });
             }
             Err(why) => {
                 ask.told = failure(why);
@@ -118,7 +119,7 @@ impl App {
         }
     }
 
-    fn changed(&mut self, change: Change, result: Result<Accepted, Vec<String>>) -> LoopEffect {
+    fn changed(&mut self, change: ClusterChange, result: Result<Accepted, Vec<String>>) -> LoopEffect {
         let (stage, told) = match &result {
             Ok(done) => (Stage::Done, change::told_of_done(&change, done)),
             Err(why) => (Stage::Failed, failure(why.clone())),
@@ -127,7 +128,7 @@ impl App {
         if let Some((meaning, text)) = first.clone() {
             self.see(meaning, format!("asked for here: {}: {text}", change.name()));
         }
-        let begun = matches!((&change, &result), (Change::Drain { .. }, Ok(_)));
+        let begun = matches!((&change, &result), (ClusterChange::Drain { .. }, Ok(_)));
         if let Ok(Accepted::Operation(status)) = result
             && !self.paused
         {
@@ -160,21 +161,21 @@ impl App {
     }
 
     /// The change a key asks for now, or why there is none.
-    fn wanted(&self, action: Action) -> Result<Change, String> {
+    fn wanted(&self, action: Action) -> Result<ClusterChange, String> {
         match action {
             Action::Drain => {
                 let node = self.node_at_hand()?;
                 if node.share == Share::Drained && node.partitions == 0 && node.backups == 0 {
                     return Err(format!("{} is drained and holds nothing", node.name));
                 }
-                Ok(Change::Drain { node: node.name.clone() })
+                Ok(ClusterChange::Drain { node: node.name.clone() })
             }
             Action::Failover => {
                 let node = self.node_at_hand()?;
                 if node.partitions == 0 {
                     return Err(format!("{} serves nothing", node.name));
                 }
-                Ok(Change::Failover { node: node.name.clone() })
+                Ok(ClusterChange::Failover { node: node.name.clone() })
             }
             _ => {
                 let Some(operations) = &self.operations else { return Err("operations are not known yet".into()) };
@@ -182,9 +183,9 @@ impl App {
                 let id = operation.id;
                 match (operation.state, action) {
                     (OperationState::Cancelling, _) => Err(format!("operation {id} is being cancelled already")),
-                    (_, Action::CancelOperation) => Ok(Change::Cancel { id }),
-                    (OperationState::Paused, _) => Ok(Change::Resume { id }),
-                    _ => Ok(Change::Pause { id }),
+                    (_, Action::CancelOperation) => Ok(ClusterChange::Cancel { id }),
+                    (OperationState::Paused, _) => Ok(ClusterChange::Resume { id }),
+                    _ => Ok(ClusterChange::Pause { id }),
                 }
             }
         }
@@ -197,15 +198,15 @@ impl App {
     }
 
     /// What a change would do that needs no plan.
-    fn told_before(&self, change: &Change) -> Told {
+    fn told_before(&self, change: &ClusterChange) -> Notice {
         let status = self.status.as_ref();
         let told = match change {
-            Change::Drain { .. } => None,
-            Change::Failover { node } => status.and_then(|status| {
+            ClusterChange::Drain { .. } => None,
+            ClusterChange::Failover { node } => status.and_then(|status| {
                 let node = status.nodes.iter().find(|known| known.name == *node)?;
                 Some(change::told_of_failover(status, node))
             }),
-            Change::Pause { .. } | Change::Resume { .. } | Change::Cancel { .. } => {
+            ClusterChange::Pause { .. } | ClusterChange::Resume { .. } | ClusterChange::Cancel { .. } => {
                 let operation = self.operations.as_ref().and_then(|operations| operations.under_way());
                 operation.map(|operation| change::told_of_steering(change, operation))
             }
@@ -223,7 +224,7 @@ impl App {
     }
 }
 
-fn failure(why: Vec<String>) -> Told {
+fn failure(why: Vec<String>) -> Notice {
     let meaning = |index| if index == 0 { Meaning::Act } else { Meaning::Plain };
     why.into_iter().enumerate().map(|(index, line)| (meaning(index), line)).collect()
 }

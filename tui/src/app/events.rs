@@ -13,28 +13,28 @@ const NAMES_MAX: usize = 4;
 
 /// Something that happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct SeenEvent {
     pub unix_ms: u64,
     pub meaning: Meaning,
     pub text: String,
 }
 
 /// An event of the cluster's log, in words.
-pub fn seen_of(event: &ClusterEvent) -> Seen {
+pub fn seen_of(event: &ClusterEvent) -> SeenEvent {
     let meaning = match event.level {
         Severity::Info => Meaning::Plain,
         Severity::Warning => Meaning::Look,
         Severity::Critical => Meaning::Act,
     };
     let node = event.node.as_ref().map(|node| format!("{node} ")).unwrap_or_default();
-    Seen { unix_ms: event.at_unix_ms, meaning, text: format!("{node}{}", event.message()) }
+    SeenEvent { unix_ms: event.at_unix_ms, meaning, text: format!("{node}{}", event.message()) }
 }
 
 impl App {
     /// Everything that is known to have happened, the newest first.
-    pub fn happened(&self) -> Vec<Seen> {
+    pub fn happened(&self) -> Vec<SeenEvent> {
         let log = self.log.iter().flatten().flatten().rev().map(seen_of);
-        let mut all: Vec<Seen> = self.events.iter().cloned().chain(log).collect();
+        let mut all: Vec<SeenEvent> = self.events.iter().cloned().chain(log).collect();
         all.sort_by_key(|seen| std::cmp::Reverse(seen.unix_ms));
         all
     }
@@ -86,7 +86,7 @@ impl App {
         if self.events.len() == EVENTS_MAX {
             self.events.pop_back();
         }
-        self.events.push_front(Seen { unix_ms: self.unix_ms, meaning, text });
+        self.events.push_front(SeenEvent { unix_ms: self.unix_ms, meaning, text });
     }
 }
 

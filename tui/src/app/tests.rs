@@ -165,7 +165,7 @@ fn table(second: u64, third_served: bool) -> PartitionTable {
 
 fn fetched(second: u64, cluster: Result<ClusterStatus, String>, partitions: Option<PartitionTable>) -> Event {
     let at = Duration::from_secs(second);
-    Event::Fetched(Box::new(Fetched {
+    Event::Fetched(Box::new(PollResult {
         at,
         cluster,
         needs_login: false,
@@ -311,7 +311,7 @@ fn a_cluster_that_does_not_answer_is_stale_with_its_age_and_never_healthy() {
 #[test]
 fn who_is_refused_is_told_how_to_log_in() {
     let refused = |second| match fetched(second, Err("this needs a login with the role view".into()), None) {
-        Event::Fetched(fetched) => Event::Fetched(Box::new(Fetched { needs_login: true, ..*fetched })),
+        Event::Fetched(fetched) => Event::Fetched(Box::new(PollResult { needs_login: true, ..*fetched })),
         other => other,
     };
     let mut fresh = App::new(THEME, "prod".into(), false, OPENED);

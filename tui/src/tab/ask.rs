@@ -2,7 +2,7 @@
 //! of it. What there is no room for is counted, never the question itself left out.
 
 use super::{age, centre, is_stale};
-use crate::app::{App, Ask, Stage};
+use crate::app::{App, PendingChange, Stage};
 use crate::theme::Meaning;
 use crate::widget::wrap::wrap;
 use ratatui::Frame;
@@ -12,7 +12,7 @@ use ratatui::widgets::{Clear, Paragraph};
 
 const WIDTH_MAX: u16 = 72;
 
-pub fn draw(app: &App, ask: &Ask, frame: &mut Frame<'_>, area: Rect) {
+pub fn draw(app: &App, ask: &PendingChange, frame: &mut Frame<'_>, area: Rect) {
     let width = WIDTH_MAX.min(area.width.saturating_sub(2)).max(1);
     // Borders, and a cell at each side.
     let room = usize::from(width.saturating_sub(4)).max(1);
@@ -46,13 +46,13 @@ pub fn draw(app: &App, ask: &Ask, frame: &mut Frame<'_>, area: Rect) {
     frame.render_widget(Paragraph::new(lines).block(app.theme.block(title)), place);
 }
 
-fn above(app: &App, ask: &Ask) -> Vec<(Meaning, String)> {
+fn above(app: &App, ask: &PendingChange) -> Vec<(Meaning, String)> {
     let mut lines = ask.told.clone();
     match ask.stage {
         Stage::Planning => lines.push((Meaning::Plain, "asking the cluster what that would do ...".into())),
         Stage::Doing => lines.push((Meaning::Plain, "asked; waiting for the answer ...".into())),
         // A plan is fresh, whatever the screen below shows.
-        Stage::Asking(crate::event::Call::Drain { .. }) | Stage::Done | Stage::Failed => {}
+        Stage::Asking(crate::event::ApiCall::Drain { .. }) | Stage::Done | Stage::Failed => {}
         Stage::Asking(_) if app.error.is_some() || app.paused || is_stale(app) => {
             let text = format!("by figures that are {} s old", age(app).as_secs());
             lines.push((Meaning::Look, text));
@@ -62,7 +62,7 @@ fn above(app: &App, ask: &Ask) -> Vec<(Meaning, String)> {
     lines
 }
 
-fn below(ask: &Ask, room: usize) -> Vec<(Meaning, String)> {
+fn below(ask: &PendingChange, room: usize) -> Vec<(Meaning, String)> {
     let mut lines = vec![(Meaning::Plain, String::new())];
     if !matches!(ask.stage, Stage::Done) {
         let same = format!("same as: {}", ask.change.command());
@@ -73,7 +73,7 @@ fn below(ask: &Ask, room: usize) -> Vec<(Meaning, String)> {
 }
 
 /// The two answers, in brackets the one that enter takes; where nothing is asked, the keys.
-fn answers(ask: &Ask) -> String {
+fn answers(ask: &PendingChange) -> String {
     let name = capitalised(&ask.change.name());
     match (&ask.stage, ask.is_yes_marked) {
         (Stage::Asking(_), false) => format!("[ Leave it ]    {name}"),
@@ -83,7 +83,7 @@ fn answers(ask: &Ask) -> String {
 }
 
 /// The keys that mean something now.
-pub fn keys(ask: &Ask) -> &'static str {
+pub fn keys(ask: &PendingChange) -> &'static str {
     match ask.stage {
         Stage::Planning => "n or esc leaves",
         Stage::Asking(_) => "y does it  n or esc leaves  arrows and enter choose",

@@ -18,7 +18,7 @@ mod replication;
 mod slots;
 mod table;
 
-use crate::app::{App, Input, Playing, Screen, Seen};
+use crate::app::{App, LineInput, Playing, Screen, SeenEvent};
 use crate::keymap;
 use crate::theme::{Meaning, Theme};
 use crate::widget::help;
@@ -276,8 +276,10 @@ fn tab_line(app: &App, width: u16) -> Line<'static> {
 
 fn footer(app: &App, width: usize) -> Line<'static> {
     match &app.input {
-        Some(Input::Filter(text)) => return Line::from(format!(" filter: {text}_   enter keeps it, esc clears it")),
-        Some(Input::Go(text)) => {
+        Some(LineInput::Filter(text)) => {
+            return Line::from(format!(" filter: {text}_   enter keeps it, esc clears it"));
+        }
+        Some(LineInput::Go(text)) => {
             return Line::from(format!(" go to partition or key: {text}_   enter goes, esc leaves"));
         }
         None => {}
@@ -334,7 +336,7 @@ fn small(app: &App, frame: &mut Frame<'_>, area: Rect) {
 }
 
 /// An event in a box of this width.
-fn event_lines(app: &App, seen: &Seen, width: u16) -> Vec<Line<'static>> {
+fn event_lines(app: &App, seen: &SeenEvent, width: u16) -> Vec<Line<'static>> {
     let text = format!("{} {} {}", clock(seen.unix_ms), app.theme.mark(seen.meaning), seen.text);
     let lines = wrap(&text, usize::from(width).saturating_sub(4), 11).into_iter();
     lines.map(|line| Line::styled(format!(" {line}"), app.theme.style(seen.meaning))).collect()

@@ -16,7 +16,7 @@ use ratatui::widgets::Paragraph;
 /// From so many columns on, lists stand side by side.
 const WIDE: u16 = 100;
 
-type Lines = Vec<(Meaning, String)>;
+type StyledLines = Vec<(Meaning, String)>;
 
 pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
     let Some(operations) = &app.operations else {
@@ -28,7 +28,7 @@ pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect
         return frame.render_widget(Paragraph::new(format!(" {text}")), area);
     };
     let old = staleness(app, operations);
-    let view = View { app, width: area.width, old };
+    let view = RebalanceView { app, width: area.width, old };
     match operations.under_way() {
         Some(operation) => view.draw_under_way(operations, operation, frame, area),
         None => view.draw_idle(operations, status, frame, area),
@@ -48,13 +48,13 @@ fn staleness(app: &App, operations: &OperationPoll) -> Option<(String, String)> 
     }
 }
 
-struct View<'a> {
+struct RebalanceView<'a> {
     app: &'a App,
     width: u16,
     old: Option<(String, String)>,
 }
 
-impl View<'_> {
+impl RebalanceView<'_> {
     fn draw_under_way(
         &self,
         operations: &OperationPoll,
@@ -116,7 +116,7 @@ impl View<'_> {
     }
 
     /// `why`: of figures that are old, said once a screen.
-    fn boxed(&self, title: &str, why: &str, lines: Lines, frame: &mut Frame<'_>, area: Rect) {
+    fn boxed(&self, title: &str, why: &str, lines: StyledLines, frame: &mut Frame<'_>, area: Rect) {
         if area.is_empty() {
             return;
         }
@@ -132,7 +132,7 @@ impl View<'_> {
     }
 
     /// `is_tall`: with how to leave and come back.
-    fn progress(&self, operation: &OperationStatus, is_tall: bool) -> Lines {
+    fn progress(&self, operation: &OperationStatus, is_tall: bool) -> StyledLines {
         let mark = |meaning| self.app.theme.mark(meaning);
         let width = usize::from(self.width).saturating_sub(46).clamp(10, 60);
         let bar = |done: u64, of: u64| {
@@ -201,7 +201,7 @@ impl View<'_> {
         format!("rate  {rate}  eta {eta}  {limit}, {} moves at once", pace.moves_at_once)
     }
 
-    fn moving(&self, operation: &OperationStatus, area: Rect) -> Lines {
+    fn moving(&self, operation: &OperationStatus, area: Rect) -> StyledLines {
         let room = usize::from(area.height.saturating_sub(2));
         let moving = &operation.moving;
         if moving.is_empty() {
@@ -223,14 +223,14 @@ impl View<'_> {
                 format!("{:04} {way:<23} {bar} {:>3} % {:>8}", each.partition.0, each.percent, format_size(each.bytes));
             (Meaning::Plain, text)
         };
-        let mut lines: Lines = moving.iter().take(shown).map(row).collect();
+        let mut lines: StyledLines = moving.iter().take(shown).map(row).collect();
         if shown < moving.len() {
             lines.push((Meaning::Dim, format!("and {} more", moving.len() - shown)));
         }
         lines
     }
 
-    fn last(&self, over: &[&OperationStatus], width: u16) -> Lines {
+    fn last(&self, over: &[&OperationStatus], width: u16) -> StyledLines {
         if over.is_empty() {
             return vec![(Meaning::Plain, "none that is known still".into())];
         }
@@ -283,7 +283,7 @@ fn guard(operation: &OperationStatus) -> (Meaning, String) {
     (meaning, format!("guard p99 {rise:+.1} ms of +{allowed:.1} ms allowed{slow}"))
 }
 
-fn notes_of(operation: &OperationStatus) -> Lines {
+fn notes_of(operation: &OperationStatus) -> StyledLines {
     if operation.notes.is_empty() {
         return vec![(Meaning::Plain, "nothing yet".into())];
     }

@@ -1,6 +1,6 @@
 //! Slots: every partition as a cell of a heat map, one of them in detail, and who owns how many.
 
-use crate::app::{App, PartitionPoll, View};
+use crate::app::{App, MapColouring, PartitionPoll};
 use crate::theme::Meaning;
 use crate::widget::bars::gauge;
 use crate::widget::slot_map::{self, Grid};
@@ -61,15 +61,15 @@ fn grid_in(app: &App, map: Rect, count: usize, with_details: bool) -> Grid {
 fn draw_map(app: &App, partitions: &PartitionPoll, frame: &mut Frame<'_>, area: Rect, with_details: bool) {
     let count = partitions.table.primary.len();
     let what = match app.view {
-        View::Ops => "ops/s",
-        View::Memory => "memory",
-        View::Keys => "keys",
-        View::Owner => "owner",
+        MapColouring::Ops => "ops/s",
+        MapColouring::Memory => "memory",
+        MapColouring::Keys => "keys",
+        MapColouring::Owner => "owner",
     };
     let grid = grid_in(app, area, count, with_details);
     let per_cell = match (grid.group, app.view) {
         (1, _) => "1 cell = 1 partition".into(),
-        (group, View::Owner) => format!("cell = first of {group}"),
+        (group, MapColouring::Owner) => format!("cell = first of {group}"),
         (group, _) => format!("cell = highest of {group}"),
     };
     let old = app.partitions_error.as_ref().map(|why| format!(", STALE: {why}")).unwrap_or_default();
@@ -102,7 +102,7 @@ fn draw_map(app: &App, partitions: &PartitionPoll, frame: &mut Frame<'_>, area: 
     }
     let heat = app.theme.heat();
     lines.push(match app.view {
-        View::Owner => {
+        MapColouring::Owner => {
             let names = partitions.table.nodes.iter().enumerate();
             let letters: Vec<String> =
                 names.take(8).map(|(i, name)| format!("{} {name}", slot_map::owner_letter(i as u16))).collect();

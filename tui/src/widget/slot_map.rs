@@ -1,7 +1,7 @@
 //! The heat map: partitions as cells, as many in a cell as it takes to fit; a cell shows the hottest of its partitions, unless one
 //! of them is not served or moves.
 
-use crate::app::{PartitionPoll, View};
+use crate::app::{MapColouring, PartitionPoll};
 use crate::theme::Theme;
 
 /// A cell with a partition that nobody serves.
@@ -30,7 +30,14 @@ impl Grid {
 }
 
 /// One cell's picture.
-pub fn cell(theme: &Theme, partitions: &PartitionPoll, view: View, grid: Grid, cell: usize, hottest: f64) -> char {
+pub fn cell(
+    theme: &Theme,
+    partitions: &PartitionPoll,
+    view: MapColouring,
+    grid: Grid,
+    cell: usize,
+    hottest: f64,
+) -> char {
     let range = cell * grid.group..((cell + 1) * grid.group).min(partitions.table.primary.len());
     if range.clone().any(|p| !partitions.table.served.get(p).copied().unwrap_or_default()) {
         return NOT_SERVED;
@@ -38,7 +45,7 @@ pub fn cell(theme: &Theme, partitions: &PartitionPoll, view: View, grid: Grid, c
     if range.clone().any(|p| partitions.table.moving.get(p).copied().unwrap_or_default()) {
         return MOVING;
     }
-    if view == View::Owner {
+    if view == MapColouring::Owner {
         return partitions.table.primary.get(range.start).copied().flatten().map_or('?', owner_letter);
     }
     // Not known is not idle: a blank.
@@ -56,12 +63,12 @@ pub fn owner_letter(index: u16) -> char {
 }
 
 /// What a view shows of a partition; none where it is not known.
-pub fn value(partitions: &PartitionPoll, view: View, partition: usize) -> Option<f64> {
+pub fn value(partitions: &PartitionPoll, view: MapColouring, partition: usize) -> Option<f64> {
     match view {
-        View::Ops => partitions.ops_per_second.get(partition).copied().flatten(),
-        View::Memory => partitions.table.memory_bytes.get(partition).map(|bytes| *bytes as f64),
-        View::Keys => partitions.table.items.get(partition).map(|items| *items as f64),
-        View::Owner => None,
+        MapColouring::Ops => partitions.ops_per_second.get(partition).copied().flatten(),
+        MapColouring::Memory => partitions.table.memory_bytes.get(partition).map(|bytes| *bytes as f64),
+        MapColouring::Keys => partitions.table.items.get(partition).map(|items| *items as f64),
+        MapColouring::Owner => None,
     }
 }
 

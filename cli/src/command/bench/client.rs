@@ -1,7 +1,7 @@
 //! One client: a connection that sends a few requests, waits for their replies, and sends the next ones.
 
-use super::pace::Pace;
-use super::requests::{Data, Requests};
+use super::pace::BenchPace;
+use super::requests::{Dataset, RequestGenerator};
 use super::tally::Tally;
 use crate::command::door::Gateways;
 use crate::error::Result;
@@ -19,27 +19,27 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 const NO_REPLY: &str = "NOREPLY";
 
 /// What the clients of a thread share.
-pub struct Shared {
-    pub pace: Pace,
-    pub data: Arc<Data>,
-    pub requests: RefCell<Requests>,
+pub struct ThreadShared {
+    pub pace: BenchPace,
+    pub data: Arc<Dataset>,
+    pub requests: RefCell<RequestGenerator>,
     pub tally: RefCell<Tally>,
     pub pipeline: usize,
 }
 
-pub struct Client {
+pub struct BenchClient {
     number: usize,
     gateways: Arc<Gateways>,
     connection: Connection,
 }
 
-impl Client {
-    pub async fn connect(number: usize, gateways: Arc<Gateways>) -> Result<Client> {
+impl BenchClient {
+    pub async fn connect(number: usize, gateways: Arc<Gateways>) -> Result<BenchClient> {
         let connection = gateways.connect(number).await?;
-        Ok(Client { number, gateways, connection })
+        Ok(BenchClient { number, gateways, connection })
     }
 
-    pub async fn run(mut self, shared: Rc<Shared>) -> io::Result<()> {
+    pub async fn run(mut self, shared: Rc<ThreadShared>) -> io::Result<()> {
         let (mut due, mut reads, mut bytes) = (Vec::new(), Vec::new(), Vec::new());
         loop {
             shared.pace.next(shared.pipeline, &mut due).await?;
@@ -63,7 +63,7 @@ impl Client {
     }
 
     /// Looks for the cluster until it is there, or the measurement over.
-    async fn connect_again(&mut self, shared: &Shared) {
+    async fn connect_again(&mut self, shared: &ThreadShared) {
         while Instant::now() < shared.pace.end() {
             match self.gateways.connect(self.number).await {
                 Ok(connection) => {

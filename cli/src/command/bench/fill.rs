@@ -1,6 +1,6 @@
 //! One request for each key, over a few connections: to write all of them before they are read, and to remove them afterwards.
 
-use super::requests::Data;
+use super::requests::Dataset;
 use crate::command::door::Gateways;
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
@@ -18,12 +18,12 @@ const BATCH_BYTES: usize = 1 << 20;
 const SHOW_EVERY: Duration = Duration::from_millis(200);
 
 /// Adds the request for the key with a number.
-type Encode = fn(&Data, u32, &mut Vec<u8>);
+type Encode = fn(&Dataset, u32, &mut Vec<u8>);
 
 /// Sends what `encode` makes of each key; `show` is told how many are done.
 pub async fn for_each_key(
     gateways: &Arc<Gateways>,
-    data: &Arc<Data>,
+    data: &Arc<Dataset>,
     encode: Encode,
     show: impl Fn(u32),
 ) -> Result<()> {
@@ -49,7 +49,7 @@ pub async fn for_each_key(
 async fn send(
     number: usize,
     gateways: Arc<Gateways>,
-    data: Arc<Data>,
+    data: Arc<Dataset>,
     encode: Encode,
     next: Arc<AtomicU32>,
     done: Arc<AtomicU32>,

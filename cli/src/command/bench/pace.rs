@@ -4,7 +4,7 @@
 //! that is part of its latency: else a cluster that stands still would be asked less, and look good (coordinated omission).
 
 use super::alarm::Alarm;
-use super::schedule::Schedule;
+use super::schedule::RequestSchedule;
 use super::tally::Tally;
 use std::cell::Cell;
 use std::io;
@@ -14,24 +14,24 @@ use tokio::sync::Mutex;
 /// How long after the end requests are sent that were due before it, and how long replies are waited for after that.
 pub const GRACE: Duration = Duration::from_secs(1);
 
-pub struct Pace {
+pub struct BenchPace {
     begun: Instant,
     /// No request is due from then on.
     end: Cell<Instant>,
     /// None is sent from then on.
     closed: Cell<Instant>,
-    schedule: Option<Schedule>,
+    schedule: Option<RequestSchedule>,
     /// Requests of the schedule that clients took.
     taken: Cell<u64>,
     /// Held by the client whose turn is next; the others stand in line for it.
     alarm: Mutex<Alarm>,
 }
 
-impl Pace {
-    pub fn new(begun: Instant, duration: Duration, schedule: Option<Schedule>) -> io::Result<Pace> {
+impl BenchPace {
+    pub fn new(begun: Instant, duration: Duration, schedule: Option<RequestSchedule>) -> io::Result<BenchPace> {
         let end = begun + duration;
         let (end, closed) = (Cell::new(end), Cell::new(end + GRACE));
-        Ok(Pace { begun, end, closed, schedule, taken: Cell::new(0), alarm: Mutex::new(Alarm::new()?) })
+        Ok(BenchPace { begun, end, closed, schedule, taken: Cell::new(0), alarm: Mutex::new(Alarm::new()?) })
     }
 
     /// Waits until there is something to send, and puts into `due` when each request was due, at most `max` of them. None are
@@ -95,13 +95,13 @@ impl Pace {
 mod tests {
     use super::*;
 
-    const SCHEDULE: Schedule = Schedule { rate: 1_000, threads: 1, thread: 0 };
+    const SCHEDULE: RequestSchedule = RequestSchedule { rate: 1_000, threads: 1, thread: 0 };
 
     #[tokio::test]
     async fn requests_keep_the_times_they_were_due_at() {
         // Begun in the past, so that all are due already.
         let begun = Instant::now().checked_sub(Duration::from_millis(500)).unwrap();
-        let pace = Pace::new(begun, Duration::from_millis(100), Some(SCHEDULE)).unwrap();
+        let pace = BenchPace::new(begun, Duration::from_millis(100), Some(SCHEDULE)).unwrap();
         let mut due = Vec::new();
         pace.next(30, &mut due).await.unwrap();
         assert_eq!(due, (0..30).map(|ms| begun + Duration::from_millis(ms)).collect::<Vec<_>>());
@@ -118,19 +118,19 @@ mod tests {
     #[tokio::test]
     async fn nothing_is_sent_before_it_is_due_or_long_after_the_end() {
         let begun = Instant::now() + Duration::from_millis(20);
-        let pace = Pace::new(begun, Duration::from_secs(60), Some(SCHEDULE)).unwrap();
+        let pace = BenchPace::new(begun, Duration::from_secs(60), Some(SCHEDULE)).unwrap();
         let mut due = Vec::new();
         pace.next(1, &mut due).await.unwrap();
         assert!(due == [begun] && Instant::now() >= begun);
         let long_ago = begun.checked_sub(2 * GRACE).unwrap();
-        let over = Pace::new(long_ago, Duration::from_millis(100), Some(SCHEDULE)).unwrap();
+        let over = BenchPace::new(long_ago, Duration::from_millis(100), Some(SCHEDULE)).unwrap();
         over.next(1, &mut due).await.unwrap();
         assert!(due.is_empty());
     }
 
     #[tokio::test]
     async fn without_a_schedule_clients_ask_until_the_end() {
-        let pace = Pace::new(Instant::now(), Duration::from_secs(60), None).unwrap();
+        let pace = BenchPace::new(Instant::now(), Duration::from_secs(60), None).unwrap();
         let mut due = Vec::new();
         pace.next(3, &mut due).await.unwrap();
         assert_eq!(due.len(), 3);

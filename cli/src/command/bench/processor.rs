@@ -14,12 +14,12 @@ pub struct Processor {
 
 /// Shares of a stretch of time, each from 0 to 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Load {
+pub struct ProcessorLoad {
     pub ran: f64,
     pub delayed: f64,
 }
 
-impl Load {
+impl ProcessorLoad {
     pub fn total(self) -> f64 {
         self.ran + self.delayed
     }
@@ -31,13 +31,13 @@ impl Processor {
         Processor { at: Instant::now(), ran, delayed }
     }
 
-    pub fn load_since(self, earlier: Processor) -> Load {
+    pub fn load_since(self, earlier: Processor) -> ProcessorLoad {
         let time = (self.at - earlier.at).as_secs_f64();
         let share = |now: Duration, before: Duration| match time > 0.0 {
             true => (now.saturating_sub(before).as_secs_f64() / time).min(1.0),
             false => 0.0,
         };
-        Load { ran: share(self.ran, earlier.ran), delayed: share(self.delayed, earlier.delayed) }
+        ProcessorLoad { ran: share(self.ran, earlier.ran), delayed: share(self.delayed, earlier.delayed) }
     }
 }
 
@@ -64,8 +64,8 @@ mod tests {
             Processor { at: at + passed, ran, delayed }
         };
         let earlier = reading(0, 5, 1);
-        assert_eq!(reading(4, 6, 3).load_since(earlier), Load { ran: 0.25, delayed: 0.5 });
-        assert_eq!(reading(4, 20, 1).load_since(earlier), Load { ran: 1.0, delayed: 0.0 });
+        assert_eq!(reading(4, 6, 3).load_since(earlier), ProcessorLoad { ran: 0.25, delayed: 0.5 });
+        assert_eq!(reading(4, 20, 1).load_since(earlier), ProcessorLoad { ran: 1.0, delayed: 0.0 });
         assert_eq!(earlier.load_since(earlier).total(), 0.0);
     }
 

@@ -1,6 +1,6 @@
 //! The figures of a measurement: as a table, as JSON, in a file, and beside those of another one.
 
-use super::{Measured, Plan};
+use super::{BenchCounts, BenchPlan};
 use crate::args::bench::Workload;
 use crate::command::node::format_us;
 use crate::error::{CliError, Result};
@@ -59,7 +59,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// What was asked for. Figures of different settings say nothing about each other.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Settings {
+pub struct BenchSettings {
     workload: Workload,
     clients: u32,
     pipeline: usize,
@@ -73,9 +73,9 @@ pub struct Settings {
     gateways: usize,
 }
 
-impl Settings {
-    pub fn new(plan: &Plan, gateways: usize) -> Settings {
-        Settings {
+impl BenchSettings {
+    pub fn new(plan: &BenchPlan, gateways: usize) -> BenchSettings {
+        BenchSettings {
             workload: plan.workload,
             clients: plan.clients,
             pipeline: plan.pipeline,
@@ -89,7 +89,7 @@ impl Settings {
     }
 }
 
-impl fmt::Display for Settings {
+impl fmt::Display for BenchSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let workload = match self.workload {
             Workload::Read => "GET",
@@ -116,7 +116,7 @@ impl fmt::Display for Settings {
 /// Microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Latency {
+pub struct BenchLatency {
     p50: f64,
     p90: f64,
     p99: f64,
@@ -126,13 +126,13 @@ pub struct Latency {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Report {
-    settings: Settings,
+pub struct BenchReport {
+    settings: BenchSettings,
     at_unix_ms: u64,
     measured_ms: u64,
     rate: f64,
     /// None: there was no request.
-    latency_us: Option<Latency>,
+    latency_us: Option<BenchLatency>,
     reads: u64,
     hits: u64,
     writes: u64,
@@ -145,16 +145,16 @@ pub struct Report {
     generator_delayed: f64,
 }
 
-impl Report {
-    pub fn new(settings: Settings, measured: &Measured) -> Report {
+impl BenchReport {
+    pub fn new(settings: BenchSettings, measured: &BenchCounts) -> BenchReport {
         let (tally, us) = (&measured.tally, |time: Duration| time.as_nanos() as f64 / 1000.0);
         let at = |share| tally.waits.quantile(share).map(us);
         let latency = || {
             let (p50, p90, p99, p999) = (at(0.5)?, at(0.9)?, at(0.99)?, at(0.999)?);
-            Some(Latency { p50, p90, p99, p999, longest: us(tally.waits.longest()?) })
+            Some(BenchLatency { p50, p90, p99, p999, longest: us(tally.waits.longest()?) })
         };
         let round = |value: f64, digits: f64| (value * digits).round() / digits;
-        Report {
+        BenchReport {
             settings,
             at_unix_ms: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64),
             measured_ms: measured.took.as_millis() as u64,
@@ -172,7 +172,7 @@ impl Report {
         }
     }
 
-    pub fn load(path: &Path) -> Result<Report> {
+    pub fn load(path: &Path) -> Result<BenchReport> {
         let failed = |why: String| {
             CliError::usage(format!("cannot compare with {}", path.display()))
                 .why(why)
@@ -181,7 +181,7 @@ impl Report {
         let mut text = String::new();
         let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
         read.map_err(|error| failed(error.to_string()))?;
-        let envelope: Envelope<Report> = serde_json::from_str(&text).map_err(|error| failed(error.to_string()))?;
+        let envelope: Envelope<BenchReport> = serde_json::from_str(&text).map_err(|error| failed(error.to_string()))?;
         Ok(envelope.body)
     }
 
@@ -192,13 +192,13 @@ impl Report {
         write_private(path, format!("{text}\n").as_bytes()).map_err(|error| failed(error.to_string()))
     }
 
-    pub fn print(&self, out: &Output, before: Option<&Report>) -> Result<()> {
+    pub fn print(&self, out: &Output, before: Option<&BenchReport>) -> Result<()> {
         #[derive(Serialize)]
         struct Compared<'a> {
             #[serde(flatten)]
-            now: &'a Report,
+            now: &'a BenchReport,
             #[serde(skip_serializing_if = "Option::is_none")]
-            before: Option<&'a Report>,
+            before: Option<&'a BenchReport>,
         }
         if out.is_machine() {
             out.object(KIND, &Compared { now: self, before })?;
@@ -211,9 +211,9 @@ impl Report {
         Ok(())
     }
 
-    fn table(&self, before: Option<&Report>) -> Table {
+    fn table(&self, before: Option<&BenchReport>) -> Table {
         let mut table = Table::new(if before.is_some() { COLUMNS } else { &COLUMNS[..2] });
-        let earlier = before.map(Report::figures);
+        let earlier = before.map(BenchReport::figures);
         for (index, figure) in self.figures().into_iter().enumerate() {
             let mut row = vec![figure.name.to_string(), figure.text()];
             if let Some(earlier) = earlier.as_ref().map(|figures| &figures[index]) {
@@ -234,7 +234,7 @@ impl Report {
     /// The same figures in the same order, whatever was measured.
     fn figures(&self) -> Vec<Figure> {
         let figure = |name, value, show| Figure { name, value, show };
-        let of = |pick: fn(&Latency) -> f64| self.latency_us.as_ref().map(pick);
+        let of = |pick: fn(&BenchLatency) -> f64| self.latency_us.as_ref().map(pick);
         let hit_ratio = (self.reads > 0).then(|| self.hits as f64 / self.reads as f64);
         vec![
             figure("requests/s", Some(self.rate), format_count),
@@ -254,7 +254,7 @@ impl Report {
     }
 
     /// What has to be known to read the figures rightly.
-    fn notes(&self, before: Option<&Report>) -> Vec<String> {
+    fn notes(&self, before: Option<&BenchReport>) -> Vec<String> {
         let mut notes = Vec::new();
         let is_busy = self.generator_busy + self.generator_delayed >= BUSY;
         let asked = self.settings.rate.map(f64::from);
@@ -313,8 +313,8 @@ fn change(before: Option<f64>, now: Option<f64>) -> String {
 mod tests {
     use super::*;
 
-    fn report() -> Report {
-        let settings = Settings {
+    fn report() -> BenchReport {
+        let settings = BenchSettings {
             workload: Workload::Mixed,
             clients: 50,
             pipeline: 1,
@@ -325,8 +325,8 @@ mod tests {
             zipf: 0.0,
             gateways: 1,
         };
-        let latency = Latency { p50: 100.0, p90: 200.0, p99: 400.0, p999: 800.0, longest: 12_000.0 };
-        Report {
+        let latency = BenchLatency { p50: 100.0, p90: 200.0, p99: 400.0, p999: 800.0, longest: 12_000.0 };
+        BenchReport {
             settings,
             at_unix_ms: 1,
             measured_ms: 10_000,
@@ -349,11 +349,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("before.json");
         report().save(&path).unwrap();
-        assert_eq!(Report::load(&path).unwrap(), report());
+        assert_eq!(BenchReport::load(&path).unwrap(), report());
         std::fs::write(&path, "{}").unwrap();
-        let error = Report::load(&path).unwrap_err();
+        let error = BenchReport::load(&path).unwrap_err();
         assert!(error.hints[0].contains("--save"), "{error:?}");
-        assert!(Report::load(&dir.path().join("nosuch")).is_err());
+        assert!(BenchReport::load(&dir.path().join("nosuch")).is_err());
     }
 
     #[test]
@@ -367,15 +367,15 @@ mod tests {
 
     #[test]
     fn notes_say_whose_bound_was_found() {
-        let notes = |report: Report, before: Option<Report>| report.notes(before.as_ref()).join("\n");
+        let notes = |report: BenchReport, before: Option<BenchReport>| report.notes(before.as_ref()).join("\n");
         assert_eq!(notes(report(), Some(report())), "");
-        let behind = Report { rate: 900.0, unsent: 7, ..report() };
+        let behind = BenchReport { rate: 900.0, unsent: 7, ..report() };
         let text = notes(behind.clone(), None);
         assert!(text.contains("did not keep up") && text.contains("7 requests were due"), "{text}");
-        let busy = notes(Report { generator_busy: 0.75, generator_delayed: 0.2, ..behind }, None);
+        let busy = notes(BenchReport { generator_busy: 0.75, generator_delayed: 0.2, ..behind }, None);
         assert!(busy.contains("was the bound") && busy.contains("20 % of the time"), "{busy}");
         assert!(!busy.contains("did not keep up"), "{busy}");
-        let settings = Settings { clients: 1, ..report().settings };
-        assert!(notes(report(), Some(Report { settings, ..report() })).contains("settings differ"));
+        let settings = BenchSettings { clients: 1, ..report().settings };
+        assert!(notes(report(), Some(BenchReport { settings, ..report() })).contains("settings differ"));
     }
 }

@@ -16,7 +16,7 @@ pub const TTL_EXTRA: Duration = Duration::from_secs(600);
 
 /// The keys and their values.
 #[derive(Clone, Debug)]
-pub struct Data {
+pub struct Dataset {
     /// What names of keys begin with.
     pub prefix: String,
     pub keys: u32,
@@ -25,14 +25,14 @@ pub struct Data {
     ttl: String,
 }
 
-impl Data {
+impl Dataset {
     /// `within` is the prefix of the namespace, if it has one.
-    pub fn new(within: &str, keys: u32, value_bytes: usize, duration: Duration) -> Data {
+    pub fn new(within: &str, keys: u32, value_bytes: usize, duration: Duration) -> Dataset {
         // Bytes at random, as otherwise a value could be kept in less room than its size.
         let mut value = vec![0; value_bytes];
         StdRng::seed_from_u64(0).fill(&mut value[..]);
         let ttl = (duration + TTL_EXTRA).as_millis().to_string();
-        Data { prefix: format!("{within}bench:"), keys, value, ttl }
+        Dataset { prefix: format!("{within}bench:"), keys, value, ttl }
     }
 
     /// The name of the key with this number.
@@ -58,7 +58,7 @@ impl Data {
 
 /// Draws requests. The same `seed` draws the same ones, so that two measurements ask for the same.
 #[derive(Debug)]
-pub struct Requests {
+pub struct RequestGenerator {
     workload: Workload,
     keys: u32,
     /// Of ranks, from 1 on. None: all keys are asked for equally often.
@@ -66,15 +66,15 @@ pub struct Requests {
     dice: StdRng,
 }
 
-impl Requests {
-    pub fn new(workload: Workload, keys: u32, exponent: f64, seed: u64) -> Requests {
+impl RequestGenerator {
+    pub fn new(workload: Workload, keys: u32, exponent: f64, seed: u64) -> RequestGenerator {
         // It refuses no keys at all, and exponents below 0.
         let ranks = (exponent > 0.0).then(|| Zipf::new(keys.into(), exponent).ok()).flatten();
-        Requests { workload, keys, ranks, dice: StdRng::seed_from_u64(seed) }
+        RequestGenerator { workload, keys, ranks, dice: StdRng::seed_from_u64(seed) }
     }
 
     /// Adds one; whether it reads.
-    pub fn add(&mut self, data: &Data, out: &mut Vec<u8>) -> bool {
+    pub fn add(&mut self, data: &Dataset, out: &mut Vec<u8>) -> bool {
         let key = match self.ranks {
             Some(ranks) => self.dice.sample(ranks) as u32 - 1,
             None => self.dice.gen_range(0..self.keys),
@@ -98,20 +98,20 @@ mod tests {
 
     #[test]
     fn requests_are_of_the_keys_that_are_there_and_expire() {
-        let data = Data::new("shop:", 1, 3, Duration::from_secs(1));
+        let data = Dataset::new("shop:", 1, 3, Duration::from_secs(1));
         let mut out = Vec::new();
-        assert!(Requests::new(Workload::Read, 1, 0.0, 1).add(&data, &mut out));
+        assert!(RequestGenerator::new(Workload::Read, 1, 0.0, 1).add(&data, &mut out));
         assert_eq!(out, b"*2\r\n$3\r\nGET\r\n$20\r\nshop:bench:000000000\r\n");
         out.clear();
-        assert!(!Requests::new(Workload::Write, 1, 0.99, 1).add(&data, &mut out));
+        assert!(!RequestGenerator::new(Workload::Write, 1, 0.99, 1).add(&data, &mut out));
         assert!(out.starts_with(b"*5\r\n$3\r\nSET\r\n$20\r\nshop:bench:000000000\r\n$3\r\n"));
         assert!(out.ends_with(b"$2\r\nPX\r\n$6\r\n601000\r\n"));
     }
 
     #[test]
     fn one_request_in_ten_writes_where_they_are_mixed() {
-        let data = Data::new("", 1_000, 1, Duration::from_secs(1));
-        let (mut requests, mut out) = (Requests::new(Workload::Mixed, 1_000, 0.0, 1), Vec::new());
+        let data = Dataset::new("", 1_000, 1, Duration::from_secs(1));
+        let (mut requests, mut out) = (RequestGenerator::new(Workload::Mixed, 1_000, 0.0, 1), Vec::new());
         let reads = (0..10_000).filter(|_| requests.add(&data, &mut out)).count();
         assert!((8_850..9_150).contains(&reads), "{reads}");
     }

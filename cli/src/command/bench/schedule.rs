@@ -5,7 +5,7 @@ use std::time::Duration;
 const SECOND_NS: u128 = 1_000_000_000;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Schedule {
+pub struct RequestSchedule {
     /// Requests a second of all threads together.
     pub rate: u32,
     pub threads: u32,
@@ -13,7 +13,7 @@ pub struct Schedule {
     pub thread: u32,
 }
 
-impl Schedule {
+impl RequestSchedule {
     /// When the request with this number among the thread's own is due, from the beginning on.
     pub fn due(&self, number: u64) -> Duration {
         let among_all = u128::from(number) * u128::from(self.threads) + u128::from(self.thread);
@@ -39,7 +39,7 @@ mod tests {
 
     #[test]
     fn threads_share_the_rate_without_a_gap() {
-        let threads = [0, 1, 2].map(|thread| Schedule { rate: 3_000, threads: 3, thread });
+        let threads = [0, 1, 2].map(|thread| RequestSchedule { rate: 3_000, threads: 3, thread });
         let mut due: Vec<Duration> = (0..1_000).flat_map(|number| threads.map(|of| of.due(number))).collect();
         due.sort_unstable();
         let expected = (0..3_000u64).map(|number| Duration::from_nanos(number * 1_000_000 / 3));
@@ -52,7 +52,7 @@ mod tests {
     fn what_is_counted_is_what_is_due() {
         for (rate, threads) in [(1, 1), (7, 2), (999_983, 5), (10_000_000, 16)] {
             for thread in 0..threads {
-                let schedule = Schedule { rate, threads, thread };
+                let schedule = RequestSchedule { rate, threads, thread };
                 for number in [0, 1, 2, 1_000, 123_456] {
                     let due = schedule.due(number);
                     let counted = [due, due + Duration::from_nanos(1)].map(|time| schedule.count_before(time));
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn a_day_does_not_drift() {
-        let schedule = Schedule { rate: 3, threads: 1, thread: 0 };
+        let schedule = RequestSchedule { rate: 3, threads: 1, thread: 0 };
         assert_eq!(schedule.due(3 * 86_400), Duration::from_secs(86_400));
     }
 }

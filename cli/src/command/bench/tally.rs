@@ -16,7 +16,7 @@ const OTHER: &str = "ERR";
 
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
-    pub waits: Waits,
+    pub waits: ResponseTimes,
     pub reads: u64,
     pub hits: u64,
     pub writes: u64,
@@ -31,15 +31,15 @@ pub struct Tally {
 
 /// From when each request was due to its reply, within 1 %; for one without a reply, as long as it was waited for.
 #[derive(Clone, Debug)]
-pub struct Waits(Histogram<u64>);
+pub struct ResponseTimes(Histogram<u64>);
 
-impl Default for Waits {
-    fn default() -> Waits {
-        Waits(Histogram::new_with_max(WAIT_MAX.as_nanos() as u64, 2).expect("a range and two digits"))
+impl Default for ResponseTimes {
+    fn default() -> ResponseTimes {
+        ResponseTimes(Histogram::new_with_max(WAIT_MAX.as_nanos() as u64, 2).expect("a range and two digits"))
     }
 }
 
-impl Waits {
+impl ResponseTimes {
     fn add(&mut self, time: Duration) {
         self.add_many(time, 1);
     }

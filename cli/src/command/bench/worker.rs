@@ -1,11 +1,11 @@
 //! A thread with its share of the clients. It connects them, waits for the word to begin, and tells what it counted.
 
-use super::Plan;
-use super::client::{Client, Shared};
-use super::pace::{GRACE, Pace};
-use super::processor::{Load, Processor};
-use super::requests::Requests;
-use super::schedule::Schedule;
+use super::BenchPlan;
+use super::client::{BenchClient, ThreadShared};
+use super::pace::{BenchPace, GRACE};
+use super::processor::{Processor, ProcessorLoad};
+use super::requests::RequestGenerator;
+use super::schedule::RequestSchedule;
 use super::tally::Tally;
 use crate::command::door::Gateways;
 use crate::error::{CliError, Result};
@@ -21,7 +21,7 @@ const TELL_EVERY: Duration = Duration::from_millis(500);
 
 /// What threads are told.
 #[derive(Clone, Copy, Debug)]
-pub enum Order {
+pub enum WorkerOrder {
     Wait,
     /// Begin; all threads count from the same moment.
     Run(Instant),
@@ -29,26 +29,26 @@ pub enum Order {
 }
 
 /// What threads tell.
-pub enum News {
+pub enum WorkerNews {
     /// All clients are connected.
     Ready,
     /// What was counted since the last time.
     Counted(Box<Tally>),
     /// How busy the thread was.
-    Done(Load),
+    Done(ProcessorLoad),
     Failed(CliError),
 }
 
-pub struct Worker {
-    pub plan: Arc<Plan>,
+pub struct BenchWorker {
+    pub plan: Arc<BenchPlan>,
     pub gateways: Arc<Gateways>,
     /// Its number.
     pub thread: u32,
-    pub orders: watch::Receiver<Order>,
-    pub news: mpsc::Sender<News>,
+    pub orders: watch::Receiver<WorkerOrder>,
+    pub news: mpsc::Sender<WorkerNews>,
 }
 
-impl Worker {
+impl BenchWorker {
     pub fn start(self) -> Result<()> {
         let thread = std::thread::Builder::new().name(format!("bench-{}", self.thread));
         let started = thread.spawn(move || {
@@ -59,33 +59,33 @@ impl Worker {
                 Err(error) => Err(CliError::failed("cannot make a runtime").why(error)),
             };
             // Without a listener the command is over.
-            let _ = news.blocking_send(ended.map_or_else(News::Failed, News::Done));
+            let _ = news.blocking_send(ended.map_or_else(WorkerNews::Failed, WorkerNews::Done));
         });
         started.map(drop).map_err(|error| CliError::failed("cannot start a thread").why(error))
     }
 
-    async fn work(mut self) -> Result<Load> {
+    async fn work(mut self) -> Result<ProcessorLoad> {
         let threads = self.plan.threads;
         let mut clients = Vec::new();
         for number in (self.thread..self.plan.clients).step_by(threads as usize) {
-            clients.push(Client::connect(number as usize, self.gateways.clone()).await?);
+            clients.push(BenchClient::connect(number as usize, self.gateways.clone()).await?);
         }
-        self.tell(News::Ready).await;
+        self.tell(WorkerNews::Ready).await;
         let begun = loop {
             let order = *self.orders.borrow_and_update();
             match order {
-                Order::Run(begun) => break begun,
-                Order::Wait if self.orders.changed().await.is_ok() => {}
-                Order::Wait | Order::Stop => return Ok(Load::default()),
+                WorkerOrder::Run(begun) => break begun,
+                WorkerOrder::Wait if self.orders.changed().await.is_ok() => {}
+                WorkerOrder::Wait | WorkerOrder::Stop => return Ok(ProcessorLoad::default()),
             }
         };
-        let schedule = self.plan.rate.map(|rate| Schedule { rate, threads, thread: self.thread });
-        let pace = Pace::new(begun, self.plan.duration, schedule);
+        let schedule = self.plan.rate.map(|rate| RequestSchedule { rate, threads, thread: self.thread });
+        let pace = BenchPace::new(begun, self.plan.duration, schedule);
         let (workload, keys) = (self.plan.workload, self.plan.data.keys);
-        let shared = Rc::new(Shared {
+        let shared = Rc::new(ThreadShared {
             pace: pace.map_err(|error| CliError::failed("cannot make a timer").why(error))?,
             data: self.plan.data.clone(),
-            requests: RefCell::new(Requests::new(workload, keys, self.plan.exponent, self.thread.into())),
+            requests: RefCell::new(RequestGenerator::new(workload, keys, self.plan.exponent, self.thread.into())),
             tally: RefCell::default(),
             pipeline: self.plan.pipeline,
         });
@@ -104,7 +104,7 @@ impl Worker {
                     Some(Ok(result)) => result.map_err(|error| CliError::failed("a timer failed").why(error))?,
                     Some(Err(error)) => return Err(CliError::new(Exit::Bug, "a client ended early").why(error)),
                 },
-                _ = ticks.tick() => self.tell(News::Counted(Box::new(shared.tally.take()))).await,
+                _ = ticks.tick() => self.tell(WorkerNews::Counted(Box::new(shared.tally.take()))).await,
                 // An error means that nobody listens any more.
                 _ = self.orders.changed(), if !is_stopped => {
                     is_stopped = true;
@@ -119,11 +119,11 @@ impl Worker {
         let load = Processor::read().load_since(before);
         let mut rest = shared.tally.take();
         shared.pace.count_unsent(&mut rest);
-        self.tell(News::Counted(Box::new(rest))).await;
+        self.tell(WorkerNews::Counted(Box::new(rest))).await;
         Ok(load)
     }
 
-    async fn tell(&self, news: News) {
+    async fn tell(&self, news: WorkerNews) {
         // Without a listener the command is over.
         let _ = self.news.send(news).await;
     }

@@ -1,7 +1,7 @@
 //! The keys of an export as rows of text: what would be written into a Redis server's file is read again, and told row by row.
 
-use crate::rows::{Row, Rows};
-use dcache_protocol::rdb::file::Reader;
+use crate::rows::{Row, RowMaker};
+use dcache_protocol::rdb::file::FileReader;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io;
@@ -16,14 +16,14 @@ const COLUMNS: [&str; 7] = ["key", "type", "value", "expiresAtMs", "database", "
 
 pub struct RowWriter {
     format: TextFormat,
-    reader: Reader,
-    rows: Rows,
+    reader: FileReader,
+    rows: RowMaker,
     has_header: bool,
 }
 
 impl RowWriter {
     pub fn new(format: TextFormat) -> RowWriter {
-        RowWriter { format, reader: Reader::new(), rows: Rows::default(), has_header: false }
+        RowWriter { format, reader: FileReader::new(), rows: RowMaker::default(), has_header: false }
     }
 
     /// The text of the keys that end in these bytes of the file.

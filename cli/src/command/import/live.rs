@@ -16,28 +16,28 @@ mod link;
 mod spool;
 mod switch;
 
-use super::report::Report;
-use super::requests::Wanted;
-use super::source::{Kept, Progress, Source};
-use super::{App, GONE_MAX, LOOK_EVERY, Run};
+use super::report::ImportReport;
+use super::requests::ImportFilter;
+use super::source::{ImportProgress, ImportSource, ProgressFile};
+use super::{App, GONE_MAX, ImportRun, LOOK_EVERY};
 use crate::args::transfer::{Import, OnConflict};
 use crate::command::door::DataDoor;
-use crate::command::signals::Signals;
+use crate::command::signals::CliSignals;
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
 use crate::output::{LiveLine, TransferProgress, show_bytes};
-pub use address::Server;
-use commands::{BATCH_BYTES, Command, Reader, Requests};
+pub use address::SourceServer;
+use commands::{BATCH_BYTES, CommandReader, CommandTranslator, SourceWrite};
 use dcache_client::Value;
 use dcache_protocol::size::format_size;
-use link::{Link, Received};
+use link::{Received, SourceLink};
 use spool::Spool;
 use std::time::{Duration, Instant};
 
 /// How often it is said how far the cluster is behind, where there is a terminal.
 const SHOW_EVERY: Duration = Duration::from_millis(200);
 
-pub async fn import(app: &App, args: &Import, server: Server) -> Result<Exit> {
+pub async fn import(app: &App, args: &Import, server: SourceServer) -> Result<Exit> {
     if let Some(time) = args.switch {
         return switch::switch(app, &server, time).await;
     }
@@ -46,23 +46,23 @@ pub async fn import(app: &App, args: &Import, server: Server) -> Result<Exit> {
             "--match, --on-conflict, --dry-run and --format are for files, not for a server that goes on writing";
         return Err(CliError::usage(message).hint("its file: redis-cli --rdb dump.rdb, then dcache import dump.rdb"));
     }
-    let mut signals = Signals::listen()?;
-    let wanted = Wanted { databases: args.database.clone(), replaces: true, ..Wanted::default() };
+    let mut signals = CliSignals::listen()?;
+    let wanted = ImportFilter { databases: args.database.clone(), replaces: true, ..ImportFilter::default() };
     // Before the source is put to work for nothing.
     let door = DataDoor::open(app, None).await?;
     let spool = Spool::new(args.spool.as_deref())?;
-    let link = Link::start(server.clone(), &spool, app.global.timeout);
+    let link = SourceLink::start(server.clone(), &spool, app.global.timeout);
     let mut live = Live {
         app,
         server,
         wanted,
         door: Some(door),
         selected: None,
-        reader: Reader::default(),
+        reader: CommandReader::default(),
         commands: spool.reader(),
         read: 0,
         link,
-        report: Report::default(),
+        report: ImportReport::default(),
         applied: 0,
         line: LiveLine::start(&app.out),
     };
@@ -79,18 +79,18 @@ pub async fn import(app: &App, args: &Import, server: Server) -> Result<Exit> {
 
 struct Live<'a> {
     app: &'a App,
-    server: Server,
-    wanted: Wanted,
+    server: SourceServer,
+    wanted: ImportFilter,
     /// None: it is to be opened anew.
     door: Option<DataDoor>,
     /// The database that its requests are of.
     selected: Option<u16>,
-    reader: Reader,
-    commands: spool::Reader,
+    reader: CommandReader,
+    commands: spool::SpoolReader,
     /// Bytes of commands that were read from the spool.
     read: u64,
-    link: Link,
-    report: Report,
+    link: SourceLink,
+    report: ImportReport,
     /// Bytes of commands that the cluster has.
     applied: u64,
     line: LiveLine,
@@ -146,14 +146,14 @@ impl Live<'_> {
             self.news().await?;
         }
         shown.into_iter().for_each(|shown| shown.finish());
-        let source = Source::open(&spool.file(), None)?;
-        let mut run = Run {
+        let source = ImportSource::open(&spool.file(), None)?;
+        let mut run = ImportRun {
             app: self.app,
             wanted: self.wanted.clone(),
-            kept: Kept::none(),
+            kept: ProgressFile::none(),
             door: self.door.take(),
-            progress: Progress::default(),
-            report: Report::default(),
+            progress: ImportProgress::default(),
+            report: ImportReport::default(),
             shown: TransferProgress::start(&self.app.out, source.bytes),
             errors: 0,
             saved: Instant::now(),
@@ -187,7 +187,7 @@ impl Live<'_> {
     }
 
     /// The next commands, up to that byte of them; waits for some.
-    async fn next(&mut self, until: u64) -> Result<Vec<Command>> {
+    async fn next(&mut self, until: u64) -> Result<Vec<SourceWrite>> {
         loop {
             let done = self.read - self.reader.rest.len() as u64;
             let (batch, length) = self.reader.next(until - done)?;
@@ -206,10 +206,10 @@ impl Live<'_> {
     }
 
     /// Sends commands. Those come back of which nobody knows whether they were done.
-    async fn send(&mut self, commands: &[Command]) -> Result<std::result::Result<(), Vec<Command>>> {
+    async fn send(&mut self, commands: &[SourceWrite]) -> Result<std::result::Result<(), Vec<SourceWrite>>> {
         let selected = self.selected;
         let Some(door) = &mut self.door else { return Ok(Err(commands.to_vec())) };
-        let mut requests = Requests::new(&self.wanted, selected);
+        let mut requests = CommandTranslator::new(&self.wanted, selected);
         for (index, command) in commands.iter().enumerate() {
             if let Err(why) = requests.add(index, command) {
                 self.report.skipped(&why, command.words.get(1).map_or(&[][..], Vec::as_slice));
@@ -242,7 +242,7 @@ impl Live<'_> {
             let key = command.words.get(1).map_or(&[][..], Vec::as_slice);
             self.report.skipped(&format!("{}: {}", show_bytes(&command.words[0]), error.message), key);
         }
-        Ok(match doubtful.iter().any(Command::is_flush) {
+        Ok(match doubtful.iter().any(SourceWrite::is_flush) {
             // Doing it again would take what came behind it, too.
             true => Err(commands.to_vec()),
             false if doubtful.is_empty() => Ok(()),

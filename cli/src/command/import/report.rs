@@ -16,17 +16,17 @@ const OTHER: &str = "another reason";
 
 /// Keys with something in common.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Group {
+pub struct KeyGroup {
     pub keys: u64,
     /// Names of the first ones.
     pub first: Vec<String>,
 }
 
-pub type Reasons = BTreeMap<String, Group>;
+pub type Reasons = BTreeMap<String, KeyGroup>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Report {
+pub struct ImportReport {
     /// By type.
     pub imported: BTreeMap<String, u64>,
     pub libraries: u64,
@@ -67,7 +67,7 @@ fn merge(reasons: &mut Reasons, more: Reasons) {
 pub const COLUMNS: &[Column] =
     &[Column::new("TYPE", "type of value"), Column::new("KEYS", "how many came along").number()];
 
-impl Report {
+impl ImportReport {
     pub fn imported(&mut self, kind: &str) {
         match self.imported.get_mut(kind) {
             Some(keys) => *keys += 1,
@@ -92,7 +92,7 @@ impl Report {
     }
 
     /// Adds what happened since.
-    pub fn add(&mut self, more: Report) {
+    pub fn add(&mut self, more: ImportReport) {
         for (kind, keys) in more.imported {
             *self.imported.entry(kind).or_default() += keys;
         }
@@ -136,7 +136,7 @@ impl Report {
             }
         }
         for (groups, what) in [(&self.partly, "imported without"), (&self.skipped, "left out:")] {
-            for (reason, Group { keys, first }) in groups {
+            for (reason, KeyGroup { keys, first }) in groups {
                 let more = if *keys > first.len() as u64 { " …" } else { "" };
                 let sign = paint(Style::Yellow, "!");
                 out.say(&format!("{sign} {what} {reason}: {keys} keys ({}{more})", first.join(", ")));
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn counts_add_up_and_names_are_few() {
-        let mut one = Report::default();
+        let mut one = ImportReport::default();
         (0..9u8).for_each(|key| one.skipped("an array", &[b'a' + key]));
         one.imported("string");
         let mut two = one.clone();

@@ -5,14 +5,14 @@
 //! meanwhile would have only the last parts. Where keys that are there stay, it is asked first whether this one is: so an import that goes on
 //! later can tell the first part of its own from a value that stays.
 
-use super::report::Report;
+use super::report::ImportReport;
 use dcache_protocol::glob::{Case, matches};
 use dcache_protocol::namespace::DATABASES;
-use dcache_protocol::rdb::file::{Bookmark, Checksum, Key, Record, Used};
+use dcache_protocol::rdb::file::{Bookmark, Checksum, KeyRecord, LastUse, Record};
 use dcache_protocol::rdb::payload::of_value;
-use dcache_protocol::rdb::value::{Counts, Element};
+use dcache_protocol::rdb::value::{Element, StreamCounts};
 use dcache_protocol::rdb::write::ValueWriter;
-use dcache_protocol::rdb::{Id, Kind, Version};
+use dcache_protocol::rdb::{Id, RdbKind, RdbVersion};
 use dcache_protocol::resp::value::owned_words as words;
 
 /// Values up to about this size go over as one.
@@ -28,7 +28,7 @@ const BATCH_BYTES: usize = 4 << 20;
 
 /// Which keys come along, and how.
 #[derive(Clone, Debug, Default)]
-pub struct Wanted {
+pub struct ImportFilter {
     /// Databases of the file, and where they go. Empty: all, each to its own.
     pub databases: Vec<(u64, u16)>,
     pub pattern: Option<Vec<u8>>,
@@ -37,7 +37,7 @@ pub struct Wanted {
     pub begun: Option<(u64, Vec<u8>)>,
 }
 
-impl Wanted {
+impl ImportFilter {
     /// Where keys of a database go; none: they are not asked for.
     pub fn target(&self, database: u64) -> Option<Result<u16, String>> {
         if self.databases.is_empty() {
@@ -54,27 +54,27 @@ pub enum Purpose {
     Select,
     Library,
     /// The whole value.
-    Whole(Kind),
+    Whole(RdbKind),
     /// Whether the key of a large value is there, which then stays. The key's database in the file.
     Look(u64),
     /// The first part of a large value. Unless it is taken, the others are not sent.
     First,
     Next,
     /// How long the value is, and must be at least.
-    Last(Kind, u64),
+    Last(RdbKind, u64),
 }
 
 #[derive(Debug, PartialEq)]
-pub struct Request {
+pub struct ImportRequest {
     pub words: Vec<Vec<u8>>,
     pub purpose: Purpose,
 }
 
 /// Requests that are sent at once, with what is known without a reply.
 #[derive(Debug, Default)]
-pub struct Batch {
-    pub requests: Vec<Request>,
-    pub report: Report,
+pub struct ImportBatch {
+    pub requests: Vec<ImportRequest>,
+    pub report: ImportReport,
     /// Where to go on once it is answered; none inside of a value.
     pub bookmark: Option<Bookmark>,
     bytes: usize,
@@ -82,8 +82,8 @@ pub struct Batch {
 
 /// The key that is being read.
 struct Current {
-    key: Key,
-    kind: Kind,
+    key: KeyRecord,
+    kind: RdbKind,
     /// None: its first part is on its way.
     writer: Option<ValueWriter>,
     /// Elements so far, or bytes of a string; those that may expire first do not count.
@@ -96,16 +96,16 @@ struct Current {
     consumer: Vec<u8>,
 }
 
-pub struct Requests {
-    wanted: Wanted,
+pub struct ImportRequests {
+    wanted: ImportFilter,
     now_ms: u64,
     selected: Option<u16>,
     current: Option<Current>,
     /// Hashes of the tags of the key that is taken next, where there are some.
     pub tags: Vec<u32>,
-    batch: Batch,
+    batch: ImportBatch,
     /// Batches that are full.
-    pub ready: Vec<Batch>,
+    pub ready: Vec<ImportBatch>,
 }
 
 fn id_text(id: Id) -> Vec<u8> {
@@ -116,11 +116,11 @@ fn number(number: u64) -> Vec<u8> {
     number.to_string().into_bytes()
 }
 
-impl Requests {
+impl ImportRequests {
     /// `now_ms`: Unix time; what has expired by then stays behind.
-    pub fn new(wanted: Wanted, now_ms: u64) -> Requests {
+    pub fn new(wanted: ImportFilter, now_ms: u64) -> ImportRequests {
         let (selected, current, tags) = Default::default();
-        Requests { wanted, now_ms, selected, current, tags, batch: Batch::default(), ready: Vec::new() }
+        ImportRequests { wanted, now_ms, selected, current, tags, batch: ImportBatch::default(), ready: Vec::new() }
     }
 
     /// Takes the next record, behind which reading can go on at the bookmark.
@@ -191,10 +191,10 @@ impl Requests {
 
     fn push(&mut self, words: Vec<Vec<u8>>, purpose: Purpose) {
         self.batch.bytes += words.iter().map(Vec::len).sum::<usize>();
-        self.batch.requests.push(Request { words, purpose });
+        self.batch.requests.push(ImportRequest { words, purpose });
     }
 
-    fn begin(&mut self, key: Key) {
+    fn begin(&mut self, key: KeyRecord) {
         let is_asked = self.wanted.pattern.as_ref().is_none_or(|pattern| matches(pattern, &key.name, Case::Sensitive));
         let target = self.wanted.target(key.database).filter(|_| is_asked);
         let report = &mut self.batch.report;
@@ -218,7 +218,7 @@ impl Requests {
         self.current = Some(Current {
             key,
             kind,
-            writer: Some(ValueWriter::new(kind, Version::REDIS_7_4)),
+            writer: Some(ValueWriter::new(kind, RdbVersion::REDIS_7_4)),
             length: 0,
             part: Vec::new(),
             part_bytes: 0,
@@ -262,12 +262,12 @@ impl Requests {
         self.batch.report.skipped(why, what);
     }
 
-    fn replaces(&self, key: &Key) -> bool {
+    fn replaces(&self, key: &KeyRecord) -> bool {
         let is_begun = |(database, name): &(u64, Vec<u8>)| (*database, name) == (key.database, &key.name);
         self.wanted.replaces || self.wanted.begun.as_ref().is_some_and(is_begun)
     }
 
-    fn restore(&self, key: &Key, payload: Vec<u8>) -> Vec<Vec<u8>> {
+    fn restore(&self, key: &KeyRecord, payload: Vec<u8>) -> Vec<Vec<u8>> {
         let mut request = vec![b"RESTORE".to_vec(), key.name.clone(), number(key.expires_at_ms.unwrap_or(0)), payload];
         request.push(b"ABSTTL".to_vec());
         if self.replaces(key) {
@@ -278,8 +278,8 @@ impl Requests {
             request.extend(self.tags.iter().map(|hash| number((*hash).into())));
         }
         match key.used {
-            Some(Used::SecondsAgo(seconds)) => request.extend([b"IDLETIME".to_vec(), number(seconds)]),
-            Some(Used::Frequency(frequency)) => request.extend([b"FREQ".to_vec(), number(frequency.into())]),
+            Some(LastUse::SecondsAgo(seconds)) => request.extend([b"IDLETIME".to_vec(), number(seconds)]),
+            Some(LastUse::Frequency(frequency)) => request.extend([b"FREQ".to_vec(), number(frequency.into())]),
             None => {}
         }
         request
@@ -300,12 +300,12 @@ impl Requests {
                     self.push(words, Purpose::Next);
                 }
                 let length_of: &[u8] = match current.kind {
-                    Kind::String => b"STRLEN",
-                    Kind::List => b"LLEN",
-                    Kind::Set => b"SCARD",
-                    Kind::SortedSet => b"ZCARD",
-                    Kind::Hash => b"HLEN",
-                    Kind::Stream => b"XLEN",
+                    RdbKind::String => b"STRLEN",
+                    RdbKind::List => b"LLEN",
+                    RdbKind::Set => b"SCARD",
+                    RdbKind::SortedSet => b"ZCARD",
+                    RdbKind::Hash => b"HLEN",
+                    RdbKind::Stream => b"XLEN",
                 };
                 let purpose = Purpose::Last(current.kind, current.length);
                 self.push(words(&[length_of, &current.key.name]), purpose);
@@ -331,7 +331,8 @@ impl Current {
     fn first_part(&mut self, last: &Element) -> Vec<u8> {
         let Some(mut writer) = self.writer.take() else { return Vec::new() };
         if let Element::Entry { .. } = last {
-            writer.state(self.last_id, Some(Counts { max_deleted_id: Id::default(), entries_added: self.length }));
+            writer
+                .state(self.last_id, Some(StreamCounts { max_deleted_id: Id::default(), entries_added: self.length }));
         }
         of_value(writer.finish())
     }
@@ -362,7 +363,7 @@ impl Current {
             }
             Element::State { last_id, counts } => {
                 let mut request = words(&[b"XSETID", &key, &id_text(*last_id)]);
-                if let Some(Counts { max_deleted_id, entries_added }) = counts {
+                if let Some(StreamCounts { max_deleted_id, entries_added }) = counts {
                     request.extend(words(&[b"ENTRIESADDED", &number(*entries_added)]));
                     request.extend(words(&[b"MAXDELETEDID", &id_text(*max_deleted_id)]));
                 }

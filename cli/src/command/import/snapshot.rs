@@ -7,13 +7,13 @@
 //! A file has what became of its partition while it was written, so a key may be in it several times. Which value it had in the end, that
 //! node knows. A file that is damaged is left out as a whole, and told.
 
-use super::requests::{Batch, Requests};
+use super::requests::{ImportBatch, ImportRequests};
 use crate::error::CliError;
-use dcache_node::snapshot::{Loaded, Opened};
+use dcache_node::snapshot::{LoadedSnapshot, Opened};
 use dcache_protocol::namespace::DATABASES;
-use dcache_protocol::rdb::Version;
-use dcache_protocol::rdb::export::{Export, Wanted};
-use dcache_protocol::rdb::file::{Bookmark, Reader, Record};
+use dcache_protocol::rdb::RdbVersion;
+use dcache_protocol::rdb::export::{Export, ExportFilter};
+use dcache_protocol::rdb::file::{Bookmark, FileReader, Record};
 use dcache_protocol::resp::value::owned_words as words;
 use dcache_protocol::snapshot::SnapshotFile;
 use std::path::PathBuf;
@@ -53,15 +53,15 @@ impl SnapshotSource {
     /// `from`: so many bytes of files were done before. `send` takes full batches; false: nobody wants more.
     pub fn read(
         &self,
-        requests: &mut Requests,
+        requests: &mut ImportRequests,
         from: u64,
-        send: &mut dyn FnMut(Batch) -> bool,
+        send: &mut dyn FnMut(ImportBatch) -> bool,
     ) -> Result<(), CliError> {
         let manifest = &self.snapshot.manifest;
         if from == 0 && self.only.is_none() {
             manifest.libraries.values().for_each(|code| requests.take(Record::Library(code.clone().into()), 0, None));
         }
-        let mut loaded = Loaded::new(&self.snapshot, LOADED_BYTES);
+        let mut loaded = LoadedSnapshot::new(&self.snapshot, LOADED_BYTES);
         let (mut at, mut files) = (0, &manifest.files[..]);
         while !files.is_empty() {
             let (group, rest) = files.split_at(count_of_group(files));
@@ -80,7 +80,7 @@ impl SnapshotSource {
                 return Ok(());
             }
             // Reading can go on behind it.
-            requests.flush_at(Bookmark { at, version: Version::REDIS_7_4, database: 0, checksum: 0 });
+            requests.flush_at(Bookmark { at, version: RdbVersion::REDIS_7_4, database: 0, checksum: 0 });
             if !requests.ready.drain(..).all(&mut *send) {
                 return Ok(());
             }
@@ -99,13 +99,17 @@ fn count_of_group(files: &[SnapshotFile]) -> usize {
 }
 
 /// Makes requests of all keys that are loaded. False: nobody wants them.
-fn tell(loaded: &mut Loaded, requests: &mut Requests, send: &mut dyn FnMut(Batch) -> bool) -> Result<bool, CliError> {
+fn tell(
+    loaded: &mut LoadedSnapshot,
+    requests: &mut ImportRequests,
+    send: &mut dyn FnMut(ImportBatch) -> bool,
+) -> Result<bool, CliError> {
     let size = [words(&[b"DBSIZE"])];
     let has_keys = |database: &u16| loaded.ask(*database, &size).iter().any(|size| size.as_integer() > Some(0));
     let databases: Vec<u16> = (0..DATABASES).filter(has_keys).collect();
-    let version = Some(Version::REDIS_7_4);
-    let mut export = Export::new(Wanted { databases, pattern: None, has_libraries: false, version });
-    let mut reader = Reader::new();
+    let version = Some(RdbVersion::REDIS_7_4);
+    let mut export = Export::new(ExportFilter { databases, pattern: None, has_libraries: false, version });
+    let mut reader = FileReader::new();
     let broken = |why: String| CliError::new(crate::exit::Exit::Bug, why);
     while let Some(ask) = export.next_ask() {
         let replies = loaded.ask(ask.database, &ask.requests);

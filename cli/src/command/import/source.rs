@@ -1,15 +1,15 @@
 //! Reads the file on a thread of its own and makes requests of it, a few batches ahead of what the cluster has answered. With it: where an
 //! interrupted import of the same file goes on.
 
-use super::report::Report;
-use super::requests::{Batch, Requests, Wanted};
+use super::report::ImportReport;
+use super::requests::{ImportBatch, ImportFilter, ImportRequests};
 use super::snapshot::SnapshotSource;
-use super::text::{Ended, FileFormat, TextReader, format_of};
+use super::text::{FileFormat, ReadingEnd, TextReader, format_of};
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
 use crate::profile::{state_dir, write_private};
-use dcache_protocol::rdb::file::{Bookmark, Damage, Reader};
-use dcache_protocol::rdb::{Version, checksum};
+use dcache_protocol::rdb::file::{Bookmark, Damage, FileReader};
+use dcache_protocol::rdb::{RdbVersion, checksum};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
@@ -28,7 +28,7 @@ const AHEAD: usize = 2;
 
 /// The file, as it was named, or a snapshot.
 #[derive(Clone, Debug)]
-pub struct Source {
+pub struct ImportSource {
     /// None: stdin.
     path: Option<PathBuf>,
     pub name: String,
@@ -39,23 +39,23 @@ pub struct Source {
     snapshot: Option<SnapshotSource>,
 }
 
-impl From<SnapshotSource> for Source {
-    fn from(snapshot: SnapshotSource) -> Source {
+impl From<SnapshotSource> for ImportSource {
+    fn from(snapshot: SnapshotSource) -> ImportSource {
         let (name, bytes) = (snapshot.folder(), Some(snapshot.bytes()));
-        Source { path: Some(snapshot.manifest()), name, bytes, format: None, snapshot: Some(snapshot) }
+        ImportSource { path: Some(snapshot.manifest()), name, bytes, format: None, snapshot: Some(snapshot) }
     }
 }
 
-impl Source {
-    pub fn open(path: &Path, format: Option<FileFormat>) -> Result<Source> {
+impl ImportSource {
+    pub fn open(path: &Path, format: Option<FileFormat>) -> Result<ImportSource> {
         if path.as_os_str() == "-" {
-            return Ok(Source { path: None, name: "stdin".into(), bytes: None, format, snapshot: None });
+            return Ok(ImportSource { path: None, name: "stdin".into(), bytes: None, format, snapshot: None });
         }
         let name = path.display().to_string();
         let facts = fs::metadata(path).map_err(|error| unreadable(&name, &error))?;
         // A pipe has no length, and cannot be read twice.
         let bytes = facts.is_file().then_some(facts.len());
-        Ok(Source { path: Some(path.into()), name, bytes, format, snapshot: None })
+        Ok(ImportSource { path: Some(path.into()), name, bytes, format, snapshot: None })
     }
 
     /// Whether reading can go on in the middle.
@@ -73,7 +73,7 @@ impl Source {
     }
 
     /// Begins to read. The last batch is empty, unless an error says why there is none.
-    pub fn read(&self, wanted: Wanted, from: Option<Bookmark>) -> Receiver<Result<Batch>> {
+    pub fn read(&self, wanted: ImportFilter, from: Option<Bookmark>) -> Receiver<Result<ImportBatch>> {
         let (sender, receiver) = channel(AHEAD);
         let source = self.clone();
         std::thread::spawn(move || {
@@ -85,11 +85,16 @@ impl Source {
         receiver
     }
 
-    fn read_all(&self, wanted: Wanted, from: Option<Bookmark>, sender: &Sender<Result<Batch>>) -> Result<()> {
+    fn read_all(
+        &self,
+        wanted: ImportFilter,
+        from: Option<Bookmark>,
+        sender: &Sender<Result<ImportBatch>>,
+    ) -> Result<()> {
         let failed = |error: io::Error| unreadable(&self.name, &error);
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
         if let Some(snapshot) = &self.snapshot {
-            let mut requests = Requests::new(wanted, now_ms);
+            let mut requests = ImportRequests::new(wanted, now_ms);
             let mut send = |batch| sender.blocking_send(Ok(batch)).is_ok();
             return snapshot.read(&mut requests, from.map_or(0, |from| from.at), &mut send);
         }
@@ -102,12 +107,12 @@ impl Source {
                 format_of(&begin, &self.name)
             }
         };
-        let mut requests = Requests::new(wanted, now_ms);
+        let mut requests = ImportRequests::new(wanted, now_ms);
         if format != FileFormat::Rdb {
             return self.read_text(requests, format, from.map_or(0, |from| from.at), now_ms, sender);
         }
         let mut input = self.reader(from).map_err(failed)?;
-        let mut reader = from.map_or_else(Reader::new, Reader::resume);
+        let mut reader = from.map_or_else(FileReader::new, FileReader::resume);
         let mut buffer = vec![0; READ_BYTES];
         let end = loop {
             let length = match input.read(&mut buffer) {
@@ -148,17 +153,17 @@ impl Source {
 
     fn read_text(
         &self,
-        mut requests: Requests,
+        mut requests: ImportRequests,
         format: FileFormat,
         from: u64,
         now_ms: u64,
-        sender: &Sender<Result<Batch>>,
+        sender: &Sender<Result<ImportBatch>>,
     ) -> Result<()> {
         // From the beginning, since lines are told by their numbers.
         let input = self.reader(None).map_err(|error| unreadable(&self.name, &error))?;
         let mut send = |batch| sender.blocking_send(Ok(batch)).is_ok();
         let ended = TextReader::new(&mut requests, now_ms, from, &mut send).read(BufReader::new(input), format);
-        if let Err(Ended::Unwanted) = ended {
+        if let Err(ReadingEnd::Unwanted) = ended {
             return Ok(());
         }
         requests.flush();
@@ -168,9 +173,9 @@ impl Source {
             }
         }
         match ended {
-            Ok(()) | Err(Ended::Unwanted) => Ok(()),
-            Err(Ended::Io(error)) => Err(unreadable(&self.name, &error)),
-            Err(Ended::Foreign(why)) => Err(CliError::usage(format!("cannot import {}", self.name))
+            Ok(()) | Err(ReadingEnd::Unwanted) => Ok(()),
+            Err(ReadingEnd::Io(error)) => Err(unreadable(&self.name, &error)),
+            Err(ReadingEnd::Foreign(why)) => Err(CliError::usage(format!("cannot import {}", self.name))
                 .why(why)
                 .hint("what a row may have: dcache help redis")),
         }
@@ -194,56 +199,56 @@ fn unreadable(name: &str, error: &io::Error) -> CliError {
 /// How far an import is that has not ended yet.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Progress {
+pub struct ImportProgress {
     pub at: u64,
     version: u16,
     database: u64,
     checksum: u64,
-    pub report: Report,
+    pub report: ImportReport,
     /// A large value of which only the first parts are written, by its database in the file and its key.
     pub begun: Option<(u64, Vec<u8>)>,
 }
 
-impl Progress {
-    pub fn new(at: Bookmark, report: Report) -> Progress {
+impl ImportProgress {
+    pub fn new(at: Bookmark, report: ImportReport) -> ImportProgress {
         let Bookmark { at, version, database, checksum } = at;
-        Progress { at, version: version.0, database, checksum, report, begun: None }
+        ImportProgress { at, version: version.0, database, checksum, report, begun: None }
     }
 
     /// None: at the beginning.
     pub fn bookmark(&self) -> Option<Bookmark> {
-        let Progress { at, version, database, checksum, .. } = *self;
-        (at > 0).then_some(Bookmark { at, version: Version(version), database, checksum })
+        let ImportProgress { at, version, database, checksum, .. } = *self;
+        (at > 0).then_some(Bookmark { at, version: RdbVersion(version), database, checksum })
     }
 }
 
 /// The file in which the progress of one import is kept.
-pub struct Kept(Option<PathBuf>);
+pub struct ProgressFile(Option<PathBuf>);
 
-impl Kept {
+impl ProgressFile {
     /// `what`: whatever makes it another import of the same file.
-    pub fn of(source: &Source, what: &str) -> Result<Kept> {
-        let Some(path) = source.path.as_ref().filter(|_| source.can_resume()) else { return Ok(Kept(None)) };
+    pub fn of(source: &ImportSource, what: &str) -> Result<ProgressFile> {
+        let Some(path) = source.path.as_ref().filter(|_| source.can_resume()) else { return Ok(ProgressFile(None)) };
         let failed = |error: io::Error| unreadable(&source.name, &error);
         let (whole, facts) = (path.canonicalize().map_err(failed)?, fs::metadata(path).map_err(failed)?);
         let only = source.snapshot.as_ref().and_then(SnapshotSource::only);
         let text = format!("{} {} {:?} {only:?} {what}", whole.display(), facts.len(), facts.modified().ok());
         let name = format!("{:016x}.json", checksum(0, text.as_bytes()));
-        Ok(Kept(Some(state_dir()?.join("imports").join(name))))
+        Ok(ProgressFile(Some(state_dir()?.join("imports").join(name))))
     }
 
     /// Of an import that nobody goes on with.
-    pub fn none() -> Kept {
-        Kept(None)
+    pub fn none() -> ProgressFile {
+        ProgressFile(None)
     }
 
-    pub fn load(&self) -> Option<Progress> {
+    pub fn load(&self) -> Option<ImportProgress> {
         // What cannot be read is not gone on with: the import begins anew, which does no harm.
         let text = fs::read(self.0.as_ref()?).ok()?;
         serde_json::from_slice(&text).ok()
     }
 
-    pub fn save(&self, progress: &Progress) -> Result<()> {
+    pub fn save(&self, progress: &ImportProgress) -> Result<()> {
         let Some(path) = &self.0 else { return Ok(()) };
         let text = serde_json::to_vec(progress).map_err(|error| CliError::new(Exit::Bug, error.to_string()))?;
         write_private(path, &text)

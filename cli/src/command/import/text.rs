@@ -2,9 +2,9 @@
 //!
 //! A row that cannot be understood is left out and told by its line, unless it is the first: then the file is another one than was meant.
 
-use super::requests::{Batch, Requests};
+use super::requests::{ImportBatch, ImportRequests};
 use crate::rows::Row;
-use dcache_protocol::rdb::Version;
+use dcache_protocol::rdb::RdbVersion;
 use dcache_protocol::rdb::file::Bookmark;
 use serde_json::{Map, Value};
 use std::io::{self, BufRead, Read};
@@ -29,7 +29,7 @@ const WRONG_MAX: u32 = 1000;
 const BOM: &[u8] = b"\xEF\xBB\xBF";
 
 /// Why reading ended.
-pub enum Ended {
+pub enum ReadingEnd {
     /// Nobody wants the batches any more.
     Unwanted,
     Io(io::Error),
@@ -37,9 +37,9 @@ pub enum Ended {
     Foreign(String),
 }
 
-impl From<io::Error> for Ended {
-    fn from(error: io::Error) -> Ended {
-        Ended::Io(error)
+impl From<io::Error> for ReadingEnd {
+    fn from(error: io::Error) -> ReadingEnd {
+        ReadingEnd::Io(error)
     }
 }
 
@@ -59,12 +59,12 @@ pub fn format_of(begin: &[u8], name: &str) -> FileFormat {
 }
 
 pub struct TextReader<'a> {
-    pub requests: &'a mut Requests,
+    pub requests: &'a mut ImportRequests,
     pub now_ms: u64,
     /// Rows that end up to there were done before.
     pub from: u64,
     /// Takes full batches; false: nobody wants more.
-    pub send: &'a mut dyn FnMut(Batch) -> bool,
+    pub send: &'a mut dyn FnMut(ImportBatch) -> bool,
     /// Since the last one that was understood.
     wrong: u32,
     is_first: bool,
@@ -72,19 +72,19 @@ pub struct TextReader<'a> {
 
 impl<'a> TextReader<'a> {
     pub fn new(
-        requests: &'a mut Requests,
+        requests: &'a mut ImportRequests,
         now_ms: u64,
         from: u64,
-        send: &'a mut dyn FnMut(Batch) -> bool,
+        send: &'a mut dyn FnMut(ImportBatch) -> bool,
     ) -> TextReader<'a> {
         TextReader { requests, now_ms, from, send, wrong: 0, is_first: true }
     }
 
-    pub fn read(mut self, mut input: impl BufRead, format: FileFormat) -> Result<(), Ended> {
+    pub fn read(mut self, mut input: impl BufRead, format: FileFormat) -> Result<(), ReadingEnd> {
         let begin = input.fill_buf()?;
         if begin.starts_with(b"\xFF\xFE") || begin.starts_with(b"\xFE\xFF") {
             let why = "it is UTF-16, as PowerShell's `>` writes it; save it as UTF-8 (Out-File -Encoding utf8)";
-            return Err(Ended::Foreign(why.into()));
+            return Err(ReadingEnd::Foreign(why.into()));
         }
         let skipped = if begin.starts_with(BOM) { BOM.len() } else { 0 };
         input.consume(skipped);
@@ -94,7 +94,7 @@ impl<'a> TextReader<'a> {
         }
     }
 
-    fn read_lines(&mut self, mut input: impl BufRead, mut at: u64) -> Result<(), Ended> {
+    fn read_lines(&mut self, mut input: impl BufRead, mut at: u64) -> Result<(), ReadingEnd> {
         let mut line = Vec::new();
         for number in 1u64.. {
             line.clear();
@@ -104,7 +104,7 @@ impl<'a> TextReader<'a> {
             }
             at += length;
             if length == LINE_BYTES_MAX && !line.ends_with(b"\n") {
-                return Err(Ended::Foreign(format!("line {number} is longer than any value")));
+                return Err(ReadingEnd::Foreign(format!("line {number} is longer than any value")));
             }
             let text = line.trim_ascii();
             if text.is_empty() || at <= self.from {
@@ -112,7 +112,7 @@ impl<'a> TextReader<'a> {
             }
             if self.is_first && text.starts_with(b"[") {
                 let why = "it is one list; one object a line is wanted, which `jq -c '.[]'` makes of it";
-                return Err(Ended::Foreign(why.into()));
+                return Err(ReadingEnd::Foreign(why.into()));
             }
             let row = std::str::from_utf8(text).map_err(|_| "it is no UTF-8".to_owned());
             let row = row.and_then(|text| serde_json::from_str::<Row>(text).map_err(|error| without_place(&error)));
@@ -121,7 +121,7 @@ impl<'a> TextReader<'a> {
         Ok(())
     }
 
-    fn read_table(&mut self, mut input: impl BufRead, begins_at: u64) -> Result<(), Ended> {
+    fn read_table(&mut self, mut input: impl BufRead, begins_at: u64) -> Result<(), ReadingEnd> {
         let begin = input.fill_buf()?;
         let header = begin.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let count = |separator: &u8| header.iter().filter(|byte| *byte == separator).count();
@@ -131,7 +131,7 @@ impl<'a> TextReader<'a> {
             .max_by_key(|separator| (count(separator), *separator == b','))
             .unwrap_or(b',');
         let mut reader = csv::ReaderBuilder::new().delimiter(separator).flexible(true).from_reader(input);
-        let foreign = |why: String| Ended::Foreign(why);
+        let foreign = |why: String| ReadingEnd::Foreign(why);
         let header = reader.byte_headers().map_err(|error| foreign(error.to_string()))?.clone();
         let names: Vec<String> = header.iter().map(|name| field_of(&String::from_utf8_lossy(name))).collect();
         if !names.iter().any(|name| name == "key") || !names.iter().any(|name| name == "value") {
@@ -148,7 +148,7 @@ impl<'a> TextReader<'a> {
                 Ok(true) => {}
                 Err(error) => {
                     return Err(match error.into_kind() {
-                        csv::ErrorKind::Io(error) => Ended::Io(error),
+                        csv::ErrorKind::Io(error) => ReadingEnd::Io(error),
                         other => foreign(format!("line {line}: {other:?}")),
                     });
                 }
@@ -160,30 +160,36 @@ impl<'a> TextReader<'a> {
         }
     }
 
-    fn take(&mut self, row: Result<Row, String>, line: u64, at: u64) -> Result<(), Ended> {
+    fn take(&mut self, row: Result<Row, String>, line: u64, at: u64) -> Result<(), ReadingEnd> {
         let is_first = std::mem::take(&mut self.is_first);
         match row.and_then(|row| row.records(self.now_ms)) {
             Ok(records) => {
                 self.wrong = 0;
                 let last = records.len() - 1;
                 for (index, record) in records.into_iter().enumerate() {
-                    let bookmark =
-                        (index == last).then_some(Bookmark { at, version: Version::REDIS_7, database: 0, checksum: 0 });
+                    let bookmark = (index == last).then_some(Bookmark {
+                        at,
+                        version: RdbVersion::REDIS_7,
+                        database: 0,
+                        checksum: 0,
+                    });
                     self.requests.take(record, at, bookmark);
                 }
             }
-            Err(why) if is_first => return Err(Ended::Foreign(format!("line {line}: {why}"))),
+            Err(why) if is_first => return Err(ReadingEnd::Foreign(format!("line {line}: {why}"))),
             Err(why) => {
                 self.wrong += 1;
                 if self.wrong >= WRONG_MAX {
-                    return Err(Ended::Foreign(format!("line {line}: {why}, as in the {WRONG_MAX} lines up to there")));
+                    return Err(ReadingEnd::Foreign(format!(
+                        "line {line}: {why}, as in the {WRONG_MAX} lines up to there"
+                    )));
                 }
                 self.requests.skip(&why, format!("line {line}").as_bytes());
             }
         }
         for batch in self.requests.ready.drain(..) {
             if !(self.send)(batch) {
-                return Err(Ended::Unwanted);
+                return Err(ReadingEnd::Unwanted);
             }
         }
         Ok(())

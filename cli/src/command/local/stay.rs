@@ -1,7 +1,7 @@
 //! The foreground of a local cluster: relays the nodes' logs, sees when one ends, and stops all of them at a signal.
 
 use super::record::{LocalCluster, LocalNode, Ports, lock};
-use crate::command::signals::Signals;
+use crate::command::signals::CliSignals;
 use crate::command::{App, process};
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
@@ -41,7 +41,7 @@ pub(super) fn last_lines(path: &Path, count: usize) -> String {
 
 /// Stops nodes; what is left after the deadline, or at another signal, is killed. `keeps_data`: in order, so that each hands over
 /// what it serves; where the data is dropped anyway, at once, as nodes do when they are told twice.
-pub(super) async fn stop(nodes: &[LocalNode], keeps_data: bool, signals: &mut Signals) {
+pub(super) async fn stop(nodes: &[LocalNode], keeps_data: bool, signals: &mut CliSignals) {
     let running = |node: &&LocalNode| LocalCluster::is_running(node);
     let each = |end: fn(u32)| nodes.iter().filter(running).filter_map(|node| node.pid).for_each(end);
     let ports: Vec<Ports> = nodes.iter().filter(running).map(|node| node.ports).collect();
@@ -70,7 +70,7 @@ pub(super) async fn stay(
     app: &App,
     cluster: LocalCluster,
     mut children: BTreeMap<usize, Child>,
-    mut signals: Signals,
+    mut signals: CliSignals,
 ) -> Result<Exit> {
     let how = if cluster.nodes.len() == 1 { "it".into() } else { format!("all {}", cluster.nodes.len()) };
     let fate = match cluster.keeps_data {

@@ -11,7 +11,7 @@ use crate::output::clean;
 use dcache_client::Control;
 use dcache_protocol::operation::{Pace, Plan, PlanRequest, StartRequest};
 
-pub struct Stages<'a> {
+pub struct OperationStages<'a> {
     pub wanted: PlanRequest,
     /// Whether one of this kind that is under way is what was asked for.
     pub joins: bool,
@@ -22,7 +22,7 @@ pub struct Stages<'a> {
     pub is_done: &'a str,
 }
 
-impl Stages<'_> {
+impl OperationStages<'_> {
     pub async fn run(self, app: &App, control: &Control, dry_run: bool, wait: &WaitFlags) -> Result<Exit> {
         let running = under_way(control).await?;
         let is_wanted = self.joins && !dry_run;

@@ -5,7 +5,7 @@
 
 use super::{App, not_waited_for, see_through, watch};
 use crate::args::operation::WaitFlags;
-use crate::command::signals::Signals;
+use crate::command::signals::CliSignals;
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
 use dcache_client::Control;
@@ -49,13 +49,13 @@ pub async fn start(
     agreement: Agreement<'_>,
 ) -> Result<Exit> {
     (agreement.ask)(&request.plan)?;
-    let mut signals = Signals::listen()?;
+    let mut signals = CliSignals::listen()?;
     let mut plans = 1;
     let (started, is_leaving) = loop {
         let refused = match begin(control, &request, &mut signals).await? {
-            Begun::Started(started, is_leaving) => break (*started, is_leaving),
-            Begun::Left(exit) => return Ok(exit),
-            Begun::Refused(error) => error,
+            StartOutcome::Started(started, is_leaving) => break (*started, is_leaving),
+            StartOutcome::Left(exit) => return Ok(exit),
+            StartOutcome::Refused(error) => error,
         };
         let Some(wanted) = agreement.wanted.as_ref().filter(|_| plans < PLANS_MAX) else { return Err(refused) };
         let next = control.plan(wanted).await?;
@@ -84,7 +84,7 @@ pub async fn begun(
     app: &App,
     started: OperationStatus,
     wait: &WaitFlags,
-    signals: &mut Signals,
+    signals: &mut CliSignals,
     after: Option<String>,
 ) -> Result<Exit> {
     if wait.no_wait {
@@ -96,7 +96,7 @@ pub async fn begun(
     see_through(app, started, &wait.watch, signals, after).await
 }
 
-enum Begun {
+enum StartOutcome {
     /// It runs; with an exit code when somebody wants to leave.
     Started(Box<OperationStatus>, Option<Exit>),
     /// Somebody left before the cluster answered.
@@ -105,7 +105,7 @@ enum Begun {
     Refused(CliError),
 }
 
-async fn begin(control: &Control, request: &StartRequest, signals: &mut Signals) -> Result<Begun> {
+async fn begin(control: &Control, request: &StartRequest, signals: &mut CliSignals) -> Result<StartOutcome> {
     let mut is_leaving = None;
     let asked = control.start_operation(request);
     tokio::pin!(asked);
@@ -115,13 +115,13 @@ async fn begin(control: &Control, request: &StartRequest, signals: &mut Signals)
             // The first waits for the answer, as without it nobody could tell what was begun.
             exit = signals.next() => match is_leaving {
                 None => is_leaving = Some(exit),
-                Some(exit) => return Ok(Begun::Left(exit)),
+                Some(exit) => return Ok(StartOutcome::Left(exit)),
             },
         }
     };
     match answer.map_err(CliError::from) {
-        Ok(started) => Ok(Begun::Started(Box::new(started), is_leaving)),
-        Err(error) if error.exit == Exit::Conflict && is_leaving.is_none() => Ok(Begun::Refused(error)),
+        Ok(started) => Ok(StartOutcome::Started(Box::new(started), is_leaving)),
+        Err(error) if error.exit == Exit::Conflict && is_leaving.is_none() => Ok(StartOutcome::Refused(error)),
         Err(error) => Err(error),
     }
 }

@@ -6,7 +6,7 @@
 
 use super::{how_far, moves_nothing, named, steps};
 use crate::args::operation::{ProgressForm, WatchFlags};
-use crate::command::signals::Signals;
+use crate::command::signals::CliSignals;
 use crate::command::{App, upgrade};
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
@@ -35,7 +35,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(30);
 const MOVING_SHOWN: usize = 4;
 
 /// How watching ended.
-pub enum End {
+pub enum WatchEnd {
     Over(Box<OperationStatus>),
     /// A signal, as the exit code it means; the operation goes on.
     Left(Exit),
@@ -47,8 +47,8 @@ pub async fn to_end(
     control: &Control,
     first: OperationStatus,
     flags: &WatchFlags,
-    signals: &mut Signals,
-) -> Result<End> {
+    signals: &mut CliSignals,
+) -> Result<WatchEnd> {
     let until = flags.wait_timeout.map(|time| tokio::time::Instant::now() + time);
     let mut teller = Teller::begin(app, flags.progress, &first);
     let mut status = first;
@@ -64,7 +64,7 @@ pub async fn to_end(
             exit = signals.next() => {
                 teller.clear();
                 still_running(app, &status);
-                return Ok(End::Left(exit));
+                return Ok(WatchEnd::Left(exit));
             }
             () = late => {
                 teller.clear();
@@ -98,7 +98,7 @@ pub async fn to_end(
         }
     }
     teller.end(&status);
-    Ok(End::Over(Box::new(status)))
+    Ok(WatchEnd::Over(Box::new(status)))
 }
 
 async fn ask(control: &Control, id: OperationId) -> std::result::Result<OperationStatus, ClientError> {
@@ -124,26 +124,26 @@ fn too_late(status: &OperationStatus, waited: Duration) -> CliError {
 
 /// Who tells how far it is, in which form.
 struct Teller {
-    form: Form,
+    form: ProgressStyle,
     out: Output,
     /// When it was watched first, and what was copied by then.
     begun: (Instant, u64),
     /// What it was like when it changed last, and when that was.
-    changed: (Instant, Seen),
+    changed: (Instant, LastShown),
     said: (Instant, u64),
     is_silent: bool,
 }
 
-enum Form {
+enum ProgressStyle {
     Board(Board),
     Lines,
     Json,
     Quiet,
 }
 
-type Seen = (OperationState, u64, u64, Option<String>);
+type LastShown = (OperationState, u64, u64, Option<String>);
 
-fn seen(status: &OperationStatus) -> Seen {
+fn seen(status: &OperationStatus) -> LastShown {
     let waits_for = match &status.upgrade {
         Some(upgrade) => upgrade::now(status, upgrade),
         None => status.held.clone(),
@@ -154,10 +154,10 @@ fn seen(status: &OperationStatus) -> Seen {
 impl Teller {
     fn begin(app: &App, form: Option<ProgressForm>, status: &OperationStatus) -> Teller {
         let form = match form.unwrap_or(ProgressForm::Auto) {
-            _ if app.out.quiet => Form::Quiet,
-            ProgressForm::Json => Form::Json,
-            ProgressForm::Auto if app.out.talks_to_terminal => Form::Board(Board::new()),
-            ProgressForm::Auto | ProgressForm::Lines => Form::Lines,
+            _ if app.out.quiet => ProgressStyle::Quiet,
+            ProgressForm::Json => ProgressStyle::Json,
+            ProgressForm::Auto if app.out.talks_to_terminal => ProgressStyle::Board(Board::new()),
+            ProgressForm::Auto | ProgressForm::Lines => ProgressStyle::Lines,
         };
         let now = Instant::now();
         let teller = Teller {
@@ -169,10 +169,10 @@ impl Teller {
             is_silent: false,
         };
         match &teller.form {
-            Form::Board(board) => board.show(&teller.reading(status)),
-            Form::Lines if !status.state.is_over() => teller.line(started(status)),
-            Form::Json => teller.json(status),
-            Form::Lines | Form::Quiet => {}
+            ProgressStyle::Board(board) => board.show(&teller.reading(status)),
+            ProgressStyle::Lines if !status.state.is_over() => teller.line(started(status)),
+            ProgressStyle::Json => teller.json(status),
+            ProgressStyle::Lines | ProgressStyle::Quiet => {}
         }
         teller
     }
@@ -185,9 +185,9 @@ impl Teller {
             self.changed.0 = Instant::now();
         }
         match &self.form {
-            Form::Board(board) => board.show(&self.reading(status)),
-            Form::Json if is_changed => self.json(status),
-            Form::Lines if !status.state.is_over() => {
+            ProgressStyle::Board(board) => board.show(&self.reading(status)),
+            ProgressStyle::Json if is_changed => self.json(status),
+            ProgressStyle::Lines if !status.state.is_over() => {
                 // Turns of an upgrade are few, and each is of interest.
                 let is_turned = before.0 != status.state || before.3 != self.changed.1.3;
                 let (since, at) = (self.said.0.elapsed(), self.said.1);
@@ -198,7 +198,7 @@ impl Teller {
                     self.line(self.progress(status));
                 }
             }
-            Form::Json | Form::Lines | Form::Quiet => {}
+            ProgressStyle::Json | ProgressStyle::Lines | ProgressStyle::Quiet => {}
         }
     }
 
@@ -206,23 +206,23 @@ impl Teller {
     fn silent(&mut self, status: &OperationStatus, why: &str) {
         let text = format!("no node answers, asking on: {}", clean(why));
         match &self.form {
-            Form::Board(board) => board.show(&BoardReading { guard: text, ..self.reading(status) }),
-            Form::Lines if !self.is_silent => self.line(format!("{} {text}", named(status))),
-            Form::Lines | Form::Json | Form::Quiet => {}
+            ProgressStyle::Board(board) => board.show(&BoardReading { guard: text, ..self.reading(status) }),
+            ProgressStyle::Lines if !self.is_silent => self.line(format!("{} {text}", named(status))),
+            ProgressStyle::Lines | ProgressStyle::Json | ProgressStyle::Quiet => {}
         }
         self.is_silent = true;
     }
 
     fn end(self, status: &OperationStatus) {
         match self.form {
-            Form::Board(board) => board.clear(),
-            Form::Lines => self.line(ended(status)),
-            Form::Json | Form::Quiet => {}
+            ProgressStyle::Board(board) => board.clear(),
+            ProgressStyle::Lines => self.line(ended(status)),
+            ProgressStyle::Json | ProgressStyle::Quiet => {}
         }
     }
 
     fn clear(self) {
-        if let Form::Board(board) = self.form {
+        if let ProgressStyle::Board(board) = self.form {
             board.clear();
         }
     }

@@ -3,7 +3,7 @@
 use super::open;
 use crate::args::snapshot::SnapshotRestore;
 use crate::args::transfer::OnConflict;
-use crate::command::import::{self, SnapshotSource, Wanted};
+use crate::command::import::{self, ImportFilter, SnapshotSource};
 use crate::command::{App, is_describing};
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
@@ -24,7 +24,7 @@ pub async fn restore(app: &App, args: &SnapshotRestore) -> Result<Exit> {
     // Before anything is changed.
     snapshot.expect_files()?;
     make_namespaces(app, args, &snapshot).await?;
-    let wanted = Wanted { replaces: args.on_conflict == OnConflict::Replace, ..Wanted::default() };
+    let wanted = ImportFilter { replaces: args.on_conflict == OnConflict::Replace, ..ImportFilter::default() };
     let source = SnapshotSource::new(snapshot, args.namespace.clone()).into();
     import::run(app, source, wanted, (args.dry_run, args.from_start), ["restored", "would restore"]).await
 }

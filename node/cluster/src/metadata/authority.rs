@@ -179,7 +179,7 @@ impl Metadata {
 mod tests {
     use super::super::join_tokens::JoinTokenChange;
     use super::super::tests::cluster;
-    use super::super::{Command, Start, Step};
+    use super::super::{Command, OperationStep, Start};
     use super::*;
 
     fn start(metadata: &mut Metadata, to: Option<&str>) -> Result<(), ChangeRefused> {
@@ -221,13 +221,13 @@ mod tests {
         assert!(change(&mut metadata, make()).is_err(), "links rely on the root");
         let cancel = |metadata: &mut Metadata| {
             let operation = metadata.operation().expect("under way").id;
-            metadata.apply(&Command::StepOperation { operation, step: Step::Cancel }, 0).map(drop)
+            metadata.apply(&Command::StepOperation { operation, step: OperationStep::Cancel }, 0).map(drop)
         };
         cancel(&mut metadata).expect("it can be taken back");
         assert_eq!(metadata.links(), TlsMode::Off);
         let end = |metadata: &mut Metadata| {
             let operation = metadata.operation().expect("under way").id;
-            let step = Step::End { state: dcache_protocol::operation::OperationState::Cancelled, why: None };
+            let step = OperationStep::End { state: dcache_protocol::operation::OperationState::Cancelled, why: None };
             metadata.apply(&Command::StepOperation { operation, step }, 0).expect("over");
         };
         end(&mut metadata);

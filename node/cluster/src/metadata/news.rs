@@ -1,7 +1,7 @@
 //! What people are told of a command once it is applied: the events that it makes.
 
 use super::revivals::revived;
-use super::{Command, Metadata, Step};
+use super::{Command, Metadata, OperationStep};
 use crate::events::NewEvent;
 use crate::failover::{Change, Configuration, Member};
 use dcache_protocol::control::{EventKind, Severity};
@@ -38,7 +38,7 @@ fn topology_of(metadata: &Metadata, command: &Command) -> u64 {
     match command {
         // The usual ones while partitions move.
         Command::Change { changes, .. } => add_some(&mut changes.iter().map(|(number, ..)| *number)),
-        Command::StepOperation { step: Step::Begin(moves), .. } => {
+        Command::StepOperation { step: OperationStep::Begin(moves), .. } => {
             add_some(&mut moves.iter().map(|(number, _)| *number))
         }
         _ => metadata.table.iter().for_each(add),
@@ -237,17 +237,19 @@ impl Before {
 }
 
 /// What people want to know of an operation that goes on.
-fn stepped(metadata: &Metadata, id: OperationId, step: &Step) -> Option<NewEvent> {
+fn stepped(metadata: &Metadata, id: OperationId, step: &OperationStep) -> Option<NewEvent> {
     let operation = metadata.operations.get(&id)?;
     let (level, what) = match step {
-        Step::Pause => (Severity::Info, "paused".to_string()),
-        Step::Resume => (Severity::Info, "resumed".to_string()),
-        Step::Cancel => (Severity::Info, "is being cancelled".to_string()),
-        Step::Held(Some(why)) => (Severity::Warning, format!("waits: {why}")),
-        Step::Held(None) => (Severity::Info, "goes on".to_string()),
-        Step::TakeBack { moves, why, .. } => (Severity::Warning, format!("{} moves taken back: {why}", moves.len())),
-        Step::GiveUp { moves, why } => (Severity::Warning, format!("{} moves given up: {why}", moves.len())),
-        Step::End { state, why } => {
+        OperationStep::Pause => (Severity::Info, "paused".to_string()),
+        OperationStep::Resume => (Severity::Info, "resumed".to_string()),
+        OperationStep::Cancel => (Severity::Info, "is being cancelled".to_string()),
+        OperationStep::Held(Some(why)) => (Severity::Warning, format!("waits: {why}")),
+        OperationStep::Held(None) => (Severity::Info, "goes on".to_string()),
+        OperationStep::TakeBack { moves, why, .. } => {
+            (Severity::Warning, format!("{} moves taken back: {why}", moves.len()))
+        }
+        OperationStep::GiveUp { moves, why } => (Severity::Warning, format!("{} moves given up: {why}", moves.len())),
+        OperationStep::End { state, why } => {
             let level = if *state == OperationState::Failed { Severity::Warning } else { Severity::Info };
             let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
             let (Totals { done, moves, .. }, nodes) = (operation.totals, operation.nodes.len());
@@ -258,12 +260,14 @@ fn stepped(metadata: &Metadata, id: OperationId, step: &Step) -> Option<NewEvent
             };
             (level, format!("{state}, {how_far}{why}"))
         }
-        Step::Turn(node) | Step::TurnOver(node) => {
+        OperationStep::Turn(node) | OperationStep::TurnOver(node) => {
             let name = metadata.nodes.get(node).map(|node| node.name.as_str()).unwrap_or_default();
-            let what = if matches!(step, Step::Turn(_)) { "its turn" } else { "done" };
+            let what = if matches!(step, OperationStep::Turn(_)) { "its turn" } else { "done" };
             (Severity::Info, format!("{name}: {what}"))
         }
-        Step::Begin(_) | Step::Pace(_) | Step::Wrote(_) | Step::Told(_) => return None,
+        OperationStep::Begin(_) | OperationStep::Pace(_) | OperationStep::Wrote(_) | OperationStep::Told(_) => {
+            return None;
+        }
     };
     let detail = format!("{} {id} {what}", operation.kind);
     Some(NewEvent { level, node: None, detail, ..NewEvent::of_node(EventKind::OperationChanged, "") })

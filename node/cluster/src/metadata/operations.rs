@@ -1,8 +1,8 @@
 //! The metadata's part in operations: they begin, go on and end here, one at a time, each step as a command of the metadata
 //! leader or of a person. What is done next is decided in [`crate::operation`]; that it may be done is checked here.
 
-use super::{ChangeRefused, Metadata, Table};
-use crate::failover::Stale;
+use super::{ChangeRefused, Configurations, Metadata};
+use crate::failover::StaleProposal;
 use dcache_protocol::operation::{
     Move, MoveState, Note, Operation, OperationId, OperationKind, OperationState, Pace, Totals, Upgrade,
 };
@@ -34,7 +34,7 @@ pub struct Start {
 /// What changes about an operation under way.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Step {
+pub enum OperationStep {
     /// These moves begin, each if its partition has that version still.
     Begin(Vec<(PartitionId, u64)>),
     /// These moves end where they stand; `waits`: to be tried again.
@@ -144,7 +144,7 @@ impl Metadata {
     pub(super) fn step_operation(
         &mut self,
         id: OperationId,
-        step: &Step,
+        step: &OperationStep,
         at_unix_ms: u64,
     ) -> Result<(), ChangeRefused> {
         let registry = self.registry();
@@ -152,7 +152,7 @@ impl Metadata {
             let goes_on = matches!(operation.state, OperationState::Running | OperationState::Paused);
             operation.id == id && operation.kind == OperationKind::Secure && goes_on
         };
-        if matches!(step, Step::Cancel) && self.operation().is_some_and(is_secure) {
+        if matches!(step, OperationStep::Cancel) && self.operation().is_some_and(is_secure) {
             self.leave_links()?;
         }
         let Some(operation) = self.operations.get_mut(&id).map(Arc::make_mut) else {
@@ -163,7 +163,7 @@ impl Metadata {
         }
         let mut changed = 0;
         match step {
-            Step::Begin(moves) => {
+            OperationStep::Begin(moves) => {
                 for (partition, version) in moves {
                     let Some(planned) = waiting(operation, *partition) else { continue };
                     let Some(held) = self.table.get_mut(partition.index()) else { continue };
@@ -173,13 +173,13 @@ impl Metadata {
                     }
                 }
             }
-            Step::TakeBack { moves, waits, why } => {
+            OperationStep::TakeBack { moves, waits, why } => {
                 let mut failed = Vec::new();
                 for (partition, version) in moves {
                     let Some(planned) = of(operation, *partition, MoveState::Moving) else { continue };
                     let Some(held) = self.table.get_mut(partition.index()) else { continue };
                     let is_there = held.moving.is_none();
-                    if !is_there && held.end_move(*version, &registry) == Err(Stale) {
+                    if !is_there && held.end_move(*version, &registry) == Err(StaleProposal) {
                         continue;
                     }
                     planned.state = if *waits { MoveState::Waiting } else { MoveState::Failed };
@@ -190,7 +190,7 @@ impl Metadata {
                     note(operation, at_unix_ms, text);
                 }
             }
-            Step::GiveUp { moves, why } => {
+            OperationStep::GiveUp { moves, why } => {
                 let mut failed = Vec::new();
                 for partition in moves {
                     let Some(planned) = waiting(operation, *partition) else { continue };
@@ -202,7 +202,7 @@ impl Metadata {
                     note(operation, at_unix_ms, text);
                 }
             }
-            Step::Turn(node) | Step::TurnOver(node) => {
+            OperationStep::Turn(node) | OperationStep::TurnOver(node) => {
                 let Some(upgrade) = &mut operation.upgrade else {
                     return Err(ChangeRefused::Invalid("it is no upgrade".into()));
                 };
@@ -210,7 +210,7 @@ impl Metadata {
                 // One that went back to another build has its turn again.
                 upgrade.done.retain(|done| done != node);
                 let text = match step {
-                    Step::Turn(node) => {
+                    OperationStep::Turn(node) => {
                         upgrade.current = Some(*node);
                         format!("{name}: its turn")
                     }
@@ -229,26 +229,26 @@ impl Metadata {
                 note(operation, at_unix_ms, text);
                 changed += 1;
             }
-            Step::Wrote(files) => changed += wrote(operation, files),
-            Step::Told(node) => {
+            OperationStep::Wrote(files) => changed += wrote(operation, files),
+            OperationStep::Told(node) => {
                 let snapshot = operation.snapshot.as_mut().filter(|snapshot| !snapshot.told_by.contains(node));
                 snapshot.into_iter().for_each(|snapshot| {
                     snapshot.told_by.push(*node);
                     changed += 1;
                 });
             }
-            Step::Held(held) => {
+            OperationStep::Held(held) => {
                 changed += usize::from(operation.held != *held);
                 if changed > 0 {
                     note(operation, at_unix_ms, held.clone().unwrap_or_else(|| "goes on".into()));
                 }
                 operation.held.clone_from(held);
             }
-            Step::Pause | Step::Resume | Step::Cancel => {
+            OperationStep::Pause | OperationStep::Resume | OperationStep::Cancel => {
                 let (state, text) = match (step, operation.state) {
-                    (Step::Pause, OperationState::Running) => (OperationState::Paused, "paused"),
-                    (Step::Resume, OperationState::Paused) => (OperationState::Running, "resumed"),
-                    (Step::Cancel, OperationState::Running | OperationState::Paused) => {
+                    (OperationStep::Pause, OperationState::Running) => (OperationState::Paused, "paused"),
+                    (OperationStep::Resume, OperationState::Paused) => (OperationState::Running, "resumed"),
+                    (OperationStep::Cancel, OperationState::Running | OperationState::Paused) => {
                         let text = match operation.kind {
                             OperationKind::Upgrade => "cancelled: every node goes on with the build it has",
                             OperationKind::Secure => "cancelled: links are protected as before",
@@ -259,17 +259,18 @@ impl Metadata {
                         (OperationState::Cancelling, text)
                     }
                     // Asked for twice, or too late.
-                    (Step::Pause, OperationState::Paused) | (Step::Resume, OperationState::Running) => {
+                    (OperationStep::Pause, OperationState::Paused)
+                    | (OperationStep::Resume, OperationState::Running) => {
                         return Err(ChangeRefused::NoChange);
                     }
-                    (Step::Cancel, OperationState::Cancelling) => return Err(ChangeRefused::NoChange),
+                    (OperationStep::Cancel, OperationState::Cancelling) => return Err(ChangeRefused::NoChange),
                     (_, state) => return Err(ChangeRefused::OperationOver { id, state }),
                 };
                 (operation.state, operation.held) = (state, None);
                 note(operation, at_unix_ms, text.into());
                 changed += 1;
             }
-            Step::Pace(pace) => {
+            OperationStep::Pace(pace) => {
                 if !(1..=Pace::MOVES_AT_ONCE_MAX).contains(&pace.moves_at_once) {
                     let why = format!("moves at once: 1 to {}", Pace::MOVES_AT_ONCE_MAX);
                     return Err(ChangeRefused::Invalid(why));
@@ -277,7 +278,7 @@ impl Metadata {
                 changed += usize::from(operation.pace != *pace);
                 operation.pace = *pace;
             }
-            Step::End { state, why } => {
+            OperationStep::End { state, why } => {
                 if !state.is_over() || operation.count(MoveState::Moving) > 0 {
                     return Err(ChangeRefused::Invalid("moves of it are under way".into()));
                 }
@@ -392,7 +393,7 @@ impl Metadata {
 }
 
 /// Those of some nodes that have no copy of anything.
-fn holding_nothing(table: &Table, nodes: &[NodeId]) -> Vec<NodeId> {
+fn holding_nothing(table: &Configurations, nodes: &[NodeId]) -> Vec<NodeId> {
     let holds_nothing = |node: &&NodeId| !table.iter().any(|partition| partition.copies.contains(node));
     nodes.iter().filter(holds_nothing).copied().collect()
 }

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Table(#[serde(with = "crate::placement::runs")] Vec<Arc<Configuration>>);
+pub struct Configurations(#[serde(with = "crate::placement::runs")] Vec<Arc<Configuration>>);
 
-impl Table {
+impl Configurations {
     pub fn len(&self) -> usize {
         self.0.len()
     }
@@ -37,7 +37,7 @@ impl Table {
     }
 
     /// Whether an entry is the same in both; seldom more than one comparison of addresses.
-    pub fn is_same(&self, other: &Table, index: usize) -> bool {
+    pub fn is_same(&self, other: &Configurations, index: usize) -> bool {
         match (self.0.get(index), other.0.get(index)) {
             (Some(own), Some(theirs)) => Arc::ptr_eq(own, theirs) || own == theirs,
             (own, theirs) => own.is_none() && theirs.is_none(),
@@ -45,7 +45,7 @@ impl Table {
     }
 }
 
-impl<'a> IntoIterator for &'a Table {
+impl<'a> IntoIterator for &'a Configurations {
     type Item = &'a Configuration;
     type IntoIter =
         std::iter::Map<std::slice::Iter<'a, Arc<Configuration>>, fn(&'a Arc<Configuration>) -> &'a Configuration>;
@@ -55,7 +55,7 @@ impl<'a> IntoIterator for &'a Table {
     }
 }
 
-impl Index<usize> for Table {
+impl Index<usize> for Configurations {
     type Output = Configuration;
 
     fn index(&self, index: usize) -> &Configuration {
@@ -63,15 +63,15 @@ impl Index<usize> for Table {
     }
 }
 
-impl IndexMut<usize> for Table {
+impl IndexMut<usize> for Configurations {
     fn index_mut(&mut self, index: usize) -> &mut Configuration {
         Arc::make_mut(&mut self.0[index])
     }
 }
 
-impl FromIterator<Configuration> for Table {
-    fn from_iter<I: IntoIterator<Item = Configuration>>(entries: I) -> Table {
-        Table(entries.into_iter().map(Arc::new).collect())
+impl FromIterator<Configuration> for Configurations {
+    fn from_iter<I: IntoIterator<Item = Configuration>>(entries: I) -> Configurations {
+        Configurations(entries.into_iter().map(Arc::new).collect())
     }
 }
 
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn a_clone_changes_nothing_of_the_original_and_shares_what_it_does_not_change() {
-        let before: Table = (0..4).map(held_by).collect();
+        let before: Configurations = (0..4).map(held_by).collect();
         let mut after = before.clone();
         after[2] = held_by(9);
         *after.get_mut(3).expect("there are four") = held_by(3);

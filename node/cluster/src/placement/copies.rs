@@ -108,9 +108,9 @@ pub(crate) fn targets(nodes: &[Candidate], total: u64, most_in_zone: u64, floors
     }
     let sum = |of: &dyn Fn(usize) -> u64, members: &[usize]| members.iter().map(|number| of(*number)).sum();
     let weight = |number: usize| u64::from(nodes[number].weight);
-    let of_zones: Vec<Wanted> = zones
+    let of_zones: Vec<Quota> = zones
         .values()
-        .map(|members| Wanted {
+        .map(|members| Quota {
             weight: sum(&weight, members),
             floor: sum(&|number| floors[number], members),
             cap: most_in_zone.max(sum(&|number| floors[number], members)),
@@ -119,9 +119,8 @@ pub(crate) fn targets(nodes: &[Candidate], total: u64, most_in_zone: u64, floors
         .collect();
     let mut targets = vec![0; nodes.len()];
     for (members, total) in zones.values().zip(shares(total, &of_zones)) {
-        let wanted =
-            |number: &usize| Wanted { weight: weight(*number), floor: floors[*number], cap: u64::MAX, held: 0 };
-        let of_nodes: Vec<Wanted> = members.iter().map(wanted).collect();
+        let wanted = |number: &usize| Quota { weight: weight(*number), floor: floors[*number], cap: u64::MAX, held: 0 };
+        let of_nodes: Vec<Quota> = members.iter().map(wanted).collect();
         members.iter().zip(shares(total, &of_nodes)).for_each(|(number, share)| targets[*number] = share);
     }
     targets
@@ -129,7 +128,7 @@ pub(crate) fn targets(nodes: &[Candidate], total: u64, most_in_zone: u64, floors
 
 /// Parts of a total by weight, none above its cap nor below its floor, as whole numbers. Remainders go to those that hold more than their part,
 /// then to the largest, then to the first.
-fn shares(total: u64, wanted: &[Wanted]) -> Vec<u64> {
+fn shares(total: u64, wanted: &[Quota]) -> Vec<u64> {
     let product = |a: u64, b: u64| u128::from(a) * u128::from(b);
     let mut parts = vec![None; wanted.len()];
     // Who would get less than its floor or more than its cap gets that, and the others share the rest.
@@ -169,7 +168,7 @@ fn shares(total: u64, wanted: &[Wanted]) -> Vec<u64> {
     }
 }
 
-struct Wanted {
+struct Quota {
     weight: u64,
     floor: u64,
     cap: u64,
@@ -178,7 +177,7 @@ struct Wanted {
 
 /// Where a path is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum PathPlace {
     /// A partition that lacks a copy.
     Partition(usize),
     /// One that lacks a copy in a zone.
@@ -188,18 +187,18 @@ enum Place {
 }
 
 /// What searches for paths write down.
-struct Search {
+struct PathSearch {
     costs: Vec<i32>,
-    before: Vec<Option<Place>>,
+    before: Vec<Option<PathPlace>>,
     is_queued: Vec<bool>,
     /// From here no node with room can be reached: paths that were found since never lead here, so it stays so.
     is_dead: Vec<bool>,
     reached: Vec<usize>,
 }
 
-impl Search {
-    fn new(size: usize) -> Search {
-        Search {
+impl PathSearch {
+    fn new(size: usize) -> PathSearch {
+        PathSearch {
             costs: vec![i32::MAX; size],
             before: vec![None; size],
             is_queued: vec![false; size],
@@ -214,7 +213,7 @@ impl Search {
         }
     }
 
-    fn reach(&mut self, place: usize, cost: i32, before: Option<Place>) {
+    fn reach(&mut self, place: usize, cost: i32, before: Option<PathPlace>) {
         if self.costs[place] == i32::MAX {
             self.reached.push(place);
         }
@@ -290,8 +289,8 @@ impl Ground {
     /// Copies each node is to hold, no fewer than its floor: by zones first, then inside each.
     fn shares(&self, floors: &[u64]) -> Vec<u64> {
         let in_zone = |zone: usize| (0..self.nodes.len()).filter(move |node| self.zone_of[*node] == zone);
-        let of_zones: Vec<Wanted> = (0..self.zone_names.len())
-            .map(|zone| Wanted {
+        let of_zones: Vec<Quota> = (0..self.zone_names.len())
+            .map(|zone| Quota {
                 weight: in_zone(zone).map(|node| self.weights[node]).sum(),
                 floor: in_zone(zone).map(|node| floors[node]).sum(),
                 cap: (self.zone_cap.min(in_zone(zone).count()) * self.partitions) as u64,
@@ -300,13 +299,13 @@ impl Ground {
             .collect();
         let mut parts = vec![0; self.nodes.len()];
         for (zone, total) in shares(self.total, &of_zones).into_iter().enumerate() {
-            let wanted = |node: usize| Wanted {
+            let wanted = |node: usize| Quota {
                 weight: self.weights[node],
                 floor: floors[node],
                 cap: self.partitions as u64,
                 held: self.held[node],
             };
-            let of_nodes: Vec<Wanted> = in_zone(zone).map(wanted).collect();
+            let of_nodes: Vec<Quota> = in_zone(zone).map(wanted).collect();
             in_zone(zone).zip(shares(total, &of_nodes)).for_each(|(node, share)| parts[node] = share);
         }
         parts
@@ -442,7 +441,7 @@ impl Flow {
 
     /// Places what is missing by the cheapest path, as long as there is one. `may_move`: copies may go where they are not yet.
     fn complete(&mut self, may_move: bool) {
-        let mut search = Search::new(self.backups.len() * (1 + self.zones) + self.nodes.len());
+        let mut search = PathSearch::new(self.backups.len() * (1 + self.zones) + self.nodes.len());
         for partition in 0..self.backups.len() {
             let stays = |node: &usize| self.is_free(partition, *node);
             if !may_move && !self.today[partition].iter().any(stays) {
@@ -455,12 +454,12 @@ impl Flow {
         }
     }
 
-    fn index(&self, place: Place) -> usize {
+    fn index(&self, place: PathPlace) -> usize {
         let partitions = self.backups.len();
         match place {
-            Place::Partition(partition) => partition,
-            Place::Zone(partition, zone) => partitions + partition * self.zones + zone,
-            Place::Node(node) => partitions * (1 + self.zones) + node,
+            PathPlace::Partition(partition) => partition,
+            PathPlace::Zone(partition, zone) => partitions + partition * self.zones + zone,
+            PathPlace::Node(node) => partitions * (1 + self.zones) + node,
         }
     }
 
@@ -468,9 +467,9 @@ impl Flow {
     ///
     /// It ends at the first way that costs as little as any can: nothing when copies stay, and 1 once as many as can be have
     /// stayed, since one that cost less would let another stay.
-    fn cheapest(&self, partition: usize, may_move: bool, search: &mut Search) -> Option<Vec<Place>> {
+    fn cheapest(&self, partition: usize, may_move: bool, search: &mut PathSearch) -> Option<Vec<PathPlace>> {
         search.begin();
-        let start = Place::Partition(partition);
+        let start = PathPlace::Partition(partition);
         search.reach(self.index(start), 0, None);
         let mut queue = VecDeque::from([start]);
         let has_room = |node: usize| self.held[node].len() < self.room[node];
@@ -488,7 +487,7 @@ impl Flow {
                 if !std::mem::replace(&mut search.is_queued[to], true) {
                     queue.push_back(next);
                 }
-                if let Place::Node(node) = next
+                if let PathPlace::Node(node) = next
                     && has_room(node)
                     && cost <= i32::from(may_move)
                 {
@@ -496,13 +495,13 @@ impl Flow {
                 }
             });
         }
-        let cost_of = |node: &usize| search.costs[self.index(Place::Node(*node))];
+        let cost_of = |node: &usize| search.costs[self.index(PathPlace::Node(*node))];
         let reached = |node: &usize| has_room(*node) && cost_of(node) < i32::MAX;
         let Some(end) = end.or_else(|| (0..self.nodes.len()).filter(reached).min_by_key(cost_of)) else {
             search.give_up();
             return None;
         };
-        let mut path = vec![Place::Node(end)];
+        let mut path = vec![PathPlace::Node(end)];
         while let Some(previous) = search.before[self.index(path[path.len() - 1])] {
             path.push(previous);
         }
@@ -510,16 +509,16 @@ impl Flow {
         Some(path)
     }
 
-    fn steps(&self, place: Place, may_move: bool, mut step: impl FnMut(Place, i32)) {
+    fn steps(&self, place: PathPlace, may_move: bool, mut step: impl FnMut(PathPlace, i32)) {
         match place {
-            Place::Partition(partition) => {
+            PathPlace::Partition(partition) => {
                 let open = |zone: &usize| self.in_zone(partition, *zone) < self.zone_cap;
-                (0..self.zones).filter(open).for_each(|zone| step(Place::Zone(partition, zone), 0));
+                (0..self.zones).filter(open).for_each(|zone| step(PathPlace::Zone(partition, zone), 0));
             }
-            Place::Zone(partition, zone) => {
+            PathPlace::Zone(partition, zone) => {
                 let mut to = |node: usize| {
                     if self.zone_of[node] == zone && self.is_free(partition, node) {
-                        step(Place::Node(node), self.cost(partition, node));
+                        step(PathPlace::Node(node), self.cost(partition, node));
                     }
                 };
                 match may_move {
@@ -528,23 +527,23 @@ impl Flow {
                     false => self.today[partition].iter().copied().for_each(&mut to),
                 }
                 if self.backups[partition].iter().any(|node| self.zone_of[*node] == zone) {
-                    step(Place::Partition(partition), 0);
+                    step(PathPlace::Partition(partition), 0);
                 }
             }
-            Place::Node(node) => {
+            PathPlace::Node(node) => {
                 let zone = self.zone_of[node];
                 for partition in &self.held[node] {
-                    step(Place::Zone(*partition, zone), -self.cost(*partition, node));
+                    step(PathPlace::Zone(*partition, zone), -self.cost(*partition, node));
                 }
             }
         }
     }
 
-    fn follow(&mut self, path: &[Place]) {
+    fn follow(&mut self, path: &[PathPlace]) {
         for step in path.windows(2) {
             match (step[0], step[1]) {
-                (Place::Zone(partition, _), Place::Node(node)) => self.add(partition, node),
-                (Place::Node(node), Place::Zone(partition, _)) => self.take(partition, node),
+                (PathPlace::Zone(partition, _), PathPlace::Node(node)) => self.add(partition, node),
+                (PathPlace::Node(node), PathPlace::Zone(partition, _)) => self.take(partition, node),
                 _ => {}
             }
         }

@@ -53,7 +53,7 @@ impl Giant {
 
 /// None when nothing is known of what is to be balanced.
 pub(super) fn place(situation: &Situation, load: &Load, by: Balance) -> Option<Weighted> {
-    let mut table = Table::new(situation, load, by);
+    let mut table = LoadTable::new(situation, load, by);
     table.place_what_must_move();
     let total: i128 = table.held.iter().sum();
     if total == 0 {
@@ -71,13 +71,13 @@ pub(super) fn place(situation: &Situation, load: &Load, by: Balance) -> Option<W
 }
 
 /// What makes two nodes more even.
-enum Step {
+enum BalancingStep {
     One(usize),
     /// The first goes, the second comes.
     Exchange(usize, usize),
 }
 
-struct Table<'a> {
+struct LoadTable<'a> {
     situation: &'a Situation,
     load: &'a Load,
     by: Balance,
@@ -96,10 +96,10 @@ struct Table<'a> {
     giants: BTreeSet<usize>,
 }
 
-impl<'a> Table<'a> {
-    fn new(situation: &'a Situation, load: &'a Load, by: Balance) -> Table<'a> {
+impl<'a> LoadTable<'a> {
+    fn new(situation: &'a Situation, load: &'a Load, by: Balance) -> LoadTable<'a> {
         let nodes: Vec<NodeId> = situation.nodes.iter().map(|node| node.id).collect();
-        Table {
+        LoadTable {
             numbers: nodes.iter().enumerate().map(|(number, node)| (*node, number)).collect(),
             zones: situation.nodes.iter().map(|node| (node.id, node.zone.as_str())).collect(),
             zone_cap: zone_cap(&situation.nodes, situation.copies),
@@ -308,8 +308,8 @@ impl<'a> Table<'a> {
             stuck.remove(&giver);
             stuck.remove(&taker);
             match step {
-                Step::One(partition) => self.shift(partition, giver, taker),
-                Step::Exchange(goes, comes) => {
+                BalancingStep::One(partition) => self.shift(partition, giver, taker),
+                BalancingStep::Exchange(goes, comes) => {
                     self.shift(goes, giver, taker);
                     self.shift(comes, taker, giver);
                 }
@@ -327,7 +327,7 @@ impl<'a> Table<'a> {
     }
 
     /// The partition that makes the two most even.
-    fn one(&self, (giver, taker): (usize, usize)) -> Option<Step> {
+    fn one(&self, (giver, taker): (usize, usize)) -> Option<BalancingStep> {
         let (excess, lack) = (self.excess(giver), -self.excess(taker));
         let fits = excess.min(lack);
         let closer = excess + lack;
@@ -354,14 +354,14 @@ impl<'a> Table<'a> {
         let [copied, free] = best;
         match (copied, free) {
             (Some(((_, copied), one)), Some(((fits, value), other))) => {
-                Some(Step::One(if fits && value * 2 >= copied { other } else { one }))
+                Some(BalancingStep::One(if fits && value * 2 >= copied { other } else { one }))
             }
-            (one, other) => one.or(other).map(|(_, partition)| Step::One(partition)),
+            (one, other) => one.or(other).map(|(_, partition)| BalancingStep::One(partition)),
         }
     }
 
     /// Two partitions whose exchange makes the two most even.
-    fn exchange(&self, (giver, taker): (usize, usize)) -> Option<Step> {
+    fn exchange(&self, (giver, taker): (usize, usize)) -> Option<BalancingStep> {
         let (excess, lack) = (self.excess(giver), -self.excess(taker));
         let fits = excess.min(lack);
         let values = |number: usize| {
@@ -383,7 +383,7 @@ impl<'a> Table<'a> {
                 best = Some((less, goes, *comes));
             }
         }
-        best.map(|(_, goes, comes)| Step::Exchange(goes, comes))
+        best.map(|(_, goes, comes)| BalancingStep::Exchange(goes, comes))
     }
 
     fn shift(&mut self, partition: usize, giver: usize, taker: usize) {

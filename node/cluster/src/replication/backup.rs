@@ -1,6 +1,6 @@
 //! What a copy does with what the primary sends: entries, and in a full sync the pieces of its store.
 
-use super::{Body, CopyData, Entry, Output, Position, Replica, broken};
+use super::{Body, CopyData, Entry, Position, Replica, ReplicaOutput, broken};
 use crate::failover::Configuration;
 use crate::replication::EffectBytes;
 
@@ -11,7 +11,7 @@ impl Replica {
         entries: Vec<Entry>,
         commit: u64,
         term_start: u64,
-        out: &mut Vec<Output>,
+        out: &mut Vec<ReplicaOutput>,
     ) -> Body {
         if self.data == CopyData::None {
             return self.behind_of(None);
@@ -63,7 +63,7 @@ impl Replica {
     }
 
     /// Tells a primary that may wait for this copy to act on what is agreed.
-    pub(super) fn say_agreed(&self, out: &mut Vec<Output>) {
+    pub(super) fn say_agreed(&self, out: &mut Vec<ReplicaOutput>) {
         let Configuration { term, primary, in_sync, moving, .. } = &self.configuration;
         let is_awaited = moving.is_some() || !in_sync.contains(&self.me);
         if let Some(primary) = primary
@@ -71,7 +71,7 @@ impl Replica {
             && self.has_data()
             && self.cut_term == *term
         {
-            out.push(Output::Send(*primary, self.message(self.ack(self.commit))));
+            out.push(ReplicaOutput::Send(*primary, self.message(self.ack(self.commit))));
         }
     }
 
@@ -93,16 +93,16 @@ impl Replica {
     }
 
     /// What is committed goes into the store.
-    fn commit_through(&mut self, seq: u64, out: &mut Vec<Output>) {
+    fn commit_through(&mut self, seq: u64, out: &mut Vec<ReplicaOutput>) {
         self.commit = self.commit.max(seq);
         self.apply(self.commit, out);
         self.applied = self.applied.max(self.commit.min(self.log.last().seq));
     }
 
-    pub(super) fn apply(&self, through: u64, out: &mut Vec<Output>) {
+    pub(super) fn apply(&self, through: u64, out: &mut Vec<ReplicaOutput>) {
         let due: Vec<EffectBytes> = self.due(through).cloned().collect();
         if !due.is_empty() {
-            out.push(Output::Apply(due));
+            out.push(ReplicaOutput::Apply(due));
         }
     }
 
@@ -116,7 +116,7 @@ impl Replica {
         as_of: u64,
         state: EffectBytes,
         end: Option<u64>,
-        out: &mut Vec<Output>,
+        out: &mut Vec<ReplicaOutput>,
     ) -> Option<Body> {
         let is_old = attempt != self.attempt;
         if is_old && !(broken!(self, AcceptsOldAttempt) && index == 0) {
@@ -143,7 +143,7 @@ impl Replica {
             // Entries that came after it was read are in the store, and would give way to what was before them.
             return self.ask_anew(out);
         }
-        out.push(Output::Load(state));
+        out.push(ReplicaOutput::Load(state));
         self.data = CopyData::Some { next: index + 1, end };
         self.finish_sync();
         Some(if self.has_data() { self.ack(self.log.last().seq) } else { Body::Loaded { attempt, index } })
@@ -160,7 +160,7 @@ impl Replica {
     }
 
     /// The sync that is awaited or runs will not be finished.
-    pub(super) fn ask_anew(&mut self, out: &mut Vec<Output>) -> Option<Body> {
+    pub(super) fn ask_anew(&mut self, out: &mut Vec<ReplicaOutput>) -> Option<Body> {
         match self.data {
             CopyData::Some { .. } => self.clear(out),
             _ if self.awaits_sync => self.attempt += 1,

@@ -7,13 +7,13 @@
 //!
 //! Entries of namespaces without copies are in no backup, and go along by the log: from the moment the move is known the host
 //! records what is done to them too, addressed to the successor, and it tells the log what there is already, piece by piece
-//! ([`Output::ReadRest`]), each piece under the lock under which such entries change. So the log has every one of them in order,
+//! ([`ReplicaOutput::ReadRest`]), each piece under the lock under which such entries change. So the log has every one of them in order,
 //! and once all of it is committed the successor has them. Whoever else gets the log passes over them.
 //!
 //! Left out: which partitions move and when (`operation`), how fast the host reads.
 
-use super::primary::Next;
-use super::{Output, Replica};
+use super::primary::NextChunk;
+use super::{Replica, ReplicaOutput};
 use crate::failover::{Change, Member};
 use dcache_protocol::NodeId;
 use std::time::Duration;
@@ -25,7 +25,7 @@ const AHEAD_BYTES: u64 = 1 << 20;
 #[derive(Debug)]
 pub(super) struct Carry {
     pub to: Member,
-    next: Next,
+    next: NextChunk,
     /// The log up to here has all of it, once nothing is left to be read.
     end: u64,
 }
@@ -43,7 +43,7 @@ impl Replica {
     }
 
     /// One more step of the move, if there is one: what is to be proposed, unless it is that this copy parks.
-    pub(super) fn move_on(&mut self, now: Duration, out: &mut Vec<Output>) -> Option<Change> {
+    pub(super) fn move_on(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) -> Option<Change> {
         let moving = self.configuration.moving.as_ref().filter(|_| self.is_primary())?;
         let is_in_sync = |node: &NodeId| self.configuration.in_sync.iter().any(|member| member.node == *node);
         let is_all_there = moving.to.iter().all(is_in_sync);
@@ -63,43 +63,43 @@ impl Replica {
     fn is_carried(&self, to: Member) -> bool {
         self.carry
             .as_ref()
-            .is_some_and(|carry| carry.to == to && carry.next == Next::Nothing && self.commit >= carry.end)
+            .is_some_and(|carry| carry.to == to && carry.next == NextChunk::Nothing && self.commit >= carry.end)
     }
 
-    pub(super) fn carry_on(&mut self, to: Member, out: &mut Vec<Output>) {
+    pub(super) fn carry_on(&mut self, to: Member, out: &mut Vec<ReplicaOutput>) {
         if self.carry.as_ref().is_none_or(|carry| carry.to != to) {
             // At the end of an earlier move that it has not heard of yet, it drops what it was carried.
             if !self.is_up_to_date(to) {
                 return;
             }
-            self.carry = Some(Carry { to, next: Next::Reading, end: 0 });
-            out.push(Output::ReadRest { to, cursor: None });
+            self.carry = Some(Carry { to, next: NextChunk::Reading, end: 0 });
+            out.push(ReplicaOutput::ReadRest { to, cursor: None });
             return;
         }
         let acked = self.acked_by(to);
         let ahead = self.log.bytes_between(acked, self.log.last().seq);
         if let Some(carry) = &mut self.carry
-            && let Next::From(cursor) = carry.next
+            && let NextChunk::From(cursor) = carry.next
             && ahead < AHEAD_BYTES
         {
-            carry.next = Next::Reading;
-            out.push(Output::ReadRest { to, cursor: Some(cursor) });
+            carry.next = NextChunk::Reading;
+            out.push(ReplicaOutput::ReadRest { to, cursor: Some(cursor) });
         }
     }
 
     /// Whether a piece of the rest that was asked for is still to be told the log.
     pub fn wants_rest(&self, to: Member) -> bool {
-        self.carry.as_ref().is_some_and(|carry| carry.to == to && carry.next == Next::Reading)
+        self.carry.as_ref().is_some_and(|carry| carry.to == to && carry.next == NextChunk::Reading)
     }
 
-    /// The piece that [`Output::ReadRest`] asked for is in the log. `next`: where the one after it begins; none: it was the last.
-    pub fn carried(&mut self, to: Member, next: Option<u64>, out: &mut Vec<Output>) {
+    /// The piece that [`ReplicaOutput::ReadRest`] asked for is in the log. `next`: where the one after it begins; none: it was the last.
+    pub fn carried(&mut self, to: Member, next: Option<u64>, out: &mut Vec<ReplicaOutput>) {
         if !self.wants_rest(to) {
             return;
         }
         let end = self.log.last().seq;
         if let Some(carry) = &mut self.carry {
-            carry.next = next.map_or(Next::Nothing, Next::From);
+            carry.next = next.map_or(NextChunk::Nothing, NextChunk::From);
             carry.end = end;
         }
         self.carry_on(to, out);

@@ -1,8 +1,8 @@
 //! What the primary knows of the other copies and sends them: the log, within bounds, and its store to those that lack it.
 
 use super::{
-    BATCH, Body, DOUBLED_MAX, EffectBytes, Output, Position, REPROPOSE_AFTER, RESEND_AFTER, Replica, SILENT_AFTER,
-    SNAPSHOT_AGAIN_AFTER, WINDOW, broken, log,
+    BATCH, Body, DOUBLED_MAX, EffectBytes, Position, REPROPOSE_AFTER, RESEND_AFTER, Replica, ReplicaOutput,
+    SILENT_AFTER, SNAPSHOT_AGAIN_AFTER, WINDOW, broken, log,
 };
 use crate::failover::{Change, Member};
 use std::time::Duration;
@@ -47,7 +47,7 @@ struct Sync {
     sent: u64,
     loaded: u64,
     /// What comes next.
-    next: Next,
+    next: NextChunk,
     /// The end of the log when the host began to read the piece it reads now.
     reads_as_of: Option<u64>,
     /// When something was sent or came back last. Time counts only while chunks are on their way: a host that reads late is
@@ -56,7 +56,7 @@ struct Sync {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Next {
+pub(super) enum NextChunk {
     /// The host reads a piece.
     Reading,
     /// To be read from there.
@@ -85,11 +85,11 @@ pub struct Lag {
     pub unacknowledged: u64,
     /// Entries it is not known to have in its store.
     pub unapplied: u64,
-    pub standing: Standing,
+    pub standing: SyncState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum SyncState {
     InSync,
     /// Counts already, and is proposed.
     Pending,
@@ -162,10 +162,10 @@ impl Replica {
     fn lag_of(&self, peer: &CopyState) -> Lag {
         let end = self.log.last().seq;
         let standing = match &peer.sync {
-            _ if self.configuration.in_sync.contains(&peer.member) => Standing::InSync,
-            _ if self.pending == Some(peer.member) => Standing::Pending,
-            Some(sync) => Standing::Syncing { chunks: sync.loaded },
-            None => Standing::Learner,
+            _ if self.configuration.in_sync.contains(&peer.member) => SyncState::InSync,
+            _ if self.pending == Some(peer.member) => SyncState::Pending,
+            Some(sync) => SyncState::Syncing { chunks: sync.loaded },
+            None => SyncState::Learner,
         };
         Lag {
             member: peer.member,
@@ -202,7 +202,7 @@ impl Replica {
     }
 
     /// Sends what is new; to be called after a batch of writes, and after messages, and by [`Replica::tick`].
-    pub fn flush(&mut self, now: Duration, out: &mut Vec<Output>) {
+    pub fn flush(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) {
         if !self.is_primary() {
             return;
         }
@@ -212,7 +212,7 @@ impl Replica {
         }
     }
 
-    fn flush_to(&mut self, index: usize, now: Duration, out: &mut Vec<Output>) {
+    fn flush_to(&mut self, index: usize, now: Duration, out: &mut Vec<ReplicaOutput>) {
         let (end, commit, term_start) = (self.log.last().seq, self.commit, self.term_start);
         let is_late = self.is_awaited(self.peers[index].member) && self.is_late(&self.peers[index]);
         let peer = &mut self.peers[index];
@@ -259,7 +259,7 @@ impl Replica {
             let message = super::Message { from: self.me, generation, term, body };
             (peer.sent, peer.sent_at) = (peer.sent + count as u64, now);
             self.sent_through = self.sent_through.max(peer.sent);
-            out.push(Output::Send(peer.member, message));
+            out.push(ReplicaOutput::Send(peer.member, message));
             previous = match self.log.position(peer.sent) {
                 Some(position) if peer.sent < end => position,
                 _ => return,
@@ -268,7 +268,7 @@ impl Replica {
     }
 
     /// Time passes: sends again what was not answered, and proposes what is due.
-    pub fn tick(&mut self, now: Duration, out: &mut Vec<Output>) {
+    pub fn tick(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) {
         if !self.is_primary() {
             return;
         }
@@ -280,7 +280,7 @@ impl Replica {
 
     /// What is due, unless it was proposed a moment ago. To be called also when something happened that a partition on its way
     /// may have waited for: while it is parked, its clients wait too.
-    pub(super) fn propose_next(&mut self, now: Duration, out: &mut Vec<Output>) {
+    pub(super) fn propose_next(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) {
         let settles = self.move_on(now, out);
         if self.proposed_at.is_some_and(|at| now.saturating_sub(at) < REPROPOSE_AFTER) {
             return;
@@ -320,9 +320,9 @@ impl Replica {
         counted().find(is_silent).or_else(|| slowest().filter(|_| self.is_held_up))
     }
 
-    fn propose(&mut self, now: Duration, change: Change, out: &mut Vec<Output>) {
+    fn propose(&mut self, now: Duration, change: Change, out: &mut Vec<ReplicaOutput>) {
         self.proposed_at = Some(now);
-        out.push(Output::Propose { version: self.configuration.version, change });
+        out.push(ReplicaOutput::Propose { version: self.configuration.version, change });
     }
 
     pub(super) fn behind(
@@ -331,7 +331,7 @@ impl Replica {
         from: Member,
         known: Option<Position>,
         attempt: u64,
-        out: &mut Vec<Output>,
+        out: &mut Vec<ReplicaOutput>,
     ) {
         let known = known.filter(|known| self.log.position(known.seq) == Some(*known));
         let Some(index) = self.index_of(from) else { return };
@@ -341,7 +341,7 @@ impl Replica {
         let is_running = peer.sync.as_ref().is_some_and(|sync| sync.attempt == attempt);
         if !counts && !is_running && attempt < peer.floor {
             // Said before that sync was given up, or not knowing that it was.
-            out.push(Output::Send(from, self.message(Body::GivenUp { attempt })));
+            out.push(ReplicaOutput::Send(from, self.message(Body::GivenUp { attempt })));
             return;
         }
         match known {
@@ -362,10 +362,10 @@ impl Replica {
                 peer.silent_since = now;
                 peer.lose();
                 (peer.floor, peer.begins, peer.sent) = (attempt + 1, end.seq, end.seq);
-                let (start, next) = (end, Next::Reading);
+                let (start, next) = (end, NextChunk::Reading);
                 let (reads_as_of, progress_at) = (None, now);
                 peer.sync = Some(Sync { attempt, start, sent: 0, loaded: 0, next, reads_as_of, progress_at });
-                out.push(Output::ReadChunk { to: from, attempt, cursor: None });
+                out.push(ReplicaOutput::ReadChunk { to: from, attempt, cursor: None });
             }
             _ => {}
         }
@@ -374,7 +374,7 @@ impl Replica {
     /// Whether a piece that was asked for is still to be read.
     pub fn wants_chunk(&self, to: Member, attempt: u64) -> bool {
         let sync = self.peer(to).filter(|_| self.is_primary()).and_then(|peer| peer.sync.as_ref());
-        sync.is_some_and(|sync| sync.attempt == attempt && sync.next == Next::Reading)
+        sync.is_some_and(|sync| sync.attempt == attempt && sync.next == NextChunk::Reading)
     }
 
     /// The host is about to read a piece that was asked for; false: it is not wanted any more. A host that reads while others
@@ -391,7 +391,7 @@ impl Replica {
         is_wanted
     }
 
-    /// The piece that [`Output::ReadChunk`] asked for, of the store as it is now. `next`: where the one after it begins; none:
+    /// The piece that [`ReplicaOutput::ReadChunk`] asked for, of the store as it is now. `next`: where the one after it begins; none:
     /// this is the last. A walk may tell an entry twice, and must tell every entry that was there all the time.
     pub fn send_chunk(
         &mut self,
@@ -400,7 +400,7 @@ impl Replica {
         attempt: u64,
         state: EffectBytes,
         next: Option<u64>,
-        out: &mut Vec<Output>,
+        out: &mut Vec<ReplicaOutput>,
     ) {
         if !self.wants_chunk(to, attempt) {
             return;
@@ -417,26 +417,33 @@ impl Replica {
         let end = next.is_none().then_some(last);
         let body = Body::Chunk { attempt, index: sync.sent, start: sync.start, as_of, state, end };
         sync.sent += 1;
-        sync.next = next.map_or(Next::Nothing, Next::From);
-        out.push(Output::Send(to, self.message(body)));
+        sync.next = next.map_or(NextChunk::Nothing, NextChunk::From);
+        out.push(ReplicaOutput::Send(to, self.message(body)));
         self.read_on(index, out);
         if reads_as_of.is_some_and(|as_of| as_of < last) {
             self.flush_to(index, now, out);
         }
     }
 
-    fn read_on(&mut self, index: usize, out: &mut Vec<Output>) {
+    fn read_on(&mut self, index: usize, out: &mut Vec<ReplicaOutput>) {
         let peer = &mut self.peers[index];
         if let Some(sync) = &mut peer.sync
-            && let Next::From(cursor) = sync.next
+            && let NextChunk::From(cursor) = sync.next
             && sync.sent - sync.loaded < WINDOW
         {
-            sync.next = Next::Reading;
-            out.push(Output::ReadChunk { to: peer.member, attempt: sync.attempt, cursor: Some(cursor) });
+            sync.next = NextChunk::Reading;
+            out.push(ReplicaOutput::ReadChunk { to: peer.member, attempt: sync.attempt, cursor: Some(cursor) });
         }
     }
 
-    pub(super) fn loaded(&mut self, now: Duration, from: Member, attempt: u64, chunk: u64, out: &mut Vec<Output>) {
+    pub(super) fn loaded(
+        &mut self,
+        now: Duration,
+        from: Member,
+        attempt: u64,
+        chunk: u64,
+        out: &mut Vec<ReplicaOutput>,
+    ) {
         let Some(index) = self.index_of(from) else { return };
         let peer = &mut self.peers[index];
         match &mut peer.sync {
@@ -445,7 +452,7 @@ impl Replica {
                     return;
                 }
                 (sync.loaded, sync.progress_at, peer.silent_since) = (chunk + 1, now, now);
-                if sync.next == Next::Nothing && sync.loaded == sync.sent {
+                if sync.next == NextChunk::Nothing && sync.loaded == sync.sent {
                     peer.silent_syncs = 0;
                 }
                 if peer.acked.is_none() {
@@ -454,13 +461,13 @@ impl Replica {
                 }
                 self.read_on(index, out);
             }
-            _ if attempt < peer.floor => out.push(Output::Send(from, self.message(Body::GivenUp { attempt }))),
+            _ if attempt < peer.floor => out.push(ReplicaOutput::Send(from, self.message(Body::GivenUp { attempt }))),
             _ => {}
         }
     }
 
     /// Chunks that nothing came back for: the learner begins anew.
-    fn end_silent_syncs(&mut self, now: Duration, out: &mut Vec<Output>) {
+    fn end_silent_syncs(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) {
         for index in 0..self.peers.len() {
             let peer = &mut self.peers[index];
             let patience = SNAPSHOT_AGAIN_AFTER * (1 << peer.silent_syncs.min(DOUBLED_MAX));
@@ -469,7 +476,7 @@ impl Replica {
                 peer.lose();
                 peer.silent_syncs += 1;
                 let to = peer.member;
-                out.push(Output::Send(to, self.message(Body::GivenUp { attempt })));
+                out.push(ReplicaOutput::Send(to, self.message(Body::GivenUp { attempt })));
             }
         }
     }
@@ -498,7 +505,7 @@ impl Replica {
         (attempt, seq): (u64, u64),
         applied: u64,
         has_data: bool,
-        out: &mut Vec<Output>,
+        out: &mut Vec<ReplicaOutput>,
     ) {
         let end = self.log.last().seq;
         let Some(index) = self.index_of(from).filter(|_| seq <= end) else { return };
@@ -511,7 +518,7 @@ impl Replica {
             false if is_running => peer.has_data = false,
             false => {
                 peer.has_data = false;
-                out.push(Output::Send(from, self.message(Body::GivenUp { attempt })));
+                out.push(ReplicaOutput::Send(from, self.message(Body::GivenUp { attempt })));
                 return;
             }
         }
@@ -527,7 +534,7 @@ impl Replica {
     }
 
     /// A learner that has caught up counts from now on, and is proposed.
-    fn take_in(&mut self, now: Duration, out: &mut Vec<Output>) {
+    fn take_in(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) {
         if self.pending.is_some() || self.parked.is_some() || self.must_be_alone() {
             return;
         }

@@ -83,29 +83,29 @@ impl Pair {
         self.carry_out(member(node), out);
     }
 
-    fn carry_out(&mut self, from: Member, out: Vec<Output>) {
+    fn carry_out(&mut self, from: Member, out: Vec<ReplicaOutput>) {
         for output in out {
             let mut follows = Vec::new();
             let mut whose = from;
             let (replica, store) = self.copies.get_mut(&from).expect("a copy");
             match output {
-                Output::Send(to, message) => {
+                ReplicaOutput::Send(to, message) => {
                     whose = to;
                     let Some(copy) = self.copies.get_mut(&to) else { continue };
                     copy.0.receive(ms(100), message, &mut follows);
                 }
-                Output::Propose { change, .. } => self.proposed.push(change),
-                Output::Apply(effects) => store.extend(effects.iter().flatten()),
-                Output::Clear => store.clear(),
-                Output::Load(state) => store.extend(state.iter()),
-                Output::ReadChunk { to, attempt, cursor } => {
+                ReplicaOutput::Propose { change, .. } => self.proposed.push(change),
+                ReplicaOutput::Apply(effects) => store.extend(effects.iter().flatten()),
+                ReplicaOutput::Clear => store.clear(),
+                ReplicaOutput::Load(state) => store.extend(state.iter()),
+                ReplicaOutput::ReadChunk { to, attempt, cursor } => {
                     let from = cursor.unwrap_or(0) as usize;
                     let piece = &store[from..(from + PIECE).min(store.len())];
                     let next = (from + PIECE < store.len()).then_some((from + PIECE) as u64);
                     replica.send_chunk(ms(100), to, attempt, EffectBytes::copy_from_slice(piece), next, &mut follows);
                 }
-                Output::ReadRest { to, cursor } => self.rests.push((to, cursor)),
-                Output::FetchConfiguration => {}
+                ReplicaOutput::ReadRest { to, cursor } => self.rests.push((to, cursor)),
+                ReplicaOutput::FetchConfiguration => {}
             }
             self.carry_out(whose, follows);
         }
@@ -205,8 +205,9 @@ fn a_learner_of_a_new_primary_needs_all_that_may_have_been_acknowledged() {
     let mut out = Vec::new();
     pair.of(2).receive(ms(400), Message { from: member(3), generation: 1, term: 2, body }, &mut out);
     pair.of(2).tick(ms(410), &mut out);
-    let expands =
-        |out: &[Output]| out.iter().any(|output| matches!(output, Output::Propose { change: Change::Expand(_), .. }));
+    let expands = |out: &[ReplicaOutput]| {
+        out.iter().any(|output| matches!(output, ReplicaOutput::Propose { change: Change::Expand(_), .. }))
+    };
     assert!(!expands(&out), "{out:?}");
     let body = Body::Ack { seq, applied: 1, attempt: 1, has_data: true, agreed: None };
     pair.of(2).receive(ms(420), Message { from: member(3), generation: 1, term: 2, body }, &mut out);
@@ -258,10 +259,13 @@ fn messages_of_an_older_term_are_refused_and_of_a_newer_one_make_it_ask() {
     let message = |term| Message { from: member(1), generation: 1, term, body: append.clone() };
     let mut out = Vec::new();
     pair.of(2).receive(ms(0), message(1), &mut out);
-    assert!(matches!(&out[..], [Output::Send(to, Message { body: Body::Newer, .. })] if *to == member(1)), "{out:?}");
+    assert!(
+        matches!(&out[..], [ReplicaOutput::Send(to, Message { body: Body::Newer, .. })] if *to == member(1)),
+        "{out:?}"
+    );
     out.clear();
     pair.of(2).receive(ms(0), message(3), &mut out);
-    assert_eq!(out, [Output::FetchConfiguration]);
+    assert_eq!(out, [ReplicaOutput::FetchConfiguration]);
 }
 
 // ---- Full syncs.
@@ -269,7 +273,7 @@ fn messages_of_an_older_term_are_refused_and_of_a_newer_one_make_it_ask() {
 /// A primary of one partition, to which a test says what the others would.
 struct Primary {
     replica: Replica,
-    out: Vec<Output>,
+    out: Vec<ReplicaOutput>,
 }
 
 impl Primary {
@@ -290,7 +294,7 @@ impl Primary {
         self.replica.write(ms(0), None, vec![0; bytes].into()).expect("serves")
     }
 
-    fn hear(&mut self, now: u64, from: u64, body: Body) -> Vec<Output> {
+    fn hear(&mut self, now: u64, from: u64, body: Body) -> Vec<ReplicaOutput> {
         let Configuration { generation, term, .. } = *self.replica.configuration();
         let message = Message { from: member(from), generation, term, body };
         self.replica.receive(ms(now), message, &mut self.out);
@@ -298,24 +302,25 @@ impl Primary {
         std::mem::take(&mut self.out)
     }
 
-    fn tick(&mut self, now: u64) -> Vec<Output> {
+    fn tick(&mut self, now: u64) -> Vec<ReplicaOutput> {
         self.replica.tick(ms(now), &mut self.out);
         std::mem::take(&mut self.out)
     }
 
-    fn chunk(&mut self, now: u64, to: u64, attempt: u64, next: Option<u64>) -> Vec<Output> {
+    fn chunk(&mut self, now: u64, to: u64, attempt: u64, next: Option<u64>) -> Vec<ReplicaOutput> {
         self.replica.send_chunk(ms(now), member(to), attempt, effect(9), next, &mut self.out);
         std::mem::take(&mut self.out)
     }
 }
 
-fn bodies(out: &[Output]) -> Vec<&Body> {
-    let sent = out.iter().filter_map(|output| if let Output::Send(_, message) = output { Some(message) } else { None });
+fn bodies(out: &[ReplicaOutput]) -> Vec<&Body> {
+    let sent =
+        out.iter().filter_map(|output| if let ReplicaOutput::Send(_, message) = output { Some(message) } else { None });
     sent.map(|message| &message.body).collect()
 }
 
 /// Seqs of the entries of each message.
-fn appended(out: &[Output]) -> Vec<Vec<u64>> {
+fn appended(out: &[ReplicaOutput]) -> Vec<Vec<u64>> {
     let entries = |body: &&Body| match body {
         Body::Append { entries, .. } => Some(entries.iter().map(|entry| entry.position.seq).collect()),
         _ => None,
@@ -323,13 +328,16 @@ fn appended(out: &[Output]) -> Vec<Vec<u64>> {
     bodies(out).iter().filter_map(entries).collect()
 }
 
-fn reads(out: &[Output]) -> Vec<Option<u64>> {
-    let cursor = |output: &Output| if let Output::ReadChunk { cursor, .. } = output { Some(*cursor) } else { None };
+fn reads(out: &[ReplicaOutput]) -> Vec<Option<u64>> {
+    let cursor = |output: &ReplicaOutput| {
+        if let ReplicaOutput::ReadChunk { cursor, .. } = output { Some(*cursor) } else { None }
+    };
     out.iter().filter_map(cursor).collect()
 }
 
-fn proposals(out: &[Output]) -> Vec<Change> {
-    let change = |output: &Output| if let Output::Propose { change, .. } = output { Some(*change) } else { None };
+fn proposals(out: &[ReplicaOutput]) -> Vec<Change> {
+    let change =
+        |output: &ReplicaOutput| if let ReplicaOutput::Propose { change, .. } = output { Some(*change) } else { None };
     out.iter().filter_map(change).collect()
 }
 
@@ -349,7 +357,7 @@ fn so_many_chunks_are_on_their_way_and_a_slow_host_does_not_end_a_sync() {
     primary.write(1);
     assert_eq!(reads(&primary.hear(0, 2, behind(3))), [None]);
     assert_eq!(reads(&primary.hear(0, 2, behind(3))), [], "asked for again");
-    assert!(primary.tick(5000).iter().all(|output| matches!(output, Output::Send(..))), "nobody has read yet");
+    assert!(primary.tick(5000).iter().all(|output| matches!(output, ReplicaOutput::Send(..))), "nobody has read yet");
     assert!(primary.replica.wants_chunk(member(2), 3) && !primary.replica.wants_chunk(member(2), 2));
     for index in 0..3 {
         assert_eq!(reads(&primary.chunk(5000, 2, 3, Some(index + 10))), [Some(index + 10)]);
@@ -358,7 +366,7 @@ fn so_many_chunks_are_on_their_way_and_a_slow_host_does_not_end_a_sync() {
     assert!(primary.chunk(5000, 2, 3, Some(14)).is_empty(), "nobody asked");
     assert_eq!(reads(&primary.hear(5100, 2, Body::Loaded { attempt: 3, index: 1 })), [Some(13)]);
     let lag = primary.replica.lag(member(2)).expect("a learner");
-    assert_eq!((lag.standing, lag.unacknowledged), (Standing::Syncing { chunks: 2 }, 0));
+    assert_eq!((lag.standing, lag.unacknowledged), (SyncState::Syncing { chunks: 2 }, 0));
     // Nothing comes back: a new one, which the learner asks for.
     assert!(!bodies(&primary.tick(5399)).contains(&&Body::GivenUp { attempt: 3 }));
     assert!(bodies(&primary.tick(5400)).contains(&&Body::GivenUp { attempt: 3 }));
@@ -403,8 +411,8 @@ fn what_is_written_while_a_piece_is_read_comes_after_it() {
     assert_eq!(appended(&primary.tick(100)), Vec::<Vec<u64>>::new(), "the piece may not have it");
     let out = primary.chunk(101, 2, 3, None);
     let (chunk, rest) = out.split_first().expect("the piece");
-    let of_chunk = |output: &Output| match output {
-        Output::Send(_, Message { body: Body::Chunk { as_of, end, .. }, .. }) => Some((*as_of, *end)),
+    let of_chunk = |output: &ReplicaOutput| match output {
+        ReplicaOutput::Send(_, Message { body: Body::Chunk { as_of, end, .. }, .. }) => Some((*as_of, *end)),
         _ => None,
     };
     assert_eq!(of_chunk(chunk), Some((1, Some(2))), "nor may it lack it");
@@ -530,7 +538,7 @@ fn it_is_idle_when_everyone_has_everything() {
     assert!(!primary.replica.is_idle(), "it has not heard of the commit");
     primary.hear(0, 2, ack(1, 1, true));
     assert!(primary.replica.is_idle());
-    let lag = Lag { member: member(2), unacknowledged: 0, unapplied: 0, standing: Standing::InSync };
+    let lag = Lag { member: member(2), unacknowledged: 0, unapplied: 0, standing: SyncState::InSync };
     assert_eq!(primary.replica.lags().collect::<Vec<Lag>>(), [lag]);
     let configuration = agreed(1, 1, 2, Some(1), &[1, 2]);
     primary.agree(&configuration, &[3]);
@@ -556,21 +564,21 @@ impl Learner {
         learner
     }
 
-    fn hear(&mut self, body: Body) -> Vec<Output> {
+    fn hear(&mut self, body: Body) -> Vec<ReplicaOutput> {
         let mut out = Vec::new();
         let Configuration { generation, term, .. } = *self.replica.configuration();
         self.replica.receive(ms(0), Message { from: member(1), generation, term, body }, &mut out);
         out
     }
 
-    fn append(&mut self, previous: u64, seqs: std::ops::Range<u64>, commit: u64) -> Vec<Output> {
+    fn append(&mut self, previous: u64, seqs: std::ops::Range<u64>, commit: u64) -> Vec<ReplicaOutput> {
         let position = |seq| Position { term: u64::from(seq > 0), seq };
         let entry = |seq| Entry { position: position(seq), effect: effect(seq as u8) };
         let entries = seqs.map(entry).collect();
         self.hear(Body::Append { previous: position(previous), entries, commit, term_start: 0 })
     }
 
-    fn chunk(&mut self, index: u64, as_of: u64, end: Option<u64>) -> Vec<Output> {
+    fn chunk(&mut self, index: u64, as_of: u64, end: Option<u64>) -> Vec<ReplicaOutput> {
         let start = Position { term: 1, seq: 10 };
         self.hear(Body::Chunk { attempt: self.attempt, index, start, as_of, state: effect(100 + index as u8), end })
     }
@@ -581,13 +589,13 @@ fn all_data_is_there_when_everything_up_to_the_last_chunk_is_applied() {
     let mut learner = Learner::new();
     let attempt = learner.attempt;
     let out = learner.chunk(0, 10, None);
-    assert_eq!(out[..2], [Output::Clear, Output::Load(effect(100))]);
+    assert_eq!(out[..2], [ReplicaOutput::Clear, ReplicaOutput::Load(effect(100))]);
     assert_eq!(bodies(&out), [&Body::Loaded { attempt, index: 0 }]);
     let out = learner.append(10, 11..13, 11);
-    assert_eq!(out[0], Output::Apply(vec![effect(11)]));
+    assert_eq!(out[0], ReplicaOutput::Apply(vec![effect(11)]));
     assert_eq!(bodies(&out), [&Body::Ack { seq: 12, applied: 11, attempt, has_data: false, agreed: Some(1) }]);
     assert_eq!(bodies(&learner.chunk(0, 10, None)), [&Body::Loaded { attempt, index: 0 }], "repeated");
-    assert_eq!(learner.chunk(1, 13, Some(13))[0], Output::Load(effect(101)));
+    assert_eq!(learner.chunk(1, 13, Some(13))[0], ReplicaOutput::Load(effect(101)));
     assert!(!learner.replica.has_data(), "13 may be in the chunk and is not known to be committed");
     assert!(!learner.replica.is_idle());
     let out = learner.append(12, 13..14, 13);
@@ -606,7 +614,7 @@ fn a_chunk_older_than_what_is_applied_or_after_a_gap_ends_the_attempt() {
         learner.chunk(0, 10, None);
         learner.append(10, 11..13, 12);
         let out = learner.chunk(index, as_of, None);
-        assert_eq!(out[0], Output::Clear);
+        assert_eq!(out[0], ReplicaOutput::Clear);
         let asked = Body::Behind { known: None, attempt: learner.attempt + 1 };
         assert_eq!(bodies(&out), [&asked]);
         assert!(learner.chunk(index, 13, None).is_empty(), "of that attempt nothing is taken");
@@ -619,14 +627,14 @@ fn a_new_term_or_word_of_the_primary_ends_a_sync() {
     let mut learner = Learner::new();
     learner.chunk(0, 10, None);
     let out = learner.hear(Body::GivenUp { attempt: learner.attempt });
-    assert_eq!(out[0], Output::Clear);
+    assert_eq!(out[0], ReplicaOutput::Clear);
     assert_eq!(bodies(&out), [&Body::Behind { known: None, attempt: learner.attempt + 1 }]);
     assert!(learner.hear(Body::GivenUp { attempt: learner.attempt }).is_empty(), "once");
     let mut learner = Learner::new();
     learner.chunk(0, 10, Some(11));
     let mut out = Vec::new();
     learner.replica.configure(ms(0), &agreed(1, 2, 2, Some(3), &[3]), vec![member(2)], &mut out);
-    assert_eq!(out, [Output::Clear]);
+    assert_eq!(out, [ReplicaOutput::Clear]);
     assert!(!learner.replica.has_data() && learner.replica.last() == Position::default());
 }
 
@@ -688,12 +696,12 @@ fn a_read_is_confirmed_by_an_entry_that_nobody_had_been_sent_before_it() {
     let seq = pair.of(1).confirm(ms(0)).expect("knows no better");
     pair.of(1).flush(ms(103), &mut answers);
     for output in answers {
-        if let Output::Send(_, message) = output {
+        if let ReplicaOutput::Send(_, message) = output {
             pair.of(2).receive(ms(103), message, &mut out);
         }
     }
     assert!(
-        out.iter().all(|output| !matches!(output, Output::Send(_, Message { body: Body::Ack { .. }, .. }))),
+        out.iter().all(|output| !matches!(output, ReplicaOutput::Send(_, Message { body: Body::Ack { .. }, .. }))),
         "{out:?}"
     );
     assert!(pair.of(1).commit() < seq);
@@ -728,7 +736,7 @@ fn a_partition_that_moves_takes_along_what_is_in_no_other_copy_before_it_is_hand
     pair.write(1, 7);
     let mut out = Vec::new();
     pair.of(1).carried(member(2), Some(9), &mut out);
-    assert_eq!(out, [Output::ReadRest { to: member(2), cursor: Some(9) }]);
+    assert_eq!(out, [ReplicaOutput::ReadRest { to: member(2), cursor: Some(9) }]);
     pair.write(1, 8);
     pair.tick(1, ms(210));
     assert!(pair.of(1).serves(ms(210)), "not all was read");
@@ -787,7 +795,8 @@ fn what_an_earlier_copy_of_a_node_said_last_says_nothing_of_its_next_one() {
 fn nothing_is_carried_to_a_successor_that_has_an_earlier_move_to_end() {
     let mut primary = Primary::new(&[1, 2], &[]);
     primary.agree(&on_its_way(5, 1, &[1, 2]), &[]);
-    let rests = |out: Vec<Output>| out.iter().filter(|output| matches!(output, Output::ReadRest { .. })).count();
+    let rests =
+        |out: Vec<ReplicaOutput>| out.iter().filter(|output| matches!(output, ReplicaOutput::ReadRest { .. })).count();
     assert_eq!(rests(primary.hear(0, 2, says_agreed(3))), 0);
     assert_eq!(rests(primary.hear(1, 2, says_agreed(5))), 1);
     // This node did not hear of the end of that move, and of the beginning of the next.

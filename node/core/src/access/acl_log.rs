@@ -21,15 +21,16 @@ const ALIKE_WITHIN_MS: u64 = 60_000;
 const TEXT_BYTES_MAX: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub(crate) enum DenialReason {
     Auth,
     Command,
     Key,
     Channel,
 }
 
-impl Reason {
-    pub const ALL: [Reason; 4] = [Reason::Auth, Reason::Command, Reason::Key, Reason::Channel];
+impl DenialReason {
+    pub const ALL: [DenialReason; 4] =
+        [DenialReason::Auth, DenialReason::Command, DenialReason::Key, DenialReason::Channel];
 
     pub fn name(self) -> &'static str {
         ["auth", "command", "key", "channel"][self as usize]
@@ -38,24 +39,24 @@ impl Reason {
 
 /// Where a request was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Within {
+pub(crate) enum DenialContext {
     TopLevel,
     Transaction,
     Script,
 }
 
-impl Within {
+impl DenialContext {
     pub fn name(self) -> &'static str {
         ["toplevel", "multi", "lua"][self as usize]
     }
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Entry {
+pub(crate) struct AclLogEntry {
     pub id: u64,
     pub count: u64,
-    pub reason: Reason,
-    pub within: Within,
+    pub reason: DenialReason,
+    pub within: DenialContext,
     /// The command, the key or the channel.
     pub object: Vec<u8>,
     pub user: String,
@@ -67,7 +68,7 @@ pub(crate) struct Entry {
 
 #[derive(Debug)]
 pub(crate) struct AclLog {
-    entries: Mutex<VecDeque<Entry>>,
+    entries: Mutex<VecDeque<AclLogEntry>>,
     next_id: AtomicU64,
     length_max: AtomicU64,
     counts: [AtomicU64; 4],
@@ -85,13 +86,21 @@ impl Default for AclLog {
 }
 
 impl AclLog {
-    pub fn note(&self, reason: Reason, within: Within, user: &str, object: &[u8], client: String, now_ms: u64) {
+    pub fn note(
+        &self,
+        reason: DenialReason,
+        within: DenialContext,
+        user: &str,
+        object: &[u8],
+        client: String,
+        now_ms: u64,
+    ) {
         self.counts[reason as usize].fetch_add(1, Relaxed);
         let most = usize::try_from(self.length_max()).unwrap_or(usize::MAX);
         let object = &object[..object.len().min(TEXT_BYTES_MAX)];
         let user: String = user.chars().take(TEXT_BYTES_MAX / 4).collect();
         let mut entries = self.entries.lock();
-        let is_alike = |entry: &Entry| {
+        let is_alike = |entry: &AclLogEntry| {
             (entry.reason, entry.within) == (reason, within)
                 && entry.user == user
                 && entry.object == object
@@ -99,19 +108,29 @@ impl AclLog {
         };
         let known = entries.iter().take(ALIKE_AMONG).position(is_alike).filter(|_| most > 0);
         if let Some(known) = known.and_then(|at| entries.remove(at)) {
-            entries.push_front(Entry { count: known.count + 1, client, updated_ms: now_ms, ..known });
+            entries.push_front(AclLogEntry { count: known.count + 1, client, updated_ms: now_ms, ..known });
             return;
         }
         if most > 0 {
             let id = self.next_id.fetch_add(1, Relaxed);
             let (object, created_ms, updated_ms) = (object.to_vec(), now_ms, now_ms);
-            entries.push_front(Entry { id, count: 1, reason, within, object, user, client, created_ms, updated_ms });
+            entries.push_front(AclLogEntry {
+                id,
+                count: 1,
+                reason,
+                within,
+                object,
+                user,
+                client,
+                created_ms,
+                updated_ms,
+            });
         }
         entries.truncate(most);
     }
 
     /// The newest first.
-    pub fn entries(&self, most: usize) -> Vec<Entry> {
+    pub fn entries(&self, most: usize) -> Vec<AclLogEntry> {
         self.entries.lock().iter().take(most).cloned().collect()
     }
 
@@ -129,7 +148,7 @@ impl AclLog {
     }
 
     /// How often since the node's start.
-    pub fn count(&self, reason: Reason) -> u64 {
+    pub fn count(&self, reason: DenialReason) -> u64 {
         self.counts[reason as usize].load(Relaxed)
     }
 }

@@ -19,10 +19,10 @@ pub struct Audited<'a> {
     pub reason: Option<&'static str>,
 }
 
-type Listener = Box<dyn Fn(&Audited<'_>) + Send + Sync>;
+type AuditCallback = Box<dyn Fn(&Audited<'_>) + Send + Sync>;
 
 #[derive(Clone, Default)]
-pub(crate) struct AuditListener(Arc<OnceLock<Listener>>);
+pub(crate) struct AuditListener(Arc<OnceLock<AuditCallback>>);
 
 impl fmt::Debug for AuditListener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

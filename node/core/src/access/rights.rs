@@ -8,13 +8,13 @@
 //! A request about a whole database passes, and then tells of the namespaces that its user may use, and empties only those
 //! ([`Rights::namespaces_for`]).
 //!
-//! [`Users`] is part of the view, and made anew only when users change. A request is checked once, at the door its client came by
+//! [`UserRights`] is part of the view, and made anew only when users change. A request is checked once, at the door its client came by
 //! (`session/access.rs`); scripts check each of their calls.
 
 use crate::command::{COMMANDS, Categories, Command, Flags, Gateway, Marks, differences, find, lookup};
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::metadata::users::{self, Account, DEFAULT_NUMBER};
-use dcache_keyspace::Limits;
+use dcache_keyspace::KeyRestrictions;
 use dcache_keyspace::glob::{self, Case};
 use dcache_keyspace::namespaces::Namespaces;
 use dcache_keyspace::number::parse_integer;
@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 /// All users with their rights; `default` is always among them.
 #[derive(Debug)]
-pub struct Users {
+pub struct UserRights {
     by_name: BTreeMap<Arc<str>, Arc<Rights>>,
     /// False for a member that has not heard yet what its cluster agreed on.
     are_known: bool,
@@ -100,15 +100,15 @@ impl<'a> Scope<'a> {
     }
 }
 
-impl Users {
+impl UserRights {
     /// Those of a state of the metadata. Users that are as in `before` keep their rights.
-    pub(crate) fn new(metadata: &Metadata, before: Option<&Users>) -> Users {
+    pub(crate) fn new(metadata: &Metadata, before: Option<&UserRights>) -> UserRights {
         let rights = users::all(&metadata.users).map(|(name, account)| {
             let known = before.and_then(|before| before.find(name)).filter(|known| known.account == account);
             let rights = known.cloned().unwrap_or_else(|| Arc::new(Rights::new(name, account)));
             (Arc::clone(&rights.name), rights)
         });
-        Users { by_name: rights.collect(), are_known: metadata.epoch > Epoch(0) }
+        UserRights { by_name: rights.collect(), are_known: metadata.epoch > Epoch(0) }
     }
 
     /// Whether a state of the metadata has these very users.
@@ -228,7 +228,7 @@ impl Rights {
     }
 }
 
-impl Limits for Rights {
+impl KeyRestrictions for Rights {
     fn namespaces(&self, args: Args<'_>) -> Option<Vec<&str>> {
         match find(args) {
             Some(command) => self.namespaces_for(command, args),

@@ -12,8 +12,8 @@
 //! them, here or elsewhere. Who waits for keys here and elsewhere at once is an asker of its own
 //! node.
 
-use super::serve::Key;
-use super::{KeyQueues, Place, Waiters, Who};
+use super::serve::WaitedKey;
+use super::{KeyQueues, QueuePlace, Waiters, Who};
 use crate::node::Node;
 use crate::view::View;
 use dcache_keyspace::WaitsFor;
@@ -65,8 +65,8 @@ pub(crate) struct Asker {
 
 /// Where the slow walk over all waited keys is, and what was last said to whom.
 #[derive(Default)]
-pub(super) struct Walk {
-    behind: Option<Key>,
+pub(super) struct WaitedKeysWalk {
+    behind: Option<WaitedKey>,
     not_before: Duration,
     listed_at: BTreeMap<NodeId, Duration>,
 }
@@ -159,7 +159,7 @@ impl Waiters {
                 continue;
             }
             let who = Who::Asker(asker.node, asker.token);
-            let place = Place { who, kind: waits_for.kind, when_gone: waits_for.when_gone };
+            let place = QueuePlace { who, kind: waits_for.kind, when_gone: waits_for.when_gone };
             put = queues.put(self, (database, key), registration.age, place);
             if put.is_ok() {
                 registration.keys.insert(key.clone());
@@ -262,7 +262,7 @@ impl Waiters {
     }
 
     /// Keys to be looked at in this background step: those that are due, and a few of all.
-    fn due(&self, me: NodeId, now: Duration) -> Vec<Key> {
+    fn due(&self, me: NodeId, now: Duration) -> Vec<WaitedKey> {
         let mut queues = self.queues.lock();
         let mut due = std::mem::take(&mut queues.soon);
         if now < queues.walk.not_before {
@@ -270,7 +270,7 @@ impl Waiters {
         }
         let from = queues.walk.behind.take().map_or(Bound::Unbounded, Bound::Excluded);
         let walked = queues.keys.range((from, Bound::Unbounded)).take(WALK_KEYS).map(|(key, _)| key.clone());
-        let walked: Vec<Key> = walked.collect();
+        let walked: Vec<WaitedKey> = walked.collect();
         if walked.len() == WALK_KEYS {
             queues.walk.behind = walked.last().cloned();
         } else {

@@ -4,7 +4,7 @@
 //! queue whose kind the key is of is served, then the next, as long as there is something. What a served request changes is looked
 //! at in its turn, so moves that wait for each other follow one another; each takes a waiter away, so this ends.
 
-use super::{Place, Waiter, Waiters, Who};
+use super::{QueuePlace, Waiter, Waiters, Who};
 use crate::command::ClientState;
 use crate::command::Command;
 use crate::node::Node;
@@ -21,11 +21,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// A key of a database.
-pub(crate) type Key = (u16, Box<[u8]>);
+pub(crate) type WaitedKey = (u16, Box<[u8]>);
 
 impl Waiters {
     /// Keys of a request that somebody waits for, in whatever database. A request without keys may have removed any.
-    pub fn waited(&self, command: &'static Command, args: Args<'_>, ready: &mut Vec<Key>) {
+    pub fn waited(&self, command: &'static Command, args: Args<'_>, ready: &mut Vec<WaitedKey>) {
         if command.keys.is_empty() {
             let queues = self.queues.lock();
             ready.extend(queues.keys.iter().filter(|(_, queue)| queue.when_gone > 0).map(|(key, _)| key.clone()));
@@ -39,7 +39,7 @@ impl Waiters {
     }
 
     /// A key is to be looked at with the next background step.
-    fn look_soon(&self, key: Key) {
+    fn look_soon(&self, key: WaitedKey) {
         self.queues.lock().soon.push(key);
     }
 
@@ -50,7 +50,7 @@ impl Waiters {
         keys: impl Iterator<Item = &'a [u8]>,
         age: u64,
         now: Duration,
-    ) -> Vec<(Key, Vec<Kind>)> {
+    ) -> Vec<(WaitedKey, Vec<Kind>)> {
         let mut ahead = Vec::new();
         for key in keys.filter(|key| self.may_wait_for(slot_of(key))) {
             let (queues, key) = (self.queues.lock(), (database, Box::from(key)));
@@ -68,7 +68,7 @@ impl Waiters {
     }
 
     /// The place behind this age in a key's queue, and whether anybody there waits for the key to be gone.
-    fn next_place(&self, key: &Key, after: u64) -> Option<(u64, Place, bool)> {
+    fn next_place(&self, key: &WaitedKey, after: u64) -> Option<(u64, QueuePlace, bool)> {
         let queues = self.queues.lock();
         let queue = queues.keys.get(key)?;
         let (age, place) = queue.places.range(after + 1..).next()?;
@@ -104,12 +104,12 @@ impl Node {
     }
 
     /// Looks at keys for which somebody waits.
-    pub(crate) fn serve_waiters(&self, view: &View, worker: usize, ready: Vec<Key>) {
+    pub(crate) fn serve_waiters(&self, view: &View, worker: usize, ready: Vec<WaitedKey>) {
         self.serve_waiters_from(view, worker, ready, 0);
     }
 
     /// Looks at keys for clients that wait for them and are no older than `from`.
-    pub(crate) fn serve_waiters_from(&self, view: &View, worker: usize, ready: Vec<Key>, from: u64) {
+    pub(crate) fn serve_waiters_from(&self, view: &View, worker: usize, ready: Vec<WaitedKey>, from: u64) {
         if ready.is_empty() {
             return;
         }
@@ -139,7 +139,7 @@ impl Node {
         ahead.into_iter().map(|((_, key), _)| key).collect()
     }
 
-    fn serve_key(&self, view: &View, worker: usize, key: &Key, from: u64, ready: &mut VecDeque<Key>) {
+    fn serve_key(&self, view: &View, worker: usize, key: &WaitedKey, from: u64, ready: &mut VecDeque<WaitedKey>) {
         let slot = slot_in(key.0, &key.1);
         let is_mine = view.is_mine(slot);
         let Some(_turn) = self.scripts.queue.enter_within(worker, &[slot.number()]) else {
@@ -183,7 +183,7 @@ impl Node {
     }
 
     /// The kind of a key's value, and how many waiters it can have something for.
-    fn look_at(&self, (database, key): &Key) -> Option<(Kind, usize)> {
+    fn look_at(&self, (database, key): &WaitedKey) -> Option<(Kind, usize)> {
         let mut guard = self.engine().lock(slot_in(*database, key).number());
         let value = guard.peek(*database, key, self.unix_ms())?.value();
         let items = value.as_list().map(|list| list.len());
@@ -192,7 +192,7 @@ impl Node {
     }
 
     /// Runs a waiter's request, which its connection leaves alone meanwhile.
-    fn serve_one(&self, view: &View, worker: usize, waiter: &Arc<Waiter>, ready: &mut VecDeque<Key>) {
+    fn serve_one(&self, view: &View, worker: usize, waiter: &Arc<Waiter>, ready: &mut VecDeque<WaitedKey>) {
         let (mut out, mut holds, mut changed) = (Vec::new(), Vec::new(), Vec::new());
         let request = Arc::clone(&waiter.request.lock());
         let ran = transaction::with_request(&request, |command, args| {

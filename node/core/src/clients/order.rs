@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// Where requests run in the order in which they are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum OrderedTarget {
     Node(NodeId),
     /// This node, in line for one slot.
     Slot(u16),
@@ -19,7 +19,7 @@ pub(crate) enum Place {
 
 /// One client's requests that are not answered yet.
 #[derive(Debug, Default)]
-pub(crate) struct Order {
+pub(crate) struct RequestOrder {
     /// The same as in `requests`, to be looked at without its lock.
     open: AtomicUsize,
     requests: Mutex<OpenRequests>,
@@ -31,20 +31,20 @@ struct OpenRequests {
     /// Those of them that may change something.
     writes: usize,
     /// The one place of all of them.
-    place: Option<Place>,
+    place: Option<OrderedTarget>,
 }
 
 /// A request that is not answered yet. Dropped, it is.
 #[derive(Debug)]
 pub(crate) struct Underway {
-    order: Arc<Order>,
+    order: Arc<RequestOrder>,
     is_read: bool,
 }
 
 impl Underway {
     /// The request is asked again, perhaps elsewhere: what comes later is in line behind it no more, and waits until it is answered.
     pub fn leave_line(&self) {
-        self.order.requests.lock().place = Some(Place::Several);
+        self.order.requests.lock().place = Some(OrderedTarget::Several);
     }
 }
 
@@ -60,26 +60,26 @@ impl Drop for Underway {
     }
 }
 
-impl Order {
+impl RequestOrder {
     #[inline]
     pub fn is_open(&self) -> bool {
         self.open.load(Relaxed) > 0
     }
 
-    pub fn begin(self: &Arc<Order>, place: Place, is_read: bool) -> Underway {
+    pub fn begin(self: &Arc<RequestOrder>, place: OrderedTarget, is_read: bool) -> Underway {
         let mut requests = self.requests.lock();
         requests.open += 1;
         requests.writes += usize::from(!is_read);
-        requests.place = Some(requests.place.filter(|known| *known != place).map_or(place, |_| Place::Several));
+        requests.place = Some(requests.place.filter(|known| *known != place).map_or(place, |_| OrderedTarget::Several));
         self.open.store(requests.open, Relaxed);
         drop(requests);
         Underway { order: Arc::clone(self), is_read }
     }
 
     /// Whether a request may go to `place` now.
-    pub fn admits(&self, place: Place, is_read: bool) -> bool {
+    pub fn admits(&self, place: OrderedTarget, is_read: bool) -> bool {
         let requests = self.requests.lock();
-        let is_in_line = place != Place::Several && requests.place == Some(place);
+        let is_in_line = place != OrderedTarget::Several && requests.place == Some(place);
         requests.open == 0 || is_in_line || is_read && requests.writes == 0
     }
 }

@@ -73,11 +73,11 @@ impl OutputLimits {
 #[derive(Debug, Default)]
 pub(crate) struct PushQueue {
     is_waiting: AtomicBool,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<WaitingPushes>,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct WaitingPushes {
     pushes: VecDeque<Push>,
     bytes: usize,
     /// Since when more waits than the soft bound.
@@ -87,7 +87,7 @@ struct Waiting {
 
 /// What came of putting a push in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Queued {
+pub(crate) enum PushOutcome {
     /// It is the only one: the client is to be woken.
     First,
     More,
@@ -107,10 +107,10 @@ impl PushQueue {
         (waiting.pushes.len(), waiting.bytes)
     }
 
-    pub fn put(&self, push: Push, now: Duration, limit: OutputLimit) -> Queued {
+    pub fn put(&self, push: Push, now: Duration, limit: OutputLimit) -> PushOutcome {
         let mut waiting = self.waiting.lock();
         if waiting.is_closed {
-            return Queued::More;
+            return PushOutcome::More;
         }
         waiting.bytes += push.bytes().len() + PUSH_OVERHEAD;
         let bytes = waiting.bytes as u64;
@@ -119,14 +119,14 @@ impl PushQueue {
         let is_long =
             waiting.over_since.is_some_and(|since| now.saturating_sub(since).as_secs() >= limit.soft_seconds.max(1));
         if is_over(limit.hard_bytes) || is_long {
-            *waiting = Waiting { is_closed: true, ..Waiting::default() };
+            *waiting = WaitingPushes { is_closed: true, ..WaitingPushes::default() };
             self.is_waiting.store(false, Relaxed);
-            return Queued::TooMuch;
+            return PushOutcome::TooMuch;
         }
         waiting.pushes.push_back(push);
         let is_first = waiting.pushes.len() == 1;
         self.is_waiting.store(true, Relaxed);
-        if is_first { Queued::First } else { Queued::More }
+        if is_first { PushOutcome::First } else { PushOutcome::More }
     }
 
     /// Moves pushes to `out` until about `bytes_max` were moved.
@@ -163,8 +163,8 @@ mod tests {
     #[test]
     fn letters_come_out_in_order_and_as_the_client_reads_them() {
         let queue = PushQueue::default();
-        assert_eq!(queue.put(push(b">1\r\n+a\r\n"), Duration::ZERO, NONE), Queued::First);
-        assert_eq!(queue.put(Push::Plain(b"+>\r\n"[..].into()), Duration::ZERO, NONE), Queued::More);
+        assert_eq!(queue.put(push(b">1\r\n+a\r\n"), Duration::ZERO, NONE), PushOutcome::First);
+        assert_eq!(queue.put(Push::Plain(b"+>\r\n"[..].into()), Duration::ZERO, NONE), PushOutcome::More);
         let mut out = b"before".to_vec();
         queue.take(Version::Resp2, 1, &mut out);
         assert_eq!(out, b"before*1\r\n+a\r\n");
@@ -179,14 +179,14 @@ mod tests {
     fn too_much_ends_it_at_once_or_after_a_while() {
         let limit = OutputLimit { hard_bytes: 200, soft_bytes: 60, soft_seconds: 10 };
         let queue = PushQueue::default();
-        assert_eq!(queue.put(push(&[0; 100]), Duration::ZERO, limit), Queued::First);
-        assert_eq!(queue.put(push(&[0; 100]), Duration::ZERO, limit), Queued::TooMuch);
+        assert_eq!(queue.put(push(&[0; 100]), Duration::ZERO, limit), PushOutcome::First);
+        assert_eq!(queue.put(push(&[0; 100]), Duration::ZERO, limit), PushOutcome::TooMuch);
         assert!(!queue.is_waiting());
-        assert_eq!(queue.put(push(b"x"), Duration::ZERO, limit), Queued::More);
+        assert_eq!(queue.put(push(b"x"), Duration::ZERO, limit), PushOutcome::More);
         assert_eq!(queue.size(), (0, 0), "nothing is kept for one that is ended");
         let queue = PushQueue::default();
-        assert_eq!(queue.put(push(&[0; 50]), Duration::ZERO, limit), Queued::First);
-        assert_eq!(queue.put(push(b"x"), Duration::from_secs(9), limit), Queued::More);
-        assert_eq!(queue.put(push(b"x"), Duration::from_secs(10), limit), Queued::TooMuch);
+        assert_eq!(queue.put(push(&[0; 50]), Duration::ZERO, limit), PushOutcome::First);
+        assert_eq!(queue.put(push(b"x"), Duration::from_secs(9), limit), PushOutcome::More);
+        assert_eq!(queue.put(push(b"x"), Duration::from_secs(10), limit), PushOutcome::TooMuch);
     }
 }

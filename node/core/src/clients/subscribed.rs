@@ -3,21 +3,22 @@
 use std::collections::BTreeSet;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
+pub(crate) enum SubscriptionKind {
     Channel,
     Pattern,
     Shard,
 }
 
-impl Kind {
-    pub const ALL: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Shard];
+impl SubscriptionKind {
+    pub const ALL: [SubscriptionKind; 3] =
+        [SubscriptionKind::Channel, SubscriptionKind::Pattern, SubscriptionKind::Shard];
 
     /// What stands at the head of a confirmation: of a subscription, of its end.
     pub fn words(self) -> (&'static str, &'static str) {
         match self {
-            Kind::Channel => ("subscribe", "unsubscribe"),
-            Kind::Pattern => ("psubscribe", "punsubscribe"),
-            Kind::Shard => ("ssubscribe", "sunsubscribe"),
+            SubscriptionKind::Channel => ("subscribe", "unsubscribe"),
+            SubscriptionKind::Pattern => ("psubscribe", "punsubscribe"),
+            SubscriptionKind::Shard => ("ssubscribe", "sunsubscribe"),
         }
     }
 }
@@ -29,7 +30,7 @@ pub(crate) struct Subscribed {
 }
 
 impl Subscribed {
-    pub fn names(&self, kind: Kind) -> &BTreeSet<Box<[u8]>> {
+    pub fn names(&self, kind: SubscriptionKind) -> &BTreeSet<Box<[u8]>> {
         &self.names[kind as usize]
     }
 }

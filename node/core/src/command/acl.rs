@@ -4,7 +4,7 @@
 //! answered when all nodes act on them. The log of refusals is the node's own.
 
 use super::Context;
-use crate::access::acl_log::{Entry, Reason, Within};
+use crate::access::acl_log::{AclLogEntry, DenialContext, DenialReason};
 use crate::access::rights::{Denied, Rights, Scope, check_command};
 use crate::node::Node;
 use crate::view::View;
@@ -220,7 +220,7 @@ impl Node {
     /// What users were refused on this node, the newest first.
     pub fn user_refusals(&self) -> Vec<UserRefusal> {
         let node = self.view().my_node().map(|node| node.name.clone()).unwrap_or_default();
-        let told = |entry: Entry| UserRefusal {
+        let told = |entry: AclLogEntry| UserRefusal {
             node: node.clone(),
             at_unix_ms: entry.updated_ms,
             count: entry.count,
@@ -281,7 +281,7 @@ pub fn acl_log(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-fn tell_entry(reply: &mut Reply<'_>, entry: &Entry, now_ms: u64) {
+fn tell_entry(reply: &mut Reply<'_>, entry: &AclLogEntry, now_ms: u64) {
     let integer = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     reply.map(10);
     reply.bulk("count");
@@ -316,7 +316,13 @@ pub(super) fn log_in(context: &mut Context<'_>, name: &[u8], password: &[u8]) ->
         None => {
             let client = context.client.client.clone();
             let name = String::from_utf8_lossy(name);
-            context.node.note_refused_user(Reason::Auth, Within::TopLevel, &name, context.arg(0), client.as_deref());
+            context.node.note_refused_user(
+                DenialReason::Auth,
+                DenialContext::TopLevel,
+                &name,
+                context.arg(0),
+                client.as_deref(),
+            );
             context.client.access.was_wrong = true;
             Err(other("WRONGPASS invalid username-password pair or user is disabled."))
         }

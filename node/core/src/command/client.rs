@@ -11,7 +11,7 @@ use crate::node::pause::Pause;
 use crate::notifications::tracking::{Mode, PREFIXES_MAX};
 use crate::part::Answers;
 use crate::part::Tell;
-use dcache_keyspace::events::Reason;
+use dcache_keyspace::events::WatchReason;
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::error::WireError;
 use std::collections::BTreeSet;
@@ -192,7 +192,7 @@ pub fn client_pause(context: &mut Context<'_>) -> Result<(), WireError> {
         is_for_all: is_for_all || before.is_some_and(|before| before.is_for_all),
     });
     drop(pause);
-    node.keyspace.events.set(Reason::PAUSED, true);
+    node.keyspace.events.set(WatchReason::PAUSED, true);
     context.reply.ok();
     Ok(())
 }
@@ -223,7 +223,7 @@ pub fn monitor(context: &mut Context<'_>) -> Result<(), WireError> {
     if let Some(client) = &context.client.client {
         client.is_monitor.store(true, Relaxed);
         context.node.interests.monitors.lock().insert(client.id, Arc::clone(client));
-        context.node.keyspace.events.set(Reason::MONITORED, true);
+        context.node.keyspace.events.set(WatchReason::MONITORED, true);
     }
     context.reply.ok();
     Ok(())

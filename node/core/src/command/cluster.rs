@@ -324,7 +324,7 @@ pub fn readwrite(context: &mut Context<'_>) -> Result<(), WireError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gateway::Outcome;
+    use crate::gateway::FanoutOutcome;
     use crate::part::ForwardError;
     use crate::session::Step;
     use crate::tests::fixture::{self, Cluster, id, key_of};
@@ -519,7 +519,7 @@ mod tests {
         let early = vec![cluster.carry(&fanout.parts[0])];
         assert_eq!(early, [Err(ForwardError::NotOwner)]);
         let mut reply = Vec::new();
-        let Outcome::Again(again) = fanout.finish(&client.node, early, &mut reply) else { panic!("{reply:?}") };
+        let FanoutOutcome::Again(again) = fanout.finish(&client.node, early, &mut reply) else { panic!("{reply:?}") };
         cluster.nodes[1].publish(all_moved(), None);
         cluster.finish(&client.node, again, &mut reply);
         assert_eq!(reply, b"+OK\r\n");

@@ -5,7 +5,7 @@ use super::client::is_cluster;
 use super::pubsub::tell;
 use super::{COMMANDS, Command, Context};
 use crate::node::Node;
-use crate::node::settings::{self, Kind, New, Row, bytes_of};
+use crate::node::settings::{self, New, SettingKind, SettingRow, bytes_of};
 use crate::part::Answers;
 use crate::part::Tell;
 use crate::view::View;
@@ -20,18 +20,18 @@ use dcache_protocol::size::parse_size;
 use dcache_protocol::user::DEFAULT_USER;
 
 /// A setting that can be read, and how it is changed.
-struct Setting {
+struct ConfigParameter {
     name: &'static str,
     value: String,
-    change: Change,
+    change: ChangedBy,
 }
 
 #[derive(Clone, Copy)]
-enum Change {
+enum ChangedBy {
     /// By an operator, with this verb.
     Operator(&'static str),
     /// By a client, for all nodes.
-    Agreed(&'static Row),
+    Agreed(&'static SettingRow),
 }
 
 const NODE_START: &str = "dcache node start";
@@ -40,12 +40,12 @@ const BY_ITSELF: &str = "it by itself in a request, or dcache user passwd defaul
 const ALWAYS: &str = "dcache node start (values are always freed in the background)";
 
 /// Every setting `CONFIG GET` knows, by name.
-fn settings(context: &Context<'_>) -> Vec<Setting> {
-    use Change::Operator;
+fn settings(context: &Context<'_>) -> Vec<ConfigParameter> {
+    use ChangedBy::Operator;
     let (host, port) = super::info::my_address(context);
     let node = context.node;
     let is_cluster = is_cluster(context);
-    let setting = |name, value: String, verb| Setting { name, value, change: Operator(verb) };
+    let setting = |name, value: String, verb| ConfigParameter { name, value, change: Operator(verb) };
     let yes = |is| if is { "yes" } else { "no" }.to_string();
     let mut settings = vec![
         setting("appendonly", "no".into(), NOT_ON_DISK),
@@ -80,10 +80,14 @@ fn settings(context: &Context<'_>) -> Vec<Setting> {
         setting("tracking-table-max-keys", crate::notifications::tracking::KEYS_MAX.to_string(), NODE_START),
     ];
     // Those that have no name in Redis are for operators alone.
-    for row in settings::ROWS.iter().filter(|row| !matches!(row.kind, Kind::Cluster(_))) {
+    for row in settings::ROWS.iter().filter(|row| !matches!(row.kind, SettingKind::Cluster(_))) {
         let value = row.read(node, &context.view.metadata);
         let names = [row.name].into_iter().chain(row.aliases.iter().copied());
-        settings.extend(names.map(|name| Setting { name, value: value.clone(), change: Change::Agreed(row) }));
+        settings.extend(names.map(|name| ConfigParameter {
+            name,
+            value: value.clone(),
+            change: ChangedBy::Agreed(row),
+        }));
     }
     settings.sort_by_key(|setting| setting.name);
     settings
@@ -97,10 +101,10 @@ fn password_of(view: &View) -> String {
 
 /// `CONFIG GET pattern [pattern ...]`
 pub fn config_get(context: &mut Context<'_>) -> Result<(), WireError> {
-    let is_asked = |setting: &Setting| {
+    let is_asked = |setting: &ConfigParameter| {
         context.args.iter().skip(2).any(|pattern| glob::matches(pattern, setting.name.as_bytes(), Case::Insensitive))
     };
-    let found: Vec<Setting> = settings(context).into_iter().filter(is_asked).collect();
+    let found: Vec<ConfigParameter> = settings(context).into_iter().filter(is_asked).collect();
     context.reply.map(found.len());
     for setting in &found {
         context.reply.bulk(setting.name.as_bytes());
@@ -124,7 +128,7 @@ pub fn config_set(context: &mut Context<'_>) -> Result<(), WireError> {
         };
         found.push((setting, context.arg(index + 1)));
     }
-    let is_of_namespace = |setting: &Setting| OF_NAMESPACE.contains(&setting.name);
+    let is_of_namespace = |setting: &ConfigParameter| OF_NAMESPACE.contains(&setting.name);
     let of_namespace = found.iter().filter(|(setting, _)| is_of_namespace(setting));
     let of_namespace: Vec<&[u8]> =
         of_namespace.flat_map(|(setting, value)| [setting.name.as_bytes(), *value]).collect();
@@ -137,13 +141,13 @@ pub fn config_set(context: &mut Context<'_>) -> Result<(), WireError> {
             return Err(failed("duplicate parameter"));
         }
         match setting.change {
-            Change::Agreed(row) => {
+            ChangedBy::Agreed(row) => {
                 let value = String::from_utf8_lossy(value);
                 changes.extend(row.parse(&value).map_err(|why| failed(&why))?);
                 agreed.insert(row.name.into(), Some(row.agreed(context.node, &value).map_err(|why| failed(&why))?));
             }
-            Change::Operator(_) if is_of_namespace(setting) || is_already(setting, value) => {}
-            Change::Operator(verb) => {
+            ChangedBy::Operator(_) if is_of_namespace(setting) || is_already(setting, value) => {}
+            ChangedBy::Operator(verb) => {
                 return Err(WireError::UseVerb { what: format!("CONFIG SET {}", setting.name), verb });
             }
         }
@@ -196,9 +200,9 @@ pub(super) fn is_agreed(command: &Command, args: Args<'_>, level: u16) -> bool {
 }
 
 /// The setting of all nodes that `CONFIG` knows by a name.
-fn row_of(name: &[u8]) -> Option<&'static Row> {
+fn row_of(name: &[u8]) -> Option<&'static SettingRow> {
     let row = std::str::from_utf8(name).ok().and_then(settings::find)?;
-    (!matches!(row.kind, Kind::Cluster(_))).then_some(row)
+    (!matches!(row.kind, SettingKind::Cluster(_))).then_some(row)
 }
 
 /// Whether it sets the password of `default`, and nothing else.
@@ -284,7 +288,7 @@ fn namespace_with(node: &Node, database: u16, words: &[&[u8]]) -> Result<Option<
     Ok((after != *before).then_some(after))
 }
 
-fn is_already(setting: &Setting, value: &[u8]) -> bool {
+fn is_already(setting: &ConfigParameter, value: &[u8]) -> bool {
     let Ok(value) = std::str::from_utf8(value) else { return false };
     let same_size = || match (setting.value.parse::<u64>(), parse_size(value)) {
         (Ok(now), Ok(asked)) => now == asked,

@@ -5,7 +5,7 @@
 //! node only. Who a client is stands in `access.rs`.
 
 use super::{Context, Door, acl, pubsub};
-use crate::access::Limits;
+use crate::access::AccessChecks;
 use crate::command::Replies;
 use dcache_keyspace::number;
 use dcache_protocol::REDIS_VERSION;
@@ -57,7 +57,7 @@ pub fn hello(context: &mut Context<'_>) -> Result<(), WireError> {
     if let Some((user, password)) = login {
         acl::log_in(context, user, password)?;
     }
-    if matches!(context.client.access.limits, Limits::Login) {
+    if matches!(context.client.access.limits, AccessChecks::Login) {
         return Err(other(HELLO_BEFORE_LOGIN));
     }
     if let (Some(name), Some(client)) = (name, &context.client.client) {

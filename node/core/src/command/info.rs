@@ -8,8 +8,8 @@ pub(crate) mod joined;
 
 use super::server::served_keys;
 use super::{COMMANDS, Context, Door, function};
-use crate::access::acl_log::Reason;
-use crate::clients::subscribed::Kind;
+use crate::access::acl_log::DenialReason;
+use crate::clients::subscribed::SubscriptionKind;
 use crate::monitoring::stats::{CommandTotals, Latencies};
 use dcache_protocol::control::Traffic;
 use dcache_protocol::error::WireError;
@@ -29,7 +29,7 @@ pub(crate) struct InfoBase {
     pub errors: BTreeMap<Box<str>, u64>,
 }
 
-type WriteSection = fn(&Context<'_>, &mut Lines);
+type WriteSection = fn(&Context<'_>, &mut InfoLines);
 
 /// The sections, in the order they are shown, and whether `INFO` alone shows them.
 const SECTIONS: &[(&str, bool, WriteSection)] = &[
@@ -51,9 +51,9 @@ const SECTIONS: &[(&str, bool, WriteSection)] = &[
 ];
 
 /// `field:value` lines.
-struct Lines(String);
+struct InfoLines(String);
 
-impl Lines {
+impl InfoLines {
     fn add(&mut self, field: &str, value: impl std::fmt::Display) {
         write!(self.0, "{field}:{value}\r\n").expect("a String takes everything");
     }
@@ -65,7 +65,7 @@ pub fn info(context: &mut Context<'_>) -> Result<(), WireError> {
     let asks = |name: &str| asked.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
     let everything = asks("all") || asks("everything");
     let defaults = asked.is_empty() || asks("default");
-    let mut lines = Lines(String::new());
+    let mut lines = InfoLines(String::new());
     for (name, is_default, write) in SECTIONS {
         if everything || defaults && *is_default || asks(name) {
             let separator = if lines.0.is_empty() { "" } else { "\r\n" };
@@ -90,7 +90,7 @@ pub(super) fn my_address<'a>(context: &Context<'a>) -> (&'a str, &'a str) {
     address.rsplit_once(':').unwrap_or((address, "0"))
 }
 
-fn server_section(context: &Context<'_>, lines: &mut Lines) {
+fn server_section(context: &Context<'_>, lines: &mut InfoLines) {
     let record = my_record(context);
     let uptime = context.node.uptime().as_secs();
     let run_id =
@@ -116,7 +116,7 @@ fn server_section(context: &Context<'_>, lines: &mut Lines) {
     lines.add("availability_zone", record.map_or("", |record| record.zone.as_str()));
 }
 
-fn clients_section(context: &Context<'_>, lines: &mut Lines) {
+fn clients_section(context: &Context<'_>, lines: &mut InfoLines) {
     let clients = context.node.clients().list();
     let count = |is: &dyn Fn(&crate::clients::Client) -> bool| clients.iter().filter(|client| is(client)).count();
     lines.add("connected_clients", clients.len());
@@ -142,7 +142,7 @@ fn clients_section(context: &Context<'_>, lines: &mut Lines) {
 }
 
 /// Redis tells nothing of this; the names are those of managed services that run it.
-fn ssl_section(context: &Context<'_>, lines: &mut Lines) {
+fn ssl_section(context: &Context<'_>, lines: &mut InfoLines) {
     let certificate = context.node.certificate.lock().clone();
     lines.add("ssl_enabled", if certificate.is_some() { "yes" } else { "no" });
     let Some(certificate) = certificate else { return };
@@ -155,7 +155,7 @@ fn ssl_section(context: &Context<'_>, lines: &mut Lines) {
     lines.add("tls_mode_connected_tls_clients", encrypted);
 }
 
-fn memory_section(context: &Context<'_>, lines: &mut Lines) {
+fn memory_section(context: &Context<'_>, lines: &mut InfoLines) {
     let used = context.node.engine().used_bytes();
     let resident = context.node.resident_bytes();
     let limit = memory_limit(context);
@@ -235,7 +235,7 @@ pub(super) fn human(bytes: u64) -> String {
 }
 
 /// Nothing is written to disk, so nothing is ever loading or saving.
-fn persistence_section(context: &Context<'_>, lines: &mut Lines) {
+fn persistence_section(context: &Context<'_>, lines: &mut InfoLines) {
     let traffic = context.node.traffic();
     lines.add("rdb_changes_since_last_save", traffic.sets + traffic.deletes);
     let never = [
@@ -264,7 +264,7 @@ fn persistence_section(context: &Context<'_>, lines: &mut Lines) {
         .for_each(|field| lines.add(field, "ok"));
 }
 
-fn stats_section(context: &Context<'_>, lines: &mut Lines) {
+fn stats_section(context: &Context<'_>, lines: &mut InfoLines) {
     let node = context.node;
     let base = node.info_base.lock();
     let now = node.traffic();
@@ -288,9 +288,9 @@ fn stats_section(context: &Context<'_>, lines: &mut Lines) {
     lines.add("keyspace_hits", since(|t| t.hits));
     lines.add("keyspace_misses", since(|t| t.misses));
     let subscriptions = &node.interests.subscriptions;
-    lines.add("pubsub_channels", subscriptions.count_names(Kind::Channel));
-    lines.add("pubsub_patterns", subscriptions.count_names(Kind::Pattern));
-    lines.add("pubsubshard_channels", subscriptions.count_names(Kind::Shard));
+    lines.add("pubsub_channels", subscriptions.count_names(SubscriptionKind::Channel));
+    lines.add("pubsub_patterns", subscriptions.count_names(SubscriptionKind::Pattern));
+    lines.add("pubsubshard_channels", subscriptions.count_names(SubscriptionKind::Shard));
     for field in [
         "sync_full",
         "sync_partial_ok",
@@ -307,7 +307,7 @@ fn stats_section(context: &Context<'_>, lines: &mut Lines) {
     lines.add("tracking_total_prefixes", node.interests.tracking.lock().prefixes());
     lines.add("unexpected_error_replies", 0);
     lines.add("client_output_buffer_limit_disconnections", node.interests.cut.load(Relaxed));
-    for (field, reason) in ["auth", "cmd", "key", "channel"].into_iter().zip(Reason::ALL) {
+    for (field, reason) in ["auth", "cmd", "key", "channel"].into_iter().zip(DenialReason::ALL) {
         lines.add(&format!("acl_access_denied_{field}"), node.acl_log.count(reason));
     }
     lines.add("total_error_replies", errors_since(&base, context).iter().map(|(_, count)| count).sum::<u64>());
@@ -318,7 +318,7 @@ fn stats_section(context: &Context<'_>, lines: &mut Lines) {
 }
 
 /// Copies are dcache's own business and are not shown: every node is a master without replicas.
-fn replication_section(context: &Context<'_>, lines: &mut Lines) {
+fn replication_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("role", "master");
     lines.add("connected_slaves", 0);
     lines.add("master_failover_state", "no-failover");
@@ -333,7 +333,7 @@ fn replication_section(context: &Context<'_>, lines: &mut Lines) {
 }
 
 /// What the whole process took of the processors.
-fn cpu_section(context: &Context<'_>, lines: &mut Lines) {
+fn cpu_section(context: &Context<'_>, lines: &mut InfoLines) {
     let [system, user] = context.node.processor_seconds();
     lines.add("used_cpu_sys", format_args!("{system:.6}"));
     lines.add("used_cpu_user", format_args!("{user:.6}"));
@@ -342,9 +342,9 @@ fn cpu_section(context: &Context<'_>, lines: &mut Lines) {
 }
 
 /// There are none; clients look whether the section is there.
-fn modules_section(_: &Context<'_>, _: &mut Lines) {}
+fn modules_section(_: &Context<'_>, _: &mut InfoLines) {}
 
-fn commandstats_section(context: &Context<'_>, lines: &mut Lines) {
+fn commandstats_section(context: &Context<'_>, lines: &mut InfoLines) {
     let base = context.node.info_base.lock();
     for command in &COMMANDS {
         let before = base.commands.get(&command.id).map(|(totals, _)| *totals).unwrap_or_default();
@@ -364,7 +364,7 @@ fn commandstats_section(context: &Context<'_>, lines: &mut Lines) {
     }
 }
 
-fn latencystats_section(context: &Context<'_>, lines: &mut Lines) {
+fn latencystats_section(context: &Context<'_>, lines: &mut InfoLines) {
     let base = context.node.info_base.lock();
     for command in &COMMANDS {
         let Some(mut latencies) = context.node.stats().latencies(usize::from(command.id)) else { continue };
@@ -388,14 +388,14 @@ fn errors_since(base: &InfoBase, context: &Context<'_>) -> Vec<(Box<str>, u64)> 
     context.node.stats().errors().into_iter().map(since).collect()
 }
 
-fn errorstats_section(context: &Context<'_>, lines: &mut Lines) {
+fn errorstats_section(context: &Context<'_>, lines: &mut InfoLines) {
     let base = context.node.info_base.lock();
     for (word, count) in errors_since(&base, context).into_iter().filter(|(_, count)| *count > 0) {
         write!(lines.0, "errorstat_{word}:count={count}\r\n").expect("a String takes everything");
     }
 }
 
-fn cluster_section(context: &Context<'_>, lines: &mut Lines) {
+fn cluster_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("cluster_enabled", u8::from(context.door != Door::Gateway));
 }
 
@@ -425,7 +425,7 @@ fn mean_ttls(context: &Context<'_>, databases: &[u16]) -> BTreeMap<u16, u64> {
     sums.into_iter().map(|(database, (sum, count))| (database, sum / count)).collect()
 }
 
-fn keyspace_section(context: &Context<'_>, lines: &mut Lines) {
+fn keyspace_section(context: &Context<'_>, lines: &mut InfoLines) {
     let inside = (0..DATABASES).map(|database| context.view.database(database));
     let expiring: Vec<u16> = inside.filter(|inside| context.node.engine().count_expiring(*inside) > 0).collect();
     let ttls = mean_ttls(context, &expiring);
@@ -443,7 +443,7 @@ fn keyspace_section(context: &Context<'_>, lines: &mut Lines) {
 }
 
 /// One line a namespace, as `Keyspace` has one a database.
-fn namespaces_section(context: &Context<'_>, lines: &mut Lines) {
+fn namespaces_section(context: &Context<'_>, lines: &mut InfoLines) {
     for figures in context.node.namespace_figures() {
         let max = figures.memory_max_bytes.unwrap_or(0);
         let policy = figures.chosen.first().map_or(figures.eviction, |choice| choice.policy);

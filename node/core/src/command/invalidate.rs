@@ -2,7 +2,7 @@
 //! past its time. What is done for that is in [`crate::invalidation`]; here is what the request says.
 
 use super::Context;
-use dcache_engine::Subject;
+use dcache_engine::MarkSubject;
 use dcache_keyspace::tag::hashes_of;
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::TAGS;
@@ -19,7 +19,7 @@ const ID_BYTES_MAX: usize = 256;
 #[derive(Debug)]
 pub(crate) enum Invalidates {
     Marked {
-        subjects: Vec<Subject>,
+        subjects: Vec<MarkSubject>,
         /// Names the event: one that was done is not done again.
         id: Option<Box<[u8]>>,
     },
@@ -50,10 +50,10 @@ pub fn invalidate(context: &mut Context<'_>) -> Result<(), WireError> {
     }
     let is = |name: &str| kind.eq_ignore_ascii_case(name.as_bytes()) && names().len() > 0;
     let invalidates = if is("tag") {
-        let subject = if is_soft { Subject::SoftTag } else { Subject::Tag };
+        let subject = if is_soft { MarkSubject::SoftTag } else { MarkSubject::Tag };
         Invalidates::Marked { subjects: hashes_of(names())?.into_iter().map(subject).collect(), id }
     } else if is("prefix") {
-        let subject = if is_soft { Subject::SoftPrefix } else { Subject::Prefix };
+        let subject = if is_soft { MarkSubject::SoftPrefix } else { MarkSubject::Prefix };
         let subject = |name| Ok(subject(context.database, prefix(name)?));
         let subjects = names().map(subject).collect::<Result<_, WireError>>()?;
         Invalidates::Marked { subjects, id }

@@ -1,7 +1,7 @@
 //! `SLOWLOG`, `COMMANDLOG` and `LATENCY`: this node's requests that stood out, and how long each command takes.
 
 use super::{COMMANDS, Context, lookup, lookup_subcommand};
-use crate::monitoring::slow::{Entry, SlowLogKind};
+use crate::monitoring::slow::{SlowEntry, SlowLogKind};
 use crate::monitoring::stats::Latencies;
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::error::WireError;
@@ -30,7 +30,7 @@ pub fn slowlog_get(context: &mut Context<'_>) -> Result<(), WireError> {
 fn show(context: &mut Context<'_>, log: SlowLogKind, most: i64) {
     let entries = context.node.slow.entries(log, usize::try_from(most).unwrap_or(usize::MAX));
     context.reply.array(entries.len());
-    for Entry { id, unix_ms, value, args, remote, name, .. } in entries {
+    for SlowEntry { id, unix_ms, value, args, remote, name, .. } in entries {
         context.reply.array(6);
         for number in [id, unix_ms / 1000, value] {
             context.reply.integer(i64::try_from(number).unwrap_or(i64::MAX));

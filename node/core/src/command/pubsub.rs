@@ -5,39 +5,39 @@
 //! slot's owner or at any gateway. `PUBSUB` tells at the gateway of the subscribers of all nodes, and at the cluster door of this node's own.
 
 use super::{Context, Door};
-use crate::clients::subscribed::Kind;
-use crate::notifications::pubsub::{Changed, confirmation};
+use crate::clients::subscribed::SubscriptionKind;
+use crate::notifications::pubsub::{SubscriptionChange, confirmation};
 use crate::part::Answers;
-use crate::part::Requests;
+use crate::part::PartRequests;
 use crate::part::Tell;
 use dcache_protocol::error::WireError;
 use std::sync::Arc;
 
 pub fn subscribe(context: &mut Context<'_>) -> Result<(), WireError> {
-    begin(context, Kind::Channel)
+    begin(context, SubscriptionKind::Channel)
 }
 
 pub fn psubscribe(context: &mut Context<'_>) -> Result<(), WireError> {
-    begin(context, Kind::Pattern)
+    begin(context, SubscriptionKind::Pattern)
 }
 
 pub fn ssubscribe(context: &mut Context<'_>) -> Result<(), WireError> {
-    begin(context, Kind::Shard)
+    begin(context, SubscriptionKind::Shard)
 }
 
-fn begin(context: &mut Context<'_>, kind: Kind) -> Result<(), WireError> {
+fn begin(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     let Some(client) = context.client.client.clone() else { return Err(needs_connection()) };
     let node = context.node;
     let mut additions = Vec::new();
     for name in context.args.iter().skip(1) {
         match node.interests.subscriptions.subscribe(&client, kind, name) {
-            Changed::Refused => {
+            SubscriptionChange::Refused => {
                 let error = WireError::Other("ERR this node has as many subscriptions as it takes".into());
                 context.reply.error(&error);
                 continue;
             }
-            Changed::Name => additions.extend(node.interests.note(kind, name, true)),
-            Changed::Yes | Changed::No => {}
+            SubscriptionChange::Name => additions.extend(node.interests.note(kind, name, true)),
+            SubscriptionChange::Yes | SubscriptionChange::No => {}
         }
         confirmation(kind.words().0, Some(name), count_of(&client, kind), &mut context.reply);
     }
@@ -50,11 +50,11 @@ fn begin(context: &mut Context<'_>, kind: Kind) -> Result<(), WireError> {
 }
 
 /// Redis counts channels and patterns together, and shard channels apart.
-fn count_of(client: &crate::clients::Client, kind: Kind) -> usize {
+fn count_of(client: &crate::clients::Client, kind: SubscriptionKind) -> usize {
     match kind {
-        Kind::Shard => client.subscriptions_of(Kind::Shard),
-        Kind::Channel | Kind::Pattern => {
-            client.subscriptions_of(Kind::Channel) + client.subscriptions_of(Kind::Pattern)
+        SubscriptionKind::Shard => client.subscriptions_of(SubscriptionKind::Shard),
+        SubscriptionKind::Channel | SubscriptionKind::Pattern => {
+            client.subscriptions_of(SubscriptionKind::Channel) + client.subscriptions_of(SubscriptionKind::Pattern)
         }
     }
 }
@@ -64,19 +64,19 @@ fn needs_connection() -> WireError {
 }
 
 pub fn unsubscribe(context: &mut Context<'_>) -> Result<(), WireError> {
-    end(context, Kind::Channel)
+    end(context, SubscriptionKind::Channel)
 }
 
 pub fn punsubscribe(context: &mut Context<'_>) -> Result<(), WireError> {
-    end(context, Kind::Pattern)
+    end(context, SubscriptionKind::Pattern)
 }
 
 pub fn sunsubscribe(context: &mut Context<'_>) -> Result<(), WireError> {
-    end(context, Kind::Shard)
+    end(context, SubscriptionKind::Shard)
 }
 
 /// Those that are named, or all.
-fn end(context: &mut Context<'_>, kind: Kind) -> Result<(), WireError> {
+fn end(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     let Some(client) = context.client.client.clone() else { return Err(needs_connection()) };
     let word = kind.words().1;
     let names: Vec<Box<[u8]>> = match context.args.len() {
@@ -94,14 +94,14 @@ fn end(context: &mut Context<'_>, kind: Kind) -> Result<(), WireError> {
 }
 
 pub fn publish(context: &mut Context<'_>) -> Result<(), WireError> {
-    spread(context, Kind::Channel)
+    spread(context, SubscriptionKind::Channel)
 }
 
 pub fn spublish(context: &mut Context<'_>) -> Result<(), WireError> {
-    spread(context, Kind::Shard)
+    spread(context, SubscriptionKind::Shard)
 }
 
-fn spread(context: &mut Context<'_>, kind: Kind) -> Result<(), WireError> {
+fn spread(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     let (channel, message) = (context.arg(1), context.arg(2));
     let (count, requests) = context.node.publish_message(context.view, kind, channel, message);
     context.reply.integer(count as i64);
@@ -118,14 +118,14 @@ pub(super) fn tell(context: &mut Context<'_>, tell: Tell) {
 }
 
 pub fn pubsub_channels(context: &mut Context<'_>) -> Result<(), WireError> {
-    names(context, Kind::Channel)
+    names(context, SubscriptionKind::Channel)
 }
 
 pub fn pubsub_shardchannels(context: &mut Context<'_>) -> Result<(), WireError> {
-    names(context, Kind::Shard)
+    names(context, SubscriptionKind::Shard)
 }
 
-fn names(context: &mut Context<'_>, kind: Kind) -> Result<(), WireError> {
+fn names(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     if context.args.len() > 3 {
         return Err(super::unknown_subcommand_or_arity("PUBSUB", context.arg(1)));
     }
@@ -136,14 +136,14 @@ fn names(context: &mut Context<'_>, kind: Kind) -> Result<(), WireError> {
 }
 
 pub fn pubsub_numsub(context: &mut Context<'_>) -> Result<(), WireError> {
-    counts(context, Kind::Channel)
+    counts(context, SubscriptionKind::Channel)
 }
 
 pub fn pubsub_shardnumsub(context: &mut Context<'_>) -> Result<(), WireError> {
-    counts(context, Kind::Shard)
+    counts(context, SubscriptionKind::Shard)
 }
 
-fn counts(context: &mut Context<'_>, kind: Kind) -> Result<(), WireError> {
+fn counts(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     let names = context.args.iter().skip(2);
     context.node.subscribed_counts(kind, names.clone(), &mut context.reply);
     ask_all(context, &[b"counts", kind.words().0.as_bytes()], names, Answers::Counts);
@@ -151,12 +151,12 @@ fn counts(context: &mut Context<'_>, kind: Kind) -> Result<(), WireError> {
 }
 
 pub fn pubsub_numpat(context: &mut Context<'_>) -> Result<(), WireError> {
-    let requests = requests_for_all(context, &[b"names", Kind::Pattern.words().0.as_bytes()], None);
+    let requests = requests_for_all(context, &[b"names", SubscriptionKind::Pattern.words().0.as_bytes()], None);
     if requests.is_empty() {
-        context.reply.integer(context.node.interests.subscriptions.count_names(Kind::Pattern) as i64);
+        context.reply.integer(context.node.interests.subscriptions.count_names(SubscriptionKind::Pattern) as i64);
         return Ok(());
     }
-    context.node.subscribed_names(Kind::Pattern, None, &mut context.reply);
+    context.node.subscribed_names(SubscriptionKind::Pattern, None, &mut context.reply);
     tell(context, Tell { requests, answers: Answers::NamesCounted });
     Ok(())
 }
@@ -176,11 +176,11 @@ fn requests_for_all<'a>(
     context: &Context<'_>,
     question: &[&'a [u8]],
     more: impl IntoIterator<Item = &'a [u8]>,
-) -> Requests {
+) -> PartRequests {
     // Within a transaction or a script nobody asks others.
     match context.door == Door::Gateway && context.client.client.is_some() {
         true => context.node.ask_of_subscribers(context.view, question, more),
-        false => Requests::new(),
+        false => PartRequests::new(),
     }
 }
 

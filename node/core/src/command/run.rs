@@ -46,7 +46,7 @@ impl Invocation<'_> {
 
     fn run_guarded(&self, client: &mut ClientState, out: &mut Vec<u8>, holds: &mut Vec<Hold>) -> Result<(), WireError> {
         let Invocation { node, view, command, args, database, place, now, .. } = *self;
-        let guarded = guard::Request { node, view, now, command, args, database, place };
+        let guarded = guard::GuardedRequest { node, view, now, command, args, database, place };
         let begun = guarded.begin()?;
         let mark = out.len();
         let result = self.run_unguarded(client, out);

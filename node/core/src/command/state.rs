@@ -4,18 +4,18 @@
 use crate::access::Access;
 use crate::access::rights::Rights;
 use crate::clients::Client;
-use crate::clients::order::Order;
+use crate::clients::order::RequestOrder;
 use crate::command::invalidate::Invalidates;
 use crate::command::sync::FileRequest;
 use crate::command::{Command, Marks};
 use crate::monitoring::spans::TraceParent;
 use crate::notifications::tracking::Mode;
 use crate::part::Tell;
-use crate::replication::written::Written;
+use crate::replication::written::WrittenPartitions;
 use crate::script::job::Ticket;
 use crate::transaction::Transaction;
 use crate::transaction::WatchedKeys;
-use crate::transaction::rest::Rest;
+use crate::transaction::rest::UnfinishedExec;
 use crate::view::View;
 use dcache_keyspace::WaitsFor;
 use dcache_protocol::namespace::DATABASES;
@@ -63,15 +63,15 @@ pub struct ClientState {
     /// A request that finds nothing may have it wait.
     pub(crate) may_wait: bool,
     /// An EXEC that is not through.
-    pub(crate) rest: Option<Box<Rest>>,
+    pub(crate) rest: Option<Box<UnfinishedExec>>,
     /// None for a request of another node.
     pub(crate) client: Option<Arc<Client>>,
     /// What `WAIT` is about.
-    pub(crate) written: Written,
+    pub(crate) written: WrittenPartitions,
     /// The next request's place behind scripts.
     pub(crate) ticket: Option<Ticket>,
     /// Its requests that are not answered yet; none for a request of another node.
-    pub(crate) order: Option<Arc<Order>>,
+    pub(crate) order: Option<Arc<RequestOrder>>,
 }
 
 /// Which replies a client wants: `CLIENT REPLY`.
@@ -127,7 +127,7 @@ impl ClientState {
             may_wait: false,
             rest: None,
             client: None,
-            written: Written::default(),
+            written: WrittenPartitions::default(),
             ticket: None,
             order: None,
         }

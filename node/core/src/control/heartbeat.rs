@@ -82,7 +82,7 @@ pub struct LeadingTerm {
 
 /// What is to be done.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Output {
+pub enum HeartbeatOutput {
     /// Send this node's own record to another.
     Send {
         to: NodeId,
@@ -168,7 +168,7 @@ impl Heartbeats {
     }
 
     /// One input. `now` is monotonic time since the process's start, which goes on in suspend.
-    pub fn step(&mut self, now: Duration, input: Input, out: &mut Vec<Output>) {
+    pub fn step(&mut self, now: Duration, input: Input, out: &mut Vec<HeartbeatOutput>) {
         match input {
             Input::Tick { is_fit } => self.tick(now, is_fit, out),
             Input::Committed(metadata) => {
@@ -181,7 +181,7 @@ impl Heartbeats {
                 if is_ours && self.waiting.len() < WAITING_MAX {
                     self.heard(now, &node, Whose::Another { ask }, out);
                 } else {
-                    out.push(Output::Answer { ask, lease: None });
+                    out.push(HeartbeatOutput::Answer { ask, lease: None });
                 }
             }
             Input::Confirmed { round, upon } => self.confirmed(now, round, upon, out),
@@ -199,7 +199,7 @@ impl Heartbeats {
         }
     }
 
-    fn granted(&mut self, upon: Epoch, sent: Duration, out: &mut Vec<Output>) {
+    fn granted(&mut self, upon: Epoch, sent: Duration, out: &mut Vec<HeartbeatOutput>) {
         if self.granted.len() == GRANTED_MAX {
             self.granted.pop_front();
         }
@@ -207,18 +207,18 @@ impl Heartbeats {
         self.take_granted(out);
     }
 
-    fn take_granted(&mut self, out: &mut Vec<Output>) {
+    fn take_granted(&mut self, out: &mut Vec<HeartbeatOutput>) {
         let epoch = self.metadata.epoch;
         self.granted.retain(|(upon, until)| {
             let counts = *upon <= epoch || is_broken(Rule::LeaseCountsUponItsState);
             if counts {
-                out.push(Output::Lease { until: *until });
+                out.push(HeartbeatOutput::Lease { until: *until });
             }
             !counts
         });
     }
 
-    fn tick(&mut self, now: Duration, is_fit: bool, out: &mut Vec<Output>) {
+    fn tick(&mut self, now: Duration, is_fit: bool, out: &mut Vec<HeartbeatOutput>) {
         let early = self.early();
         self.ticked_at = now;
         if !self.metadata.is_formed() {
@@ -233,7 +233,7 @@ impl Heartbeats {
         }
         self.confirm(now, out);
         if self.is_confirmed_lately(now) {
-            out.extend(self.membership.expired(now, &self.metadata).map(Output::Propose));
+            out.extend(self.membership.expired(now, &self.metadata).map(HeartbeatOutput::Propose));
         }
         self.misses_somebody = self.membership.misses_somebody(now, &self.metadata);
     }
@@ -263,7 +263,7 @@ impl Heartbeats {
         BEATS_EARLY.min(self.next_tick().saturating_sub(self.ticked_at) / 2)
     }
 
-    fn beat(&mut self, now: Duration, out: &mut Vec<Output>) {
+    fn beat(&mut self, now: Duration, out: &mut Vec<HeartbeatOutput>) {
         if self.membership.is_leading() {
             self.answered_at = now;
             let me = self.me.clone();
@@ -271,21 +271,21 @@ impl Heartbeats {
         }
         let leader_answers = now.saturating_sub(self.answered_at) <= LEASE / 2;
         match self.leader.filter(|leader| *leader != self.me.id && leader_answers) {
-            Some(to) => out.push(Output::Send { to }),
+            Some(to) => out.push(HeartbeatOutput::Send { to }),
             // Nobody is known to lead, or it may have moved: whoever leads will hear it.
-            None => out.extend(self.metadata.peers_besides(self.me.id).map(|(to, _)| Output::Send { to })),
+            None => out.extend(self.metadata.peers_besides(self.me.id).map(|(to, _)| HeartbeatOutput::Send { to })),
         }
     }
 
-    fn heard(&mut self, now: Duration, node: &NodeRecord, whose: Whose, out: &mut Vec<Output>) {
-        out.extend(self.membership.heartbeat(now, node, &self.metadata).map(Output::Propose));
+    fn heard(&mut self, now: Duration, node: &NodeRecord, whose: Whose, out: &mut Vec<HeartbeatOutput>) {
+        out.extend(self.membership.heartbeat(now, node, &self.metadata).map(HeartbeatOutput::Propose));
         self.waiting.push(PendingBeat { node: node.id, incarnation: node.incarnation, whose });
         self.confirm(now, out);
     }
 
     /// Asks, if something waits and nothing is asked already. Leases of the leader before are running out when it has just been elected:
     /// then nobody waits for others.
-    fn confirm(&mut self, now: Duration, out: &mut Vec<Output>) {
+    fn confirm(&mut self, now: Duration, out: &mut Vec<HeartbeatOutput>) {
         if !self.membership.is_leading() {
             let refused = std::mem::take(&mut self.waiting);
             return self.answer(&refused, None, out);
@@ -299,11 +299,11 @@ impl Heartbeats {
             self.confirming = std::mem::take(&mut self.waiting);
             self.round += 1;
             (self.asked_at, self.round_at) = (Some(now), now);
-            out.push(Output::Confirm { round: self.round });
+            out.push(HeartbeatOutput::Confirm { round: self.round });
         }
     }
 
-    fn confirmed(&mut self, now: Duration, round: u64, upon: Option<Arc<Metadata>>, out: &mut Vec<Output>) {
+    fn confirmed(&mut self, now: Duration, round: u64, upon: Option<Arc<Metadata>>, out: &mut Vec<HeartbeatOutput>) {
         if round != self.round || self.asked_at.take().is_none() {
             return;
         }
@@ -319,19 +319,25 @@ impl Heartbeats {
     }
 
     /// `upon`: the newest agreed state, while this node leads.
-    fn answer(&mut self, heartbeats: &[PendingBeat], upon: Option<&Metadata>, out: &mut Vec<Output>) {
+    fn answer(&mut self, heartbeats: &[PendingBeat], upon: Option<&Metadata>, out: &mut Vec<HeartbeatOutput>) {
         for PendingBeat { node, incarnation, whose } in heartbeats {
             let may = |upon: &&Metadata| self.membership.may_grant(*node, *incarnation, upon);
             let lease = upon.filter(may).map(|upon| upon.epoch);
             match (whose, lease) {
-                (Whose::Another { ask }, lease) => out.push(Output::Answer { ask: *ask, lease }),
+                (Whose::Another { ask }, lease) => out.push(HeartbeatOutput::Answer { ask: *ask, lease }),
                 (Whose::Mine { sent }, Some(epoch)) => self.granted(epoch, *sent, out),
                 (Whose::Mine { .. }, None) => {}
             }
         }
     }
 
-    fn leadership(&mut self, now: Duration, leader: Option<NodeId>, lead: Option<LeadingTerm>, out: &mut Vec<Output>) {
+    fn leadership(
+        &mut self,
+        now: Duration,
+        leader: Option<NodeId>,
+        lead: Option<LeadingTerm>,
+        out: &mut Vec<HeartbeatOutput>,
+    ) {
         if self.term != lead.map(|lead| lead.term) {
             // Another may have led in between and granted leases.
             self.membership.follow();
@@ -372,7 +378,7 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    fn step(heartbeats: &mut Heartbeats, ms: u64, input: Input) -> Vec<Output> {
+    fn step(heartbeats: &mut Heartbeats, ms: u64, input: Input) -> Vec<HeartbeatOutput> {
         let mut out = Vec::new();
         heartbeats.step(at(ms), input, &mut out);
         out
@@ -395,15 +401,15 @@ mod tests {
     #[test]
     fn heartbeats_go_to_the_leader_or_to_everyone() {
         let mut heartbeats = Heartbeats::new(node(1), cluster());
-        let everyone = [2, 3].map(|id| Output::Send { to: NodeId(id) });
-        let leads = [Output::Send { to: NodeId(3) }];
+        let everyone = [2, 3].map(|id| HeartbeatOutput::Send { to: NodeId(id) });
+        let leads = [HeartbeatOutput::Send { to: NodeId(3) }];
         assert_eq!(step(&mut heartbeats, 0, TICKED), everyone);
         assert_eq!(step(&mut heartbeats, 100, TICKED), []);
         step(&mut heartbeats, 150, Input::Leadership { leader: Some(NodeId(3)), lead: None });
         assert_eq!(step(&mut heartbeats, 160, TICKED), leads, "at once");
         assert_eq!(step(&mut heartbeats, 1000, TICKED), everyone, "a leader that does not answer may have moved");
         let answered = Input::Answered { sent: at(1000), leads: true, lease: Some(Epoch(1)) };
-        assert_eq!(step(&mut heartbeats, 1050, answered), [Output::Lease { until: at(2500) }]);
+        assert_eq!(step(&mut heartbeats, 1050, answered), [HeartbeatOutput::Lease { until: at(2500) }]);
         assert_eq!(step(&mut heartbeats, 1160, TICKED), []);
         assert_eq!(
             step(&mut heartbeats, 1220, TICKED),
@@ -415,7 +421,7 @@ mod tests {
     #[test]
     fn a_new_leader_waits_for_leases_granted_before_its_election_and_for_those_of_a_lead_in_between() {
         let mut heartbeats = Heartbeats::new(node(1), cluster());
-        let expire = |id| Output::Propose(Command::Expire { node: NodeId(id), incarnation: Incarnation(id) });
+        let expire = |id| HeartbeatOutput::Propose(Command::Expire { node: NodeId(id), incarnation: Incarnation(id) });
         let leads = |term, quiet| Input::Leadership {
             leader: Some(NodeId(1)),
             lead: Some(LeadingTerm { term, quiet: Duration::from_millis(quiet) }),
@@ -434,11 +440,11 @@ mod tests {
     #[test]
     fn a_lease_is_granted_once_a_majority_confirmed_the_lead_after_the_heartbeat_came() {
         let mut heartbeats = leader();
-        assert_eq!(step(&mut heartbeats, 10, heard(1, 2)), [Output::Confirm { round: 1 }]);
+        assert_eq!(step(&mut heartbeats, 10, heard(1, 2)), [HeartbeatOutput::Confirm { round: 1 }]);
         assert_eq!(step(&mut heartbeats, 11, heard(2, 3)), [], "it came after the question");
-        let granted = |ask| Output::Answer { ask, lease: Some(Epoch(1)) };
+        let granted = |ask| HeartbeatOutput::Answer { ask, lease: Some(Epoch(1)) };
         let out = step(&mut heartbeats, 12, Input::Confirmed { round: 1, upon: Some(cluster()) });
-        assert_eq!(out, [granted(1), Output::Confirm { round: 2 }]);
+        assert_eq!(out, [granted(1), HeartbeatOutput::Confirm { round: 2 }]);
         assert_eq!(
             step(&mut heartbeats, 13, Input::Confirmed { round: 1, upon: Some(cluster()) }),
             [],
@@ -451,13 +457,13 @@ mod tests {
     fn heartbeats_that_come_soon_after_one_another_are_confirmed_together() {
         let mut heartbeats = leader();
         let confirmed = |round| Input::Confirmed { round, upon: Some(cluster()) };
-        let granted = |ask| Output::Answer { ask, lease: Some(Epoch(1)) };
-        assert_eq!(step(&mut heartbeats, 5000, heard(1, 2)), [Output::Confirm { round: 1 }]);
+        let granted = |ask| HeartbeatOutput::Answer { ask, lease: Some(Epoch(1)) };
+        assert_eq!(step(&mut heartbeats, 5000, heard(1, 2)), [HeartbeatOutput::Confirm { round: 1 }]);
         assert_eq!(step(&mut heartbeats, 5001, confirmed(1)), [granted(1)]);
         assert_eq!(step(&mut heartbeats, 5010, heard(2, 3)), []);
         assert_eq!(step(&mut heartbeats, 5060, heard(3, 2)), []);
         let out = step(&mut heartbeats, 5185, TICKED);
-        assert!(out.contains(&Output::Confirm { round: 2 }), "{out:?}");
+        assert!(out.contains(&HeartbeatOutput::Confirm { round: 2 }), "{out:?}");
         let out = step(&mut heartbeats, 5186, confirmed(2));
         assert!(out.contains(&granted(2)) && out.contains(&granted(3)), "{out:?}");
     }
@@ -485,14 +491,14 @@ mod tests {
     #[test]
     fn a_leader_that_is_not_confirmed_grants_nothing_itself_included() {
         let mut heartbeats = leader();
-        assert_eq!(step(&mut heartbeats, 10, TICKED), [Output::Confirm { round: 1 }], "its own heartbeat");
+        assert_eq!(step(&mut heartbeats, 10, TICKED), [HeartbeatOutput::Confirm { round: 1 }], "its own heartbeat");
         assert_eq!(step(&mut heartbeats, 20, heard(1, 2)), []);
         let out = step(&mut heartbeats, 1500, TICKED);
-        assert_eq!(out, [Output::Confirm { round: 2 }], "no answer is a no");
-        let refused = [Output::Answer { ask: 1, lease: None }];
+        assert_eq!(out, [HeartbeatOutput::Confirm { round: 2 }], "no answer is a no");
+        let refused = [HeartbeatOutput::Answer { ask: 1, lease: None }];
         assert_eq!(step(&mut heartbeats, 1510, Input::Confirmed { round: 2, upon: None })[..1], refused);
         step(&mut heartbeats, 1520, Input::Leadership { leader: None, lead: None });
-        assert_eq!(step(&mut heartbeats, 1530, heard(2, 2)), [Output::Answer { ask: 2, lease: None }]);
+        assert_eq!(step(&mut heartbeats, 1530, heard(2, 2)), [HeartbeatOutput::Answer { ask: 2, lease: None }]);
     }
 
     #[test]
@@ -503,13 +509,13 @@ mod tests {
         assert_eq!(step(&mut heartbeats, 5000, answered(4990, 7)), [], "it was replaced, perhaps, in between");
         assert_eq!(step(&mut heartbeats, 5001, answered(5000, 8)), []);
         assert_eq!(step(&mut heartbeats, 5002, Input::Committed(newer(6))), []);
-        let lease = |sent| Output::Lease { until: lease_end(at(sent)) };
+        let lease = |sent| HeartbeatOutput::Lease { until: lease_end(at(sent)) };
         assert_eq!(step(&mut heartbeats, 5003, Input::Committed(newer(7))), [lease(4990)]);
         assert_eq!(step(&mut heartbeats, 5004, Input::Committed(newer(9))), [lease(5000)]);
         assert_eq!(step(&mut heartbeats, 5200, answered(5190, 9)), [lease(5190)]);
 
         let mut heartbeats = leader();
-        assert_eq!(step(&mut heartbeats, 10, TICKED), [Output::Confirm { round: 1 }], "its own heartbeat");
+        assert_eq!(step(&mut heartbeats, 10, TICKED), [HeartbeatOutput::Confirm { round: 1 }], "its own heartbeat");
         assert_eq!(step(&mut heartbeats, 11, Input::Confirmed { round: 1, upon: Some(newer(7)) }), []);
         assert_eq!(step(&mut heartbeats, 12, Input::Committed(newer(7))), [lease(10)]);
     }
@@ -520,16 +526,17 @@ mod tests {
         step(&mut heartbeats, 1000, heard(1, 2));
         step(&mut heartbeats, 1000, Input::Confirmed { round: 1, upon: Some(cluster()) });
         let stranger = Input::Heard { ask: 2, cluster_id: NodeId(98), node: node(3) };
-        assert_eq!(step(&mut heartbeats, 1000, stranger), [Output::Answer { ask: 2, lease: None }]);
+        assert_eq!(step(&mut heartbeats, 1000, stranger), [HeartbeatOutput::Answer { ask: 2, lease: None }]);
         let out = step(&mut heartbeats, 1600, TICKED);
-        let expire = Output::Propose(Command::Expire { node: NodeId(3), incarnation: Incarnation(3) });
+        let expire = HeartbeatOutput::Propose(Command::Expire { node: NodeId(3), incarnation: Incarnation(3) });
         assert!(out.contains(&expire), "{out:?}");
     }
 
     #[test]
     fn a_leader_that_is_cut_off_judges_nobody_and_hears_all_out_when_it_is_back() {
         let mut heartbeats = leader();
-        let proposals = |out: Vec<Output>| out.into_iter().filter(|output| matches!(output, Output::Propose(_)));
+        let proposals =
+            |out: Vec<HeartbeatOutput>| out.into_iter().filter(|output| matches!(output, HeartbeatOutput::Propose(_)));
         step(&mut heartbeats, 10, heard(1, 2));
         step(&mut heartbeats, 150, heard(2, 3));
         step(&mut heartbeats, 190, Input::Confirmed { round: 1, upon: Some(cluster()) });
@@ -542,7 +549,7 @@ mod tests {
             assert_eq!(proposals(step(&mut heartbeats, ms, TICKED)).count(), 0, "at {ms} ms");
         }
         step(&mut heartbeats, 6390, heard(3, 2));
-        let expire = Output::Propose(Command::Expire { node: NodeId(3), incarnation: Incarnation(3) });
+        let expire = HeartbeatOutput::Propose(Command::Expire { node: NodeId(3), incarnation: Incarnation(3) });
         let is_expired = (6400..7000).step_by(20).any(|ms| {
             let round = heartbeats.round;
             step(&mut heartbeats, ms, Input::Confirmed { round, upon: Some(cluster()) });

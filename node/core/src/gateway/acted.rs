@@ -6,7 +6,7 @@
 //! answered  1: this node acts on it; 0: not yet, and it is asked again. A node that does not know the question is not waited for.
 //! ```
 
-use super::{Asked, Fanout, FanoutPlan, ForwardError};
+use super::{AnsweredFanout, Fanout, FanoutPlan, ForwardError};
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use dcache_protocol::error::WireError;
@@ -30,7 +30,7 @@ pub(super) struct Spread {
     again_after: Duration,
 }
 
-impl Asked<'_> {
+impl AnsweredFanout<'_> {
     /// This node acts on the change.
     pub(super) fn spread(&self, reply: Vec<u8>) -> Option<Fanout> {
         let until = self.node.now() + ACTS_WITHIN;

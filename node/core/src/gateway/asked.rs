@@ -4,7 +4,7 @@
 use super::serve::serve;
 use super::split::Split;
 use super::{
-    ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, Answer, Fanout, FanoutPlan, ForwardError, Origin, Part, Piece, merge,
+    ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, Fanout, FanoutPlan, ForwardError, Origin, Part, Piece, PieceAnswer, merge,
     own_request, scripts,
 };
 use crate::clients::door::Door;
@@ -12,7 +12,7 @@ use crate::command::{self, Merge};
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use crate::route::{self, Route};
-use crate::script::job::Request;
+use crate::script::job::EncodedRequest;
 use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::error::WireError;
@@ -20,18 +20,18 @@ use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::{DataHeader, DataStatus};
 use dcache_protocol::resp::parse::{Limits, Parser};
 use dcache_protocol::slot_in;
-use scripts::Turn;
+use scripts::RunOrder;
 use std::time::Duration;
 
 /// A fan-out whose answers are being looked at.
-pub(super) struct Asked<'a> {
+pub(super) struct AnsweredFanout<'a> {
     pub(super) node: &'a Node,
     pub(super) view: &'a View,
     pub(super) parts: &'a [Part],
     pub(super) origin: Origin,
 }
 
-impl Asked<'_> {
+impl AnsweredFanout<'_> {
     pub(super) fn settle_whole(
         &self,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
@@ -72,9 +72,9 @@ impl Asked<'_> {
                 let _turn = self.node.view_of_worker(worker);
                 let header = DataHeader { database, ..self.origin.header() };
                 let has_entered = match scripts::turn_of(self.node, self.view, worker, header, request) {
-                    Turn::Later(job) => return Ok(Some(Fanout::script(origin, job, true))),
-                    Turn::NotOwner => return Ok(Some(self.whole_in_a_moment())),
-                    Turn::Now(has_entered) => has_entered,
+                    RunOrder::Later(job) => return Ok(Some(Fanout::script(origin, job, true))),
+                    RunOrder::NotOwner => return Ok(Some(self.whole_in_a_moment())),
+                    RunOrder::Now(has_entered) => has_entered,
                 };
                 let status = serve(self.node, self.view, worker, header, request, out, holds);
                 if has_entered {
@@ -113,15 +113,15 @@ impl Asked<'_> {
         let mut delay = self.delay();
         for piece in pieces {
             let index = match piece.answer {
-                Answer::Have(reply) => {
-                    again.pieces.push(Piece { places: piece.places, answer: Answer::Have(reply) });
+                PieceAnswer::Have(reply) => {
+                    again.pieces.push(Piece { places: piece.places, answer: PieceAnswer::Have(reply) });
                     continue;
                 }
-                Answer::OfPart(index) => index,
+                PieceAnswer::OfPart(index) => index,
             };
             let reply = replies.get_mut(index).and_then(Option::take).unwrap_or(Err(ForwardError::Unreachable));
             match reply {
-                Ok(reply) => again.pieces.push(Piece { places: piece.places, answer: Answer::Have(reply) }),
+                Ok(reply) => again.pieces.push(Piece { places: piece.places, answer: PieceAnswer::Have(reply) }),
                 Err(error) if self.may_ask_again(index, error) => {
                     let mut parser = Parser::new(Limits::default());
                     let args = own_request(&mut parser, &self.parts[index].request);
@@ -131,7 +131,7 @@ impl Asked<'_> {
                     let Some(_within) = self.node.scripts.queue.enter_within(worker, &slots) else {
                         // Scripts are before it here, if it is here.
                         again.parts.push(self.in_a_moment(index));
-                        let answer = Answer::OfPart(again.parts.len() - 1);
+                        let answer = PieceAnswer::OfPart(again.parts.len() - 1);
                         again.pieces.push(Piece { places: piece.places, answer });
                         delay = ASK_AGAIN_EVERY;
                         continue;
@@ -153,8 +153,8 @@ impl Asked<'_> {
     }
 
     /// The request of the one part, as a script's.
-    fn script_request(&self) -> Request {
-        Request {
+    fn script_request(&self) -> EncodedRequest {
+        EncodedRequest {
             bytes: self.parts.first().map(|part| part.request.clone()).unwrap_or_default(),
             database: self.origin.database,
             version: self.origin.version,

@@ -11,8 +11,10 @@
 //! asked wins.
 
 use super::merge::{malformed, read_length};
-use super::{ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, Fanout, FanoutPlan, ForwardError, Origin, Outcome, Part, hold_whole};
-use crate::blocking::{Asker, Blocked, End, Waited};
+use super::{
+    ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, Part, hold_whole,
+};
+use crate::blocking::{Asker, Blocked, WaitEnd, Waited};
 use crate::clients::door::Door;
 use crate::command::ClientState;
 use crate::command::{self, Command, Find, Flags, key_indexes};
@@ -50,13 +52,13 @@ pub(super) struct Trying {
     blocked: Option<Blocked>,
     request: Vec<u8>,
     /// Not answered yet; the first is the one under way.
-    pieces: VecDeque<Piece>,
+    pieces: VecDeque<WaitingPart>,
     /// XREAD and XREADGROUP: what streams had; all of it makes one reply.
     found: Vec<Vec<u8>>,
 }
 
 #[derive(Debug)]
-struct Piece {
+struct WaitingPart {
     /// None: here.
     owner: Option<NodeId>,
     request: Vec<u8>,
@@ -64,7 +66,7 @@ struct Piece {
 
 /// What comes next.
 #[derive(Debug)]
-pub(crate) enum Next {
+pub(crate) enum NextAttempt {
     Ask(Fanout),
     Wait(Blocked),
     Done,
@@ -79,7 +81,7 @@ pub(crate) fn begin(
     args: Args<'_>,
     out: &mut Vec<u8>,
     holds: &mut Vec<Hold>,
-) -> Result<Next, WireError> {
+) -> Result<NextAttempt, WireError> {
     let words: Vec<&[u8]> = args.iter().collect();
     let mut request = Vec::new();
     encode_request(&words, &mut request);
@@ -87,7 +89,7 @@ pub(crate) fn begin(
     let trying = Trying { blocked, request, pieces, found: Vec::new() };
     let (mark, mut held) = (out.len(), Vec::new());
     let next = trying.go_on(node, view, origin, out, &mut held)?;
-    if matches!(next, Next::Done) {
+    if matches!(next, NextAttempt::Done) {
         hold_whole(mark..out.len(), held, holds);
     }
     Ok(next)
@@ -115,13 +117,13 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
         Err(WireError::ClusterDown { .. }) if blocked.door() != Door::Cluster => {
             return Waited::Still(later(node, blocked));
         }
-        Err(error) => return blocked.over(node, End::Failed(error)),
+        Err(error) => return blocked.over(node, WaitEnd::Failed(error)),
     };
     let trying = Trying { blocked: Some(blocked), request: request.to_vec(), pieces, found: Vec::new() };
     match trying.go_on(node, &view, origin, &mut out, &mut holds) {
-        Ok(Next::Ask(fanout)) => Waited::Ask(fanout),
-        Ok(Next::Wait(blocked)) => Waited::Still(blocked),
-        Ok(Next::Done) => finished(node, origin, out, holds),
+        Ok(NextAttempt::Ask(fanout)) => Waited::Ask(fanout),
+        Ok(NextAttempt::Wait(blocked)) => Waited::Still(blocked),
+        Ok(NextAttempt::Done) => finished(node, origin, out, holds),
         Err(error) => {
             Reply::new(&mut out, origin.version).error(&error);
             finished(node, origin, out, Vec::new())
@@ -131,11 +133,11 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
 
 fn finished(node: &Node, origin: Origin, mut out: Vec<u8>, mut holds: Vec<Hold>) -> Waited {
     match super::done(node, origin, Stages::default(), 0, &mut out, &mut holds, None) {
-        Outcome::Done(holds, held) => {
+        FanoutOutcome::Done(holds, held) => {
             node.answered(held);
             Waited::Done(out, holds)
         }
-        Outcome::Again(_) | Outcome::Wait(_) | Outcome::HangUp => Waited::Done(out, Vec::new()),
+        FanoutOutcome::Again(_) | FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => Waited::Done(out, Vec::new()),
     }
 }
 
@@ -152,7 +154,7 @@ fn pieces_of(
     database: u16,
     command: &'static Command,
     args: Args<'_>,
-) -> Result<VecDeque<Piece>, WireError> {
+) -> Result<VecDeque<WaitingPart>, WireError> {
     let mut groups: Vec<(Option<NodeId>, Vec<usize>)> = Vec::new();
     for index in key_indexes(command, args) {
         let owner = match view.owner(slot_in(database, args.get(index).unwrap_or_default())) {
@@ -176,7 +178,7 @@ fn pieces_of(
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         let mut request = Vec::new();
         encode_request(&words, &mut request);
-        Piece { owner, request }
+        WaitingPart { owner, request }
     };
     Ok(groups.into_iter().map(piece).collect())
 }
@@ -250,21 +252,26 @@ impl Trying {
         origin: Origin,
         out: &mut Vec<u8>,
         holds: &mut Vec<Hold>,
-    ) -> Result<Next, WireError> {
+    ) -> Result<NextAttempt, WireError> {
         loop {
             let Some(piece) = self.pieces.front() else {
                 if self.found.is_empty() {
                     return Ok(self.nothing(origin, out));
                 }
                 join_streams(&self.found, origin.version, out)?;
-                return Ok(Next::Done);
+                return Ok(NextAttempt::Done);
             };
             let asker = self.asker(node);
             if let Some(owner) = piece.owner {
                 let request = asked(asker, &piece.request);
                 let part = Part::new(owner, origin.database, origin.version.number(), request);
                 let (plan, holds) = (FanoutPlan::Blocking(Box::new(self)), std::mem::take(holds));
-                return Ok(Next::Ask(Fanout { parts: vec![part], barrier: true, holds, ..Fanout::new(origin, plan) }));
+                return Ok(NextAttempt::Ask(Fanout {
+                    parts: vec![part],
+                    barrier: true,
+                    holds,
+                    ..Fanout::new(origin, plan)
+                }));
             }
             let mark = out.len();
             let ran = with_request(&piece.request, |command, args| {
@@ -302,7 +309,7 @@ impl Trying {
                 }
                 true => {
                     out.extend_from_slice(&answer);
-                    return Ok(Next::Done);
+                    return Ok(NextAttempt::Done);
                 }
                 false => self.note_nothing(node, None, &answer),
             }
@@ -345,24 +352,24 @@ impl Trying {
     }
 
     /// All were asked, and none has anything.
-    fn nothing(self, origin: Origin, out: &mut Vec<u8>) -> Next {
+    fn nothing(self, origin: Origin, out: &mut Vec<u8>) -> NextAttempt {
         match self.blocked {
             None => {
                 Reply::new(out, origin.version).null_array();
-                Next::Done
+                NextAttempt::Done
             }
             Some(mut blocked) => {
                 blocked.has_waited = true;
                 blocked.rest();
-                Next::Wait(blocked)
+                NextAttempt::Wait(blocked)
             }
         }
     }
 
     /// A node could not be asked, and certainly has run nothing.
-    fn not_now(self, node: &Node, origin: Origin, why: WireError) -> Result<Next, WireError> {
+    fn not_now(self, node: &Node, origin: Origin, why: WireError) -> Result<NextAttempt, WireError> {
         match self.blocked {
-            Some(blocked) if blocked.has_waited => Ok(Next::Wait(later(node, blocked))),
+            Some(blocked) if blocked.has_waited => Ok(NextAttempt::Wait(later(node, blocked))),
             blocked => {
                 if node.now().saturating_sub(origin.started) >= ASK_AGAIN_WITHIN {
                     return Err(why);
@@ -370,7 +377,7 @@ impl Trying {
                 // Planned anew in a moment: a fan-out of nothing, which is settled then.
                 let trying = Trying { blocked, request: self.request, pieces: VecDeque::new(), found: Vec::new() };
                 let plan = FanoutPlan::Blocking(Box::new(trying));
-                Ok(Next::Ask(Fanout { barrier: true, delay: ASK_AGAIN_EVERY, ..Fanout::new(origin, plan) }))
+                Ok(NextAttempt::Ask(Fanout { barrier: true, delay: ASK_AGAIN_EVERY, ..Fanout::new(origin, plan) }))
             }
         }
     }
@@ -384,7 +391,7 @@ impl Trying {
         explain: impl Fn(ForwardError) -> WireError,
         out: &mut Vec<u8>,
         holds: &mut Vec<Hold>,
-    ) -> Result<Next, WireError> {
+    ) -> Result<NextAttempt, WireError> {
         let view = node.view_of_worker(origin.worker);
         let owner = self.pieces.front().and_then(|piece| piece.owner);
         match reply {
@@ -406,14 +413,14 @@ impl Trying {
                     blocked.is_unknown_at(owner);
                 }
                 out.extend_from_slice(&reply);
-                return Ok(Next::Done);
+                return Ok(NextAttempt::Done);
             }
             Some(Err(error @ (ForwardError::LinkLost | ForwardError::TimedOut))) if origin.command.is_write() => {
                 let Some(blocked) = &self.blocked else { return Err(explain(error)) };
                 // As when a server goes while its client waits. Whoever waits in a loop takes an error reply for a mistake of its own,
                 // and a lost connection for what this is.
                 blocked.hang_up();
-                return Ok(Next::Done);
+                return Ok(NextAttempt::Done);
             }
             Some(Err(error)) => return self.not_now(node, origin, explain(error)),
         }

@@ -13,7 +13,7 @@
 use super::{Fanout, FanoutPlan, ForwardError, Origin};
 use crate::node::Node;
 use crate::replication::Reached;
-use crate::replication::written::Written;
+use crate::replication::written::WrittenPartitions;
 use crate::view::{Owner, View};
 use dcache_keyspace::number;
 use dcache_protocol::error::WireError;
@@ -33,7 +33,7 @@ const AGAIN_AFTER_MAX: Duration = Duration::from_millis(50);
 
 /// Where the logs of some partitions ended, and how many copies had acknowledged that when it was asked last.
 #[derive(Clone, Debug)]
-pub(super) struct Awaited {
+pub(super) struct AwaitedCopies {
     least: u64,
     until: Duration,
     again_after: Duration,
@@ -47,7 +47,7 @@ pub(crate) fn wait(
     node: &Node,
     view: &View,
     origin: Origin,
-    written: &Written,
+    written: &WrittenPartitions,
     args: Args<'_>,
 ) -> Result<Fanout, WireError> {
     let word = |index: usize| number::parse_integer(args.get(index).unwrap_or_default());
@@ -59,7 +59,7 @@ pub(crate) fn wait(
         Some(timeout) => Duration::from_millis(timeout.unsigned_abs()).min(WAIT_MAX),
     };
     let partitions: BTreeMap<_, _> = written.iter().map(|number| (number, Reached::default())).collect();
-    let awaited = Awaited {
+    let awaited = AwaitedCopies {
         least: u64::try_from(least).unwrap_or(0),
         until: node.now() + timeout,
         again_after: AGAIN_AFTER,
@@ -69,7 +69,7 @@ pub(crate) fn wait(
     Ok(awaited.into_fanout(view, origin, Duration::ZERO))
 }
 
-impl Awaited {
+impl AwaitedCopies {
     /// Asks other nodes about what they serve.
     fn into_fanout(mut self, view: &View, origin: Origin, delay: Duration) -> Fanout {
         let mut by_owner: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();

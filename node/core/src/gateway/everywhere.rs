@@ -4,7 +4,7 @@
 //! have heard yet that it serves more than before. So the gateway names the epoch that it plans by; a node that acts by an earlier one
 //! runs nothing, and all are asked again.
 
-use super::{ASK_AGAIN_EVERY, Asked, Fanout, FanoutPlan, ForwardError, Origin, merge, own_request, scan};
+use super::{ASK_AGAIN_EVERY, AnsweredFanout, Fanout, FanoutPlan, ForwardError, Origin, merge, own_request, scan};
 use crate::command::Gather;
 use crate::node::Node;
 use crate::replication::hold::Hold;
@@ -128,7 +128,7 @@ fn why(owner: &ViewNode) -> String {
     }
 }
 
-impl Asked<'_> {
+impl AnsweredFanout<'_> {
     pub(super) fn settle_everywhere(
         &self,
         all: Everywhere,

@@ -14,7 +14,7 @@ mod scratch;
 
 use crate::node::ScratchNode;
 
-use super::asked::Asked;
+use super::asked::AnsweredFanout;
 use super::{ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, Fanout, FanoutPlan, ForwardError, Origin, hold_whole, own_request};
 use crate::command::{Command, Marks, keys_of, string};
 use crate::node::Node;
@@ -25,7 +25,7 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::resp::value::{Value, encode_request, parse_value};
 use dcache_protocol::{level, slot_in};
-use scratch::Done;
+use scratch::ScratchOutcome;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -95,7 +95,7 @@ impl FetchedKey {
         self.questions.iter().map(|question| [question, &[&self.key[..]][..]].concat())
     }
 
-    fn held(&self) -> Held {
+    fn held(&self) -> DumpedValue {
         let [payload, expires_at] = self.replies.last_chunk()?;
         match parse_value(expires_at, &Limits::default()) {
             Ok(Some((Value::Integer(expires_at), _))) => Some((bulk_of(payload)?, expires_at)),
@@ -124,7 +124,7 @@ fn with_tag_dumps(args: Args<'_>, parts: &[FetchedKey]) -> Made {
 }
 
 /// What a key holds, as `DUMP` tells it, and when it expires: -1 never. None: it is not there.
-type Held = Option<(Vec<u8>, i64)>;
+type DumpedValue = Option<(Vec<u8>, i64)>;
 
 /// Plans a request; None: it is answered already, in `out`.
 pub(crate) fn fetched(
@@ -183,7 +183,7 @@ impl Fetched {
     }
 }
 
-impl Asked<'_> {
+impl AnsweredFanout<'_> {
     pub(super) fn settle_fetched(
         &self,
         mut fetched: Fetched,
@@ -229,7 +229,7 @@ impl Asked<'_> {
             .get_or_init(|| ScratchNode::of(self.node))
             .run(command, args, &request, version, &fetched)?;
         match done {
-            Done::Wants(keys) => {
+            ScratchOutcome::Wants(keys) => {
                 fetched.is_complete = true;
                 fetched.keys.extend(keys.into_iter().map(|key| FetchedKey::new(&key, VALUE)));
                 match fetched.bring(self.node, self.view, self.retried(), out, holds) {
@@ -237,7 +237,7 @@ impl Asked<'_> {
                     brought => brought,
                 }
             }
-            Done::Made(made) => self.write(made, &request, Duration::ZERO, out, holds),
+            ScratchOutcome::Made(made) => self.write(made, &request, Duration::ZERO, out, holds),
         }
     }
 

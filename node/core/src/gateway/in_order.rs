@@ -1,6 +1,6 @@
 //! One memcached command: its keys' answers one behind the other, wherever the keys are, and its last line.
 
-use super::{ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, Asked, Fanout, FanoutPlan, ForwardError, Origin, own_request};
+use super::{ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, AnsweredFanout, Fanout, FanoutPlan, ForwardError, Origin, own_request};
 use crate::memcached;
 use crate::node::Node;
 use crate::replication::hold::Hold;
@@ -96,7 +96,7 @@ impl OrderedAnswer {
     }
 }
 
-impl Asked<'_> {
+impl AnsweredFanout<'_> {
     /// An error is one line in place of the whole answer.
     pub(super) fn settle_in_order(
         &self,

@@ -1,14 +1,14 @@
 //! `INVALIDATE`, as the node does it that was asked: marks go to every node, and again with a higher era where one was ahead, until all that
 //! are up have them. What the rounds are for is in [`crate::invalidation`].
 
-use super::{Asked, Fanout, FanoutPlan, ForwardError, Origin, own_request, split};
+use super::{AnsweredFanout, Fanout, FanoutPlan, ForwardError, Origin, own_request, split};
 use crate::command::invalidate::Invalidates;
 use crate::command::{self, Merge};
 use crate::invalidation::words_of;
 use crate::node::Node;
 use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_engine::Subject;
+use dcache_engine::MarkSubject;
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
@@ -31,7 +31,7 @@ const AGAIN_AFTER_MAX: Duration = Duration::from_millis(50);
 /// Marks on their way to all nodes.
 #[derive(Debug)]
 pub(super) struct Marking {
-    subjects: Vec<Subject>,
+    subjects: Vec<MarkSubject>,
     /// To be known on all nodes once it is done.
     id: Option<Box<[u8]>>,
     /// It is done, and the others are told the id.
@@ -152,14 +152,14 @@ fn lost() -> String {
     "CLUSTERDOWN this node lost touch with the cluster meanwhile; say it again at another node".into()
 }
 
-impl Asked<'_> {
+impl AnsweredFanout<'_> {
     pub(super) fn settle_marked(
         &self,
         mut marking: Marking,
         replies: &[Result<Vec<u8>, ForwardError>],
         out: &mut Vec<u8>,
     ) -> Result<Option<Fanout>, WireError> {
-        let Asked { node, view, parts, .. } = self;
+        let AnsweredFanout { node, view, parts, .. } = self;
         if marking.is_done {
             Reply::new(out, self.origin.version).ok();
             return Ok(None);

@@ -3,7 +3,7 @@
 //! A page that a node cannot fill goes on at the next one, so that a few keys come in one reply, whoever has them.
 
 use super::merge::{malformed, read_length};
-use super::{ASK_AGAIN_EVERY, Asked, Fanout, FanoutPlan, ForwardError, Origin};
+use super::{ASK_AGAIN_EVERY, AnsweredFanout, Fanout, FanoutPlan, ForwardError, Origin};
 use crate::node::Node;
 use crate::view::{View, ViewNode};
 use dcache_keyspace::number::parse_integer;
@@ -136,7 +136,7 @@ impl Page {
     }
 }
 
-impl Asked<'_> {
+impl AnsweredFanout<'_> {
     /// A node has answered, or not.
     pub(super) fn settle_page(
         &self,

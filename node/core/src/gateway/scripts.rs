@@ -6,7 +6,7 @@
 //! ```
 
 use super::{
-    ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, Asked, Fanout, FanoutPlan, ForwardError, LINE_SHIFT, Origin, SCRIPTS,
+    ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, AnsweredFanout, Fanout, FanoutPlan, ForwardError, LINE_SHIFT, Origin, SCRIPTS,
     own_request,
 };
 use crate::clients::door::Door;
@@ -17,7 +17,7 @@ use crate::replication::hold::Hold;
 use crate::route::{self, Route};
 use crate::script::cache::{self, Sum};
 use crate::script::functions::NOT_FOUND;
-use crate::script::job::{Job, Request, State, Work};
+use crate::script::job::{EncodedRequest, Job, JobState, Work};
 use crate::script::queue::UNDECLARED;
 use crate::script::run::{NOSCRIPT, busy, job_of, transaction_slots};
 use crate::transaction;
@@ -40,9 +40,9 @@ pub(crate) struct Running {
 
 /// The text of a script is asked for.
 #[derive(Debug)]
-pub(crate) struct Search {
+pub(crate) struct ScriptSearch {
     sum: Sum,
-    request: Request,
+    request: EncodedRequest,
 }
 
 impl Fanout {
@@ -67,7 +67,7 @@ impl Fanout {
 /// How much longer a forwarded script may take than other requests. One that runs longer yet is not confirmed.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
-impl Asked<'_> {
+impl AnsweredFanout<'_> {
     pub(super) fn settle_script(
         &self,
         running: Running,
@@ -76,7 +76,7 @@ impl Asked<'_> {
     ) -> Result<Option<Fanout>, WireError> {
         let Running { job } = running;
         match job.answer.take() {
-            State::Made(made) => {
+            JobState::Made(made) => {
                 if is_unknown(&made.bytes)
                     && let Some(fanout) = self.search(&job)
                 {
@@ -97,16 +97,16 @@ impl Asked<'_> {
                 *holds = made.holds;
                 Ok(None)
             }
-            State::Refused(why @ (WireError::NotServing | WireError::NoLease)) => {
+            JobState::Refused(why @ (WireError::NotServing | WireError::NoLease)) => {
                 if self.node.now().saturating_sub(self.origin.started) >= ASK_AGAIN_WITHIN {
                     let reason = "Hash slot is changing hands: the script did not run".into();
                     return Err(if why == WireError::NoLease { why } else { WireError::TryAgain { reason } });
                 }
                 self.plan_anew(job.request().clone()).map(Some)
             }
-            State::Refused(error) => Err(error),
-            State::Busy(text) => Err(busy(text)),
-            State::Waiting | State::Granted => Err(WireError::NotServing),
+            JobState::Refused(error) => Err(error),
+            JobState::Busy(text) => Err(busy(text)),
+            JobState::Waiting | JobState::Granted => Err(WireError::NotServing),
         }
     }
 
@@ -126,10 +126,10 @@ impl Asked<'_> {
         name.is_some_and(|name| libraries::find(&self.view.metadata.libraries, name).is_some())
     }
 
-    fn plan_anew(&self, request: Request) -> Result<Fanout, WireError> {
+    fn plan_anew(&self, request: EncodedRequest) -> Result<Fanout, WireError> {
         let origin = self.retried();
         let database = origin.database;
-        let request = Request { database, ..request };
+        let request = EncodedRequest { database, ..request };
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, &request.bytes);
         let command = match args.get(0).and_then(PeerCommand::of) {
@@ -151,7 +151,7 @@ impl Asked<'_> {
         self.search_for(job.request().clone())
     }
 
-    pub(super) fn search_for(&self, request: Request) -> Option<Fanout> {
+    pub(super) fn search_for(&self, request: EncodedRequest) -> Option<Fanout> {
         let mut parser = Parser::new(Limits::default());
         let sum = {
             let args = own_request(&mut parser, &request.bytes);
@@ -163,13 +163,13 @@ impl Asked<'_> {
         let parts: Vec<_> = others.map(|other| origin.part(other.id, &[PeerCommand::Script.word(), &sum])).collect();
         // One that ran elsewhere may be known here.
         let is_here = self.node.scripts.cache.lock().has(&sum);
-        let plan = FanoutPlan::Search(Search { sum, request });
+        let plan = FanoutPlan::Search(ScriptSearch { sum, request });
         (!parts.is_empty() || is_here).then(|| Fanout { parts, barrier: true, ..Fanout::new(origin, plan) })
     }
 
     pub(super) fn settle_search(
         &self,
-        search: Search,
+        search: ScriptSearch,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
     ) -> Result<Option<Fanout>, WireError> {
@@ -189,7 +189,7 @@ impl Asked<'_> {
         let words: Vec<&[u8]> = [name, &text[..]].into_iter().chain(args.iter().skip(2)).collect();
         let mut bytes = Vec::new();
         encode_request(&words, &mut bytes);
-        self.plan_anew(Request { bytes, ..search.request.clone() })
+        self.plan_anew(EncodedRequest { bytes, ..search.request.clone() })
             .map(|fanout| Some(Fanout { delay: Duration::ZERO, ..fanout }))
     }
 }
@@ -211,7 +211,7 @@ pub(super) fn answer(node: &Node, version: Version, args: Args<'_>, out: &mut Ve
 }
 
 /// When another node's request runs.
-pub(crate) enum Turn {
+pub(crate) enum RunOrder {
     /// Now. Whether the worker said so, and has to say when it is through.
     Now(bool),
     /// On a script thread.
@@ -220,21 +220,21 @@ pub(crate) enum Turn {
 }
 
 /// When a request that another node sent, or a piece of one, may run on a worker.
-pub(crate) fn turn_of(node: &Node, view: &View, worker: usize, header: DataHeader, bytes: &[u8]) -> Turn {
+pub(crate) fn turn_of(node: &Node, view: &View, worker: usize, header: DataHeader, bytes: &[u8]) -> RunOrder {
     if !node.scripts.queue.has_held_slots() && !may_be_script(bytes) {
-        return Turn::Now(false);
+        return RunOrder::Now(false);
     }
     let mut parser = Parser::new(Limits::default());
     if !matches!(parser.parse(bytes), Ok(Progress::Request { consumed }) if consumed == bytes.len()) {
-        return Turn::Now(false);
+        return RunOrder::Now(false);
     }
     let args = parser.args(bytes);
     let rights = view.users.numbered(header.user).cloned();
     if header.user != 0 && rights.is_none() {
         // This node has not heard of its user yet.
-        return Turn::NotOwner;
+        return RunOrder::NotOwner;
     }
-    let request = || Request {
+    let request = || EncodedRequest {
         bytes: bytes.to_vec(),
         database: header.database,
         version: header.version(),
@@ -258,22 +258,22 @@ pub(crate) fn turn_of(node: &Node, view: &View, worker: usize, header: DataHeade
         ),
         _ => match command::find(args) {
             Some(command) => (command, route::slots_of(command, args, header.database)),
-            None => return Turn::Now(false),
+            None => return RunOrder::Now(false),
         },
     };
     if has_script || command.gateway == Gateway::Script {
         return match slots.iter().all(|slot| *slot == UNDECLARED || is_mine(view, *slot)) {
-            true => Turn::Later(job_of(node, request(), command, args)),
-            false => Turn::NotOwner,
+            true => RunOrder::Later(job_of(node, request(), command, args)),
+            false => RunOrder::NotOwner,
         };
     }
     if slots.is_empty() {
-        return Turn::Now(false);
+        return RunOrder::Now(false);
     }
     let queue = &node.scripts.queue;
     match queue.enter(worker, &slots) || header.id >> LINE_SHIFT == SCRIPTS && queue.enter_beside(worker, &slots) {
-        true => Turn::Now(true),
-        false => Turn::Later(Job::new(Work::Request(request()), slots, node.now())),
+        true => RunOrder::Now(true),
+        false => RunOrder::Later(Job::new(Work::Request(request()), slots, node.now())),
     }
 }
 
@@ -309,12 +309,12 @@ impl Node {
             Settled::Answered(DataStatus::Answered, out, Vec::new())
         };
         match job.answer.take() {
-            State::Made(made) => Settled::Answered(DataStatus::Answered, made.bytes, made.holds),
-            State::Refused(WireError::NotServing | WireError::NoLease) | State::Waiting | State::Granted => {
+            JobState::Made(made) => Settled::Answered(DataStatus::Answered, made.bytes, made.holds),
+            JobState::Refused(WireError::NotServing | WireError::NoLease) | JobState::Waiting | JobState::Granted => {
                 Settled::Answered(DataStatus::NotOwner, Vec::new(), Vec::new())
             }
-            State::Refused(error) => fails(error),
-            State::Busy(text) => fails(busy(text)),
+            JobState::Refused(error) => fails(error),
+            JobState::Busy(text) => fails(busy(text)),
         }
     }
 }

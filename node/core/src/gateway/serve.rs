@@ -1,6 +1,6 @@
 //! Requests that other nodes forward, and pieces that stay here: they run if all their keys are ours, and not at all otherwise.
 
-use super::scripts::Turn;
+use super::scripts::RunOrder;
 use super::{acted, blocking, copies, own_request, scripts, watched};
 use crate::access::Access;
 use crate::clients::door::Door;
@@ -10,7 +10,7 @@ use crate::command::{self, Command};
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use crate::script;
-use crate::transaction::Together;
+use crate::transaction::LocalTransaction;
 use crate::view::View;
 use crate::{memcached, route, transaction};
 use dcache_keyspace::KeyPlace;
@@ -45,9 +45,9 @@ impl Node {
         self.look_at_lease(self.now());
         let view = self.view_of_worker(worker);
         match scripts::turn_of(self, &view, worker, header, request) {
-            Turn::NotOwner => Served::Now(DataStatus::NotOwner),
-            Turn::Later(job) => Served::Later(job),
-            Turn::Now(has_entered) => {
+            RunOrder::NotOwner => Served::Now(DataStatus::NotOwner),
+            RunOrder::Later(job) => Served::Later(job),
+            RunOrder::Now(has_entered) => {
                 let status = serve(self, &view, worker, header, request, out, holds);
                 if has_entered {
                     self.scripts.queue.leave(worker);
@@ -170,7 +170,7 @@ fn serve_transaction(
     let mut parser = Parser::new(Limits::default());
     let args = own_request(&mut parser, request);
     let (watched, requests) = transaction::parts_of(state.database, args);
-    let together = Together {
+    let together = LocalTransaction {
         node,
         view,
         worker,

@@ -1,6 +1,6 @@
 //! Plans of requests whose keys several nodes have: split by their owners. Left out: requests for every node (`everywhere.rs`).
 
-use super::{Answer, Destination, Fanout, FanoutPlan, Origin, Part, Piece, brief};
+use super::{Destination, Fanout, FanoutPlan, Origin, Part, Piece, PieceAnswer, brief};
 use crate::command::{self, Merge};
 use crate::node::Node;
 use crate::replication::hold::Hold;
@@ -72,11 +72,11 @@ impl Split {
                 Destination::Here => {
                     let is_first = self.pieces.iter().all(|piece| piece.answered().is_none());
                     match self.origin.run_here(node, view, &request, &mut self.holds) {
-                        Ok(reply) => Answer::Have(reply),
+                        Ok(reply) => PieceAnswer::Have(reply),
                         Err(WireError::NotServing | WireError::NoLease) if self.is_again => {
                             is_late = true;
                             self.parts.push(self.origin.part(view.me, &request));
-                            Answer::OfPart(self.parts.len() - 1)
+                            PieceAnswer::OfPart(self.parts.len() - 1)
                         }
                         Err(error) if is_first && !self.origin.is_shared => return Err(error),
                         Err(error) => {
@@ -87,7 +87,7 @@ impl Split {
                 }
                 Destination::There(id) => {
                     self.parts.push(self.origin.part(id, &request));
-                    Answer::OfPart(self.parts.len() - 1)
+                    PieceAnswer::OfPart(self.parts.len() - 1)
                 }
             };
             self.pieces.push(Piece { places: indexes.iter().map(|&index| places[index]).collect(), answer });

@@ -3,7 +3,7 @@
 use super::{Fanout, FanoutPlan, Origin, own_request};
 use crate::command::{Flags, keys_of};
 use crate::monitoring::held::HeldRequest;
-use crate::monitoring::slow::Measured;
+use crate::monitoring::slow::Measurement;
 use crate::monitoring::spans::TracedRequest;
 use crate::monitoring::stages::Stages;
 use crate::node::Node;
@@ -77,7 +77,7 @@ impl Origin {
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, request);
         match is_traced {
-            true => _ = node.log_slow(&client, self.command, args, Measured::Took(stages)),
+            true => _ = node.log_slow(&client, self.command, args, Measurement::Took(stages)),
             false => node.note_slow(&client, self.command, args, stages),
         }
     }

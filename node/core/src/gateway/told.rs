@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// A reply that waits for other nodes.
 #[derive(Debug)]
-pub(super) struct Told {
+pub(super) struct NotifiedReply {
     reply: Vec<u8>,
     answers: Answers,
 }
@@ -20,7 +20,7 @@ pub(super) struct Told {
 impl Fanout {
     /// A reply that the client is to wait for.
     pub(crate) fn late(origin: Origin, reply: Vec<u8>, delay: Duration) -> Fanout {
-        let plan = FanoutPlan::Told(Told { reply, answers: Answers::Awaited });
+        let plan = FanoutPlan::Told(NotifiedReply { reply, answers: Answers::Awaited });
         Fanout { barrier: true, delay, ..Fanout::new(origin, plan) }
     }
 
@@ -29,7 +29,7 @@ impl Fanout {
         let database = if tell.answers == Answers::Figures { origin.database } else { 0 };
         let part = |(to, request)| super::Part::new(to, database, Version::Resp2.number(), request);
         let parts = tell.requests.into_iter().map(part);
-        let plan = FanoutPlan::Told(Told { reply, answers: tell.answers });
+        let plan = FanoutPlan::Told(NotifiedReply { reply, answers: tell.answers });
         let barrier = !matches!(tell.answers, Answers::Added | Answers::Ignored);
         Fanout { parts: parts.collect(), barrier, ..Fanout::new(origin, plan) }
     }
@@ -54,7 +54,7 @@ fn name_of(value: Value) -> Option<Vec<u8>> {
     if let Value::Bulk(name) = value { Some(name) } else { None }
 }
 
-impl Told {
+impl NotifiedReply {
     pub fn settle(
         self,
         origin: Origin,

@@ -9,7 +9,7 @@
 
 use super::{append_marks, marks_of};
 use crate::node::Node;
-use dcache_engine::{Full, KnownMarks, Subject};
+use dcache_engine::{KnownMarks, MarkSubject, MarksFull};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
@@ -20,7 +20,7 @@ impl Node {
     }
 
     /// Tells the disk of marks that were put.
-    pub(super) fn keep_marks(&self, subjects: &[Subject], era: u64) {
+    pub(super) fn keep_marks(&self, subjects: &[MarkSubject], era: u64) {
         if self.marks.are_kept.load(Relaxed) {
             let marks = subjects.iter().map(|subject| (subject.clone(), era)).collect();
             self.replication().keep_marks(&record(&KnownMarks { era, floor: 0, marks }));
@@ -54,7 +54,7 @@ impl Node {
             }
         }
         all.marks = newest.into_iter().collect();
-        let merged: Result<(), Full> = self.engine().marks().merge(&all, self.unix_ms());
+        let merged: Result<(), MarksFull> = self.engine().marks().merge(&all, self.unix_ms());
         self.raise_era(all.era);
         self.marks.were_kept.store(merged.is_ok(), Release);
         merged.is_ok()

@@ -23,11 +23,11 @@ struct Relay {
 }
 
 /// A request: its node and its text.
-type Place = (NodeId, Box<[u8]>);
+type RelayedRequest = (NodeId, Box<[u8]>);
 
 /// Requests for other nodes.
 #[derive(Debug, Default)]
-pub(super) struct Relays(Mutex<BTreeMap<Place, Relay>>);
+pub(super) struct Relays(Mutex<BTreeMap<RelayedRequest, Relay>>);
 
 impl Relays {
     /// The answer to a request, if it has come; else it is on its way from now on.

@@ -17,11 +17,11 @@ const CACHED_BYTES_MAX: usize = 2 << 20;
 #[derive(Debug)]
 pub(crate) struct Dump {
     cursor: u64,
-    kind: Kind,
+    kind: DumpKind,
 }
 
 #[derive(Debug)]
-enum Kind {
+enum DumpKind {
     /// Lines of `name=value` pairs.
     Meta,
     /// `ITEM key [size b; expiry s]`, so many items and bytes more.
@@ -38,13 +38,13 @@ struct DumpedEntry {
 
 impl Dump {
     pub fn meta() -> Dump {
-        Dump { cursor: 0, kind: Kind::Meta }
+        Dump { cursor: 0, kind: DumpKind::Meta }
     }
 
     /// At most so many items; 0: all that fit.
     pub fn cached(items: usize) -> Dump {
         let items = if items == 0 { usize::MAX } else { items };
-        Dump { cursor: 0, kind: Kind::Cached { items, bytes: CACHED_BYTES_MAX } }
+        Dump { cursor: 0, kind: DumpKind::Cached { items, bytes: CACHED_BYTES_MAX } }
     }
 
     /// Appends the next lines. False: these were the last.
@@ -69,7 +69,7 @@ impl Dump {
     /// False when that was enough.
     fn show(&mut self, node: &Node, entry: &DumpedEntry, now_ms: u64, out: &mut Vec<u8>) -> bool {
         let expires_at = entry.expires_at_ms.map(|at| at / 1000);
-        let Kind::Cached { items, bytes } = &mut self.kind else {
+        let DumpKind::Cached { items, bytes } = &mut self.kind else {
             show_meta(node, entry, now_ms, out);
             return true;
         };

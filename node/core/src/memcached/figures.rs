@@ -17,7 +17,7 @@ const DELIMITER: u8 = b':';
 
 /// One counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Count {
+pub(crate) enum MemcachedCounter {
     GetHits,
     GetMisses,
     GetExpired,
@@ -40,17 +40,17 @@ pub(crate) enum Count {
     NoMemory,
 }
 
-const COUNTS: usize = Count::NoMemory as usize + 1;
+const COUNTS: usize = MemcachedCounter::NoMemory as usize + 1;
 
 /// The counters of some threads. Aligned so that two rows never share a cache line.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-struct Row([AtomicU64; COUNTS]);
+struct CounterRow([AtomicU64; COUNTS]);
 
 /// Counters of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Figures {
-    rows: [Row; ROWS],
+    rows: [CounterRow; ROWS],
     /// What they were at the last `stats reset`.
     base: Mutex<[u64; COUNTS]>,
     has_details: AtomicBool,
@@ -83,12 +83,12 @@ fn row_of_thread() -> usize {
 }
 
 impl Figures {
-    pub fn count(&self, what: Count) {
+    pub fn count(&self, what: MemcachedCounter) {
         self.rows[row_of_thread()].0[what as usize].fetch_add(1, Relaxed);
     }
 
     /// Counted since the last reset.
-    pub fn read(&self, what: Count) -> u64 {
+    pub fn read(&self, what: MemcachedCounter) -> u64 {
         self.total(what as usize).saturating_sub(self.base.lock()[what as usize])
     }
 

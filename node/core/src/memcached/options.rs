@@ -1,6 +1,6 @@
 //! The flags of meta commands: one letter each, some with a token right behind it.
 
-use super::{Done, Failure, number_of};
+use super::{MemcachedError, MemcachedResult, number_of};
 use dcache_keyspace::number::parse_integer;
 
 /// Most words of a meta command, its name and key included.
@@ -11,7 +11,7 @@ const OPAQUE_BYTES_MAX: usize = 32;
 
 /// What a meta command's flags say.
 #[derive(Default)]
-pub(super) struct Options<'a> {
+pub(super) struct MetaOptions<'a> {
     pub is_quiet: bool,
     pub shows_value: bool,
     /// The entry is looked at and does not count as used.
@@ -33,19 +33,19 @@ pub(super) struct Options<'a> {
     pub delta: u64,
 }
 
-impl<'a> Options<'a> {
+impl<'a> MetaOptions<'a> {
     /// `shows` are the letters that this command answers; the others are taken and not answered.
-    pub fn parse(words: impl Iterator<Item = &'a [u8]>, shows: &[u8]) -> Done<Options<'a>> {
-        let mut options = Options { delta: 1, ..Options::default() };
-        let bad = || Failure::Client("CLIENT_ERROR bad token in command line format\r\n");
+    pub fn parse(words: impl Iterator<Item = &'a [u8]>, shows: &[u8]) -> MemcachedResult<MetaOptions<'a>> {
+        let mut options = MetaOptions { delta: 1, ..MetaOptions::default() };
+        let bad = || MemcachedError::Client("CLIENT_ERROR bad token in command line format\r\n");
         let mut seen = 0_u128;
         for (count, word) in words.enumerate() {
             let Some((&flag, token)) = word.split_first() else { continue };
             if count + 2 >= WORDS_MAX {
-                return Err(Failure::Client("CLIENT_ERROR options flags are too long\r\n"));
+                return Err(MemcachedError::Client("CLIENT_ERROR options flags are too long\r\n"));
             }
             if flag >= 128 || seen >> flag & 1 == 1 {
-                return Err(Failure::Client("CLIENT_ERROR duplicate flag\r\n"));
+                return Err(MemcachedError::Client("CLIENT_ERROR duplicate flag\r\n"));
             }
             seen |= 1 << flag;
             let number = || number_of(token).ok_or_else(bad);
@@ -55,7 +55,7 @@ impl<'a> Options<'a> {
                 b'v' => options.shows_value = true,
                 b'u' => options.is_untouched = true,
                 b'O' if word.len() > OPAQUE_BYTES_MAX => {
-                    return Err(Failure::Client("CLIENT_ERROR opaque token too long\r\n"));
+                    return Err(MemcachedError::Client("CLIENT_ERROR opaque token too long\r\n"));
                 }
                 b'O' => options.shown.push(word),
                 b'c' | b'f' | b'h' | b'k' | b'l' | b's' | b't' if shows.contains(&flag) => {
@@ -77,7 +77,7 @@ impl<'a> Options<'a> {
                 b'D' => options.delta = number()?,
                 // For proxies on the way.
                 b'P' | b'L' => {}
-                _ => return Err(Failure::Client("CLIENT_ERROR invalid flag\r\n")),
+                _ => return Err(MemcachedError::Client("CLIENT_ERROR invalid flag\r\n")),
             }
         }
         Ok(options)

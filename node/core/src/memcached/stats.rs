@@ -2,7 +2,7 @@
 //! whoever asked for them; those of commands, of what memcached's clients did to them.
 
 use super::VALUE_BYTES_MAX;
-use super::figures::Count;
+use super::figures::MemcachedCounter;
 use crate::clients::door::Door;
 use crate::node::Node;
 use crate::view::View;
@@ -21,9 +21,9 @@ pub(crate) struct Base {
 
 /// `STAT name value` lines.
 #[derive(Default)]
-struct Lines(String);
+struct StatLines(String);
 
-impl Lines {
+impl StatLines {
     fn add(&mut self, name: &str, value: impl Display) {
         write!(self.0, "STAT {name} {value}\r\n").expect("a String takes everything");
     }
@@ -73,7 +73,7 @@ pub(crate) fn general(node: &Node, view: &View) -> String {
     let count = |what| node.memcached.figures.read(what);
     let clients = node.clients();
     let [system, user] = node.processor_seconds();
-    let mut lines = Lines::default();
+    let mut lines = StatLines::default();
     lines.add("pid", node.config().process_id);
     lines.add("uptime", node.uptime().as_secs());
     lines.add("time", node.wall_ms() / 1000);
@@ -86,28 +86,28 @@ pub(crate) fn general(node: &Node, view: &View) -> String {
     lines.add("total_connections", clients.total().saturating_sub(base.connections));
     lines.add("rejected_connections", clients.rejected().saturating_sub(base.rejected));
     lines.add("connection_structures", clients.count());
-    lines.add("cmd_get", count(Count::GetHits) + count(Count::GetMisses));
-    lines.add("cmd_set", count(Count::SetCommands));
-    lines.add("cmd_flush", count(Count::FlushCommands));
-    lines.add("cmd_touch", count(Count::TouchHits) + count(Count::TouchMisses));
-    lines.add("cmd_meta", count(Count::MetaCommands));
+    lines.add("cmd_get", count(MemcachedCounter::GetHits) + count(MemcachedCounter::GetMisses));
+    lines.add("cmd_set", count(MemcachedCounter::SetCommands));
+    lines.add("cmd_flush", count(MemcachedCounter::FlushCommands));
+    lines.add("cmd_touch", count(MemcachedCounter::TouchHits) + count(MemcachedCounter::TouchMisses));
+    lines.add("cmd_meta", count(MemcachedCounter::MetaCommands));
     for (name, what) in [
-        ("get_hits", Count::GetHits),
-        ("get_misses", Count::GetMisses),
-        ("get_expired", Count::GetExpired),
-        ("delete_misses", Count::DeleteMisses),
-        ("delete_hits", Count::DeleteHits),
-        ("incr_misses", Count::IncrMisses),
-        ("incr_hits", Count::IncrHits),
-        ("decr_misses", Count::DecrMisses),
-        ("decr_hits", Count::DecrHits),
-        ("cas_misses", Count::CasMisses),
-        ("cas_hits", Count::CasHits),
-        ("cas_badval", Count::CasBadValues),
-        ("touch_hits", Count::TouchHits),
-        ("touch_misses", Count::TouchMisses),
-        ("store_too_large", Count::TooLarge),
-        ("store_no_memory", Count::NoMemory),
+        ("get_hits", MemcachedCounter::GetHits),
+        ("get_misses", MemcachedCounter::GetMisses),
+        ("get_expired", MemcachedCounter::GetExpired),
+        ("delete_misses", MemcachedCounter::DeleteMisses),
+        ("delete_hits", MemcachedCounter::DeleteHits),
+        ("incr_misses", MemcachedCounter::IncrMisses),
+        ("incr_hits", MemcachedCounter::IncrHits),
+        ("decr_misses", MemcachedCounter::DecrMisses),
+        ("decr_hits", MemcachedCounter::DecrHits),
+        ("cas_misses", MemcachedCounter::CasMisses),
+        ("cas_hits", MemcachedCounter::CasHits),
+        ("cas_badval", MemcachedCounter::CasBadValues),
+        ("touch_hits", MemcachedCounter::TouchHits),
+        ("touch_misses", MemcachedCounter::TouchMisses),
+        ("store_too_large", MemcachedCounter::TooLarge),
+        ("store_no_memory", MemcachedCounter::NoMemory),
     ] {
         lines.add(name, count(what));
     }
@@ -117,7 +117,7 @@ pub(crate) fn general(node: &Node, view: &View) -> String {
     lines.add("threads", node.config().workers);
     lines.add("bytes", bytes(node).0);
     lines.add("curr_items", items(node, view));
-    lines.add("total_items", count(Count::ItemsStored));
+    lines.add("total_items", count(MemcachedCounter::ItemsStored));
     lines.add("evictions", since(|t| t.evictions));
     lines.add("reclaimed", since(|t| t.expirations));
     // What never happens here: clients are always taken, nobody logs in, entries that were flushed are gone at once, and memory is
@@ -146,7 +146,7 @@ pub(crate) fn general(node: &Node, view: &View) -> String {
 pub(crate) fn settings(node: &Node, view: &View, door: &str) -> String {
     let yes = |is| if is { "yes" } else { "no" };
     let (host, port) = door.rsplit_once(':').unwrap_or((door, "0"));
-    let mut lines = Lines::default();
+    let mut lines = StatLines::default();
     lines.add("maxbytes", memory_limit(node, view));
     lines.add("maxconns", node.clients().limit());
     lines.add("tcpport", port);
@@ -179,14 +179,14 @@ pub(crate) fn settings(node: &Node, view: &View, door: &str) -> String {
 /// `stats items`: all of them are in one class.
 pub(crate) fn by_class(node: &Node, view: &View) -> String {
     let count = items(node, view);
-    let mut lines = Lines::default();
+    let mut lines = StatLines::default();
     if count > 0 {
         let base = node.memcached.base.lock();
         let now = node.traffic();
         lines.add("items:1:number", count);
         lines.add("items:1:mem_requested", bytes(node).0);
         lines.add("items:1:evicted", now.evictions.saturating_sub(base.traffic.evictions));
-        lines.add("items:1:outofmemory", node.memcached.figures.read(Count::NoMemory));
+        lines.add("items:1:outofmemory", node.memcached.figures.read(MemcachedCounter::NoMemory));
         lines.add("items:1:reclaimed", now.expirations.saturating_sub(base.traffic.expirations));
     }
     lines.end()
@@ -197,7 +197,7 @@ pub(crate) fn slabs(node: &Node, view: &View) -> String {
     const PAGE_BYTES: u64 = 1 << 20;
     let (entries, (_, taken)) = (items(node, view), bytes(node));
     let count = |what| node.memcached.figures.read(what);
-    let mut lines = Lines::default();
+    let mut lines = StatLines::default();
     if entries > 0 {
         let chunk = taken.div_ceil(entries).max(1);
         lines.add("1:chunk_size", chunk);
@@ -208,14 +208,14 @@ pub(crate) fn slabs(node: &Node, view: &View) -> String {
         lines.add("1:free_chunks", 0);
         lines.add("1:free_chunks_end", 0);
         for (name, what) in [
-            ("1:get_hits", Count::GetHits),
-            ("1:cmd_set", Count::SetCommands),
-            ("1:delete_hits", Count::DeleteHits),
-            ("1:incr_hits", Count::IncrHits),
-            ("1:decr_hits", Count::DecrHits),
-            ("1:cas_hits", Count::CasHits),
-            ("1:cas_badval", Count::CasBadValues),
-            ("1:touch_hits", Count::TouchHits),
+            ("1:get_hits", MemcachedCounter::GetHits),
+            ("1:cmd_set", MemcachedCounter::SetCommands),
+            ("1:delete_hits", MemcachedCounter::DeleteHits),
+            ("1:incr_hits", MemcachedCounter::IncrHits),
+            ("1:decr_hits", MemcachedCounter::DecrHits),
+            ("1:cas_hits", MemcachedCounter::CasHits),
+            ("1:cas_badval", MemcachedCounter::CasBadValues),
+            ("1:touch_hits", MemcachedCounter::TouchHits),
         ] {
             lines.add(name, count(what));
         }
@@ -227,7 +227,7 @@ pub(crate) fn slabs(node: &Node, view: &View) -> String {
 
 /// `stats sizes`: entries are not counted by size.
 pub(crate) fn sizes() -> String {
-    let mut lines = Lines::default();
+    let mut lines = StatLines::default();
     lines.add("sizes_status", "disabled");
     lines.end()
 }
@@ -235,7 +235,7 @@ pub(crate) fn sizes() -> String {
 /// `stats conns`: the clients of this door.
 pub(crate) fn connections(node: &Node) -> String {
     let now_ms = crate::clients::millis(node.now());
-    let mut lines = Lines::default();
+    let mut lines = StatLines::default();
     for client in node.clients().list().iter().filter(|client| client.door == Door::Memcached) {
         let id = client.id;
         let state = if client.waiting_bytes.load(Relaxed) > 0 { "conn_nread" } else { "conn_read" };

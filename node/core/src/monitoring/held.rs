@@ -2,7 +2,7 @@
 
 use crate::clients::Client;
 use crate::command::{Command, keys_of};
-use crate::monitoring::slow::{Measured, beginnings};
+use crate::monitoring::slow::{Measurement, beginnings};
 use crate::monitoring::spans::TracedRequest;
 use crate::monitoring::stages::Stages;
 use crate::node::Node;
@@ -93,7 +93,7 @@ impl Node {
         }
         let database = self.view().database(client.database.load(Relaxed));
         let last_copy = keys_of(held.command, args).next().and_then(|key| self.last_copy_of(slot_in(database, key)));
-        let is_kept = self.log_slow(client, held.command, args, Measured::Copied(stages, last_copy));
+        let is_kept = self.log_slow(client, held.command, args, Measurement::Copied(stages, last_copy));
         if is_kept && held.traced.is_none() {
             self.tell_slow_span(client, held.command, stages);
         }

@@ -36,7 +36,7 @@ pub struct CounterTotals {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Sample {
+struct TotalsAt {
     at: Duration,
     totals: CounterTotals,
 }
@@ -44,8 +44,8 @@ struct Sample {
 /// The rings. Times are the node's monotonic clock.
 #[derive(Debug)]
 pub struct History {
-    seconds: VecDeque<Sample>,
-    minutes: VecDeque<Sample>,
+    seconds: VecDeque<TotalsAt>,
+    minutes: VecDeque<TotalsAt>,
     latencies: Vec<LatencyRing>,
     /// Requests of each partition until then, a sample each [`PARTITIONS_EVERY`].
     partitions: VecDeque<(Duration, Vec<u64>)>,
@@ -54,7 +54,7 @@ pub struct History {
 impl History {
     /// Begins at the node's start, when every total is zero.
     pub fn new(started: Duration, commands: usize) -> History {
-        let first = Sample { at: started, totals: CounterTotals::default() };
+        let first = TotalsAt { at: started, totals: CounterTotals::default() };
         History {
             seconds: VecDeque::from([first]),
             minutes: VecDeque::from([first]),
@@ -65,7 +65,7 @@ impl History {
 
     /// Takes one sample; once a second.
     pub fn push(&mut self, now: Duration, totals: CounterTotals, stats: &Stats) {
-        let sample = Sample { at: now, totals };
+        let sample = TotalsAt { at: now, totals };
         // Half a second of tolerance, or a caller that is 1 ms early every time would sample every 61 seconds.
         let minute_ago = (now + Duration::from_millis(500)).saturating_sub(MINUTE);
         if self.minutes.back().is_none_or(|last| last.at <= minute_ago) {
@@ -98,7 +98,7 @@ impl History {
     /// left out, save the first.
     pub fn windows(&self) -> Vec<Window> {
         let Some(newest) = self.seconds.back() else { return Vec::new() };
-        let span = |name, ring: &VecDeque<Sample>, seconds| {
+        let span = |name, ring: &VecDeque<TotalsAt>, seconds| {
             let since = newest.at.checked_sub(Duration::from_secs(seconds))?;
             let before = ring.iter().rev().find(|sample| sample.at <= since)?;
             Some(window(name, before, newest))
@@ -128,14 +128,14 @@ impl History {
     }
 }
 
-fn push_bounded(ring: &mut VecDeque<Sample>, sample: Sample, most: usize) {
+fn push_bounded(ring: &mut VecDeque<TotalsAt>, sample: TotalsAt, most: usize) {
     if ring.len() == most {
         ring.pop_front();
     }
     ring.push_back(sample);
 }
 
-fn window(name: &str, before: &Sample, now: &Sample) -> Window {
+fn window(name: &str, before: &TotalsAt, now: &TotalsAt) -> Window {
     let seconds = now.at.saturating_sub(before.at).as_secs_f64();
     let (a, b) = (&before.totals, &now.totals);
     let rate = |a: u64, b: u64| if seconds > 0.0 { b.saturating_sub(a) as f64 / seconds } else { 0.0 };
@@ -189,7 +189,7 @@ impl LatencyRing {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::monitoring::stats::Outcome;
+    use crate::monitoring::stats::CommandOutcome;
 
     fn at(second: u64) -> Duration {
         Duration::from_secs(1000 + second)
@@ -257,9 +257,9 @@ mod tests {
     fn latencies_forget_after_ten_samples() {
         let stats = Stats::new(1, 2);
         let mut history = History::new(at(0), 2);
-        stats.worker(0).record(0, Duration::from_micros(100), Outcome::Answered, 1);
+        stats.worker(0).record(0, Duration::from_micros(100), CommandOutcome::Answered, 1);
         history.push(at(1), CounterTotals::default(), &stats);
-        stats.worker(0).record(0, Duration::from_micros(1), Outcome::Answered, 1);
+        stats.worker(0).record(0, Duration::from_micros(1), CommandOutcome::Answered, 1);
         for second in 2..=10 {
             history.push(at(second), CounterTotals::default(), &stats);
         }

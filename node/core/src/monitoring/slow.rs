@@ -37,7 +37,7 @@ pub(crate) enum SlowLogKind {
 
 /// What a request stood out by.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Measured {
+pub(crate) enum Measurement {
     Took(Stages),
     /// And the copy that was waited for last.
     Copied(Stages, Option<NodeId>),
@@ -62,7 +62,7 @@ impl SlowLogKind {
 
 /// One request that stood out.
 #[derive(Clone, Debug)]
-pub(crate) struct Entry {
+pub(crate) struct SlowEntry {
     pub id: u64,
     pub unix_ms: u64,
     /// Microseconds, or bytes.
@@ -77,7 +77,7 @@ pub(crate) struct Entry {
 
 /// All logs, and the latencies.
 #[derive(Debug)]
-pub(crate) struct Slow {
+pub(crate) struct SlowLogs {
     logs: [OneLog; 4],
     latency_bound_ms: AtomicU64,
     latencies: Mutex<BTreeMap<&'static str, LatencySpikes>>,
@@ -89,7 +89,7 @@ struct OneLog {
     bound: AtomicI64,
     length_max: AtomicU64,
     next_id: AtomicU64,
-    entries: Mutex<VecDeque<Entry>>,
+    entries: Mutex<VecDeque<SlowEntry>>,
 }
 
 /// The longest of one kind, one sample a second.
@@ -115,15 +115,15 @@ impl Bounds {
     }
 }
 
-impl Default for Slow {
-    fn default() -> Slow {
+impl Default for SlowLogs {
+    fn default() -> SlowLogs {
         let log = |bound: i64| OneLog {
             bound: AtomicI64::new(bound),
             length_max: AtomicU64::new(128),
             next_id: AtomicU64::new(0),
             entries: Mutex::default(),
         };
-        Slow {
+        SlowLogs {
             logs: [log(10_000), log(1 << 20), log(1 << 20), log(0)],
             latency_bound_ms: AtomicU64::new(0),
             latencies: Mutex::default(),
@@ -131,7 +131,7 @@ impl Default for Slow {
     }
 }
 
-impl Slow {
+impl SlowLogs {
     pub fn bounds(&self) -> Bounds {
         let bytes = |log: SlowLogKind| usize::try_from(self.bound(log)).unwrap_or(usize::MAX);
         let slow = u64::try_from(self.bound(SlowLogKind::Slow)).map_or(Duration::MAX, Duration::from_micros);
@@ -187,18 +187,18 @@ impl Slow {
     /// Keeps a request if it passes the bound of its log; whether it does.
     pub fn note<'a>(
         &self,
-        measured: Measured,
+        measured: Measurement,
         unix_ms: u64,
         args: impl ExactSizeIterator<Item = &'a [u8]>,
         remote: &str,
         name: &str,
     ) -> bool {
         let (bounded_by, value, stages) = match measured {
-            Measured::Took(stages) | Measured::Copied(stages, _) => {
+            Measurement::Took(stages) | Measurement::Copied(stages, _) => {
                 (SlowLogKind::Slow, micros(stages.total()), Some(stages))
             }
-            Measured::RequestBytes(bytes) => (SlowLogKind::LargeRequest, bytes as u64, None),
-            Measured::ReplyBytes(bytes) => (SlowLogKind::LargeReply, bytes as u64, None),
+            Measurement::RequestBytes(bytes) => (SlowLogKind::LargeRequest, bytes as u64, None),
+            Measurement::ReplyBytes(bytes) => (SlowLogKind::LargeReply, bytes as u64, None),
         };
         let length_max = self.length_max(bounded_by) as usize;
         if length_max == 0 || !self.is_over(bounded_by, value) {
@@ -206,18 +206,18 @@ impl Slow {
         }
         let has_only_waited = stages.is_some_and(|stages| !self.is_over(SlowLogKind::Slow, micros(stages.run)));
         let kind = if has_only_waited { SlowLogKind::Waited } else { bounded_by };
-        let last_copy = if let Measured::Copied(_, last_copy) = measured { last_copy } else { None };
+        let last_copy = if let Measurement::Copied(_, last_copy) = measured { last_copy } else { None };
         let log = &self.logs[kind as usize];
         let id = log.next_id.fetch_add(1, Relaxed);
         let (remote, name) = (remote.to_owned(), name.to_owned());
         let mut entries = log.entries.lock();
-        entries.push_front(Entry { id, unix_ms, value, stages, last_copy, args: beginnings(args), remote, name });
+        entries.push_front(SlowEntry { id, unix_ms, value, stages, last_copy, args: beginnings(args), remote, name });
         entries.truncate(length_max);
         true
     }
 
     /// The newest first.
-    pub fn entries(&self, log: SlowLogKind, most: usize) -> Vec<Entry> {
+    pub fn entries(&self, log: SlowLogKind, most: usize) -> Vec<SlowEntry> {
         self.logs[log as usize].entries.lock().iter().take(most).cloned().collect()
     }
 

@@ -40,10 +40,10 @@ pub struct RequestSpan<'a> {
     pub error: Option<&'a str>,
 }
 
-type Listener = Box<dyn Fn(&RequestSpan<'_>) + Send + Sync>;
+type SpanCallback = Box<dyn Fn(&RequestSpan<'_>) + Send + Sync>;
 
 #[derive(Default)]
-pub(crate) struct SpanListener(OnceLock<Listener>);
+pub(crate) struct SpanListener(OnceLock<SpanCallback>);
 
 /// A request that has a parent, until it is answered.
 #[derive(Debug)]

@@ -47,7 +47,7 @@ impl Counter {
 
 /// How a command ended, as far as counting goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum CommandOutcome {
     Answered,
     /// It ran and answered an error.
     Failed,
@@ -246,7 +246,7 @@ impl WorkerStats {
     }
 
     /// Counts `count` requests of one command that ran for `took` each, and waited for nothing.
-    pub fn record(&self, command: usize, took: Duration, outcome: Outcome, count: u64) {
+    pub fn record(&self, command: usize, took: Duration, outcome: CommandOutcome, count: u64) {
         if self.count(command, outcome, count) {
             self.add_time(command, took, count);
         }
@@ -254,17 +254,17 @@ impl WorkerStats {
 
     /// Counts requests of one command. How long they took is told to [`WorkerStats::time`] once their replies may go; false: it is not
     /// asked, since they did not run.
-    pub(crate) fn count(&self, command: usize, outcome: Outcome, count: u64) -> bool {
+    pub(crate) fn count(&self, command: usize, outcome: CommandOutcome, count: u64) -> bool {
         let one = &self.commands[command];
         match outcome {
-            Outcome::Answered => one.calls.add(count),
-            Outcome::Failed => {
+            CommandOutcome::Answered => one.calls.add(count),
+            CommandOutcome::Failed => {
                 one.calls.add(count);
                 one.failed.add(count);
             }
-            Outcome::Rejected => one.rejected.add(count),
+            CommandOutcome::Rejected => one.rejected.add(count),
         }
-        outcome != Outcome::Rejected
+        outcome != CommandOutcome::Rejected
     }
 
     /// Requests that were counted took so long each.
@@ -464,7 +464,7 @@ mod tests {
     fn quantiles_are_those_of_the_sample() {
         let stats = Stats::new(2, 1);
         for us in 1..=1000u64 {
-            stats.worker((us % 2) as usize).record(0, Duration::from_micros(us), Outcome::Answered, 1);
+            stats.worker((us % 2) as usize).record(0, Duration::from_micros(us), CommandOutcome::Answered, 1);
         }
         let latencies = stats.latencies(0).expect("called");
         for (quantile, expected) in [(0.5, 500.0), (0.99, 990.0), (0.999, 999.0), (1.0, 1000.0), (0.001, 1.0)] {
@@ -479,9 +479,9 @@ mod tests {
     #[test]
     fn workers_are_summed_and_rejections_kept_apart() {
         let stats = Stats::new(2, 3);
-        stats.worker(0).record(1, Duration::from_micros(5), Outcome::Answered, 1);
-        stats.worker(1).record(1, Duration::from_micros(7), Outcome::Failed, 1);
-        stats.worker(1).record(1, Duration::ZERO, Outcome::Rejected, 1);
+        stats.worker(0).record(1, Duration::from_micros(5), CommandOutcome::Answered, 1);
+        stats.worker(1).record(1, Duration::from_micros(7), CommandOutcome::Failed, 1);
+        stats.worker(1).record(1, Duration::ZERO, CommandOutcome::Rejected, 1);
         stats.worker(1).refused.add(1);
         let totals = CommandTotals { calls: 2, failed: 1, rejected: 1, nanoseconds: 12_000 };
         assert_eq!(stats.command(1), totals);

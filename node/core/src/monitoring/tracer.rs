@@ -27,11 +27,11 @@ const TRACES_MAX: usize = 8;
 #[derive(Debug, Default)]
 pub(crate) struct Tracer {
     is_on: AtomicBool,
-    traces: Mutex<Vec<Trace>>,
+    traces: Mutex<Vec<TraceSession>>,
 }
 
 #[derive(Debug)]
-struct Trace {
+struct TraceSession {
     id: u64,
     filter: TraceFilter,
     asked_at: Duration,
@@ -48,7 +48,7 @@ impl Tracer {
     }
 }
 
-impl Trace {
+impl TraceSession {
     fn is_of(&self, client: &Client) -> bool {
         let Some(wanted) = &self.filter.client else { return true };
         let host = client.remote.rsplit_once(':').map_or("", |(host, _)| host);
@@ -94,7 +94,14 @@ impl Node {
             let oldest = traces.iter().enumerate().min_by_key(|(_, trace)| trace.asked_at).map(|(place, _)| place);
             oldest.into_iter().for_each(|place| drop(traces.swap_remove(place)));
         }
-        traces.push(Trace { id, filter, asked_at: now, second: 0, of_second: 0, found: TracedRequests::default() });
+        traces.push(TraceSession {
+            id,
+            filter,
+            asked_at: now,
+            second: 0,
+            of_second: 0,
+            found: TracedRequests::default(),
+        });
         TracedRequests::default()
     }
 

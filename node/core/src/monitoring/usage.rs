@@ -83,7 +83,7 @@ pub fn answer(
     let variance = nodes.iter().map(|usage| usage.variance).sum::<f64>() / all.max(1.0);
     let error = |requests: f64| (requests * variance).sqrt() * ERRORS;
     let is_asked_for = |namespace: &str| question.namespace.as_ref().is_none_or(|asked| asked == namespace);
-    let mut rows = Rows::default();
+    let mut rows = RowsByName::default();
     for row in nodes.into_iter().flat_map(|usage| usage.rows).filter(|row| is_asked_for(&row.namespace)) {
         rows.merge(row);
     }
@@ -132,12 +132,12 @@ pub fn answer(
 type StoredGroups = BTreeMap<(String, String), Vec<(StoredKey, f64)>>;
 
 /// Rows of keys as rows of their groups, which also have keys that nobody asked for.
-fn group(rows: Rows, stored: &[(StoredKey, f64)]) -> (Vec<SampledRow>, StoredGroups) {
+fn group(rows: RowsByName, stored: &[(StoredKey, f64)]) -> (Vec<SampledRow>, StoredGroups) {
     let asked = rows.0.keys().map(|(_, name)| name.as_str());
     let names: BTreeSet<&str> = asked.chain(stored.iter().map(|(key, _)| key.name.as_str())).collect();
     let names: Vec<&str> = names.into_iter().collect();
     let groups: BTreeMap<&str, String> = names.iter().copied().zip(groups::groups(&names)).collect();
-    let (mut grouped, mut stored_groups) = (Rows::default(), StoredGroups::new());
+    let (mut grouped, mut stored_groups) = (RowsByName::default(), StoredGroups::new());
     for (key, weight) in stored {
         let (group, namespace) = (groups[key.name.as_str()].clone(), key.namespace.clone());
         stored_groups.entry((namespace.clone(), group.clone())).or_default().push((key.clone(), *weight));
@@ -152,9 +152,9 @@ fn group(rows: Rows, stored: &[(StoredKey, f64)]) -> (Vec<SampledRow>, StoredGro
 
 /// By namespace and name.
 #[derive(Default)]
-struct Rows(BTreeMap<(String, String), SampledRow>);
+struct RowsByName(BTreeMap<(String, String), SampledRow>);
 
-impl Rows {
+impl RowsByName {
     /// Adds to the row of the same name.
     fn merge(&mut self, row: SampledRow) {
         let found = self.0.entry((row.namespace.clone(), row.name.clone())).or_insert_with(|| SampledRow {

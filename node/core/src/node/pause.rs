@@ -1,7 +1,7 @@
 //! `CLIENT PAUSE`: clients' requests wait until a moment, writes or all of them.
 
 use super::Node;
-use dcache_keyspace::events::Reason;
+use dcache_keyspace::events::WatchReason;
 use std::time::Duration;
 
 /// `CLIENT PAUSE`.
@@ -25,11 +25,11 @@ impl Node {
 
     pub(crate) fn pause_all(&self, until: Duration) {
         *self.pause.lock() = Some(Pause { until, is_for_all: true });
-        self.keyspace.events.set(Reason::PAUSED, true);
+        self.keyspace.events.set(WatchReason::PAUSED, true);
     }
 
     pub(crate) fn unpause(&self) {
         *self.pause.lock() = None;
-        self.keyspace.events.set(Reason::PAUSED, false);
+        self.keyspace.events.set(WatchReason::PAUSED, false);
     }
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 /// How long there has been nothing to do before a node rests.
 const REST_AFTER: Duration = Duration::from_secs(1);
 
-pub(crate) struct Rest {
+pub(crate) struct Idleness {
     /// There was something to do since the first worker looked last.
     is_busy: AtomicBool,
     is_resting: AtomicBool,
@@ -28,10 +28,10 @@ pub(crate) struct Rest {
     wake: OnceLock<Wake>,
 }
 
-impl Rest {
+impl Idleness {
     /// A node that has just started has something to do.
-    pub fn new() -> Rest {
-        Rest {
+    pub fn new() -> Idleness {
+        Idleness {
             is_busy: AtomicBool::new(true),
             is_resting: AtomicBool::default(),
             turn: Mutex::default(),
@@ -41,7 +41,7 @@ impl Rest {
     }
 }
 
-impl std::fmt::Debug for Rest {
+impl std::fmt::Debug for Idleness {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Rest").field("is_resting", &self.is_resting).finish_non_exhaustive()
     }

@@ -9,7 +9,7 @@ use crate::monitoring::slow::{LENGTH_MAX, SlowLogKind};
 use crate::node::Node;
 use dcache_cluster::metadata::Metadata;
 use dcache_engine::Limit as Block;
-use dcache_keyspace::events::Wanted;
+use dcache_keyspace::events::EventFilter;
 use dcache_protocol::settings::{
     AUTO_REBALANCE, GIVE_BACK, KEY_NAMES, REBUILD_AFTER, SNAPSHOT_SCHEDULE, Setting, SettingValues, Settings,
 };
@@ -19,18 +19,18 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// One that can be changed.
-pub(crate) struct Row {
+pub(crate) struct SettingRow {
     pub name: &'static str,
     /// Other names of the same, which `CONFIG` knows.
     pub aliases: &'static [&'static str],
     pub default: &'static str,
     about: &'static str,
-    unit: Unit,
-    pub kind: Kind,
+    unit: DefaultUnit,
+    pub kind: SettingKind,
 }
 
 #[derive(Clone, Copy)]
-pub(crate) enum Kind {
+pub(crate) enum SettingKind {
     /// A node acts on it: what it has now, and what a text means.
     Node(fn(&Node) -> String, fn(&str) -> Result<New, String>),
     /// Up to which size a collection is one block.
@@ -41,7 +41,7 @@ pub(crate) enum Kind {
 
 /// Of a number without one.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Unit {
+enum DefaultUnit {
     None,
     Bytes,
     Microseconds,
@@ -56,7 +56,7 @@ pub(crate) enum New {
     Length(SlowLogKind, u64),
     LatencyBound(u64),
     AclLog(u64),
-    Events(Wanted),
+    Events(EventFilter),
     Timeout(u64),
     BusyAfter(u64),
     ScriptTime(u64),
@@ -74,12 +74,12 @@ const REBUILD_AFTER_MS: std::ops::RangeInclusive<u64> = 1000..=7 * 24 * 3_600_00
 const fn of_node(
     name: &'static str,
     default: &'static str,
-    unit: Unit,
+    unit: DefaultUnit,
     about: &'static str,
     read: fn(&Node) -> String,
     parse: fn(&str) -> Result<New, String>,
-) -> Row {
-    Row { name, aliases: &[], default, about, unit, kind: Kind::Node(read, parse) }
+) -> SettingRow {
+    SettingRow { name, aliases: &[], default, about, unit, kind: SettingKind::Node(read, parse) }
 }
 
 const fn packing(
@@ -88,24 +88,24 @@ const fn packing(
     default: &'static str,
     about: &'static str,
     block: Block,
-) -> Row {
-    Row { name, aliases, default, about, unit: Unit::None, kind: Kind::Packing(block) }
+) -> SettingRow {
+    SettingRow { name, aliases, default, about, unit: DefaultUnit::None, kind: SettingKind::Packing(block) }
 }
 
-const fn of_cluster(name: &'static str, about: &'static str, read: fn(&Metadata) -> String) -> Row {
-    Row { name, aliases: &[], default: "", about, unit: Unit::None, kind: Kind::Cluster(read) }
+const fn of_cluster(name: &'static str, about: &'static str, read: fn(&Metadata) -> String) -> SettingRow {
+    SettingRow { name, aliases: &[], default: "", about, unit: DefaultUnit::None, kind: SettingKind::Cluster(read) }
 }
 
-const fn also(row: Row, aliases: &'static [&'static str]) -> Row {
-    Row { aliases, ..row }
+const fn also(row: SettingRow, aliases: &'static [&'static str]) -> SettingRow {
+    SettingRow { aliases, ..row }
 }
 
 /// All of them, by name.
-pub(crate) const ROWS: &[Row] = &[
+pub(crate) const ROWS: &[SettingRow] = &[
     of_node(
         "acllog-max-len",
         "128",
-        Unit::None,
+        DefaultUnit::None,
         "refused logins and requests that are kept",
         |node| node.acl_log.length_max().to_string(),
         |text| Ok(New::AclLog(within(text, crate::access::acl_log::LENGTH_MAX)?)),
@@ -117,7 +117,7 @@ pub(crate) const ROWS: &[Row] = &[
         of_node(
             "busy-reply-threshold",
             "5000",
-            Unit::Milliseconds,
+            DefaultUnit::Milliseconds,
             "after so long others hear that a script is running",
             |node| node.scripts.busy_ms().to_string(),
             |text| Ok(New::BusyAfter(within(text, i64::MAX as u64)?)),
@@ -127,7 +127,7 @@ pub(crate) const ROWS: &[Row] = &[
     of_node(
         "client-output-buffer-limit",
         "normal 67108864 0 0 slave 0 0 0 pubsub 33554432 8388608 60",
-        Unit::None,
+        DefaultUnit::None,
         "replies that may wait for a client that does not read: class, hard, soft, seconds",
         |node| outputs(node, [None; 2]),
         parse_outputs,
@@ -135,7 +135,7 @@ pub(crate) const ROWS: &[Row] = &[
     of_node(
         "commandlog-large-reply-max-len",
         "128",
-        Unit::None,
+        DefaultUnit::None,
         "requests with large replies that a node keeps",
         |node| node.slow.length_max(SlowLogKind::LargeReply).to_string(),
         |text| Ok(New::Length(SlowLogKind::LargeReply, within(text, LENGTH_MAX)?)),
@@ -143,7 +143,7 @@ pub(crate) const ROWS: &[Row] = &[
     of_node(
         "commandlog-large-request-max-len",
         "128",
-        Unit::None,
+        DefaultUnit::None,
         "large requests that a node keeps",
         |node| node.slow.length_max(SlowLogKind::LargeRequest).to_string(),
         |text| Ok(New::Length(SlowLogKind::LargeRequest, within(text, LENGTH_MAX)?)),
@@ -151,7 +151,7 @@ pub(crate) const ROWS: &[Row] = &[
     of_node(
         "commandlog-reply-larger-than",
         "1048576",
-        Unit::Bytes,
+        DefaultUnit::Bytes,
         "from so many bytes a reply counts as large; -1: none",
         |node| node.slow.bound(SlowLogKind::LargeReply).to_string(),
         |text| Ok(New::Bound(SlowLogKind::LargeReply, signed(text)?)),
@@ -159,7 +159,7 @@ pub(crate) const ROWS: &[Row] = &[
     of_node(
         "commandlog-request-larger-than",
         "1048576",
-        Unit::Bytes,
+        DefaultUnit::Bytes,
         "from so many bytes a request counts as large; -1: none",
         |node| node.slow.bound(SlowLogKind::LargeRequest).to_string(),
         |text| Ok(New::Bound(SlowLogKind::LargeRequest, signed(text)?)),
@@ -187,7 +187,7 @@ pub(crate) const ROWS: &[Row] = &[
     of_node(
         "latency-monitor-threshold",
         "0",
-        Unit::Milliseconds,
+        DefaultUnit::Milliseconds,
         "from so long on LATENCY keeps an event; 0: none",
         |node| node.slow.latency_bound_ms().to_string(),
         |text| Ok(New::LatencyBound(within(text, u64::MAX >> 1)?)),
@@ -202,7 +202,7 @@ pub(crate) const ROWS: &[Row] = &[
     of_node(
         EVENTS,
         "",
-        Unit::None,
+        DefaultUnit::None,
         "which changes of keys are published, in Redis's letters; empty: none",
         |node| node.keyspace.events.wanted().letters(),
         parse_events,
@@ -213,7 +213,7 @@ pub(crate) const ROWS: &[Row] = &[
     of_node(
         "script-time-max",
         "30000",
-        Unit::Milliseconds,
+        DefaultUnit::Milliseconds,
         "a script that takes longer is ended",
         |node| node.scripts.time_max_ms().to_string(),
         |text| Ok(New::ScriptTime(within(text, 60_000)?)),
@@ -231,7 +231,7 @@ pub(crate) const ROWS: &[Row] = &[
         of_node(
             "slowlog-log-slower-than",
             "10000",
-            Unit::Microseconds,
+            DefaultUnit::Microseconds,
             "from so long on a request counts as slow; -1: none",
             |node| node.slow.bound(SlowLogKind::Slow).to_string(),
             |text| Ok(New::Bound(SlowLogKind::Slow, signed(text)?)),
@@ -242,7 +242,7 @@ pub(crate) const ROWS: &[Row] = &[
         of_node(
             "slowlog-max-len",
             "128",
-            Unit::None,
+            DefaultUnit::None,
             "slow requests that a node keeps",
             |node| node.slow.length_max(SlowLogKind::Slow).to_string(),
             |text| Ok(New::Length(SlowLogKind::Slow, within(text, u64::MAX >> 1)?.min(LENGTH_MAX))),
@@ -256,7 +256,7 @@ pub(crate) const ROWS: &[Row] = &[
     of_node(
         "timeout",
         "0",
-        Unit::Seconds,
+        DefaultUnit::Seconds,
         "a client that is idle for so long is ended; 0: never",
         |node| node.idle_seconds_max.load(Relaxed).to_string(),
         |text| Ok(New::Timeout(within(text, i32::MAX as u64)?)),
@@ -277,27 +277,27 @@ pub(crate) const ROWS: &[Row] = &[
     ),
 ];
 
-pub(crate) fn find(name: &str) -> Option<&'static Row> {
+pub(crate) fn find(name: &str) -> Option<&'static SettingRow> {
     let is = |known: &&str| known.eq_ignore_ascii_case(name);
     ROWS.iter().find(|row| is(&row.name) || row.aliases.iter().any(is))
 }
 
-impl Row {
+impl SettingRow {
     /// What holds on this node.
     pub fn read(&self, node: &Node, metadata: &Metadata) -> String {
         match self.kind {
-            Kind::Node(read, _) => read(node),
-            Kind::Packing(block) => node.engine().limit(block).to_string(),
-            Kind::Cluster(read) => read(metadata),
+            SettingKind::Node(read, _) => read(node),
+            SettingKind::Packing(block) => node.engine().limit(block).to_string(),
+            SettingKind::Cluster(read) => read(metadata),
         }
     }
 
     /// What a text means to a node; none: it is not the nodes that act on it.
     pub fn parse(&self, text: &str) -> Result<Option<New>, String> {
         match self.kind {
-            Kind::Node(_, parse) => parse(text).map(Some),
-            Kind::Packing(block) => Ok(Some(New::Packing(block, signed(text)?))),
-            Kind::Cluster(_) => Ok(None),
+            SettingKind::Node(_, parse) => parse(text).map(Some),
+            SettingKind::Packing(block) => Ok(Some(New::Packing(block, signed(text)?))),
+            SettingKind::Cluster(_) => Ok(None),
         }
     }
 
@@ -305,19 +305,19 @@ impl Row {
     fn text_of(&self, node: &Node, typed: &str) -> Result<String, String> {
         let typed = typed.trim();
         let text = match self.kind {
-            Kind::Cluster(_) if self.name == REBUILD_AFTER => {
+            SettingKind::Cluster(_) if self.name == REBUILD_AFTER => {
                 let ms = parse_duration_ms(typed).ok().filter(|ms| REBUILD_AFTER_MS.contains(ms));
                 format_duration_ms(ms.ok_or("it is a time from 1s to 7d")?)
             }
-            Kind::Cluster(_) if self.name == SNAPSHOT_SCHEDULE => match typed {
+            SettingKind::Cluster(_) if self.name == SNAPSHOT_SCHEDULE => match typed {
                 "off" => "off".into(),
                 _ => typed.parse::<Schedule>()?.to_string(),
             },
-            Kind::Cluster(_) if self.name == KEY_NAMES => match typed.to_ascii_lowercase().as_str() {
+            SettingKind::Cluster(_) if self.name == KEY_NAMES => match typed.to_ascii_lowercase().as_str() {
                 choice @ ("plain" | "groups") => choice.into(),
                 _ => return Err("it is plain or groups".into()),
             },
-            Kind::Cluster(_) => match typed.to_ascii_lowercase().as_str() {
+            SettingKind::Cluster(_) => match typed.to_ascii_lowercase().as_str() {
                 "yes" | "true" | "on" => "yes".into(),
                 "no" | "false" | "off" => "no".into(),
                 _ => return Err("it is yes or no".into()),
@@ -338,17 +338,17 @@ impl Row {
     }
 }
 
-impl Unit {
+impl DefaultUnit {
     /// A text with a unit as the number of this one. None: it is no such text.
     fn number_in(self, typed: &str) -> Option<String> {
         let is_plain = typed.parse::<i64>().is_ok();
         let micros_each = match self {
-            Unit::None => return None,
+            DefaultUnit::None => return None,
             _ if is_plain => return None,
-            Unit::Bytes => return parse_size(typed).ok().map(|bytes| bytes.to_string()),
-            Unit::Microseconds => 1,
-            Unit::Milliseconds => 1000,
-            Unit::Seconds => 1_000_000,
+            DefaultUnit::Bytes => return parse_size(typed).ok().map(|bytes| bytes.to_string()),
+            DefaultUnit::Microseconds => 1,
+            DefaultUnit::Milliseconds => 1000,
+            DefaultUnit::Seconds => 1_000_000,
         };
         let micros = parse_duration_ms(typed).ok()?.checked_mul(1000)?;
         // A part of a unit would be another length of time than what was typed.
@@ -433,7 +433,7 @@ impl Node {
     }
 }
 
-impl Row {
+impl SettingRow {
     fn default_of(&self, metadata: &Metadata) -> String {
         match self.name {
             REBUILD_AFTER => format_duration_ms(metadata.rebuild_after_at_first().as_millis() as u64),
@@ -467,7 +467,7 @@ fn within(value: &str, most: u64) -> Result<u64, String> {
 }
 
 fn parse_events(value: &str) -> Result<New, String> {
-    let wanted = Wanted::parse(value.as_bytes());
+    let wanted = EventFilter::parse(value.as_bytes());
     wanted.map(New::Events).ok_or_else(|| "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into())
 }
 

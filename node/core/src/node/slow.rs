@@ -3,7 +3,7 @@
 use super::Node;
 use crate::clients::Client;
 use crate::command::{self, Command, Flags};
-use crate::monitoring::slow::{Measured, SlowLogKind, length_of};
+use crate::monitoring::slow::{Measurement, SlowLogKind, length_of};
 use crate::monitoring::stages::Stages;
 use crate::monitoring::usage::{groups, name_text};
 use crate::script::Job;
@@ -64,14 +64,14 @@ impl Node {
 
     /// Keeps a client's request that took so long, if that is long enough.
     pub(crate) fn note_slow(&self, client: &Client, command: &Command, args: Args<'_>, stages: Stages) {
-        if self.log_slow(client, command, args, Measured::Took(stages)) {
+        if self.log_slow(client, command, args, Measurement::Took(stages)) {
             self.tell_slow_span(client, command, stages);
         }
     }
 
     /// The same for one that has a span by itself; whether it is kept.
     #[cold]
-    pub(crate) fn log_slow(&self, client: &Client, command: &Command, args: Args<'_>, measured: Measured) -> bool {
+    pub(crate) fn log_slow(&self, client: &Client, command: &Command, args: Args<'_>, measured: Measurement) -> bool {
         let args: Vec<&[u8]> = args.iter().take(shown_args(command)).collect();
         let name = client.names.lock().name.clone();
         self.slow.note(measured, self.wall_ms(), args.into_iter(), &client.remote, &name)

@@ -1,11 +1,11 @@
 //! What a node does about users: it keeps what they were refused, and ends their clients when their rights no longer cover them.
 
 use super::Node;
-use crate::access::acl_log::{Reason, Within};
+use crate::access::acl_log::{DenialContext, DenialReason};
 use crate::access::audited::Audited;
 use crate::access::rights::{Denied, Rights};
 use crate::clients::Client;
-use crate::clients::subscribed::Kind;
+use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{Command, name_of};
 use crate::view::View;
 use dcache_protocol::resp::parse::Args;
@@ -22,16 +22,16 @@ impl Node {
     pub(crate) fn note_denied(
         &self,
         denied: Denied,
-        within: Within,
+        within: DenialContext,
         user: &Rights,
         command: &Command,
         args: Args<'_>,
         client: Option<&Client>,
     ) {
         let (reason, object) = match denied {
-            Denied::Command => (Reason::Command, command.name.as_bytes()),
-            Denied::Key(place) => (Reason::Key, args.get(place).unwrap_or_default()),
-            Denied::Channel(place) => (Reason::Channel, args.get(place).unwrap_or_default()),
+            Denied::Command => (DenialReason::Command, command.name.as_bytes()),
+            Denied::Key(place) => (DenialReason::Key, args.get(place).unwrap_or_default()),
+            Denied::Channel(place) => (DenialReason::Channel, args.get(place).unwrap_or_default()),
         };
         self.audit.tell(&Audited {
             event: "refused",
@@ -46,13 +46,13 @@ impl Node {
 
     pub(crate) fn note_refused_user(
         &self,
-        reason: Reason,
-        within: Within,
+        reason: DenialReason,
+        within: DenialContext,
         user: &str,
         object: &[u8],
         client: Option<&Client>,
     ) {
-        if reason == Reason::Auth {
+        if reason == DenialReason::Auth {
             let (event, target) = ("login.failed", "");
             self.audit.tell(&Audited { event, user, client, target, result: "refused", reason: None });
         }
@@ -88,7 +88,7 @@ impl Node {
 
 fn allows_subscriptions(rights: &Rights, client: &Client) -> bool {
     let subscribed = client.subscribed.lock();
-    Kind::ALL
-        .into_iter()
-        .all(|kind| subscribed.names(kind).iter().all(|name| rights.allow_channel(name, kind == Kind::Pattern)))
+    SubscriptionKind::ALL.into_iter().all(|kind| {
+        subscribed.names(kind).iter().all(|name| rights.allow_channel(name, kind == SubscriptionKind::Pattern))
+    })
 }

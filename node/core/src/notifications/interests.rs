@@ -27,7 +27,7 @@ mod peer;
 mod telling;
 
 use crate::clients::push::{OutputLimits, Push};
-use crate::clients::subscribed::Kind;
+use crate::clients::subscribed::SubscriptionKind;
 use crate::clients::{Client, Wake};
 use crate::node::Node;
 use crate::node::settings;
@@ -35,9 +35,9 @@ use crate::notifications::pubsub::{Subscriptions, confirmation};
 use crate::notifications::tracking::Tracking;
 use crate::part::ForwardError;
 use crate::part::Part;
-use crate::part::Requests;
+use crate::part::PartRequests;
 use crate::view::{Owner, View};
-use dcache_keyspace::events::{Reason, Wanted};
+use dcache_keyspace::events::{EventFilter, WatchReason};
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
@@ -94,7 +94,7 @@ fn others(view: &View) -> impl Iterator<Item = NodeId> + '_ {
 
 impl Interests {
     /// A name has its first subscriber here, or its last one is gone: what others must know before the client is answered.
-    pub fn note(&self, kind: Kind, name: &[u8], on: bool) -> Option<(u64, Addition)> {
+    pub fn note(&self, kind: SubscriptionKind, name: &[u8], on: bool) -> Option<(u64, Addition)> {
         let mut own = self.own.lock();
         let addition = own.note(kind, name, on)?;
         Some((own.generation, addition))
@@ -117,7 +117,7 @@ impl Node {
     }
 
     /// What other nodes must know before a client is told that it is subscribed or tracks.
-    pub(crate) fn announce(&self, view: &View, additions: &[(u64, Addition)]) -> Requests {
+    pub(crate) fn announce(&self, view: &View, additions: &[(u64, Addition)]) -> PartRequests {
         let mut words: Vec<Vec<u8>> = vec![b"add".to_vec(), self.config.incarnation.to_string().into_bytes()];
         for (generation, addition) in additions {
             let (kind, subject) = match addition {
@@ -138,7 +138,7 @@ impl Node {
         view: &View,
         question: &[&'a [u8]],
         more: impl IntoIterator<Item = &'a [u8]>,
-    ) -> Requests {
+    ) -> PartRequests {
         let words: Vec<&[u8]> = question.iter().copied().chain(more).collect();
         others(view).map(|id| (id, self.request(&words))).collect()
     }
@@ -153,7 +153,7 @@ impl Node {
     }
 
     /// Sets which events the cluster publishes; what others must know of it.
-    pub(crate) fn want_events(&self, wanted: Wanted) -> (u64, Addition) {
+    pub(crate) fn want_events(&self, wanted: EventFilter) -> (u64, Addition) {
         let mut own = self.interests.own.lock();
         own.wanted_at_ms = self.unix_ms().max(own.wanted_at_ms + 1);
         own.generation += 1;
@@ -162,7 +162,7 @@ impl Node {
         (own.generation, Addition::Wanted(wanted, own.wanted_at_ms))
     }
 
-    fn learn_wanted(&self, wanted: Wanted, at_ms: u64) {
+    fn learn_wanted(&self, wanted: EventFilter, at_ms: u64) {
         if settings::has_agreed_events(&self.view().metadata) {
             return;
         }
@@ -179,7 +179,7 @@ impl Node {
     pub(crate) fn review_tracking(&self) -> Option<(u64, Addition)> {
         let peers_track = self.interests.peers.lock().values().any(Peer::tracks);
         let tracks = self.interests.tracking.lock().count() > 0;
-        self.keyspace.events.set(Reason::TRACKED, tracks || peers_track);
+        self.keyspace.events.set(WatchReason::TRACKED, tracks || peers_track);
         self.engine().watch_removals(self.keyspace.events.are_told());
         let mut own = self.interests.own.lock();
         if own.tracks == tracks {
@@ -217,9 +217,9 @@ impl Node {
         }
         let lost = self.interests.subscriptions.shards_where(&|channel| !next.is_mine(slot_of(channel)));
         for (client, channel) in lost {
-            self.end_subscription(&client, Kind::Shard, &channel);
+            self.end_subscription(&client, SubscriptionKind::Shard, &channel);
             let mut push = Vec::new();
-            let count = client.subscriptions_of(Kind::Shard);
+            let count = client.subscriptions_of(SubscriptionKind::Shard);
             confirmation("sunsubscribe", Some(&channel), count, &mut Reply::new(&mut push, Version::Resp3));
             self.post(&client, Push::Versioned(push.into()));
         }
@@ -358,13 +358,13 @@ impl Node {
         let mut reply = Reply::new(out, version);
         match word(2) {
             b"publish" => {
-                let kind = if word(3) == b"shard" { Kind::Shard } else { Kind::Channel };
+                let kind = if word(3) == b"shard" { SubscriptionKind::Shard } else { SubscriptionKind::Channel };
                 reply.integer(self.deliver(kind, word(4), word(5)) as i64);
                 return Ok(());
             }
             question @ (b"names" | b"counts") => {
-                let of_kind = |kind: &Kind| kind.words().0.as_bytes() == word(3);
-                let kind = Kind::ALL.into_iter().find(of_kind).ok_or_else(malformed)?;
+                let of_kind = |kind: &SubscriptionKind| kind.words().0.as_bytes() == word(3);
+                let kind = SubscriptionKind::ALL.into_iter().find(of_kind).ok_or_else(malformed)?;
                 match question {
                     b"names" => self.subscribed_names(kind, args.get(4), &mut reply),
                     _ => self.subscribed_counts(kind, args.iter().skip(4), &mut reply),
@@ -379,7 +379,7 @@ impl Node {
             b"interest" => {
                 let incarnation: Incarnation = text(3).parse().map_err(|_| malformed())?;
                 let (generation, tracks) = (number(4)?, number(5)? == 1);
-                let wanted = Wanted(u32::try_from(number(6)?).map_err(|_| malformed())?);
+                let wanted = EventFilter(u32::try_from(number(6)?).map_err(|_| malformed())?);
                 self.learn_wanted(wanted, number(7)?);
                 let bits = word(8);
                 if !bits.is_empty() && bits.len() != BUCKETS / 8 || args.len() > 9 + PREFIXES_MAX {
@@ -399,7 +399,7 @@ impl Node {
                         b"t" => Addition::Tracks,
                         b"w" => {
                             let (wanted, at_ms) = text(at + 2).split_once(' ').ok_or_else(malformed)?;
-                            let wanted = Wanted(wanted.parse().map_err(|_| malformed())?);
+                            let wanted = EventFilter(wanted.parse().map_err(|_| malformed())?);
                             Addition::Wanted(wanted, at_ms.parse().map_err(|_| malformed())?)
                         }
                         _ => return Err(malformed()),

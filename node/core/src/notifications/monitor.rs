@@ -5,7 +5,7 @@ use crate::clients::door::Door;
 use crate::clients::push::Push;
 use crate::node::Node;
 use crate::node::slow::shown_args;
-use dcache_keyspace::events::Reason;
+use dcache_keyspace::events::WatchReason;
 use dcache_protocol::resp::parse::Args;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,7 +21,7 @@ impl Node {
     /// The same for what a script asks for.
     #[cold]
     pub(crate) fn show_script_request(&self, database: u16, args: Args<'_>) {
-        if self.keyspace.events.has(Reason::MONITORED) {
+        if self.keyspace.events.has(WatchReason::MONITORED) {
             self.show_line(database, "lua", args, None);
         }
     }
@@ -53,7 +53,7 @@ impl Node {
         let mut monitors = self.interests.monitors.lock();
         if monitors.remove(&client.id).is_some() {
             client.is_monitor.store(false, Relaxed);
-            self.keyspace.events.set(Reason::MONITORED, !monitors.is_empty());
+            self.keyspace.events.set(WatchReason::MONITORED, !monitors.is_empty());
         }
     }
 }

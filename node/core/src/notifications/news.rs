@@ -26,13 +26,13 @@ const KEPT_MAX: usize = 16;
 
 /// The last news of this node.
 #[derive(Debug, Default)]
-pub(crate) struct News {
+pub(crate) struct TopologyNews {
     /// How many there were ever; written after `kept`.
     count: AtomicU64,
     kept: Mutex<VecDeque<Arc<[u8]>>>,
 }
 
-impl News {
+impl TopologyNews {
     pub fn count(&self) -> u64 {
         self.count.load(Acquire)
     }
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn a_client_that_is_slow_is_told_the_last_few() {
-        let news = News::default();
+        let news = TopologyNews::default();
         (0..20_u8).for_each(|n| news.add(vec![n]));
         let mut out = Vec::new();
         assert_eq!(news.after(18, &mut out), 20);

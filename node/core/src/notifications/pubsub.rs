@@ -8,7 +8,7 @@
 use crate::clients::Client;
 use crate::clients::door::Door;
 use crate::clients::push::Push;
-use crate::clients::subscribed::Kind;
+use crate::clients::subscribed::SubscriptionKind;
 use dcache_keyspace::glob::{self, Case};
 use dcache_protocol::resp::reply::{Reply, Version};
 use parking_lot::RwLock;
@@ -35,7 +35,7 @@ struct SubscriptionTables {
 
 /// What came of a change of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Changed {
+pub(crate) enum SubscriptionChange {
     No,
     Yes,
     /// It is the first, or was the last, of this name on this node.
@@ -45,43 +45,49 @@ pub(crate) enum Changed {
 }
 
 impl Subscriptions {
-    pub fn subscribe(&self, client: &Arc<Client>, kind: Kind, name: &[u8]) -> Changed {
+    pub fn subscribe(&self, client: &Arc<Client>, kind: SubscriptionKind, name: &[u8]) -> SubscriptionChange {
         let mut subscribed = client.subscribed.lock();
         if subscribed.names(kind).contains(name) {
-            return Changed::No;
+            return SubscriptionChange::No;
         }
         let mut tables = self.tables.write();
         if tables.count >= SUBSCRIPTIONS_MAX {
-            return Changed::Refused;
+            return SubscriptionChange::Refused;
         }
         tables.count += 1;
         subscribed.names[kind as usize].insert(name.into());
         client.subscriptions[kind as usize].store(subscribed.names(kind).len() as u32, Relaxed);
         let receivers = tables.by_name[kind as usize].entry(name.into()).or_default();
         receivers.insert(client.id, Arc::clone(client));
-        if receivers.len() == 1 { Changed::Name } else { Changed::Yes }
+        if receivers.len() == 1 { SubscriptionChange::Name } else { SubscriptionChange::Yes }
     }
 
-    pub fn unsubscribe(&self, client: &Client, kind: Kind, name: &[u8]) -> Changed {
+    pub fn unsubscribe(&self, client: &Client, kind: SubscriptionKind, name: &[u8]) -> SubscriptionChange {
         let mut subscribed = client.subscribed.lock();
         if !subscribed.names[kind as usize].remove(name) {
-            return Changed::No;
+            return SubscriptionChange::No;
         }
         client.subscriptions[kind as usize].store(subscribed.names(kind).len() as u32, Relaxed);
         let mut tables = self.tables.write();
         tables.count -= 1;
         let by_name = &mut tables.by_name[kind as usize];
-        let Some(receivers) = by_name.get_mut(name) else { return Changed::Yes };
+        let Some(receivers) = by_name.get_mut(name) else { return SubscriptionChange::Yes };
         receivers.remove(&client.id);
         if receivers.is_empty() {
             by_name.remove(name);
-            return Changed::Name;
+            return SubscriptionChange::Name;
         }
-        Changed::Yes
+        SubscriptionChange::Yes
     }
 
     /// Hands a message to every subscriber through `post`; answers how many there are.
-    pub fn deliver(&self, kind: Kind, channel: &[u8], message: &[u8], post: &dyn Fn(&Client, Push)) -> usize {
+    pub fn deliver(
+        &self,
+        kind: SubscriptionKind,
+        channel: &[u8],
+        message: &[u8],
+        post: &dyn Fn(&Client, Push),
+    ) -> usize {
         let tables = self.tables.read();
         let mut count = 0;
         let mut send = |receivers: &Receivers, words: &[&[u8]]| {
@@ -89,17 +95,17 @@ impl Subscriptions {
             receivers.values().for_each(|client| post(client, push.clone()));
             count += receivers.len();
         };
-        let by_name = |kind: Kind| &tables.by_name[kind as usize];
-        if kind == Kind::Shard {
-            if let Some(receivers) = by_name(Kind::Shard).get(channel) {
+        let by_name = |kind: SubscriptionKind| &tables.by_name[kind as usize];
+        if kind == SubscriptionKind::Shard {
+            if let Some(receivers) = by_name(SubscriptionKind::Shard).get(channel) {
                 send(receivers, &[b"smessage", channel, message]);
             }
             return count;
         }
-        if let Some(receivers) = by_name(Kind::Channel).get(channel) {
+        if let Some(receivers) = by_name(SubscriptionKind::Channel).get(channel) {
             send(receivers, &[b"message", channel, message]);
         }
-        for (pattern, receivers) in by_name(Kind::Pattern) {
+        for (pattern, receivers) in by_name(SubscriptionKind::Pattern) {
             if glob::matches(pattern, channel, Case::Sensitive) {
                 send(receivers, &[b"pmessage", pattern, channel, message]);
             }
@@ -108,25 +114,25 @@ impl Subscriptions {
     }
 
     /// Names with subscribers that match a pattern.
-    pub fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
+    pub fn names(&self, kind: SubscriptionKind, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
         let tables = self.tables.read();
         let is_asked = |name: &[u8]| pattern.is_none_or(|pattern| glob::matches(pattern, name, Case::Sensitive));
         tables.by_name[kind as usize].keys().filter(|name| is_asked(name)).cloned().collect()
     }
 
-    pub fn count(&self, kind: Kind, name: &[u8]) -> usize {
+    pub fn count(&self, kind: SubscriptionKind, name: &[u8]) -> usize {
         self.tables.read().by_name[kind as usize].get(name).map_or(0, BTreeMap::len)
     }
 
     /// Different names.
-    pub fn count_names(&self, kind: Kind) -> usize {
+    pub fn count_names(&self, kind: SubscriptionKind) -> usize {
         self.tables.read().by_name[kind as usize].len()
     }
 
     /// Clients of the cluster door with shard channels that `goes` names, and these channels.
     pub fn shards_where(&self, goes: &dyn Fn(&[u8]) -> bool) -> Vec<(Arc<Client>, Box<[u8]>)> {
         let tables = self.tables.read();
-        let lost = tables.by_name[Kind::Shard as usize].iter().filter(|(name, _)| goes(name));
+        let lost = tables.by_name[SubscriptionKind::Shard as usize].iter().filter(|(name, _)| goes(name));
         let of_cluster = |client: &&Arc<Client>| client.door == Door::Cluster;
         lost.flat_map(|(name, receivers)| {
             receivers.values().filter(of_cluster).map(|client| (Arc::clone(client), name.clone()))

@@ -64,11 +64,11 @@ struct Tracker {
 }
 
 /// What is to be told to whom.
-pub(crate) type Told = Vec<(Arc<Client>, Push)>;
+pub(crate) type Notices = Vec<(Arc<Client>, Push)>;
 
 /// What changed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Stale<'a> {
+pub(crate) enum Invalidated<'a> {
     Keys(&'a [&'a [u8]]),
     Everything,
 }
@@ -107,8 +107,8 @@ impl Tracking {
     }
 
     /// The client has read these, or is about to.
-    pub fn remember<'k>(&mut self, id: u64, keys: impl Iterator<Item = &'k [u8]>, find: FindClient<'_>) -> Told {
-        let mut told = Told::new();
+    pub fn remember<'k>(&mut self, id: u64, keys: impl Iterator<Item = &'k [u8]>, find: FindClient<'_>) -> Notices {
+        let mut told = Notices::new();
         for key in keys {
             match self.keys.get_mut(key) {
                 Some(readers) => drop(readers.insert(id)),
@@ -125,14 +125,14 @@ impl Tracking {
 
     /// Keys have changed, each by a client of this node, or nobody of it: 0. Who broadcasts hears of all that begin with one prefix of its
     /// own in one message, as from Redis.
-    pub fn changed(&mut self, keys: &[(&[u8], u64)], find: FindClient<'_>) -> Told {
-        let mut told: Told = keys.iter().flat_map(|(key, by)| self.forget(key, *by, find)).collect();
+    pub fn changed(&mut self, keys: &[(&[u8], u64)], find: FindClient<'_>) -> Notices {
+        let mut told: Notices = keys.iter().flat_map(|(key, by)| self.forget(key, *by, find)).collect();
         for (id, tracker) in self.clients.iter().filter(|(_, tracker)| tracker.broadcasts) {
             let heard = keys.iter().filter(|(_, by)| !(tracker.no_loop && id == by)).map(|(key, _)| *key);
             let mut tell = |prefix: &[u8]| {
                 let stale: Vec<&[u8]> = heard.clone().filter(|key| key.starts_with(prefix)).collect();
                 if !stale.is_empty() {
-                    told.extend(tracker.tell(Stale::Keys(&stale), find));
+                    told.extend(tracker.tell(Invalidated::Keys(&stale), find));
                 }
             };
             match tracker.prefixes.is_empty() {
@@ -144,26 +144,26 @@ impl Tracking {
     }
 
     /// Tells those who read a key that it has changed, and not those who hear of changes by their prefixes.
-    pub fn forget(&mut self, key: &[u8], by: u64, find: FindClient<'_>) -> Told {
+    pub fn forget(&mut self, key: &[u8], by: u64, find: FindClient<'_>) -> Notices {
         let readers = self.keys.remove(key).unwrap_or_default();
         let trackers = readers.iter().filter_map(|id| self.clients.get(id).map(|tracker| (*id, tracker)));
         let trackers = trackers.filter(|(id, tracker)| !(tracker.broadcasts || tracker.no_loop && *id == by));
-        trackers.filter_map(|(_, tracker)| tracker.tell(Stale::Keys(&[key]), find)).collect()
+        trackers.filter_map(|(_, tracker)| tracker.tell(Invalidated::Keys(&[key]), find)).collect()
     }
 
     /// All keys may have changed.
-    pub fn changed_all(&mut self, find: FindClient<'_>) -> Told {
+    pub fn changed_all(&mut self, find: FindClient<'_>) -> Notices {
         self.keys.clear();
-        self.clients.values().filter_map(|tracker| tracker.tell(Stale::Everything, find)).collect()
+        self.clients.values().filter_map(|tracker| tracker.tell(Invalidated::Everything, find)).collect()
     }
 
     /// Keys that `is_stale` names may have changed.
-    pub fn changed_where(&mut self, is_stale: &dyn Fn(&[u8]) -> bool, find: FindClient<'_>) -> Told {
+    pub fn changed_where(&mut self, is_stale: &dyn Fn(&[u8]) -> bool, find: FindClient<'_>) -> Notices {
         let stale: Vec<Box<[u8]>> = self.keys.keys().filter(|key| is_stale(key)).cloned().collect();
-        let told: Told = stale.iter().flat_map(|key| self.forget(key, 0, find)).collect();
+        let told: Notices = stale.iter().flat_map(|key| self.forget(key, 0, find)).collect();
         // Of these nobody knows which keys they have.
         let broadcasts = self.clients.values().filter(|tracker| tracker.broadcasts);
-        told.into_iter().chain(broadcasts.filter_map(|tracker| tracker.tell(Stale::Everything, find))).collect()
+        told.into_iter().chain(broadcasts.filter_map(|tracker| tracker.tell(Invalidated::Everything, find))).collect()
     }
 }
 
@@ -171,7 +171,7 @@ impl Tracking {
 pub(crate) type FindClient<'a> = &'a dyn Fn(u64) -> Option<Arc<Client>>;
 
 impl Tracker {
-    fn tell(&self, stale: Stale<'_>, find: FindClient<'_>) -> Option<(Arc<Client>, Push)> {
+    fn tell(&self, stale: Invalidated<'_>, find: FindClient<'_>) -> Option<(Arc<Client>, Push)> {
         let is_resp3 = |client: &Client| client.resp.load(Relaxed) == 3;
         let Some(id) = self.redirect else {
             // Without a redirection, RESP2 has no way to say it.
@@ -190,17 +190,17 @@ impl Tracker {
     }
 }
 
-fn write_stale(reply: &mut Reply<'_>, stale: Stale<'_>) {
+fn write_stale(reply: &mut Reply<'_>, stale: Invalidated<'_>) {
     match stale {
-        Stale::Keys(keys) => {
+        Invalidated::Keys(keys) => {
             reply.array(keys.len());
             keys.iter().for_each(|key| reply.bulk(key));
         }
-        Stale::Everything => reply.null(),
+        Invalidated::Everything => reply.null(),
     }
 }
 
-fn invalidate(stale: Stale<'_>) -> Arc<[u8]> {
+fn invalidate(stale: Invalidated<'_>) -> Arc<[u8]> {
     let mut bytes = Vec::new();
     let mut reply = Reply::new(&mut bytes, Version::Resp3);
     reply.push(2);
@@ -210,7 +210,7 @@ fn invalidate(stale: Stale<'_>) -> Arc<[u8]> {
 }
 
 /// For a client that speaks RESP2.
-fn invalidate_message(stale: Stale<'_>) -> Arc<[u8]> {
+fn invalidate_message(stale: Invalidated<'_>) -> Arc<[u8]> {
     let mut bytes = Vec::new();
     let mut reply = Reply::new(&mut bytes, Version::Resp2);
     reply.push(3);

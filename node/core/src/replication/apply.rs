@@ -6,13 +6,13 @@
 
 use super::comparing::Inventory;
 use super::staging::Stagings;
-use super::{Partition, Piece, Rest, effect, walk, wire};
+use super::{Partition, UncopiedPiece, WantedChunk, effect, walk, wire};
 use crate::node::Node;
 use crate::view::View;
 use bytes::Bytes;
 use dcache_cluster::failover::Member;
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_cluster::replication::{Output, Replica};
+use dcache_cluster::replication::{Replica, ReplicaOutput};
 use dcache_engine::{Engine, OutOfMemory, Spliced, Tags, ValueRef, charge};
 use dcache_protocol::{NodeId, PartitionId};
 use effect::Effect;
@@ -179,7 +179,7 @@ impl Node {
     pub(super) fn carry_out(
         &self,
         partition: &Partition,
-        changes: Vec<Output>,
+        changes: Vec<ReplicaOutput>,
         after: After,
         inventory: &mut Option<Inventory>,
     ) -> bool {
@@ -192,7 +192,7 @@ impl Node {
         while let Some(change) = changes.next() {
             let Some(change) = Inventory::follow(inventory, self.engine(), change, changes.peek()) else { continue };
             match change {
-                Output::Apply(effects) => {
+                ReplicaOutput::Apply(effects) => {
                     let is_told = || effects.iter().any(|effect| effect::addressed(effect).0 == Some(me));
                     if partition.has_stale.load(Relaxed) && is_told() {
                         self.drop_all_stale(partition);
@@ -205,11 +205,11 @@ impl Node {
                         run.iter().for_each(|effect| all_fit &= applier.apply_bytes(effect));
                     }
                 }
-                Output::Clear => {
+                ReplicaOutput::Clear => {
                     applier.stagings.clear();
                     self.drop_everything(partition, changes.peek().is_none() && !after.has_data);
                 }
-                Output::Load(piece) => all_fit &= applier.load(&piece, inventory),
+                ReplicaOutput::Load(piece) => all_fit &= applier.load(&piece, inventory),
                 _ => {}
             }
         }
@@ -291,7 +291,7 @@ impl Node {
         }
     }
 
-    fn read_rest(&self, rest: Rest) {
+    fn read_rest(&self, rest: UncopiedPiece) {
         let Some(partition) = self.replication.of(rest.partition) else { return };
         if !partition.state.lock().replica.as_ref().is_some_and(|replica| replica.wants_rest(rest.to)) {
             return;
@@ -312,14 +312,14 @@ impl Node {
         });
         if !is_told {
             // It is not written to for a moment. From the beginning then: a part that is told twice ends its value.
-            self.replication.rests.lock().push_back(Rest { cursor: None, ..rest });
+            self.replication.rests.lock().push_back(UncopiedPiece { cursor: None, ..rest });
             return;
         }
         self.note_read(partition, next.flatten(), bytes, 1);
         self.step(rest.partition, partition, |replica, _, out| replica.carried(rest.to, next.flatten(), out));
     }
 
-    fn read_piece(&self, piece: Piece) {
+    fn read_piece(&self, piece: WantedChunk) {
         let Some(partition) = self.replication.of(piece.partition) else { return };
         let begins = |replica: &mut Replica| replica.begin_chunk(piece.to, piece.attempt);
         {

@@ -17,9 +17,9 @@
 
 use super::apply::{Applier, PIECE_BYTES};
 use super::effect::{self, Effect};
-use super::{Partition, Piece, Replication, walk, wire};
+use super::{Partition, Replication, WantedChunk, walk, wire};
 use dcache_cluster::failover::Member;
-use dcache_cluster::replication::{Body, Output, Replica, Standing};
+use dcache_cluster::replication::{Body, Replica, ReplicaOutput, SyncState};
 use dcache_engine::{Engine, Tags};
 use dcache_protocol::PartitionId;
 use siphasher::sip::SipHasher13;
@@ -99,28 +99,28 @@ impl Inventory {
     }
 
     /// Whether a change loads a piece that leaves entries out.
-    pub(super) fn is_needed_by(change: &Output) -> bool {
-        matches!(change, Output::Load(piece) if split(piece).is_some())
+    pub(super) fn is_needed_by(change: &ReplicaOutput) -> bool {
+        matches!(change, ReplicaOutput::Load(piece) if split(piece).is_some())
     }
 
     /// Follows what a machine asks of the store, and returns what is to be done in its place.
     pub(super) fn follow(
         inventory: &mut Option<Inventory>,
         engine: &Engine,
-        change: Output,
-        next: Option<&Output>,
-    ) -> Option<Output> {
+        change: ReplicaOutput,
+        next: Option<&ReplicaOutput>,
+    ) -> Option<ReplicaOutput> {
         let Some(Inventory { written, .. }) = inventory else { return Some(change) };
         match (&change, written) {
-            (Output::Clear, written @ None) if next.is_some_and(Inventory::is_needed_by) => {
+            (ReplicaOutput::Clear, written @ None) if next.is_some_and(Inventory::is_needed_by) => {
                 *written = Some(BTreeSet::new());
                 return None;
             }
-            (Output::Apply(effects), Some(written)) => {
+            (ReplicaOutput::Apply(effects), Some(written)) => {
                 let told = effects.iter().filter_map(|effect| effect::decode_tagged(effect));
                 written.extend(told.filter_map(|(_, effect)| replaced_key(engine, effect)));
             }
-            (Output::Load(piece), Some(written)) => {
+            (ReplicaOutput::Load(piece), Some(written)) => {
                 let told = effect::of_piece(split(piece).map_or(&[], |(_, effects)| effects));
                 written.extend(told.filter_map(|(_, effect)| replaced_key(engine, effect)));
             }
@@ -239,7 +239,7 @@ pub(super) struct Comparing {
 
 impl Comparing {
     /// The comparison by which a piece is read. It serves one sync only, and that from its first piece on.
-    pub(super) fn take_for(&mut self, piece: &Piece) -> Option<Comparison> {
+    pub(super) fn take_for(&mut self, piece: &WantedChunk) -> Option<Comparison> {
         let index = self.comparisons.iter().position(|comparison| comparison.learner == piece.to)?;
         let mut comparison = self.comparisons.swap_remove(index);
         if piece.cursor.is_none() {
@@ -250,12 +250,18 @@ impl Comparing {
 
     /// After a step of the machine and before its messages go out: sends the inventory ahead of the first word that the copy is behind,
     /// and forgets what is of no use any more.
-    pub(super) fn tend(&mut self, replication: &Replication, number: PartitionId, replica: &Replica, out: &[Output]) {
-        let is_behind = |learner| replica.lag(learner).is_some_and(|lag| lag.standing != Standing::InSync);
+    pub(super) fn tend(
+        &mut self,
+        replication: &Replication,
+        number: PartitionId,
+        replica: &Replica,
+        out: &[ReplicaOutput],
+    ) {
+        let is_behind = |learner| replica.lag(learner).is_some_and(|lag| lag.standing != SyncState::InSync);
         self.comparisons.retain(|comparison| is_behind(comparison.learner));
         let Some(Inventory { era, fingerprints, .. }) = &mut self.inventory else { return };
         let asked = out.iter().find_map(|output| match output {
-            Output::Send(primary, message) if matches!(message.body, Body::Behind { .. }) => Some(primary),
+            ReplicaOutput::Send(primary, message) if matches!(message.body, Body::Behind { .. }) => Some(primary),
             _ => None,
         });
         if let Some(primary) = asked.filter(|_| !fingerprints.is_empty()) {

@@ -1,10 +1,9 @@
 //! What is told of copies: how far each is behind, in entries and in time, and one number for all that a copy holds.
 
-use super::Copy;
 use super::apply::PIECE_BYTES;
 use super::walk::walk;
 use crate::node::Node;
-use dcache_cluster::replication::Replica;
+use dcache_cluster::replication::{Replica, SyncState};
 use dcache_engine::Engine;
 use dcache_protocol::control::{CopyLag, LinkLag, ReplicationFigures};
 use dcache_protocol::operation::MoveProgress;
@@ -38,7 +37,7 @@ impl Syncs {
 
 /// Remembers when what is recorded was.
 pub(super) fn mark(marks: &mut VecDeque<(Duration, u64)>, now: Duration, replica: &Replica) {
-    let had = replica.lags().filter(|lag| lag.standing == Copy::InSync).map(|lag| lag.unacknowledged).max();
+    let had = replica.lags().filter(|lag| lag.standing == SyncState::InSync).map(|lag| lag.unacknowledged).max();
     let reached = replica.last().seq - had.unwrap_or(0);
     while marks.front().is_some_and(|(_, seq)| *seq <= reached) {
         marks.pop_front();
@@ -90,7 +89,7 @@ impl Node {
                     node: view.node(lag.member.node).map(|node| node.name.clone()).unwrap_or_default(),
                     ..LinkLag::default()
                 });
-                let in_sync = lag.standing == Copy::InSync;
+                let in_sync = lag.standing == SyncState::InSync;
                 let mut copy = CopyLag {
                     partition: number as u16,
                     node: link.node.clone(),

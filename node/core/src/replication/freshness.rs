@@ -32,7 +32,7 @@ const ANSWER_WITHIN: Duration = Duration::from_millis(100);
 const WANTED_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
-pub(super) struct Freshness {
+pub(super) struct CopyFreshness {
     /// When a read from a copy was asked for last, in microseconds, and 1.
     wanted_at: AtomicU64,
     /// When each node was asked last, and whether it answered.

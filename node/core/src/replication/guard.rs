@@ -10,7 +10,7 @@
 //! they go on for that long. Writes do where the namespace says so. But where this node is not the primary any more nothing is
 //! read, before or after: what no copy has is thrown away then, and a miss would say that it never was.
 
-use super::hold::{Hold, Standing};
+use super::hold::{Hold, HoldState};
 use super::{ANY_COPY, CONFIRM, MINORITY, Replication, STRONG};
 use crate::command::{self, Command};
 use crate::node::Node;
@@ -25,7 +25,7 @@ use std::time::Duration;
 
 /// A command's keys in strong namespaces, and the terms in which their partitions were served when it began.
 #[derive(Debug, Default)]
-pub(crate) struct Begun {
+pub(crate) struct StrongKeys {
     first: Option<GuardedKey>,
     more: Vec<GuardedKey>,
     /// Partitions of what it reads in other namespaces.
@@ -43,7 +43,7 @@ struct GuardedKey {
 
 /// A request about to run here: what is known of it.
 #[derive(Clone, Copy)]
-pub(crate) struct Request<'a> {
+pub(crate) struct GuardedRequest<'a> {
     pub node: &'a Node,
     pub view: &'a View,
     /// When it came, or later: not after it began.
@@ -55,11 +55,11 @@ pub(crate) struct Request<'a> {
     pub place: Option<KeyPlace>,
 }
 
-impl Request<'_> {
+impl GuardedRequest<'_> {
     /// Whether it may run. To be called just before, on the same thread.
-    pub fn begin(&self) -> Result<Begun, WireError> {
+    pub fn begin(&self) -> Result<StrongKeys, WireError> {
         Replication::begin_command();
-        let mut begun = Begun::default();
+        let mut begun = StrongKeys::default();
         if let ([spec], Some(place), Some(key)) = (self.command.keys, self.place, self.args.get(1))
             && spec.is_first_argument()
             && place.database == self.database
@@ -75,7 +75,7 @@ impl Request<'_> {
     }
 
     #[inline]
-    fn begin_key(&self, key: &[u8], place: KeyPlace, begun: &mut Begun) -> Result<(), WireError> {
+    fn begin_key(&self, key: &[u8], place: KeyPlace, begun: &mut StrongKeys) -> Result<(), WireError> {
         let partition = self.view.partition_of(place.slot);
         if !self.view.is_replicated(partition) {
             return Ok(());
@@ -128,7 +128,7 @@ impl Request<'_> {
     /// An error [`WireError::NotServing`] says that it may be run again as a whole.
     pub fn end(
         &self,
-        begun: &Begun,
+        begun: &StrongKeys,
         result: Result<(), WireError>,
         range: Range<usize>,
         holds: &mut Vec<Hold>,
@@ -151,11 +151,11 @@ impl Request<'_> {
             let standing = match key.is_confirmed {
                 false => replication.standing_of_key(key.partition, key.term, key.hash),
                 // After what it read was written, whatever of that is not committed.
-                true => replication.confirm(key.partition, key.term).map_or(Standing::Lost, Standing::Waiting),
+                true => replication.confirm(key.partition, key.term).map_or(HoldState::Lost, HoldState::Waiting),
             };
             match standing {
-                Standing::Ready => {}
-                Standing::Waiting(seq) => {
+                HoldState::Ready => {}
+                HoldState::Waiting(seq) => {
                     let hold = Hold {
                         partition: key.partition,
                         term: key.term,
@@ -170,8 +170,8 @@ impl Request<'_> {
                     }
                 }
                 // What was recorded says itself how it stands.
-                Standing::Lost if has_recorded => {}
-                Standing::Lost => return Err(WireError::NotServing),
+                HoldState::Lost if has_recorded => {}
+                HoldState::Lost => return Err(WireError::NotServing),
             }
         }
         result

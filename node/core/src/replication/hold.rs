@@ -21,7 +21,7 @@ pub struct Hold {
 
 /// How it stands with a [`Hold`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum HoldState {
     /// It is committed.
     Ready,
     /// Until this seq is committed.
@@ -37,7 +37,7 @@ pub const NOT_CONFIRMED_READ: &[u8] =
     b"-TIMEOUT the value is not confirmed by all copies in sync: nothing was changed, read it again\r\n";
 
 /// Replies in a buffer that wait, in order.
-pub struct Held {
+pub struct HeldReplies {
     pub bytes: Vec<u8>,
     holds: Vec<Hold>,
     /// How many of the holds are settled, from the first on.
@@ -48,23 +48,23 @@ pub struct Held {
     requests: Vec<HeldRequest>,
 }
 
-impl std::fmt::Debug for Held {
+impl std::fmt::Debug for HeldReplies {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Held").field("holds", &self.holds).field("settled", &self.settled).finish_non_exhaustive()
     }
 }
 
-impl Held {
-    /// `wake` is called whenever [`Held::settle`] may have another answer.
-    pub fn new(bytes: Vec<u8>, holds: Vec<Hold>, replication: &Replication, wake: &Wake) -> Held {
+impl HeldReplies {
+    /// `wake` is called whenever [`HeldReplies::settle`] may have another answer.
+    pub fn new(bytes: Vec<u8>, holds: Vec<Hold>, replication: &Replication, wake: &Wake) -> HeldReplies {
         let awaited = holds.last().copied();
         awaited.iter().for_each(|hold| replication.wait_for(hold, wake.clone()));
-        Held { bytes, holds, settled: 0, wake: wake.clone(), awaited, requests: Vec::new() }
+        HeldReplies { bytes, holds, settled: 0, wake: wake.clone(), awaited, requests: Vec::new() }
     }
 
     /// Also keeps the requests that are answered by these replies.
-    pub fn of(self, requests: Vec<HeldRequest>) -> Held {
-        Held { requests, ..self }
+    pub fn of(self, requests: Vec<HeldRequest>) -> HeldReplies {
+        HeldReplies { requests, ..self }
     }
 
     /// The requests, for [`crate::Node::answered`] once the replies may go.
@@ -76,12 +76,12 @@ impl Held {
     pub fn settle(&mut self, replication: &Replication) -> bool {
         while let Some(hold) = self.holds.get(self.settled).copied() {
             match replication.standing(&hold) {
-                Standing::Waiting(_) => {
+                HoldState::Waiting(_) => {
                     self.wait_for(hold, replication);
                     return false;
                 }
-                Standing::Ready => self.settled += 1,
-                Standing::Lost => self.replace(hold),
+                HoldState::Ready => self.settled += 1,
+                HoldState::Lost => self.replace(hold),
             }
         }
         true
@@ -89,7 +89,7 @@ impl Held {
 
     /// Makes sure to be woken about a hold that is not settled.
     fn wait_for(&mut self, hold: Hold, replication: &Replication) {
-        let is_awaited = |awaited: &Hold| matches!(replication.standing(awaited), Standing::Waiting(_));
+        let is_awaited = |awaited: &Hold| matches!(replication.standing(awaited), HoldState::Waiting(_));
         if !self.awaited.as_ref().is_some_and(is_awaited) {
             self.awaited = Some(hold);
             replication.wait_for(&hold, self.wake.clone());

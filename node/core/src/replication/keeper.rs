@@ -15,9 +15,9 @@ pub trait Keeper: Send + Sync {
 }
 
 #[derive(Default)]
-pub(super) struct Kept(OnceLock<Box<dyn Keeper>>);
+pub(super) struct KeeperSlot(OnceLock<Box<dyn Keeper>>);
 
-impl std::fmt::Debug for Kept {
+impl std::fmt::Debug for KeeperSlot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Kept").field(&self.0.get().is_some()).finish()
     }

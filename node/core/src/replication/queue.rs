@@ -19,7 +19,7 @@ const SPARE_BYTES_MAX: usize = 1 << 20;
 
 /// What waits for one node.
 #[derive(Debug)]
-pub struct Queue {
+pub struct CopyQueue {
     bytes: Mutex<Vec<u8>>,
     bytes_max: usize,
     /// Something was added since it was drained last.
@@ -27,7 +27,7 @@ pub struct Queue {
     lost: AtomicU64,
 }
 
-impl Queue {
+impl CopyQueue {
     /// Adds one frame: `write` appends its content.
     pub(crate) fn push(&self, write: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = self.bytes.lock();
@@ -87,7 +87,7 @@ pub fn empty(bytes: &mut Vec<u8>) {
 /// The queues of all other nodes.
 #[derive(Debug)]
 pub struct Queues {
-    all: RwLock<BTreeMap<NodeId, Arc<Queue>>>,
+    all: RwLock<BTreeMap<NodeId, Arc<CopyQueue>>>,
     bytes_max: usize,
 }
 
@@ -97,13 +97,13 @@ impl Queues {
         Queues { all: RwLock::default(), bytes_max }
     }
 
-    pub fn of(&self, node: NodeId) -> Arc<Queue> {
+    pub fn of(&self, node: NodeId) -> Arc<CopyQueue> {
         if let Some(queue) = self.all.read().get(&node) {
             return Arc::clone(queue);
         }
         let empty = || {
             let (bytes, is_filled, lost) = Default::default();
-            Arc::new(Queue { bytes, bytes_max: self.bytes_max, is_filled, lost })
+            Arc::new(CopyQueue { bytes, bytes_max: self.bytes_max, is_filled, lost })
         };
         Arc::clone(self.all.write().entry(node).or_insert_with(empty))
     }
@@ -114,7 +114,7 @@ impl Queues {
     }
 
     /// Nodes for which something waits, with their queues.
-    pub fn filled(&self) -> Vec<(NodeId, Arc<Queue>)> {
+    pub fn filled(&self) -> Vec<(NodeId, Arc<CopyQueue>)> {
         let queues = self.all.read();
         let filled = queues.iter().filter(|(_, queue)| queue.is_filled());
         filled.map(|(node, queue)| (*node, Arc::clone(queue))).collect()

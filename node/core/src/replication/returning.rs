@@ -27,7 +27,7 @@ const INVENTORY_SHARE: u64 = 64;
 
 /// What is awaited from the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Awaited {
+pub(super) struct AwaitedFromDisk {
     generation: u64,
     /// The store had no room for all of it.
     is_spoilt: bool,
@@ -41,8 +41,12 @@ impl Partitions {
     pub(super) fn await_files(&self, files: &BTreeMap<PartitionId, u64>) {
         for (number, generation) in files {
             if let Some(partition) = self.list.get(number.index()) {
-                *partition.awaited.lock() =
-                    Some(Awaited { generation: *generation, is_spoilt: false, lacks_marks: false, called_by: None });
+                *partition.awaited.lock() = Some(AwaitedFromDisk {
+                    generation: *generation,
+                    is_spoilt: false,
+                    lacks_marks: false,
+                    called_by: None,
+                });
             }
         }
     }

@@ -58,7 +58,7 @@ pub struct Saving {
 
 /// What one step of it came to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Saved {
+pub enum SavingStep {
     More,
     /// The file has everything up to there; seq 0: of no log.
     All(Position),
@@ -189,21 +189,23 @@ impl Node {
     }
 
     /// Tells the next part, as a piece of a full sync.
-    pub fn save_on(&self, saving: &mut Saving, out: &mut Vec<u8>) -> Saved {
-        let (view, Some(partition)) = (self.view(), self.replication.of(saving.number)) else { return Saved::Void };
+    pub fn save_on(&self, saving: &mut Saving, out: &mut Vec<u8>) -> SavingStep {
+        let (view, Some(partition)) = (self.view(), self.replication.of(saving.number)) else {
+            return SavingStep::Void;
+        };
         let generation = view.metadata.table.get(saving.number.index()).map(|agreed| agreed.generation);
         if generation != Some(saving.generation) {
-            return Saved::Void;
+            return SavingStep::Void;
         }
         let (position, changes) = {
             // What was told is in the store by then, so that no piece that is read later is older.
             let _order = partition.order.lock();
             let position = self.position_of(&view.metadata, saving.number, saving.is_final);
-            let Some(position) = position else { return Saved::Void };
+            let Some(position) = position else { return SavingStep::Void };
             let mut state = partition.state.lock();
             match (&mut state.tap, saving.is_final) {
                 (Some(tap), false) => (position, std::mem::take(tap).changes),
-                (None, false) => return Saved::Void,
+                (None, false) => return SavingStep::Void,
                 // Acknowledged, perhaps, and to be done once it is known to be committed.
                 (_, true) if saving.cursor.is_none() => {
                     let replica = state.replica.as_ref();
@@ -221,7 +223,7 @@ impl Node {
             }
         }
         let Some(cursor) = saving.cursor else {
-            return Saved::All(position);
+            return SavingStep::All(position);
         };
         let end_slot = partition.slots.last.number() + 1;
         let wanted = |namespace| self.replication.is_saved(namespace, saving.wanted);
@@ -231,7 +233,7 @@ impl Node {
                 effect::push_to_piece(told, out);
             }
         });
-        Saved::More
+        SavingStep::More
     }
 
     pub fn end_saving(&self, saving: &Saving) {

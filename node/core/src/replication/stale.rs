@@ -22,7 +22,7 @@ const FEW: u64 = 1024;
 
 /// How far dropping is.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stale {
+pub(super) struct StaleSweep {
     slot: u16,
     /// Where it goes on in the slot.
     from: u8,
@@ -34,7 +34,7 @@ impl Partition {
     fn begin_dropping(&self, is_all: bool) {
         let mut stale = self.stale.lock();
         let is_all = is_all || stale.is_some_and(|stale| stale.is_all);
-        *stale = Some(Stale { slot: self.slots.first.number(), from: 0, is_all });
+        *stale = Some(StaleSweep { slot: self.slots.first.number(), from: 0, is_all });
         // Under the lock, or a step that ends meanwhile is contradicted.
         self.has_stale.store(true, Release);
     }
@@ -125,13 +125,13 @@ impl Node {
 
     fn drop_step(&self, partition: &Partition) {
         let mut stale = partition.stale.lock();
-        let Some(Stale { slot, from, is_all }) = *stale else { return };
+        let Some(StaleSweep { slot, from, is_all }) = *stale else { return };
         let goes = |namespace| is_all || !self.replication.is_replicated(namespace);
         let next = match self.engine().clear_slot_step_where(slot, from, &goes) {
             Some(next) => Some((slot, next)),
             None => (slot < partition.slots.last.number()).then(|| (slot + 1, 0)),
         };
-        *stale = next.map(|(slot, from)| Stale { slot, from, is_all });
+        *stale = next.map(|(slot, from)| StaleSweep { slot, from, is_all });
         partition.has_stale.store(stale.is_some(), Release);
     }
 }

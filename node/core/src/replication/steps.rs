@@ -6,13 +6,13 @@ use super::comparing::{Comparing, Comparison, Inventory};
 use super::effect::Effect;
 use super::wire::{self, OfAll};
 use super::{
-    ANY_COPY, BACKUP, CONFIRM, MINORITY, NOTHING, PRIMARY, Partition, Partitions, RECORDED, REPLICATED, SAVED,
-    SAVED_WHILE_RUNNING, STRONG, State, is_settled, wake_committed,
+    ANY_COPY, BACKUP, CONFIRM, MINORITY, NOTHING, PRIMARY, Partition, PartitionState, Partitions, RECORDED, REPLICATED,
+    SAVED, SAVED_WHILE_RUNNING, STRONG, is_settled, wake_committed,
 };
 use crate::node::Node;
 use crate::view::View;
 use dcache_cluster::failover::{Configuration, Member, Registry};
-use dcache_cluster::replication::{Body, Output, Replica};
+use dcache_cluster::replication::{Body, Replica, ReplicaOutput};
 use dcache_engine::{NamespaceId, SlotRole, Tags};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::{Reads, StrongRead};
@@ -205,11 +205,11 @@ impl Node {
         &self,
         number: PartitionId,
         partition: &Partition,
-        step: impl FnOnce(&mut Replica, Duration, &mut Vec<Output>) -> R,
+        step: impl FnOnce(&mut Replica, Duration, &mut Vec<ReplicaOutput>) -> R,
     ) -> Option<R> {
         let _order = partition.order.lock();
         let mut state = partition.state.lock();
-        let State { replica, waiters, ended, outputs, marks, awaited_level, tap, comparing, .. } = &mut *state;
+        let PartitionState { replica, waiters, ended, outputs, marks, awaited_level, tap, comparing, .. } = &mut *state;
         let replica = replica.as_mut()?;
         let before = (replica.configuration().term, replica.is_primary(), replica.commit());
         let (discarded, was_lossy) = (replica.discarded(), replica.is_lossy());
@@ -247,7 +247,7 @@ impl Node {
         self.replication.hand_out(number, outputs, |output| changes.push(output));
         for change in &changes {
             match change {
-                Output::Apply(effects) => Partition::tap(tap, effects.iter()),
+                ReplicaOutput::Apply(effects) => Partition::tap(tap, effects.iter()),
                 _ => *tap = None,
             }
         }
@@ -281,7 +281,7 @@ impl Node {
         if !changes.is_empty() {
             let applied = changes
                 .iter()
-                .filter_map(|change| if let Output::Apply(effects) = change { Some(effects) } else { None });
+                .filter_map(|change| if let ReplicaOutput::Apply(effects) = change { Some(effects) } else { None });
             let clears = applied.flatten().any(|effect| super::effect::is_clear(effect));
             lossy = !self.carry_out(partition, changes, after, &mut inventory) || keeps_loss;
             if clears {
@@ -349,7 +349,7 @@ impl Node {
     fn receive_inventory(&self, from: Member, frame: &[u8]) -> bool {
         let Some((number, era, fingerprints)) = wire::decode_inventory(frame) else { return false };
         if let Some(partition) = self.replication.of(number) {
-            let State { replica, comparing, .. } = &mut *partition.state.lock();
+            let PartitionState { replica, comparing, .. } = &mut *partition.state.lock();
             comparing.comparisons.retain(|known| known.learner.node != from.node);
             if replica.as_ref().is_some_and(Replica::is_primary) {
                 comparing.comparisons.push(Comparison::new(from, era, fingerprints));

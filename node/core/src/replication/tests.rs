@@ -9,10 +9,10 @@ use super::{Partition, walk};
 use crate::node::Node;
 use crate::tests::fixture::{member, metadata, node};
 use crate::view::View;
-use dcache_cluster::replication::Output;
+use dcache_cluster::replication::ReplicaOutput;
 use dcache_engine::{
-    Change, Config, Edit, Engine, Journal, Keep, Kind, NamespaceId, Op, Precision, SlotRole, Spliced, StreamId,
-    Subject, TagHash, Tags, ValueRef, charge,
+    Edit, Engine, EngineConfig, EntryChange, Journal, Keep, Kind, MarkSubject, NamespaceId, Op, Precision, SlotRole,
+    Spliced, StreamId, TagHash, Tags, ValueRef, charge,
 };
 use dcache_protocol::{Slot, SlotRange};
 use parking_lot::Mutex;
@@ -31,7 +31,7 @@ fn slot_of(_: u16, key: &[u8]) -> u16 {
 }
 
 fn engine(memory_bytes: u64) -> Engine {
-    Engine::with_seed(Config { memory_bytes, slots: SLOTS, threads: 1, slot_of }, 5)
+    Engine::with_seed(EngineConfig { memory_bytes, slots: SLOTS, threads: 1, slot_of }, 5)
 }
 
 fn items(engine: &Engine) -> Items {
@@ -102,13 +102,15 @@ impl Target {
     }
 
     /// What a machine asks of the store, as a node carries it out.
-    fn carry_out(&self, changes: Vec<Output>, inventory: &mut Option<Inventory>) {
+    fn carry_out(&self, changes: Vec<ReplicaOutput>, inventory: &mut Option<Inventory>) {
         for (change, next) in changes.iter().zip(changes.iter().skip(1).map(Some).chain([None])) {
             match Inventory::follow(inventory, &self.engine, change.clone(), next) {
-                Some(Output::Apply(effects)) => {
+                Some(ReplicaOutput::Apply(effects)) => {
                     effects.iter().for_each(|effect| assert!(self.hear(decode_tagged(effect).expect("was encoded"))));
                 }
-                Some(Output::Load(piece)) => assert!(self.with_applier(|applier| applier.load(&piece, inventory))),
+                Some(ReplicaOutput::Load(piece)) => {
+                    assert!(self.with_applier(|applier| applier.load(&piece, inventory)))
+                }
                 other => assert_eq!(other, None),
             }
         }
@@ -232,20 +234,20 @@ impl Log {
 }
 
 impl Journal for Log {
-    fn record(&self, slot: u16, change: Change<'_>) -> bool {
+    fn record(&self, slot: u16, change: EntryChange<'_>) -> bool {
         let (mut ops, mut of_value) = (Vec::new(), Tags::NONE);
         let effect = match change {
-            Change::Set { database, key, value, expires_at_ms, tags, .. } => {
+            EntryChange::Set { database, key, value, expires_at_ms, tags, .. } => {
                 of_value = tags;
                 Effect::set((database, slot), key, value, expires_at_ms, &mut ops)
             }
-            Change::Tags { database, key, tags, .. } => Effect::Tags { database, slot, key, tags },
-            Change::Edit { database, key, ops, .. } => Effect::Edit { database, slot, key, ops },
-            Change::Splice { database, key, at, bytes, .. } => Effect::Splice { database, slot, key, at, bytes },
-            Change::Expiry { database, key, expires_at_ms, .. } => {
+            EntryChange::Tags { database, key, tags, .. } => Effect::Tags { database, slot, key, tags },
+            EntryChange::Edit { database, key, ops, .. } => Effect::Edit { database, slot, key, ops },
+            EntryChange::Splice { database, key, at, bytes, .. } => Effect::Splice { database, slot, key, at, bytes },
+            EntryChange::Expiry { database, key, expires_at_ms, .. } => {
                 Effect::Expiry { database, slot, key, expires_at_ms }
             }
-            Change::Remove { database, key, .. } => Effect::Remove { database, slot, key },
+            EntryChange::Remove { database, key, .. } => Effect::Remove { database, slot, key },
         };
         self.push((of_value, effect));
         true
@@ -392,8 +394,8 @@ impl Source {
             22 => {
                 let marks = engine.marks();
                 let subject = match random.below(4) {
-                    0 => Subject::Prefix(database, key[..1].into()),
-                    _ => Subject::Tag(TagHash(random.below(9) as u32)),
+                    0 => MarkSubject::Prefix(database, key[..1].into()),
+                    _ => MarkSubject::Tag(TagHash(random.below(9) as u32)),
                 };
                 marks.put(&[subject], marks.era() + 1, false, *now_ms).expect("there is room");
             }
@@ -516,11 +518,11 @@ fn sync(source: &mut Source, target: &Target, inventory: Option<(Inventory, u64)
     let (mut applied, mut kept) = (source.log.len(), 0);
     let mut pieces: Vec<(usize, Vec<u8>)> = Vec::new();
     let mut cursor = Some(Engine::cursor_of(0));
-    let mut first = Vec::from_iter(inventory.is_some().then_some(Output::Clear));
+    let mut first = Vec::from_iter(inventory.is_some().then_some(ReplicaOutput::Clear));
     let entries = |source: &Source, applied: &mut usize, to: usize| {
         let effects = source.log.0.lock()[*applied..to.max(*applied)].to_vec();
         *applied = to.max(*applied);
-        vec![Output::Apply(effects.into_iter().map(Into::into).collect())]
+        vec![ReplicaOutput::Apply(effects.into_iter().map(Into::into).collect())]
     };
     // Pieces are on their way for a while, and so is the log; none is loaded that is older than what is applied.
     while cursor.is_some() || !pieces.is_empty() {
@@ -544,7 +546,7 @@ fn sync(source: &mut Source, target: &Target, inventory: Option<(Inventory, u64)
             target.carry_out(entries(source, &mut applied, to), &mut inventory);
         }
         if !pieces.is_empty() && (cursor.is_none() || source.random.below(2) == 0) {
-            first.push(Output::Load(pieces.remove(0).1.into()));
+            first.push(ReplicaOutput::Load(pieces.remove(0).1.into()));
             target.carry_out(std::mem::take(&mut first), &mut inventory);
         }
     }

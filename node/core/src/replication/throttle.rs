@@ -15,11 +15,11 @@ const SAVED_MAX: Duration = Duration::from_millis(20);
 pub(super) struct Throttle {
     /// Bytes a second; 0: as many as there are.
     rate: AtomicU64,
-    bucket: Mutex<Bucket>,
+    bucket: Mutex<TokenBucket>,
 }
 
 #[derive(Debug, Default)]
-struct Bucket {
+struct TokenBucket {
     bytes: f64,
     filled_at: Duration,
 }

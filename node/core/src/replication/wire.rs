@@ -68,7 +68,7 @@ pub fn encode_levels(asked_at: u64, levels: &[Level], out: &mut Vec<u8>) {
 
 /// None: these are not the bytes of a message about all partitions.
 pub fn decode_of_all(bytes: &[u8]) -> Option<OfAll> {
-    let mut rest = Rest(bytes);
+    let mut rest = UnreadEffect(bytes);
     if u16::from_le_bytes(rest.take()?) != ALL {
         return None;
     }
@@ -98,7 +98,7 @@ pub fn encode_inventory(partition: PartitionId, era: u64, fingerprints: &[u64], 
 
 /// The partition, the era and the fingerprints; none: these are not the bytes of an inventory.
 pub fn decode_inventory(bytes: &[u8]) -> Option<(PartitionId, u64, Vec<u64>)> {
-    let mut rest = Rest(bytes);
+    let mut rest = UnreadEffect(bytes);
     let (partition, [INVENTORY], era) = (u16::from_le_bytes(rest.take()?), rest.take()?, rest.number()?) else {
         return None;
     };
@@ -178,7 +178,7 @@ const INVENTORY: u8 = 11;
 
 /// The era of an append's sender; none: it says none.
 pub fn era_of(bytes: &[u8]) -> Option<u64> {
-    let mut rest = Rest(bytes);
+    let mut rest = UnreadEffect(bytes);
     let ([_, _, APPEND_IN_ERA], _generation, _term) = (rest.take()?, rest.number()?, rest.number()?) else {
         return None;
     };
@@ -187,7 +187,7 @@ pub fn era_of(bytes: &[u8]) -> Option<u64> {
 
 /// How far an append says that all is committed; none: it is none.
 pub fn commit_of(bytes: &[u8]) -> Option<(PartitionId, u64)> {
-    let mut rest = Rest(bytes);
+    let mut rest = UnreadEffect(bytes);
     let partition = PartitionId(u16::from_le_bytes(rest.take()?));
     let [kind] = rest.take()?;
     let [_generation, _term] = [rest.number()?, rest.number()?];
@@ -200,7 +200,7 @@ pub fn commit_of(bytes: &[u8]) -> Option<(PartitionId, u64)> {
 
 /// None: these are not the bytes of a message.
 pub fn decode(from: Member, bytes: &[u8]) -> Option<(PartitionId, Message)> {
-    let mut rest = Rest(bytes);
+    let mut rest = UnreadEffect(bytes);
     let partition = PartitionId(u16::from_le_bytes(rest.take()?));
     let [kind] = rest.take()?;
     let (generation, term) = (rest.number()?, rest.number()?);
@@ -255,9 +255,9 @@ pub fn decode(from: Member, bytes: &[u8]) -> Option<(PartitionId, Message)> {
 }
 
 /// What is not read yet.
-struct Rest<'a>(&'a [u8]);
+struct UnreadEffect<'a>(&'a [u8]);
 
-impl<'a> Rest<'a> {
+impl<'a> UnreadEffect<'a> {
     fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (taken, rest) = self.0.split_first_chunk::<N>()?;
         self.0 = rest;

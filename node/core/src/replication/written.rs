@@ -4,9 +4,9 @@ use dcache_protocol::PartitionId;
 
 /// Partitions a client wrote to.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Written(Vec<u64>);
+pub(crate) struct WrittenPartitions(Vec<u64>);
 
-impl Written {
+impl WrittenPartitions {
     #[inline]
     pub fn note(&mut self, partition: PartitionId) {
         let (word, bit) = (partition.index() / 64, partition.index() % 64);

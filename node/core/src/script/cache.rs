@@ -55,7 +55,7 @@ const LONG_COUNTS: u32 = 32;
 
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
-    scripts: BTreeMap<Sum, Known>,
+    scripts: BTreeMap<Sum, CachedScript>,
     /// When each that may go was used.
     by_use: BTreeMap<u64, Sum>,
     uses: u64,
@@ -67,7 +67,7 @@ pub(crate) struct Cache {
 }
 
 #[derive(Debug)]
-struct Known {
+struct CachedScript {
     script: Arc<Script>,
     /// None: it stays.
     used: Option<u64>,
@@ -148,7 +148,7 @@ impl Cache {
             self.by_use.insert(used, sum);
         }
         self.bytes += bytes;
-        self.scripts.insert(sum, Known { script: Arc::clone(&script), used });
+        self.scripts.insert(sum, CachedScript { script: Arc::clone(&script), used });
         Some(script)
     }
 

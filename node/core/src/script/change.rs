@@ -6,7 +6,7 @@
 //! ```
 
 use super::functions::{LOADS_WITHIN, head_of};
-use super::job::{Job, Request, State, Work};
+use super::job::{EncodedRequest, Job, JobState, Work};
 use super::machine::Machine;
 use super::repeats::Repeats;
 use super::run::Came;
@@ -87,7 +87,7 @@ impl Scripts {
 
     /// Has the cluster agree on a change without anybody who waits for it.
     pub(crate) fn propose_for_nobody(&self, change: Change, now: Duration) {
-        let request = Request {
+        let request = EncodedRequest {
             bytes: Vec::new(),
             database: 0,
             version: Version::Resp2,
@@ -120,7 +120,7 @@ impl Scripts {
 
     fn answer(&self, proposal: Proposal) {
         self.agreements.open.fetch_sub(1, Relaxed);
-        proposal.job.answer.settle(State::Made(ScriptReply { bytes: proposal.reply, holds: Vec::new() }));
+        proposal.job.answer.settle(JobState::Made(ScriptReply { bytes: proposal.reply, holds: Vec::new() }));
         proposal.job.wake();
     }
 
@@ -163,7 +163,13 @@ impl Node {
 
 impl Machine {
     /// A request that changes libraries: what is to be agreed on, or an error.
-    pub(super) fn run_change(&mut self, node: &Node, request: &Request, command: &Command, args: Args<'_>) -> Came {
+    pub(super) fn run_change(
+        &mut self,
+        node: &Node,
+        request: &EncodedRequest,
+        command: &Command,
+        args: Args<'_>,
+    ) -> Came {
         if node.has_no_room_for(&node.view(), command, args, request.database) {
             return Came::Refused(WireError::OutOfMemory);
         }

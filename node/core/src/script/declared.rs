@@ -6,17 +6,17 @@
 //! a local name that was given one and nothing since. Told by the text of scripts without loops and functions ([`super::straight`]), whose
 //! statements run in their order.
 
-use super::straight::{Token, tokens};
+use super::straight::{LuaToken, tokens};
 use crate::command::{self, Command, Find};
 
 /// Whether every key of every call behind the first write is declared, as far as the text tells.
 pub(super) fn names_its_keys(text: &[u8]) -> bool {
-    let tokens: Vec<Token<'_>> = tokens(text).collect();
+    let tokens: Vec<LuaToken<'_>> = tokens(text).collect();
     let (mut names, mut has_written, mut is_local, mut at) = (Vec::new(), false, false, 0);
     while let Some(token) = tokens.get(at) {
         let behind = &tokens[at + 1..];
         match token {
-            Token::Word(b"call" | b"pcall") => {
+            LuaToken::Word(b"call" | b"pcall") => {
                 let Some(words) = arguments(behind) else { return false };
                 let Some(command) = words.first().and_then(|word| command_of(word)) else { return false };
                 if has_written && !has_declared_keys(command, &words, &names) {
@@ -24,19 +24,20 @@ pub(super) fn names_its_keys(text: &[u8]) -> bool {
                 }
                 has_written |= command.is_none_or(Command::may_write);
             }
-            Token::Word(b"local") => {
+            LuaToken::Word(b"local") => {
                 is_local = true;
-                let listed = behind.iter().take_while(|token| matches!(token, Token::Word(_) | Token::Sign(b',')));
-                names.retain(|known| !listed.clone().any(|token| *token == Token::Word(known)));
+                let listed =
+                    behind.iter().take_while(|token| matches!(token, LuaToken::Word(_) | LuaToken::Sign(b',')));
+                names.retain(|known| !listed.clone().any(|token| *token == LuaToken::Word(known)));
                 names.extend(named(behind));
             }
-            Token::Word(name)
-                if behind.first() == Some(&Token::Sign(b'=')) && behind.get(1) != Some(&Token::Sign(b'=')) =>
+            LuaToken::Word(name)
+                if behind.first() == Some(&LuaToken::Sign(b'=')) && behind.get(1) != Some(&LuaToken::Sign(b'=')) =>
             {
                 let is_declared = std::mem::take(&mut is_local);
                 // Whatever is assigned to is something else from here on.
                 if !is_declared {
-                    let is_one_of_many = at > 0 && tokens[at - 1] == Token::Sign(b',');
+                    let is_one_of_many = at > 0 && tokens[at - 1] == LuaToken::Sign(b',');
                     names.retain(|known| !is_one_of_many && known != name);
                 }
             }
@@ -48,18 +49,18 @@ pub(super) fn names_its_keys(text: &[u8]) -> bool {
 }
 
 /// The arguments of a call, each as its tokens; none: this is no plain call.
-fn arguments<'t, 'a>(tokens: &'t [Token<'a>]) -> Option<Vec<&'t [Token<'a>]>> {
-    let inner = tokens.strip_prefix(&[Token::Sign(b'(')])?;
+fn arguments<'t, 'a>(tokens: &'t [LuaToken<'a>]) -> Option<Vec<&'t [LuaToken<'a>]>> {
+    let inner = tokens.strip_prefix(&[LuaToken::Sign(b'(')])?;
     let (mut depth, mut start, mut words) = (0, 0, Vec::new());
     for (at, token) in inner.iter().enumerate() {
         match token {
-            Token::Sign(b'(' | b'[' | b'{') => depth += 1,
-            Token::Sign(b')') if depth == 0 => {
+            LuaToken::Sign(b'(' | b'[' | b'{') => depth += 1,
+            LuaToken::Sign(b')') if depth == 0 => {
                 words.push(&inner[start..at]);
                 return Some(words);
             }
-            Token::Sign(b')' | b']' | b'}') => depth -= 1,
-            Token::Sign(b',') if depth == 0 => {
+            LuaToken::Sign(b')' | b']' | b'}') => depth -= 1,
+            LuaToken::Sign(b',') if depth == 0 => {
                 words.push(&inner[start..at]);
                 start = at + 1;
             }
@@ -70,17 +71,17 @@ fn arguments<'t, 'a>(tokens: &'t [Token<'a>]) -> Option<Vec<&'t [Token<'a>]>> {
 }
 
 /// The command that a quote names; the inner none: there is no such command, so nothing runs. The outer one: it is no quote alone.
-fn command_of(word: &[Token<'_>]) -> Option<Option<&'static Command>> {
+fn command_of(word: &[LuaToken<'_>]) -> Option<Option<&'static Command>> {
     match word {
-        [Token::Quote(name)] => Some(command::lookup(name)),
+        [LuaToken::Quote(name)] => Some(command::lookup(name)),
         _ => None,
     }
 }
 
-fn has_declared_keys(command: Option<&'static Command>, words: &[&[Token<'_>]], names: &[&[u8]]) -> bool {
+fn has_declared_keys(command: Option<&'static Command>, words: &[&[LuaToken<'_>]], names: &[&[u8]]) -> bool {
     let Some(command) = command else { return true };
     // How many words an `unpack` stands for is not known.
-    let is_counted = !words.iter().any(|word| word.contains(&Token::Word(b"unpack")));
+    let is_counted = !words.iter().any(|word| word.contains(&LuaToken::Word(b"unpack")));
     command.keys.iter().all(|spec| {
         let first = usize::from(spec.first);
         let end = match usize::try_from(spec.last) {
@@ -94,29 +95,31 @@ fn has_declared_keys(command: Option<&'static Command>, words: &[&[Token<'_>]], 
     })
 }
 
-fn is_declared(word: &[Token<'_>], names: &[&[u8]]) -> bool {
+fn is_declared(word: &[LuaToken<'_>], names: &[&[u8]]) -> bool {
     match word {
-        [Token::Word(name)] => names.contains(name),
-        [Token::Word(b"KEYS"), Token::Sign(b'['), _, Token::Sign(b']')] => true,
+        [LuaToken::Word(name)] => names.contains(name),
+        [LuaToken::Word(b"KEYS"), LuaToken::Sign(b'['), _, LuaToken::Sign(b']')] => true,
         _ => false,
     }
 }
 
 /// The names that `local a, b = KEYS[1], KEYS[2]` gives to keys, if it is one.
-fn named<'a>(tokens: &[Token<'a>]) -> Vec<&'a [u8]> {
-    let Some(end) = tokens.iter().position(|token| *token == Token::Sign(b'=')) else { return Vec::new() };
+fn named<'a>(tokens: &[LuaToken<'a>]) -> Vec<&'a [u8]> {
+    let Some(end) = tokens.iter().position(|token| *token == LuaToken::Sign(b'=')) else { return Vec::new() };
     let (names, mut values) = (&tokens[..end], &tokens[end + 1..]);
     let mut found = Vec::new();
-    for name in names.iter().filter(|token| **token != Token::Sign(b',')) {
-        let (Token::Word(name), Some((value, rest))) = (name, values.split_at_checked(4)) else { break };
-        let goes_on =
-            !matches!(rest.first(), Some(Token::Sign(b'.' | b':' | b'[' | b'(')) | Some(Token::Word(b"or" | b"and")));
+    for name in names.iter().filter(|token| **token != LuaToken::Sign(b',')) {
+        let (LuaToken::Word(name), Some((value, rest))) = (name, values.split_at_checked(4)) else { break };
+        let goes_on = !matches!(
+            rest.first(),
+            Some(LuaToken::Sign(b'.' | b':' | b'[' | b'(')) | Some(LuaToken::Word(b"or" | b"and"))
+        );
         if !is_declared(value, &[]) || !goes_on {
             break;
         }
         found.push(*name);
         match rest.split_first() {
-            Some((Token::Sign(b','), rest)) => values = rest,
+            Some((LuaToken::Sign(b','), rest)) => values = rest,
             _ => break,
         }
     }

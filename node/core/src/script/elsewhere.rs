@@ -1,18 +1,18 @@
 //! What a script asks of other nodes: it runs at the node of the keys it declares, and behind a gateway it may use any others.
 //!
 //! ```text
-//! redis.call('LPUSH', 'queue:mail', …) ─► planned as a client's request ([`crate::gateway`]) ─► one [`Call`] for each node asked
+//! redis.call('LPUSH', 'queue:mail', …) ─► planned as a client's request ([`crate::gateway`]) ─► one [`RemoteCall`] for each node asked
 //!   the script's thread rests until they are answered ─► the reply
 //! ```
 //!
 //! The script has the slots of its own node to itself, and no others: what it does elsewhere is done at once and seen at once. A script
 //! that rests lets other scripts' calls go before it, so no circle of scripts waits for each other.
 
-use super::job::{End, Job};
-use super::machine::{Host, RunningScript};
+use super::job::{AbortReason, Job};
+use super::machine::{RunningScript, ScriptHost};
 use crate::clients::door::Door;
 use crate::command::Command;
-use crate::gateway::{self, ASK_AGAIN_WITHIN, Fanout, Origin, Outcome};
+use crate::gateway::{self, ASK_AGAIN_WITHIN, Fanout, FanoutOutcome, Origin};
 use crate::part::{ForwardError, Part};
 use crate::route::{self, Route};
 use crate::view::View;
@@ -26,22 +26,22 @@ use std::time::Duration;
 /// Before a request is asked again that somebody keeps waiting elsewhere.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(10);
 
-type PartReply = Result<Vec<u8>, ForwardError>;
+type RemoteReply = Result<Vec<u8>, ForwardError>;
 
 /// One request of a script for one other node, in the hands of whoever sends to other nodes.
 #[derive(Debug)]
-pub struct Call {
+pub struct RemoteCall {
     pub part: Part,
-    reply: Mutex<Option<PartReply>>,
+    reply: Mutex<Option<RemoteReply>>,
 }
 
-impl Call {
-    pub fn settle(&self, reply: PartReply) {
+impl RemoteCall {
+    pub fn settle(&self, reply: RemoteReply) {
         *self.reply.lock() = Some(reply);
     }
 }
 
-impl Host {
+impl ScriptHost {
     /// Where a command of a script runs if not on this node alone.
     pub(super) fn route_elsewhere<'v>(
         &self,
@@ -85,7 +85,7 @@ impl Host {
             }
             // One that has written would lose what it did.
             let may_wait = job.has_written() || self.node.now().saturating_sub(began) < ASK_AGAIN_WITHIN;
-            if !has_not_run || !may_wait || job.end() != End::Not {
+            if !has_not_run || !may_wait || job.end() != AbortReason::Not {
                 return asked;
             }
             reply.truncate(mark);
@@ -131,14 +131,14 @@ impl Host {
         loop {
             let replies = self.carry(&running.job, &fanout)?;
             match fanout.finish(node, replies, out) {
-                Outcome::Done(holds, held) => {
+                FanoutOutcome::Done(holds, held) => {
                     // The script waits for copies, not the request.
                     node.answered(held);
                     running.holds.extend(holds);
                     return Ok(());
                 }
-                Outcome::Again(again) => fanout = again,
-                Outcome::Wait(_) | Outcome::HangUp => {
+                FanoutOutcome::Again(again) => fanout = again,
+                FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => {
                     return Err(WireError::NotConfirmed { reason: "the link to its node broke".into() });
                 }
             }
@@ -146,16 +146,18 @@ impl Host {
     }
 
     /// Has the parts of a request answered.
-    fn carry(&self, job: &Arc<Job>, fanout: &Fanout) -> Result<Vec<PartReply>, WireError> {
+    fn carry(&self, job: &Arc<Job>, fanout: &Fanout) -> Result<Vec<RemoteReply>, WireError> {
         let me = self.node.config().id;
         self.rest(job, |host| {
             if !fanout.delay.is_zero() {
                 host.pause(fanout.delay);
             }
-            let calls: Vec<Option<Arc<Call>>> = fanout
+            let calls: Vec<Option<Arc<RemoteCall>>> = fanout
                 .parts
                 .iter()
-                .map(|part| (part.to != me).then(|| Arc::new(Call { part: part.clone(), reply: Mutex::default() })))
+                .map(|part| {
+                    (part.to != me).then(|| Arc::new(RemoteCall { part: part.clone(), reply: Mutex::default() }))
+                })
                 .collect();
             host.node.scripts.ask(calls.iter().flatten().cloned());
             host.node.interests.wake();
@@ -170,7 +172,7 @@ impl Host {
                     if let Some(reply) = call.reply.lock().take() {
                         break reply;
                     }
-                    if job.end() != End::Not {
+                    if job.end() != AbortReason::Not {
                         return Err(WireError::Other("ERR the script was to end while another node was asked".into()));
                     }
                     host.pause(super::machine::LOOK_AGAIN);
@@ -181,7 +183,7 @@ impl Host {
     }
 
     /// Meanwhile what other scripts ask of this one's slots goes before it.
-    pub(super) fn rest<T>(&self, job: &Arc<Job>, wait: impl FnOnce(&Host) -> T) -> T {
+    pub(super) fn rest<T>(&self, job: &Arc<Job>, wait: impl FnOnce(&ScriptHost) -> T) -> T {
         self.wake_answered();
         job.set_resting(true);
         let done = wait(self);

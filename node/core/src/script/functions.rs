@@ -4,7 +4,7 @@
 //! called, and again once it is another one.
 
 use super::library::{reply_error, text_of};
-use super::machine::{Host, Machine, Rules, State, What};
+use super::machine::{Interpreter, Machine, ScriptHost, ScriptRules, What};
 use super::run::{Ready, count_of_keys};
 use crate::node::Node;
 use dcache_cluster::metadata::libraries::{self, FUNCTIONS_MAX, Function, FunctionFlag, Libraries, Library, is_name};
@@ -22,16 +22,16 @@ pub(super) const LOADS_WITHIN: Duration = Duration::from_millis(500);
 const LOADS_AGAIN_WITHIN: Duration = Duration::from_secs(5);
 
 /// What a library registered, by name.
-pub(super) type Registered = BTreeMap<String, (Function, mlua::Function)>;
+pub(super) type RegisteredFunctions = BTreeMap<String, (Function, mlua::Function)>;
 
 /// A library that is being loaded.
 pub(super) struct Loading {
     pub until: Duration,
-    pub registered: Registered,
+    pub registered: RegisteredFunctions,
 }
 
 /// A library as one state has it.
-pub(super) struct Loaded {
+pub(super) struct LoadedLibrary {
     library: Arc<Library>,
     functions: BTreeMap<String, mlua::Function>,
 }
@@ -75,9 +75,9 @@ pub(super) fn head_of(text: &str) -> std::result::Result<(String, &str), String>
 }
 
 /// What a function with these flags may do.
-fn rules_of(function: &Function) -> Rules {
+fn rules_of(function: &Function) -> ScriptRules {
     let has = |flag| function.flags.contains(&flag);
-    Rules {
+    ScriptRules {
         is_plain: false,
         is_read_only: has(FunctionFlag::NoWrites),
         allows_cross_slot: has(FunctionFlag::AllowCrossSlotKeys),
@@ -90,7 +90,7 @@ pub(crate) const NOT_FOUND: &str = "ERR Function not found";
 
 impl Machine {
     /// Runs a library's code, which registers functions and can do nothing else. Nothing of it is kept here.
-    pub(super) fn load(&mut self, code: &str, within: Duration) -> std::result::Result<Registered, String> {
+    pub(super) fn load(&mut self, code: &str, within: Duration) -> std::result::Result<RegisteredFunctions, String> {
         let (_, code) = head_of(code)?;
         let host = Rc::clone(&self.host);
         *host.loading.borrow_mut() = Some(Loading { until: host.node.now() + within, registered: BTreeMap::new() });
@@ -132,12 +132,12 @@ impl Machine {
         let found = functions.get(function).cloned();
         let state = self.state().map_err(|error| format!("ERR {error}"))?;
         state.libraries.retain(|name, _| all.contains_key(name));
-        state.libraries.insert(name.into(), Loaded { library: library.clone(), functions });
+        state.libraries.insert(name.into(), LoadedLibrary { library: library.clone(), functions });
         found.ok_or_else(|| "ERR Function not found".into())
     }
 }
 
-impl State {
+impl Interpreter {
     fn load(&self, code: &str) -> std::result::Result<(), String> {
         let chunk = self.lua.load(code).set_name("@user_function").set_mode(mlua::chunk::ChunkMode::Text);
         let function = chunk.set_environment(self.library_environment.clone()).into_function();
@@ -160,7 +160,7 @@ impl State {
 }
 
 /// The table `redis` that libraries see while they load.
-pub(super) fn loading_table(lua: &Lua, host: &Rc<Host>, redis: &Table) -> Result<Table> {
+pub(super) fn loading_table(lua: &Lua, host: &Rc<ScriptHost>, redis: &Table) -> Result<Table> {
     let table = lua.create_table()?;
     for pair in redis.pairs::<mlua::LuaString, Value>() {
         let (name, value) = pair?;
@@ -175,7 +175,7 @@ pub(super) fn loading_table(lua: &Lua, host: &Rc<Host>, redis: &Table) -> Result
     Ok(table)
 }
 
-fn register(host: &Host, args: &MultiValue) -> Result<()> {
+fn register(host: &ScriptHost, args: &MultiValue) -> Result<()> {
     let mut loading = host.loading.borrow_mut();
     let Some(loading) = loading.as_mut() else {
         return Err(reply_error("ERR redis.register_function can only be called on FUNCTION LOAD command"));

@@ -21,14 +21,14 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(crate) enum Work {
     /// A request runs on the script thread: a script, a transaction with scripts, or what another node sent.
-    Request(Request),
+    Request(EncodedRequest),
     /// Nothing: whoever has the ticket runs something.
     Ticket,
 }
 
 /// A request as it was encoded, and for whom it runs.
 #[derive(Clone, Debug)]
-pub(crate) struct Request {
+pub(crate) struct EncodedRequest {
     pub bytes: Vec<u8>,
     pub database: u16,
     pub version: Version,
@@ -48,7 +48,7 @@ pub(crate) struct Request {
     pub remote: Option<Arc<str>>,
 }
 
-impl Request {
+impl EncodedRequest {
     /// The number of the user whose rights limit it, for other nodes; 0: nothing does.
     pub fn user(&self) -> u64 {
         self.rights.as_ref().map_or(0, |rights| rights.account.number)
@@ -66,7 +66,7 @@ pub struct Job {
     /// At how many of its slots others stand before it.
     pub(super) missing: AtomicUsize,
     pub(crate) submitted: Duration,
-    pub answer: Answer,
+    pub answer: JobAnswer,
     wake: Mutex<Option<Wake>>,
     phase: AtomicU8,
     /// Nanoseconds of the monotonic clock.
@@ -86,7 +86,7 @@ const WITHDRAWN: u8 = 2;
 
 /// Why a script is to end before it is through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum AbortReason {
     Not,
     Killed,
     TimeLimit,
@@ -94,7 +94,7 @@ pub(crate) enum End {
 
 /// What came of a job.
 #[derive(Debug, Default)]
-pub(crate) enum State {
+pub(crate) enum JobState {
     #[default]
     Waiting,
     /// A ticket's turn has come.
@@ -107,31 +107,31 @@ pub(crate) enum State {
 }
 
 #[derive(Debug, Default)]
-pub struct Answer {
+pub struct JobAnswer {
     is_settled: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<JobState>,
 }
 
-impl Answer {
+impl JobAnswer {
     #[inline]
     pub fn is_settled(&self) -> bool {
         self.is_settled.load(Acquire)
     }
 
-    pub(crate) fn settle(&self, state: State) {
+    pub(crate) fn settle(&self, state: JobState) {
         *self.state.lock() = state;
         self.is_settled.store(true, Release);
     }
 
-    pub(crate) fn take(&self) -> State {
+    pub(crate) fn take(&self) -> JobState {
         std::mem::take(&mut *self.state.lock())
     }
 
     /// What is said to whoever has a ticket that is refused.
     fn refusal(&self) -> Option<&'static str> {
         match *self.state.lock() {
-            State::Granted => None,
-            State::Busy(text) => Some(text),
+            JobState::Granted => None,
+            JobState::Busy(text) => Some(text),
             _ => Some(super::BUSY),
         }
     }
@@ -158,7 +158,7 @@ impl Job {
             acquired: Mutex::default(),
             missing: AtomicUsize::new(0),
             submitted: now,
-            answer: Answer::default(),
+            answer: JobAnswer::default(),
             wake: Mutex::default(),
             phase: AtomicU8::new(WAITING),
             began: AtomicU64::new(0),
@@ -192,8 +192,8 @@ impl Job {
     }
 
     /// Of a ticket: nothing.
-    pub(crate) fn request(&self) -> &Request {
-        static NOTHING: Request = Request {
+    pub(crate) fn request(&self) -> &EncodedRequest {
+        static NOTHING: EncodedRequest = EncodedRequest {
             bytes: Vec::new(),
             database: 0,
             version: Version::Resp2,
@@ -226,7 +226,7 @@ impl Job {
 
     pub(super) fn grant(&self) {
         if self.start() {
-            self.answer.settle(State::Granted);
+            self.answer.settle(JobState::Granted);
             self.wake();
         }
     }
@@ -304,21 +304,21 @@ impl Job {
         self.function.get().map(|name| &**name)
     }
 
-    pub(super) fn end_by(&self, end: End) {
+    pub(super) fn end_by(&self, end: AbortReason) {
         let number = match end {
-            End::Not => return,
-            End::Killed => 1,
-            End::TimeLimit => 2,
+            AbortReason::Not => return,
+            AbortReason::Killed => 1,
+            AbortReason::TimeLimit => 2,
         };
         // The first reason counts.
         let _ = self.end.compare_exchange(0, number, Relaxed, Relaxed);
     }
 
-    pub(super) fn end(&self) -> End {
+    pub(super) fn end(&self) -> AbortReason {
         match self.end.load(Relaxed) {
-            0 => End::Not,
-            1 => End::Killed,
-            _ => End::TimeLimit,
+            0 => AbortReason::Not,
+            1 => AbortReason::Killed,
+            _ => AbortReason::TimeLimit,
         }
     }
 }
@@ -337,7 +337,7 @@ impl std::fmt::Debug for Ticket {
 
 /// How it stands with a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum TicketState {
     Waiting,
     Granted,
     /// A script has had a slot for too long. The reply's text.
@@ -352,10 +352,10 @@ impl Ticket {
         Ticket { scripts: Arc::clone(scripts), job }
     }
 
-    pub fn standing(&self) -> Standing {
+    pub fn standing(&self) -> TicketState {
         match self.job.answer.is_settled() {
-            false => Standing::Waiting,
-            true => self.job.answer.refusal().map_or(Standing::Granted, Standing::Busy),
+            false => TicketState::Waiting,
+            true => self.job.answer.refusal().map_or(TicketState::Granted, TicketState::Busy),
         }
     }
 }

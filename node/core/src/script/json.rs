@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 #[derive(Clone, Copy, Debug)]
-struct Settings {
+struct JsonSettings {
     sparse_convert: bool,
     sparse_ratio: i64,
     sparse_safe: i64,
@@ -23,9 +23,9 @@ struct Settings {
     precision: i64,
 }
 
-impl Default for Settings {
-    fn default() -> Settings {
-        Settings {
+impl Default for JsonSettings {
+    fn default() -> JsonSettings {
+        JsonSettings {
             sparse_convert: false,
             sparse_ratio: 2,
             sparse_safe: 10,
@@ -43,24 +43,24 @@ impl Default for Settings {
 const DEPTH_MAX: i64 = 4000;
 
 /// The settings of the library that scripts find.
-pub(super) struct Shared(Rc<Cell<Settings>>);
+pub(super) struct SharedJsonSettings(Rc<Cell<JsonSettings>>);
 
 /// Has the next script find the usual settings.
 pub(super) fn reset(lua: &Lua) {
-    if let Some(shared) = lua.app_data_ref::<Shared>() {
-        shared.0.set(Settings::default());
+    if let Some(shared) = lua.app_data_ref::<SharedJsonSettings>() {
+        shared.0.set(JsonSettings::default());
     }
 }
 
 pub(super) fn library(lua: &Lua) -> Result<Table> {
-    let settings = Rc::new(Cell::new(Settings::default()));
-    lua.set_app_data(Shared(Rc::clone(&settings)));
+    let settings = Rc::new(Cell::new(JsonSettings::default()));
+    lua.set_app_data(SharedJsonSettings(Rc::clone(&settings)));
     table(lua, settings)
 }
 
-fn table(lua: &Lua, settings: Rc<Cell<Settings>>) -> Result<Table> {
+fn table(lua: &Lua, settings: Rc<Cell<JsonSettings>>) -> Result<Table> {
     let table = lua.create_table()?;
-    let set = |name: &str, run: fn(&Lua, &Cell<Settings>, &MultiValue) -> Result<MultiValue>| {
+    let set = |name: &str, run: fn(&Lua, &Cell<JsonSettings>, &MultiValue) -> Result<MultiValue>| {
         let settings = Rc::clone(&settings);
         table.raw_set(name, lua.create_function(move |lua, args: MultiValue| run(lua, &settings, &args))?)
     };
@@ -81,7 +81,7 @@ fn table(lua: &Lua, settings: Rc<Cell<Settings>>) -> Result<Table> {
         Ok(MultiValue::from_vec(vec![value]))
     })?;
     set("new", |lua, _, _| {
-        let fresh = self::table(lua, Rc::new(Cell::new(Settings::default())))?;
+        let fresh = self::table(lua, Rc::new(Cell::new(JsonSettings::default())))?;
         Ok(MultiValue::from_vec(vec![Value::Table(fresh)]))
     })?;
     set("encode_sparse_array", |lua, settings, args| {
@@ -219,7 +219,7 @@ fn invalid(lua: &Lua, args: &MultiValue, function: &str, place: &mut u8) -> Resu
 
 struct Encoder<'a> {
     lua: &'a Lua,
-    settings: &'a Settings,
+    settings: &'a JsonSettings,
 }
 
 impl Encoder<'_> {
@@ -402,7 +402,7 @@ impl JsonToken {
 
 struct Decoder<'a> {
     lua: &'a Lua,
-    settings: &'a Settings,
+    settings: &'a JsonSettings,
     text: &'a [u8],
     at: usize,
     depth: i64,

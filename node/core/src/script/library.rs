@@ -4,7 +4,7 @@
 
 use super::cache::sum_of;
 use super::convert;
-use super::machine::Host;
+use super::machine::ScriptHost;
 use dcache_protocol::resp::reply::push_integer;
 use dcache_protocol::resp::reply::{Version, write_double};
 use mlua::{Error, Lua, MultiValue, Result, Table, Value};
@@ -124,7 +124,7 @@ const NOT_TEXT: &str = "ERR Lua redis lib command arguments must be strings or i
 const NO_ARGUMENT: &str = "ERR Please specify at least one argument for this redis lib call";
 
 /// `redis.call`, and `redis.pcall`, which answers errors of a command instead of raising them.
-fn call(lua: &Lua, host: &Host, args: &MultiValue, is_protected: bool) -> Result<Value> {
+fn call(lua: &Lua, host: &ScriptHost, args: &MultiValue, is_protected: bool) -> Result<Value> {
     let fails = |text: &str| match is_protected {
         false => Err(reply_error(text)),
         true => convert::error_table(lua, text.as_bytes(), false),
@@ -205,16 +205,16 @@ fn coded(text: Vec<u8>) -> Vec<u8> {
 }
 
 /// Makes the table `os`, in which nothing is but a clock, as Valkey's.
-pub(super) fn os(lua: &Lua, host: &Rc<Host>) -> Result<Table> {
+pub(super) fn os(lua: &Lua, host: &Rc<ScriptHost>) -> Result<Table> {
     let (os, host) = (lua.create_table()?, Rc::clone(host));
     os.raw_set("clock", lua.create_function(move |_, _: MultiValue| Ok(host.node.uptime().as_secs_f64()))?)?;
     Ok(os)
 }
 
 /// Makes the table `redis`.
-pub(super) fn redis(lua: &Lua, host: &Rc<Host>) -> Result<Table> {
+pub(super) fn redis(lua: &Lua, host: &Rc<ScriptHost>) -> Result<Table> {
     let redis = lua.create_table()?;
-    let set = |name: &str, run: fn(&Lua, &Host, &MultiValue) -> Result<Value>| {
+    let set = |name: &str, run: fn(&Lua, &ScriptHost, &MultiValue) -> Result<Value>| {
         let host = Rc::clone(host);
         // These answer nothing, which is not the same as nil.
         if matches!(name, "log" | "setresp" | "set_repl" | "debug") {

@@ -1,6 +1,6 @@
 //! One script thread's Lua state, and what scripts reach through it.
 //!
-//! [`Host`] is what library functions see: the node, and the script that runs now. A command that a script calls runs as if this thread
+//! [`ScriptHost`] is what library functions see: the node, and the script that runs now. A command that a script calls runs as if this thread
 //! were a worker: under its own view, guarded like any other.
 //!
 //! A hook looks every few thousand instructions whether the script is to end. From then on it fires at each line, so that no `pcall`
@@ -10,19 +10,19 @@
 mod caller;
 
 use super::cache::Sum;
-use super::functions::{self, Loaded, Loading};
-use super::job::{End, Job};
+use super::functions::{self, LoadedLibrary, Loading};
+use super::job::{AbortReason, Job};
 use super::library::{self, reply_error};
 use super::queue::UNDECLARED;
 use super::{THREADS_MAX, bits, json, msgpack, strings, structs};
-use crate::blocking::Key;
+use crate::blocking::WaitedKey;
 use crate::clients::door::Door;
-use crate::clients::subscribed::Kind;
+use crate::clients::subscribed::SubscriptionKind;
 use crate::command::ClientState;
 use crate::command::run::Invocation;
 use crate::command::{self, Command, Flags, Gateway, Marks};
 use crate::monitoring::stages::Stages;
-use crate::monitoring::stats::Outcome;
+use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use crate::view::View;
@@ -68,7 +68,7 @@ pub(super) const LOOK_AGAIN: Duration = Duration::from_micros(50);
 
 /// What a script may do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Rules {
+pub(super) struct ScriptRules {
     /// It has no first line that says what it may do.
     pub is_plain: bool,
     pub is_read_only: bool,
@@ -82,7 +82,7 @@ pub(super) struct Rules {
 pub(super) struct RunningScript {
     pub job: Arc<Job>,
     pub state: ClientState,
-    pub rules: Rules,
+    pub rules: ScriptRules,
     /// At the cluster door all keys are of one slot.
     pub is_one_slot: bool,
     pub first_slot: Option<u16>,
@@ -107,7 +107,7 @@ pub struct Outside {
     pub log: fn(u8, &[u8]),
 }
 
-pub(super) struct Host {
+pub(super) struct ScriptHost {
     pub node: Arc<Node>,
     /// Its number among workers and script threads.
     pub worker: usize,
@@ -127,10 +127,10 @@ pub(super) struct Host {
     parser: RefCell<Parser>,
     buffers: RefCell<Vec<Vec<u8>>>,
     /// Keys that were changed and that clients wait for.
-    pub ready: RefCell<Vec<Key>>,
+    pub ready: RefCell<Vec<WaitedKey>>,
 }
 
-impl Host {
+impl ScriptHost {
     pub fn take_buffer(&self) -> Vec<u8> {
         self.buffers.borrow_mut().pop().unwrap_or_default()
     }
@@ -211,7 +211,12 @@ impl Host {
             && !is_elsewhere
             && self.node.has_no_room_for(&self.node.view_of_worker(self.worker), command, args, running.state.database)
         {
-            self.node.stats().worker(self.worker).record(usize::from(command.id), Duration::ZERO, Outcome::Rejected, 1);
+            self.node.stats().worker(self.worker).record(
+                usize::from(command.id),
+                Duration::ZERO,
+                CommandOutcome::Rejected,
+                1,
+            );
             return Ok(Some(WireError::OutOfMemory.to_string()));
         }
         if command.is_read() && running.job.request().tracks {
@@ -231,7 +236,7 @@ impl Host {
             }
             "spublish" => {
                 let (channel, message) = (args.get(1).unwrap_or_default(), args.get(2).unwrap_or_default());
-                let count = self.node.deliver(Kind::Shard, channel, message);
+                let count = self.node.deliver(SubscriptionKind::Shard, channel, message);
                 Reply::new(reply, running.state.version).integer(count as i64);
                 Ok(())
             }
@@ -239,7 +244,7 @@ impl Host {
             _ => self.run(command, args, running, reply),
         };
         if !is_elsewhere {
-            let outcome = if result.is_ok() { Outcome::Answered } else { Outcome::Failed };
+            let outcome = if result.is_ok() { CommandOutcome::Answered } else { CommandOutcome::Failed };
             self.node.stats().worker(self.worker).record(usize::from(command.id), Duration::ZERO, outcome, 1);
         }
         if let Some(begun) = begun
@@ -334,7 +339,7 @@ impl Host {
     fn wait_for(&self, job: &Arc<Job>, slot: u16) -> std::result::Result<(), &'static str> {
         self.rest(job, |host| {
             while !host.node.scripts.queue.may_use(job, slot) {
-                if job.end() != End::Not {
+                if job.end() != AbortReason::Not {
                     return Err(stopped(job));
                 }
                 host.pause(LOOK_AGAIN);
@@ -416,7 +421,7 @@ impl Host {
             }
             // Whoever looks after that may be this worker.
             if self.node.now().saturating_sub(running.job.began()) >= self.node.scripts.time_limit() {
-                running.job.end_by(End::TimeLimit);
+                running.job.end_by(AbortReason::TimeLimit);
             }
         }
         // This script takes longer than most.
@@ -426,7 +431,7 @@ impl Host {
         }
         let is_late = self.loading.borrow().as_ref().is_some_and(|loading| self.node.now() > loading.until);
         let why = match self.running.borrow().as_ref() {
-            Some(running) if running.job.end() != End::Not => stopped(&running.job),
+            Some(running) if running.job.end() != AbortReason::Not => stopped(&running.job),
             _ if is_late => "ERR FUNCTION LOAD timeout",
             _ if self.is_ending.get() => "ERR the script is to run again",
             _ => return Ok(VmState::Continue),
@@ -440,10 +445,10 @@ impl Host {
 
 fn stopped(job: &Job) -> &'static str {
     match job.end() {
-        End::Killed if job.function().is_some() => "ERR Script killed by user with FUNCTION KILL.",
-        End::Killed => "ERR Script killed by user with SCRIPT KILL.",
-        End::TimeLimit => "ERR Script stopped: it ran longer than script-time-max",
-        End::Not => "ERR the script is to run again",
+        AbortReason::Killed if job.function().is_some() => "ERR Script killed by user with FUNCTION KILL.",
+        AbortReason::Killed => "ERR Script killed by user with SCRIPT KILL.",
+        AbortReason::TimeLimit => "ERR Script stopped: it ran longer than script-time-max",
+        AbortReason::Not => "ERR the script is to run again",
     }
 }
 
@@ -469,7 +474,7 @@ const A_PART_RAN: &str = "TRYAGAIN Hash slot is changing hands: a part of the sc
 const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 
 fn install(lua: &Lua, triggers: HookTriggers) {
-    let hooked = lua.set_global_hook(triggers, |lua, debug| match lua.app_data_ref::<Rc<Host>>() {
+    let hooked = lua.set_global_hook(triggers, |lua, debug| match lua.app_data_ref::<Rc<ScriptHost>>() {
         // The prelude itself is short, and has to say how the script ended.
         _ if debug.source().source.as_deref() == Some("=dcache") => Ok(VmState::Continue),
         Some(host) => {
@@ -511,7 +516,7 @@ fn compile_error(error: Error) -> String {
 }
 
 /// One Lua state with everything that scripts find in it.
-pub(super) struct State {
+pub(super) struct Interpreter {
     pub lua: Lua,
     environment: Table,
     run: Function,
@@ -519,16 +524,16 @@ pub(super) struct State {
     pub load: Function,
     run_function: Function,
     /// Those of which a function was called.
-    pub libraries: BTreeMap<String, Loaded>,
-    compiled: BTreeMap<Sum, (Function, Rules)>,
+    pub libraries: BTreeMap<String, LoadedLibrary>,
+    compiled: BTreeMap<Sum, (Function, ScriptRules)>,
     flushes: u64,
 }
 
 /// A thread's own: takes jobs and runs them.
 pub struct Machine {
-    pub(super) host: Rc<Host>,
+    pub(super) host: Rc<ScriptHost>,
     pub(super) thread: usize,
-    state: Option<State>,
+    state: Option<Interpreter>,
     /// Of the jobs' requests.
     pub(super) parser: Parser,
 }
@@ -542,7 +547,7 @@ pub(super) enum What {
 }
 
 /// How a script ended.
-pub(super) enum Ended {
+pub(super) enum ScriptEnd {
     /// With this result, or error, as a reply.
     Replied(Vec<u8>),
     Aborted(Abort),
@@ -560,7 +565,7 @@ impl Machine {
     }
 
     fn make(node: &Arc<Node>, thread: usize, worker: usize, outside: Outside) -> Machine {
-        let host = Host {
+        let host = ScriptHost {
             node: Arc::clone(node),
             worker,
             thread,
@@ -579,20 +584,20 @@ impl Machine {
         Machine { host: Rc::new(host), thread, state: None, parser: Parser::new(Limits::default()) }
     }
 
-    pub(super) fn state_if_any(&mut self) -> Option<&mut State> {
+    pub(super) fn state_if_any(&mut self) -> Option<&mut Interpreter> {
         self.state.as_mut()
     }
 
-    pub(super) fn state(&mut self) -> Result<&mut State> {
+    pub(super) fn state(&mut self) -> Result<&mut Interpreter> {
         let state = match self.state.take() {
             Some(state) => state,
-            None => State::new(&self.host)?,
+            None => Interpreter::new(&self.host)?,
         };
         Ok(self.state.insert(state))
     }
 
     /// The compiled script, and what it may do. The error is the reply's text.
-    pub(super) fn compile(&mut self, sum: &Sum, text: &[u8]) -> std::result::Result<Rules, String> {
+    pub(super) fn compile(&mut self, sum: &Sum, text: &[u8]) -> std::result::Result<ScriptRules, String> {
         let flushes = self.host.node.scripts.flushes.load(Relaxed);
         let state = self.state().map_err(|error| format!("ERR Error creating the script's state: {error}"))?;
         if state.flushes != flushes || state.compiled.len() >= COMPILED_MAX {
@@ -618,7 +623,7 @@ impl Machine {
         keys: &[&[u8]],
         arguments: &[&[u8]],
         version: Version,
-    ) -> (Ended, Vec<Hold>) {
+    ) -> (ScriptEnd, Vec<Hold>) {
         let host = Rc::clone(&self.host);
         *host.running.borrow_mut() = Some(running);
         host.version.set(Version::Resp2);
@@ -628,8 +633,8 @@ impl Machine {
         let holds = host.running.borrow_mut().take().map(|running| running.holds).unwrap_or_default();
         self.tidy();
         match host.abort.borrow_mut().take() {
-            Some(abort) => (Ended::Aborted(abort), holds),
-            None => (Ended::Replied(ended), holds),
+            Some(abort) => (ScriptEnd::Aborted(abort), holds),
+            None => (ScriptEnd::Replied(ended), holds),
         }
     }
 
@@ -676,7 +681,7 @@ impl Machine {
             out.clear();
             let text = match own.running.borrow().as_ref() {
                 // It was stopped while it was being told how it ended.
-                Some(running) if running.job.end() != End::Not => stopped(&running.job).to_owned(),
+                Some(running) if running.job.end() != AbortReason::Not => stopped(&running.job).to_owned(),
                 _ => format!("ERR Error running script {name}, {error}"),
             };
             super::convert::write_error(text.as_bytes(), &mut Reply::new(&mut out, version));
@@ -717,8 +722,8 @@ impl Machine {
     }
 }
 
-impl State {
-    fn new(host: &Rc<Host>) -> Result<State> {
+impl Interpreter {
+    fn new(host: &Rc<ScriptHost>) -> Result<Interpreter> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
         lua.set_app_data(Rc::clone(host));
@@ -758,7 +763,7 @@ impl State {
         lua.set_memory_limit(STATE_BYTES_MAX)?;
         collect_at(&lua, host.gc_pause());
         install(&lua, HookTriggers::new().every_nth_instruction(HOOK_EVERY));
-        Ok(State {
+        Ok(Interpreter {
             lua,
             environment,
             run,
@@ -832,10 +837,10 @@ fn write_failure(value: &Value, name: &str, reply: &mut Reply<'_>) -> Result<()>
 }
 
 /// What the first line says a script may do, and its code.
-pub(super) fn first_line(text: &[u8]) -> std::result::Result<(Rules, &[u8]), String> {
+pub(super) fn first_line(text: &[u8]) -> std::result::Result<(ScriptRules, &[u8]), String> {
     if !text.starts_with(b"#!") {
         return Ok((
-            Rules { is_plain: true, allows_cross_slot: true, is_for_full_nodes: true, ..Rules::default() },
+            ScriptRules { is_plain: true, allows_cross_slot: true, is_for_full_nodes: true, ..ScriptRules::default() },
             text,
         ));
     }
@@ -848,7 +853,7 @@ pub(super) fn first_line(text: &[u8]) -> std::result::Result<(Rules, &[u8]), Str
     if engine != "#!lua" {
         return Err(format!("ERR Unexpected engine in script shebang: {engine}"));
     }
-    let mut rules = Rules::default();
+    let mut rules = ScriptRules::default();
     for word in words {
         let Some(flags) = word.strip_prefix("flags=") else {
             return Err(format!("ERR Unknown lua shebang option: {word}"));

@@ -210,7 +210,7 @@ fn unpack(lua: &Lua, text: &[u8], limit: i64, offset: i64, is_full: bool) -> Res
         return Err(error_at(lua, &text));
     }
     let most = if is_full || limit == 0 { usize::MAX } else { limit as usize };
-    let mut reader = Reader { lua, text, at: offset as usize };
+    let mut reader = MsgpackReader { lua, text, at: offset as usize };
     let mut values = MultiValue::new();
     while reader.at < text.len() && values.len() < most {
         // Lua's stack has no room for more results.
@@ -227,13 +227,13 @@ fn unpack(lua: &Lua, text: &[u8], limit: i64, offset: i64, is_full: bool) -> Res
     Ok(values)
 }
 
-struct Reader<'a> {
+struct MsgpackReader<'a> {
     lua: &'a Lua,
     text: &'a [u8],
     at: usize,
 }
 
-impl Reader<'_> {
+impl MsgpackReader<'_> {
     fn take<const N: usize>(&mut self) -> Result<[u8; N]> {
         let bytes = self.bytes(N)?;
         bytes.try_into().map_err(|_| self.short())

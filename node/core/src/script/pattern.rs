@@ -14,17 +14,17 @@ const STEPS_EVERY: u32 = 1 << 14;
 
 /// Why nothing was matched or could be.
 #[derive(Debug)]
-pub(super) enum Failure {
+pub(super) enum PatternError {
     /// What Lua says of the pattern.
     Pattern(&'static str),
     /// The script is to end.
     Ended(mlua::Error),
 }
 
-type Found = Result<Option<usize>, Failure>;
+type MatchEnd = Result<Option<usize>, PatternError>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Length {
+enum CaptureLength {
     Open,
     /// `()`: where it is, and not what is there.
     Position,
@@ -34,7 +34,7 @@ enum Length {
 #[derive(Clone, Copy, Debug)]
 struct MatchSpan {
     start: usize,
-    length: Length,
+    length: CaptureLength,
 }
 
 /// What a capture holds.
@@ -72,7 +72,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Where a match that begins at `start` ends.
-    pub fn match_at(&mut self, start: usize) -> Found {
+    pub fn match_at(&mut self, start: usize) -> MatchEnd {
         self.captures.clear();
         self.depth = 0;
         self.run(start, 0)
@@ -83,13 +83,13 @@ impl<'a> Matcher<'a> {
     }
 
     /// The capture at `index`; the first one is the whole match where the pattern has none.
-    pub fn capture(&self, index: usize, whole: std::ops::Range<usize>) -> Result<Capture<'a>, Failure> {
+    pub fn capture(&self, index: usize, whole: std::ops::Range<usize>) -> Result<Capture<'a>, PatternError> {
         match self.captures.get(index) {
             None if index == 0 => Ok(Capture::Text(&self.text[whole])),
-            None => Err(Failure::Pattern("invalid capture index")),
-            Some(MatchSpan { length: Length::Open, .. }) => Err(Failure::Pattern("unfinished capture")),
-            Some(MatchSpan { start, length: Length::Position }) => Ok(Capture::Position(start + 1)),
-            Some(MatchSpan { start, length: Length::Bytes(length) }) => {
+            None => Err(PatternError::Pattern("invalid capture index")),
+            Some(MatchSpan { length: CaptureLength::Open, .. }) => Err(PatternError::Pattern("unfinished capture")),
+            Some(MatchSpan { start, length: CaptureLength::Position }) => Ok(Capture::Position(start + 1)),
+            Some(MatchSpan { start, length: CaptureLength::Bytes(length) }) => {
                 Ok(Capture::Text(&self.text[*start..start + length]))
             }
         }
@@ -99,11 +99,11 @@ impl<'a> Matcher<'a> {
         &self.text[range]
     }
 
-    fn step(&mut self) -> Result<(), Failure> {
+    fn step(&mut self) -> Result<(), PatternError> {
         self.steps += 1;
         if self.steps >= STEPS_EVERY {
             self.steps = 0;
-            (self.look)().map_err(Failure::Ended)?;
+            (self.look)().map_err(PatternError::Ended)?;
         }
         Ok(())
     }
@@ -114,23 +114,23 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches the pattern from `p` on at `s`.
-    fn run(&mut self, s: usize, p: usize) -> Found {
+    fn run(&mut self, s: usize, p: usize) -> MatchEnd {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
-            return Err(Failure::Pattern("pattern too complex"));
+            return Err(PatternError::Pattern("pattern too complex"));
         }
         let found = self.run_on(s, p);
         self.depth -= 1;
         found
     }
 
-    fn run_on(&mut self, mut s: usize, mut p: usize) -> Found {
+    fn run_on(&mut self, mut s: usize, mut p: usize) -> MatchEnd {
         loop {
             self.step()?;
             match (self.at(p), self.at(p + 1)) {
                 _ if p >= self.pattern.len() => return Ok(Some(s)),
-                (b'(', b')') => return self.open(s, p + 2, Length::Position),
-                (b'(', _) => return self.open(s, p + 1, Length::Open),
+                (b'(', b')') => return self.open(s, p + 2, CaptureLength::Position),
+                (b'(', _) => return self.open(s, p + 1, CaptureLength::Open),
                 (b')', _) => return self.close(s, p + 1),
                 (b'$', _) if p + 1 == self.pattern.len() => return Ok((s == self.text.len()).then_some(s)),
                 (b'%', b'b') => match self.balanced(s, p + 2)? {
@@ -140,7 +140,7 @@ impl<'a> Matcher<'a> {
                 (b'%', b'f') => {
                     let p_set = p + 2;
                     if self.at(p_set) != b'[' {
-                        return Err(Failure::Pattern("missing '[' after '%f' in pattern"));
+                        return Err(PatternError::Pattern("missing '[' after '%f' in pattern"));
                     }
                     let end = self.class_end(p_set)?;
                     let before = s.checked_sub(1).map_or(0, |before| self.text[before]);
@@ -177,7 +177,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// As many as there are, and then fewer, until the rest matches.
-    fn most(&mut self, s: usize, p: usize, end: usize) -> Found {
+    fn most(&mut self, s: usize, p: usize, end: usize) -> MatchEnd {
         let mut count = 0;
         while self.is_single(s + count, p, end) {
             self.step()?;
@@ -195,7 +195,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// None, and then more, until the rest matches.
-    fn least(&mut self, mut s: usize, p: usize, end: usize) -> Found {
+    fn least(&mut self, mut s: usize, p: usize, end: usize) -> MatchEnd {
         loop {
             match self.run(s, end + 1)? {
                 Some(found) => return Ok(Some(found)),
@@ -205,9 +205,9 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn open(&mut self, s: usize, p: usize, length: Length) -> Found {
+    fn open(&mut self, s: usize, p: usize, length: CaptureLength) -> MatchEnd {
         if self.captures.len() >= CAPTURES_MAX {
-            return Err(Failure::Pattern("too many captures"));
+            return Err(PatternError::Pattern("too many captures"));
         }
         let count = self.captures.len();
         self.captures.push(MatchSpan { start: s, length });
@@ -218,28 +218,28 @@ impl<'a> Matcher<'a> {
         Ok(found)
     }
 
-    fn close(&mut self, s: usize, p: usize) -> Found {
-        let open = self.captures.iter().rposition(|capture| capture.length == Length::Open);
-        let index = open.ok_or(Failure::Pattern("invalid pattern capture"))?;
-        self.captures[index].length = Length::Bytes(s - self.captures[index].start);
+    fn close(&mut self, s: usize, p: usize) -> MatchEnd {
+        let open = self.captures.iter().rposition(|capture| capture.length == CaptureLength::Open);
+        let index = open.ok_or(PatternError::Pattern("invalid pattern capture"))?;
+        self.captures[index].length = CaptureLength::Bytes(s - self.captures[index].start);
         let found = self.run(s, p)?;
         if found.is_none() {
-            self.captures[index].length = Length::Open;
+            self.captures[index].length = CaptureLength::Open;
         }
         Ok(found)
     }
 
     /// `%1`: what a capture holds, once more.
-    fn again(&mut self, s: usize, digit: u8) -> Found {
+    fn again(&mut self, s: usize, digit: u8) -> MatchEnd {
         let index = usize::from(digit).checked_sub(usize::from(b'1'));
         let Some(MatchSpan { start, length }) = index.and_then(|index| self.captures.get(index)).copied() else {
-            return Err(Failure::Pattern("invalid capture index"));
+            return Err(PatternError::Pattern("invalid capture index"));
         };
         let bytes = match length {
-            Length::Open => return Err(Failure::Pattern("invalid capture index")),
+            CaptureLength::Open => return Err(PatternError::Pattern("invalid capture index")),
             // As long as nothing can be: Lua compares its length, which is -2.
-            Length::Position => return Ok(None),
-            Length::Bytes(bytes) => bytes,
+            CaptureLength::Position => return Ok(None),
+            CaptureLength::Bytes(bytes) => bytes,
         };
         // A comparison of many bytes is as many steps.
         self.steps = self.steps.saturating_add(u32::try_from(bytes / 16).unwrap_or(u32::MAX));
@@ -247,9 +247,9 @@ impl<'a> Matcher<'a> {
     }
 
     /// `%bxy`: from an x to its y.
-    fn balanced(&mut self, s: usize, p: usize) -> Found {
+    fn balanced(&mut self, s: usize, p: usize) -> MatchEnd {
         if p + 1 >= self.pattern.len() {
-            return Err(Failure::Pattern("unbalanced pattern"));
+            return Err(PatternError::Pattern("unbalanced pattern"));
         }
         let (begin, end) = (self.at(p), self.at(p + 1));
         if self.text.get(s) != Some(&begin) {
@@ -273,15 +273,15 @@ impl<'a> Matcher<'a> {
     }
 
     /// Where the single class that begins at `p` ends.
-    fn class_end(&self, p: usize) -> Result<usize, Failure> {
+    fn class_end(&self, p: usize) -> Result<usize, PatternError> {
         match self.at(p) {
-            b'%' if p + 1 >= self.pattern.len() => Err(Failure::Pattern("malformed pattern (ends with '%')")),
+            b'%' if p + 1 >= self.pattern.len() => Err(PatternError::Pattern("malformed pattern (ends with '%')")),
             b'%' => Ok(p + 2),
             b'[' => {
                 let mut at = if self.at(p + 1) == b'^' { p + 2 } else { p + 1 };
                 loop {
                     if at >= self.pattern.len() {
-                        return Err(Failure::Pattern("malformed pattern (missing ']')"));
+                        return Err(PatternError::Pattern("malformed pattern (missing ']')"));
                     }
                     // An escaped sign, as `%]`, ends nothing.
                     at += if self.at(at) == b'%' && at + 1 < self.pattern.len() { 2 } else { 1 };

@@ -8,7 +8,7 @@
 //! A job stands in the queue of each of its slots and runs when it is at the head of all of them. All its places are taken at one
 //! moment, so any two jobs stand in the same order wherever they meet, and no circle of jobs can wait for each other.
 //!
-//! A worker that runs a request says so in its own [`Line`] and then looks whether the slot has jobs; a script's job is counted
+//! A worker that runs a request says so in its own [`WorkerSlot`] and then looks whether the slot has jobs; a script's job is counted
 //! at the slot before it looks at the lines. One of the two sees the other. A request that finds jobs takes a ticket, a job that
 //! does nothing: when it is its turn the client's connection is woken and runs the request as it would have.
 //! Until a script comes, and again when none has come for a while, workers look at one flag a request and no more. The first script
@@ -41,12 +41,12 @@ const MANY: u32 = u32::MAX;
 /// One worker's: the slot of what it runs, plus one.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-struct Line(AtomicU32);
+struct WorkerSlot(AtomicU32);
 
 /// As long as it is kept a worker says that it is on several slots.
-pub(crate) struct Within<'a>(Option<(&'a Line, u32)>);
+pub(crate) struct ManySlotsGuard<'a>(Option<(&'a WorkerSlot, u32)>);
 
-impl Drop for Within<'_> {
+impl Drop for ManySlotsGuard<'_> {
     fn drop(&mut self) {
         if let Some((line, before)) = self.0 {
             line.0.store(before, Ordering::Release);
@@ -55,7 +55,7 @@ impl Drop for Within<'_> {
 }
 
 #[derive(Debug)]
-pub(crate) struct Queue {
+pub(crate) struct ScriptQueue {
     is_used: AtomicBool,
     has_held_slots: AtomicBool,
     /// How often that became true, and the last time that all workers have heard of.
@@ -63,7 +63,7 @@ pub(crate) struct Queue {
     heard_wakes: AtomicU64,
     /// By slot: jobs in its queue.
     counts: Box<[AtomicU32]>,
-    lines: Box<[Line]>,
+    lines: Box<[WorkerSlot]>,
     places: Mutex<Places>,
     /// Threads that are to run jobs at once, beside those that are stuck with a long one.
     threads: usize,
@@ -81,15 +81,15 @@ struct Places {
     at_rest: Option<(u64, Duration)>,
 }
 
-impl Queue {
-    pub fn new(workers: usize, threads: usize) -> Queue {
-        Queue {
+impl ScriptQueue {
+    pub fn new(workers: usize, threads: usize) -> ScriptQueue {
+        ScriptQueue {
             is_used: AtomicBool::new(false),
             has_held_slots: AtomicBool::new(false),
             wakes: AtomicU64::new(0),
             heard_wakes: AtomicU64::new(0),
             counts: (0..=UNDECLARED).map(|_| AtomicU32::new(0)).collect(),
-            lines: (0..workers).map(|_| Line::default()).collect(),
+            lines: (0..workers).map(|_| WorkerSlot::default()).collect(),
             places: Mutex::default(),
             threads: threads.max(1),
             stuck: AtomicUsize::new(0),
@@ -109,7 +109,7 @@ impl Queue {
         self.has_held_slots.load(Ordering::Relaxed)
     }
 
-    /// Workers that may not have heard yet that they are to say what they run; a number for [`Queue::workers_heard`].
+    /// Workers that may not have heard yet that they are to say what they run; a number for [`ScriptQueue::workers_heard`].
     pub fn unheard(&self) -> Option<u64> {
         let wakes = self.wakes.load(Ordering::SeqCst);
         (self.heard_wakes.load(Ordering::SeqCst) < wakes).then_some(wakes)
@@ -155,13 +155,13 @@ impl Queue {
     }
 
     /// The same in the middle of what a worker runs, perhaps of something else. None: a slot has jobs.
-    pub fn enter_within(&self, worker: usize, slots: &[u16]) -> Option<Within<'_>> {
-        let Some(line) = self.lines.get(worker).filter(|_| self.is_used()) else { return Some(Within(None)) };
+    pub fn enter_within(&self, worker: usize, slots: &[u16]) -> Option<ManySlotsGuard<'_>> {
+        let Some(line) = self.lines.get(worker).filter(|_| self.is_used()) else { return Some(ManySlotsGuard(None)) };
         let before = line.0.load(Ordering::SeqCst);
         if slots.iter().all(|slot| before == u32::from(*slot) + 1) {
-            return Some(Within(None));
+            return Some(ManySlotsGuard(None));
         }
-        let within = Within(Some((line, before)));
+        let within = ManySlotsGuard(Some((line, before)));
         line.0.store(MANY, Ordering::SeqCst);
         slots.iter().all(|slot| self.counts[usize::from(*slot)].load(Ordering::SeqCst) == 0).then_some(within)
     }
@@ -243,7 +243,7 @@ impl Queue {
         job
     }
 
-    /// A job is over, or is not wanted any more: whoever stands behind it moves on. True as with [`Queue::submit`].
+    /// A job is over, or is not wanted any more: whoever stands behind it moves on. True as with [`ScriptQueue::submit`].
     pub fn finish(&self, job: &Arc<Job>) -> bool {
         let mut places = self.places.lock();
         let acquired = std::mem::take(&mut *job.acquired.lock());
@@ -273,7 +273,7 @@ impl Queue {
     }
 
     /// A running job goes on to a slot that it did not declare. False: the slot has other jobs; if the job may wait it has a place
-    /// among them now, and asks again with [`Queue::may_use`].
+    /// among them now, and asks again with [`ScriptQueue::may_use`].
     pub fn acquire(&self, job: &Arc<Job>, slot: u16, may_wait: bool) -> bool {
         let mut places = self.places.lock();
         let queue = places.queues.entry(slot).or_default();
@@ -345,7 +345,7 @@ impl Queue {
         found
     }
 
-    /// How many threads are stuck with jobs that take long. True as with [`Queue::submit`].
+    /// How many threads are stuck with jobs that take long. True as with [`ScriptQueue::submit`].
     pub fn set_stuck(&self, stuck: usize) -> bool {
         self.stuck.store(stuck, Ordering::Relaxed);
         self.wants_thread(&mut self.places.lock())

@@ -16,10 +16,10 @@ const GONE_FOR: Duration = Duration::from_secs(10);
 const NAMES_MAX: usize = 4096;
 
 #[derive(Debug, Default)]
-pub(crate) struct Repeats(Mutex<Names>);
+pub(crate) struct Repeats(Mutex<LibraryNames>);
 
 #[derive(Debug, Default)]
-struct Names {
+struct LibraryNames {
     /// Clients of this node's cluster door brought these.
     brought: BTreeSet<String>,
     /// And had these deleted, which are not gone yet.

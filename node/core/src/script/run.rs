@@ -5,20 +5,20 @@
 
 use super::ScriptReply;
 use super::cache::{self, Script};
-use super::job::{Job, Request, State, Work};
-use super::machine::{Abort, Ended, Machine, Rules, RunningScript, What, first_line};
+use super::job::{EncodedRequest, Job, JobState, Work};
+use super::machine::{Abort, Machine, RunningScript, ScriptEnd, ScriptRules, What, first_line};
 use super::queue::UNDECLARED;
 use crate::access::Access;
 use crate::command::ClientState;
 use crate::command::{self, Command, Gateway, Marks};
 use crate::gateway;
-use crate::monitoring::slow::Measured;
+use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
-use crate::monitoring::stats::Outcome;
+use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use crate::route;
-use crate::transaction::{self, Queued, Together};
+use crate::transaction::{self, LocalTransaction, QueuedRequest};
 use crate::view::View;
 use dcache_cluster::metadata::libraries::{self, FunctionFlag};
 use dcache_keyspace::number::parse_integer;
@@ -47,7 +47,7 @@ pub(super) enum Came {
 /// What a request has run.
 pub(super) struct Ready {
     pub what: What,
-    pub rules: Rules,
+    pub rules: ScriptRules,
     /// A function's, in errors. A script has its sum there.
     pub name: Option<String>,
     /// How many keys there are.
@@ -56,7 +56,7 @@ pub(super) struct Ready {
 }
 
 /// The job for a request, with the slots of its keys.
-pub(crate) fn job_of(node: &Node, request: Request, command: &'static Command, args: Args<'_>) -> Arc<Job> {
+pub(crate) fn job_of(node: &Node, request: EncodedRequest, command: &'static Command, args: Args<'_>) -> Arc<Job> {
     let database = request.database;
     let mut slots: Vec<u16> = match args.get(0).and_then(PeerCommand::of) {
         Some(PeerCommand::Exec) => transaction_slots(&node.view(), database, args, true),
@@ -143,7 +143,7 @@ impl Machine {
         match self.run_work(&node, &job) {
             Came::Replied(bytes, holds) => {
                 self.give_back(&node, &job);
-                job.answer.settle(State::Made(ScriptReply { bytes, holds }));
+                job.answer.settle(JobState::Made(ScriptReply { bytes, holds }));
             }
             Came::Proposed(change, reply) => {
                 self.give_back(&node, &job);
@@ -153,7 +153,7 @@ impl Machine {
             came => {
                 let why = if let Came::Refused(why) = came { why } else { WireError::NotServing };
                 // Said before others have its slots: it may run again, and its client's later requests are to wait for that.
-                job.answer.settle(State::Refused(why));
+                job.answer.settle(JobState::Refused(why));
                 self.give_back(&node, &job);
             }
         }
@@ -177,8 +177,8 @@ impl Machine {
         let came = self.run_work(&node, job);
         self.give_back(&node, job);
         let state = match came {
-            Came::Replied(bytes, holds) => State::Made(ScriptReply { bytes, holds }),
-            Came::Refused(error) => State::Refused(error),
+            Came::Replied(bytes, holds) => JobState::Made(ScriptReply { bytes, holds }),
+            Came::Refused(error) => JobState::Refused(error),
             Came::NotHere | Came::Proposed(..) => {
                 job.restart();
                 return false;
@@ -207,14 +207,14 @@ impl Machine {
         }
     }
 
-    fn run_job(&mut self, node: &Arc<Node>, job: &Arc<Job>, request: &Request) -> Came {
+    fn run_job(&mut self, node: &Arc<Node>, job: &Arc<Job>, request: &EncodedRequest) -> Came {
         let mut parser = std::mem::replace(&mut self.parser, Parser::new(Limits::default()));
         let came = self.run_parsed(node, job, request, &mut parser);
         self.parser = parser;
         came
     }
 
-    fn run_parsed(&mut self, node: &Arc<Node>, job: &Arc<Job>, request: &Request, parser: &mut Parser) -> Came {
+    fn run_parsed(&mut self, node: &Arc<Node>, job: &Arc<Job>, request: &EncodedRequest, parser: &mut Parser) -> Came {
         if !matches!(parser.parse(&request.bytes), Ok(Progress::Request { .. })) {
             *parser = Parser::new(Limits::default());
             return Came::Refused(WireError::Other("ERR Protocol error: a script's request is not whole".into()));
@@ -247,7 +247,7 @@ impl Machine {
         if request.is_of_peer
             && let Came::Replied(bytes, _) = came
         {
-            let outcome = if bytes.starts_with(b"-") { Outcome::Failed } else { Outcome::Answered };
+            let outcome = if bytes.starts_with(b"-") { CommandOutcome::Failed } else { CommandOutcome::Answered };
             node.stats().worker(self.host.worker).record(usize::from(command.id), took, outcome, 1);
         }
         if took >= node.slow.bounds().took {
@@ -257,12 +257,12 @@ impl Machine {
             let client = request.remote.as_ref().and_then(|_| node.clients().find(request.client));
             match client {
                 Some(client) => node.note_slow(&client, command, args, stages),
-                None => _ = node.slow.note(Measured::Took(stages), node.wall_ms(), args.iter(), "", ""),
+                None => _ = node.slow.note(Measurement::Took(stages), node.wall_ms(), args.iter(), "", ""),
             }
         }
     }
 
-    fn serve(&self, node: &Node, request: &Request) -> Came {
+    fn serve(&self, node: &Node, request: &EncodedRequest) -> Came {
         let view = node.view_of_worker(self.host.worker);
         let (mut out, mut holds) = (Vec::new(), Vec::new());
         let (database, resp, user) = (request.database, request.version.number(), request.user());
@@ -274,10 +274,10 @@ impl Machine {
     }
 
     /// A transaction with scripts in it. Its slots are the job's, so nothing else runs there.
-    fn run_transaction(&mut self, node: &Arc<Node>, job: &Arc<Job>, request: &Request, args: Args<'_>) -> Came {
+    fn run_transaction(&mut self, node: &Arc<Node>, job: &Arc<Job>, request: &EncodedRequest, args: Args<'_>) -> Came {
         let (watched, requests) = transaction::parts_of(request.database, args);
         let view = node.view();
-        let together = Together {
+        let together = LocalTransaction {
             node,
             view: &view,
             worker: self.host.worker,
@@ -289,7 +289,7 @@ impl Machine {
         };
         let (mut out, mut holds) = (Vec::new(), Vec::new());
         let ran = together.run(&mut out, &mut holds, &mut |queued, out, holds| {
-            let own = Request {
+            let own = EncodedRequest {
                 bytes: queued.bytes.to_vec(),
                 database: queued.database,
                 remote: request.remote.clone(),
@@ -327,8 +327,8 @@ impl Machine {
     fn run_beside_scripts(
         &self,
         node: &Node,
-        request: &Request,
-        queued: &Queued<'_>,
+        request: &EncodedRequest,
+        queued: &QueuedRequest<'_>,
         out: &mut Vec<u8>,
         holds: &mut Vec<Hold>,
     ) -> Result<(), WireError> {
@@ -345,7 +345,7 @@ impl Machine {
         &mut self,
         node: &Arc<Node>,
         job: &Arc<Job>,
-        request: &Request,
+        request: &EncodedRequest,
         command: &'static Command,
         args: Args<'_>,
     ) -> Came {
@@ -412,9 +412,9 @@ impl Machine {
             };
             let (ended, holds) = self.run(&what, name, running, keys, arguments, request.version);
             let abort = match ended {
-                Ended::Replied(reply) => return Came::Replied(reply, holds),
-                Ended::Aborted(Abort::Refused(error)) => return Came::Refused(error),
-                Ended::Aborted(abort) => abort,
+                ScriptEnd::Replied(reply) => return Came::Replied(reply, holds),
+                ScriptEnd::Aborted(Abort::Refused(error)) => return Came::Refused(error),
+                ScriptEnd::Aborted(abort) => abort,
             };
             match (&script, &abort) {
                 (Some(script), Abort::Undeclared) => script.is_undeclared.store(true, Relaxed),
@@ -461,7 +461,7 @@ pub(crate) fn busy(text: &'static str) -> WireError {
 }
 
 /// For what runs as part of a script's request, or beside it.
-fn state_of(request: &Request, database: u16) -> ClientState {
+fn state_of(request: &EncodedRequest, database: u16) -> ClientState {
     let mut state = ClientState::of_peer(database, request.version);
     (state.id, state.host, state.no_touch) = (request.client, request.host, request.no_touch);
     state.access = Access::checked(request.rights.as_ref());

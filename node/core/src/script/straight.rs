@@ -44,14 +44,14 @@ pub(super) fn leaves_libraries(text: &[u8]) -> bool {
 /// Whether these stand nowhere in a text, neither as words nor as whole quotes.
 fn has_none_of(text: &[u8], words: &[&str]) -> bool {
     tokens(text).all(|token| match token {
-        Token::Word(word) | Token::Quote(word) => words.iter().all(|one| one.as_bytes() != word),
-        Token::Sign(_) => true,
+        LuaToken::Word(word) | LuaToken::Quote(word) => words.iter().all(|one| one.as_bytes() != word),
+        LuaToken::Sign(_) => true,
     })
 }
 
 /// A piece of a text of Lua.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Token<'a> {
+pub(super) enum LuaToken<'a> {
     /// A name, a word of the language or a number.
     Word(&'a [u8]),
     /// What stands between quotes or long brackets. Escapes stay as they are.
@@ -61,7 +61,7 @@ pub(super) enum Token<'a> {
 }
 
 /// The pieces of a text, without its comments.
-pub(super) fn tokens(text: &[u8]) -> impl Iterator<Item = Token<'_>> {
+pub(super) fn tokens(text: &[u8]) -> impl Iterator<Item = LuaToken<'_>> {
     let mut rest = text;
     std::iter::from_fn(move || {
         loop {
@@ -74,19 +74,19 @@ pub(super) fn tokens(text: &[u8]) -> impl Iterator<Item = Token<'_>> {
                 },
                 b'\'' | b'"' => {
                     let (word, rest) = quoted(behind, first);
-                    (Some(Token::Quote(word)), rest)
+                    (Some(LuaToken::Quote(word)), rest)
                 }
                 b'[' => match long_bracket(rest) {
-                    Some((word, rest)) => (Some(Token::Quote(word)), rest),
-                    None => (Some(Token::Sign(first)), behind),
+                    Some((word, rest)) => (Some(LuaToken::Quote(word)), rest),
+                    None => (Some(LuaToken::Sign(first)), behind),
                 },
                 _ if is_of_word(first) => {
                     let length = rest.iter().position(|byte| !is_of_word(*byte)).unwrap_or(rest.len());
                     let (word, rest) = rest.split_at(length);
-                    (Some(Token::Word(word)), rest)
+                    (Some(LuaToken::Word(word)), rest)
                 }
                 _ if first.is_ascii_whitespace() => (None, behind),
-                _ => (Some(Token::Sign(first)), behind),
+                _ => (Some(LuaToken::Sign(first)), behind),
             };
             if token.is_some() {
                 return token;

@@ -2,17 +2,17 @@
 //! How a pattern is matched is in `pattern.rs`.
 
 use super::library::{argument_error, error_at};
-use super::machine::{Host, NO_MEMORY, STATE_BYTES_MAX};
-use super::pattern::{Capture, Failure, Matcher, is_plain, whole};
+use super::machine::{NO_MEMORY, STATE_BYTES_MAX, ScriptHost};
+use super::pattern::{Capture, Matcher, PatternError, is_plain, whole};
 use memchr::memmem;
 use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 use std::cell::Cell;
 use std::rc::Rc;
 
 /// Replaces the functions of `string`.
-pub(super) fn install(lua: &Lua, host: &Rc<Host>) -> Result<()> {
+pub(super) fn install(lua: &Lua, host: &Rc<ScriptHost>) -> Result<()> {
     let string: Table = lua.globals().get("string")?;
-    let set = |name: &str, run: fn(&Lua, &Rc<Host>, &MultiValue) -> Result<MultiValue>| {
+    let set = |name: &str, run: fn(&Lua, &Rc<ScriptHost>, &MultiValue) -> Result<MultiValue>| {
         let host = Rc::clone(host);
         string.raw_set(name, lua.create_function(move |lua, args: MultiValue| run(lua, &host, &args))?)
     };
@@ -53,10 +53,10 @@ fn integer_of(lua: &Lua, args: &MultiValue, index: usize, function: &str) -> Res
     }
 }
 
-fn explained(lua: &Lua, failure: Failure) -> mlua::Error {
+fn explained(lua: &Lua, failure: PatternError) -> mlua::Error {
     match failure {
-        Failure::Pattern(text) => error_at(lua, text),
-        Failure::Ended(error) => error,
+        PatternError::Pattern(text) => error_at(lua, text),
+        PatternError::Ended(error) => error,
     }
 }
 
@@ -74,7 +74,7 @@ fn captures(lua: &Lua, matcher: &Matcher<'_>, at: std::ops::Range<usize>, or_who
     (0..count).map(value).collect()
 }
 
-fn find(lua: &Lua, host: &Rc<Host>, args: &MultiValue, is_find: bool) -> Result<MultiValue> {
+fn find(lua: &Lua, host: &Rc<ScriptHost>, args: &MultiValue, is_find: bool) -> Result<MultiValue> {
     let name = if is_find { "find" } else { "match" };
     let (text, pattern) = (text_of(lua, args, 0, name)?, text_of(lua, args, 1, name)?);
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
@@ -105,7 +105,7 @@ fn find(lua: &Lua, host: &Rc<Host>, args: &MultiValue, is_find: bool) -> Result<
     Ok(MultiValue::from_vec(vec![Value::Nil]))
 }
 
-fn each_match(lua: &Lua, host: &Rc<Host>, args: &MultiValue) -> Result<MultiValue> {
+fn each_match(lua: &Lua, host: &Rc<ScriptHost>, args: &MultiValue) -> Result<MultiValue> {
     let (text, pattern) = (text_of(lua, args, 0, "gmatch")?, text_of(lua, args, 1, "gmatch")?);
     let (host, next) = (Rc::clone(host), Cell::new(0));
     let next_match = lua.create_function(move |lua, _: MultiValue| {
@@ -124,7 +124,7 @@ fn each_match(lua: &Lua, host: &Rc<Host>, args: &MultiValue) -> Result<MultiValu
     Ok(MultiValue::from_vec(vec![Value::Function(next_match)]))
 }
 
-fn replace(lua: &Lua, host: &Rc<Host>, args: &MultiValue) -> Result<MultiValue> {
+fn replace(lua: &Lua, host: &Rc<ScriptHost>, args: &MultiValue) -> Result<MultiValue> {
     let (text, pattern) = (text_of(lua, args, 0, "gsub")?, text_of(lua, args, 1, "gsub")?);
     let by = args.get(2).cloned().unwrap_or(Value::Nil);
     let template = match &by {

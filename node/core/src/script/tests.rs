@@ -264,7 +264,7 @@ fn what_meets_a_scripts_slot_waits_its_turn_and_is_told_busy_in_the_end() {
     two.session.advance(&node, &rest, &mut out);
     assert_eq!(String::from_utf8_lossy(&out), format!("-{}\r\n", super::BUSY));
     assert_eq!(two.ask("SCRIPT KILL"), "+OK|");
-    assert_eq!(taken.end(), super::job::End::Killed);
+    assert_eq!(taken.end(), super::job::AbortReason::Killed);
     node.scripts().end(0);
     node.scripts().finish(&taken);
     assert_eq!(two.ask("GET k"), "$11|by a script|");
@@ -281,7 +281,7 @@ fn an_endless_script_ends_at_the_time_limit_whatever_it_catches() {
     let job = fanout.job().expect("a job").clone();
     node.scripts().submit(&job, Arc::new(|| {}));
     // It is said before it begins, since this thread is the script's.
-    job.end_by(super::job::End::TimeLimit);
+    job.end_by(super::job::AbortReason::TimeLimit);
     let mut machine = Machine::new(&node, 0, Outside { pause: |_| (), log: |_, _| () });
     while machine.run_next() {}
     let mut out = Vec::new();

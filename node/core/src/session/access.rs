@@ -8,13 +8,13 @@
 
 use super::Session;
 use super::request::{Executed, Request};
-use crate::access::acl_log::Within;
+use crate::access::acl_log::DenialContext;
 use crate::access::audited::AuditedRequest;
 use crate::access::rights::{Denied, Scope};
-use crate::access::{Limits, denied_text, sort_text};
+use crate::access::{AccessChecks, denied_text, sort_text};
 use crate::command::ClientState;
 use crate::command::{Command, Flags, Marks};
-use crate::monitoring::stats::Outcome;
+use crate::monitoring::stats::CommandOutcome;
 use crate::transaction;
 use crate::view::View;
 use dcache_protocol::error::WireError;
@@ -57,10 +57,10 @@ impl Request<'_> {
         let audited = || AuditedRequest::new(&self.node.audit, command, self.args, user, state.client.clone());
         match executed {
             Executed::Answered { outcome, .. } | Executed::Traced { outcome, .. } => match outcome {
-                Outcome::Answered => audited().end(false),
-                Outcome::Failed => audited().end(true),
+                CommandOutcome::Answered => audited().end(false),
+                CommandOutcome::Failed => audited().end(true),
                 // It did not run.
-                Outcome::Rejected => {}
+                CommandOutcome::Rejected => {}
             },
             Executed::Forwarded(fanout) => fanout.audit(audited()),
             // It did not run, or runs later.
@@ -87,7 +87,7 @@ impl Request<'_> {
     #[cold]
     fn refuse_for(
         &self,
-        refusal: &Refusal,
+        refusal: &AccessRefusal,
         command: &'static Command,
         state: &mut ClientState,
         out: &mut Vec<u8>,
@@ -97,16 +97,16 @@ impl Request<'_> {
         if let Some(client) = state.client.as_ref().filter(|_| !is_of_exec) {
             client.command.store(u32::from(command.id) + 1, Relaxed);
         }
-        if let (Refusal::Denied(denied), Some(user)) = (refusal, state.access.user()) {
+        if let (AccessRefusal::Denied(denied), Some(user)) = (refusal, state.access.user()) {
             let is_queued = state.transaction.as_ref().is_some_and(|transaction| transaction.is_open);
-            let within = if is_of_exec || is_queued { Within::Transaction } else { Within::TopLevel };
+            let within = if is_of_exec || is_queued { DenialContext::Transaction } else { DenialContext::TopLevel };
             let client = state.client.as_deref();
             self.node.note_denied(*denied, within, user, command, self.args, client);
         }
         let text = match (refusal, state.access.user()) {
-            (Refusal::Denied(denied), _) if is_of_exec => format!("NOPERM {CHANGED_BEFORE_EXEC}{}", why(*denied)),
-            (Refusal::Denied(denied), Some(user)) => format!("NOPERM {}", denied_text(*denied, user, command)),
-            (Refusal::Sort(option), _) => sort_text(option),
+            (AccessRefusal::Denied(denied), _) if is_of_exec => format!("NOPERM {CHANGED_BEFORE_EXEC}{}", why(*denied)),
+            (AccessRefusal::Denied(denied), Some(user)) => format!("NOPERM {}", denied_text(*denied, user, command)),
+            (AccessRefusal::Sort(option), _) => sort_text(option),
             _ => NO_LOGIN.into(),
         };
         let text = match command.marks.has(Marks::EXEC) {
@@ -117,7 +117,7 @@ impl Request<'_> {
     }
 }
 
-enum Refusal {
+enum AccessRefusal {
     Login,
     Denied(Denied),
     Sort(&'static str),
@@ -128,16 +128,16 @@ fn refusal(
     (view, database): (&View, u16),
     command: &'static Command,
     args: Args<'_>,
-) -> Option<Refusal> {
+) -> Option<AccessRefusal> {
     match &state.access.limits {
-        Limits::None => None,
+        AccessChecks::None => None,
         _ if command.flags.has(Flags::NO_AUTH) => None,
-        Limits::Login => Some(Refusal::Login),
-        Limits::Rights(rights) => {
+        AccessChecks::Login => Some(AccessRefusal::Login),
+        AccessChecks::Rights(rights) => {
             let scope = Scope::new(view.by_key(), database);
             match rights.check(command, args, scope) {
-                Ok(()) => rights.refused_sort_option(command, args, scope).map(Refusal::Sort),
-                Err(denied) => Some(Refusal::Denied(denied)),
+                Ok(()) => rights.refused_sort_option(command, args, scope).map(AccessRefusal::Sort),
+                Err(denied) => Some(AccessRefusal::Denied(denied)),
             }
         }
     }
@@ -145,7 +145,7 @@ fn refusal(
 
 /// Whether a request that was queued for EXEC may not run any more.
 pub(crate) fn is_queued_refused(state: &ClientState, among: (&View, u16), request: &[u8]) -> bool {
-    let is_limited = !matches!(state.access.limits, Limits::None);
+    let is_limited = !matches!(state.access.limits, AccessChecks::None);
     is_limited
         && transaction::with_request(request, |command, args| refusal(state, among, command, args).is_some())
             .unwrap_or(false)

@@ -4,10 +4,10 @@ use super::request::Request;
 use crate::clients::Client;
 use crate::command::ClientState;
 use crate::command::{self, Command, Marks};
-use crate::monitoring::slow::Measured;
+use crate::monitoring::slow::Measurement;
 use crate::node::slow::shown_args;
 use crate::{script, transaction};
-use dcache_keyspace::events::Reason;
+use dcache_keyspace::events::WatchReason;
 use dcache_protocol::resp::parse::Args;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -17,7 +17,7 @@ impl Request<'_> {
     #[cold]
     pub(super) fn is_paused(&self, state: &ClientState) -> bool {
         let Some(command) = self.ahead.command else { return false };
-        self.node.keyspace.events.has(Reason::PAUSED)
+        self.node.keyspace.events.has(WatchReason::PAUSED)
             && !command.marks.has(Marks::ENDS_PAUSE)
             && self.node.is_paused(|| match &state.transaction {
                 Some(transaction) if command.marks.has(Marks::EXEC) => {
@@ -63,7 +63,7 @@ impl Request<'_> {
     pub(super) fn show(&self, state: &ClientState) {
         let is_shown =
             |command: &&Command| !command.flags.has(command::Flags::ADMIN) && !command.marks.has(Marks::HIDDEN);
-        if self.node.keyspace.events.has(Reason::MONITORED)
+        if self.node.keyspace.events.has(WatchReason::MONITORED)
             && self.ahead.command.as_ref().is_some_and(is_shown)
             && let Some(client) = &state.client
             && !self.is_refused(state)
@@ -81,7 +81,7 @@ impl Request<'_> {
             let args: Vec<&[u8]> = self.args.iter().take(self.ahead.command.map_or(1, shown_args)).collect();
             self.node.slow.note(measured, self.node.wall_ms(), args.into_iter(), &client.remote, &name);
         };
-        note(Measured::RequestBytes(request_bytes));
-        note(Measured::ReplyBytes(reply_bytes));
+        note(Measurement::RequestBytes(request_bytes));
+        note(Measurement::ReplyBytes(reply_bytes));
     }
 }

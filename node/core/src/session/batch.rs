@@ -15,7 +15,7 @@
 use crate::command::{self, Command};
 use crate::node::Node;
 use dcache_keyspace::KeyPlace;
-use dcache_protocol::resp::parse::{Args, Kept, Limits, Parser, Progress, ProtocolError};
+use dcache_protocol::resp::parse::{Args, ArgsLocation, Limits, Parser, Progress, ProtocolError};
 
 /// Most requests read ahead: enough to hide the memory's latency, few enough that what was prefetched is still there.
 const REQUESTS_MAX: usize = 64;
@@ -50,7 +50,7 @@ pub(crate) struct Ahead {
     skipped: usize,
     /// Its own bytes.
     length: usize,
-    kept: Kept,
+    kept: ArgsLocation,
     /// None: it fits no row of the command table, and whoever runs it says why.
     pub command: Option<&'static Command>,
     pub place: Option<KeyPlace>,
@@ -59,7 +59,7 @@ pub(crate) struct Ahead {
 impl Ahead {
     /// A request that was not read from a client's input just now.
     pub fn apart(command: &'static Command, place: Option<KeyPlace>) -> Ahead {
-        Ahead { skipped: 0, length: 0, kept: Kept::default(), command: Some(command), place }
+        Ahead { skipped: 0, length: 0, kept: ArgsLocation::default(), command: Some(command), place }
     }
 
     /// Bytes of the input that are done with once it has run.
@@ -70,7 +70,7 @@ impl Ahead {
 
 /// What a batch has to offer next.
 #[derive(Debug)]
-pub(crate) enum Next {
+pub(crate) enum NextInBatch {
     /// [`Batch::request`] has it.
     Request,
     /// `consumed` bytes ask nothing; at least `wanted` more complete the next request.
@@ -101,20 +101,20 @@ impl Batch {
 
     /// The next request to run. `input` begins at the first byte of the client's that is not consumed.
     #[inline]
-    pub fn next(&mut self, node: &Node, database: u16, input: &[u8]) -> Next {
+    pub fn next(&mut self, node: &Node, database: u16, input: &[u8]) -> NextInBatch {
         if self.next == self.requests.len() && input.is_empty() && self.is_small() {
-            return Next::Incomplete { consumed: 0, wanted: 1 };
+            return NextInBatch::Incomplete { consumed: 0, wanted: 1 };
         }
         if self.next == self.requests.len()
             && let Some(wanted) = self.read(node, database, input)
         {
-            return Next::Incomplete { consumed: std::mem::take(&mut self.skipped), wanted };
+            return NextInBatch::Incomplete { consumed: std::mem::take(&mut self.skipped), wanted };
         }
         if self.next == self.requests.len() {
-            return Next::Broken(self.error.unwrap_or(ProtocolError::InvalidMultibulkLength));
+            return NextInBatch::Broken(self.error.unwrap_or(ProtocolError::InvalidMultibulkLength));
         }
         self.next += 1;
-        Next::Request
+        NextInBatch::Request
     }
 
     /// Nothing is left of it but memory that an idle client's session may keep.

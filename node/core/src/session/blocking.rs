@@ -1,13 +1,13 @@
 //! Requests that may wait: they run as any, and when there was nothing, their client waits for what they say.
 
 use super::{Executed, Request};
-use crate::blocking::{Asked, Blocked, keys_of};
+use crate::blocking::{Blocked, WaitRequest, keys_of};
 use crate::clients::door::Door;
 use crate::command::ClientState;
 use crate::command::{Command, Flags, Gateway};
 use crate::gateway::Fanout;
-use crate::gateway::blocking::{Next, begin};
-use crate::monitoring::stats::Outcome;
+use crate::gateway::blocking::{NextAttempt, begin};
+use crate::monitoring::stats::CommandOutcome;
 use crate::replication::hold::Hold;
 use crate::route::Route;
 use crate::transaction::with_request;
@@ -43,7 +43,7 @@ impl Request<'_> {
             Err(why @ (WireError::NotServing | WireError::NoLease)) => Executed::NotServing(why),
             Err(error) => {
                 self.fail(&error, state, out);
-                Executed::Answered { command, outcome: Outcome::Failed }
+                Executed::Answered { command, outcome: CommandOutcome::Failed }
             }
         }
     }
@@ -65,8 +65,8 @@ impl Request<'_> {
             begin(self.node, self.view, self.origin(waiting, state), None, args, out, holds)
         });
         match begun.unwrap_or(Err(WireError::Syntax))? {
-            Next::Ask(fanout) => Ok(Some(fanout)),
-            Next::Wait(_) | Next::Done => Ok(None),
+            NextAttempt::Ask(fanout) => Ok(Some(fanout)),
+            NextAttempt::Wait(_) | NextAttempt::Done => Ok(None),
         }
     }
 
@@ -94,12 +94,12 @@ impl Request<'_> {
         }
         let blocked = if state.may_wait { self.blocked(command, state)? } else { None };
         match begin(self.node, self.view, origin, blocked, self.args, out, holds)? {
-            Next::Ask(fanout) => {
+            NextAttempt::Ask(fanout) => {
                 self.stats.forwarded.add(fanout.parts.len() as u64);
                 Ok(Executed::Forwarded(fanout))
             }
-            Next::Wait(blocked) => Ok(Executed::Waits(blocked)),
-            Next::Done => Ok(Executed::Answered { command, outcome: Outcome::Answered }),
+            NextAttempt::Wait(blocked) => Ok(Executed::Waits(blocked)),
+            NextAttempt::Done => Ok(Executed::Answered { command, outcome: CommandOutcome::Answered }),
         }
     }
 
@@ -128,7 +128,7 @@ impl Request<'_> {
         };
         let (Some(waits_for), Some(mut blocked)) = (waits_for, blocked) else {
             self.node.after_write(self.view, self.worker, command, self.args);
-            return Ok(Executed::Answered { command, outcome: Outcome::Answered });
+            return Ok(Executed::Answered { command, outcome: CommandOutcome::Answered });
         };
         out.truncate(mark);
         holds.truncate(held);
@@ -148,7 +148,7 @@ impl Request<'_> {
         let mut request = Vec::new();
         encode_request(&self.args.iter().collect::<Vec<_>>(), &mut request);
         let me = self.node.config().id;
-        let asked = Asked { me, client, door: self.door, keys: keys_of(command, self.args), request };
+        let asked = WaitRequest { me, client, door: self.door, keys: keys_of(command, self.args), request };
         self.node.blocking.begin(self.origin(command, state), asked).map(Some)
     }
 }

@@ -12,23 +12,23 @@ mod shown;
 
 use super::access::WRONG_PASSWORD_TAKES;
 use super::{Advance, OUTPUT_BYTES_MAX, Session, Step};
-use crate::access::Limits;
+use crate::access::AccessChecks;
 use crate::clients::millis;
 use crate::command::Command;
 use crate::gateway::{ASK_AGAIN_WITHIN, Fanout, Origin};
 use crate::memcached::dump::Dump;
-use crate::memcached::figures::Count;
+use crate::memcached::figures::MemcachedCounter;
 use crate::memcached::{BAD_FORMAT, KEY_BYTES_MAX, error_line, row_of};
 use crate::monitoring::stages::Stages;
-use crate::monitoring::stats::Outcome;
+use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
 use crate::view::View;
 use dcache_protocol::VERSION;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::reply::Version;
-use read::{Next, Request, is_silent};
-use shown::Answered;
+use read::{MemcachedRequest, NextInInput, is_silent};
+use shown::AnsweredRequest;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -92,16 +92,16 @@ impl Session {
                 continue;
             }
             let (request, length) = match read::next(rest, &mut self.reading.searched) {
-                Next::Request(request, length) => (request, length),
-                Next::Wanted(wanted) => break Step::NeedInput { wanted },
-                Next::Refused(text, skipped) => {
+                NextInInput::Request(request, length) => (request, length),
+                NextInInput::Wanted(wanted) => break Step::NeedInput { wanted },
+                NextInInput::Refused(text, skipped) => {
                     out.extend_from_slice(text.as_bytes());
                     self.note_error(node, text.as_bytes());
                     stats.refused.add(1);
                     self.reading.skipped = skipped;
                     continue;
                 }
-                Next::Closed(last) => {
+                NextInInput::Closed(last) => {
                     out.extend_from_slice(&last);
                     stats.refused.add(1);
                     consumed = input.len();
@@ -158,11 +158,11 @@ impl Session {
         &mut self,
         node: &Node,
         view: &View,
-        request: &Request<'_>,
+        request: &MemcachedRequest<'_>,
         begun: Duration,
         out: &mut Vec<u8>,
     ) -> Ran {
-        if !matches!(self.state.access.limits, Limits::None)
+        if !matches!(self.state.access.limits, AccessChecks::None)
             && let Some(answer) = self.refuse_memcached(node, view, request)
         {
             if answer == login::WRONG_PASSWORD {
@@ -183,7 +183,7 @@ impl Session {
         let Some((&verb, rest)) = words.split_first() else { return say(BAD_FORMAT) };
         let rest = if is_silent { &rest[..rest.len() - 1] } else { rest };
         if request.excess > 0 {
-            node.memcached.figures.count(Count::TooLarge);
+            node.memcached.figures.count(MemcachedCounter::TooLarge);
         }
         let (keys, before): (&[&[u8]], &[&[u8]]) = match (verb, rest) {
             // What cannot be kept takes the value before it along, as one that finds no room does.
@@ -267,10 +267,10 @@ impl Session {
         }
         let stages = Stages { queue: origin.queue, ..Stages::run(node.now().saturating_sub(begun)) };
         let (stats, row) = (node.stats().worker(self.worker), usize::from(row.id));
-        stats.count(row, Outcome::Answered, 1);
+        stats.count(row, CommandOutcome::Answered, 1);
         stats.time(row, &stages, 1);
         if node.tracer.is_on() || stages.total() >= node.slow.bounds().took {
-            self.show(node, &Answered { verb: words[0], keys, data: request.data, stages });
+            self.show(node, &AnsweredRequest { verb: words[0], keys, data: request.data, stages });
         }
         Ran::Done
     }

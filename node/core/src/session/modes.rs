@@ -7,7 +7,7 @@ use crate::clients::door::Door;
 use crate::command::ClientState;
 use crate::command::{self, Command, Gateway, Marks, keys_of};
 use crate::monitoring::spans::{TraceParent, TracedRequest};
-use crate::monitoring::stats::Outcome;
+use crate::monitoring::stats::CommandOutcome;
 use crate::replication::hold::Hold;
 use crate::route::{self, Route};
 use crate::transaction::selected_by;
@@ -70,7 +70,7 @@ impl Request<'_> {
         match self.run(state, out, holds) {
             Executed::Answered { command, outcome } => {
                 request.answered(out.get(mark..).unwrap_or_default());
-                if outcome == Outcome::Failed {
+                if outcome == CommandOutcome::Failed {
                     // As for any request: the error stands where the reply would.
                     holds[held..].iter_mut().for_each(|hold| (hold.start, hold.end) = (mark, out.len()));
                 }

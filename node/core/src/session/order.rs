@@ -12,7 +12,7 @@
 //! Invalidations go to all nodes, each behind those before it. So a pipeline that changes keys of several nodes takes a round trip for each change of node, and any other one none.
 
 use super::request::Request;
-use crate::clients::order::{Order, Place};
+use crate::clients::order::{OrderedTarget, RequestOrder};
 use crate::command::ClientState;
 use crate::command::{Command, Flags, Gateway, Marks};
 use crate::route;
@@ -28,35 +28,35 @@ impl Request<'_> {
         let Some(command) = self.ahead.command else { return false };
         let is_queued = state.transaction.as_ref().is_some_and(|transaction| transaction.is_open);
         let is_kept = is_queued && !command.marks.has(Marks::AT_ONCE);
-        let admits = |order: &Arc<Order>| order.admits(self.bound_for(command, state), command.is_read());
+        let admits = |order: &Arc<RequestOrder>| order.admits(self.bound_for(command, state), command.is_read());
         !is_kept && !is_of_connection(command) && !state.order.as_ref().is_none_or(admits)
     }
 
-    fn bound_for(&self, command: &'static Command, state: &ClientState) -> Place {
+    fn bound_for(&self, command: &'static Command, state: &ClientState) -> OrderedTarget {
         if let Some(transaction) = state.transaction.as_ref().filter(|_| command.marks.has(Marks::EXEC)) {
             return match transaction::place_of(self.view, self.door, state.database, transaction) {
-                Ok(transaction::Place::There(there)) => Place::Node(there.node),
-                _ => Place::Several,
+                Ok(transaction::TransactionPlace::There(there)) => OrderedTarget::Node(there.node),
+                _ => OrderedTarget::Several,
             };
         }
         if command.marks.has(Marks::INVALIDATES) {
-            return Place::AllNodes;
+            return OrderedTarget::AllNodes;
         }
         if let Some(place) = self.place(command, state).filter(|_| command.gateway == Gateway::Single) {
             return match self.view.owner(place.slot) {
-                Owner::Me => Place::Slot(place.slot.number()),
-                Owner::Other(node) => Place::Node(node.id),
-                _ => Place::Several,
+                Owner::Me => OrderedTarget::Slot(place.slot.number()),
+                Owner::Other(node) => OrderedTarget::Node(node.id),
+                _ => OrderedTarget::Several,
             };
         }
         let slots = route::slots_of(command, self.args, state.database);
         let owner = |slot: &u16| Slot::new(*slot).map(|slot| self.view.owner(slot));
         match (&slots[..], slots.first().and_then(owner)) {
-            ([slot], Some(Owner::Me)) => Place::Slot(*slot),
+            ([slot], Some(Owner::Me)) => OrderedTarget::Slot(*slot),
             (all, Some(first @ Owner::Other(node))) if all.iter().all(|slot| owner(slot) == Some(first)) => {
-                Place::Node(node.id)
+                OrderedTarget::Node(node.id)
             }
-            _ => Place::Several,
+            _ => OrderedTarget::Several,
         }
     }
 }

@@ -5,11 +5,11 @@
 use super::request::{Executed, Request};
 use super::span::Span;
 use super::{OUTPUT_BYTES_MAX, Replies, Session};
-use crate::access::Limits;
+use crate::access::AccessChecks;
 use crate::access::rights::Scope;
 use crate::command::{Command, Context, Flags, Gateway, Marks, Run};
 use crate::monitoring::slow::Bounds;
-use crate::monitoring::stats::{Outcome, WorkerStats};
+use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::monitoring::usage::sampler::WorkerSampler;
 use crate::node::Node;
 use crate::replication::hold::Hold;
@@ -70,7 +70,7 @@ impl Session {
         }
         // A copy of its own, since the commands borrow all of the client's state.
         let rights = state.access.rights();
-        if matches!(state.access.limits, Limits::Login) {
+        if matches!(state.access.limits, AccessChecks::Login) {
             return false;
         }
         let key_rules = rights.as_deref().map(|rights| (rights, rights.key_rules(command)));
@@ -126,7 +126,7 @@ impl Session {
             };
             node.after_write(view, self.worker, command, args);
             let outcome = match result {
-                Ok(()) => Outcome::Answered,
+                Ok(()) => CommandOutcome::Answered,
                 Err(error) => {
                     out.truncate(reply_at);
                     let Executed::Answered { outcome, .. } = request().answer_error(command, error, state, out) else {

@@ -3,7 +3,7 @@
 
 use super::access::WRONG_PASSWORD_TAKES;
 use super::blocking;
-use crate::access::Limits;
+use crate::access::AccessChecks;
 use crate::blocking::Blocked;
 use crate::clients::door::Door;
 use crate::command::ClientState;
@@ -12,11 +12,11 @@ use crate::command::{self, Command, Gateway, Marks};
 use crate::gateway::copies;
 use crate::gateway::{self, Fanout, Origin};
 use crate::monitoring::spans::TracedRequest;
-use crate::monitoring::stats::{Outcome, WorkerStats};
+use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::node::Node;
 use crate::part::{Answers, Tell};
 use crate::replication::hold::Hold;
-use crate::replication::written::Written;
+use crate::replication::written::WrittenPartitions;
 use crate::route::{self, Route};
 use crate::session::batch::Ahead;
 use crate::view::{Owner, View};
@@ -51,12 +51,12 @@ pub(super) struct Request<'a> {
 pub(super) enum Executed {
     Answered {
         command: &'static Command,
-        outcome: Outcome,
+        outcome: CommandOutcome,
     },
     /// As `Answered`, and it has a span.
     Traced {
         command: &'static Command,
-        outcome: Outcome,
+        outcome: CommandOutcome,
         request: Box<TracedRequest>,
     },
     /// Kept for EXEC, which counts it when it runs.
@@ -96,7 +96,7 @@ impl Request<'_> {
             holds.truncate(held);
             return executed;
         }
-        if matches!(executed, Executed::Answered { outcome: Outcome::Failed, .. }) {
+        if matches!(executed, Executed::Answered { outcome: CommandOutcome::Failed, .. }) {
             // The error stands where the reply would.
             holds[held..].iter_mut().for_each(|hold| (hold.start, hold.end) = (mark, out.len()));
         }
@@ -120,7 +120,7 @@ impl Request<'_> {
             }
             return self.refuse(state, out);
         };
-        if !matches!(state.access.limits, Limits::None)
+        if !matches!(state.access.limits, AccessChecks::None)
             && let Some(executed) = self.refuse_without_right(command, state, out)
         {
             return executed;
@@ -138,14 +138,14 @@ impl Request<'_> {
         let route = match route::route(self.view, self.door, command, self.args, among, self.started) {
             Ok(route @ Route::There(_)) => match self.copy_read(command, state) {
                 Some(partition) if self.read_copy(command, state, partition, out) => {
-                    return Executed::Answered { command, outcome: Outcome::Answered };
+                    return Executed::Answered { command, outcome: CommandOutcome::Answered };
                 }
                 _ => route,
             },
             Ok(route) => route,
             Err(error) => match self.copy_read(command, state) {
                 Some(partition) if self.read_copy(command, state, partition, out) => {
-                    return Executed::Answered { command, outcome: Outcome::Answered };
+                    return Executed::Answered { command, outcome: CommandOutcome::Answered };
                 }
                 // On the cluster door, too: the client asked this node on purpose.
                 Some(partition) if matches!(error, WireError::Moved { .. }) => {
@@ -198,7 +198,7 @@ impl Request<'_> {
         };
         self.node.after_write(self.view, self.worker, command, self.args);
         match result {
-            Ok(None) => Executed::Answered { command, outcome: Outcome::Answered },
+            Ok(None) => Executed::Answered { command, outcome: CommandOutcome::Answered },
             Ok(Some(fanout)) => {
                 self.stats.forwarded.add(fanout.parts.len() as u64);
                 Executed::Forwarded(fanout)
@@ -225,12 +225,17 @@ impl Request<'_> {
             let reply = out.split_off(mark);
             return Executed::Forwarded(Fanout::late(self.origin(command, state), reply, WRONG_PASSWORD_TAKES));
         }
-        Executed::Answered { command, outcome: Outcome::Failed }
+        Executed::Answered { command, outcome: CommandOutcome::Failed }
     }
 
     /// What `WAIT` is about from now on. `among`: the database, and the first key's slot.
     #[inline]
-    pub(super) fn note_written(&self, command: &'static Command, among: (u16, Option<Slot>), written: &mut Written) {
+    pub(super) fn note_written(
+        &self,
+        command: &'static Command,
+        among: (u16, Option<Slot>),
+        written: &mut WrittenPartitions,
+    ) {
         if command.may_write() && self.view.has_copies() {
             let slots = command::keys_of(command, self.args).skip(1).map(|key| slot_in(among.0, key));
             among.1.into_iter().chain(slots).for_each(|slot| written.note(self.view.partition_of(slot)));
@@ -298,7 +303,7 @@ impl Request<'_> {
     ) -> Executed {
         state.note_refused(command);
         self.fail(error, state, out);
-        Executed::Answered { command, outcome: Outcome::Rejected }
+        Executed::Answered { command, outcome: CommandOutcome::Rejected }
     }
 
     /// The request has waited long enough for whoever is to serve it: says why, and it will not run.

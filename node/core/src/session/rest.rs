@@ -7,7 +7,7 @@ use crate::gateway::{self, ASK_AGAIN_WITHIN};
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use crate::session::batch::Ahead;
-use crate::transaction::rest::{FirstAnswer, Step};
+use crate::transaction::rest::{ExecStep, FirstAnswer};
 use crate::transaction::{self};
 use crate::view::View;
 use dcache_keyspace::KeyPlace;
@@ -29,7 +29,7 @@ impl Session {
                 }
                 return Executed::Queued;
             }
-            Some(Step::Answered(reply, held)) => {
+            Some(ExecStep::Answered(reply, held)) => {
                 if !replies.is_silent() {
                     let at = out.len();
                     out.extend_from_slice(&reply);
@@ -38,13 +38,13 @@ impl Session {
                 }
                 return Executed::Queued;
             }
-            Some(Step::Run(request, first)) => (request, first),
+            Some(ExecStep::Run(request, first)) => (request, first),
         };
         let after = std::mem::replace(&mut self.state.replies, replies);
         let executed = self.run_queued(node, view, &request, first.as_ref(), out, holds);
         self.state.replies = after;
         if let (Executed::NotServing(_) | Executed::BlockedByScript, Some(rest)) = (&executed, &mut self.state.rest) {
-            rest.put_back(Step::Run(request, first));
+            rest.put_back(ExecStep::Run(request, first));
         }
         executed
     }

@@ -3,10 +3,10 @@
 use crate::clients::Client;
 use crate::command::{Command, Gateway, Marks};
 use crate::monitoring::held::{HeldRequest, kept_request};
-use crate::monitoring::slow::{Bounds, Measured};
+use crate::monitoring::slow::{Bounds, Measurement};
 use crate::monitoring::spans::TracedRequest;
 use crate::monitoring::stages::Stages;
-use crate::monitoring::stats::{Outcome, WorkerStats};
+use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
@@ -18,7 +18,7 @@ use std::time::Duration;
 pub(super) const SPAN_REQUESTS_MAX: u32 = 16;
 
 /// A request that took longer than its like, or has a span.
-pub(super) struct Slow {
+pub(super) struct SlowSuspect {
     command: &'static Command,
     stages: Stages,
     /// Where it stands in the input.
@@ -27,7 +27,7 @@ pub(super) struct Slow {
 }
 
 /// Requests that were timed together and whose replies wait for copies.
-pub(super) struct Held {
+pub(super) struct HeldSpan {
     command: &'static Command,
     count: u32,
     stages: Stages,
@@ -58,8 +58,8 @@ pub(super) struct Span<'a> {
     /// Holds so far, and how many of them are of requests that are counted.
     holds: usize,
     holds_counted: usize,
-    pub(super) slow: Vec<Slow>,
-    pub(super) held: Vec<Held>,
+    pub(super) slow: Vec<SlowSuspect>,
+    pub(super) held: Vec<HeldSpan>,
 }
 
 impl<'a> Span<'a> {
@@ -98,8 +98,8 @@ impl<'a> Span<'a> {
 
     /// A request of this command has run. `holds`: how many there are now.
     #[inline]
-    pub(super) fn after(&mut self, command: &'static Command, outcome: Outcome, at: Range<usize>, holds: usize) {
-        if outcome != Outcome::Answered {
+    pub(super) fn after(&mut self, command: &'static Command, outcome: CommandOutcome, at: Range<usize>, holds: usize) {
+        if outcome != CommandOutcome::Answered {
             let took = self.look() / (self.count + 1);
             self.record(took);
             self.holds = holds;
@@ -120,7 +120,7 @@ impl<'a> Span<'a> {
     pub(super) fn after_traced(
         &mut self,
         command: &'static Command,
-        outcome: Outcome,
+        outcome: CommandOutcome,
         at: Range<usize>,
         holds: usize,
         request: Box<TracedRequest>,
@@ -147,20 +147,27 @@ impl<'a> Span<'a> {
 
     pub(super) fn record(&mut self, took: Duration) {
         if let Some(command) = self.command.take() {
-            self.count_one(command, took, Outcome::Answered, self.count, self.at.clone());
+            self.count_one(command, took, CommandOutcome::Answered, self.count, self.at.clone());
         }
         self.count = 0;
     }
 
     /// Counts `count` requests of one command that ran for `took` each.
     #[inline]
-    fn count_one(&mut self, command: &'static Command, took: Duration, outcome: Outcome, count: u32, at: Range<usize>) {
+    fn count_one(
+        &mut self,
+        command: &'static Command,
+        took: Duration,
+        outcome: CommandOutcome,
+        count: u32,
+        at: Range<usize>,
+    ) {
         if self.holds > self.holds_counted || !self.queue.is_zero() {
             return self.count_waiting(command, took, outcome, count, at, None);
         }
         self.stats.record(usize::from(command.id), took, outcome, count.into());
         if took >= self.slow_from {
-            self.slow.push(Slow { command, stages: Stages::run(took), at, traced: None });
+            self.slow.push(SlowSuspect { command, stages: Stages::run(took), at, traced: None });
         }
     }
 
@@ -170,7 +177,7 @@ impl<'a> Span<'a> {
         &mut self,
         command: &'static Command,
         took: Duration,
-        outcome: Outcome,
+        outcome: CommandOutcome,
         count: u32,
         at: Range<usize>,
         traced: Option<Box<TracedRequest>>,
@@ -179,13 +186,13 @@ impl<'a> Span<'a> {
         let has_run = self.stats.count(usize::from(command.id), outcome, count.into());
         let holds = std::mem::replace(&mut self.holds_counted, self.holds)..self.holds;
         if has_run && !holds.is_empty() {
-            return self.held.push(Held { command, count, stages, since: self.since, at, holds, traced });
+            return self.held.push(HeldSpan { command, count, stages, since: self.since, at, holds, traced });
         }
         if has_run {
             self.stats.time(usize::from(command.id), &stages, count.into());
         }
         if has_run && stages.total() >= self.slow_from || traced.is_some() {
-            self.slow.push(Slow { command, stages, at, traced });
+            self.slow.push(SlowSuspect { command, stages, at, traced });
         }
     }
 
@@ -200,8 +207,8 @@ impl<'a> Span<'a> {
 
 /// Keeps a request that took long, and tells of its span.
 #[cold]
-pub(super) fn note_slow(node: &Node, client: &Client, slow: Slow, input: &[u8]) {
-    let Slow { command, stages, at, traced } = slow;
+pub(super) fn note_slow(node: &Node, client: &Client, slow: SlowSuspect, input: &[u8]) {
+    let SlowSuspect { command, stages, at, traced } = slow;
     node.note_spike(command, stages.total());
     let mut parser = Parser::new(Limits::default());
     let mut request = input.get(at).unwrap_or_default();
@@ -214,13 +221,13 @@ pub(super) fn note_slow(node: &Node, client: &Client, slow: Slow, input: &[u8]) 
     match &traced {
         // What a transaction runs is noted by itself.
         _ if command.marks.has(Marks::EXEC) => {}
-        Some(_) => _ = node.log_slow(client, command, parser.args(request), Measured::Took(stages)),
+        Some(_) => _ = node.log_slow(client, command, parser.args(request), Measurement::Took(stages)),
         None => node.note_slow(client, command, parser.args(request), stages),
     }
     traced.iter().for_each(|traced| traced.end(node, stages));
 }
 
-impl Held {
+impl HeldSpan {
     /// For when the replies may go, which is when nothing of the input is left.
     pub(super) fn keep(self, worker: usize, client: &Arc<Client>, input: &[u8], holds: &[Hold]) -> HeldRequest {
         let holds = holds.get(self.holds).unwrap_or_default();

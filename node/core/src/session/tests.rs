@@ -7,7 +7,7 @@ mod refused;
 mod waits;
 
 use super::*;
-use crate::monitoring::stats::Outcome;
+use crate::monitoring::stats::CommandOutcome;
 use crate::tests::fixture::{self, Cluster};
 use dcache_protocol::resp::value::encode_request;
 
@@ -141,11 +141,11 @@ fn requests_of_one_command_share_their_time_and_others_do_not() {
         span.after(command, outcome, 0..0, 0);
     };
     for command in [get, get, get, set, get, ping, ping] {
-        run(command, Outcome::Answered);
+        run(command, CommandOutcome::Answered);
     }
-    run(ping, Outcome::Failed);
-    run(get, Outcome::Answered);
-    run(get, Outcome::Failed);
+    run(ping, CommandOutcome::Failed);
+    run(get, CommandOutcome::Answered);
+    run(get, CommandOutcome::Failed);
     span.end();
     for (command, calls) in [(get, 6), (set, 1), (ping, 3)] {
         let totals = node.stats().command(usize::from(command.id));

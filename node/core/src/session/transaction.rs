@@ -8,8 +8,8 @@ use crate::command::{Command, Gateway};
 use crate::gateway::{Fanout, Origin};
 use crate::replication::hold::Hold;
 use crate::session::batch::Ahead;
-use crate::transaction::rest::{PartialReply, Rest};
-use crate::transaction::{self, Place, RequestPlace, Together, Transaction};
+use crate::transaction::rest::{PartialReply, UnfinishedExec};
+use crate::transaction::{self, LocalTransaction, RequestPlace, Transaction, TransactionPlace};
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
@@ -38,13 +38,13 @@ impl Request<'_> {
             }
         };
         let has_script = transaction::has_script(transaction.requests.iter().map(Vec::as_slice));
-        if place == Place::Here && !has_script {
+        if place == TransactionPlace::Here && !has_script {
             return self.run_alone(transaction, state, out, holds);
         }
         let caching = state.tracking.as_ref().and_then(|mode| mode.caching);
-        if place == Place::Split {
+        if place == TransactionPlace::Split {
             state.end_transaction();
-            state.rest = Some(Rest::of_requests(transaction.requests, state));
+            state.rest = Some(UnfinishedExec::of_requests(transaction.requests, state));
             if let Some(mode) = &mut state.tracking {
                 mode.caching = caching;
             }
@@ -67,7 +67,7 @@ impl Request<'_> {
         let together = || together_of(&transaction, &shares);
         let is_whole = shares.iter().all(|share| *share == RequestPlace::Together);
         let (node, fanout) = match &place {
-            Place::There(there) => {
+            TransactionPlace::There(there) => {
                 let words = transaction::words_of(&there.key, there.database, &transaction.watched, together());
                 let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
                 let origin = Origin {
@@ -78,7 +78,7 @@ impl Request<'_> {
                 };
                 (there.node, Fanout::forward_words(origin, there.node, &words).may_take_long(has_script))
             }
-            Place::Here | Place::Split => {
+            TransactionPlace::Here | TransactionPlace::Split => {
                 (self.view.me, self.transaction_with_script(command, &transaction, together(), state, is_whole))
             }
         };
@@ -86,13 +86,13 @@ impl Request<'_> {
             return Ok(Some(fanout));
         }
         let kept = PartialReply::default();
-        state.rest = Some(Rest::behind(&kept, node, transaction.requests, shares, state));
+        state.rest = Some(UnfinishedExec::behind(&kept, node, transaction.requests, shares, state));
         Ok(Some(fanout.keeping(&kept)))
     }
 
     fn shares(
         &self,
-        place: &Place,
+        place: &TransactionPlace,
         is_with_client: bool,
         state: &ClientState,
         transaction: &Transaction,
@@ -124,11 +124,11 @@ impl Request<'_> {
             state.transaction = Some(transaction);
             return Err(WireError::NotServing);
         };
-        let shares = self.shares(&Place::Here, true, state, &transaction);
+        let shares = self.shares(&TransactionPlace::Here, true, state, &transaction);
         let (mark, held) = (out.len(), holds.len());
         let ran = {
             let watched = transaction.watched.lock();
-            let together = Together {
+            let together = LocalTransaction {
                 node: self.node,
                 view: self.view,
                 worker: self.worker,
@@ -172,7 +172,7 @@ impl Request<'_> {
             held.iter_mut().for_each(|hold| (hold.start, hold.end) = (hold.start - mark, hold.end - mark));
             let kept = PartialReply::default();
             *kept.lock() = Some((reply, held));
-            state.rest = Some(Rest::behind(&kept, self.view.me, transaction.requests, shares, state));
+            state.rest = Some(UnfinishedExec::behind(&kept, self.view.me, transaction.requests, shares, state));
         }
         Ok(None)
     }

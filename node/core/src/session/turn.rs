@@ -9,7 +9,7 @@ use crate::gateway::scripts::is_mine;
 use crate::gateway::{Fanout, Origin};
 use crate::replication::hold::Hold;
 use crate::route;
-use crate::script::job::{Job, Request as Script, Standing, Ticket, Work};
+use crate::script::job::{EncodedRequest, Job, Ticket, TicketState, Work};
 use crate::script::run::{busy, job_of, slots_with_scripts};
 use crate::transaction::{self, Transaction};
 use crate::view::View;
@@ -37,13 +37,13 @@ impl Request<'_> {
     ) -> Executed {
         if let Some(ticket) = &state.ticket {
             match ticket.standing() {
-                Standing::Waiting => return Executed::BlockedByScript,
-                Standing::Granted => {
+                TicketState::Waiting => return Executed::BlockedByScript,
+                TicketState::Granted => {
                     let executed = self.execute_now(state, out, holds);
                     state.ticket = None;
                     return executed;
                 }
-                Standing::Busy(text) => {
+                TicketState::Busy(text) => {
                     state.ticket = None;
                     return self.refuse_as_busy(text, state, out);
                 }
@@ -72,7 +72,7 @@ impl Request<'_> {
         state.ticket = Some(Ticket::new(&self.node.scripts, slots.to_vec(), self.node.now(), wake));
         // It may have been granted, or refused, at once.
         match state.ticket.as_ref().map(Ticket::standing) {
-            Some(Standing::Granted | Standing::Busy(_)) => self.execute_in_turn(state, out, holds),
+            Some(TicketState::Granted | TicketState::Busy(_)) => self.execute_in_turn(state, out, holds),
             _ => Executed::BlockedByScript,
         }
     }
@@ -122,8 +122,8 @@ impl Request<'_> {
         Fanout::script(self.origin(command, state), job, !has_keys)
     }
 
-    fn script_request(&self, bytes: Vec<u8>, state: &ClientState) -> Script {
-        Script {
+    fn script_request(&self, bytes: Vec<u8>, state: &ClientState) -> EncodedRequest {
+        EncodedRequest {
             bytes,
             database: state.database,
             version: state.version,

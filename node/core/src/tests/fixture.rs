@@ -5,7 +5,7 @@ use crate::Settled;
 use crate::blocking::{Blocked, Waited};
 use crate::clients::door::Door;
 use crate::gateway::Served;
-use crate::gateway::{Fanout, LINE_SHIFT, Outcome, SCRIPTS};
+use crate::gateway::{Fanout, FanoutOutcome, LINE_SHIFT, SCRIPTS};
 use crate::node::Config;
 use crate::node::Node;
 use crate::part::ForwardError;
@@ -293,13 +293,13 @@ impl Cluster {
             }
             let replies = fanout.parts.iter().map(|part| self.carry(part)).collect();
             match fanout.finish(node, replies, out) {
-                Outcome::Done(..) => return None,
-                Outcome::Wait(blocked) => return Some(blocked),
-                Outcome::HangUp => {
+                FanoutOutcome::Done(..) => return None,
+                FanoutOutcome::Wait(blocked) => return Some(blocked),
+                FanoutOutcome::HangUp => {
                     out.extend_from_slice(b"(hung up)");
                     return None;
                 }
-                Outcome::Again(again) => fanout = again,
+                FanoutOutcome::Again(again) => fanout = again,
             }
         }
         None

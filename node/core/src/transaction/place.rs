@@ -19,7 +19,7 @@ use dcache_protocol::{NodeId, slot_in};
 
 /// Where the requests with keys run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum TransactionPlace {
     Here,
     There(There),
     /// On several nodes: one request after the other.
@@ -49,7 +49,12 @@ pub(crate) enum RequestPlace {
 }
 
 /// Where these requests can run together, as things are.
-pub(crate) fn place_of(view: &View, door: Door, database: u16, transaction: &Transaction) -> Result<Place, WireError> {
+pub(crate) fn place_of(
+    view: &View,
+    door: Door,
+    database: u16,
+    transaction: &Transaction,
+) -> Result<TransactionPlace, WireError> {
     let watched = transaction.watched.lock();
     let mut keys: Vec<(u16, Box<[u8]>)> = watched.iter().map(|(database, key, _)| (*database, key.clone())).collect();
     // Those of requests that may be about any key.
@@ -80,21 +85,21 @@ pub(crate) fn place_of(view: &View, door: Door, database: u16, transaction: &Tra
             Some((slot, Owner::Other(node))) => {
                 Err(WireError::Moved { slot, address: format!("{}:{}", node.host, node.port) })
             }
-            _ => Ok(Place::Here),
+            _ => Ok(TransactionPlace::Here),
         };
     }
     if slots().all(|slot| view.is_mine(slot)) {
-        return Ok(Place::Here);
+        return Ok(TransactionPlace::Here);
     }
     if let Some((database, key)) = keys.first()
         && let Owner::Other(owner) = view.owner(slot_in(*database, key))
         && slots().all(|slot| view.owner(slot) == Owner::Other(owner))
         && keys.iter().map(|(of, _)| of).chain(&databases).all(|of| of == database)
     {
-        return Ok(Place::There(There { node: owner.id, key: key.clone(), database: *database }));
+        return Ok(TransactionPlace::There(There { node: owner.id, key: key.clone(), database: *database }));
     }
     if watched.is_empty() {
-        return Ok(Place::Split);
+        return Ok(TransactionPlace::Split);
     }
     Err(WireError::Other(
         "EXECABORT Transaction discarded because of: watched keys and requests are of several nodes; give the keys one hash tag".into(),
@@ -105,7 +110,7 @@ pub(crate) fn place_of(view: &View, door: Door, database: u16, transaction: &Tra
 pub(crate) fn shares_of(
     view: &View,
     door: Door,
-    place: &Place,
+    place: &TransactionPlace,
     is_with_client: bool,
     database: u16,
     requests: &[Vec<u8>],
@@ -123,7 +128,9 @@ pub(crate) fn shares_of(
             }
             Gateway::Agreed | Gateway::Copies => RequestPlace::Apart,
             _ if command.is_agreed(args, view.metadata.level) => RequestPlace::Apart,
-            Gateway::Local if command.marks.has(Marks::SELECT) && !is_with_client && *place == Place::Here => {
+            Gateway::Local
+                if command.marks.has(Marks::SELECT) && !is_with_client && *place == TransactionPlace::Here =>
+            {
                 RequestPlace::Select
             }
             Gateway::Local if !is_with_client => RequestPlace::Apart,

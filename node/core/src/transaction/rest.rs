@@ -24,32 +24,32 @@ pub(crate) struct FirstAnswer {
 
 /// An EXEC that is not through.
 #[derive(Debug)]
-pub(crate) struct Rest {
-    together: Option<Together>,
-    steps: VecDeque<Step>,
+pub(crate) struct UnfinishedExec {
+    together: Option<AtomicRun>,
+    steps: VecDeque<ExecStep>,
     /// Which replies the client wanted when it said EXEC.
     pub replies: Replies,
 }
 
 /// Requests that run together, here or at another node, and all requests of the transaction with where each runs.
 #[derive(Debug)]
-struct Together {
+struct AtomicRun {
     reply: PartialReply,
     node: NodeId,
     requests: Vec<(Vec<u8>, RequestPlace)>,
 }
 
 #[derive(Debug)]
-pub(crate) enum Step {
+pub(crate) enum ExecStep {
     /// A piece of the reply, and what it waits for.
     Answered(Vec<u8>, Vec<Hold>),
     /// A request by itself, and what one node has answered to it already, where it is for all nodes.
     Run(Vec<u8>, Option<FirstAnswer>),
 }
 
-impl Rest {
+impl UnfinishedExec {
     /// Takes the next step; none: the EXEC is through.
-    pub fn next_step(&mut self, version: Version) -> Option<Step> {
+    pub fn next_step(&mut self, version: Version) -> Option<ExecStep> {
         if let Some(together) = self.together.take() {
             self.steps = together.steps(version);
         }
@@ -57,15 +57,15 @@ impl Rest {
     }
 
     /// A step could not be done yet, and is the next one again.
-    pub fn put_back(&mut self, step: Step) {
+    pub fn put_back(&mut self, step: ExecStep) {
         self.steps.push_front(step);
     }
 
     /// Every request by itself.
-    pub fn of_requests(requests: Vec<Vec<u8>>, state: &ClientState) -> Box<Rest> {
-        let header = Step::Answered(header(requests.len(), state.version), Vec::new());
-        let steps = std::iter::once(header).chain(requests.into_iter().map(|request| Step::Run(request, None)));
-        Box::new(Rest { together: None, steps: steps.collect(), replies: state.replies })
+    pub fn of_requests(requests: Vec<Vec<u8>>, state: &ClientState) -> Box<UnfinishedExec> {
+        let header = ExecStep::Answered(header(requests.len(), state.version), Vec::new());
+        let steps = std::iter::once(header).chain(requests.into_iter().map(|request| ExecStep::Run(request, None)));
+        Box::new(UnfinishedExec { together: None, steps: steps.collect(), replies: state.replies })
     }
 
     /// What is to follow the requests that run together at `node`, whose reply will be in `reply`.
@@ -75,10 +75,10 @@ impl Rest {
         requests: Vec<Vec<u8>>,
         shares: Vec<RequestPlace>,
         state: &ClientState,
-    ) -> Box<Rest> {
+    ) -> Box<UnfinishedExec> {
         let requests = requests.into_iter().zip(shares).collect();
-        let together = Some(Together { reply: PartialReply::clone(reply), node, requests });
-        Box::new(Rest { together, steps: VecDeque::new(), replies: state.replies })
+        let together = Some(AtomicRun { reply: PartialReply::clone(reply), node, requests });
+        Box::new(UnfinishedExec { together, steps: VecDeque::new(), replies: state.replies })
     }
 }
 
@@ -88,25 +88,25 @@ fn header(length: usize, version: Version) -> Vec<u8> {
     header
 }
 
-impl Together {
+impl AtomicRun {
     /// What is left to do. A reply that is no array says that nothing has run, and is the whole reply.
-    fn steps(self, version: Version) -> VecDeque<Step> {
+    fn steps(self, version: Version) -> VecDeque<ExecStep> {
         // The connection goes on once it is answered.
         let (reply, holds) = self.reply.lock().take().unwrap_or_default();
         let count = self.requests.iter().filter(|(_, share)| *share != RequestPlace::Apart).count();
         let Some(elements) = elements_of(&reply, &holds, count, version) else {
-            return VecDeque::from([Step::Answered(reply, holds)]);
+            return VecDeque::from([ExecStep::Answered(reply, holds)]);
         };
         let mut elements = elements.into_iter();
-        let mut steps = VecDeque::from([Step::Answered(header(self.requests.len(), version), Vec::new())]);
+        let mut steps = VecDeque::from([ExecStep::Answered(header(self.requests.len(), version), Vec::new())]);
         for (request, share) in self.requests {
             let answered = if share == RequestPlace::Apart { None } else { elements.next() };
             steps.push_back(match (share, answered) {
-                (RequestPlace::Together, Some((reply, holds))) => Step::Answered(reply, holds),
+                (RequestPlace::Together, Some((reply, holds))) => ExecStep::Answered(reply, holds),
                 (RequestPlace::Everywhere, Some((reply, holds))) => {
-                    Step::Run(request, Some(FirstAnswer { from: self.node, reply, holds }))
+                    ExecStep::Run(request, Some(FirstAnswer { from: self.node, reply, holds }))
                 }
-                _ => Step::Run(request, None),
+                _ => ExecStep::Run(request, None),
             });
         }
         steps

@@ -10,9 +10,9 @@
 use super::{NOT_A_REQUEST, number_of, selected_by, with_request};
 use crate::clients::Client;
 use crate::command::{Command, Gateway};
-use crate::monitoring::slow::Measured;
+use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
-use crate::monitoring::stats::Outcome;
+use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use crate::route;
@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A transaction that is about to run here.
-pub(crate) struct Together<'a> {
+pub(crate) struct LocalTransaction<'a> {
     pub node: &'a Node,
     pub view: &'a View,
     pub worker: usize,
@@ -40,7 +40,7 @@ pub(crate) struct Together<'a> {
 }
 
 /// One request of it.
-pub(crate) struct Queued<'a> {
+pub(crate) struct QueuedRequest<'a> {
     pub bytes: &'a [u8],
     pub command: &'static Command,
     pub args: Args<'a>,
@@ -48,9 +48,9 @@ pub(crate) struct Queued<'a> {
 }
 
 /// Runs one request and appends its reply.
-pub(crate) type RunOne<'r> = dyn FnMut(&Queued<'_>, &mut Vec<u8>, &mut Vec<Hold>) -> Result<(), WireError> + 'r;
+pub(crate) type RunOne<'r> = dyn FnMut(&QueuedRequest<'_>, &mut Vec<u8>, &mut Vec<Hold>) -> Result<(), WireError> + 'r;
 
-impl Together<'_> {
+impl LocalTransaction<'_> {
     /// Appends the reply to EXEC. `Err`: nothing has changed, and nothing is appended.
     pub fn run(&self, out: &mut Vec<u8>, holds: &mut Vec<Hold>, run_one: &mut RunOne<'_>) -> Result<(), WireError> {
         if !self.is_all_mine() {
@@ -71,7 +71,7 @@ impl Together<'_> {
         let (mut database, mut may_begin_anew) = (self.database, true);
         for bytes in &self.requests {
             let ran = with_request(bytes, |command, args| {
-                let queued = Queued { bytes, command, args, database };
+                let queued = QueuedRequest { bytes, command, args, database };
                 database = selected_by(self.view, command, args).unwrap_or(database);
                 let ran = self.run_one(&queued, may_begin_anew, out, holds, run_one);
                 may_begin_anew &= command.is_read();
@@ -92,7 +92,7 @@ impl Together<'_> {
     /// `Err`: the node does not serve its keys at this moment, and all of the transaction may begin anew.
     fn run_one(
         &self,
-        queued: &Queued<'_>,
+        queued: &QueuedRequest<'_>,
         may_begin_anew: bool,
         out: &mut Vec<u8>,
         holds: &mut Vec<Hold>,
@@ -115,7 +115,7 @@ impl Together<'_> {
         if has_failed {
             self.node.record_error(self.worker, &out[at..], Some(queued.command), self.client.as_deref());
         }
-        let outcome = if has_failed { Outcome::Failed } else { Outcome::Answered };
+        let outcome = if has_failed { CommandOutcome::Failed } else { CommandOutcome::Answered };
         stats.record(usize::from(queued.command.id), took, outcome, 1);
         if took >= self.node.slow.bounds().took {
             self.note_slow(queued, took);
@@ -124,12 +124,12 @@ impl Together<'_> {
     }
 
     #[cold]
-    fn note_slow(&self, queued: &Queued<'_>, took: Duration) {
+    fn note_slow(&self, queued: &QueuedRequest<'_>, took: Duration) {
         let stages = Stages::run(took);
         match &self.client {
             Some(client) => self.node.note_slow(client, queued.command, queued.args, stages),
             None => {
-                self.node.slow.note(Measured::Took(stages), self.node.wall_ms(), queued.args.iter(), "", "");
+                self.node.slow.note(Measurement::Took(stages), self.node.wall_ms(), queued.args.iter(), "", "");
             }
         }
     }

@@ -1,13 +1,13 @@
 //! Collections as values: stored, moved, taken out and changed in place, and fields of hashes whose time has come.
 
 use super::{Guard, Tagging};
-use crate::budget::Search;
+use crate::budget::RoomSearch;
 use crate::item::{Draft, NEVER, tick_of};
-use crate::journal::{Cause, Change, SlotRole};
+use crate::journal::{Cause, EntryChange, SlotRole};
 use crate::pages::Need;
 use crate::stripe::{Found, value_of};
 use crate::tags::Tags;
-use crate::value::{Body, Edit, Kind, Large, Told, Value, ValueRef};
+use crate::value::{Edit, EditedCollection, JournalNote, Kind, Large, Value, ValueRef};
 use crate::{NamespaceId, OutOfMemory, Refused};
 
 /// What a change of a large collection can take beyond what is added: a leaf and a bucket cut, and a piece of a directory.
@@ -105,7 +105,7 @@ impl Guard<'_> {
         let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled;
         if is_journaled {
             let value = ValueRef::Large(&large);
-            let change = Change::Set { database, key, hash, value, expires_at_ms, tags, namespace };
+            let change = EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace };
             if !self.stripe.record(self.slot, change) {
                 return Err((Refused::Journal, large));
             }
@@ -131,7 +131,7 @@ impl Guard<'_> {
         if self.stripe.reserve_heap(namespace, bytes, Need::Write) {
             return Ok(());
         }
-        let mut search = Search::default();
+        let mut search = RoomSearch::default();
         while self.engine.make_room_beside(&mut search, self.number, &mut self.stripe, (namespace, bytes), now_ms) {
             if self.stripe.reserve_heap(namespace, bytes, Need::Write) {
                 return Ok(());
@@ -172,22 +172,22 @@ impl Guard<'_> {
         }
         let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled;
         let mut expires_at_ms = if_new_expires_at_ms.unwrap_or(NEVER);
-        let mut body = Body::empty(kind);
+        let mut body = EditedCollection::empty(kind);
         if let Some(found) = &mut found {
             self.stripe.touch(hash, found, tick_of(now_ms));
             let bytes = self.stripe.bytes_at(found.word);
             expires_at_ms = found.layout.expires_at_ms(bytes);
             body = match handle.and_then(|handle| self.stripe.lend_large(handle)) {
-                Some(large) => Body::Large(large),
+                Some(large) => EditedCollection::Large(large),
                 None => {
                     let block = &self.stripe.bytes_at(found.word)[found.layout.value()];
                     let mut copy = Vec::with_capacity(block.len() + room.min(256));
                     copy.extend_from_slice(block);
-                    Body::Packed(copy)
+                    EditedCollection::Packed(copy)
                 }
             };
         }
-        let heap_before = if let Body::Large(large) = &body { large.heap_bytes() as u64 } else { 0 };
+        let heap_before = if let EditedCollection::Large(large) = &body { large.heap_bytes() as u64 } else { 0 };
         let mut edit = Edit::new(body, self.engine.hasher(), self.engine.limits.of(kind), now_ms, is_journaled);
         edit.is_new = found.is_none();
         let result = change(&mut edit);
@@ -214,8 +214,8 @@ impl Guard<'_> {
             let is_empty = edit.is_empty() && !edit.is_repeat();
             let (mut is_refused, edit_is_changed) = (false, edit.is_changed());
             if edit.is_changed() && !is_empty && is_journaled {
-                let Told::Ops(ops) = edit.told() else { unreachable!("a large one is told by operations") };
-                let change = Change::Edit { database, key, hash, ops, namespace: of_entry };
+                let JournalNote::Ops(ops) = edit.told() else { unreachable!("a large one is told by operations") };
+                let change = EntryChange::Edit { database, key, hash, ops, namespace: of_entry };
                 is_refused = !self.stripe.record(self.slot, change);
             }
             if is_empty && edit.is_changed() {
@@ -224,7 +224,7 @@ impl Guard<'_> {
             if is_refused {
                 edit.take_back();
             }
-            let Body::Large(mut large) = edit.into_body() else { unreachable!("what was large stays so") };
+            let EditedCollection::Large(mut large) = edit.into_body() else { unreachable!("what was large stays so") };
             if edit_is_changed {
                 self.stripe.stamp(&mut large);
             }
@@ -258,7 +258,7 @@ impl Guard<'_> {
             return Ok(());
         }
         match edit.into_body() {
-            Body::Packed(block) => {
+            EditedCollection::Packed(block) => {
                 let used = tick_of(now_ms);
                 let grows = found.as_ref().is_some_and(|found| (found.layout.value_len() as usize) < block.len());
                 let tags = self.tags_beside(&found, namespace);
@@ -267,7 +267,7 @@ impl Guard<'_> {
                     Draft { database, key, value: &block, is_collection: true, grows, expires_at_ms, used, tags };
                 self.set_found(hash, found, ValueRef::Packed(&block), &draft, namespace, now_ms)
             }
-            Body::Large(large) => {
+            EditedCollection::Large(large) => {
                 let expires_at_ms = Some(expires_at_ms).filter(|at| *at != NEVER);
                 let room = Some(large.heap_bytes() as u64);
                 self.set_large((database, key), large, expires_at_ms, namespace, room, now_ms).map_err(|(why, _)| why)
@@ -322,9 +322,9 @@ impl Guard<'_> {
                 let namespace = self.stripe.namespace_of(found.word);
                 let entry = self.entry(found);
                 let (value, expires_at_ms, tags) = (entry.value(), entry.expires_at_ms(), entry.tags());
-                Change::Set { database, key, hash, value, expires_at_ms, tags, namespace }
+                EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace }
             }
-            None => Change::Remove { database, key, hash, namespace, cause: Cause::Evicted },
+            None => EntryChange::Remove { database, key, hash, namespace, cause: Cause::Evicted },
         };
         // It took the one before under this very lock.
         self.stripe.record(self.slot, change);
@@ -352,10 +352,10 @@ impl Guard<'_> {
         let expires_at_ms = found.layout.expires_at_ms(bytes);
         let block = bytes[found.layout.value()].to_vec();
         let body = match handle.and_then(|handle| self.stripe.lend_large(handle)) {
-            Some(large) => Body::Large(large),
-            None => Body::Packed(block),
+            Some(large) => EditedCollection::Large(large),
+            None => EditedCollection::Packed(block),
         };
-        let heap_before = if let Body::Large(large) = &body { large.heap_bytes() as u64 } else { 0 };
+        let heap_before = if let EditedCollection::Large(large) = &body { large.heap_bytes() as u64 } else { 0 };
         let fits = self.engine.limits.of(Kind::Hash);
         let mut edit = Edit::new(body, self.engine.hasher(), fits, now_ms, is_journaled);
         edit.remove_expired();

@@ -11,8 +11,8 @@
 //! Always dropping a doubtful value would keep a hot key out of the cache. Misses and deletions are kept in `stripe/fills.rs`.
 
 use super::{EntryRef, Guard, Tagging};
-use crate::marks::Verdict;
-use crate::stripe::{Misses, Moment, Stamp};
+use crate::marks::MarkVerdict;
+use crate::stripe::{KeyMisses, Moment, Stamp};
 use crate::tags::{TagHash, Tags, encode};
 use crate::{NamespaceId, Refused};
 
@@ -66,16 +66,16 @@ impl Guard<'_> {
         let given = if let Tagging::As(tags) = &self.tagging { Tags::of_own(tags) } else { Tags::NONE };
         let (given_era, tags): (_, Vec<TagHash>) = (given.era(), given.hashes().collect());
         let misses = self.stripe.fills.answer_miss(hash, fill.host, fill.window_ms, fill.now_ms);
-        if let Some(Misses { newest, .. }) = misses
+        if let Some(KeyMisses { newest, .. }) = misses
             && (self.stripe.fills.was_deleted_since(hash, newest.stamp)
-                || self.verdict_since(fill, &tags, newest) == Verdict::Dead)
+                || self.verdict_since(fill, &tags, newest) == MarkVerdict::Dead)
         {
             self.stripe.figures_of(fill.namespace).invalidations += 1;
             return Some(fill.now_ms);
         }
         let begun = self.earliest_start(fill, misses);
         let deadline_ms = self.deadline(fill, begun, |since| {
-            self.verdict_since(fill, &tags, since) != Verdict::Lives
+            self.verdict_since(fill, &tags, since) != MarkVerdict::Lives
                 || self.stripe.fills.may_be_deleted_since(self.slot, hash, since.stamp)
                 || misses.is_some() && self.stripe.fills.was_flushed_since(begun.stamp)
         });
@@ -101,7 +101,8 @@ impl Guard<'_> {
             false => self.stripe.fills.misses(hash, host, window_ms, now_ms),
         };
         let begun = self.earliest_start(fill, misses);
-        let deadline_ms = self.deadline(fill, begun, |since| self.verdict_since(fill, &tags, since) != Verdict::Lives);
+        let deadline_ms =
+            self.deadline(fill, begun, |since| self.verdict_since(fill, &tags, since) != MarkVerdict::Lives);
         if is_new || deadline_ms.is_some() {
             self.stripe.fills.set_deadline(hash, deadline_ms);
         }
@@ -117,10 +118,10 @@ impl Guard<'_> {
     }
 
     /// The earliest moment at which the client may have begun to compute the value.
-    fn earliest_start(&self, fill: &Fill<'_>, misses: Option<Misses>) -> Moment {
+    fn earliest_start(&self, fill: &Fill<'_>, misses: Option<KeyMisses>) -> Moment {
         let horizon_ms = fill.now_ms.saturating_sub(fill.window_ms);
         match misses {
-            Some(Misses { oldest, .. }) if oldest.stamp.ms() >= horizon_ms => oldest,
+            Some(KeyMisses { oldest, .. }) if oldest.stamp.ms() >= horizon_ms => oldest,
             _ => self.moment_at(horizon_ms),
         }
     }
@@ -137,7 +138,7 @@ impl Guard<'_> {
         Moment { stamp: Stamp::at(ms), era: self.stripe.marks().era_before(ms) }
     }
 
-    fn verdict_since(&self, fill: &Fill<'_>, tags: &[TagHash], since: Moment) -> Verdict {
+    fn verdict_since(&self, fill: &Fill<'_>, tags: &[TagHash], since: Moment) -> MarkVerdict {
         self.stripe.verdict_of(fill.database, fill.key, Tags::of_own(&encode(since.era, tags.iter().copied())))
     }
 }

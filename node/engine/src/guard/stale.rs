@@ -11,12 +11,12 @@
 
 use super::{EntryRef, Guard};
 use crate::journal::Cause;
-use crate::stripe::{Found, Turn};
+use crate::stripe::{Found, LeaseRole};
 use crate::{NamespaceId, Refresh, Refused};
 
 /// Why an entry is looked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Look {
+pub(super) enum LookupPurpose {
     /// For its value, which may be an old one.
     Read,
     /// For what it is now.
@@ -53,7 +53,7 @@ impl Guard<'_> {
         hash: u64,
         found: Found,
         now_ms: u64,
-        look: Look,
+        look: LookupPurpose,
     ) -> Option<(u64, Option<Found>, bool)> {
         let namespace = self.stripe.namespace_of(found.word);
         let expires_at_ms = found.layout.expires_at_ms(self.stripe.bytes_at(found.word));
@@ -64,19 +64,19 @@ impl Guard<'_> {
         }
         let stays = now_ms < expires_at_ms.saturating_add(refresh.grace_ms);
         match look {
-            Look::Read if stays => match self.ask(hash, &refresh, now_ms, !is_over) {
-                Turn::Refresher { .. } => {
+            LookupPurpose::Read if stays => match self.ask(hash, &refresh, now_ms, !is_over) {
+                LeaseRole::Refresher { .. } => {
                     self.stripe.figures_of(namespace).leases += 1;
                     Some((hash, Some(found), false))
                 }
-                Turn::Other { .. } if is_over => {
+                LeaseRole::Other { .. } if is_over => {
                     self.stripe.figures_of(namespace).stale_hits += 1;
                     self.stripe.tell_stale(found.word);
                     Some((hash, Some(found), true))
                 }
-                Turn::Other { .. } => None,
+                LeaseRole::Other { .. } => None,
             },
-            Look::Peek if stays => Some((hash, Some(found), false)),
+            LookupPurpose::Peek if stays => Some((hash, Some(found), false)),
             _ if !self.stripe.may_go(self.slot, hash, found.word, Cause::Expired) => Some((hash, Some(found), false)),
             _ => {
                 self.stripe.count_gone(self.slot, hash, found.word, Cause::Expired);
@@ -96,7 +96,7 @@ impl Guard<'_> {
 
     /// A read that says how old the value is, and gives out a lease on one that is old or missing. Counts as [`Guard::get`] does.
     pub fn lease(&mut self, database: u16, key: &[u8], namespace: NamespaceId, now_ms: u64) -> Leased<'_> {
-        let (hash, found, is_living) = self.look(database, key, now_ms, Look::Peek);
+        let (hash, found, is_living) = self.look(database, key, now_ms, LookupPurpose::Peek);
         let refresh = self.stripe.leases.refresh_of(namespace);
         let expires_at_ms = found.and_then(|found| self.entry(found).expires_at_ms());
         let stays = |at: u64| now_ms < at.saturating_add(refresh.grace_ms);
@@ -109,8 +109,8 @@ impl Guard<'_> {
         let is_ahead = freshness == Freshness::Fresh;
         let is_due = !is_ahead || expires_at_ms.is_some_and(|at| at <= now_ms.saturating_add(refresh.ahead_ms));
         let (token, until_ms) = match is_due.then(|| self.ask(hash, &refresh, now_ms, is_ahead)) {
-            Some(Turn::Refresher { token, until_ms }) => (Some(token), Some(until_ms)),
-            Some(Turn::Other { until_ms }) if !is_ahead => (None, Some(until_ms)),
+            Some(LeaseRole::Refresher { token, until_ms }) => (Some(token), Some(until_ms)),
+            Some(LeaseRole::Other { until_ms }) if !is_ahead => (None, Some(until_ms)),
             _ => (None, expires_at_ms),
         };
         let figures = self.stripe.figures_of(namespace);
@@ -133,7 +133,7 @@ impl Guard<'_> {
         let hash = self.hash(database, key);
         let refresh = self.stripe.leases.refresh_of(namespace);
         let turn = self.ask(hash, &refresh, now_ms, false);
-        let is_own = matches!(turn, Turn::Refresher { .. });
+        let is_own = matches!(turn, LeaseRole::Refresher { .. });
         self.stripe.figures_of(namespace).leases += u64::from(is_own);
         is_own
     }
@@ -144,7 +144,7 @@ impl Guard<'_> {
         self.stripe.leases.is_held(hash, now_ms)
     }
 
-    fn ask(&mut self, hash: u64, refresh: &Refresh, now_ms: u64, is_ahead: bool) -> Turn {
+    fn ask(&mut self, hash: u64, refresh: &Refresh, now_ms: u64, is_ahead: bool) -> LeaseRole {
         let era = self.stripe.marks().era();
         self.stripe.leases.ask(hash, refresh, now_ms, is_ahead, era)
     }
@@ -158,7 +158,7 @@ impl Guard<'_> {
     /// Invalidates an entry softly: from now on it is stale, and goes when its namespace's grace is over; at once where there is
     /// none. Whoever is making the key anew has read what is old now, and loses the lease. False: nothing there was fresh.
     pub fn expire_now(&mut self, database: u16, key: &[u8], now_ms: u64) -> Result<bool, Refused> {
-        let (hash, found, is_living) = self.look(database, key, now_ms, Look::Peek);
+        let (hash, found, is_living) = self.look(database, key, now_ms, LookupPurpose::Peek);
         self.stripe.leases.end(hash);
         let Some(found) = found.filter(|_| is_living) else { return Ok(false) };
         if self.stripe.leases.refresh_of(self.stripe.namespace_of(found.word)).grace_ms == 0 {

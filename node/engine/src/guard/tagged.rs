@@ -1,9 +1,9 @@
 //! Tags of entries, and what marks make of them: which tags a value has that is written, and what a look finds of an entry that was
 //! invalidated. What marks are is in `marks.rs`.
 
-use super::{Guard, Look, Tagging};
-use crate::journal::{Cause, Change, SlotRole};
-use crate::marks::Verdict;
+use super::{Guard, LookupPurpose, Tagging};
+use crate::journal::{Cause, EntryChange, SlotRole};
+use crate::marks::MarkVerdict;
 use crate::stripe::Found;
 use crate::tags::{TagHash, Tags, encode};
 use crate::{NamespaceId, Refused};
@@ -22,7 +22,7 @@ impl Guard<'_> {
         hashes: impl IntoIterator<Item = TagHash>,
     ) -> bool {
         let tags = encode(era, hashes);
-        let lives = self.stripe.verdict_of(database, key, Tags::of_own(&tags)) == Verdict::Lives;
+        let lives = self.stripe.verdict_of(database, key, Tags::of_own(&tags)) == MarkVerdict::Lives;
         self.tagging = Tagging::As(tags);
         lives
     }
@@ -89,7 +89,7 @@ impl Guard<'_> {
         let (hash, Some(found)) = self.present(database, key, now_ms) else { return Ok(false) };
         if self.stripe.role(self.slot) == SlotRole::Journaled {
             let namespace = self.stripe.namespace_of(found.word);
-            if !self.stripe.record(self.slot, Change::Tags { database, key, hash, tags, namespace }) {
+            if !self.stripe.record(self.slot, EntryChange::Tags { database, key, hash, tags, namespace }) {
                 return Err(Refused::Journal);
             }
         }
@@ -106,22 +106,22 @@ impl Guard<'_> {
         (database, key, hash): (u16, &[u8], u64),
         found: Found,
         now_ms: u64,
-        look: Look,
+        look: LookupPurpose,
     ) -> Result<Found, (u64, Option<Found>, bool)> {
         let bytes = self.stripe.bytes_at(found.word);
         // Only a change has a use for what is there and not to be seen.
-        let there = (look == Look::Change).then_some(found);
+        let there = (look == LookupPurpose::Change).then_some(found);
         let expires_at_ms = found.layout.expires_at_ms(bytes);
         match self.stripe.verdict(bytes, &found.layout) {
-            Verdict::Lives if !self.stripe.is_hidden(bytes, &found.layout) => Ok(found),
-            Verdict::Stale if expires_at_ms <= now_ms => Ok(found),
-            Verdict::Stale if self.stripe.role(self.slot) != SlotRole::Kept => {
+            MarkVerdict::Lives if !self.stripe.is_hidden(bytes, &found.layout) => Ok(found),
+            MarkVerdict::Stale if expires_at_ms <= now_ms => Ok(found),
+            MarkVerdict::Stale if self.stripe.role(self.slot) != SlotRole::Kept => {
                 let written = self.write_expiry((database, key, hash), &found, Some(now_ms), now_ms);
                 self.stripe.leases.end(hash);
                 let found = written.ok().and_then(|()| self.stripe.find(self.slot, hash, database, key));
                 found.ok_or((hash, there, false))
             }
-            Verdict::Dead if self.stripe.may_go(self.slot, hash, found.word, Cause::Invalidated) => {
+            MarkVerdict::Dead if self.stripe.may_go(self.slot, hash, found.word, Cause::Invalidated) => {
                 self.stripe.count_gone(self.slot, hash, found.word, Cause::Invalidated);
                 self.stripe.leases.end(hash);
                 self.stripe.remove(self.slot, &found);

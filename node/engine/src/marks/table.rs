@@ -9,7 +9,7 @@
 //! A mark lies in the first level whose bucket had a free word for it, so whoever meets a free word has seen all. Words come and their eras
 //! grow; they go all at once.
 
-use super::Full;
+use super::MarksFull;
 use crate::tags::{ERA_END, TagHash};
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
@@ -21,7 +21,7 @@ const FIRST_BITS: u32 = 8;
 const LEVELS_MAX: usize = 20;
 
 #[derive(Debug)]
-pub(super) struct Table {
+pub(super) struct MarkTable {
     levels: Vec<OnceLock<Box<[AtomicU64]>>>,
     count: AtomicU64,
     marks_max: u64,
@@ -35,13 +35,13 @@ fn bucket_of(level: usize, hash: TagHash) -> usize {
     (hash.0 >> (u32::BITS - FIRST_BITS - level as u32)) as usize * BUCKET
 }
 
-impl Table {
+impl MarkTable {
     /// Of so many marks at most, or somewhat more.
-    pub fn new(marks_max: u64) -> Table {
+    pub fn new(marks_max: u64) -> MarkTable {
         let words = |levels: usize| ((BUCKET << FIRST_BITS) * ((1 << levels) - 1)) as u64;
         // Buckets fill unevenly: the last level is there for what overflows.
         let levels = (1..LEVELS_MAX).find(|levels| words(*levels) >= 2 * marks_max).unwrap_or(LEVELS_MAX);
-        Table { levels: (0..levels).map(|_| OnceLock::new()).collect(), count: AtomicU64::new(0), marks_max }
+        MarkTable { levels: (0..levels).map(|_| OnceLock::new()).collect(), count: AtomicU64::new(0), marks_max }
     }
 
     pub fn count(&self) -> u64 {
@@ -70,7 +70,7 @@ impl Table {
     }
 
     /// Called by one thread at a time.
-    pub fn put(&self, hash: TagHash, era: u64) -> Result<(), Full> {
+    pub fn put(&self, hash: TagHash, era: u64) -> Result<(), MarksFull> {
         let key = key_of(hash);
         for (number, level) in self.levels.iter().enumerate() {
             let make = || (0..BUCKET << (FIRST_BITS as usize + number)).map(|_| AtomicU64::new(0)).collect();
@@ -80,7 +80,7 @@ impl Table {
                 let present = word.load(Relaxed);
                 if present == 0 {
                     if self.count() >= self.marks_max {
-                        return Err(Full);
+                        return Err(MarksFull);
                     }
                     self.count.fetch_add(1, Relaxed);
                     word.store(key | era, Release);
@@ -92,7 +92,7 @@ impl Table {
                 }
             }
         }
-        Err(Full)
+        Err(MarksFull)
     }
 
     pub fn each(&self, mut visit: impl FnMut(TagHash, u64)) {
@@ -128,13 +128,13 @@ mod tests {
 
     #[test]
     fn marks_are_found_and_their_eras_grow() {
-        let table = Table::new(10_000);
+        let table = MarkTable::new(10_000);
         for number in 0..10_000 {
             assert_eq!(table.put(hash_of(number), u64::from(number) + 1), Ok(()));
         }
         assert_eq!(table.put(hash_of(7), 3), Ok(()), "an older one changes nothing");
         assert_eq!(table.put(hash_of(8), ERA_END - 1), Ok(()));
-        assert_eq!(table.put(hash_of(10_000), 1), Err(Full));
+        assert_eq!(table.put(hash_of(10_000), 1), Err(MarksFull));
         let wanted = |number: u32| if number == 8 { ERA_END - 1 } else { u64::from(number) + 1 };
         assert!((0..10_000).all(|number| table.era_of(hash_of(number)) == wanted(number)));
         assert!((10_001..20_000).all(|number| table.era_of(hash_of(number)) == 0));

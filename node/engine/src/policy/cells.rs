@@ -5,7 +5,7 @@
 //! arena where there is one, so they stand against the memory limit; at the limit a chunk is not made, and its cells go on
 //! sharing those they would have been copied from. What is in the cells is the users' business.
 
-use crate::pages::{Arena, Need, Run};
+use crate::pages::{Arena, Need, PageRun};
 use std::sync::Arc;
 
 /// Bytes of a chunk.
@@ -25,7 +25,7 @@ pub struct Cells<const BYTES: usize> {
 #[derive(Debug)]
 enum Chunk {
     Heap(Box<[u8]>),
-    Pages(Run),
+    Pages(PageRun),
 }
 
 impl Chunk {

@@ -18,8 +18,8 @@
 use super::auto::CandidatePolicy;
 use super::lhd::Lhd;
 use super::mini::Mini;
-use super::sample::{HELD_MIN, Sample, StripeReport, adapted, is_sampled, mixed};
-use super::{Policy, Replacement, Shared};
+use super::sample::{HELD_MIN, SampledPart, StripeReport, adapted, is_sampled, mixed};
+use super::{NamespacePolicy, Policy, Replacement};
 use crate::pages::{Arena, Charge, PAGE};
 use crate::stripe::GROUPS;
 use parking_lot::Mutex;
@@ -63,7 +63,7 @@ pub const CURVE_MISSES_MIN: u64 = 1000;
 
 /// A stripe's part: which keys it tells of.
 #[derive(Debug)]
-pub struct CurveView {
+pub struct CurveSample {
     /// One key of 2^halvings; none at [`ASLEEP`].
     halvings: u32,
     report: Option<StripeReport>,
@@ -73,13 +73,13 @@ pub struct CurveView {
 
 const ASLEEP: u32 = 32;
 
-impl Default for CurveView {
-    fn default() -> CurveView {
-        CurveView { halvings: ASLEEP, report: None, told: (0, 0) }
+impl Default for CurveSample {
+    fn default() -> CurveSample {
+        CurveSample { halvings: ASLEEP, report: None, told: (0, 0) }
     }
 }
 
-impl CurveView {
+impl CurveSample {
     /// Tells of no key until the stripe evicts again.
     pub fn sleep(&mut self) {
         self.halvings = ASLEEP;
@@ -101,32 +101,32 @@ impl CurveView {
 
 /// What a request does to a key.
 #[derive(Clone, Copy, Debug)]
-pub enum Request {
+pub enum KeyAccess {
     /// Nothing was found. What the client makes of it is written as any other.
     Miss,
     /// Where a store has not got the key, the client would have written what it found here.
-    Hit(Written),
-    Write(Written),
+    Hit(SampledWrite),
+    Write(SampledWrite),
     Remove,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Written {
+pub struct SampledWrite {
     pub bytes: u32,
     /// The tick at which it expires; 0: it does not.
     pub expires: u32,
 }
 
 /// Misses by parts of the sampled keys.
-pub type Parts = [f32; GROUPS];
+pub type MissesByPart = [f32; GROUPS];
 
 /// One size's misses, beside those of the present size on the same keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct CurvePoint {
+pub struct MissesAtSize {
     /// In quarters of the present size.
     pub quarters: u64,
-    pub misses: Parts,
-    pub at_present: Parts,
+    pub misses: MissesByPart,
+    pub at_present: MissesByPart,
     /// The standard error of the memory that the sampled keys stand for, in parts of it.
     pub bytes_error: f32,
 }
@@ -140,24 +140,24 @@ pub struct CurveFigures {
     pub reads: u64,
     pub misses: u64,
     /// The smallest size first.
-    pub points: Vec<CurvePoint>,
+    pub points: Vec<MissesAtSize>,
 }
 
 /// One namespace's.
 #[derive(Debug, Default)]
 pub struct Curve {
-    sample: Sample,
-    state: Mutex<Trial>,
+    sample: SampledPart,
+    state: Mutex<ShortageTrial>,
 }
 
 /// Where memory is short, as it is when a namespace evicts, what the stores need is taken page by page.
 #[derive(Debug, Default)]
-struct Trial {
+struct ShortageTrial {
     charges: Vec<Charge>,
-    state: Option<Box<State>>,
+    state: Option<Box<CurveState>>,
 }
 
-impl Trial {
+impl ShortageTrial {
     /// Whether so many bytes are there by now.
     fn takes(&mut self, bytes: u64, arena: &Arc<Arena>) -> bool {
         let wanted = (bytes / PAGE as u64) as usize;
@@ -173,7 +173,7 @@ impl Trial {
 }
 
 #[derive(Debug)]
-struct State {
+struct CurveState {
     policy: Policy,
     /// Of what `auto` chose and of the densities in use.
     generation: u32,
@@ -182,7 +182,7 @@ struct State {
     /// Entries a store may have by the memory limit, and by how many requests there are.
     held_most: u64,
     held_max: u64,
-    sizes: [Size; SIZES.len()],
+    sizes: [SimulatedSize; SIZES.len()],
     reads: u64,
     /// Reads that do not count yet: the stores have not seen what is in use now.
     stale: u64,
@@ -192,18 +192,18 @@ struct State {
     /// No request is looked at before this tick.
     rests_until: Option<u32>,
     /// The newest first.
-    periods: VecDeque<Period>,
+    periods: VecDeque<CurvePeriod>,
 }
 
 #[derive(Debug)]
-struct Size {
+struct SimulatedSize {
     policy: InForce,
     store: Mini,
 }
 
 /// What was counted in a stretch of time.
 #[derive(Debug, Default)]
-struct Period {
+struct CurvePeriod {
     /// The smallest sizes, so many, were warm all the time. No later period has fewer.
     sizes: usize,
     /// Reads of sampled keys.
@@ -211,27 +211,27 @@ struct Period {
     /// All hits and misses of the namespace.
     hits: u64,
     misses: u64,
-    counts: [Counts; SIZES.len()],
+    counts: [CurveCounts; SIZES.len()],
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Counts {
-    misses: Parts,
-    at_present: Parts,
+struct CurveCounts {
+    misses: MissesByPart,
+    at_present: MissesByPart,
 }
 
-impl Counts {
-    fn add(&mut self, other: &Counts) {
+impl CurveCounts {
+    fn add(&mut self, other: &CurveCounts) {
         self.misses.iter_mut().zip(other.misses).for_each(|(sum, count)| *sum += count);
         self.at_present.iter_mut().zip(other.at_present).for_each(|(sum, count)| *sum += count);
     }
 }
 
-impl Size {
+impl SimulatedSize {
     /// Whether a read finds the key; `held`: what there is to be written where it does not.
-    fn read(&mut self, hash: u64, held: Option<Written>, now: u32) -> bool {
+    fn read(&mut self, hash: u64, held: Option<SampledWrite>, now: u32) -> bool {
         let is_hit = self.store.read(self.policy.get(), hash, now);
-        if let Some(Written { bytes, expires }) = held.filter(|_| !is_hit) {
+        if let Some(SampledWrite { bytes, expires }) = held.filter(|_| !is_hit) {
             self.store.write(self.policy.get(), hash, bytes, expires, now);
         }
         is_hit
@@ -247,7 +247,7 @@ enum InForce {
 }
 
 impl InForce {
-    fn new(policy: Policy, shared: &Arc<Shared>) -> InForce {
+    fn new(policy: Policy, shared: &Arc<NamespacePolicy>) -> InForce {
         match policy {
             Policy::Auto => InForce::Candidate(CandidatePolicy::default()),
             Policy::Lhd => InForce::Candidate(CandidatePolicy::Lhd(Box::<Lhd>::default())),
@@ -263,10 +263,10 @@ impl InForce {
     }
 }
 
-impl State {
-    fn new(policy: Policy, shared: &Arc<Shared>, now: u32, held_max: u64) -> State {
-        let size = |_| Size { policy: InForce::new(policy, shared), store: Mini::new(1, SEGMENTS) };
-        State {
+impl CurveState {
+    fn new(policy: Policy, shared: &Arc<NamespacePolicy>, now: u32, held_max: u64) -> CurveState {
+        let size = |_| SimulatedSize { policy: InForce::new(policy, shared), store: Mini::new(1, SEGMENTS) };
+        CurveState {
             policy,
             generation: 0,
             version: 0,
@@ -323,7 +323,7 @@ impl State {
     }
 
     /// Follows what there is, which policy is in force, and what that has learnt.
-    fn follow(&mut self, (items, bytes): (u64, u64), shared: &Shared, now: u32) {
+    fn follow(&mut self, (items, bytes): (u64, u64), shared: &NamespacePolicy, now: u32) {
         let mut halvings = adapted(self.halvings, items, self.held_max);
         while items >> halvings > self.held_max {
             halvings += 1;
@@ -356,7 +356,7 @@ impl State {
         }
     }
 
-    fn request(&mut self, hash: u64, request: Request, now: u32) {
+    fn request(&mut self, hash: u64, request: KeyAccess, now: u32) {
         let mixed = mixed(hash);
         let is_of = |more: u32| is_sampled(mixed, self.halvings + more);
         if !is_of(0) {
@@ -364,19 +364,19 @@ impl State {
         }
         let of_size = SIZES.map(|(_, more)| is_of(more));
         match request {
-            Request::Miss => self.read(hash, None, of_size, now),
-            Request::Hit(held) => self.read(hash, Some(held), of_size, now),
-            Request::Write(Written { bytes, expires }) => {
+            KeyAccess::Miss => self.read(hash, None, of_size, now),
+            KeyAccess::Hit(held) => self.read(hash, Some(held), of_size, now),
+            KeyAccess::Write(SampledWrite { bytes, expires }) => {
                 for (size, _) in self.sizes.iter_mut().zip(of_size).filter(|(_, is_of)| *is_of) {
                     size.store.write(size.policy.get(), hash, bytes, expires, now);
                 }
             }
-            Request::Remove => self.sizes.iter_mut().for_each(|size| size.store.remove(hash)),
+            KeyAccess::Remove => self.sizes.iter_mut().for_each(|size| size.store.remove(hash)),
         }
         self.spend(now);
     }
 
-    fn read(&mut self, hash: u64, held: Option<Written>, of_size: [bool; SIZES.len()], now: u32) {
+    fn read(&mut self, hash: u64, held: Option<SampledWrite>, of_size: [bool; SIZES.len()], now: u32) {
         self.reads += 1;
         self.turn();
         let counts = self.stale == 0;
@@ -409,14 +409,14 @@ impl State {
         };
         if warm > before || is_over {
             self.periods.truncate(PERIODS - 1);
-            self.periods.push_front(Period { sizes: warm.max(before), ..Period::default() });
+            self.periods.push_front(CurvePeriod { sizes: warm.max(before), ..CurvePeriod::default() });
         }
     }
 
     /// All sizes are compared over the same time. One that is warm since lately is left out until enough is known of it.
     fn figures(&self, memory_bytes: u64) -> CurveFigures {
         let of = |sizes: usize| {
-            let mut counts = [Counts::default(); SIZES.len()];
+            let mut counts = [CurveCounts::default(); SIZES.len()];
             let (mut reads, mut misses) = (0, 0);
             for period in self.periods.iter().take_while(|period| period.sizes >= sizes) {
                 reads += period.hits + period.misses;
@@ -424,7 +424,7 @@ impl State {
                 counts.iter_mut().zip(&period.counts).for_each(|(sum, part)| sum.add(part));
             }
             let points = counts.iter().zip(&self.sizes).zip(SIZES).take(sizes);
-            let points = points.map(|((counts, size), (quarters, _))| CurvePoint {
+            let points = points.map(|((counts, size), (quarters, _))| MissesAtSize {
                 quarters,
                 misses: counts.misses,
                 at_present: counts.at_present,
@@ -440,11 +440,11 @@ impl State {
     }
 }
 
-impl Shared {
+impl NamespacePolicy {
     /// A stripe has to evict, and holds so much: from now on it tells of the keys that are asked for here.
     pub fn follow_curve(
         self: &Arc<Self>,
-        view: &mut CurveView,
+        view: &mut CurveSample,
         policy: Policy,
         (items, bytes): (u64, u64),
         now: u32,
@@ -460,7 +460,7 @@ impl Shared {
             if held_max < HELD_LEAST || !trial.takes(held_max * ENTRY_BYTES, arena) {
                 return;
             }
-            trial.state = Some(Box::new(State::new(policy, self, now, held_max)));
+            trial.state = Some(Box::new(CurveState::new(policy, self, now, held_max)));
         }
         let Some(state) = trial.state.as_mut() else { return };
         state.follow(whole, self, now);
@@ -469,7 +469,7 @@ impl Shared {
 
     /// A request of a key that the stripe tells of; `reads`: all hits and misses of the namespace there.
     #[cold]
-    pub fn try_sizes(&self, view: &mut CurveView, hash: u64, request: Request, reads: (u64, u64), now: u32) {
+    pub fn try_sizes(&self, view: &mut CurveSample, hash: u64, request: KeyAccess, reads: (u64, u64), now: u32) {
         let Some(mut trial) = self.curve().state.try_lock() else { return };
         let Some(state) = trial.state.as_mut().filter(|state| state.rests_until.is_none()) else {
             view.halvings = ASLEEP;
@@ -485,7 +485,7 @@ impl Shared {
 
     /// All keys are gone.
     pub fn empty_curve(&self) {
-        *self.curve().state.lock() = Trial::default();
+        *self.curve().state.lock() = ShortageTrial::default();
     }
 
     /// None before there is anything to tell.

@@ -23,7 +23,7 @@ const SWEPT: usize = 2;
 const SPARE: usize = 64;
 
 #[derive(Debug, Clone, Copy)]
-struct Entry {
+struct MiniEntry {
     hash: u64,
     /// 0: it was removed and stands in its segment as dead space.
     bytes: u32,
@@ -38,13 +38,13 @@ struct Entry {
     chain: u32,
 }
 
-fn is_over(entry: &Entry, now: u32) -> bool {
+fn is_over(entry: &MiniEntry, now: u32) -> bool {
     entry.expires != 0 && entry.expires.wrapping_sub(now).cast_signed() <= 0
 }
 
 /// A list of entries, dead ones among them.
 #[derive(Debug, Clone, Copy)]
-struct Segment {
+struct MiniSegment {
     first: u32,
     last: u32,
     bytes: u64,
@@ -68,9 +68,9 @@ pub struct Mini {
     items: usize,
     /// Power of two; heads of chains.
     buckets: Vec<u32>,
-    entries: Vec<Entry>,
+    entries: Vec<MiniEntry>,
     free: u32,
-    queues: [VecDeque<Segment>; QUEUES],
+    queues: [VecDeque<MiniSegment>; QUEUES],
     figures: [QueueFigures; QUEUES],
     /// The next entry of the segment that is reclaimed.
     walked: u32,
@@ -127,8 +127,8 @@ impl Mini {
     pub fn memory_bytes(&self) -> usize {
         let segments: usize = self.queues.iter().map(VecDeque::capacity).sum();
         self.buckets.capacity() * size_of::<u32>()
-            + self.entries.capacity() * size_of::<Entry>()
-            + segments * size_of::<Segment>()
+            + self.entries.capacity() * size_of::<MiniEntry>()
+            + segments * size_of::<MiniSegment>()
     }
 
     /// A request for a key: true if it was held. What is missing is inserted; what is held has the new size from now on.
@@ -224,7 +224,7 @@ impl Mini {
                         None => list.0 = index,
                     }
                     list.1 = index;
-                    self.entries.push(Entry { next: NIL, ..entry });
+                    self.entries.push(MiniEntry { next: NIL, ..entry });
                 }
                 at = entry.next;
             }
@@ -259,7 +259,7 @@ impl Mini {
 
     /// Takes an entry out of the map and the account; it stays in its segment, dead.
     fn forget(&mut self, index: u32) {
-        let Entry { hash, bytes, queue, chain, .. } = self.entries[index as usize];
+        let MiniEntry { hash, bytes, queue, chain, .. } = self.entries[index as usize];
         let bucket = self.bucket(hash);
         if self.buckets[bucket] == index {
             self.buckets[bucket] = chain;
@@ -297,7 +297,8 @@ impl Mini {
             self.rehash();
         }
         let bucket = self.bucket(hash);
-        let entry = Entry { hash, bytes, used: now, expires: 0, uses, queue, next: NIL, chain: self.buckets[bucket] };
+        let entry =
+            MiniEntry { hash, bytes, used: now, expires: 0, uses, queue, next: NIL, chain: self.buckets[bucket] };
         let index = self.place(entry);
         self.buckets[bucket] = index;
         self.bytes += u64::from(bytes);
@@ -305,7 +306,7 @@ impl Mini {
         self.append(index, now);
     }
 
-    fn place(&mut self, entry: Entry) -> u32 {
+    fn place(&mut self, entry: MiniEntry) -> u32 {
         if self.free == NIL {
             if self.entries.len() == self.entries.capacity() {
                 self.entries.reserve_exact(self.entries.len() / GROWTH + 16);
@@ -331,7 +332,7 @@ impl Mini {
 
     /// Puts a living entry at the end of its queue.
     fn append(&mut self, index: u32, now: u32) {
-        let Entry { bytes, queue, .. } = self.entries[index as usize];
+        let MiniEntry { bytes, queue, .. } = self.entries[index as usize];
         let queue = usize::from(queue);
         let bytes = u64::from(bytes);
         // The target follows what is held, as in the engine.
@@ -342,7 +343,7 @@ impl Mini {
                 open.last = index;
                 open.bytes += bytes;
             }
-            _ => self.queues[queue].push_back(Segment { first: index, last: index, bytes, begun: now }),
+            _ => self.queues[queue].push_back(MiniSegment { first: index, last: index, bytes, begun: now }),
         }
         let figures = &mut self.figures[queue];
         figures.bytes += bytes;
@@ -395,7 +396,7 @@ impl Mini {
     }
 }
 
-fn meta(entry: &Entry) -> Meta {
+fn meta(entry: &MiniEntry) -> Meta {
     Meta { hash: entry.hash, bytes: entry.bytes, used: entry.used, uses: entry.uses, queue: entry.queue }
 }
 

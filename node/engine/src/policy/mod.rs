@@ -27,8 +27,8 @@ mod w_tinylfu;
 mod wheel;
 
 pub use auto::Choice;
-pub use curve::{CURVE_MISSES_MIN, CurveFigures, CurvePoint, CurveView, Request, Written};
-pub(crate) use shared::Shared;
+pub use curve::{CURVE_MISSES_MIN, CurveFigures, CurveSample, KeyAccess, MissesAtSize, SampledWrite};
+pub(crate) use shared::NamespacePolicy;
 
 use crate::pages::Arena;
 use std::fmt;
@@ -92,7 +92,7 @@ impl Policy {
     }
 
     /// One stripe's part of the policy for a namespace; `shared` is what the stripes have in common.
-    pub(crate) fn replacement(self, shared: &Arc<Shared>) -> Box<dyn Replacement> {
+    pub(crate) fn replacement(self, shared: &Arc<NamespacePolicy>) -> Box<dyn Replacement> {
         match self {
             Policy::Lru => Box::new(lru::Lru::default()),
             Policy::Lfu => Box::new(lfu::Lfu::default()),

@@ -18,7 +18,7 @@ pub const HELD_MIN: usize = 200;
 
 /// The part of the keys that is looked at, and the account of what there is.
 #[derive(Debug, Default)]
-pub struct Sample {
+pub struct SampledPart {
     /// One key of 2^halvings is of the sample.
     halvings: AtomicU32,
     /// Stripes that hold a part of the namespace, and those of them that have reported.
@@ -50,7 +50,7 @@ pub fn adapted(halvings: u32, items: u64, most: u64) -> u32 {
     }
 }
 
-impl Sample {
+impl SampledPart {
     pub fn halvings(&self) -> u32 {
         self.halvings.load(Relaxed)
     }
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn the_whole_is_the_sum_of_its_parts() {
-        let sample = Sample::default();
+        let sample = SampledPart::default();
         let (mut first, mut second) = (sample.join(), sample.join());
         assert_eq!(sample.whole(), None);
         sample.report(&mut first, 100, 1000);

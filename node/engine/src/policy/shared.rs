@@ -10,7 +10,7 @@
 use super::auto::{Choice, Shadows};
 use super::curve::Curve;
 use super::lhd::{Densities, Learner};
-use super::sample::{HELD_MAX, Sample, StripeReport, adapted, mixed};
+use super::sample::{HELD_MAX, SampledPart, StripeReport, adapted, mixed};
 use super::{Meta, auto};
 use crate::item::{TICK_MS, tick_of};
 use crate::pages::{Arena, Charge};
@@ -30,15 +30,15 @@ const CLOCK_STEP_MS: u64 = 1 << 30;
 /// One namespace's.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-pub struct Shared {
-    sample: Sample,
+pub struct NamespacePolicy {
+    sample: SampledPart,
     is_awake: AtomicBool,
     /// Counts the changes of `auto`'s choice, and the lessons.
     generation: AtomicU32,
     version: AtomicU32,
     /// A `now_ms` of the last weeks, to which ticks are referred.
     clock_ms: AtomicU64,
-    state: Mutex<Option<Box<State>>>,
+    state: Mutex<Option<Box<LearnedState>>>,
     lessons: Mutex<Option<Arc<Densities>>>,
     curve: Curve,
     /// What its memory is charged to.
@@ -46,16 +46,16 @@ pub struct Shared {
 }
 
 #[derive(Debug)]
-struct State {
+struct LearnedState {
     learner: Learner,
     shadows: Option<(Shadows, Option<Charge>)>,
     _charge: Option<Charge>,
 }
 
-impl Shared {
+impl NamespacePolicy {
     /// One whose memory stands against a limit; while there is no room for it nothing is sampled.
-    pub fn in_arena(arena: &Arc<Arena>) -> Shared {
-        Shared { arena: Some(Arc::clone(arena)), ..Shared::default() }
+    pub fn in_arena(arena: &Arc<Arena>) -> NamespacePolicy {
+        NamespacePolicy { arena: Some(Arc::clone(arena)), ..NamespacePolicy::default() }
     }
 
     /// Room for so many bytes, unless the limit denies it.
@@ -69,7 +69,7 @@ impl Shared {
         &self.curve
     }
 
-    pub fn sample(&self) -> &Sample {
+    pub fn sample(&self) -> &SampledPart {
         &self.sample
     }
 
@@ -115,14 +115,14 @@ impl Shared {
         });
     }
 
-    fn with_state(&self, act: impl FnOnce(&mut State)) {
+    fn with_state(&self, act: impl FnOnce(&mut LearnedState)) {
         if self.is_awake.load(Relaxed)
             && let Some(mut state) = self.state.try_lock()
         {
             if state.is_none() {
-                let charge = self.charge(size_of::<State>() + Learner::MEMORY_BYTES);
-                *state =
-                    charge.map(|charge| Box::new(State { learner: Learner::new(), shadows: None, _charge: charge }));
+                let charge = self.charge(size_of::<LearnedState>() + Learner::MEMORY_BYTES);
+                *state = charge
+                    .map(|charge| Box::new(LearnedState { learner: Learner::new(), shadows: None, _charge: charge }));
             }
             if let Some(state) = state.as_mut() {
                 act(state);
@@ -130,7 +130,7 @@ impl Shared {
         }
     }
 
-    fn teach(&self, state: &mut State, hash: u64, now: u32) {
+    fn teach(&self, state: &mut LearnedState, hash: u64, now: u32) {
         if state.learner.observe(mixed(hash), now) {
             let densities = Arc::new(state.learner.lesson(now));
             if let Some((shadows, _)) = &mut state.shadows {

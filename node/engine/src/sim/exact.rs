@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::trace::{Op, Trace};
+use super::trace::{Trace, TraceOp};
 
 const NONE: u32 = u32::MAX;
 
@@ -51,14 +51,14 @@ fn list(trace: &Trace, capacity: u64, touch: bool) -> Score {
     for request in &trace.requests {
         let key = request.key as usize;
         let held = next[key] != NONE;
-        if request.op == Op::Get {
+        if request.op == TraceOp::Get {
             score.gets += 1;
             score.misses += u64::from(!held);
         }
         let mut place = true;
         if held {
             used -= u64::from(size[key]);
-            if touch || request.op == Op::Delete || u64::from(request.bytes) > capacity {
+            if touch || request.op == TraceOp::Delete || u64::from(request.bytes) > capacity {
                 let (before, after) = (prev[key], next[key]);
                 next[before as usize] = after;
                 prev[after as usize] = before;
@@ -68,7 +68,7 @@ fn list(trace: &Trace, capacity: u64, touch: bool) -> Score {
                 place = false;
             }
         }
-        if request.op == Op::Delete || u64::from(request.bytes) > capacity {
+        if request.op == TraceOp::Delete || u64::from(request.bytes) > capacity {
             continue;
         }
         size[key] = request.bytes;
@@ -118,7 +118,7 @@ fn next_uses(trace: &Trace) -> Vec<u32> {
     let mut next = vec![NONE; trace.requests.len()];
     for (index, request) in trace.requests.iter().enumerate().rev() {
         next[index] = coming[request.key as usize];
-        coming[request.key as usize] = if request.op == Op::Get { index as u32 } else { NONE };
+        coming[request.key as usize] = if request.op == TraceOp::Get { index as u32 } else { NONE };
     }
     next
 }
@@ -132,7 +132,7 @@ fn belady(trace: &Trace, next: &[u32], capacity: u64) -> Score {
     let mut used = 0u64;
     for (index, request) in trace.requests.iter().enumerate() {
         let key = request.key as usize;
-        if request.op == Op::Get {
+        if request.op == TraceOp::Get {
             score.gets += 1;
             score.misses += u64::from(!is_held[key]);
         }
@@ -141,7 +141,7 @@ fn belady(trace: &Trace, next: &[u32], capacity: u64) -> Score {
             used -= u64::from(size[key]);
             is_held[key] = false;
         }
-        if request.op == Op::Delete || next[index] == NONE || u64::from(request.bytes) > capacity {
+        if request.op == TraceOp::Delete || next[index] == NONE || u64::from(request.bytes) > capacity {
             continue;
         }
         held[key] = next[index];
@@ -168,7 +168,7 @@ fn belady_size(trace: &Trace, next: &[u32], capacity: u64, power: f32) -> Score 
     let mut state = 0x9e37_79b9_7f4a_7c15u64;
     for (index, request) in trace.requests.iter().enumerate() {
         let key = request.key as usize;
-        if request.op == Op::Get {
+        if request.op == TraceOp::Get {
             score.gets += 1;
             score.misses += u64::from(place[key] == NONE);
         }
@@ -183,7 +183,7 @@ fn belady_size(trace: &Trace, next: &[u32], capacity: u64, power: f32) -> Score 
         if place[key] != NONE {
             drop(place[key], &mut held, &mut place);
         }
-        if request.op == Op::Delete || next[index] == NONE || u64::from(request.bytes) > capacity {
+        if request.op == TraceOp::Delete || next[index] == NONE || u64::from(request.bytes) > capacity {
             continue;
         }
         used += u64::from(request.bytes);
@@ -220,11 +220,11 @@ fn belady_size(trace: &Trace, next: &[u32], capacity: u64, power: f32) -> Score 
 
 #[cfg(test)]
 mod tests {
-    use super::super::trace::Request;
+    use super::super::trace::TraceRequest;
     use super::*;
 
     fn trace(keys: &[u32]) -> Trace {
-        Trace::of(keys.iter().map(|key| Request { key: *key, bytes: 10, op: Op::Get }).collect())
+        Trace::of(keys.iter().map(|key| TraceRequest { key: *key, bytes: 10, op: TraceOp::Get }).collect())
     }
 
     #[test]

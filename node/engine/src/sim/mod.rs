@@ -10,7 +10,7 @@ mod shapes;
 mod trace;
 
 pub use exact::{Score, fifo, lru, optimum};
-pub use replay::{Outcome, ReplayClock, replay};
-pub use report::Report;
-pub use shapes::Shape;
-pub use trace::{Op, Request, Trace};
+pub use replay::{ReplayClock, ReplayResult, replay};
+pub use report::ReplayReport;
+pub use shapes::WorkloadShape;
+pub use trace::{Trace, TraceOp, TraceRequest};

@@ -3,10 +3,10 @@
 //! What differs from a node: entries take the bytes of their key and value alone, there is one stripe, and nothing expires.
 
 use super::exact::Score;
-use super::trace::{Op, Trace};
+use super::trace::{Trace, TraceOp};
 use crate::Choice;
 use crate::policy::mini::Mini;
-use crate::policy::{Policy, Shared};
+use crate::policy::{NamespacePolicy, Policy};
 use std::sync::Arc;
 
 /// Segments the store is spread over, about as many as the engine has for a namespace in a stripe.
@@ -28,7 +28,7 @@ impl Default for ReplayClock {
 
 /// What a replay gave.
 #[derive(Clone, Debug)]
-pub struct Outcome {
+pub struct ReplayResult {
     pub score: Score,
     /// Bytes copied by reclaiming for one evicted.
     pub copied: f64,
@@ -37,26 +37,26 @@ pub struct Outcome {
 }
 
 /// Replays a trace through a policy with room for so many bytes of keys and values.
-pub fn replay(trace: &Trace, capacity: u64, policy: Policy, clock: ReplayClock) -> Outcome {
-    let shared = Arc::new(Shared::default());
+pub fn replay(trace: &Trace, capacity: u64, policy: Policy, clock: ReplayClock) -> ReplayResult {
+    let shared = Arc::new(NamespacePolicy::default());
     let mut replacement = policy.replacement(&shared);
     let mut store = Mini::new(capacity, SEGMENTS);
     let mut score = Score::default();
     for (index, request) in trace.requests.iter().enumerate() {
         let hash = hash(u64::from(request.key) ^ clock.seed << 32);
         let now = index as u32 / clock.requests_per_tick.max(1);
-        if request.op == Op::Delete {
+        if request.op == TraceOp::Delete {
             store.remove(hash);
             continue;
         }
         let is_hit = store.request(replacement.as_mut(), hash, request.bytes, now);
-        if request.op == Op::Get {
+        if request.op == TraceOp::Get {
             score.count(is_hit);
         }
     }
     score.held = store.len();
     let copied = store.work.copied as f64 / store.work.evicted.max(1) as f64;
-    Outcome { score, copied, choice: (policy == Policy::Auto).then(|| shared.choice()) }
+    ReplayResult { score, copied, choice: (policy == Policy::Auto).then(|| shared.choice()) }
 }
 
 /// splitmix64.

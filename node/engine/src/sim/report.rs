@@ -25,15 +25,15 @@ struct Cell {
 
 /// The cells so far.
 #[derive(Debug)]
-pub struct Report {
+pub struct ReplayReport {
     policies: Vec<Policy>,
     clock: ReplayClock,
     cells: Vec<Cell>,
 }
 
-impl Report {
-    pub fn new(policies: &[Policy], clock: ReplayClock) -> Report {
-        Report { policies: policies.to_vec(), clock, cells: Vec::new() }
+impl ReplayReport {
+    pub fn new(policies: &[Policy], clock: ReplayClock) -> ReplayReport {
+        ReplayReport { policies: policies.to_vec(), clock, cells: Vec::new() }
     }
 
     pub fn heading(&self) -> String {

@@ -2,10 +2,10 @@
 //! tuned on some seeds and judged on others.
 
 use super::replay::hash;
-use super::trace::{Op, Request, Trace};
+use super::trace::{Trace, TraceOp, TraceRequest};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
+pub enum WorkloadShape {
     /// Popularity that never changes.
     Zipf,
     /// All keys in one order, again and again.
@@ -24,51 +24,51 @@ pub enum Shape {
     Growing,
 }
 
-impl Shape {
-    pub const ALL: [Shape; 8] = [
-        Shape::Zipf,
-        Shape::Loop,
-        Shape::Loops,
-        Shape::Scans,
-        Shape::Bursts,
-        Shape::Phases,
-        Shape::Window,
-        Shape::Growing,
+impl WorkloadShape {
+    pub const ALL: [WorkloadShape; 8] = [
+        WorkloadShape::Zipf,
+        WorkloadShape::Loop,
+        WorkloadShape::Loops,
+        WorkloadShape::Scans,
+        WorkloadShape::Bursts,
+        WorkloadShape::Phases,
+        WorkloadShape::Window,
+        WorkloadShape::Growing,
     ];
 
     pub fn trace(self, seed: u64) -> Trace {
-        let mut dice = Dice(hash(seed << 8 | self as u64));
+        let mut dice = ShapeDice(hash(seed << 8 | self as u64));
         let (keys, skew) = (4_000 + dice.below(12_000), 0.6 + 0.35 * dice.fraction());
         let (rounds, has_sizes) = (10 + dice.below(15), dice.below(2) == 0);
         let request = |at: u32| {
             let newest = at / rounds;
             let key = match self {
-                Shape::Zipf => dice.zipf(keys, skew),
-                Shape::Loop => at % keys,
-                Shape::Loops => match at % 4 {
+                WorkloadShape::Zipf => dice.zipf(keys, skew),
+                WorkloadShape::Loop => at % keys,
+                WorkloadShape::Loops => match at % 4 {
                     0 => keys + dice.zipf(keys / 2, skew),
                     turn => (keys >> turn) + at / 4 % (keys >> turn),
                 },
-                Shape::Scans if at % (4 * keys) > keys * 15 / 4 => keys + at,
-                Shape::Scans => dice.zipf(keys, skew),
-                Shape::Bursts | Shape::Growing => newest - dice.zipf(newest + 1, skew),
-                Shape::Phases => at / (3 * keys) % 3 * keys + dice.zipf(keys / 3, skew),
-                Shape::Window => newest + dice.below(keys / 3),
+                WorkloadShape::Scans if at % (4 * keys) > keys * 15 / 4 => keys + at,
+                WorkloadShape::Scans => dice.zipf(keys, skew),
+                WorkloadShape::Bursts | WorkloadShape::Growing => newest - dice.zipf(newest + 1, skew),
+                WorkloadShape::Phases => at / (3 * keys) % 3 * keys + dice.zipf(keys / 3, skew),
+                WorkloadShape::Window => newest + dice.below(keys / 3),
             };
             let bytes = match self {
-                Shape::Growing => 100 << ((newest - key + 1).ilog2() / 4),
+                WorkloadShape::Growing => 100 << ((newest - key + 1).ilog2() / 4),
                 _ if has_sizes => 64 << (hash(seed << 32 | u64::from(key)) % 6),
                 _ => 1024,
             };
-            Request { key, bytes, op: Op::Get }
+            TraceRequest { key, bytes, op: TraceOp::Get }
         };
         Trace::of((0..keys * rounds).map(request).collect())
     }
 }
 
-struct Dice(u64);
+struct ShapeDice(u64);
 
-impl Dice {
+impl ShapeDice {
     fn fraction(&mut self) -> f64 {
         self.0 = hash(self.0 >> 1);
         (self.0 >> 11) as f64 / (1u64 << 53) as f64

@@ -11,7 +11,7 @@ const KEYS_MAX: u32 = 1 << 28;
 
 /// What a request does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Op {
+pub enum TraceOp {
     /// A get; a miss is followed by a set.
     Get,
     Set,
@@ -20,18 +20,18 @@ pub enum Op {
 
 /// One request.
 #[derive(Clone, Copy, Debug)]
-pub struct Request {
+pub struct TraceRequest {
     /// Dense from 0.
     pub key: u32,
     /// Key and value.
     pub bytes: u32,
-    pub op: Op,
+    pub op: TraceOp,
 }
 
 /// Requests in order.
 #[derive(Debug, Default)]
 pub struct Trace {
-    pub requests: Vec<Request>,
+    pub requests: Vec<TraceRequest>,
     /// Unique keys.
     pub keys: usize,
     /// Bytes of the unique objects, each at its newest size.
@@ -59,7 +59,7 @@ impl Trace {
     }
 
     /// Of requests at hand.
-    pub fn of(requests: Vec<Request>) -> Self {
+    pub fn of(requests: Vec<TraceRequest>) -> Self {
         let keys = requests.iter().map(|request| request.key as usize + 1).max().unwrap_or(0);
         let mut sizes = vec![0u32; keys];
         for request in &requests {
@@ -70,19 +70,19 @@ impl Trace {
     }
 }
 
-fn parse(line: &str, all_get: bool) -> Option<Request> {
+fn parse(line: &str, all_get: bool) -> Option<TraceRequest> {
     let mut fields = line.split(',').skip(1);
     let key = fields.next()?.parse().ok().filter(|key| *key < KEYS_MAX)?;
     let key_size: u32 = fields.next()?.parse().ok()?;
     let value_size: u32 = fields.next()?.parse().ok()?;
     let op = match fields.next()? {
-        "g" => Op::Get,
-        "s" if all_get => Op::Get,
-        "s" => Op::Set,
-        "d" => Op::Delete,
+        "g" => TraceOp::Get,
+        "s" if all_get => TraceOp::Get,
+        "s" => TraceOp::Set,
+        "d" => TraceOp::Delete,
         _ => return None,
     };
-    Some(Request { key, bytes: key_size.checked_add(value_size)?, op })
+    Some(TraceRequest { key, bytes: key_size.checked_add(value_size)?, op })
 }
 
 #[cfg(test)]
@@ -92,8 +92,8 @@ mod tests {
     #[test]
     fn reads_a_line() {
         let request = parse("3,17,20,717,s,0", false).expect("a line");
-        assert_eq!((request.key, request.bytes, request.op), (17, 737, Op::Set));
-        assert_eq!(parse("3,17,20,717,s,0", true).expect("a line").op, Op::Get);
+        assert_eq!((request.key, request.bytes, request.op), (17, 737, TraceOp::Set));
+        assert_eq!(parse("3,17,20,717,s,0", true).expect("a line").op, TraceOp::Get);
         for broken in ["3,17,20,717,x,0", "3,17,4294967295,1,g,0", "3,4000000000,20,1,g,0", "3,17", ""] {
             assert!(parse(broken, false).is_none(), "{broken}");
         }

@@ -12,7 +12,7 @@ impl Stripe {
         hash: u64,
         draft: &Draft<'_>,
         need: Need,
-        prepared: &mut Option<Run>,
+        prepared: &mut Option<PageRun>,
     ) -> Option<Word> {
         let (queue, uses) = target;
         let bytes = draft.len();
@@ -116,7 +116,7 @@ impl Stripe {
         segment.live -= length;
         segment.items -= 1;
         let (namespace, queue, state) = (segment.namespace, usize::from(segment.queue), segment.state);
-        let (is_empty, is_open) = (segment.items == 0, state == State::Open);
+        let (is_empty, is_open) = (segment.items == 0, state == SegmentState::Open);
         let space = self.space(namespace);
         space.live_bytes -= u64::from(length);
         space.figures.items -= 1;
@@ -150,7 +150,7 @@ impl Stripe {
             if self.sweep.segment == number {
                 self.sweep = Sweep::default();
             }
-        } else if is_empty && state == State::Sealed {
+        } else if is_empty && state == SegmentState::Sealed {
             self.free_segment(number);
         } else {
             self.note_dead(number);
@@ -164,7 +164,7 @@ impl Stripe {
     }
 
     /// Whether a change may be made; told to the journal where there is one to be told.
-    pub fn record(&self, slot: u16, change: Change<'_>) -> bool {
+    pub fn record(&self, slot: u16, change: EntryChange<'_>) -> bool {
         self.watch.record(slot, change)
     }
 
@@ -212,7 +212,7 @@ impl Stripe {
         let layout = Layout::read(bytes);
         let (database, key) = (layout.database(bytes), &bytes[layout.key()]);
         let namespace = self.namespace_of(word);
-        self.watch.record(slot, Change::Remove { database, key, hash, namespace, cause })
+        self.watch.record(slot, EntryChange::Remove { database, key, hash, namespace, cause })
     }
 
     /// Takes an entry out of its table and its segment.
@@ -272,21 +272,21 @@ impl Stripe {
     #[inline]
     pub fn try_write(&mut self, namespace: NamespaceId, hash: u64, word: Word) {
         if self.space(namespace).curve.has(hash) {
-            self.try_sizes(namespace, hash, Request::Write(self.written(word)));
+            self.try_sizes(namespace, hash, KeyAccess::Write(self.written(word)));
         }
     }
 
-    fn written(&self, word: Word) -> Written {
+    fn written(&self, word: Word) -> SampledWrite {
         let bytes = self.bytes_at(word);
         let layout = Layout::read(bytes);
         let expires_at_ms = layout.expires_at_ms(bytes);
-        Written {
+        SampledWrite {
             bytes: u32::try_from(layout.len() + self.heap_of(bytes, &layout)).unwrap_or(u32::MAX),
             expires: if expires_at_ms == NEVER { 0 } else { tick_of(expires_at_ms).max(1) },
         }
     }
 
-    fn try_sizes(&mut self, namespace: NamespaceId, hash: u64, request: Request) {
+    fn try_sizes(&mut self, namespace: NamespaceId, hash: u64, request: KeyAccess) {
         let (now, shared) = (self.now, Arc::clone(&self.shared[namespace.index()]));
         let space = self.space(namespace);
         let reads = (space.figures.hits, space.figures.misses);
@@ -307,7 +307,7 @@ impl Stripe {
         }
         let (is_of_curve, is_of_fates) = (space.curve.has(hash), space.fates.has(hash));
         if is_of_curve && matches!(cause, Cause::Deleted | Cause::Invalidated) {
-            self.try_sizes(namespace, hash, Request::Remove);
+            self.try_sizes(namespace, hash, KeyAccess::Remove);
         }
         if !is_of_fates {
             return;
@@ -336,7 +336,7 @@ impl Stripe {
         }
         if space.curve.has(hash) {
             self.now = now;
-            self.try_sizes(namespace, hash, Request::Miss);
+            self.try_sizes(namespace, hash, KeyAccess::Miss);
         }
     }
 
@@ -346,7 +346,7 @@ impl Stripe {
         space.figures.hits += 1;
         if space.curve.has(hash) {
             self.now = now;
-            self.try_sizes(namespace, hash, Request::Hit(self.written(word)));
+            self.try_sizes(namespace, hash, KeyAccess::Hit(self.written(word)));
         }
     }
 
@@ -367,11 +367,11 @@ impl Stripe {
         let (old, new) = (found.layout.len(), draft.len());
         let number = found.word.segment();
         let segment = self.segment(number);
-        if segment.namespace != namespace || segment.state == State::Walked {
+        if segment.namespace != namespace || segment.state == SegmentState::Walked {
             return false;
         }
         let pages_for = |bytes| self.budget.arena().pages_for(bytes);
-        if segment.items == 1 && segment.state == State::Sealed && pages_for(new) < pages_for(old) {
+        if segment.items == 1 && segment.state == SegmentState::Sealed && pages_for(new) < pages_for(old) {
             // Alone in its segment: pages would stay with nothing in them.
             return false;
         }
@@ -444,7 +444,7 @@ impl Stripe {
     pub fn may_lengthen(&self, found: &Found, value_len: usize) -> bool {
         let segment = self.segment(found.word.segment());
         let more = value_len - found.layout.value_len() as usize;
-        segment.state != State::Walked
+        segment.state != SegmentState::Walked
             && found.layout.has_width_for(value_len)
             && segment.room_behind(found.word.offset() as usize + found.layout.len(), more) >= more
     }

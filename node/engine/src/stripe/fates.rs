@@ -38,7 +38,7 @@ const LIFE_MAX: u32 = (1 << 27) - 1;
 
 /// Misses of sampled keys, each with its weight, so these are estimates of all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MissCounts {
+pub struct FateCounts {
     /// Of keys that were never there, or went long ago.
     pub new: u64,
     pub expired: u64,
@@ -52,8 +52,8 @@ pub struct MissCounts {
     pub expired_soon: u64,
 }
 
-impl MissCounts {
-    pub fn add(&mut self, other: &MissCounts) {
+impl FateCounts {
+    pub fn add(&mut self, other: &FateCounts) {
         self.new += other.new;
         self.expired += other.expired;
         self.evicted += other.evicted;
@@ -68,9 +68,9 @@ impl MissCounts {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MissFigures {
     /// Since the engine was made.
-    pub total: MissCounts,
+    pub total: FateCounts,
     /// Of the last [`KNOWN_MS`] to twice that, by parts of the sampled keys.
-    pub recent: [MissCounts; GROUPS],
+    pub recent: [FateCounts; GROUPS],
     /// Misses that were seen for those of `recent`.
     pub sampled: u64,
     /// Reads of that time, all counted.
@@ -107,7 +107,7 @@ const SPARED: u32 = 16;
 const LIFE_SHIFT: u32 = 5;
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Record {
+struct FateRecord {
     tag: u32,
     /// Tick at which it was written, or went.
     at: u32,
@@ -115,7 +115,7 @@ struct Record {
     bits: u32,
 }
 
-impl Record {
+impl FateRecord {
     fn fate(self) -> Option<Fate> {
         [Fate::Written, Fate::Expired, Fate::Evicted, Fate::Deleted]
             .into_iter()
@@ -133,7 +133,7 @@ impl Record {
 }
 
 #[derive(Debug, Default)]
-struct Period {
+struct FatePeriod {
     counts: [[u32; 7]; GROUPS],
     sampled: u32,
     /// Hits and misses of the namespace when it began.
@@ -142,7 +142,7 @@ struct Period {
 
 /// Records that a stripe of so many bytes may have for all namespaces.
 pub fn room_for_records(stripe_bytes: u64) -> usize {
-    usize::try_from(stripe_bytes / MEMORY_SHARE).unwrap_or(usize::MAX) / size_of::<Record>()
+    usize::try_from(stripe_bytes / MEMORY_SHARE).unwrap_or(usize::MAX) / size_of::<FateRecord>()
 }
 
 #[derive(Debug)]
@@ -152,13 +152,13 @@ pub struct Fates {
     halvings: u32,
     counted: u32,
     /// Buckets of [`WAYS`]; a power of two of them, or none.
-    records: Vec<Record>,
+    records: Vec<FateRecord>,
     records_max: usize,
     /// Number of the present period, which is [`KNOWN_MS`] long.
     period: u32,
-    present: Period,
-    previous: Period,
-    total: MissCounts,
+    present: FatePeriod,
+    previous: FatePeriod,
+    total: FateCounts,
 }
 
 impl Fates {
@@ -171,9 +171,9 @@ impl Fates {
             records: Vec::new(),
             records_max: 1 << most.ilog2(),
             period: 0,
-            present: Period::default(),
-            previous: Period::default(),
-            total: MissCounts::default(),
+            present: FatePeriod::default(),
+            previous: FatePeriod::default(),
+            total: FateCounts::default(),
         }
     }
 
@@ -198,7 +198,7 @@ impl Fates {
         let before = self.find(hash).map_or(0, |record| record.bits);
         match fate {
             Some(fate) => self.put(hash, before & !(FATE | ASKED) | fate as u32, at, now, room),
-            None => _ = self.find(hash).map(|record| *record = Record::default()),
+            None => _ = self.find(hash).map(|record| *record = FateRecord::default()),
         }
         if fate == Some(Fate::Evicted) && is_sampled(tag_of(hash), self.counted) {
             self.count(hash, 4, |total| &mut total.evictions);
@@ -246,7 +246,7 @@ impl Fates {
         }
     }
 
-    fn count(&mut self, hash: u64, column: usize, total: fn(&mut MissCounts) -> &mut u64) {
+    fn count(&mut self, hash: u64, column: usize, total: fn(&mut FateCounts) -> &mut u64) {
         let weight = 1u32 << self.counted;
         let count = &mut self.present.counts[(tag_of(hash) >> 28) as usize % GROUPS][column];
         *count = count.saturating_add(weight);
@@ -261,9 +261,9 @@ impl Fates {
             return;
         }
         let is_next = period == self.period.wrapping_add(1);
-        let ended = std::mem::replace(&mut self.present, Period { reads, ..Period::default() });
+        let ended = std::mem::replace(&mut self.present, FatePeriod { reads, ..FatePeriod::default() });
         // Nothing was missed in a period that was not begun.
-        self.previous = if is_next { ended } else { Period { reads, ..Period::default() } };
+        self.previous = if is_next { ended } else { FatePeriod { reads, ..FatePeriod::default() } };
         self.period = period;
         // By now there are records of all keys that were of the sample in the last period.
         self.counted = self.halvings;
@@ -274,26 +274,26 @@ impl Fates {
     }
 
     /// The records among which that of a key is; none as long as there are none at all.
-    fn bucket(&mut self, tag: u32) -> &mut [Record] {
+    fn bucket(&mut self, tag: u32) -> &mut [FateRecord] {
         let buckets = self.records.len() / WAYS;
         let first = if buckets == 0 { 0 } else { (tag as usize & (buckets - 1)) * WAYS };
         let end = self.records.len().min(first + WAYS);
         &mut self.records[first..end]
     }
 
-    fn find(&mut self, hash: u64) -> Option<&mut Record> {
+    fn find(&mut self, hash: u64) -> Option<&mut FateRecord> {
         let tag = tag_of(hash);
         self.bucket(tag).iter_mut().find(|record| record.bits & FATE != 0 && record.tag == tag)
     }
 
     fn put(&mut self, hash: u64, bits: u32, at: u32, now: u32, room: &mut usize) {
-        let new = Record { tag: tag_of(hash), at, bits };
+        let new = FateRecord { tag: tag_of(hash), at, bits };
         while self.has(hash) {
             if let Some(found) = self.find(hash) {
                 *found = new;
                 return;
             }
-            let age = |record: &Record| if record.fate().is_none() { u32::MAX } else { record.age(now) };
+            let age = |record: &FateRecord| if record.fate().is_none() { u32::MAX } else { record.age(now) };
             let oldest = self.bucket(new.tag).iter_mut().max_by_key(|record| age(record));
             if let Some(oldest) = oldest.filter(|oldest| age(oldest) >= KNOWN) {
                 *oldest = new;
@@ -308,7 +308,7 @@ impl Fates {
         let (held, wanted) = (self.records.len(), (self.records.len() * 2).max(FIRST));
         if held == 0 || wanted <= self.records_max && wanted - held <= *room {
             *room = room.saturating_sub(wanted - held);
-            let before = std::mem::replace(&mut self.records, vec![Record::default(); wanted]);
+            let before = std::mem::replace(&mut self.records, vec![FateRecord::default(); wanted]);
             for record in before.into_iter().filter(|record| record.bits & FATE != 0) {
                 let free = self.bucket(record.tag).iter_mut().find(|record| record.bits & FATE == 0);
                 *free.expect("a bucket's records go to two") = record;
@@ -319,16 +319,16 @@ impl Fates {
         self.counted = self.counted.max(self.halvings);
         let halvings = self.halvings;
         let left = self.records.iter_mut().filter(|record| !is_sampled(record.tag, halvings));
-        left.for_each(|record| *record = Record::default());
+        left.for_each(|record| *record = FateRecord::default());
     }
 
     pub fn figures(&mut self, now: u32, reads: (u64, u64)) -> MissFigures {
         self.turn(now, reads);
-        let mut recent = [MissCounts::default(); GROUPS];
+        let mut recent = [FateCounts::default(); GROUPS];
         for period in [&self.previous, &self.present] {
             for (sum, counts) in recent.iter_mut().zip(&period.counts) {
                 let [new, expired, evicted, deleted, evictions, evicted_soon, expired_soon] = counts.map(u64::from);
-                sum.add(&MissCounts { new, expired, evicted, deleted, evictions, evicted_soon, expired_soon });
+                sum.add(&FateCounts { new, expired, evicted, deleted, evictions, evicted_soon, expired_soon });
             }
         }
         let sampled = u64::from(self.previous.sampled) + u64::from(self.present.sampled);

@@ -36,7 +36,7 @@ pub struct Moment {
 
 /// The misses of one key by one client host.
 #[derive(Clone, Copy, Debug)]
-pub struct Misses {
+pub struct KeyMisses {
     pub oldest: Moment,
     pub newest: Moment,
     /// How many of them no write has answered yet.
@@ -86,7 +86,7 @@ impl<V: Copy> Generations<V> {
 pub struct FillLog {
     last: Stamp,
     /// By the key's hash and the client's host.
-    misses: Generations<Misses>,
+    misses: Generations<KeyMisses>,
     deletions: Generations<Deletion>,
     /// Until when values that may be old can live at most, by the key's hash.
     deadlines: Generations<u64>,
@@ -119,21 +119,21 @@ impl FillLog {
     pub fn note_miss(&mut self, hash: u64, host: u64, era: u64, window_ms: u64, now_ms: u64) {
         let newest = Moment { stamp: self.next_stamp(now_ms), era };
         let misses = match self.misses(hash, host, window_ms, now_ms).filter(|misses| misses.open > 0) {
-            Some(misses) => Misses { newest, open: misses.open.saturating_add(1), ..misses },
-            None => Misses { oldest: newest, newest, open: 1 },
+            Some(misses) => KeyMisses { newest, open: misses.open.saturating_add(1), ..misses },
+            None => KeyMisses { oldest: newest, newest, open: 1 },
         };
         self.misses.put(hash ^ host, misses, self.last);
     }
 
     /// A host's misses of a key, open or answered, unless all are older than `window_ms`.
-    pub fn misses(&self, hash: u64, host: u64, window_ms: u64, now_ms: u64) -> Option<Misses> {
+    pub fn misses(&self, hash: u64, host: u64, window_ms: u64, now_ms: u64) -> Option<KeyMisses> {
         self.misses.get(hash ^ host).filter(|misses| misses.newest.stamp.ms() + window_ms >= now_ms)
     }
 
     /// Counts a write as the answer to one of the open misses, and returns these.
-    pub fn answer_miss(&mut self, hash: u64, host: u64, window_ms: u64, now_ms: u64) -> Option<Misses> {
+    pub fn answer_miss(&mut self, hash: u64, host: u64, window_ms: u64, now_ms: u64) -> Option<KeyMisses> {
         let misses = self.misses(hash, host, window_ms, now_ms).filter(|misses| misses.open > 0)?;
-        self.misses.put(hash ^ host, Misses { open: misses.open - 1, ..misses }, self.last);
+        self.misses.put(hash ^ host, KeyMisses { open: misses.open - 1, ..misses }, self.last);
         Some(misses)
     }
 

@@ -244,8 +244,8 @@ impl Stripe {
             while at < segment.len as usize {
                 let bytes = &segment.run.bytes()[at..];
                 match item::read(bytes) {
-                    item::Record::Filler(length) => at += length,
-                    item::Record::Entry(layout) => {
+                    item::SegmentRecord::Filler(length) => at += length,
+                    item::SegmentRecord::Entry(layout) => {
                         if !layout.is_dead() && layout.is_collection() {
                             handles.extend(handle_of(&bytes[layout.value()]));
                         }

@@ -5,7 +5,7 @@
 //! forgotten, it is lost. An old value is never shown for that.
 
 use super::*;
-use crate::marks::Verdict;
+use crate::marks::MarkVerdict;
 use crate::tags::Tags;
 
 /// After a pass the next one may begin when so many times as long as it took are over, unless it dropped most of what it saw.
@@ -58,21 +58,21 @@ impl Stripe {
 
     /// What marks make of an entry.
     #[inline]
-    pub fn verdict(&self, bytes: &[u8], layout: &Layout) -> Verdict {
+    pub fn verdict(&self, bytes: &[u8], layout: &Layout) -> MarkVerdict {
         if !layout.has_tags() && !self.are_all_marked() {
-            return Verdict::Lives;
+            return MarkVerdict::Lives;
         }
         self.verdict_of(layout.database(bytes), &bytes[layout.key()], layout.tags(bytes))
     }
 
     /// What they would make of an entry with these tags.
-    pub fn verdict_of(&self, database: u16, key: &[u8], tags: Tags<'_>) -> Verdict {
+    pub fn verdict_of(&self, database: u16, key: &[u8], tags: Tags<'_>) -> MarkVerdict {
         self.marks.verdict(database, key, tags, &self.named_tags(database, key))
     }
 
     #[inline]
     pub fn is_dead(&self, bytes: &[u8], layout: &Layout) -> bool {
-        self.verdict(bytes, layout) == Verdict::Dead
+        self.verdict(bytes, layout) == MarkVerdict::Dead
     }
 
     /// Whether an entry is not to be shown now, since marks may be missing.
@@ -85,7 +85,7 @@ impl Stripe {
     #[inline]
     pub fn is_invalid(&self, bytes: &[u8], layout: &Layout) -> bool {
         (layout.has_tags() || self.are_all_marked())
-            && (self.verdict(bytes, layout) != Verdict::Lives || self.is_hidden(bytes, layout))
+            && (self.verdict(bytes, layout) != MarkVerdict::Lives || self.is_hidden(bytes, layout))
     }
 
     #[inline]
@@ -111,7 +111,7 @@ impl Stripe {
         let bytes = self.bytes_at(word);
         let layout = Layout::read(bytes);
         let is_older = layout.tags(bytes).era().is_some_and(|of_entry| of_entry < era);
-        if is_older && self.verdict(bytes, &layout) == Verdict::Lives {
+        if is_older && self.verdict(bytes, &layout) == MarkVerdict::Lives {
             layout.set_era(self.bytes_at_mut(word), era);
         }
     }
@@ -150,11 +150,11 @@ impl Stripe {
             };
             let bytes = &segment.run.bytes()[at as usize..];
             let layout = match item::read(bytes) {
-                Record::Filler(length) => {
+                SegmentRecord::Filler(length) => {
                     self.invalid.at = Some((number, at + length as u32));
                     continue;
                 }
-                Record::Entry(layout) => layout,
+                SegmentRecord::Entry(layout) => layout,
             };
             // Dropping the entry may free its segment, and another may begin under its number.
             self.invalid.at = Some((number, at + layout.len() as u32));
@@ -164,14 +164,14 @@ impl Stripe {
             let (database, key) = (layout.database(bytes), &bytes[layout.key()]);
             let (hash, slot) = (self.hasher.hash(database, key), (self.slot_of)(database, key));
             let (verdict, expires_at_ms) = (self.verdict(bytes, &layout), layout.expires_at_ms(bytes));
-            if verdict == Verdict::Stale && expires_at_ms > now_ms && self.role(slot) != SlotRole::Kept {
+            if verdict == MarkVerdict::Stale && expires_at_ms > now_ms && self.role(slot) != SlotRole::Kept {
                 // Its time is over once it is looked at.
                 let key = key.to_vec();
                 self.due_fields.push((slot, database, key));
                 continue;
             }
             let Some((place, word)) = self.tables.find_at(self.local(slot), hash, number, at) else { continue };
-            if verdict != Verdict::Dead {
+            if verdict != MarkVerdict::Dead {
                 self.invalid.gain -= 1;
                 if let Some(era) = self.invalid.renews_to {
                     self.renew(word, era);

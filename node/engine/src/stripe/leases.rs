@@ -35,7 +35,7 @@ struct Lease {
 
 /// What a reader is to the key it asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum LeaseRole {
     /// It has the lease.
     Refresher { token: u64, until_ms: u64 },
     /// Somebody else has it.
@@ -43,7 +43,7 @@ pub enum Turn {
 }
 
 #[derive(Debug)]
-pub struct Leases {
+pub struct FillLeases {
     /// By namespace; none while no namespace has a grace.
     refreshes: Option<Box<[Refresh; NAMESPACES]>>,
     /// The longest time ahead of any namespace.
@@ -55,10 +55,10 @@ pub struct Leases {
     count: u64,
 }
 
-impl Leases {
-    pub fn new(stripe_bytes: u64) -> Leases {
+impl FillLeases {
+    pub fn new(stripe_bytes: u64) -> FillLeases {
         let most = (stripe_bytes / BYTES_PER_LEASE).clamp(LEASES_MIN, LEASES_MAX) as usize;
-        Leases { refreshes: None, ahead_ms: 0, table: Vec::new(), most: most / WAYS * WAYS, count: 0 }
+        FillLeases { refreshes: None, ahead_ms: 0, table: Vec::new(), most: most / WAYS * WAYS, count: 0 }
     }
 
     pub fn configure(&mut self, refreshes: &[Refresh; NAMESPACES]) {
@@ -84,7 +84,7 @@ impl Leases {
 
     /// A reader wants a value that is due: who is it? `is_ahead`: the value is still good, and a write since the last lease counts
     /// as a refresh. `era`: the present one, as marks have it.
-    pub fn ask(&mut self, hash: u64, refresh: &Refresh, now_ms: u64, is_ahead: bool, era: u64) -> Turn {
+    pub fn ask(&mut self, hash: u64, refresh: &Refresh, now_ms: u64, is_ahead: bool, era: u64) -> LeaseRole {
         self.make_table();
         let first = refresh.lease_ms();
         self.count += 1;
@@ -93,7 +93,7 @@ impl Leases {
         let known = set.iter().position(|lease| lease.hash == hash && lease.until_ms > 0);
         let length_ms = match known.map(|index| set[index]) {
             Some(lease) if lease.until_ms > now_ms && (lease.token != 0 || is_ahead) => {
-                return Turn::Other { until_ms: lease.until_ms };
+                return LeaseRole::Other { until_ms: lease.until_ms };
             }
             // Unused, and asked for again soon.
             Some(lease) if lease.token != 0 && now_ms - lease.until_ms <= lease.length_ms => {
@@ -103,7 +103,7 @@ impl Leases {
         };
         let until_ms = now_ms.saturating_add(length_ms);
         put(set, Lease { hash, token, until_ms, length_ms, era });
-        Turn::Refresher { token, until_ms }
+        LeaseRole::Refresher { token, until_ms }
     }
 
     /// An entry was written whose whole life is no longer than the time ahead of its namespace: until it expires there is no lease
@@ -190,19 +190,19 @@ mod tests {
 
     const REFRESH: Refresh = Refresh { grace_ms: 60_000, lease_ms: 5_000, ahead_ms: 0 };
 
-    fn until(turn: Turn) -> Option<u64> {
+    fn until(turn: LeaseRole) -> Option<u64> {
         match turn {
-            Turn::Refresher { until_ms, .. } => Some(until_ms),
-            Turn::Other { .. } => None,
+            LeaseRole::Refresher { until_ms, .. } => Some(until_ms),
+            LeaseRole::Other { .. } => None,
         }
     }
 
     #[test]
     fn a_lease_that_ran_out_makes_the_next_one_twice_as_long() {
-        let mut leases = Leases::new(1 << 20);
+        let mut leases = FillLeases::new(1 << 20);
         for (at_ms, ends_ms) in [(1_000, 6_000), (6_000, 16_000), (16_000, 36_000), (36_000, 76_000)] {
             assert_eq!(until(leases.ask(7, &REFRESH, at_ms, false, 3)), Some(ends_ms));
-            assert_eq!(leases.ask(7, &REFRESH, ends_ms - 1, false, 3), Turn::Other { until_ms: ends_ms });
+            assert_eq!(leases.ask(7, &REFRESH, ends_ms - 1, false, 3), LeaseRole::Other { until_ms: ends_ms });
         }
         assert_eq!(until(leases.ask(7, &REFRESH, 76_000, false, 3)), Some(136_000), "no longer than the grace");
         assert_eq!(until(leases.ask(7, &REFRESH, 500_000, false, 3)), Some(505_000), "long ago");
@@ -210,8 +210,8 @@ mod tests {
 
     #[test]
     fn a_token_holds_until_something_happens_to_the_key() {
-        let mut leases = Leases::new(1 << 20);
-        let Turn::Refresher { token, .. } = leases.ask(7, &REFRESH, 1_000, false, 3) else {
+        let mut leases = FillLeases::new(1 << 20);
+        let LeaseRole::Refresher { token, .. } = leases.ask(7, &REFRESH, 1_000, false, 3) else {
             panic!("nobody else asks")
         };
         assert!(
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn a_full_table_gives_up_what_ends_first() {
-        let mut leases = Leases::new(0);
+        let mut leases = FillLeases::new(0);
         for hash in 1..=10 * LEASES_MIN {
             let turn = leases.ask(hash << 20, &REFRESH, 1_000 + hash, false, 3);
             assert_eq!(until(turn), Some(6_000 + hash));

@@ -80,7 +80,7 @@ impl Stripe {
         done
     }
 
-    fn next_walk(&mut self, namespace: NamespaceId, now_ms: u64, keeps_all: bool) -> Option<Walk> {
+    fn next_walk(&mut self, namespace: NamespaceId, now_ms: u64, keeps_all: bool) -> Option<ReclaimWalk> {
         let sparse = self.space(namespace).sparse.pop_front();
         let (number, compacts) = match sparse {
             Some(number) => {
@@ -91,8 +91,8 @@ impl Stripe {
             None => (self.oldest(namespace, now_ms)?, false),
         };
         self.unlink(number);
-        self.segment_mut(number).state = State::Walked;
-        let walk = Walk { segment: number, at: 0, compacts };
+        self.segment_mut(number).state = SegmentState::Walked;
+        let walk = ReclaimWalk { segment: number, at: 0, compacts };
         self.space(namespace).walk = Some(walk);
         Some(walk)
     }
@@ -101,7 +101,7 @@ impl Stripe {
     fn most_dead(&mut self, namespace: NamespaceId) -> Option<u32> {
         let of = |(number, segment): (usize, &Option<Segment>)| {
             let segment = segment.as_ref()?;
-            let is_one = segment.namespace == namespace && segment.state == State::Sealed;
+            let is_one = segment.namespace == namespace && segment.state == SegmentState::Sealed;
             let dead = (segment.run.len() as u32).saturating_sub(segment.live);
             (is_one && dead as usize * 16 >= segment.run.len() && segment.items > 1).then_some((dead, number as u32))
         };
@@ -110,7 +110,7 @@ impl Stripe {
 
     fn oldest(&mut self, namespace: NamespaceId, now_ms: u64) -> Option<u32> {
         let queues = self.space(namespace).queues;
-        let figures = queues.map(|Queue { oldest, open, figures, .. }| {
+        let figures = queues.map(|SegmentQueue { oldest, open, figures, .. }| {
             let has_open = open != NIL && self.segment(open).items > 0;
             let first = if oldest != NIL { oldest } else { open };
             let begun = if first != NIL { self.segment(first).begun } else { self.now };
@@ -134,7 +134,7 @@ impl Stripe {
         let wanted = (wanted + rounds as usize) % QUEUES;
         for queue in std::iter::once(wanted).chain(0..QUEUES) {
             let space = self.space(namespace);
-            let Queue { oldest, open, .. } = space.queues[queue];
+            let SegmentQueue { oldest, open, .. } = space.queues[queue];
             if oldest != NIL {
                 return Some(oldest);
             }
@@ -160,7 +160,7 @@ impl Stripe {
     fn walk_some(
         &mut self,
         namespace: NamespaceId,
-        walk: Walk,
+        walk: ReclaimWalk,
         now_ms: u64,
         max: usize,
         keeps_all: bool,
@@ -176,11 +176,11 @@ impl Stripe {
         let mut at = walk.at;
         while at < end && count < LOOKAHEAD && done.looked_at < max {
             match item::read(&bytes[at as usize..]) {
-                Record::Filler(length) => {
+                SegmentRecord::Filler(length) => {
                     at += length as u32;
                     done.bytes += length as u64;
                 }
-                Record::Entry(layout) => {
+                SegmentRecord::Entry(layout) => {
                     let of_entry = &bytes[at as usize..];
                     if layout.is_dead() {
                         done.bytes += layout.len() as u64;
@@ -208,7 +208,7 @@ impl Stripe {
                 (keeps_all || walk.compacts, keeps_all),
                 done,
             ) {
-                self.space(namespace).walk = Some(Walk { at: offset, ..walk });
+                self.space(namespace).walk = Some(ReclaimWalk { at: offset, ..walk });
                 // It waits at the old end of its queue for better times.
                 self.relink_oldest(number);
                 return false;
@@ -223,7 +223,7 @@ impl Stripe {
             done.looked_at += 1;
             self.free_segment(number);
         } else {
-            self.space(namespace).walk = Some(Walk { at, ..walk });
+            self.space(namespace).walk = Some(ReclaimWalk { at, ..walk });
         }
         true
     }
@@ -231,7 +231,7 @@ impl Stripe {
     /// Ends a walk that cannot go on: what was walked is dead, the rest is reclaimed another time.
     fn relink_oldest(&mut self, number: u32) {
         let segment = self.segment_mut(number);
-        segment.state = State::Sealed;
+        segment.state = SegmentState::Sealed;
         let (namespace, queue) = (segment.namespace, usize::from(segment.queue));
         let oldest = self.space(namespace).queues[queue].oldest;
         let segment = self.segment_mut(number);
@@ -313,7 +313,7 @@ impl Stripe {
         };
         // What was staged begins behind the room its header did not need.
         let before = item::read(self.segment(number).run.bytes());
-        let is_first = offset == 0 || before == Record::Filler(offset as usize);
+        let is_first = offset == 0 || before == SegmentRecord::Filler(offset as usize);
         let is_alone = self.segment(number).items == 1 && is_first && self.gets_own_segment(namespace, length);
         // Moved as it is, one with much dead space would be looked at again and again.
         if is_alone && !self.segment(number).has_much_dead() {
@@ -427,8 +427,8 @@ impl Stripe {
             }
             let bytes = &segment.run.bytes()[at as usize..];
             match item::read(bytes) {
-                Record::Filler(length) => self.sweep.at = at + length as u32,
-                Record::Entry(layout) => {
+                SegmentRecord::Filler(length) => self.sweep.at = at + length as u32,
+                SegmentRecord::Entry(layout) => {
                     looked_at += 1;
                     // Dropping the entry may end the sweep of this segment, so it is moved on before.
                     let next = at + layout.len() as u32;

@@ -19,7 +19,7 @@ impl Segment {
         let mut room = 0;
         while room < needed
             && place + room < end
-            && let Record::Filler(length) = item::read(&bytes[place + room..])
+            && let SegmentRecord::Filler(length) = item::read(&bytes[place + room..])
         {
             room += length;
         }
@@ -85,13 +85,13 @@ impl Stripe {
         }
     }
 
-    pub(super) fn take(&mut self, namespace: NamespaceId, pages: u32, need: Need) -> Option<Run> {
+    pub(super) fn take(&mut self, namespace: NamespaceId, pages: u32, need: Need) -> Option<PageRun> {
         let run = self.budget.take(namespace, self.number, pages, need)?;
         self.space(namespace).run_bytes += run.len() as u64;
         Some(run)
     }
 
-    pub(super) fn give(&mut self, namespace: NamespaceId, run: Run) {
+    pub(super) fn give(&mut self, namespace: NamespaceId, run: PageRun) {
         self.space(namespace).run_bytes -= run.len() as u64;
         self.budget.give(namespace, self.number, run.len() as u64);
     }
@@ -103,7 +103,7 @@ impl Stripe {
         queue: u8,
         bytes: usize,
         need: Need,
-        prepared: &mut Option<Run>,
+        prepared: &mut Option<PageRun>,
     ) -> Option<u32> {
         let index = usize::from(queue);
         let open = self.space(namespace).queues[index].open;
@@ -160,12 +160,12 @@ impl Stripe {
         Some(number)
     }
 
-    pub(super) fn add_segment(&mut self, run: Run, namespace: NamespaceId, queue: u8) -> Option<u32> {
+    pub(super) fn add_segment(&mut self, run: PageRun, namespace: NamespaceId, queue: u8) -> Option<u32> {
         let segment = Segment {
             run,
             namespace,
             queue,
-            state: State::Open,
+            state: SegmentState::Open,
             is_sparse: false,
             has_tags: false,
             len: 0,
@@ -194,7 +194,7 @@ impl Stripe {
     pub(super) fn seal(&mut self, number: u32) {
         let segment = self.segment_mut(number);
         let (namespace, queue) = (segment.namespace, usize::from(segment.queue));
-        segment.state = State::Sealed;
+        segment.state = SegmentState::Sealed;
         let youngest = self.space(namespace).queues[queue].youngest;
         let segment = self.segment_mut(number);
         (segment.previous, segment.next) = (youngest, NIL);
@@ -236,7 +236,7 @@ impl Stripe {
     /// A segment with much dead space is worth a walk of its own.
     pub(super) fn note_dead(&mut self, number: u32) {
         let segment = self.segment_mut(number);
-        if segment.state == State::Sealed && !segment.is_sparse && segment.has_much_dead() {
+        if segment.state == SegmentState::Sealed && !segment.is_sparse && segment.has_much_dead() {
             segment.is_sparse = true;
             let namespace = segment.namespace;
             self.space(namespace).sparse.push_back(number);
@@ -244,7 +244,7 @@ impl Stripe {
     }
 
     pub(super) fn free_segment(&mut self, number: u32) {
-        if self.segment(number).state == State::Sealed {
+        if self.segment(number).state == SegmentState::Sealed {
             self.unlink(number);
         }
         let Some(segment) = self.segments[number as usize].take() else { return };

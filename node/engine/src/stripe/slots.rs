@@ -22,7 +22,7 @@ impl Stripe {
                 let replacement = replacement_of(self.policies[id.index()], &self.shared[id.index()], &self.budget);
                 let space = self.space(id);
                 space.replacement = replacement;
-                space.queues = [Queue::default(); QUEUES];
+                space.queues = [SegmentQueue::default(); QUEUES];
                 space.curve.sleep();
                 space.sparse.clear();
                 (space.walk, space.live_bytes) = (None, 0);

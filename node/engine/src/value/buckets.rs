@@ -46,20 +46,20 @@ pub struct Buckets {
 
 /// Where an element is.
 #[derive(Clone, Debug)]
-struct Found {
+struct ElementPlace {
     bucket: usize,
     element: Range<usize>,
     value: Range<usize>,
 }
 
-struct Element<'a> {
+struct BucketElement<'a> {
     place: Range<usize>,
     tag: u8,
     key: &'a [u8],
     value: Range<usize>,
 }
 
-fn elements(bucket: &[u8], has_values: bool) -> impl Iterator<Item = Element<'_>> {
+fn elements(bucket: &[u8], has_values: bool) -> impl Iterator<Item = BucketElement<'_>> {
     let mut at = 0;
     std::iter::from_fn(move || {
         if at >= bucket.len() {
@@ -73,7 +73,12 @@ fn elements(bucket: &[u8], has_values: bool) -> impl Iterator<Item = Element<'_>
         }
         let value_at = key_at + key_len;
         at = value_at + value_len;
-        Some(Element { place: start..at, tag: bucket[start], key: &bucket[key_at..value_at], value: value_at..at })
+        Some(BucketElement {
+            place: start..at,
+            tag: bucket[start],
+            key: &bucket[key_at..value_at],
+            value: value_at..at,
+        })
     })
 }
 
@@ -130,12 +135,12 @@ impl Buckets {
     }
 
     #[inline]
-    fn find(&self, hash: u64, key: &[u8]) -> Option<Found> {
+    fn find(&self, hash: u64, key: &[u8]) -> Option<ElementPlace> {
         let bucket = self.number_of(hash);
         let tag = (hash >> 56) as u8;
-        let is_it = |element: &Element<'_>| element.tag == tag && element.key == key;
+        let is_it = |element: &BucketElement<'_>| element.tag == tag && element.key == key;
         let found = elements(self.bucket(bucket), self.has_values).find(is_it)?;
-        Some(Found { bucket, element: found.place, value: found.value })
+        Some(ElementPlace { bucket, element: found.place, value: found.value })
     }
 
     /// The value of a key; empty where there are none.

@@ -4,7 +4,7 @@
 //! is. What was done to a large one is noted as operations, for the journal, and can be taken back, for when the journal refuses.
 //! Left out: where the collection comes from and goes to (`guard.rs`).
 
-use super::large::{ListItems, Shape};
+use super::large::{Collection, ListItems};
 use super::limits::Fits;
 use super::packed::{self, Digits, item_at, put_item, put_score, score_at, splice};
 use super::read::scored_before;
@@ -15,31 +15,33 @@ use std::ops::Range;
 
 /// A collection that is being changed.
 #[derive(Debug)]
-pub(crate) enum Body {
+pub(crate) enum EditedCollection {
     Packed(Vec<u8>),
     Large(Box<Large>),
 }
 
-impl Body {
-    pub fn empty(kind: Kind) -> Body {
+impl EditedCollection {
+    pub fn empty(kind: Kind) -> EditedCollection {
         if kind == Kind::Stream {
-            return Body::Large(Box::new(Large::of_nothing()));
+            return EditedCollection::Large(Box::new(Large::of_nothing()));
         }
         // Sets begin as numbers, as long as they are some.
-        Body::Packed(packed::empty(if kind == Kind::Set { packed::INTEGERS } else { kind.tag() }))
+        EditedCollection::Packed(packed::empty(if kind == Kind::Set { packed::INTEGERS } else { kind.tag() }))
     }
 
     pub fn value(&self) -> ValueRef<'_> {
         match self {
-            Body::Packed(block) => ValueRef::Packed(block),
-            Body::Large(large) => ValueRef::Large(large),
+            EditedCollection::Packed(block) => ValueRef::Packed(block),
+            EditedCollection::Large(large) => ValueRef::Large(large),
         }
     }
 
     pub fn is_empty(&self) -> bool {
         match self {
-            Body::Packed(block) => block.len() <= if block[0] == packed::INTEGERS { 2 } else { packed::HEAD },
-            Body::Large(large) => large.is_empty(),
+            EditedCollection::Packed(block) => {
+                block.len() <= if block[0] == packed::INTEGERS { 2 } else { packed::HEAD }
+            }
+            EditedCollection::Large(large) => large.is_empty(),
         }
     }
 }
@@ -58,7 +60,7 @@ pub(super) enum Undo {
 
 /// What the journal is to be told of a change.
 #[derive(Debug)]
-pub(crate) enum Told<'a> {
+pub(crate) enum JournalNote<'a> {
     /// The whole value.
     Whole,
     /// What was done to it.
@@ -68,7 +70,7 @@ pub(crate) enum Told<'a> {
 /// A collection in a command's hands. What is not there yet is empty; what is left empty is deleted.
 #[derive(Debug)]
 pub struct Edit {
-    pub(super) body: Body,
+    pub(super) body: EditedCollection,
     hasher: Hasher,
     /// What fits into a block.
     pub(super) fits: Fits,
@@ -85,8 +87,8 @@ pub struct Edit {
 }
 
 impl Edit {
-    pub(crate) fn new(body: Body, hasher: &Hasher, fits: Fits, now_ms: u64, is_journaled: bool) -> Edit {
-        let was_large = matches!(body, Body::Large(_));
+    pub(crate) fn new(body: EditedCollection, hasher: &Hasher, fits: Fits, now_ms: u64, is_journaled: bool) -> Edit {
+        let was_large = matches!(body, EditedCollection::Large(_));
         let (ops, undo) = (Vec::new(), Vec::new());
         let hasher = hasher.clone();
         Edit {
@@ -130,25 +132,25 @@ impl Edit {
         self.was_large
     }
 
-    pub(crate) fn told(&self) -> Told<'_> {
-        if self.was_large { Told::Ops(&self.ops) } else { Told::Whole }
+    pub(crate) fn told(&self) -> JournalNote<'_> {
+        if self.was_large { JournalNote::Ops(&self.ops) } else { JournalNote::Whole }
     }
 
-    pub(crate) fn into_body(self) -> Body {
+    pub(crate) fn into_body(self) -> EditedCollection {
         self.body
     }
 
     /// Takes everything back that was done to a large collection.
     pub(crate) fn take_back(&mut self) {
         self.notes = false;
-        let Body::Large(large) = &mut self.body else { return };
+        let EditedCollection::Large(large) = &mut self.body else { return };
         for undo in std::mem::take(&mut self.undo).into_iter().rev() {
             match (undo, &mut large.0) {
                 (Undo::Op(op), _) => super::ops_in(&op).for_each(|op| large.apply(&op)),
-                (Undo::Insert(index, item), Shape::List(window)) => window.items.insert(index, &item),
-                (Undo::Remove(index), Shape::List(window)) => window.items.remove(index..index + 1, &mut |_| {}),
-                (Undo::First(first), Shape::List(window)) => window.first = first,
-                (Undo::Front(nodes), Shape::Stream(stream)) => stream.put_back(nodes),
+                (Undo::Insert(index, item), Collection::List(window)) => window.items.insert(index, &item),
+                (Undo::Remove(index), Collection::List(window)) => window.items.remove(index..index + 1, &mut |_| {}),
+                (Undo::First(first), Collection::List(window)) => window.first = first,
+                (Undo::Front(nodes), Collection::Stream(stream)) => stream.put_back(nodes),
                 _ => {}
             }
         }
@@ -177,19 +179,19 @@ impl Edit {
     }
 
     pub(super) fn grow(&mut self) -> &mut Large {
-        if let Body::Packed(block) = &self.body {
-            self.body = Body::Large(Box::new(Large::of_block(block, &self.hasher)));
+        if let EditedCollection::Packed(block) = &self.body {
+            self.body = EditedCollection::Large(Box::new(Large::of_block(block, &self.hasher)));
         }
         match &mut self.body {
-            Body::Large(large) => large,
-            Body::Packed(_) => unreachable!("it is large since just now"),
+            EditedCollection::Large(large) => large,
+            EditedCollection::Packed(_) => unreachable!("it is large since just now"),
         }
     }
 
     /// Puts a field's value and expiry; true: there was no such field.
     pub fn put_field(&mut self, field: &[u8], value: &[u8], expires_at_ms: Option<u64>) -> bool {
         self.is_changed = true;
-        if let Body::Packed(block) = &mut self.body {
+        if let EditedCollection::Packed(block) = &mut self.body {
             if expires_at_ms.is_some() && block[0] == packed::HASH {
                 *block = with_expiries(block);
             }
@@ -234,14 +236,14 @@ impl Edit {
             self.undo.push(Undo::Op(undo));
         }
         match &mut self.grow().0 {
-            Shape::Hash(fields) => fields.put(field, value, expires_at_ms),
+            Collection::Hash(fields) => fields.put(field, value, expires_at_ms),
             _ => false,
         }
     }
 
     /// False: there is no such field.
     pub fn remove_field(&mut self, field: &[u8]) -> bool {
-        if let Body::Packed(block) = &mut self.body {
+        if let EditedCollection::Packed(block) = &mut self.body {
             let found = packed::elements(block).find(|place| &block[item_at(block, place.start)] == field);
             return self.remove_element(found);
         }
@@ -255,7 +257,7 @@ impl Edit {
             self.undo.push(Undo::Op(undo));
         }
         let is_removed = match &mut self.grow().0 {
-            Shape::Hash(fields) => fields.remove(field),
+            Collection::Hash(fields) => fields.remove(field),
             _ => false,
         };
         self.is_changed |= is_removed;
@@ -278,8 +280,8 @@ impl Edit {
         }
         let count = due.len();
         due.iter().for_each(|field| _ = self.remove_field(field));
-        if let Body::Large(large) = &mut self.body
-            && let Shape::Hash(fields) = &mut large.0
+        if let EditedCollection::Large(large) = &mut self.body
+            && let Collection::Hash(fields) = &mut large.0
         {
             fields.soonest_ms = soonest_ms;
         }
@@ -287,7 +289,7 @@ impl Edit {
     }
 
     fn remove_element(&mut self, found: Option<Range<usize>>) -> bool {
-        let (Body::Packed(block), Some(place)) = (&mut self.body, found) else { return false };
+        let (EditedCollection::Packed(block), Some(place)) = (&mut self.body, found) else { return false };
         splice(block, place, &[]);
         recount(block, -1);
         self.is_changed = true;
@@ -300,7 +302,7 @@ impl Edit {
             return false;
         }
         self.is_changed = true;
-        if let Body::Packed(block) = &mut self.body {
+        if let EditedCollection::Packed(block) = &mut self.body {
             let number = packed::integer_of(member);
             if block[0] == packed::INTEGERS {
                 let count = packed::integer_count(block);
@@ -332,7 +334,7 @@ impl Edit {
 
     /// False: it is not there.
     pub fn remove_member(&mut self, member: &[u8]) -> bool {
-        if let Body::Packed(block) = &mut self.body {
+        if let EditedCollection::Packed(block) = &mut self.body {
             if block[0] == packed::INTEGERS {
                 let found = packed::integer_of(member).and_then(|number| packed::find_integer(block, number).ok());
                 found.iter().for_each(|index| packed::remove_integer(block, *index));
@@ -359,12 +361,12 @@ impl Edit {
     /// Gives a member of a sorted set the score that `decide` makes of the one it has, if any, and answers the latter.
     pub fn put_score_with(&mut self, member: &[u8], decide: impl FnOnce(Option<f64>) -> Option<f64>) -> Option<f64> {
         let found = match &self.body {
-            Body::Packed(block) => packed::find_scored(block, member),
-            Body::Large(_) => None,
+            EditedCollection::Packed(block) => packed::find_scored(block, member),
+            EditedCollection::Large(_) => None,
         };
         let old = match &self.body {
-            Body::Packed(block) => found.as_ref().map(|place| score_at(block, place.start).0),
-            Body::Large(_) => self.value().as_sorted_set().and_then(|set| set.score(member)),
+            EditedCollection::Packed(block) => found.as_ref().map(|place| score_at(block, place.start).0),
+            EditedCollection::Large(_) => self.value().as_sorted_set().and_then(|set| set.score(member)),
         };
         let Some(score) = decide(old) else { return old };
         debug_assert!(!score.is_nan());
@@ -372,7 +374,7 @@ impl Edit {
             return old;
         }
         self.is_changed = true;
-        if let Body::Packed(block) = &mut self.body {
+        if let EditedCollection::Packed(block) = &mut self.body {
             let is_too_large = found.is_none()
                 && (packed::count(block) >= self.fits.elements
                     || member.len() > self.fits.element_bytes
@@ -399,7 +401,7 @@ impl Edit {
 
     /// False: it is not there.
     pub fn remove_scored(&mut self, member: &[u8]) -> bool {
-        if let Body::Packed(block) = &mut self.body {
+        if let EditedCollection::Packed(block) = &mut self.body {
             let found = packed::find_scored(block, member);
             return self.remove_element(found);
         }
@@ -438,7 +440,7 @@ impl Edit {
     /// Puts an item before the one at an index, or at the end.
     pub fn insert(&mut self, index: usize, item: &[u8]) {
         self.is_changed = true;
-        if let Body::Packed(block) = &mut self.body {
+        if let EditedCollection::Packed(block) = &mut self.body {
             let length = packed::length_bytes(item.len()) + item.len();
             if block.len() + length <= self.fits.block_bytes && packed::count(block) < self.fits.elements {
                 let at = match index == packed::count(block) {
@@ -452,7 +454,7 @@ impl Edit {
             self.grow();
         }
         let notes = self.notes;
-        let Shape::List(window) = &mut self.grow().0 else { return };
+        let Collection::List(window) = &mut self.grow().0 else { return };
         let (first, count) = (window.first, window.items.len());
         let goes_left = index < count - index;
         window.items.insert(index, item);
@@ -461,7 +463,7 @@ impl Edit {
         }
         if notes {
             let mut ops = std::mem::take(&mut self.ops);
-            let Shape::List(window) = &self.grow().0 else { return };
+            let Collection::List(window) = &self.grow().0 else { return };
             tell(window, if goes_left { 0..index + 1 } else { index..count + 1 }, goes_left, &mut ops);
             self.ops = ops;
             self.undo.extend([Undo::First(first), Undo::Remove(index)]);
@@ -471,7 +473,7 @@ impl Edit {
     /// Puts another item in the place of one that is there.
     pub fn set_item(&mut self, index: usize, item: &[u8]) {
         self.is_changed = true;
-        if let Body::Packed(block) = &mut self.body {
+        if let EditedCollection::Packed(block) = &mut self.body {
             let at = (0..index).fold(packed::HEAD, |at, _| item_at(block, at).end);
             let place = at..item_at(block, at).end;
             let mut element = Vec::with_capacity(item.len() + 5);
@@ -484,7 +486,7 @@ impl Edit {
         }
         let notes = self.notes;
         let mut undo = Vec::new();
-        let Shape::List(window) = &mut self.grow().0 else { return };
+        let Collection::List(window) = &mut self.grow().0 else { return };
         let number = window.first + index as i64;
         if notes {
             Op::At { number, item: window.items.get(index) }.encode(&mut undo);
@@ -501,14 +503,14 @@ impl Edit {
         let [first, .., last] = *indexes else {
             return indexes.iter().for_each(|index| self.remove_items(*index..*index + 1, |_| {}));
         };
-        if let Body::Packed(_) = &self.body {
+        if let EditedCollection::Packed(_) = &self.body {
             // From the last one on, so that the others' indexes stay.
             return indexes.iter().rev().for_each(|index| self.remove_items(*index..*index + 1, |_| {}));
         }
         self.is_changed = true;
         let notes = self.notes;
         let mut undo = Vec::new();
-        let Shape::List(window) = &mut self.grow().0 else { return };
+        let Collection::List(window) = &mut self.grow().0 else { return };
         let first_number = window.first;
         // The items before the last one that goes have other numbers afterwards, or those behind the first one.
         let goes_left = last < window.items.len() - first;
@@ -524,7 +526,7 @@ impl Edit {
         }
         if notes {
             let mut ops = std::mem::take(&mut self.ops);
-            let Shape::List(window) = &self.grow().0 else { return };
+            let Collection::List(window) = &self.grow().0 else { return };
             if goes_left {
                 tell(window, 0..last + 1 - indexes.len(), true, &mut ops);
                 Op::From { number: window.first }.encode(&mut ops);
@@ -545,7 +547,7 @@ impl Edit {
             return;
         }
         self.is_changed = true;
-        if let Body::Packed(block) = &mut self.body {
+        if let EditedCollection::Packed(block) = &mut self.body {
             let start = (0..range.start).fold(packed::HEAD, |at, _| item_at(block, at).end);
             let mut end = start;
             for _ in range.clone() {
@@ -559,7 +561,7 @@ impl Edit {
         }
         let notes = self.notes;
         let mut undo = Vec::new();
-        let Shape::List(window) = &mut self.grow().0 else { return };
+        let Collection::List(window) = &mut self.grow().0 else { return };
         let (first, behind) = (window.first, window.items.len() - range.end);
         let goes_left = range.start < behind;
         window.items.remove(range.clone(), &mut |item| {
@@ -573,7 +575,7 @@ impl Edit {
         }
         if notes {
             let mut ops = std::mem::take(&mut self.ops);
-            let Shape::List(window) = &self.grow().0 else { return };
+            let Collection::List(window) = &self.grow().0 else { return };
             let count = window.items.len();
             // What stays where it was is not told; the rest has other numbers.
             if goes_left {

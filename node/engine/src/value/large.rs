@@ -26,11 +26,11 @@ const ITEMS_A_PLACE: i64 = 64;
 
 /// A large collection. The number is another one after each change ([`ValueRef::stamp`]).
 #[derive(Clone, Debug)]
-pub struct Large(pub(super) Shape, pub(crate) u64);
+pub struct Large(pub(super) Collection, pub(crate) u64);
 
 #[derive(Clone, Debug)]
-pub(super) enum Shape {
-    Hash(Fields),
+pub(super) enum Collection {
+    Hash(HashFields),
     Set(Buckets),
     SortedSet(Scored),
     List(ListItems),
@@ -38,7 +38,7 @@ pub(super) enum Shape {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Fields {
+pub(super) struct HashFields {
     pub table: Buckets,
     /// Fields with an expiry.
     pub expiring: usize,
@@ -76,7 +76,7 @@ pub(super) fn compare(one: (f64, &[u8]), other: (f64, &[u8])) -> Ordering {
     one.0.partial_cmp(&other.0).unwrap_or(Ordering::Equal).then_with(|| one.1.cmp(other.1))
 }
 
-impl Fields {
+impl HashFields {
     pub fn put(&mut self, field: &[u8], value: &[u8], expires_at_ms: Option<u64>) -> bool {
         if self.expiring > 0 {
             self.expiring -= usize::from(self.table.get(field).is_some_and(|stored| stored[0] != 0));
@@ -136,20 +136,22 @@ impl Scored {
 impl Large {
     pub(crate) fn empty(kind: Kind, hasher: &Hasher) -> Large {
         let shape = match kind {
-            Kind::Hash => Shape::Hash(Fields { table: Buckets::new(hasher, true), expiring: 0, soonest_ms: u64::MAX }),
-            Kind::SortedSet => {
-                Shape::SortedSet(Scored { scores: Buckets::new(hasher, true), order: Sequence::default() })
+            Kind::Hash => {
+                Collection::Hash(HashFields { table: Buckets::new(hasher, true), expiring: 0, soonest_ms: u64::MAX })
             }
-            Kind::List => Shape::List(ListItems { first: 0, items: Sequence::default() }),
-            Kind::Stream => Shape::Stream(Stream::default()),
-            Kind::Set | Kind::String => Shape::Set(Buckets::new(hasher, false)),
+            Kind::SortedSet => {
+                Collection::SortedSet(Scored { scores: Buckets::new(hasher, true), order: Sequence::default() })
+            }
+            Kind::List => Collection::List(ListItems { first: 0, items: Sequence::default() }),
+            Kind::Stream => Collection::Stream(Stream::default()),
+            Kind::Set | Kind::String => Collection::Set(Buckets::new(hasher, false)),
         };
         Large(shape, 0)
     }
 
     /// A stream without entries.
     pub(super) fn of_nothing() -> Large {
-        Large(Shape::Stream(Stream::default()), 0)
+        Large(Collection::Stream(Stream::default()), 0)
     }
 
     /// What a block holds.
@@ -161,26 +163,26 @@ impl Large {
 
     pub fn kind(&self) -> Kind {
         match &self.0 {
-            Shape::Hash(_) => Kind::Hash,
-            Shape::Set(_) => Kind::Set,
-            Shape::SortedSet(_) => Kind::SortedSet,
-            Shape::List(_) => Kind::List,
-            Shape::Stream(_) => Kind::Stream,
+            Collection::Hash(_) => Kind::Hash,
+            Collection::Set(_) => Kind::Set,
+            Collection::SortedSet(_) => Kind::SortedSet,
+            Collection::List(_) => Kind::List,
+            Collection::Stream(_) => Kind::Stream,
         }
     }
 
     pub fn as_stream(&self) -> Option<&Stream> {
-        if let Shape::Stream(stream) = &self.0 { Some(stream) } else { None }
+        if let Collection::Stream(stream) = &self.0 { Some(stream) } else { None }
     }
 
     /// Elements.
     pub fn len(&self) -> usize {
         match &self.0 {
-            Shape::Hash(fields) => fields.table.len(),
-            Shape::Set(members) => members.len(),
-            Shape::SortedSet(scored) => scored.order.len(),
-            Shape::List(window) => window.items.len(),
-            Shape::Stream(stream) => stream.len() as usize,
+            Collection::Hash(fields) => fields.table.len(),
+            Collection::Set(members) => members.len(),
+            Collection::SortedSet(scored) => scored.order.len(),
+            Collection::List(window) => window.items.len(),
+            Collection::Stream(stream) => stream.len() as usize,
         }
     }
 
@@ -192,27 +194,27 @@ impl Large {
     pub fn heap_bytes(&self) -> usize {
         allocated(size_of::<Large>())
             + match &self.0 {
-                Shape::Hash(fields) => fields.table.heap_bytes(),
-                Shape::Set(members) => members.heap_bytes(),
-                Shape::SortedSet(scored) => scored.scores.heap_bytes() + scored.order.heap_bytes(),
-                Shape::List(window) => window.items.heap_bytes(),
-                Shape::Stream(stream) => stream.heap_bytes(),
+                Collection::Hash(fields) => fields.table.heap_bytes(),
+                Collection::Set(members) => members.heap_bytes(),
+                Collection::SortedSet(scored) => scored.scores.heap_bytes() + scored.order.heap_bytes(),
+                Collection::List(window) => window.items.heap_bytes(),
+                Collection::Stream(stream) => stream.heap_bytes(),
             }
     }
 
     /// Does an operation; what is not of this kind, or has no place in a list, changes nothing.
     pub fn apply(&mut self, op: &Op<'_>) {
         match (&mut self.0, op) {
-            (Shape::Hash(fields), Op::Put { field, value, expires_at_ms }) => {
+            (Collection::Hash(fields), Op::Put { field, value, expires_at_ms }) => {
                 fields.put(field, value, *expires_at_ms);
             }
-            (Shape::Hash(fields), Op::Drop { key }) => _ = fields.remove(key),
-            (Shape::Set(members), Op::Add { member }) => _ = members.put(member, &[]),
-            (Shape::Set(members), Op::Drop { key }) => _ = members.remove(key),
-            (Shape::SortedSet(scored), Op::Score { member, score }) => _ = scored.put(member, *score),
-            (Shape::SortedSet(scored), Op::Drop { key }) => _ = scored.remove(key),
-            (Shape::List(window), op) => window.apply(op),
-            (Shape::Stream(stream), op) => stream.apply(op),
+            (Collection::Hash(fields), Op::Drop { key }) => _ = fields.remove(key),
+            (Collection::Set(members), Op::Add { member }) => _ = members.put(member, &[]),
+            (Collection::Set(members), Op::Drop { key }) => _ = members.remove(key),
+            (Collection::SortedSet(scored), Op::Score { member, score }) => _ = scored.put(member, *score),
+            (Collection::SortedSet(scored), Op::Drop { key }) => _ = scored.remove(key),
+            (Collection::List(window), op) => window.apply(op),
+            (Collection::Stream(stream), op) => stream.apply(op),
             _ => {}
         }
     }
@@ -221,13 +223,13 @@ impl Large {
     pub(crate) fn free_step(&mut self) -> Option<usize> {
         const BLOCKS: usize = 256;
         match &mut self.0 {
-            Shape::Hash(Fields { table, .. }) | Shape::Set(table) => table.free_step(BLOCKS),
-            Shape::SortedSet(scored) => match scored.scores.free_step(BLOCKS) {
+            Collection::Hash(HashFields { table, .. }) | Collection::Set(table) => table.free_step(BLOCKS),
+            Collection::SortedSet(scored) => match scored.scores.free_step(BLOCKS) {
                 Some(freed) => Some(freed),
                 None => scored.order.free_step(BLOCKS),
             },
-            Shape::List(window) => window.items.free_step(BLOCKS),
-            Shape::Stream(stream) => stream.free_step(BLOCKS),
+            Collection::List(window) => window.items.free_step(BLOCKS),
+            Collection::Stream(stream) => stream.free_step(BLOCKS),
         }
     }
 
@@ -249,16 +251,16 @@ impl Large {
             }
         };
         match &self.0 {
-            Shape::Hash(fields) => in_table(&fields.table, &mut |field, stored| {
+            Collection::Hash(fields) => in_table(&fields.table, &mut |field, stored| {
                 let (value, expires_at_ms) = field_parts(stored);
                 visit(Op::Put { field, value, expires_at_ms });
             }),
-            Shape::Set(members) => in_table(members, &mut |member, _| visit(Op::Add { member })),
-            Shape::SortedSet(scored) => in_table(&scored.scores, &mut |member, stored| {
+            Collection::Set(members) => in_table(members, &mut |member, _| visit(Op::Add { member })),
+            Collection::SortedSet(scored) => in_table(&scored.scores, &mut |member, stored| {
                 visit(Op::Score { member, score: f64::from_bits(word(stored)) });
             }),
-            Shape::List(window) => window.walk(place, bytes, visit),
-            Shape::Stream(stream) => stream.walk(place, bytes, visit),
+            Collection::List(window) => window.walk(place, bytes, visit),
+            Collection::Stream(stream) => stream.walk(place, bytes, visit),
         }
     }
 }

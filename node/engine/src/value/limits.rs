@@ -47,15 +47,15 @@ const BLOCK_BYTES_MAX: usize = 64 << 10;
 
 /// All limits of an engine.
 #[derive(Debug)]
-pub(crate) struct Limits([AtomicI32; LIMITS.len()]);
+pub(crate) struct PackingLimits([AtomicI32; LIMITS.len()]);
 
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits(LIMITS.map(|(usual, ..)| AtomicI32::new(usual)))
+impl Default for PackingLimits {
+    fn default() -> PackingLimits {
+        PackingLimits(LIMITS.map(|(usual, ..)| AtomicI32::new(usual)))
     }
 }
 
-impl Limits {
+impl PackingLimits {
     pub fn get(&self, limit: Limit) -> i32 {
         self.0[limit as usize].load(Relaxed)
     }

@@ -4,7 +4,7 @@
 //! the rest meanwhile: of a large one it goes by positions (`buckets`), a packed one is shown whole. Left out: changes (`edit`).
 
 use super::buckets::Buckets;
-use super::large::{Shape, field_parts, scored_parts};
+use super::large::{Collection, field_parts, scored_parts};
 use super::packed::{self, Digits, item_at, score_at, word};
 use super::{Large, ValueRef};
 use std::ops::Range;
@@ -58,16 +58,16 @@ pub(super) fn scored(block: &[u8]) -> impl Iterator<Item = (f64, &[u8])> + Clone
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Stored<'a> {
+enum StoredValue<'a> {
     Packed(&'a [u8]),
     Large(&'a Large),
 }
 
-impl<'a> Stored<'a> {
-    fn new(value: ValueRef<'a>) -> Stored<'a> {
+impl<'a> StoredValue<'a> {
+    fn new(value: ValueRef<'a>) -> StoredValue<'a> {
         match value {
-            ValueRef::String(block) | ValueRef::Packed(block) => Stored::Packed(block),
-            ValueRef::Large(large) => Stored::Large(large),
+            ValueRef::String(block) | ValueRef::Packed(block) => StoredValue::Packed(block),
+            ValueRef::Large(large) => StoredValue::Large(large),
         }
     }
 }
@@ -75,13 +75,13 @@ impl<'a> Stored<'a> {
 /// Fields and values.
 #[derive(Clone, Copy, Debug)]
 pub struct HashRef<'a> {
-    of: Stored<'a>,
+    of: StoredValue<'a>,
     now_ms: u64,
 }
 
 impl<'a> HashRef<'a> {
     pub(super) fn new(value: ValueRef<'a>, now_ms: u64) -> HashRef<'a> {
-        HashRef { of: Stored::new(value), now_ms }
+        HashRef { of: StoredValue::new(value), now_ms }
     }
 
     fn lives(&self, expires_at_ms: Option<u64>) -> bool {
@@ -91,19 +91,21 @@ impl<'a> HashRef<'a> {
     /// When the first of its fields expires, or expired.
     pub fn soonest_ms(&self) -> Option<u64> {
         match self.of {
-            Stored::Packed(block) if block[0] == packed::HASH_WITH_EXPIRIES => {
+            StoredValue::Packed(block) if block[0] == packed::HASH_WITH_EXPIRIES => {
                 fields(block).filter_map(|found| found.2).min()
             }
-            Stored::Packed(_) => None,
-            Stored::Large(Large(Shape::Hash(fields), _)) => Some(fields.soonest_ms).filter(|_| fields.expiring > 0),
-            Stored::Large(_) => None,
+            StoredValue::Packed(_) => None,
+            StoredValue::Large(Large(Collection::Hash(fields), _)) => {
+                Some(fields.soonest_ms).filter(|_| fields.expiring > 0)
+            }
+            StoredValue::Large(_) => None,
         }
     }
 
     pub fn len(&self) -> usize {
         let all = match self.of {
-            Stored::Packed(block) => packed::count(block),
-            Stored::Large(large) => large.len(),
+            StoredValue::Packed(block) => packed::count(block),
+            StoredValue::Large(large) => large.len(),
         };
         if self.soonest_ms().is_none_or(|at| at > self.now_ms) {
             return all;
@@ -120,9 +122,9 @@ impl<'a> HashRef<'a> {
     /// A field's value and when it expires.
     pub fn find(&self, field: &[u8]) -> Option<(&'a [u8], Option<u64>)> {
         let found = match self.of {
-            Stored::Packed(block) => fields(block).find(|found| found.0 == field).map(|found| (found.1, found.2)),
-            Stored::Large(Large(Shape::Hash(fields), _)) => fields.table.get(field).map(field_parts),
-            Stored::Large(_) => None,
+            StoredValue::Packed(block) => fields(block).find(|found| found.0 == field).map(|found| (found.1, found.2)),
+            StoredValue::Large(Large(Collection::Hash(fields), _)) => fields.table.get(field).map(field_parts),
+            StoredValue::Large(_) => None,
         };
         found.filter(|found| self.lives(found.1))
     }
@@ -138,25 +140,25 @@ impl<'a> HashRef<'a> {
     /// Fields, values and expiries.
     pub fn each_whole(&self, mut visit: impl FnMut(&'a [u8], &'a [u8], Option<u64>)) {
         match self.of {
-            Stored::Packed(block) => {
+            StoredValue::Packed(block) => {
                 fields(block)
                     .filter(|found| self.lives(found.2))
                     .for_each(|(field, value, at)| visit(field, value, at));
             }
-            Stored::Large(Large(Shape::Hash(fields), _)) => fields.table.each(|field, stored| {
+            StoredValue::Large(Large(Collection::Hash(fields), _)) => fields.table.each(|field, stored| {
                 let (value, expires_at_ms) = field_parts(stored);
                 if self.lives(expires_at_ms) {
                     visit(field, value, expires_at_ms);
                 }
             }),
-            Stored::Large(_) => {}
+            StoredValue::Large(_) => {}
         }
     }
 
     /// Goes on with a walk over about `count` fields; the next cursor, 0 at the end.
     pub fn walk(&self, cursor: u64, count: usize, mut visit: impl FnMut(Met<'_>)) -> u64 {
         match self.of {
-            Stored::Large(Large(Shape::Hash(fields), _)) => {
+            StoredValue::Large(Large(Collection::Hash(fields), _)) => {
                 walk_table(&fields.table, cursor, count, |field, stored| {
                     let (value, expires_at_ms) = field_parts(stored);
                     if self.lives(expires_at_ms) {
@@ -174,12 +176,12 @@ impl<'a> HashRef<'a> {
     /// A field drawn by dice, and its value.
     pub fn draw(&self, dice: &mut dyn FnMut() -> u64) -> Option<(&'a [u8], &'a [u8])> {
         match self.of {
-            Stored::Packed(block) => {
+            StoredValue::Packed(block) => {
                 let count = self.len().max(1);
                 let place = (dice() % count as u64) as usize;
                 fields(block).filter(|found| self.lives(found.2)).nth(place).map(|found| (found.0, found.1))
             }
-            Stored::Large(Large(Shape::Hash(fields), _)) => {
+            StoredValue::Large(Large(Collection::Hash(fields), _)) => {
                 // Some of what is drawn may have expired.
                 for _ in 0..16 {
                     let (field, stored) = fields.table.draw(dice)?;
@@ -192,24 +194,24 @@ impl<'a> HashRef<'a> {
                 self.each(|field, value| _ = first.get_or_insert((field, value)));
                 first
             }
-            Stored::Large(_) => None,
+            StoredValue::Large(_) => None,
         }
     }
 }
 
 /// Items in their order.
 #[derive(Clone, Copy, Debug)]
-pub struct ListRef<'a>(Stored<'a>);
+pub struct ListRef<'a>(StoredValue<'a>);
 
 impl<'a> ListRef<'a> {
     pub(super) fn new(value: ValueRef<'a>) -> ListRef<'a> {
-        ListRef(Stored::new(value))
+        ListRef(StoredValue::new(value))
     }
 
     pub fn len(&self) -> usize {
         match self.0 {
-            Stored::Packed(block) => packed::count(block),
-            Stored::Large(large) => large.len(),
+            StoredValue::Packed(block) => packed::count(block),
+            StoredValue::Large(large) => large.len(),
         }
     }
 
@@ -222,19 +224,19 @@ impl<'a> ListRef<'a> {
             return None;
         }
         match self.0 {
-            Stored::Packed(block) => {
+            StoredValue::Packed(block) => {
                 let at = (0..index).fold(packed::HEAD, |at, _| item_at(block, at).end);
                 Some(&block[item_at(block, at)])
             }
-            Stored::Large(Large(Shape::List(window), _)) => Some(window.items.get(index)),
-            Stored::Large(_) => None,
+            StoredValue::Large(Large(Collection::List(window), _)) => Some(window.items.get(index)),
+            StoredValue::Large(_) => None,
         }
     }
 
     /// Shows the items of a range until one is answered with false.
     pub fn each(&self, range: Range<usize>, mut visit: impl FnMut(&[u8]) -> bool) {
         match self.0 {
-            Stored::Packed(block) => {
+            StoredValue::Packed(block) => {
                 let mut at = (0..range.start).fold(packed::HEAD, |at, _| item_at(block, at).end);
                 range.into_iter().all(|_| {
                     let item = item_at(block, at);
@@ -242,38 +244,38 @@ impl<'a> ListRef<'a> {
                     visit(&block[item])
                 });
             }
-            Stored::Large(Large(Shape::List(window), _)) => window.items.each(range, visit),
-            Stored::Large(_) => {}
+            StoredValue::Large(Large(Collection::List(window), _)) => window.items.each(range, visit),
+            StoredValue::Large(_) => {}
         }
     }
 
     /// The same from the last one on.
     pub fn each_back(&self, range: Range<usize>, mut visit: impl FnMut(&[u8]) -> bool) {
         match self.0 {
-            Stored::Packed(block) => {
+            StoredValue::Packed(block) => {
                 let places: Vec<Range<usize>> = packed::elements(block).skip(range.start).take(range.len()).collect();
                 places.into_iter().rev().all(|place| visit(&block[item_at(block, place.start)]));
             }
-            Stored::Large(Large(Shape::List(window), _)) => window.items.each_back(range, visit),
-            Stored::Large(_) => {}
+            StoredValue::Large(Large(Collection::List(window), _)) => window.items.each_back(range, visit),
+            StoredValue::Large(_) => {}
         }
     }
 }
 
 /// Members.
 #[derive(Clone, Copy, Debug)]
-pub struct SetRef<'a>(Stored<'a>);
+pub struct SetRef<'a>(StoredValue<'a>);
 
 impl<'a> SetRef<'a> {
     pub(super) fn new(value: ValueRef<'a>) -> SetRef<'a> {
-        SetRef(Stored::new(value))
+        SetRef(StoredValue::new(value))
     }
 
     pub fn len(&self) -> usize {
         match self.0 {
-            Stored::Packed(block) if block[0] == packed::INTEGERS => packed::integer_count(block),
-            Stored::Packed(block) => packed::count(block),
-            Stored::Large(large) => large.len(),
+            StoredValue::Packed(block) if block[0] == packed::INTEGERS => packed::integer_count(block),
+            StoredValue::Packed(block) => packed::count(block),
+            StoredValue::Large(large) => large.len(),
         }
     }
 
@@ -283,33 +285,35 @@ impl<'a> SetRef<'a> {
 
     pub fn contains(&self, member: &[u8]) -> bool {
         match self.0 {
-            Stored::Packed(block) if block[0] == packed::INTEGERS => {
+            StoredValue::Packed(block) if block[0] == packed::INTEGERS => {
                 packed::integer_of(member).is_some_and(|number| packed::find_integer(block, number).is_ok())
             }
-            Stored::Packed(block) => packed::elements(block).any(|place| &block[item_at(block, place.start)] == member),
-            Stored::Large(Large(Shape::Set(members), _)) => members.get(member).is_some(),
-            Stored::Large(_) => false,
+            StoredValue::Packed(block) => {
+                packed::elements(block).any(|place| &block[item_at(block, place.start)] == member)
+            }
+            StoredValue::Large(Large(Collection::Set(members), _)) => members.get(member).is_some(),
+            StoredValue::Large(_) => false,
         }
     }
 
     pub fn each(&self, mut visit: impl FnMut(&[u8])) {
         match self.0 {
-            Stored::Packed(block) if block[0] == packed::INTEGERS => {
+            StoredValue::Packed(block) if block[0] == packed::INTEGERS => {
                 (0..packed::integer_count(block))
                     .for_each(|index| visit(Digits::of(packed::integer_at(block, index)).as_bytes()));
             }
-            Stored::Packed(block) => {
+            StoredValue::Packed(block) => {
                 packed::elements(block).for_each(|place| visit(&block[item_at(block, place.start)]))
             }
-            Stored::Large(Large(Shape::Set(members), _)) => members.each(|member, _| visit(member)),
-            Stored::Large(_) => {}
+            StoredValue::Large(Large(Collection::Set(members), _)) => members.each(|member, _| visit(member)),
+            StoredValue::Large(_) => {}
         }
     }
 
     /// Goes on with a walk over about `count` members; the next cursor, 0 at the end.
     pub fn walk(&self, cursor: u64, count: usize, mut visit: impl FnMut(Met<'_>)) -> u64 {
         match self.0 {
-            Stored::Large(Large(Shape::Set(members), _)) => {
+            StoredValue::Large(Large(Collection::Set(members), _)) => {
                 walk_table(members, cursor, count, |member, _| visit(Met::Member(member)))
             }
             _ => {
@@ -324,33 +328,33 @@ impl<'a> SetRef<'a> {
         let place = |count: usize, dice: &mut dyn FnMut() -> u64| (dice() % count.max(1) as u64) as usize;
         match self.0 {
             _ if self.is_empty() => None,
-            Stored::Packed(block) if block[0] == packed::INTEGERS => {
+            StoredValue::Packed(block) if block[0] == packed::INTEGERS => {
                 let index = place(packed::integer_count(block), dice);
                 Some(Digits::of(packed::integer_at(block, index)).as_bytes().to_vec())
             }
-            Stored::Packed(block) => {
+            StoredValue::Packed(block) => {
                 let element = packed::elements(block).nth(place(packed::count(block), dice))?;
                 Some(block[item_at(block, element.start)].to_vec())
             }
-            Stored::Large(Large(Shape::Set(members), _)) => members.draw(dice).map(|drawn| drawn.0.to_vec()),
-            Stored::Large(_) => None,
+            StoredValue::Large(Large(Collection::Set(members), _)) => members.draw(dice).map(|drawn| drawn.0.to_vec()),
+            StoredValue::Large(_) => None,
         }
     }
 }
 
 /// Members by their scores.
 #[derive(Clone, Copy, Debug)]
-pub struct SortedSetRef<'a>(Stored<'a>);
+pub struct SortedSetRef<'a>(StoredValue<'a>);
 
 impl<'a> SortedSetRef<'a> {
     pub(super) fn new(value: ValueRef<'a>) -> SortedSetRef<'a> {
-        SortedSetRef(Stored::new(value))
+        SortedSetRef(StoredValue::new(value))
     }
 
     pub fn len(&self) -> usize {
         match self.0 {
-            Stored::Packed(block) => packed::count(block),
-            Stored::Large(large) => large.len(),
+            StoredValue::Packed(block) => packed::count(block),
+            StoredValue::Large(large) => large.len(),
         }
     }
 
@@ -360,73 +364,75 @@ impl<'a> SortedSetRef<'a> {
 
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         match self.0 {
-            Stored::Packed(block) => packed::find_scored(block, member).map(|place| score_at(block, place.start).0),
-            Stored::Large(Large(Shape::SortedSet(scored), _)) => scored.score(member),
-            Stored::Large(_) => None,
+            StoredValue::Packed(block) => {
+                packed::find_scored(block, member).map(|place| score_at(block, place.start).0)
+            }
+            StoredValue::Large(Large(Collection::SortedSet(scored), _)) => scored.score(member),
+            StoredValue::Large(_) => None,
         }
     }
 
     /// A member's rank from the lowest score on, and its score.
     pub fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
         match self.0 {
-            Stored::Packed(block) => {
+            StoredValue::Packed(block) => {
                 scored(block).enumerate().find(|(_, found)| found.1 == member).map(|(rank, found)| (rank, found.0))
             }
-            Stored::Large(Large(Shape::SortedSet(scored), _)) => {
+            StoredValue::Large(Large(Collection::SortedSet(scored), _)) => {
                 let score = scored.score(member)?;
                 Some((scored.before(score, member), score))
             }
-            Stored::Large(_) => None,
+            StoredValue::Large(_) => None,
         }
     }
 
     /// Elements from the first on of which `is_before` holds, which must hold of none behind one of which it does not.
     pub fn partition_point(&self, mut is_before: impl FnMut(f64, &[u8]) -> bool) -> usize {
         match self.0 {
-            Stored::Packed(block) => {
+            StoredValue::Packed(block) => {
                 scored(block).position(|(score, member)| !is_before(score, member)).unwrap_or(packed::count(block))
             }
-            Stored::Large(Large(Shape::SortedSet(scored), _)) => scored.order.partition_point(|item| {
+            StoredValue::Large(Large(Collection::SortedSet(scored), _)) => scored.order.partition_point(|item| {
                 let (score, member) = scored_parts(item);
                 is_before(score, member)
             }),
-            Stored::Large(_) => 0,
+            StoredValue::Large(_) => 0,
         }
     }
 
     /// Shows the elements of a range of ranks until one is answered with false.
     pub fn each(&self, range: Range<usize>, mut visit: impl FnMut(&[u8], f64) -> bool) {
         match self.0 {
-            Stored::Packed(block) => {
+            StoredValue::Packed(block) => {
                 scored(block).skip(range.start).take(range.len()).all(|(score, member)| visit(member, score));
             }
-            Stored::Large(Large(Shape::SortedSet(scored), _)) => scored.order.each(range, |item| {
+            StoredValue::Large(Large(Collection::SortedSet(scored), _)) => scored.order.each(range, |item| {
                 let (score, member) = scored_parts(item);
                 visit(member, score)
             }),
-            Stored::Large(_) => {}
+            StoredValue::Large(_) => {}
         }
     }
 
     /// The same from the last one on.
     pub fn each_back(&self, range: Range<usize>, mut visit: impl FnMut(&[u8], f64) -> bool) {
         match self.0 {
-            Stored::Packed(block) => {
+            StoredValue::Packed(block) => {
                 let all: Vec<(f64, &[u8])> = scored(block).skip(range.start).take(range.len()).collect();
                 all.into_iter().rev().all(|(score, member)| visit(member, score));
             }
-            Stored::Large(Large(Shape::SortedSet(scored), _)) => scored.order.each_back(range, |item| {
+            StoredValue::Large(Large(Collection::SortedSet(scored), _)) => scored.order.each_back(range, |item| {
                 let (score, member) = scored_parts(item);
                 visit(member, score)
             }),
-            Stored::Large(_) => {}
+            StoredValue::Large(_) => {}
         }
     }
 
     /// Goes on with a walk over about `count` members; the next cursor, 0 at the end.
     pub fn walk(&self, cursor: u64, count: usize, mut visit: impl FnMut(Met<'_>)) -> u64 {
         match self.0 {
-            Stored::Large(Large(Shape::SortedSet(scored), _)) => {
+            StoredValue::Large(Large(Collection::SortedSet(scored), _)) => {
                 walk_table(&scored.scores, cursor, count, |member, stored| {
                     visit(Met::Scored(member, f64::from_bits(word(stored))));
                 })

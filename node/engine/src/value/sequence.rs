@@ -19,21 +19,21 @@ const LEAF_BYTES: usize = 2048;
 const LEAF_ITEMS: usize = 128;
 
 #[derive(Clone, Debug)]
-enum Node {
+enum TreeNode {
     Leaf { bytes: Vec<u8>, count: usize },
-    Inner { children: Vec<Node>, count: usize },
+    Inner { children: Vec<TreeNode>, count: usize },
 }
 
 #[derive(Clone, Debug)]
 pub struct Sequence {
-    root: Node,
+    root: TreeNode,
     /// As the allocator gives them.
     heap: usize,
 }
 
 impl Default for Sequence {
     fn default() -> Sequence {
-        Sequence { root: Node::Leaf { bytes: Vec::new(), count: 0 }, heap: 0 }
+        Sequence { root: TreeNode::Leaf { bytes: Vec::new(), count: 0 }, heap: 0 }
     }
 }
 
@@ -42,32 +42,32 @@ fn offset_of(bytes: &[u8], index: usize) -> usize {
     (0..index).fold(0, |at, _| item_at(bytes, at).end)
 }
 
-impl Node {
+impl TreeNode {
     fn count(&self) -> usize {
         match self {
-            Node::Leaf { count, .. } | Node::Inner { count, .. } => *count,
+            TreeNode::Leaf { count, .. } | TreeNode::Inner { count, .. } => *count,
         }
     }
 
     /// Of this node alone.
     fn own_heap(&self) -> usize {
         match self {
-            Node::Leaf { bytes, .. } => allocated(bytes.capacity()),
-            Node::Inner { children, .. } => allocated(children.capacity() * size_of::<Node>()),
+            TreeNode::Leaf { bytes, .. } => allocated(bytes.capacity()),
+            TreeNode::Inner { children, .. } => allocated(children.capacity() * size_of::<TreeNode>()),
         }
     }
 
     fn first(&self) -> &[u8] {
         match self {
-            Node::Leaf { bytes, .. } => &bytes[item_at(bytes, 0)],
-            Node::Inner { children, .. } => children[0].first(),
+            TreeNode::Leaf { bytes, .. } => &bytes[item_at(bytes, 0)],
+            TreeNode::Inner { children, .. } => children[0].first(),
         }
     }
 
     fn get(&self, index: usize) -> &[u8] {
         match self {
-            Node::Leaf { bytes, .. } => &bytes[item_at(bytes, offset_of(bytes, index))],
-            Node::Inner { children, .. } => {
+            TreeNode::Leaf { bytes, .. } => &bytes[item_at(bytes, offset_of(bytes, index))],
+            TreeNode::Inner { children, .. } => {
                 let (child, index) = place(children, index);
                 children[child].get(index)
             }
@@ -77,7 +77,7 @@ impl Node {
     /// Items from the first on of which `is_before` holds.
     fn partition_point(&self, is_before: &mut dyn FnMut(&[u8]) -> bool) -> usize {
         match self {
-            Node::Leaf { bytes, count } => {
+            TreeNode::Leaf { bytes, count } => {
                 let mut at = 0;
                 (0..*count)
                     .position(|_| {
@@ -87,9 +87,9 @@ impl Node {
                     })
                     .unwrap_or(*count)
             }
-            Node::Inner { children, .. } => {
+            TreeNode::Inner { children, .. } => {
                 let child = children.partition_point(|child| is_before(child.first())).saturating_sub(1);
-                let before: usize = children[..child].iter().map(Node::count).sum();
+                let before: usize = children[..child].iter().map(TreeNode::count).sum();
                 before + children[child].partition_point(is_before)
             }
         }
@@ -97,17 +97,19 @@ impl Node {
 
     fn is_small(&self) -> bool {
         match self {
-            Node::Leaf { bytes, .. } => bytes.len() < LEAF_BYTES / 4,
-            Node::Inner { children, .. } => children.len() < CHILDREN_MAX / 4,
+            TreeNode::Leaf { bytes, .. } => bytes.len() < LEAF_BYTES / 4,
+            TreeNode::Inner { children, .. } => children.len() < CHILDREN_MAX / 4,
         }
     }
 
-    fn fits_with(&self, other: &Node) -> bool {
+    fn fits_with(&self, other: &TreeNode) -> bool {
         match (self, other) {
-            (Node::Leaf { bytes: a, count: c }, Node::Leaf { bytes: b, count: d }) => {
+            (TreeNode::Leaf { bytes: a, count: c }, TreeNode::Leaf { bytes: b, count: d }) => {
                 a.len() + b.len() <= LEAF_BYTES / 2 && c + d <= LEAF_ITEMS / 2
             }
-            (Node::Inner { children: a, .. }, Node::Inner { children: b, .. }) => a.len() + b.len() <= CHILDREN_MAX / 2,
+            (TreeNode::Inner { children: a, .. }, TreeNode::Inner { children: b, .. }) => {
+                a.len() + b.len() <= CHILDREN_MAX / 2
+            }
             _ => false,
         }
     }
@@ -118,13 +120,13 @@ impl Node {
 
     /// Whether this is a leaf with room for one item more.
     fn has_room(&self, length: usize) -> bool {
-        matches!(self, Node::Leaf { bytes, count } if bytes.len() + length <= LEAF_BYTES && *count < LEAF_ITEMS)
+        matches!(self, TreeNode::Leaf { bytes, count } if bytes.len() + length <= LEAF_BYTES && *count < LEAF_ITEMS)
     }
 
     /// Inserts an item; answers the right half of a node that was cut.
-    fn insert(&mut self, index: usize, item: &[u8], heap: &mut usize) -> Option<Node> {
+    fn insert(&mut self, index: usize, item: &[u8], heap: &mut usize) -> Option<TreeNode> {
         match self {
-            Node::Leaf { bytes, count } => {
+            TreeNode::Leaf { bytes, count } => {
                 let length = length_bytes(item.len()) + item.len();
                 if *count > 0 && (bytes.len() + length > LEAF_BYTES || *count >= LEAF_ITEMS) {
                     return Some(self.insert_cutting(index, item, heap));
@@ -140,7 +142,7 @@ impl Node {
                 *heap = *heap + allocated(bytes.capacity()) - before;
                 None
             }
-            Node::Inner { children, count } => {
+            TreeNode::Inner { children, count } => {
                 *count += 1;
                 let (mut child, mut index) = place_to_insert(children, index);
                 // Between two leaves it goes to the one with room, or each insert there would cut one.
@@ -152,27 +154,27 @@ impl Node {
                     (child, index) = (child + 1, 0);
                 }
                 let right = children[child].insert(index, item, heap)?;
-                let before = allocated(children.capacity() * size_of::<Node>());
+                let before = allocated(children.capacity() * size_of::<TreeNode>());
                 children.insert(child + 1, right);
                 let cut = (children.len() > CHILDREN_MAX).then(|| {
                     // What grows at its end keeps full nodes behind it.
                     let at = if child + 2 == children.len() { children.len() - 2 } else { children.len() / 2 };
                     let right = children.split_off(at);
                     children.shrink_to_fit();
-                    let moved = right.iter().map(Node::count).sum();
+                    let moved = right.iter().map(TreeNode::count).sum();
                     *count -= moved;
-                    Node::Inner { children: right, count: moved }
+                    TreeNode::Inner { children: right, count: moved }
                 });
-                *heap = *heap + allocated(children.capacity() * size_of::<Node>()) - before;
-                *heap += cut.as_ref().map_or(0, Node::own_heap);
+                *heap = *heap + allocated(children.capacity() * size_of::<TreeNode>()) - before;
+                *heap += cut.as_ref().map_or(0, TreeNode::own_heap);
                 cut
             }
         }
     }
 
     /// Inserts into a full leaf; answers what is to its right from now on.
-    fn insert_cutting(&mut self, index: usize, item: &[u8], heap: &mut usize) -> Node {
-        let Node::Leaf { bytes, count } = self else { unreachable!("only leaves have items") };
+    fn insert_cutting(&mut self, index: usize, item: &[u8], heap: &mut usize) -> TreeNode {
+        let TreeNode::Leaf { bytes, count } = self else { unreachable!("only leaves have items") };
         let before = allocated(bytes.capacity());
         let mut cut = match index {
             _ if index == *count => *count,
@@ -197,7 +199,7 @@ impl Node {
         to.reserve_exact(length_bytes(item.len()) + item.len());
         insert_at(to, at, item);
         *to_count += 1;
-        let right = Node::Leaf { bytes: right, count: right_count };
+        let right = TreeNode::Leaf { bytes: right, count: right_count };
         *heap = *heap + self.own_heap() + right.own_heap() - before;
         right
     }
@@ -205,7 +207,7 @@ impl Node {
     /// Takes out a range, showing each item; nodes below may be left empty or small only as far as their parent allows.
     fn remove(&mut self, range: Range<usize>, removed: &mut dyn FnMut(&[u8]), heap: &mut usize) {
         match self {
-            Node::Leaf { bytes, count } => {
+            TreeNode::Leaf { bytes, count } => {
                 let start = offset_of(bytes, range.start);
                 let mut end = start;
                 for _ in range.clone() {
@@ -221,7 +223,7 @@ impl Node {
                     *heap = *heap + allocated(bytes.capacity()) - before;
                 }
             }
-            Node::Inner { children, count } => {
+            TreeNode::Inner { children, count } => {
                 *count -= range.len();
                 let mut start = 0;
                 let mut touched = None;
@@ -239,8 +241,8 @@ impl Node {
                     child += 1;
                 }
                 let Some(first) = touched else { return };
-                let before = allocated(children.capacity() * size_of::<Node>());
-                let freed: usize = children[first..child].iter().filter(|c| c.is_empty()).map(Node::own_heap).sum();
+                let before = allocated(children.capacity() * size_of::<TreeNode>());
+                let freed: usize = children[first..child].iter().filter(|c| c.is_empty()).map(TreeNode::own_heap).sum();
                 *heap -= freed;
                 let mut number = 0;
                 children.retain(|node| {
@@ -254,14 +256,14 @@ impl Node {
                 if children.capacity() > 8 && children.len() * 4 < children.capacity() {
                     children.shrink_to(children.len() * 2);
                 }
-                *heap = *heap + allocated(children.capacity() * size_of::<Node>()) - before;
+                *heap = *heap + allocated(children.capacity() * size_of::<TreeNode>()) - before;
             }
         }
     }
 
     fn each(&self, range: Range<usize>, visit: &mut dyn FnMut(&[u8]) -> bool) -> bool {
         match self {
-            Node::Leaf { bytes, .. } => {
+            TreeNode::Leaf { bytes, .. } => {
                 let mut at = offset_of(bytes, range.start);
                 range.into_iter().all(|_| {
                     let item = item_at(bytes, at);
@@ -269,7 +271,7 @@ impl Node {
                     visit(&bytes[item])
                 })
             }
-            Node::Inner { children, .. } => {
+            TreeNode::Inner { children, .. } => {
                 let mut start = 0;
                 children.iter().all(|child| {
                     let count = child.count();
@@ -284,7 +286,7 @@ impl Node {
 
     fn each_back(&self, range: Range<usize>, visit: &mut dyn FnMut(&[u8]) -> bool) -> bool {
         match self {
-            Node::Leaf { bytes, .. } => {
+            TreeNode::Leaf { bytes, .. } => {
                 let mut places = [(0u32, 0u32); LEAF_ITEMS];
                 let mut at = offset_of(bytes, range.start);
                 let count = range.len();
@@ -295,7 +297,7 @@ impl Node {
                 }
                 places[..count].iter().rev().all(|(start, end)| visit(&bytes[*start as usize..*end as usize]))
             }
-            Node::Inner { children, count } => {
+            TreeNode::Inner { children, count } => {
                 let mut end = *count;
                 children.iter().rev().all(|child| {
                     let start = end - child.count();
@@ -308,12 +310,12 @@ impl Node {
     }
 
     /// Takes out the last leaf; none: this was one.
-    fn pop_leaf(&mut self) -> Option<Node> {
-        let Node::Inner { children, .. } = self else { return None };
+    fn pop_leaf(&mut self) -> Option<TreeNode> {
+        let TreeNode::Inner { children, .. } = self else { return None };
         let last = children.last_mut()?;
         match last.pop_leaf() {
             Some(leaf) => {
-                if matches!(last, Node::Inner { children, .. } if children.is_empty()) {
+                if matches!(last, TreeNode::Inner { children, .. } if children.is_empty()) {
                     children.pop();
                 }
                 Some(leaf)
@@ -326,13 +328,13 @@ impl Node {
     fn check(&self, heap: &mut usize) -> usize {
         *heap += self.own_heap();
         match self {
-            Node::Leaf { bytes, count } => {
+            TreeNode::Leaf { bytes, count } => {
                 assert_eq!(offset_of(bytes, *count), bytes.len());
                 assert!(*count <= LEAF_ITEMS && bytes.len() <= LEAF_BYTES + 3003);
                 0
             }
-            Node::Inner { children, count } => {
-                assert_eq!(children.iter().map(Node::count).sum::<usize>(), *count);
+            TreeNode::Inner { children, count } => {
+                assert_eq!(children.iter().map(TreeNode::count).sum::<usize>(), *count);
                 assert!(!children.is_empty() && children.len() <= CHILDREN_MAX);
                 let depths: Vec<usize> = children
                     .iter()
@@ -363,7 +365,7 @@ fn insert_at(bytes: &mut Vec<u8>, at: usize, item: &[u8]) {
 }
 
 /// Joins the node at a place with the one behind it where one of them is small.
-fn join_at(children: &mut Vec<Node>, at: usize, heap: &mut usize) {
+fn join_at(children: &mut Vec<TreeNode>, at: usize, heap: &mut usize) {
     if at + 1 >= children.len() {
         return;
     }
@@ -374,11 +376,11 @@ fn join_at(children: &mut Vec<Node>, at: usize, heap: &mut usize) {
     let right = children.remove(at + 1);
     *heap -= right.own_heap() + children[at].own_heap();
     match (&mut children[at], right) {
-        (Node::Leaf { bytes, count }, Node::Leaf { bytes: more, count: added }) => {
+        (TreeNode::Leaf { bytes, count }, TreeNode::Leaf { bytes: more, count: added }) => {
             bytes.extend_from_slice(&more);
             *count += added;
         }
-        (Node::Inner { children, count }, Node::Inner { children: more, count: added }) => {
+        (TreeNode::Inner { children, count }, TreeNode::Inner { children: more, count: added }) => {
             children.extend(more);
             *count += added;
         }
@@ -388,7 +390,7 @@ fn join_at(children: &mut Vec<Node>, at: usize, heap: &mut usize) {
 }
 
 /// The child with an index, and the index in it.
-fn place(children: &[Node], mut index: usize) -> (usize, usize) {
+fn place(children: &[TreeNode], mut index: usize) -> (usize, usize) {
     for (number, child) in children.iter().enumerate() {
         let count = child.count();
         if index < count {
@@ -400,7 +402,7 @@ fn place(children: &[Node], mut index: usize) -> (usize, usize) {
 }
 
 /// The same for an item that goes before an index; at the end of a child rather than at the beginning of the next.
-fn place_to_insert(children: &[Node], mut index: usize) -> (usize, usize) {
+fn place_to_insert(children: &[TreeNode], mut index: usize) -> (usize, usize) {
     for (number, child) in children.iter().enumerate() {
         let count = child.count();
         if index <= count {
@@ -429,8 +431,8 @@ impl Sequence {
     pub fn insert(&mut self, index: usize, item: &[u8]) {
         if let Some(right) = self.root.insert(index, item, &mut self.heap) {
             let count = self.root.count() + right.count();
-            let left = std::mem::replace(&mut self.root, Node::Leaf { bytes: Vec::new(), count: 0 });
-            self.root = Node::Inner { children: vec![left, right], count };
+            let left = std::mem::replace(&mut self.root, TreeNode::Leaf { bytes: Vec::new(), count: 0 });
+            self.root = TreeNode::Inner { children: vec![left, right], count };
             self.heap += self.root.own_heap();
         }
     }
@@ -448,14 +450,14 @@ impl Sequence {
         self.root.remove(range, removed, &mut self.heap);
         loop {
             match &mut self.root {
-                Node::Inner { children, .. } if children.len() == 1 => {
+                TreeNode::Inner { children, .. } if children.len() == 1 => {
                     let only = children.remove(0);
                     self.heap -= self.root.own_heap();
                     self.root = only;
                 }
-                Node::Inner { children, .. } if children.is_empty() => {
+                TreeNode::Inner { children, .. } if children.is_empty() => {
                     self.heap -= self.root.own_heap();
-                    self.root = Node::Leaf { bytes: Vec::new(), count: 0 };
+                    self.root = TreeNode::Leaf { bytes: Vec::new(), count: 0 };
                 }
                 _ => return,
             }
@@ -488,11 +490,11 @@ impl Sequence {
     }
 }
 
-impl Node {
+impl TreeNode {
     /// Writes an item of the same length over another; false if it has another length.
     fn overwrite(&mut self, index: usize, item: &[u8]) -> bool {
         match self {
-            Node::Leaf { bytes, .. } => {
+            TreeNode::Leaf { bytes, .. } => {
                 let place = item_at(bytes, offset_of(bytes, index));
                 let fits = place.len() == item.len();
                 if fits {
@@ -500,7 +502,7 @@ impl Node {
                 }
                 fits
             }
-            Node::Inner { children, .. } => {
+            TreeNode::Inner { children, .. } => {
                 let (child, index) = place(children, index);
                 children[child].overwrite(index, item)
             }

@@ -18,9 +18,9 @@ mod ordered;
 mod tests;
 mod walk;
 
-pub use groups::{Consumer, Group, Pending};
+pub use groups::{Consumer, Group, PendingEntry};
 pub use id::StreamId;
-pub use node::Entry;
+pub use node::StreamEntry;
 
 use super::{Op, allocated};
 use groups::Groups;
@@ -123,7 +123,7 @@ impl Stream {
     }
 
     /// Its entries, node by node.
-    pub fn by_node(&self) -> impl Iterator<Item = impl Iterator<Item = Entry<'_>>> {
+    pub fn by_node(&self) -> impl Iterator<Item = impl Iterator<Item = StreamEntry<'_>>> {
         // Of one that was trimmed nothing may be left but what it knows of what was deleted.
         self.nodes.iter().filter(|node| node.live > 0).map(Node::entries)
     }
@@ -230,7 +230,7 @@ impl Stream {
     }
 
     /// Entries with IDs of a range, ascending.
-    pub fn range(&self, ids: RangeInclusive<StreamId>) -> impl Iterator<Item = Entry<'_>> {
+    pub fn range(&self, ids: RangeInclusive<StreamId>) -> impl Iterator<Item = StreamEntry<'_>> {
         let (start, end) = ids.into_inner();
         let node = self.nodes.partition_point(|node| node.last < start);
         let entries = self.nodes.range(node..).take_while(move |node| node.first <= end).flat_map(Node::entries);
@@ -238,7 +238,7 @@ impl Stream {
     }
 
     /// The same, descending.
-    pub fn range_back(&self, ids: RangeInclusive<StreamId>) -> impl Iterator<Item = Entry<'_>> {
+    pub fn range_back(&self, ids: RangeInclusive<StreamId>) -> impl Iterator<Item = StreamEntry<'_>> {
         let (start, end) = ids.into_inner();
         let nodes = self.nodes.partition_point(|node| node.first <= end);
         let nodes = self.nodes.range(..nodes).rev().take_while(move |node| node.last >= start);
@@ -275,7 +275,7 @@ impl Stream {
     }
 
     /// The entry of an ID.
-    pub fn get(&self, id: StreamId) -> Option<Entry<'_>> {
+    pub fn get(&self, id: StreamId) -> Option<StreamEntry<'_>> {
         self.range(id..=id).next()
     }
 

@@ -1,7 +1,7 @@
 //! Collections against those of the standard library: whatever is done to one, it is what the model is, packed and large; what
 //! is told of it makes a copy that is equal; and what is taken back was never there.
 
-use super::edit::{Body, Told};
+use super::edit::{EditedCollection, JournalNote};
 use super::*;
 use crate::Hasher;
 use foldhash::SharedSeed;
@@ -16,8 +16,8 @@ fn hasher() -> Hasher {
 /// A collection, its copy that hears what the journal hears, and what is done to it in one go.
 struct Pair {
     kind: Kind,
-    body: Option<Body>,
-    copy: Option<Body>,
+    body: Option<EditedCollection>,
+    copy: Option<EditedCollection>,
 }
 
 impl Pair {
@@ -32,8 +32,8 @@ impl Pair {
     /// Has `change` change it; now and then it is taken back, and done once more.
     fn step<R: PartialEq + std::fmt::Debug>(&mut self, takes_back: bool, change: impl Fn(&mut Edit) -> R) -> R {
         let hasher = hasher();
-        let begin = |body| Edit::new(body, &hasher, Limits::default().of(self.kind), 0, true);
-        let mut edit = begin(self.body.take().unwrap_or_else(|| Body::empty(self.kind)));
+        let begin = |body| Edit::new(body, &hasher, PackingLimits::default().of(self.kind), 0, true);
+        let mut edit = begin(self.body.take().unwrap_or_else(|| EditedCollection::empty(self.kind)));
         let mut result = change(&mut edit);
         if takes_back && edit.was_large() {
             edit.take_back();
@@ -43,18 +43,18 @@ impl Pair {
             result = again;
         }
         let copy = match edit.told() {
-            Told::Ops(ops) => {
+            JournalNote::Ops(ops) => {
                 let mut copy = begin(self.copy.take().expect("what is large was told before"));
                 // Done twice, an operation changes nothing more.
                 ops_in(ops).for_each(|op| copy.repeat(&op));
                 copy.into_body()
             }
-            Told::Whole => match edit.value() {
-                ValueRef::Packed(block) => Body::Packed(block.to_vec()),
+            JournalNote::Whole => match edit.value() {
+                ValueRef::Packed(block) => EditedCollection::Packed(block.to_vec()),
                 value => {
                     let mut large = Large::empty(self.kind, &hasher);
                     ops_in(&value.ops()).for_each(|op| large.apply(&op));
-                    Body::Large(Box::new(large))
+                    EditedCollection::Large(Box::new(large))
                 }
             },
         };
@@ -63,8 +63,8 @@ impl Pair {
     }
 
     /// In parts as walks tell it, it is the same.
-    fn told_in_parts(&self, bytes: usize) -> Option<Body> {
-        let Some(Body::Large(large)) = &self.body else { return None };
+    fn told_in_parts(&self, bytes: usize) -> Option<EditedCollection> {
+        let Some(EditedCollection::Large(large)) = &self.body else { return None };
         let mut copy = Large::empty(self.kind, &hasher());
         let mut place = 0;
         loop {
@@ -72,7 +72,7 @@ impl Pair {
             place = large.walk(place, bytes, &mut |op| op.encode(&mut ops));
             ops_in(&ops).for_each(|op| copy.apply(&op));
             if place == 0 {
-                return Some(Body::Large(Box::new(copy)));
+                return Some(EditedCollection::Large(Box::new(copy)));
             }
         }
     }
@@ -148,7 +148,7 @@ proptest! {
         let later = pair.value().as_hash(1200).expect("a hash");
         prop_assert_eq!(later.len(), model.values().filter(|value| value.1.is_none_or(|at| at > 1200)).count());
         let removed = model.values().filter(|value| value.1.is_some_and(|at| at <= 1200)).count();
-        let mut edit = Edit::new(pair.body.take().expect("a body"), &hasher(), Limits::default().of(Kind::Hash), 1200, false);
+        let mut edit = Edit::new(pair.body.take().expect("a body"), &hasher(), PackingLimits::default().of(Kind::Hash), 1200, false);
         prop_assert_eq!(edit.remove_expired(), removed);
         prop_assert_eq!(fields_of(edit.value()).len(), model.len() - removed);
     }

@@ -318,7 +318,7 @@ pub fn run(memory_bytes: u64, policy: Policy, ops: &[Op], is_roomy: bool) {
 
 /// The same as on a kernel with pages of so many bytes.
 pub fn run_with_pages(page_bytes: usize, memory_bytes: u64, policy: Policy, ops: &[Op], is_roomy: bool) {
-    let config = Config { memory_bytes, slots: SLOTS, threads: 2, slot_of: |_, key| slot_of(key) };
+    let config = EngineConfig { memory_bytes, slots: SLOTS, threads: 2, slot_of: |_, key| slot_of(key) };
     let engine = Engine::with_pages(config, page_bytes);
     let first = vec![Some(NamespaceConfig { policy, ..NamespaceConfig::default() })];
     engine.configure(&first);

@@ -1,9 +1,9 @@
 //! Streams in a dump: their entries, what is known of those that are gone, and groups.
 
-use dcache_engine::{Edit, Entry, Stream, StreamId};
+use dcache_engine::{Edit, Stream, StreamEntry, StreamId};
 use dcache_protocol::rdb::Id;
 use dcache_protocol::rdb::payload::PayloadReader;
-use dcache_protocol::rdb::value::{Counts, Element};
+use dcache_protocol::rdb::value::{Element, StreamCounts};
 use dcache_protocol::rdb::write::ValueWriter;
 
 /// What entries may take: this much, and this many times the bytes of the payload. Packed, a name is there once for any number of entries,
@@ -21,12 +21,12 @@ fn heard(id: Id) -> StreamId {
 
 pub fn write(stream: &Stream, writer: &mut ValueWriter) {
     for entries in stream.by_node() {
-        let entries: Vec<Entry<'_>> = entries.collect();
+        let entries: Vec<StreamEntry<'_>> = entries.collect();
         for (index, entry) in entries.iter().enumerate() {
             writer.entry(told(entry.id), index == 0, &entry.fields().collect::<Vec<_>>());
         }
     }
-    let counts = Counts { max_deleted_id: told(stream.max_deleted_id()), entries_added: stream.entries_added() };
+    let counts = StreamCounts { max_deleted_id: told(stream.max_deleted_id()), entries_added: stream.entries_added() };
     writer.state(told(stream.last_id()), Some(counts));
     for (name, group) in stream.groups() {
         writer.group(name, told(group.last_delivered()), group.entries_read());
@@ -56,7 +56,7 @@ pub fn fill(edit: &mut Edit, reader: &mut PayloadReader<'_>, bytes: usize) -> Op
                 let (last_id, entries) = (heard(last_id), edit.stream().len());
                 (last_id >= edit.stream().last_id()).then_some(())?;
                 has_counts = counts.is_some();
-                let counts = counts.unwrap_or(Counts { max_deleted_id: Id::default(), entries_added: entries });
+                let counts = counts.unwrap_or(StreamCounts { max_deleted_id: Id::default(), entries_added: entries });
                 edit.set_stream(last_id, counts.entries_added, heard(counts.max_deleted_id));
             }
             Element::Group { name, last_delivered, entries_read } => {
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
     use crate::fixture::Keys;
     use dcache_protocol::rdb::payload::{of_value, seal};
-    use dcache_protocol::rdb::{self, Version};
+    use dcache_protocol::rdb::{self, RdbVersion};
 
     /// Behind the value.
     const FOOT: usize = 10;
@@ -149,7 +149,7 @@ mod tests {
     fn whatever_is_restored_does_no_harm() {
         let keys = Keys::new();
         let check = |mut body: Vec<u8>| {
-            seal(&mut body, Version::REDIS_7);
+            seal(&mut body, RdbVersion::REDIS_7);
             let reply = restore(&keys, "s", &body);
             if reply == "+OK\r\n" {
                 keys.ask(&[b"XINFO", b"STREAM", b"s", b"FULL", b"COUNT", b"0"]);
@@ -181,9 +181,12 @@ mod tests {
         let keys = Keys::new();
         let name = vec![b'x'; 1 << 20];
         let with = |entries: u64| {
-            let mut writer = ValueWriter::new(rdb::Kind::Stream, Version::REDIS_7);
+            let mut writer = ValueWriter::new(rdb::RdbKind::Stream, RdbVersion::REDIS_7);
             (1..=entries).for_each(|entry| writer.entry(Id::new(0, entry), false, &[(&name, b"7")]));
-            writer.state(Id::new(0, entries), Some(Counts { max_deleted_id: Id::default(), entries_added: entries }));
+            writer.state(
+                Id::new(0, entries),
+                Some(StreamCounts { max_deleted_id: Id::default(), entries_added: entries }),
+            );
             let payload = of_value(writer.finish());
             assert!(payload.len() < 2 << 20, "the name is in it once");
             restore(&keys, "s", &payload)

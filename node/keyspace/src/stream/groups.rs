@@ -8,7 +8,7 @@ use crate::collection::{EventNames, error, is, when};
 use crate::help;
 use crate::number::parse_integer;
 use crate::{Context, text, unknown_subcommand_or_arity};
-use dcache_engine::{Edit, Group, Guard, Kind, Pending, StreamId};
+use dcache_engine::{Edit, Group, Guard, Kind, PendingEntry, StreamId};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};
 use std::ops::RangeInclusive;
@@ -198,15 +198,15 @@ pub fn xack(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Which pending entries XPENDING is to show.
-struct Shown<'a> {
+struct PendingFilter<'a> {
     idle_ms: u64,
     ids: RangeInclusive<StreamId>,
     count: usize,
     consumer: Option<&'a [u8]>,
 }
 
-impl<'a> Shown<'a> {
-    fn parse(context: &Context<'a>) -> Result<Option<Shown<'a>>, WireError> {
+impl<'a> PendingFilter<'a> {
+    fn parse(context: &Context<'a>) -> Result<Option<PendingFilter<'a>>, WireError> {
         let count = context.args.len();
         if count == 3 {
             return Ok(None);
@@ -225,12 +225,12 @@ impl<'a> Shown<'a> {
         let shown = parse_count(context.arg(at + 2))?;
         let ids = parse_start(context.arg(at))?..=parse_end(context.arg(at + 1))?;
         let consumer = context.args.get(at + 3);
-        Ok(Some(Shown { idle_ms: u64::try_from(idle_ms).unwrap_or(0), ids, count: shown, consumer }))
+        Ok(Some(PendingFilter { idle_ms: u64::try_from(idle_ms).unwrap_or(0), ids, count: shown, consumer }))
     }
 }
 
 pub fn xpending(context: &mut Context<'_>) -> Result<(), WireError> {
-    let shown = Shown::parse(context)?;
+    let shown = PendingFilter::parse(context)?;
     let (key, name, now_ms) = (context.arg(1), context.arg(2), context.now_ms);
     let mut guard = context.lock(key);
     let stream = context.stream(&mut guard, key)?;
@@ -239,10 +239,10 @@ pub fn xpending(context: &mut Context<'_>) -> Result<(), WireError> {
         None => put_summary(&mut context.reply, group),
         Some(shown) if shown.ids.is_empty() => context.reply.array(0),
         Some(shown) => put_all(&mut context.reply, |reply| {
-            let is_shown = |(_, of): &(StreamId, &Pending)| {
+            let is_shown = |(_, of): &(StreamId, &PendingEntry)| {
                 shown.idle_ms == 0 || now_ms.saturating_sub(of.delivered_ms) >= shown.idle_ms
             };
-            let mut put = |(id, of): (StreamId, &Pending)| put_pending(reply, id, of, now_ms);
+            let mut put = |(id, of): (StreamId, &PendingEntry)| put_pending(reply, id, of, now_ms);
             match shown.consumer {
                 Some(name) => {
                     group.pending_of(name, shown.ids).filter(is_shown).take(shown.count).map(&mut put).count()
@@ -254,7 +254,7 @@ pub fn xpending(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-fn put_pending(reply: &mut Reply<'_>, id: StreamId, pending: &Pending, now_ms: u64) {
+fn put_pending(reply: &mut Reply<'_>, id: StreamId, pending: &PendingEntry, now_ms: u64) {
     reply.array(4);
     reply.bulk_display(&id);
     reply.bulk(&pending.consumer[..]);

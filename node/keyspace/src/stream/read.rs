@@ -31,7 +31,7 @@ enum From {
     New,
 }
 
-struct Options<'a> {
+struct ReadOptions<'a> {
     /// When it gives up; none: it does not wait.
     until: Option<Option<Duration>>,
     count: usize,
@@ -43,12 +43,12 @@ struct Options<'a> {
     ids_at: usize,
 }
 
-impl<'a> Options<'a> {
-    fn parse(context: &Context<'a>, of_group: bool) -> Result<Options<'a>, WireError> {
+impl<'a> ReadOptions<'a> {
+    fn parse(context: &Context<'a>, of_group: bool) -> Result<ReadOptions<'a>, WireError> {
         let args: Args<'a> = context.args;
         let arg = |at: usize| args.get(at).unwrap_or_default();
         let (keys, ids) = (Vec::new(), Vec::new());
-        let mut options = Options { until: None, count: 0, no_ack: false, group: None, keys, ids, ids_at: 0 };
+        let mut options = ReadOptions { until: None, count: 0, no_ack: false, group: None, keys, ids, ids_at: 0 };
         let only = |option: &str| {
             error(format!("The {option} option is only supported by XREADGROUP. You called XREAD instead."))
         };
@@ -187,7 +187,7 @@ fn until(context: &Context<'_>, text: &[u8]) -> Result<Option<Duration>, WireErr
 }
 
 pub fn xread(context: &mut Context<'_>) -> Result<(), WireError> {
-    let options = Options::parse(context, false)?;
+    let options = ReadOptions::parse(context, false)?;
     let froms = options.froms(context)?;
     let mut found = Vec::new();
     for (key, from) in options.keys.iter().zip(&froms) {
@@ -207,7 +207,7 @@ pub fn xread(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-fn answer(context: &mut Context<'_>, options: &Options<'_>, froms: &[From], found: &[(&[u8], Vec<u8>)]) {
+fn answer(context: &mut Context<'_>, options: &ReadOptions<'_>, froms: &[From], found: &[(&[u8], Vec<u8>)]) {
     if found.is_empty() {
         context.reply.null_array();
         if let Some(until) = options.until {
@@ -234,7 +234,7 @@ fn answer(context: &mut Context<'_>, options: &Options<'_>, froms: &[From], foun
 }
 
 pub fn xreadgroup(context: &mut Context<'_>) -> Result<(), WireError> {
-    let options = Options::parse(context, true)?;
+    let options = ReadOptions::parse(context, true)?;
     let froms = options.froms(context)?;
     let Some((group, consumer)) = options.group else { return Err(WireError::Syntax) };
     let mut found = Vec::new();

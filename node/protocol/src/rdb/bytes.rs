@@ -5,26 +5,26 @@
 //!   text     length, bytes │ form 0 i8 │ 1 i16 │ 2 i32, little endian │ 3 compressed by LZF: its length, the text's, bytes
 //! ```
 
-use super::{Parsed, Stop};
+use super::{Interruption, Parsed};
 
 /// The longest text that is read at once: as long as a value may be.
 pub const TEXT_BYTES_MAX: u64 = 512 << 20;
 
 /// Bytes that are not read yet.
 #[derive(Clone, Copy, Debug)]
-pub struct Rest<'a>(pub &'a [u8]);
+pub struct UnreadBytes<'a>(pub &'a [u8]);
 
 /// A length, or a text that is not written as itself.
-enum Head {
+enum LengthPrefix {
     Length(u64),
     Form(u8),
 }
 
-impl<'a> Rest<'a> {
+impl<'a> UnreadBytes<'a> {
     pub fn bytes(&mut self, count: u64) -> Parsed<&'a [u8]> {
         let there = self.0.len() as u64;
         if there < count {
-            return Err(Stop::More(count - there));
+            return Err(Interruption::More(count - there));
         }
         let (taken, rest) = self.0.split_at(count as usize);
         self.0 = rest;
@@ -32,7 +32,7 @@ impl<'a> Rest<'a> {
     }
 
     pub fn array<const N: usize>(&mut self) -> Parsed<[u8; N]> {
-        let (taken, rest) = self.0.split_first_chunk().ok_or(Stop::More((N - self.0.len().min(N)) as u64))?;
+        let (taken, rest) = self.0.split_first_chunk().ok_or(Interruption::More((N - self.0.len().min(N)) as u64))?;
         self.0 = rest;
         Ok(*taken)
     }
@@ -46,22 +46,22 @@ impl<'a> Rest<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
-    fn head(&mut self) -> Parsed<Head> {
+    fn head(&mut self) -> Parsed<LengthPrefix> {
         let first = self.byte()?;
         Ok(match first >> 6 {
-            0 => Head::Length(u64::from(first)),
-            1 => Head::Length(u64::from(first & 63) << 8 | u64::from(self.byte()?)),
-            2 if first == 0x80 => Head::Length(u64::from(u32::from_be_bytes(self.array()?))),
-            2 if first == 0x81 => Head::Length(u64::from_be_bytes(self.array()?)),
-            3 => Head::Form(first & 63),
-            _ => return Err(Stop::Bad("a length has a form that is not known")),
+            0 => LengthPrefix::Length(u64::from(first)),
+            1 => LengthPrefix::Length(u64::from(first & 63) << 8 | u64::from(self.byte()?)),
+            2 if first == 0x80 => LengthPrefix::Length(u64::from(u32::from_be_bytes(self.array()?))),
+            2 if first == 0x81 => LengthPrefix::Length(u64::from_be_bytes(self.array()?)),
+            3 => LengthPrefix::Form(first & 63),
+            _ => return Err(Interruption::Bad("a length has a form that is not known")),
         })
     }
 
     pub fn length(&mut self) -> Parsed<u64> {
         match self.head()? {
-            Head::Length(length) => Ok(length),
-            Head::Form(_) => Err(Stop::Bad("there is a text where a length should be")),
+            LengthPrefix::Length(length) => Ok(length),
+            LengthPrefix::Form(_) => Err(Interruption::Bad("there is a text where a length should be")),
         }
     }
 
@@ -72,8 +72,8 @@ impl<'a> Rest<'a> {
     /// The length of the text that comes next, if it is written as itself. Takes nothing.
     pub fn plain_length(mut self) -> Parsed<Option<u64>> {
         Ok(match self.head()? {
-            Head::Length(length) => Some(length),
-            Head::Form(_) => None,
+            LengthPrefix::Length(length) => Some(length),
+            LengthPrefix::Form(_) => None,
         })
     }
 
@@ -86,22 +86,22 @@ impl<'a> Rest<'a> {
     pub fn text(&mut self) -> Parsed<Vec<u8>> {
         let number = |number: i64| Ok(number.to_string().into_bytes());
         match self.head()? {
-            Head::Length(length) => Ok(self.bytes(bounded(length)?)?.to_vec()),
-            Head::Form(0) => number(i64::from(self.byte()? as i8)),
-            Head::Form(1) => number(i64::from(i16::from_le_bytes(self.array()?))),
-            Head::Form(2) => number(i64::from(i32::from_le_bytes(self.array()?))),
-            Head::Form(3) => {
+            LengthPrefix::Length(length) => Ok(self.bytes(bounded(length)?)?.to_vec()),
+            LengthPrefix::Form(0) => number(i64::from(self.byte()? as i8)),
+            LengthPrefix::Form(1) => number(i64::from(i16::from_le_bytes(self.array()?))),
+            LengthPrefix::Form(2) => number(i64::from(i32::from_le_bytes(self.array()?))),
+            LengthPrefix::Form(3) => {
                 let (packed, length) = (bounded(self.length()?)?, bounded(self.length()?)?);
                 let text = inflated(self.bytes(packed)?, length as usize);
-                text.ok_or(Stop::Bad("a compressed text is damaged"))
+                text.ok_or(Interruption::Bad("a compressed text is damaged"))
             }
-            Head::Form(_) => Err(Stop::Bad("a text has a form that is not known")),
+            LengthPrefix::Form(_) => Err(Interruption::Bad("a text has a form that is not known")),
         }
     }
 }
 
 fn bounded(length: u64) -> Parsed<u64> {
-    if length > TEXT_BYTES_MAX { Err(Stop::Bad("a text has more than 512 MiB")) } else { Ok(length) }
+    if length > TEXT_BYTES_MAX { Err(Interruption::Bad("a text has more than 512 MiB")) } else { Ok(length) }
 }
 
 /// Undoes LZF: a byte below 32 is before that many and one more bytes as they are; the others name a place before, and how many bytes
@@ -112,7 +112,7 @@ fn inflated(packed: &[u8], length: usize) -> Option<Vec<u8>> {
         return None;
     }
     let mut out: Vec<u8> = Vec::with_capacity(length);
-    let mut rest = Rest(packed);
+    let mut rest = UnreadBytes(packed);
     while !rest.0.is_empty() {
         let control = u64::from(rest.byte().ok()?);
         if control < 32 {
@@ -176,9 +176,9 @@ mod tests {
         for length in [0, 63, 64, 16383, 16384, u64::from(u32::MAX), 1 << 32, u64::MAX] {
             let mut out = Vec::new();
             put_length(length, &mut out);
-            let mut rest = Rest(&out);
+            let mut rest = UnreadBytes(&out);
             assert_eq!((rest.length(), rest.0.len()), (Ok(length), 0));
-            assert!(matches!(Rest(&out[..out.len() - 1]).length(), Err(Stop::More(1))));
+            assert!(matches!(UnreadBytes(&out[..out.len() - 1]).length(), Err(Interruption::More(1))));
         }
     }
 }

@@ -14,10 +14,10 @@
 
 mod large;
 
-use self::large::{Large, Part};
+use self::large::{ExportedPart, LargeExport};
 use super::payload::{PayloadReader, body_of, libraries_of};
-use super::write::{FileWriter, ValueWriter, Written};
-use super::{Kind, Stop, Version, types};
+use super::write::{EncodedValue, FileWriter, ValueWriter};
+use super::{Interruption, RdbKind, RdbVersion, types};
 use crate::resp::value::{Value, owned_words as words};
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
@@ -37,16 +37,16 @@ const LIBRARY_BYTES_MAX: usize = 512 << 20;
 
 /// What goes into a file.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct ExportFilter {
     pub databases: Vec<u16>,
     pub pattern: Option<Vec<u8>>,
     pub has_libraries: bool,
     /// None: the lowest that holds all there is.
-    pub version: Option<Version>,
+    pub version: Option<RdbVersion>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum At {
+enum ExportPhase {
     Libraries,
     Page,
     Sizes,
@@ -57,16 +57,16 @@ enum At {
 
 /// Requests of one database, which are answered in their order.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Ask {
+pub struct RequestBatch {
     pub database: u16,
     pub requests: Vec<Vec<Vec<u8>>>,
 }
 
 #[derive(Debug)]
 pub struct Export {
-    wanted: Wanted,
+    wanted: ExportFilter,
     writer: FileWriter,
-    at: At,
+    at: ExportPhase,
     /// Which of the databases.
     index: usize,
     /// None: the database is through.
@@ -78,7 +78,7 @@ pub struct Export {
     /// Those whose values were asked for last.
     asked: Vec<Vec<u8>>,
     /// The one that is being read in parts.
-    large: Option<Large>,
+    large: Option<LargeExport>,
     seen: HashSet<Vec<u8>>,
     seen_in_order: VecDeque<Vec<u8>>,
     pub keys: u64,
@@ -89,13 +89,13 @@ pub struct Export {
 const FIELD_EXPIRY: &str = "expiry of fields";
 
 impl Export {
-    pub fn new(wanted: Wanted) -> Export {
+    pub fn new(wanted: ExportFilter) -> Export {
         let writer = match wanted.version {
             Some(version) => FileWriter::new(version),
-            None => FileWriter::rising(Version::REDIS_7, Version::REDIS_7_4),
+            None => FileWriter::rising(RdbVersion::REDIS_7, RdbVersion::REDIS_7_4),
         };
         Export {
-            at: if wanted.has_libraries { At::Libraries } else { At::Page },
+            at: if wanted.has_libraries { ExportPhase::Libraries } else { ExportPhase::Page },
             wanted,
             writer,
             index: 0,
@@ -114,37 +114,37 @@ impl Export {
     /// All that databases have, for somebody who cannot change the first bytes at the end: they tell the version of Redis 7, whatever comes.
     /// Redis 7.4 and later read hashes whose fields expire all the same; other servers say that they do not.
     pub fn streamed(databases: Vec<u16>) -> Export {
-        let wanted = Wanted { databases, pattern: None, has_libraries: true, version: None };
-        Export { writer: FileWriter::new(Version::REDIS_7), ..Export::new(wanted) }
+        let wanted = ExportFilter { databases, pattern: None, has_libraries: true, version: None };
+        Export { writer: FileWriter::new(RdbVersion::REDIS_7), ..Export::new(wanted) }
     }
 
     /// What is to be asked next; none at the end.
-    pub fn next_ask(&mut self) -> Option<Ask> {
-        if self.at == At::Libraries {
-            return Some(Ask { database: 0, requests: vec![words(&[b"FUNCTION", b"DUMP"])] });
+    pub fn next_ask(&mut self) -> Option<RequestBatch> {
+        if self.at == ExportPhase::Libraries {
+            return Some(RequestBatch { database: 0, requests: vec![words(&[b"FUNCTION", b"DUMP"])] });
         }
         loop {
             let Some(&database) = self.wanted.databases.get(self.index) else {
-                self.at = At::End;
+                self.at = ExportPhase::End;
                 return None;
             };
             if self.large.is_none()
                 && self.sized.front().is_some_and(|(_, size)| *size > BATCH_BYTES)
                 && let Some((key, size)) = self.sized.pop_front()
             {
-                self.large = Some(Large::new(key, size, self.target()));
+                self.large = Some(LargeExport::new(key, size, self.target()));
             }
             let requests = if let Some(large) = &self.large {
-                self.at = At::Large;
+                self.at = ExportPhase::Large;
                 large.requests()
             } else if !self.sized.is_empty() {
-                self.at = At::Values;
+                self.at = ExportPhase::Values;
                 self.values()
             } else if !self.page.is_empty() {
-                self.at = At::Sizes;
+                self.at = ExportPhase::Sizes;
                 self.page.iter().map(|key| words(&[b"MEMORY", b"USAGE", key])).collect()
             } else if let Some(cursor) = &self.cursor {
-                self.at = At::Page;
+                self.at = ExportPhase::Page;
                 let mut request = words(&[b"SCAN", cursor, b"COUNT", PAGE.to_string().as_bytes()]);
                 if let Some(pattern) = &self.wanted.pattern {
                     request.extend(words(&[b"MATCH", pattern]));
@@ -157,12 +157,12 @@ impl Export {
                 self.seen_in_order.clear();
                 continue;
             };
-            return Some(Ask { database, requests });
+            return Some(RequestBatch { database, requests });
         }
     }
 
-    fn target(&self) -> Version {
-        self.wanted.version.unwrap_or(Version::REDIS_7_4)
+    fn target(&self) -> RdbVersion {
+        self.wanted.version.unwrap_or(RdbVersion::REDIS_7_4)
     }
 
     fn values(&mut self) -> Vec<Vec<Vec<u8>>> {
@@ -186,14 +186,14 @@ impl Export {
         }
         let strange = || "a node gave an answer that does not fit".to_string();
         match self.at {
-            At::Libraries => {
+            ExportPhase::Libraries => {
                 let payload = replies.first().and_then(Value::as_bytes).ok_or_else(strange)?;
                 for code in libraries_of(payload, LIBRARIES_MAX, LIBRARY_BYTES_MAX)? {
                     self.writer.library(&code);
                 }
-                self.at = At::Page;
+                self.at = ExportPhase::Page;
             }
-            At::Page => {
+            ExportPhase::Page => {
                 let Some([cursor, keys]) = replies.first().and_then(Value::as_slice) else { return Err(strange()) };
                 let cursor = cursor.as_bytes().ok_or_else(strange)?;
                 self.cursor = Some(cursor.to_vec()).filter(|cursor| cursor != b"0");
@@ -204,13 +204,13 @@ impl Export {
                     }
                 }
             }
-            At::Sizes => {
+            ExportPhase::Sizes => {
                 // None: it is gone.
                 let sizes = replies.iter().map(|size| size.as_integer().map(|size| size.unsigned_abs()));
                 let sized = self.page.drain(..).zip(sizes);
                 self.sized.extend(sized.filter_map(|(key, size)| Some((key, size?))));
             }
-            At::Values => {
+            ExportPhase::Values => {
                 let asked = std::mem::take(&mut self.asked);
                 for (key, pair) in asked.iter().zip(replies.as_chunks::<2>().0) {
                     match pair {
@@ -223,8 +223,8 @@ impl Export {
                     }
                 }
             }
-            At::Large => self.take_part(&replies)?,
-            At::End => {}
+            ExportPhase::Large => self.take_part(&replies)?,
+            ExportPhase::End => {}
         }
         Ok(())
     }
@@ -232,11 +232,11 @@ impl Export {
     fn take_part(&mut self, replies: &[Value]) -> Result<(), String> {
         let Some(mut large) = self.large.take() else { return Ok(()) };
         match large.take_replies(replies)? {
-            Part::More => self.large = Some(large),
-            Part::Gone => {}
+            ExportedPart::More => self.large = Some(large),
+            ExportedPart::Gone => {}
             // It is the only one of its batch.
-            Part::ByDump => self.sized.push_front((large.key, BATCH_BYTES)),
-            Part::Whole { written, expires_at_ms } => {
+            ExportedPart::ByDump => self.sized.push_front((large.key, BATCH_BYTES)),
+            ExportedPart::Whole { written, expires_at_ms } => {
                 let database = u64::from(self.wanted.databases[self.index]);
                 self.note_expiries(large.has_expiring_fields);
                 self.writer.raise_to(written.version);
@@ -249,7 +249,7 @@ impl Export {
 
     /// Fields that expire stay for good in files of old versions.
     fn note_expiries(&mut self, has_expiring_fields: bool) {
-        if has_expiring_fields && self.target() < Version::REDIS_7_4 {
+        if has_expiring_fields && self.target() < RdbVersion::REDIS_7_4 {
             *self.partly.entry(FIELD_EXPIRY).or_default() += 1;
         }
     }
@@ -278,9 +278,9 @@ impl Export {
         let (&number, value) = body.split_first().ok_or("a value is empty")?;
         let has_expiring_fields = number == types::HASH_WITH_EXPIRIES;
         let lowest = match number {
-            types::STREAM_WITH_COUNTS => Version::REDIS_7,
-            types::HASH_WITH_EXPIRIES => Version::REDIS_7_4,
-            _ => Version::REDIS_5,
+            types::STREAM_WITH_COUNTS => RdbVersion::REDIS_7,
+            types::HASH_WITH_EXPIRIES => RdbVersion::REDIS_7_4,
+            _ => RdbVersion::REDIS_5,
         };
         let target = self.target();
         let is_plain = number <= types::SORTED_SET || has_expiring_fields || number == types::STREAM_WITH_COUNTS;
@@ -310,10 +310,10 @@ impl Export {
 }
 
 /// A value in forms of another version.
-fn rewritten(body: &[u8], version: Version, target: Version) -> Result<Written, &'static str> {
-    let why = |stop| if let Stop::Bad(why) = stop { why } else { "it ends too soon" };
+fn rewritten(body: &[u8], version: RdbVersion, target: RdbVersion) -> Result<EncodedValue, &'static str> {
+    let why = |stop| if let Interruption::Bad(why) = stop { why } else { "it ends too soon" };
     let mut reader = PayloadReader::new(body, version)?;
-    let mut writer = ValueWriter::new(reader.kind().unwrap_or(Kind::String), target);
+    let mut writer = ValueWriter::new(reader.kind().unwrap_or(RdbKind::String), target);
     while let Some(element) = reader.next_element().map_err(why)? {
         writer.element(&element);
     }

@@ -3,9 +3,9 @@
 //! A key is told first, then its elements one by one, then its end. Between two keys a reader can be left and taken up again later, by a
 //! [`Bookmark`].
 
-use super::bytes::Rest;
-use super::value::{Element, Step, Templates, ValueReader, skip_of_module};
-use super::{Kind, Parsed, Stop, Version, checksum, codes};
+use super::bytes::UnreadBytes;
+use super::value::{Element, ReadStep, Templates, ValueReader, skip_of_module};
+use super::{Interruption, Parsed, RdbKind, RdbVersion, checksum, codes};
 use std::fmt;
 
 /// A string comes in parts of this length, if it is longer and not compressed.
@@ -23,7 +23,7 @@ pub enum Record {
     },
     /// The code of a library of functions.
     Library(Vec<u8>),
-    Key(Key),
+    Key(KeyRecord),
     /// Of the key before.
     Element(Element),
     /// The key is whole. What of it has no place in dcache.
@@ -35,20 +35,20 @@ pub enum Record {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Key {
+pub struct KeyRecord {
     pub database: u64,
     pub name: Vec<u8>,
     /// In Unix ms.
     pub expires_at_ms: Option<u64>,
     /// Told by servers that evict keys by their use.
-    pub used: Option<Used>,
+    pub used: Option<LastUse>,
     /// The error names what dcache does not have.
-    pub kind: Result<Kind, &'static str>,
+    pub kind: Result<RdbKind, &'static str>,
 }
 
 /// How a key was used last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Used {
+pub enum LastUse {
     SecondsAgo(u64),
     /// As `OBJECT FREQ` tells.
     Frequency(u8),
@@ -84,13 +84,13 @@ impl fmt::Display for Damage {
 pub struct Bookmark {
     /// From the file's beginning.
     pub at: u64,
-    pub version: Version,
+    pub version: RdbVersion,
     pub database: u64,
     pub checksum: u64,
 }
 
 #[derive(Debug)]
-enum State {
+enum ReaderState {
     Magic,
     /// Between two records.
     Between,
@@ -102,40 +102,40 @@ enum State {
 
 /// Reads a file.
 #[derive(Debug)]
-pub struct Reader {
+pub struct FileReader {
     /// Bytes that came and are not read yet, from `read` on.
     received: Vec<u8>,
     read: usize,
     /// Where those begin in the file.
     at: u64,
     checksum: u64,
-    version: Version,
-    state: State,
+    version: RdbVersion,
+    state: ReaderState,
     database: u64,
     /// Of the next key.
     expires_at_ms: Option<u64>,
-    used: Option<Used>,
+    used: Option<LastUse>,
     templates: Templates,
     template_bytes: usize,
     /// Where the key begins that is being read.
     key_at: u64,
 }
 
-impl Default for Reader {
-    fn default() -> Reader {
-        Reader::new()
+impl Default for FileReader {
+    fn default() -> FileReader {
+        FileReader::new()
     }
 }
 
-impl Reader {
-    pub fn new() -> Reader {
-        Reader {
+impl FileReader {
+    pub fn new() -> FileReader {
+        FileReader {
             received: Vec::new(),
             read: 0,
             at: 0,
             checksum: 0,
-            version: Version(0),
-            state: State::Magic,
+            version: RdbVersion(0),
+            state: ReaderState::Magic,
             database: 0,
             expires_at_ms: None,
             used: None,
@@ -146,9 +146,9 @@ impl Reader {
     }
 
     /// Goes on at a bookmark: the next bytes are those from there on.
-    pub fn resume(from: Bookmark) -> Reader {
+    pub fn resume(from: Bookmark) -> FileReader {
         let Bookmark { at, version, database, checksum } = from;
-        Reader { at, version, database, checksum, state: State::Between, ..Reader::new() }
+        FileReader { at, version, database, checksum, state: ReaderState::Between, ..FileReader::new() }
     }
 
     /// Takes the next bytes of the file.
@@ -165,26 +165,27 @@ impl Reader {
 
     /// Whether the file's end was read.
     pub fn is_over(&self) -> bool {
-        matches!(self.state, State::End)
+        matches!(self.state, ReaderState::End)
     }
 
     /// Known once the first record came.
-    pub fn version(&self) -> Version {
+    pub fn version(&self) -> RdbVersion {
         self.version
     }
 
     /// None inside a key, and where later keys need what stands before them.
     pub fn bookmark(&self) -> Option<Bookmark> {
-        let is_between = matches!(self.state, State::Between) && self.expires_at_ms.is_none() && self.used.is_none();
-        let Reader { at, version, database, checksum, .. } = *self;
+        let is_between =
+            matches!(self.state, ReaderState::Between) && self.expires_at_ms.is_none() && self.used.is_none();
+        let FileReader { at, version, database, checksum, .. } = *self;
         (is_between && self.templates.is_empty()).then_some(Bookmark { at, version, database, checksum })
     }
 
     /// The next record; none: more bytes are needed, or the file has ended.
     pub fn next_record(&mut self) -> Result<Option<Record>, Damage> {
-        while !matches!(self.state, State::End) {
+        while !matches!(self.state, ReaderState::End) {
             let mut received = std::mem::take(&mut self.received);
-            let mut rest = Rest(&received[self.read..]);
+            let mut rest = UnreadBytes(&received[self.read..]);
             let before = rest.0.len();
             let stepped = self.step(&mut rest);
             let taken = before - rest.0.len();
@@ -196,8 +197,8 @@ impl Reader {
             match stepped {
                 Ok(Some(record)) => return Ok(Some(record)),
                 Ok(None) => {}
-                Err(Stop::More(_)) => return Ok(None),
-                Err(Stop::Bad(why)) => return Err(self.damage(why)),
+                Err(Interruption::More(_)) => return Ok(None),
+                Err(Interruption::Bad(why)) => return Err(self.damage(why)),
             }
         }
         Ok(None)
@@ -206,8 +207,8 @@ impl Reader {
     /// To be asked where the file ends: whether that is its end.
     pub fn finish(&self) -> Result<(), Damage> {
         match self.state {
-            State::End => Ok(()),
-            State::Magic if self.received.is_empty() => Err(self.damage("the file is empty")),
+            ReaderState::End => Ok(()),
+            ReaderState::Magic if self.received.is_empty() => Err(self.damage("the file is empty")),
             _ => {
                 let at = self.at + (self.received.len() - self.read) as u64;
                 Err(Damage { at, ..self.damage("the file ends in the middle") })
@@ -216,8 +217,8 @@ impl Reader {
     }
 
     fn damage(&self, why: &str) -> Damage {
-        let is_foreign = matches!(self.state, State::Magic);
-        let at = if let State::Value(_) = self.state { self.key_at } else { self.at };
+        let is_foreign = matches!(self.state, ReaderState::Magic);
+        let at = if let ReaderState::Value(_) = self.state { self.key_at } else { self.at };
         Damage { at, why: why.into(), is_foreign }
     }
 
@@ -226,35 +227,35 @@ impl Reader {
         self.checksum = checksum(self.checksum, bytes);
     }
 
-    fn step(&mut self, rest: &mut Rest<'_>) -> Parsed<Option<Record>> {
+    fn step(&mut self, rest: &mut UnreadBytes<'_>) -> Parsed<Option<Record>> {
         match &mut self.state {
-            State::Magic => {
+            ReaderState::Magic => {
                 self.version = magic(rest)?;
-                self.state = State::Between;
+                self.state = ReaderState::Between;
                 Ok(None)
             }
-            State::Between => self.record(rest),
-            State::Value(value) => Ok(match value.step(rest, &self.templates)? {
-                Step::Element(element) => Some(Record::Element(element)),
-                Step::Silent => None,
-                Step::End => {
+            ReaderState::Between => self.record(rest),
+            ReaderState::Value(value) => Ok(match value.step(rest, &self.templates)? {
+                ReadStep::Element(element) => Some(Record::Element(element)),
+                ReadStep::Silent => None,
+                ReadStep::End => {
                     let lost = value.lost();
-                    self.state = State::Between;
+                    self.state = ReaderState::Between;
                     Some(Record::KeyEnd { lost })
                 }
             }),
-            State::Module => {
+            ReaderState::Module => {
                 if skip_of_module(rest)? {
-                    self.state = State::Between;
+                    self.state = ReaderState::Between;
                 }
                 Ok(None)
             }
-            State::End => Ok(None),
+            ReaderState::End => Ok(None),
         }
     }
 
     /// What stands between two keys, or the head of a key.
-    fn record(&mut self, rest: &mut Rest<'_>) -> Parsed<Option<Record>> {
+    fn record(&mut self, rest: &mut UnreadBytes<'_>) -> Parsed<Option<Record>> {
         let is_valkey = self.version.is_valkey();
         match rest.byte()? {
             codes::END => return self.end(rest),
@@ -264,20 +265,20 @@ impl Reader {
             codes::NOTE => return Ok(Some(Record::Note { name: rest.text()?, value: rest.text()? })),
             codes::LIBRARY => return Ok(Some(Record::Library(rest.text()?))),
             codes::LIBRARY_OLD => {
-                return Err(Stop::Bad("a library of functions, as Redis 7 wrote them before its release"));
+                return Err(Interruption::Bad("a library of functions, as Redis 7 wrote them before its release"));
             }
             codes::EXPIRES_MS => self.expires_at_ms = Some(rest.word()?),
             codes::EXPIRES_S => {
                 let at = u32::from_le_bytes(rest.array()?);
                 self.expires_at_ms = Some(u64::from(at) * 1000);
             }
-            codes::IDLE => self.used = Some(Used::SecondsAgo(rest.length()?)),
-            codes::FREQUENCY => self.used = Some(Used::Frequency(rest.byte()?)),
+            codes::IDLE => self.used = Some(LastUse::SecondsAgo(rest.length()?)),
+            codes::FREQUENCY => self.used = Some(LastUse::Frequency(rest.byte()?)),
             codes::MODULE => {
                 rest.length()?;
                 // Two numbers, each behind what it is: when it was written.
                 rest.skip_lengths(2)?;
-                self.state = State::Module;
+                self.state = ReaderState::Module;
             }
             codes::KEY_NOTES if is_valkey => {
                 rest.text()?;
@@ -289,40 +290,40 @@ impl Reader {
             codes::HASH_TEMPLATE if !is_valkey => self.template(rest)?,
             codes::NEVER_EVICTED if !is_valkey => {}
             200..=220 => {
-                return Err(Stop::Bad("a record of Dragonfly's own format: save the file there with SAVE RDB"));
+                return Err(Interruption::Bad("a record of Dragonfly's own format: save the file there with SAVE RDB"));
             }
             number => return self.key(number, rest).map(Some),
         }
         Ok(None)
     }
 
-    fn key(&mut self, number: u8, rest: &mut Rest<'_>) -> Parsed<Record> {
-        let value = ValueReader::new(number, self.version, PART_BYTES).map_err(Stop::Bad)?;
+    fn key(&mut self, number: u8, rest: &mut UnreadBytes<'_>) -> Parsed<Record> {
+        let value = ValueReader::new(number, self.version, PART_BYTES).map_err(Interruption::Bad)?;
         let (name, kind) = (rest.text()?, value.kind.ok_or(value.foreign_name()));
-        (self.key_at, self.state) = (self.at, State::Value(Box::new(value)));
+        (self.key_at, self.state) = (self.at, ReaderState::Value(Box::new(value)));
         let (expires_at_ms, used) = (self.expires_at_ms.take(), self.used.take());
-        Ok(Record::Key(Key { database: self.database, name, expires_at_ms, used, kind }))
+        Ok(Record::Key(KeyRecord { database: self.database, name, expires_at_ms, used, kind }))
     }
 
-    fn template(&mut self, rest: &mut Rest<'_>) -> Parsed<()> {
+    fn template(&mut self, rest: &mut UnreadBytes<'_>) -> Parsed<()> {
         let (number, mut names) = (rest.length()?, Vec::new());
         for _ in 0..rest.length()? {
             names.push(rest.text()?);
         }
         let bytes = names.iter().map(|name: &Vec<u8>| name.len() + 48).sum::<usize>() + 48;
         if self.template_bytes + bytes > TEMPLATE_BYTES_MAX {
-            return Err(Stop::Bad("names that hashes share take more than 64 MiB"));
+            return Err(Interruption::Bad("names that hashes share take more than 64 MiB"));
         }
         self.template_bytes += bytes;
         self.templates.insert(number, names);
         Ok(())
     }
 
-    fn end(&mut self, rest: &mut Rest<'_>) -> Parsed<Option<Record>> {
+    fn end(&mut self, rest: &mut UnreadBytes<'_>) -> Parsed<Option<Record>> {
         // Before Redis 2.6 there was none.
         let written = if self.version.0 < 5 { 0 } else { rest.word()? };
         let computed = checksum(self.checksum, &[codes::END]);
-        self.state = State::End;
+        self.state = ReaderState::End;
         Ok(Some(Record::End(match written {
             0 => Checksum::None,
             _ if written == computed => Checksum::Right,
@@ -331,28 +332,30 @@ impl Reader {
     }
 }
 
-fn magic(rest: &mut Rest<'_>) -> Parsed<Version> {
+fn magic(rest: &mut UnreadBytes<'_>) -> Parsed<RdbVersion> {
     let start: [u8; 9] = rest.array()?;
     if start.starts_with(b"VCS\x01") {
-        return Err(Stop::Bad("the file is compressed as a whole, by Valkey 9.2 or later: save it without that"));
+        return Err(Interruption::Bad(
+            "the file is compressed as a whole, by Valkey 9.2 or later: save it without that",
+        ));
     }
     if start[0] == b'*' {
-        return Err(Stop::Bad("the file is a log of commands (AOF), no RDB file"));
+        return Err(Interruption::Bad("the file is a log of commands (AOF), no RDB file"));
     }
     let digits = start.strip_prefix(b"REDIS").or(start.strip_prefix(b"VALKEY"));
     let number = digits.and_then(|digits| std::str::from_utf8(digits).ok()).and_then(|digits| digits.parse().ok());
-    let version = number.map(Version).ok_or(Stop::Bad("the file is no RDB file"))?;
+    let version = number.map(RdbVersion).ok_or(Interruption::Bad("the file is no RDB file"))?;
     if version.is_valkey() != start.starts_with(b"VALKEY") || version.0 == 0 {
-        return Err(Stop::Bad("the file is no RDB file"));
+        return Err(Interruption::Bad("the file is no RDB file"));
     }
     match version.is_known() {
         true => Ok(version),
-        false => Err(Stop::Bad("the file is of a later version than this release knows: take a newer dcache")),
+        false => Err(Interruption::Bad("the file is of a later version than this release knows: take a newer dcache")),
     }
 }
 
 /// Skips what modules noted on the key behind it.
-pub(super) fn skip_key_notes(rest: &mut Rest<'_>) -> Parsed<()> {
+pub(super) fn skip_key_notes(rest: &mut UnreadBytes<'_>) -> Parsed<()> {
     for _ in 0..rest.length()? {
         rest.bytes(4)?;
         while !skip_of_module(rest)? {}

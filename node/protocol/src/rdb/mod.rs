@@ -1,7 +1,7 @@
 //! Redis's own format of data, RDB: files of a whole server, and single values as `DUMP` tells them.
 //!
 //! ```text
-//! file      version │ record …, end │ CRC-64                      [`file::Reader`], [`write::FileWriter`]
+//! file      version │ record …, end │ CRC-64                      [`file::FileReader`], [`write::FileWriter`]
 //! record    database │ key with its expiry, type and value │ library │ notes
 //! payload   type │ value │ version u16 │ CRC-64                   [`payload`]
 //! value     lengths, texts, and packed blocks of them              [`value::ValueReader`], [`write::ValueWriter`]
@@ -32,7 +32,7 @@ use std::fmt;
 
 /// What a value is to commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum RdbKind {
     String,
     List,
     Set,
@@ -41,16 +41,16 @@ pub enum Kind {
     Stream,
 }
 
-impl Kind {
+impl RdbKind {
     /// As `TYPE` answers.
     pub fn name(self) -> &'static str {
         match self {
-            Kind::String => "string",
-            Kind::List => "list",
-            Kind::Set => "set",
-            Kind::SortedSet => "zset",
-            Kind::Hash => "hash",
-            Kind::Stream => "stream",
+            RdbKind::String => "string",
+            RdbKind::List => "list",
+            RdbKind::Set => "set",
+            RdbKind::SortedSet => "zset",
+            RdbKind::Hash => "hash",
+            RdbKind::Stream => "stream",
         }
     }
 }
@@ -80,31 +80,31 @@ impl Id {
 
 /// The version of a file or payload. Redis and Valkey count apart: what is 80 or more is Valkey's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Version(pub u16);
+pub struct RdbVersion(pub u16);
 
-impl Version {
+impl RdbVersion {
     /// Of Redis 5 and 6.
-    pub const REDIS_5: Version = Version(9);
+    pub const REDIS_5: RdbVersion = RdbVersion(9);
     /// Of Redis 7.0. Valkey and all later ones of Redis read it too.
-    pub const REDIS_7: Version = Version(10);
+    pub const REDIS_7: RdbVersion = RdbVersion(10);
     /// Of Redis 7.4, the first whose hashes have fields that expire.
-    pub const REDIS_7_4: Version = Version(12);
+    pub const REDIS_7_4: RdbVersion = RdbVersion(12);
     /// Of Valkey 9, the first whose hashes have such fields.
-    pub const VALKEY_9: Version = Version(80);
+    pub const VALKEY_9: RdbVersion = RdbVersion(80);
     /// The newest that are known.
-    const REDIS_NEWEST: Version = Version(17);
-    const VALKEY_NEWEST: Version = Version(82);
+    const REDIS_NEWEST: RdbVersion = RdbVersion(17);
+    const VALKEY_NEWEST: RdbVersion = RdbVersion(82);
 
     pub fn is_valkey(self) -> bool {
-        self >= Version::VALKEY_9
+        self >= RdbVersion::VALKEY_9
     }
 
     pub fn is_known(self) -> bool {
-        self <= if self.is_valkey() { Version::VALKEY_NEWEST } else { Version::REDIS_NEWEST }
+        self <= if self.is_valkey() { RdbVersion::VALKEY_NEWEST } else { RdbVersion::REDIS_NEWEST }
     }
 }
 
-impl fmt::Display for Version {
+impl fmt::Display for RdbVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let family = if self.is_valkey() { "Valkey" } else { "Redis" };
         write!(f, "version {} of {family}'s RDB", self.0)
@@ -112,11 +112,11 @@ impl fmt::Display for Version {
 }
 
 /// One step of reading.
-pub(crate) type Parsed<T> = Result<T, Stop>;
+pub(crate) type Parsed<T> = Result<T, Interruption>;
 
 /// Why reading does not go on here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stop {
+pub enum Interruption {
     /// At least this many bytes more are needed.
     More(u64),
     /// What is there is wrong.
@@ -125,7 +125,7 @@ pub enum Stop {
 
 /// Bytes that should be whole.
 pub(crate) fn whole<T>(parsed: Parsed<T>, why: &'static str) -> Parsed<T> {
-    parsed.map_err(|stop| if let Stop::More(_) = stop { Stop::Bad(why) } else { stop })
+    parsed.map_err(|stop| if let Interruption::More(_) = stop { Interruption::Bad(why) } else { stop })
 }
 
 /// Types of values, by their first byte.

@@ -11,15 +11,15 @@
 //!   integers   width u32 │ count u32 │ number …
 //! ```
 
-use super::bytes::Rest;
-use super::{Parsed, Stop, whole};
+use super::bytes::UnreadBytes;
+use super::{Interruption, Parsed, whole};
 use crate::resp::parse::parse_integer;
 
 const HEAD: usize = 6;
 const END: u8 = 0xff;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub enum PackedFormat {
     Listpack,
     Ziplist,
     Zipmap,
@@ -29,7 +29,7 @@ pub enum Form {
 /// A block that is being read.
 #[derive(Debug)]
 pub struct Pack {
-    form: Form,
+    form: PackedFormat,
     bytes: Vec<u8>,
     at: usize,
     /// Elements so far.
@@ -37,29 +37,31 @@ pub struct Pack {
 }
 
 impl Pack {
-    pub fn new(form: Form, bytes: Vec<u8>) -> Pack {
+    pub fn new(form: PackedFormat, bytes: Vec<u8>) -> Pack {
         let head = match form {
-            Form::Listpack => HEAD,
-            Form::Ziplist => 10,
-            Form::Zipmap => 1,
-            Form::Integers => 8,
+            PackedFormat::Listpack => HEAD,
+            PackedFormat::Ziplist => 10,
+            PackedFormat::Zipmap => 1,
+            PackedFormat::Integers => 8,
         };
         Pack { form, bytes, at: head, count: 0 }
     }
 
     /// The next element; none at the end.
     pub fn next(&mut self) -> Parsed<Option<Vec<u8>>> {
-        let Some(bytes) = self.bytes.get(self.at..) else { return Err(Stop::Bad("a packed block has no head")) };
-        let mut rest = Rest(bytes);
+        let Some(bytes) = self.bytes.get(self.at..) else {
+            return Err(Interruption::Bad("a packed block has no head"));
+        };
+        let mut rest = UnreadBytes(bytes);
         let element = match self.form {
-            Form::Listpack => listpack(&mut rest),
-            Form::Ziplist => ziplist(&mut rest),
-            Form::Zipmap => zipmap(&mut rest, self.count % 2 == 1),
-            Form::Integers => integer(&mut rest, self.bytes[0]),
+            PackedFormat::Listpack => listpack(&mut rest),
+            PackedFormat::Ziplist => ziplist(&mut rest),
+            PackedFormat::Zipmap => zipmap(&mut rest, self.count % 2 == 1),
+            PackedFormat::Integers => integer(&mut rest, self.bytes[0]),
         };
         let element = whole(element, "a packed block has no end")?;
         if element.is_none() && !rest.0.is_empty() {
-            return Err(Stop::Bad("a packed block goes on behind its end"));
+            return Err(Interruption::Bad("a packed block goes on behind its end"));
         }
         self.at = self.bytes.len() - rest.0.len();
         self.count += 1;
@@ -68,11 +70,11 @@ impl Pack {
 
     /// An element that has to be there.
     pub fn text(&mut self) -> Parsed<Vec<u8>> {
-        self.next()?.ok_or(Stop::Bad("a packed block has too few elements"))
+        self.next()?.ok_or(Interruption::Bad("a packed block has too few elements"))
     }
 
     pub fn number(&mut self) -> Parsed<i64> {
-        parse_integer(&self.text()?).ok_or(Stop::Bad("a packed block has a text where a number should be"))
+        parse_integer(&self.text()?).ok_or(Interruption::Bad("a packed block has a text where a number should be"))
     }
 }
 
@@ -80,7 +82,7 @@ fn decimal(number: i64) -> Vec<u8> {
     number.to_string().into_bytes()
 }
 
-fn listpack(rest: &mut Rest<'_>) -> Parsed<Option<Vec<u8>>> {
+fn listpack(rest: &mut UnreadBytes<'_>) -> Parsed<Option<Vec<u8>>> {
     let before = rest.0.len();
     let first = rest.byte()?;
     let element = match first {
@@ -100,14 +102,14 @@ fn listpack(rest: &mut Rest<'_>) -> Parsed<Option<Vec<u8>>> {
             rest.bytes(u64::from(length))?.to_vec()
         }
         0xf1..=0xf4 => decimal(signed(rest, [2, 3, 4, 8][usize::from(first - 0xf1)])?),
-        _ => return Err(Stop::Bad("an element of a packed block has a form that is not known")),
+        _ => return Err(Interruption::Bad("an element of a packed block has a form that is not known")),
     };
     rest.bytes(back_bytes(before - rest.0.len()) as u64)?;
     Ok(Some(element))
 }
 
 /// A number of so many bytes, little endian.
-fn signed(rest: &mut Rest<'_>, width: u64) -> Parsed<i64> {
+fn signed(rest: &mut UnreadBytes<'_>, width: u64) -> Parsed<i64> {
     let bytes = rest.bytes(width)?;
     let is_negative = bytes.last().is_some_and(|last| last & 0x80 != 0);
     let mut word = if is_negative { [0xff; 8] } else { [0; 8] };
@@ -115,7 +117,7 @@ fn signed(rest: &mut Rest<'_>, width: u64) -> Parsed<i64> {
     Ok(i64::from_le_bytes(word))
 }
 
-fn ziplist(rest: &mut Rest<'_>) -> Parsed<Option<Vec<u8>>> {
+fn ziplist(rest: &mut UnreadBytes<'_>) -> Parsed<Option<Vec<u8>>> {
     match rest.byte()? {
         END => return Ok(None),
         254 => _ = rest.bytes(4)?,
@@ -132,14 +134,14 @@ fn ziplist(rest: &mut Rest<'_>) -> Parsed<Option<Vec<u8>>> {
         0xf0 => return signed(rest, 3).map(decimal).map(Some),
         0xfe => return signed(rest, 1).map(decimal).map(Some),
         0xf1..=0xfd => return Ok(Some(decimal(i64::from(form & 15) - 1))),
-        _ => return Err(Stop::Bad("an element of a ziplist has a form that is not known")),
+        _ => return Err(Interruption::Bad("an element of a ziplist has a form that is not known")),
     };
     rest.bytes(length).map(|text| Some(text.to_vec()))
 }
 
-fn zipmap(rest: &mut Rest<'_>, is_value: bool) -> Parsed<Option<Vec<u8>>> {
+fn zipmap(rest: &mut UnreadBytes<'_>, is_value: bool) -> Parsed<Option<Vec<u8>>> {
     let length = match rest.byte()? {
-        END if is_value => return Err(Stop::Bad("a zipmap has a name without a value")),
+        END if is_value => return Err(Interruption::Bad("a zipmap has a name without a value")),
         END => return Ok(None),
         254 => u64::from(u32::from_le_bytes(rest.array()?)),
         length => u64::from(length),
@@ -150,11 +152,11 @@ fn zipmap(rest: &mut Rest<'_>, is_value: bool) -> Parsed<Option<Vec<u8>>> {
     Ok(Some(text))
 }
 
-fn integer(rest: &mut Rest<'_>, width: u8) -> Parsed<Option<Vec<u8>>> {
+fn integer(rest: &mut UnreadBytes<'_>, width: u8) -> Parsed<Option<Vec<u8>>> {
     match width {
         _ if rest.0.is_empty() => Ok(None),
         2 | 4 | 8 => signed(rest, u64::from(width)).map(decimal).map(Some),
-        _ => Err(Stop::Bad("a set of integers has a width that is not known")),
+        _ => Err(Interruption::Bad("a set of integers has a width that is not known")),
     }
 }
 
@@ -247,7 +249,7 @@ impl PackWriter {
 mod tests {
     use super::*;
 
-    fn elements(form: Form, bytes: &[u8]) -> Parsed<Vec<Vec<u8>>> {
+    fn elements(form: PackedFormat, bytes: &[u8]) -> Parsed<Vec<Vec<u8>>> {
         let (mut pack, mut elements) = (Pack::new(form, bytes.to_vec()), Vec::new());
         while let Some(element) = pack.next()? {
             elements.push(element);
@@ -259,8 +261,8 @@ mod tests {
     fn elements_come_out() {
         let pack = b"\0\0\0\0\0\0\x05\x01\x83abc\x04\xdf\xff\x02\xf1\x00\x80\x03\xff";
         let texts: Vec<Vec<u8>> = [&b"5"[..], b"abc", b"-1", b"-32768"].map(<[u8]>::to_vec).into();
-        assert_eq!(elements(Form::Listpack, pack), Ok(texts));
-        assert!((0..pack.len()).all(|length| elements(Form::Listpack, &pack[..length]).is_err()));
+        assert_eq!(elements(PackedFormat::Listpack, pack), Ok(texts));
+        assert!((0..pack.len()).all(|length| elements(PackedFormat::Listpack, &pack[..length]).is_err()));
     }
 
     /// By the description of the format: no server at hand writes these two any more.
@@ -275,14 +277,14 @@ mod tests {
         let texts = ["ab", "0", "12", "-128", "-32768", "-1", "-2147483648", "-9223372036854775808"];
         let mut texts: Vec<Vec<u8>> = texts.iter().map(|text| text.as_bytes().to_vec()).collect();
         texts.extend([long.clone(), b"z".to_vec()]);
-        assert_eq!(elements(Form::Ziplist, &list), Ok(texts));
-        assert!((0..list.len()).all(|length| elements(Form::Ziplist, &list[..length]).is_err()));
+        assert_eq!(elements(PackedFormat::Ziplist, &list), Ok(texts));
+        assert!((0..list.len()).all(|length| elements(PackedFormat::Ziplist, &list[..length]).is_err()));
 
         let mut map = b"\x02\x03foo\x03\x02bar..\x00\xfe\x2c\x01\x00\x00\x00".to_vec();
         map.extend_from_slice(&long);
         map.push(END);
-        assert_eq!(elements(Form::Zipmap, &map), Ok(vec![b"foo".to_vec(), b"bar".to_vec(), Vec::new(), long]));
-        assert!((0..map.len()).all(|length| elements(Form::Zipmap, &map[..length]).is_err()));
+        assert_eq!(elements(PackedFormat::Zipmap, &map), Ok(vec![b"foo".to_vec(), b"bar".to_vec(), Vec::new(), long]));
+        assert!((0..map.len()).all(|length| elements(PackedFormat::Zipmap, &map[..length]).is_err()));
     }
 
     #[test]
@@ -294,6 +296,6 @@ mod tests {
         texts.extend([b"007".to_vec(), b"-0".to_vec(), b"9223372036854775808".to_vec()]);
         let mut pack = PackWriter::new();
         texts.iter().for_each(|text| pack.text(text));
-        assert!(elements(Form::Listpack, &pack.finish()).expect("a listpack") == texts);
+        assert!(elements(PackedFormat::Listpack, &pack.finish()).expect("a listpack") == texts);
     }
 }

@@ -14,10 +14,10 @@
 //! Redis 5 has neither what stands between the last ID and the groups nor entries read; Redis 7.2 and later have when a consumer was active,
 //! 8.6 producers, and 8.8 entries that consumers gave back. Written is what 7.0 writes, or Redis 5 where counts are not known.
 
-use super::bytes::{Rest, put_length, put_text};
-use super::pack::{Form, Pack, PackWriter};
-use super::value::{Counts, Element, Step, lost};
-use super::{Id, Parsed, Stop, types};
+use super::bytes::{UnreadBytes, put_length, put_text};
+use super::pack::{Pack, PackWriter, PackedFormat};
+use super::value::{Element, ReadStep, StreamCounts, lost};
+use super::{Id, Interruption, Parsed, types};
 use std::collections::BTreeMap;
 
 /// Flags of an entry.
@@ -32,7 +32,7 @@ const NOBODY: &[u8] = b"nobody";
 
 /// A block of entries that is being read.
 #[derive(Debug)]
-struct Block {
+struct StreamBlock {
     first: Id,
     pack: Pack,
     names: Vec<Vec<u8>>,
@@ -41,7 +41,7 @@ struct Block {
 
 /// What comes next.
 #[derive(Debug)]
-enum At {
+enum StreamPhase {
     Start,
     Blocks { left: u64 },
     State,
@@ -61,8 +61,8 @@ enum At {
 #[derive(Debug)]
 pub struct StreamReader {
     number: u8,
-    at: At,
-    block: Option<Block>,
+    at: StreamPhase,
+    block: Option<StreamBlock>,
     /// Of the group: when, and how often, entries were delivered that no consumer has claimed yet.
     deliveries: BTreeMap<Id, (u64, u64)>,
     /// Whether the group has a consumer.
@@ -70,7 +70,7 @@ pub struct StreamReader {
     has_producers: bool,
 }
 
-fn id(rest: &mut Rest<'_>) -> Parsed<Id> {
+fn id(rest: &mut UnreadBytes<'_>) -> Parsed<Id> {
     Ok(Id::new(rest.length()?, rest.length()?))
 }
 
@@ -81,130 +81,139 @@ fn known(number: u64) -> Option<u64> {
 impl StreamReader {
     pub fn new(number: u8) -> StreamReader {
         let deliveries = BTreeMap::new();
-        StreamReader { number, at: At::Start, block: None, deliveries, has_consumer: false, has_producers: false }
+        StreamReader {
+            number,
+            at: StreamPhase::Start,
+            block: None,
+            deliveries,
+            has_consumer: false,
+            has_producers: false,
+        }
     }
 
     pub fn lost(&self) -> Option<&'static str> {
         self.has_producers.then_some(lost::PRODUCERS)
     }
 
-    pub fn step(&mut self, rest: &mut Rest<'_>) -> Parsed<Step> {
+    pub fn step(&mut self, rest: &mut UnreadBytes<'_>) -> Parsed<ReadStep> {
         if let Some(block) = &mut self.block {
             match entry(block)? {
-                Step::End => self.block = None,
+                ReadStep::End => self.block = None,
                 step => return Ok(step),
             }
         }
         let (next, told) = self.next(rest)?;
         self.at = next;
         Ok(match (told, &self.at) {
-            (Some(element), _) => Step::Element(element),
-            (None, At::End) => Step::End,
-            (None, _) => Step::Silent,
+            (Some(element), _) => ReadStep::Element(element),
+            (None, StreamPhase::End) => ReadStep::End,
+            (None, _) => ReadStep::Silent,
         })
     }
 
     /// What comes after this step, and what it tells. Changes nothing before it has all bytes it needs.
-    fn next(&mut self, rest: &mut Rest<'_>) -> Parsed<(At, Option<Element>)> {
+    fn next(&mut self, rest: &mut UnreadBytes<'_>) -> Parsed<(StreamPhase, Option<Element>)> {
         let number = self.number;
         let next = match self.at {
-            At::Start => At::Blocks { left: rest.length()? },
-            At::Blocks { left: 0 } => At::State,
-            At::Blocks { left } => {
-                let first = rest.text()?.try_into().map_err(|_| Stop::Bad("a stream's block has no ID"))?;
+            StreamPhase::Start => StreamPhase::Blocks { left: rest.length()? },
+            StreamPhase::Blocks { left: 0 } => StreamPhase::State,
+            StreamPhase::Blocks { left } => {
+                let first = rest.text()?.try_into().map_err(|_| Interruption::Bad("a stream's block has no ID"))?;
                 self.block = Some(block(Id::from_raw(first), rest.text()?)?);
-                At::Blocks { left: left - 1 }
+                StreamPhase::Blocks { left: left - 1 }
             }
-            At::State => {
+            StreamPhase::State => {
                 let (_length, last_id) = (rest.length()?, id(rest)?);
                 let counts = match number {
                     types::STREAM => None,
                     _ => {
                         let (_first_id, max_deleted_id) = (id(rest)?, id(rest)?);
-                        Some(Counts { max_deleted_id, entries_added: rest.length()? })
+                        Some(StreamCounts { max_deleted_id, entries_added: rest.length()? })
                     }
                 };
-                return Ok((At::Groups, Some(Element::State { last_id, counts })));
+                return Ok((StreamPhase::Groups, Some(Element::State { last_id, counts })));
             }
-            At::Groups => At::Group { left: rest.length()? },
-            At::Group { left: 0 } if number < types::STREAM_WITH_PRODUCERS => At::End,
-            At::Group { left: 0 } => At::Producers,
-            At::Group { left } => {
+            StreamPhase::Groups => StreamPhase::Group { left: rest.length()? },
+            StreamPhase::Group { left: 0 } if number < types::STREAM_WITH_PRODUCERS => StreamPhase::End,
+            StreamPhase::Group { left: 0 } => StreamPhase::Producers,
+            StreamPhase::Group { left } => {
                 let (name, last_delivered) = (rest.text()?, id(rest)?);
                 let entries_read = if number == types::STREAM { None } else { known(rest.length()?) };
                 let pending = rest.length()?;
                 self.has_consumer = false;
                 let group = Element::Group { name, last_delivered, entries_read };
-                return Ok((At::Pending { left: pending, groups: left - 1 }, Some(group)));
+                return Ok((StreamPhase::Pending { left: pending, groups: left - 1 }, Some(group)));
             }
-            At::Pending { left: 0, groups } => At::Consumers { groups },
-            At::Pending { left, groups } => {
+            StreamPhase::Pending { left: 0, groups } => StreamPhase::Consumers { groups },
+            StreamPhase::Pending { left, groups } => {
                 let id = Id::from_raw(rest.array()?);
                 let delivery = (rest.word()?, rest.length()?);
                 if self.deliveries.insert(id, delivery).is_some() {
-                    return Err(Stop::Bad("a stream's entry is pending twice"));
+                    return Err(Interruption::Bad("a stream's entry is pending twice"));
                 }
-                At::Pending { left: left - 1, groups }
+                StreamPhase::Pending { left: left - 1, groups }
             }
-            At::Consumers { groups } => At::Consumer { left: rest.length()?, groups },
-            At::Consumer { left: 0, groups } if number >= types::STREAM_WITH_REFUSED => {
-                At::GivenBack { left: None, groups }
+            StreamPhase::Consumers { groups } => StreamPhase::Consumer { left: rest.length()?, groups },
+            StreamPhase::Consumer { left: 0, groups } if number >= types::STREAM_WITH_REFUSED => {
+                StreamPhase::GivenBack { left: None, groups }
             }
-            At::Consumer { left: 0, groups } => {
+            StreamPhase::Consumer { left: 0, groups } => {
                 if !self.deliveries.is_empty() {
-                    return Err(Stop::Bad("a stream's entry is pending for nobody"));
+                    return Err(Interruption::Bad("a stream's entry is pending for nobody"));
                 }
-                At::Group { left: groups }
+                StreamPhase::Group { left: groups }
             }
-            At::Consumer { left, groups } => {
+            StreamPhase::Consumer { left, groups } => {
                 let (name, seen_ms) = (rest.text()?, rest.word()?);
                 let active_ms = if number >= types::STREAM_WITH_ACTIVITY { known(rest.word()?) } else { Some(seen_ms) };
-                let next = At::Owned { left: rest.length()?, consumers: left - 1, groups };
+                let next = StreamPhase::Owned { left: rest.length()?, consumers: left - 1, groups };
                 self.has_consumer = true;
                 return Ok((next, Some(Element::Consumer { name, seen_ms, active_ms })));
             }
-            At::Owned { left: 0, consumers, groups } => At::Consumer { left: consumers, groups },
-            At::Owned { left, consumers, groups } => {
+            StreamPhase::Owned { left: 0, consumers, groups } => StreamPhase::Consumer { left: consumers, groups },
+            StreamPhase::Owned { left, consumers, groups } => {
                 let pending = self.claimed(Id::from_raw(rest.array()?))?;
-                return Ok((At::Owned { left: left - 1, consumers, groups }, Some(pending)));
+                return Ok((StreamPhase::Owned { left: left - 1, consumers, groups }, Some(pending)));
             }
-            At::GivenBack { left: None, groups } => At::GivenBack { left: Some(rest.length()?), groups },
-            At::GivenBack { left: Some(0), groups } => {
+            StreamPhase::GivenBack { left: None, groups } => {
+                StreamPhase::GivenBack { left: Some(rest.length()?), groups }
+            }
+            StreamPhase::GivenBack { left: Some(0), groups } => {
                 if !self.deliveries.is_empty() {
-                    return Err(Stop::Bad("a stream's entry is pending for nobody"));
+                    return Err(Interruption::Bad("a stream's entry is pending for nobody"));
                 }
-                At::Group { left: groups }
+                StreamPhase::Group { left: groups }
             }
-            At::GivenBack { left, groups } if !self.has_consumer => {
+            StreamPhase::GivenBack { left, groups } if !self.has_consumer => {
                 self.has_consumer = true;
                 let nobody = Element::Consumer { name: NOBODY.to_vec(), seen_ms: 0, active_ms: None };
-                return Ok((At::GivenBack { left, groups }, Some(nobody)));
+                return Ok((StreamPhase::GivenBack { left, groups }, Some(nobody)));
             }
-            At::GivenBack { left: Some(left), groups } => {
+            StreamPhase::GivenBack { left: Some(left), groups } => {
                 let pending = self.claimed(Id::from_raw(rest.array()?))?;
-                return Ok((At::GivenBack { left: Some(left - 1), groups }, Some(pending)));
+                return Ok((StreamPhase::GivenBack { left: Some(left - 1), groups }, Some(pending)));
             }
-            At::Producers => {
+            StreamPhase::Producers => {
                 rest.skip_lengths(2)?;
-                At::Producer { left: rest.length()? }
+                StreamPhase::Producer { left: rest.length()? }
             }
-            At::Producer { left: 0 } => {
+            StreamPhase::Producer { left: 0 } => {
                 rest.skip_lengths(2)?;
-                At::End
+                StreamPhase::End
             }
-            At::Producer { left } => {
+            StreamPhase::Producer { left } => {
                 rest.text()?;
                 let count = rest.length()?;
                 self.has_producers = true;
-                At::Produced { left: count, producers: left - 1 }
+                StreamPhase::Produced { left: count, producers: left - 1 }
             }
-            At::Produced { left: 0, producers } => At::Producer { left: producers },
-            At::Produced { left, producers } => {
+            StreamPhase::Produced { left: 0, producers } => StreamPhase::Producer { left: producers },
+            StreamPhase::Produced { left, producers } => {
                 rest.text()?;
                 rest.skip_lengths(2)?;
-                At::Produced { left: left - 1, producers }
+                StreamPhase::Produced { left: left - 1, producers }
             }
-            At::End => At::End,
+            StreamPhase::End => StreamPhase::End,
         };
         Ok((next, None))
     }
@@ -212,28 +221,28 @@ impl StreamReader {
     fn claimed(&mut self, id: Id) -> Parsed<Element> {
         let delivery = self.deliveries.remove(&id);
         let (delivered_ms, count) =
-            delivery.ok_or(Stop::Bad("a stream's consumer has an entry that is not pending"))?;
+            delivery.ok_or(Interruption::Bad("a stream's consumer has an entry that is not pending"))?;
         Ok(Element::Pending { id, delivered_ms, count })
     }
 }
 
 fn count(pack: &mut Pack) -> Parsed<u64> {
-    u64::try_from(pack.number()?).map_err(|_| Stop::Bad("a stream's block has a negative count"))
+    u64::try_from(pack.number()?).map_err(|_| Interruption::Bad("a stream's block has a negative count"))
 }
 
-fn block(first: Id, bytes: Vec<u8>) -> Parsed<Block> {
-    let mut pack = Pack::new(Form::Listpack, bytes);
+fn block(first: Id, bytes: Vec<u8>) -> Parsed<StreamBlock> {
+    let mut pack = Pack::new(PackedFormat::Listpack, bytes);
     let (_live, _deleted, count) = (pack.number()?, pack.number()?, count(&mut pack)?);
     let names = (0..count).map(|_| pack.text()).collect::<Parsed<_>>()?;
     if pack.number()? != 0 {
-        return Err(Stop::Bad("a stream's block has no end of its names"));
+        return Err(Interruption::Bad("a stream's block has no end of its names"));
     }
-    Ok(Block { first, pack, names, begins: true })
+    Ok(StreamBlock { first, pack, names, begins: true })
 }
 
-fn entry(block: &mut Block) -> Parsed<Step> {
-    let Some(flags) = block.pack.next()? else { return Ok(Step::End) };
-    let flags = crate::resp::parse::parse_integer(&flags).ok_or(Stop::Bad("a stream's entry has no flags"))?;
+fn entry(block: &mut StreamBlock) -> Parsed<ReadStep> {
+    let Some(flags) = block.pack.next()? else { return Ok(ReadStep::End) };
+    let flags = crate::resp::parse::parse_integer(&flags).ok_or(Interruption::Bad("a stream's entry has no flags"))?;
     let pack = &mut block.pack;
     let ms = block.first.ms.wrapping_add_signed(pack.number()?);
     let id = Id::new(ms, block.first.sequence.wrapping_add_signed(pack.number()?));
@@ -243,13 +252,13 @@ fn entry(block: &mut Block) -> Parsed<Step> {
     };
     let _elements = pack.number()?;
     if flags & DELETED != 0 {
-        return Ok(Step::Silent);
+        return Ok(ReadStep::Silent);
     }
     if fields.is_empty() {
-        return Err(Stop::Bad("a stream's entry has no fields"));
+        return Err(Interruption::Bad("a stream's entry has no fields"));
     }
     let begins = std::mem::replace(&mut block.begins, false);
-    Ok(Step::Element(Element::Entry { id, begins, fields }))
+    Ok(ReadStep::Element(Element::Entry { id, begins, fields }))
 }
 
 /// A block of this many bytes gets no more entries.
@@ -347,12 +356,12 @@ impl StreamWriter {
     }
 
     /// Comes once, behind all entries. Without counts it is a stream of Redis 5.
-    pub fn state(&mut self, last_id: Id, counts: Option<Counts>) {
+    pub fn state(&mut self, last_id: Id, counts: Option<StreamCounts>) {
         self.end_block();
         put_length(self.length, &mut self.out);
         put_id(last_id, &mut self.out);
         self.has_counts = counts.is_some();
-        if let Some(Counts { max_deleted_id, entries_added }) = counts {
+        if let Some(StreamCounts { max_deleted_id, entries_added }) = counts {
             put_id(self.first_id, &mut self.out);
             put_id(max_deleted_id, &mut self.out);
             put_length(entries_added, &mut self.out);

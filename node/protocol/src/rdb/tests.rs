@@ -2,19 +2,19 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::export::{Ask, Export, Wanted};
-use super::file::{Checksum, Key, Reader, Record, Used};
+use super::export::{Export, ExportFilter, RequestBatch};
+use super::file::{Checksum, FileReader, KeyRecord, LastUse, Record};
 use super::payload::{PayloadReader, body_of, of_libraries, of_value};
-use super::value::{Counts, Element};
+use super::value::{Element, StreamCounts};
 use super::write::{FileWriter, ValueWriter};
-use super::{Id, Kind, Version, types};
+use super::{Id, RdbKind, RdbVersion, types};
 use crate::resp::value::Value;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
 /// All records of a file that comes in pieces, and how it ended.
 fn records(bytes: &[u8], piece: usize) -> (Vec<Record>, Result<(), String>) {
-    let (mut reader, mut found) = (Reader::new(), Vec::new());
+    let (mut reader, mut found) = (FileReader::new(), Vec::new());
     for piece in bytes.chunks(piece) {
         reader.feed(piece);
         loop {
@@ -28,7 +28,7 @@ fn records(bytes: &[u8], piece: usize) -> (Vec<Record>, Result<(), String>) {
     (found, reader.finish().map_err(|damage| damage.to_string()))
 }
 
-fn written(kind: Kind, version: Version, elements: &[Element]) -> super::write::Written {
+fn written(kind: RdbKind, version: RdbVersion, elements: &[Element]) -> super::write::EncodedValue {
     let mut writer = ValueWriter::new(kind, version);
     elements.iter().for_each(|element| writer.element(element));
     writer.finish()
@@ -48,7 +48,7 @@ fn stream() -> impl Strategy<Value = Vec<Element>> {
             id = Id::new(id.ms + ms, id.sequence + sequence);
             elements.push(Element::Entry { id, begins: begins || index == 0, fields });
         }
-        let counts = added.map(|added| Counts { max_deleted_id: Id::new(1, 2), entries_added: u64::from(added) });
+        let counts = added.map(|added| StreamCounts { max_deleted_id: Id::new(1, 2), entries_added: u64::from(added) });
         elements.push(Element::State { last_id: id, counts });
         for (number, (ms, read, consumers)) in groups.into_iter().enumerate() {
             let entries_read = read.map(u64::from).filter(|_| counts.is_some());
@@ -72,29 +72,29 @@ fn stream() -> impl Strategy<Value = Vec<Element>> {
 }
 
 /// A value as a server may have it: its kind and elements.
-fn value() -> impl Strategy<Value = (Kind, Vec<Element>)> {
+fn value() -> impl Strategy<Value = (RdbKind, Vec<Element>)> {
     let expiry = any::<Option<u32>>().prop_map(|at| at.map(u64::from));
     let field = (text(), text(), expiry);
     let scored = (text(), any::<f64>().prop_filter("a number", |score| !score.is_nan()));
     prop_oneof![
-        text().prop_map(|text| (Kind::String, vec![Element::Text(text)])),
-        vec(text(), 1..50).prop_map(|items| (Kind::List, items.into_iter().map(Element::Item).collect())),
-        vec(text(), 1..50).prop_map(|members| (Kind::Set, members.into_iter().map(Element::Member).collect())),
+        text().prop_map(|text| (RdbKind::String, vec![Element::Text(text)])),
+        vec(text(), 1..50).prop_map(|items| (RdbKind::List, items.into_iter().map(Element::Item).collect())),
+        vec(text(), 1..50).prop_map(|members| (RdbKind::Set, members.into_iter().map(Element::Member).collect())),
         vec(scored, 1..50).prop_map(|scored| {
-            (Kind::SortedSet, scored.into_iter().map(|(member, score)| Element::Scored { member, score }).collect())
+            (RdbKind::SortedSet, scored.into_iter().map(|(member, score)| Element::Scored { member, score }).collect())
         }),
         vec(field, 1..50).prop_map(|fields| {
             let field = |(field, value, expires_at_ms)| Element::Field { field, value, expires_at_ms };
-            (Kind::Hash, fields.into_iter().map(field).collect())
+            (RdbKind::Hash, fields.into_iter().map(field).collect())
         }),
-        stream().prop_map(|elements| (Kind::Stream, elements)),
+        stream().prop_map(|elements| (RdbKind::Stream, elements)),
     ]
 }
 
 proptest! {
     #[test]
     fn payloads_are_read_as_they_were_written((kind, elements) in value(), is_valkey: bool) {
-        let version = if is_valkey { Version::VALKEY_9 } else { Version::REDIS_7_4 };
+        let version = if is_valkey { RdbVersion::VALKEY_9 } else { RdbVersion::REDIS_7_4 };
         let payload = of_value(written(kind, version, &elements));
         let (body, version) = body_of(&payload).unwrap();
         let mut reader = PayloadReader::new(body, version).unwrap();
@@ -122,7 +122,7 @@ proptest! {
         keys in vec((0..3u64, text(), any::<Option<u32>>(), value()), 0..12),
         piece in 1..200usize,
     ) {
-        let mut writer = FileWriter::new(Version::REDIS_7_4);
+        let mut writer = FileWriter::new(RdbVersion::REDIS_7_4);
         writer.note("redis-ver", "7.4.0");
         writer.library(b"#!lua name=a");
         let mut expected = vec![
@@ -132,9 +132,9 @@ proptest! {
         let mut bytes = Vec::new();
         for (database, name, expiry, (kind, elements)) in keys {
             let expires_at_ms = expiry.map(u64::from);
-            writer.key(database, &name, expires_at_ms, &written(kind, Version::REDIS_7_4, &elements));
+            writer.key(database, &name, expires_at_ms, &written(kind, RdbVersion::REDIS_7_4, &elements));
             bytes.extend(writer.take());
-            expected.push(Record::Key(Key { database, name, expires_at_ms, used: None, kind: Ok(kind) }));
+            expected.push(Record::Key(KeyRecord { database, name, expires_at_ms, used: None, kind: Ok(kind) }));
             expected.extend(elements.into_iter().map(Record::Element));
             expected.push(Record::KeyEnd { lost: None });
         }
@@ -154,7 +154,7 @@ proptest! {
         file.extend(&bytes);
         let (whole, cut) = (records(&file, file.len()), records(&file, 7));
         prop_assert_eq!(whole, cut);
-        if let Ok(mut reader) = PayloadReader::new(&[&[number][..], &bytes].concat(), Version(version)) {
+        if let Ok(mut reader) = PayloadReader::new(&[&[number][..], &bytes].concat(), RdbVersion(version)) {
             while let Ok(Some(_)) = reader.next_element() {}
         }
     }
@@ -162,25 +162,25 @@ proptest! {
 
 #[test]
 fn reading_goes_on_at_a_bookmark() {
-    let mut writer = FileWriter::new(Version::REDIS_7);
+    let mut writer = FileWriter::new(RdbVersion::REDIS_7);
     for number in 0..20u64 {
         let key = number.to_string();
         writer.key(
             number / 10,
             key.as_bytes(),
             Some(5),
-            &written(Kind::List, Version::REDIS_7, &[Element::Item(b"a".to_vec())]),
+            &written(RdbKind::List, RdbVersion::REDIS_7, &[Element::Item(b"a".to_vec())]),
         );
     }
     let bytes = writer.finish();
     let (all, _) = records(&bytes, bytes.len());
-    let (mut reader, mut before, mut tried) = (Reader::new(), 0, 0);
+    let (mut reader, mut before, mut tried) = (FileReader::new(), 0, 0);
     reader.feed(&bytes);
     while let Some(record) = reader.next_record().unwrap() {
         before += 1;
         let Some(bookmark) = reader.bookmark() else { continue };
         assert_eq!(record, Record::KeyEnd { lost: None });
-        let mut resumed = Reader::resume(bookmark);
+        let mut resumed = FileReader::resume(bookmark);
         resumed.feed(&bytes[bookmark.at as usize..]);
         let rest: Vec<Record> = std::iter::from_fn(|| resumed.next_record().unwrap()).collect();
         assert_eq!(rest, all[before..]);
@@ -192,8 +192,8 @@ fn reading_goes_on_at_a_bookmark() {
 #[test]
 fn long_strings_come_in_parts() {
     let long = vec![b'x'; 5 << 20];
-    let mut writer = FileWriter::new(Version::REDIS_7);
-    writer.key(0, b"k", None, &written(Kind::String, Version::REDIS_7, &[Element::Text(long.clone())]));
+    let mut writer = FileWriter::new(RdbVersion::REDIS_7);
+    writer.key(0, b"k", None, &written(RdbKind::String, RdbVersion::REDIS_7, &[Element::Text(long.clone())]));
     let (records, end) = records(&writer.finish(), 100_000);
     assert_eq!(end, Ok(()));
     let parts: Vec<Vec<u8>> = records
@@ -207,7 +207,7 @@ fn long_strings_come_in_parts() {
 /// By the description of the formats: these forms are of servers that are old, or not released yet.
 #[test]
 fn forms_of_other_releases_are_read() {
-    let elements = |number: u8, version: Version, value: &[u8]| {
+    let elements = |number: u8, version: RdbVersion, value: &[u8]| {
         let body = [&[number][..], value].concat();
         let mut reader = PayloadReader::new(&body, version).unwrap();
         let mut found = Vec::new();
@@ -216,7 +216,7 @@ fn forms_of_other_releases_are_read() {
         }
         found
     };
-    let redis = Version(17);
+    let redis = RdbVersion(17);
     let scored = |member: &[u8], score| Element::Scored { member: member.to_vec(), score };
     let field = |field: &[u8], value: &[u8], expires_at_ms| Element::Field {
         field: field.to_vec(),
@@ -260,15 +260,15 @@ fn what_a_file_says_beside_its_keys_is_passed_over() {
     file.extend(b"\xf9\x08\x07\x01m\x09\x04\0\0\0\0\0\0\0\0\x01\x05\x00");
     file.extend(b"\xff\0\0\0\0\0\0\0\0");
     let key = |name: &[u8], expires_at_ms, used, kind| {
-        Record::Key(Key { database: 0, name: name.to_vec(), expires_at_ms, used: Some(used), kind })
+        Record::Key(KeyRecord { database: 0, name: name.to_vec(), expires_at_ms, used: Some(used), kind })
     };
     let end = Record::KeyEnd { lost: None };
     let expected = [
         Record::Note { name: b"ctm".to_vec(), value: b"5".to_vec() },
-        key(b"h", Some(2000), Used::SecondsAgo(9), Ok(Kind::Hash)),
+        key(b"h", Some(2000), LastUse::SecondsAgo(9), Ok(RdbKind::Hash)),
         Record::Element(Element::Field { field: b"name".to_vec(), value: b"v".to_vec(), expires_at_ms: None }),
         end.clone(),
-        key(b"m", None, Used::Frequency(8), Err("a value of a module")),
+        key(b"m", None, LastUse::Frequency(8), Err("a value of a module")),
         end,
         Record::End(Checksum::None),
     ];
@@ -298,10 +298,10 @@ fn what_is_no_file_of_this_kind_is_told_at_once() {
 fn a_file_may_turn_out_to_need_a_higher_version() {
     let hash = |expires_at_ms| {
         let field = Element::Field { field: b"f".to_vec(), value: b"v".to_vec(), expires_at_ms };
-        written(Kind::Hash, Version::REDIS_7_4, &[field])
+        written(RdbKind::Hash, RdbVersion::REDIS_7_4, &[field])
     };
-    for (expires_at_ms, version) in [(None, Version::REDIS_7), (Some(5), Version::REDIS_7_4)] {
-        let mut writer = FileWriter::rising(Version::REDIS_7, Version::REDIS_7_4);
+    for (expires_at_ms, version) in [(None, RdbVersion::REDIS_7), (Some(5), RdbVersion::REDIS_7_4)] {
+        let mut writer = FileWriter::rising(RdbVersion::REDIS_7, RdbVersion::REDIS_7_4);
         let mut file = writer.take();
         let written = hash(expires_at_ms);
         writer.raise_to(written.version);
@@ -311,7 +311,7 @@ fn a_file_may_turn_out_to_need_a_higher_version() {
         if let Some(head) = head {
             file[..head.len()].copy_from_slice(&head);
         }
-        let mut reader = Reader::new();
+        let mut reader = FileReader::new();
         reader.feed(&file);
         let last = std::iter::from_fn(|| reader.next_record().unwrap()).last();
         assert_eq!((reader.version(), last), (version, Some(Record::End(Checksum::Right))));
@@ -321,10 +321,11 @@ fn a_file_may_turn_out_to_need_a_higher_version() {
 /// A server of a few strings, of which each page shows the last one of the page before again.
 #[test]
 fn a_file_has_what_was_answered_and_no_key_twice() {
-    let payload = |text: &str| of_value(written(Kind::String, Version::REDIS_7, &[Element::Text(text.into())]));
-    let mut export = Export::new(Wanted { databases: vec![0, 3], pattern: None, has_libraries: true, version: None });
+    let payload = |text: &str| of_value(written(RdbKind::String, RdbVersion::REDIS_7, &[Element::Text(text.into())]));
+    let mut export =
+        Export::new(ExportFilter { databases: vec![0, 3], pattern: None, has_libraries: true, version: None });
     let mut file = Vec::new();
-    while let Some(Ask { database, requests }) = export.next_ask() {
+    while let Some(RequestBatch { database, requests }) = export.next_ask() {
         let reply = |request: &Vec<Vec<u8>>| {
             let word = |at: usize| String::from_utf8(request[at].clone()).unwrap();
             match &word(0)[..] {
@@ -395,7 +396,7 @@ fn large_collections_are_read_in_parts() {
     let mut export = Export::streamed(vec![0]);
     export.take_replies(vec![Value::Bulk(of_libraries(std::iter::empty()))]).unwrap();
     let mut file = export.take_bytes();
-    while let Some(Ask { requests, .. }) = export.next_ask() {
+    while let Some(RequestBatch { requests, .. }) = export.next_ask() {
         export.take_replies(requests.iter().map(|request| answers(request)).collect()).unwrap();
         file.extend(export.take_bytes());
     }

@@ -5,10 +5,10 @@
 //!
 //! Left out: whether a set has a member twice, which only a set can tell; and what is in the values of modules, which are skipped.
 
-use super::bytes::Rest;
-use super::pack::{Form, Pack};
+use super::bytes::UnreadBytes;
+use super::pack::{Pack, PackedFormat};
 use super::stream::StreamReader;
-use super::{Id, Kind, Parsed, Stop, Version, types};
+use super::{Id, Interruption, Parsed, RdbKind, RdbVersion, types};
 use std::collections::BTreeMap;
 
 /// A part of a value.
@@ -27,7 +27,7 @@ pub enum Element {
     /// Of a stream. `begins`: the first of a packed block.
     Entry { id: Id, begins: bool, fields: Vec<(Vec<u8>, Vec<u8>)> },
     /// What a stream knows beside its entries. Redis 5 has no counts.
-    State { last_id: Id, counts: Option<Counts> },
+    State { last_id: Id, counts: Option<StreamCounts> },
     /// Of a stream. None read: not known.
     Group { name: Vec<u8>, last_delivered: Id, entries_read: Option<u64> },
     /// Of the group before it. Moments are in Unix ms; none: not known.
@@ -37,14 +37,14 @@ pub enum Element {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Counts {
+pub struct StreamCounts {
     pub max_deleted_id: Id,
     pub entries_added: u64,
 }
 
 /// What a step came to.
 #[derive(Debug, PartialEq)]
-pub enum Step {
+pub enum ReadStep {
     Element(Element),
     /// Nothing that is told.
     Silent,
@@ -78,7 +78,7 @@ enum Of {
 }
 
 #[derive(Debug)]
-enum Shape {
+enum ValueLayout {
     Text {
         left: Option<u64>,
     },
@@ -90,12 +90,12 @@ enum Shape {
     /// One block. None: it is still to be read.
     Packed {
         of: Of,
-        form: Form,
+        form: PackedFormat,
         pack: Option<Pack>,
     },
     /// A list in several blocks.
     Blocks {
-        form: Form,
+        form: PackedFormat,
         left: Option<u64>,
         pack: Option<Pack>,
     },
@@ -123,8 +123,8 @@ enum Shape {
 #[derive(Debug)]
 pub struct ValueReader {
     /// None: dcache has no such values, and the reader only finds their end.
-    pub kind: Option<Kind>,
-    shape: Shape,
+    pub kind: Option<RdbKind>,
+    shape: ValueLayout,
     /// Strings that are longer come in parts of this length.
     part_bytes: u64,
     lost: Option<&'static str>,
@@ -132,62 +132,64 @@ pub struct ValueReader {
 
 impl ValueReader {
     /// By the type's number. The error says what cannot be read, nor skipped.
-    pub fn new(number: u8, version: Version, part_bytes: u64) -> Result<ValueReader, &'static str> {
-        let plain = |of| Shape::Plain { of, left: None, soonest_ms: 0 };
-        let packed = |of, form| Shape::Packed { of, form, pack: None };
-        let blocks = |form| Shape::Blocks { form, left: None, pack: None };
+    pub fn new(number: u8, version: RdbVersion, part_bytes: u64) -> Result<ValueReader, &'static str> {
+        let plain = |of| ValueLayout::Plain { of, left: None, soonest_ms: 0 };
+        let packed = |of, form| ValueLayout::Packed { of, form, pack: None };
+        let blocks = |form| ValueLayout::Blocks { form, left: None, pack: None };
         let (kind, shape) = match number {
-            types::VALKEY_HASH_WITH_EXPIRIES if version.is_valkey() => (Kind::Hash, plain(Of::FieldExpiringOfValkey)),
+            types::VALKEY_HASH_WITH_EXPIRIES if version.is_valkey() => {
+                (RdbKind::Hash, plain(Of::FieldExpiringOfValkey))
+            }
             types::VALKEY_HASH_OF_PATHS if version.is_valkey() => {
-                return Ok(ValueReader::skipping(Shape::Paths { left: None, fields: 0 }));
+                return Ok(ValueReader::skipping(ValueLayout::Paths { left: None, fields: 0 }));
             }
             24.. if version.is_valkey() => return Err("a value of a type that is not known"),
-            types::STRING => (Kind::String, Shape::Text { left: None }),
-            types::LIST => (Kind::List, plain(Of::Item)),
-            types::SET => (Kind::Set, plain(Of::Member)),
-            types::SORTED_SET_TEXT => (Kind::SortedSet, plain(Of::ScoredText)),
-            types::SORTED_SET => (Kind::SortedSet, plain(Of::Scored)),
-            types::HASH => (Kind::Hash, plain(Of::Field)),
-            types::HASH_WITH_EXPIRIES => (Kind::Hash, plain(Of::FieldExpiring)),
-            types::SET_WITH_EXPIRIES => (Kind::Set, plain(Of::MemberExpiring)),
-            types::HASH_ZIPMAP => (Kind::Hash, packed(Of::Field, Form::Zipmap)),
-            types::LIST_ZIPLIST => (Kind::List, packed(Of::Item, Form::Ziplist)),
-            types::SORTED_SET_ZIPLIST => (Kind::SortedSet, packed(Of::Scored, Form::Ziplist)),
-            types::HASH_ZIPLIST => (Kind::Hash, packed(Of::Field, Form::Ziplist)),
-            types::INTEGERS => (Kind::Set, packed(Of::Member, Form::Integers)),
-            types::SET_PACKED => (Kind::Set, packed(Of::Member, Form::Listpack)),
-            types::SET_WITH_EXPIRIES_PACKED => (Kind::Set, packed(Of::MemberExpiring, Form::Listpack)),
-            types::HASH_PACKED => (Kind::Hash, packed(Of::Field, Form::Listpack)),
-            types::HASH_WITH_EXPIRIES_PACKED => (Kind::Hash, packed(Of::FieldExpiring, Form::Listpack)),
-            types::SORTED_SET_PACKED => (Kind::SortedSet, packed(Of::Scored, Form::Listpack)),
-            types::LIST_OF_ZIPLISTS => (Kind::List, blocks(Form::Ziplist)),
-            types::LIST_PACKED => (Kind::List, blocks(Form::Listpack)),
+            types::STRING => (RdbKind::String, ValueLayout::Text { left: None }),
+            types::LIST => (RdbKind::List, plain(Of::Item)),
+            types::SET => (RdbKind::Set, plain(Of::Member)),
+            types::SORTED_SET_TEXT => (RdbKind::SortedSet, plain(Of::ScoredText)),
+            types::SORTED_SET => (RdbKind::SortedSet, plain(Of::Scored)),
+            types::HASH => (RdbKind::Hash, plain(Of::Field)),
+            types::HASH_WITH_EXPIRIES => (RdbKind::Hash, plain(Of::FieldExpiring)),
+            types::SET_WITH_EXPIRIES => (RdbKind::Set, plain(Of::MemberExpiring)),
+            types::HASH_ZIPMAP => (RdbKind::Hash, packed(Of::Field, PackedFormat::Zipmap)),
+            types::LIST_ZIPLIST => (RdbKind::List, packed(Of::Item, PackedFormat::Ziplist)),
+            types::SORTED_SET_ZIPLIST => (RdbKind::SortedSet, packed(Of::Scored, PackedFormat::Ziplist)),
+            types::HASH_ZIPLIST => (RdbKind::Hash, packed(Of::Field, PackedFormat::Ziplist)),
+            types::INTEGERS => (RdbKind::Set, packed(Of::Member, PackedFormat::Integers)),
+            types::SET_PACKED => (RdbKind::Set, packed(Of::Member, PackedFormat::Listpack)),
+            types::SET_WITH_EXPIRIES_PACKED => (RdbKind::Set, packed(Of::MemberExpiring, PackedFormat::Listpack)),
+            types::HASH_PACKED => (RdbKind::Hash, packed(Of::Field, PackedFormat::Listpack)),
+            types::HASH_WITH_EXPIRIES_PACKED => (RdbKind::Hash, packed(Of::FieldExpiring, PackedFormat::Listpack)),
+            types::SORTED_SET_PACKED => (RdbKind::SortedSet, packed(Of::Scored, PackedFormat::Listpack)),
+            types::LIST_OF_ZIPLISTS => (RdbKind::List, blocks(PackedFormat::Ziplist)),
+            types::LIST_PACKED => (RdbKind::List, blocks(PackedFormat::Listpack)),
             types::STREAM
             | types::STREAM_WITH_COUNTS
             | types::STREAM_WITH_ACTIVITY
             | types::STREAM_WITH_PRODUCERS
-            | types::STREAM_WITH_REFUSED => (Kind::Stream, Shape::Stream(Box::new(StreamReader::new(number)))),
+            | types::STREAM_WITH_REFUSED => (RdbKind::Stream, ValueLayout::Stream(Box::new(StreamReader::new(number)))),
             types::HASH_TEMPLATE_PACKED..=types::HASH_TEMPLATE_REF => {
-                (Kind::Hash, Shape::Template { of: number, names: None, pack: None })
+                (RdbKind::Hash, ValueLayout::Template { of: number, names: None, pack: None })
             }
-            types::MODULE => return Ok(ValueReader::skipping(Shape::Module { is_begun: false })),
-            types::ARRAY => return Ok(ValueReader::skipping(Shape::Array { left: None })),
+            types::MODULE => return Ok(ValueReader::skipping(ValueLayout::Module { is_begun: false })),
+            types::ARRAY => return Ok(ValueReader::skipping(ValueLayout::Array { left: None })),
             types::MODULE_OLD => return Err("a value of a module, as Redis 4 wrote them before its release"),
             _ => return Err("a value of a type that is not known"),
         };
         Ok(ValueReader { kind: Some(kind), shape, part_bytes, lost: None })
     }
 
-    fn skipping(shape: Shape) -> ValueReader {
+    fn skipping(shape: ValueLayout) -> ValueReader {
         ValueReader { kind: None, shape, part_bytes: 0, lost: None }
     }
 
     /// What a value is that dcache has no like of.
     pub fn foreign_name(&self) -> &'static str {
         match self.shape {
-            Shape::Module { .. } => "a value of a module",
-            Shape::Array { .. } => "an array",
-            Shape::Paths { .. } => "a hash of paths",
+            ValueLayout::Module { .. } => "a value of a module",
+            ValueLayout::Array { .. } => "an array",
+            ValueLayout::Paths { .. } => "a hash of paths",
             _ => "a value",
         }
     }
@@ -195,13 +197,13 @@ impl ValueReader {
     /// What of the value so far has no place in dcache.
     pub fn lost(&self) -> Option<&'static str> {
         match &self.shape {
-            Shape::Stream(stream) => stream.lost(),
+            ValueLayout::Stream(stream) => stream.lost(),
             _ => self.lost,
         }
     }
 
     /// Takes the next step. `templates`: those that came before it in its file.
-    pub fn step(&mut self, rest: &mut Rest<'_>, templates: &Templates) -> Parsed<Step> {
+    pub fn step(&mut self, rest: &mut UnreadBytes<'_>, templates: &Templates) -> Parsed<ReadStep> {
         let before = *rest;
         let step = self.stepped(rest, templates);
         if step.is_err() {
@@ -210,83 +212,83 @@ impl ValueReader {
         step
     }
 
-    fn stepped(&mut self, rest: &mut Rest<'_>, templates: &Templates) -> Parsed<Step> {
+    fn stepped(&mut self, rest: &mut UnreadBytes<'_>, templates: &Templates) -> Parsed<ReadStep> {
         let part_bytes = self.part_bytes;
         match &mut self.shape {
-            Shape::Text { left } => text(left, part_bytes, rest),
-            Shape::Plain { left: Some(0), .. } => Ok(Step::End),
-            Shape::Plain { of, left: Some(left), soonest_ms } => {
+            ValueLayout::Text { left } => text(left, part_bytes, rest),
+            ValueLayout::Plain { left: Some(0), .. } => Ok(ReadStep::End),
+            ValueLayout::Plain { of, left: Some(left), soonest_ms } => {
                 let element = plain(*of, *soonest_ms, rest, &mut self.lost)?;
                 *left -= 1;
-                Ok(Step::Element(element))
+                Ok(ReadStep::Element(element))
             }
-            Shape::Plain { of, left, soonest_ms } => {
+            ValueLayout::Plain { of, left, soonest_ms } => {
                 let soonest = if matches!(of, Of::FieldExpiring | Of::MemberExpiring) { rest.word()? } else { 0 };
                 (*left, *soonest_ms) = (Some(rest.length()?), soonest);
-                Ok(Step::Silent)
+                Ok(ReadStep::Silent)
             }
-            Shape::Packed { of, pack: Some(pack), .. } => packed(*of, pack, &mut self.lost),
-            Shape::Packed { of, form, pack } => {
+            ValueLayout::Packed { of, pack: Some(pack), .. } => packed(*of, pack, &mut self.lost),
+            ValueLayout::Packed { of, form, pack } => {
                 if matches!(of, Of::FieldExpiring | Of::MemberExpiring) {
                     rest.word()?;
                 }
                 *pack = Some(Pack::new(*form, rest.text()?));
-                Ok(Step::Silent)
+                Ok(ReadStep::Silent)
             }
-            Shape::Blocks { form, left, pack } => blocks(*form, left, pack, rest),
-            Shape::Template { of, names, pack } => template(*of, names, pack, rest, templates),
-            Shape::Stream(stream) => stream.step(rest),
-            Shape::Module { is_begun } => {
+            ValueLayout::Blocks { form, left, pack } => blocks(*form, left, pack, rest),
+            ValueLayout::Template { of, names, pack } => template(*of, names, pack, rest, templates),
+            ValueLayout::Stream(stream) => stream.step(rest),
+            ValueLayout::Module { is_begun } => {
                 if !*is_begun {
                     // The module's name and version.
                     rest.length()?;
                     *is_begun = true;
-                    return Ok(Step::Silent);
+                    return Ok(ReadStep::Silent);
                 }
-                Ok(if skip_of_module(rest)? { Step::End } else { Step::Silent })
+                Ok(if skip_of_module(rest)? { ReadStep::End } else { ReadStep::Silent })
             }
-            Shape::Array { left } => array(left, rest),
-            Shape::Paths { left, fields } => paths(left, fields, rest),
+            ValueLayout::Array { left } => array(left, rest),
+            ValueLayout::Paths { left, fields } => paths(left, fields, rest),
         }
     }
 }
 
-fn text(left: &mut Option<u64>, part_bytes: u64, rest: &mut Rest<'_>) -> Parsed<Step> {
+fn text(left: &mut Option<u64>, part_bytes: u64, rest: &mut UnreadBytes<'_>) -> Parsed<ReadStep> {
     let length = match *left {
-        Some(0) => return Ok(Step::End),
+        Some(0) => return Ok(ReadStep::End),
         Some(length) => length,
         None => match rest.plain_length()? {
             Some(length) if length > part_bytes => {
                 rest.length()?;
                 *left = Some(length);
-                return Ok(Step::Silent);
+                return Ok(ReadStep::Silent);
             }
             _ => {
                 let text = rest.text()?;
                 *left = Some(0);
-                return Ok(Step::Element(Element::Text(text)));
+                return Ok(ReadStep::Element(Element::Text(text)));
             }
         },
     };
     let part = rest.bytes(length.min(part_bytes))?.to_vec();
     *left = Some(length - part.len() as u64);
-    Ok(Step::Element(Element::Text(part)))
+    Ok(ReadStep::Element(Element::Text(part)))
 }
 
 fn scored(member: Vec<u8>, score: f64) -> Parsed<Element> {
-    if score.is_nan() { Err(Stop::Bad("a score is no number")) } else { Ok(Element::Scored { member, score }) }
+    if score.is_nan() { Err(Interruption::Bad("a score is no number")) } else { Ok(Element::Scored { member, score }) }
 }
 
 fn score_of(text: &[u8]) -> Parsed<f64> {
     let score = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
-    score.ok_or(Stop::Bad("a score is no number"))
+    score.ok_or(Interruption::Bad("a score is no number"))
 }
 
-fn plain(of: Of, soonest_ms: u64, rest: &mut Rest<'_>, lost: &mut Option<&'static str>) -> Parsed<Element> {
+fn plain(of: Of, soonest_ms: u64, rest: &mut UnreadBytes<'_>, lost: &mut Option<&'static str>) -> Parsed<Element> {
     // Moments are told as 1 more than how long they are after the first; 0 is never.
-    let expiry = |rest: &mut Rest<'_>| match rest.length()? {
+    let expiry = |rest: &mut UnreadBytes<'_>| match rest.length()? {
         0 => Ok(None),
-        after => soonest_ms.checked_add(after - 1).map(Some).ok_or(Stop::Bad("an expiry is out of range")),
+        after => soonest_ms.checked_add(after - 1).map(Some).ok_or(Interruption::Bad("an expiry is out of range")),
     };
     Ok(match of {
         Of::Item => Element::Item(rest.text()?),
@@ -323,13 +325,13 @@ fn plain(of: Of, soonest_ms: u64, rest: &mut Rest<'_>, lost: &mut Option<&'stati
     })
 }
 
-fn packed(of: Of, pack: &mut Pack, lost: &mut Option<&'static str>) -> Parsed<Step> {
-    let Some(first) = pack.next()? else { return Ok(Step::End) };
+fn packed(of: Of, pack: &mut Pack, lost: &mut Option<&'static str>) -> Parsed<ReadStep> {
+    let Some(first) = pack.next()? else { return Ok(ReadStep::End) };
     let expiry = |pack: &mut Pack| match pack.number()? {
         0 => Ok(None),
-        at => u64::try_from(at).map(Some).map_err(|_| Stop::Bad("an expiry is before 1970")),
+        at => u64::try_from(at).map(Some).map_err(|_| Interruption::Bad("an expiry is before 1970")),
     };
-    Ok(Step::Element(match of {
+    Ok(ReadStep::Element(match of {
         Of::Item => Element::Item(first),
         Of::Member => Element::Member(first),
         Of::MemberExpiring => {
@@ -345,50 +347,55 @@ fn packed(of: Of, pack: &mut Pack, lost: &mut Option<&'static str>) -> Parsed<St
     }))
 }
 
-fn blocks(form: Form, left: &mut Option<u64>, pack: &mut Option<Pack>, rest: &mut Rest<'_>) -> Parsed<Step> {
+fn blocks(
+    form: PackedFormat,
+    left: &mut Option<u64>,
+    pack: &mut Option<Pack>,
+    rest: &mut UnreadBytes<'_>,
+) -> Parsed<ReadStep> {
     if let Some(block) = pack {
         if let Some(item) = block.next()? {
-            return Ok(Step::Element(Element::Item(item)));
+            return Ok(ReadStep::Element(Element::Item(item)));
         }
         *pack = None;
     }
     let Some(count) = left else {
         *left = Some(rest.length()?);
-        return Ok(Step::Silent);
+        return Ok(ReadStep::Silent);
     };
     if *count == 0 {
-        return Ok(Step::End);
+        return Ok(ReadStep::End);
     }
     // Of listpacks it says first whether it is one, or a long item by itself.
     let is_item = match form {
-        Form::Listpack => match rest.length()? {
+        PackedFormat::Listpack => match rest.length()? {
             1 => true,
             2 => false,
-            _ => return Err(Stop::Bad("a list has a block of a form that is not known")),
+            _ => return Err(Interruption::Bad("a list has a block of a form that is not known")),
         },
         _ => false,
     };
     let bytes = rest.text()?;
     *count -= 1;
     if is_item {
-        return Ok(Step::Element(Element::Item(bytes)));
+        return Ok(ReadStep::Element(Element::Item(bytes)));
     }
     *pack = Some(Pack::new(form, bytes));
-    Ok(Step::Silent)
+    Ok(ReadStep::Silent)
 }
 
 fn template(
     of: u8,
     names: &mut Option<std::vec::IntoIter<Vec<u8>>>,
     pack: &mut Option<Pack>,
-    rest: &mut Rest<'_>,
+    rest: &mut UnreadBytes<'_>,
     templates: &Templates,
-) -> Parsed<Step> {
+) -> Parsed<ReadStep> {
     if let Some(names) = names {
         let Some(field) = names.as_slice().first() else {
             return match pack.as_mut().map(Pack::next).transpose()?.flatten() {
-                Some(_) => Err(Stop::Bad("a hash has more values than names")),
-                None => Ok(Step::End),
+                Some(_) => Err(Interruption::Bad("a hash has more values than names")),
+                None => Ok(ReadStep::End),
             };
         };
         let value = match pack {
@@ -397,16 +404,17 @@ fn template(
         };
         let element = Element::Field { field: field.clone(), value, expires_at_ms: None };
         names.next();
-        return Ok(Step::Element(element));
+        return Ok(ReadStep::Element(element));
     }
-    let known =
-        |number: u64| templates.get(&number).cloned().ok_or(Stop::Bad("a hash's names are nowhere in the file"));
+    let known = |number: u64| {
+        templates.get(&number).cloned().ok_or(Interruption::Bad("a hash's names are nowhere in the file"))
+    };
     let own = match of {
         types::HASH_TEMPLATE_PACKED | types::HASH_TEMPLATE => Some(names_of(rest)?),
         _ => None,
     };
     let found = if matches!(of, types::HASH_TEMPLATE_PACKED | types::HASH_TEMPLATE_PACKED_REF) {
-        let mut values = Pack::new(Form::Listpack, rest.text()?);
+        let mut values = Pack::new(PackedFormat::Listpack, rest.text()?);
         let number = values.number()?.unsigned_abs();
         *pack = Some(values);
         own.map_or_else(|| known(number), Ok)?
@@ -417,15 +425,15 @@ fn template(
         }
     };
     *names = Some(found.into_iter());
-    Ok(Step::Silent)
+    Ok(ReadStep::Silent)
 }
 
 /// Names of a hash that brings them along, as a block or each by itself.
-fn names_of(rest: &mut Rest<'_>) -> Parsed<Vec<Vec<u8>>> {
+fn names_of(rest: &mut UnreadBytes<'_>) -> Parsed<Vec<Vec<u8>>> {
     let mut names = Vec::new();
     match rest.length()? {
         0 => {
-            let mut pack = Pack::new(Form::Listpack, rest.text()?);
+            let mut pack = Pack::new(PackedFormat::Listpack, rest.text()?);
             while let Some(name) = pack.next()? {
                 names.push(name);
             }
@@ -435,25 +443,25 @@ fn names_of(rest: &mut Rest<'_>) -> Parsed<Vec<Vec<u8>>> {
                 names.push(rest.text()?);
             }
         }
-        _ => return Err(Stop::Bad("a hash's names have a form that is not known")),
+        _ => return Err(Interruption::Bad("a hash's names have a form that is not known")),
     }
     Ok(names)
 }
 
 /// Skips one thing of what a module wrote; whether that was the end.
-pub(crate) fn skip_of_module(rest: &mut Rest<'_>) -> Parsed<bool> {
+pub(crate) fn skip_of_module(rest: &mut UnreadBytes<'_>) -> Parsed<bool> {
     match rest.length()? {
         0 => return Ok(true),
         1 | 2 => _ = rest.length()?,
         3 => _ = rest.bytes(4)?,
         4 => _ = rest.bytes(8)?,
         5 => _ = rest.text()?,
-        _ => return Err(Stop::Bad("a module's value has a part that is not known")),
+        _ => return Err(Interruption::Bad("a module's value has a part that is not known")),
     }
     Ok(false)
 }
 
-fn array(left: &mut Option<u64>, rest: &mut Rest<'_>) -> Parsed<Step> {
+fn array(left: &mut Option<u64>, rest: &mut UnreadBytes<'_>) -> Parsed<ReadStep> {
     match left {
         None => {
             let count = rest.length()?;
@@ -462,35 +470,35 @@ fn array(left: &mut Option<u64>, rest: &mut Rest<'_>) -> Parsed<Step> {
             }
             *left = Some(count);
         }
-        Some(0) => return Ok(Step::End),
+        Some(0) => return Ok(ReadStep::End),
         Some(count) => {
             rest.length()?;
             match rest.length()? {
                 0 | 3 => _ = rest.text()?,
                 1 | 2 => _ = rest.word()?,
-                _ => return Err(Stop::Bad("an array has an element of a form that is not known")),
+                _ => return Err(Interruption::Bad("an array has an element of a form that is not known")),
             }
             *count -= 1;
         }
     }
-    Ok(Step::Silent)
+    Ok(ReadStep::Silent)
 }
 
-fn paths(left: &mut Option<u64>, fields: &mut u64, rest: &mut Rest<'_>) -> Parsed<Step> {
+fn paths(left: &mut Option<u64>, fields: &mut u64, rest: &mut UnreadBytes<'_>) -> Parsed<ReadStep> {
     if *fields > 0 {
         rest.text()?;
         rest.text()?;
         *fields -= 1;
-        return Ok(Step::Silent);
+        return Ok(ReadStep::Silent);
     }
     match left {
         None => *left = Some(rest.length()?),
-        Some(0) => return Ok(Step::End),
+        Some(0) => return Ok(ReadStep::End),
         Some(count) => {
             rest.text()?;
             *fields = rest.length()?;
             *count -= 1;
         }
     }
-    Ok(Step::Silent)
+    Ok(ReadStep::Silent)
 }

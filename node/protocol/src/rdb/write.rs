@@ -10,16 +10,16 @@
 //! The number of elements stands before them, so a value is whole before it is written. Before 7.4 Redis knows no expiring fields: with
 //! versions below 12 they stay for good.
 
-use super::bytes::{Rest, put_length, put_text};
+use super::bytes::{UnreadBytes, put_length, put_text};
 use super::stream::StreamWriter;
-use super::value::{Counts, Element};
-use super::{Id, Kind, Version, checksum, codes, types};
+use super::value::{Element, StreamCounts};
+use super::{Id, RdbKind, RdbVersion, checksum, codes, types};
 
 /// A value that is being written. Elements that its kind does not have are left out.
 #[derive(Debug)]
 pub struct ValueWriter {
-    kind: Kind,
-    version: Version,
+    kind: RdbKind,
+    version: RdbVersion,
     count: u64,
     body: Vec<u8>,
     /// Of a hash: where fields that expire begin in the body, and when they do.
@@ -29,17 +29,17 @@ pub struct ValueWriter {
 
 /// A value as it stands in files and payloads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Written {
+pub struct EncodedValue {
     /// The number of its type.
     pub number: u8,
     pub value: Vec<u8>,
     /// The lowest that has this type.
-    pub version: Version,
+    pub version: RdbVersion,
 }
 
 impl ValueWriter {
     /// For files and payloads of a version. It decides how expiries of fields are told.
-    pub fn new(kind: Kind, version: Version) -> ValueWriter {
+    pub fn new(kind: RdbKind, version: RdbVersion) -> ValueWriter {
         let (body, expiries, stream) = (Vec::new(), Vec::new(), StreamWriter::default());
         ValueWriter { kind, version, count: 0, body, expiries, stream }
     }
@@ -51,7 +51,7 @@ impl ValueWriter {
 
     /// An item, a member, or a part of a string.
     pub fn text(&mut self, text: &[u8]) {
-        if self.kind == Kind::String {
+        if self.kind == RdbKind::String {
             return self.body.extend_from_slice(text);
         }
         self.count += 1;
@@ -64,7 +64,7 @@ impl ValueWriter {
     }
 
     pub fn field(&mut self, field: &[u8], value: &[u8], expires_at_ms: Option<u64>) {
-        if let Some(at) = expires_at_ms.filter(|_| self.version >= Version::REDIS_7_4) {
+        if let Some(at) = expires_at_ms.filter(|_| self.version >= RdbVersion::REDIS_7_4) {
             self.expiries.push((self.body.len(), at));
         }
         self.text(field);
@@ -75,8 +75,8 @@ impl ValueWriter {
         self.stream.entry(id, begins, fields);
     }
 
-    pub fn state(&mut self, last_id: Id, counts: Option<Counts>) {
-        self.stream.state(last_id, counts.filter(|_| self.version >= Version::REDIS_7));
+    pub fn state(&mut self, last_id: Id, counts: Option<StreamCounts>) {
+        self.stream.state(last_id, counts.filter(|_| self.version >= RdbVersion::REDIS_7));
     }
 
     pub fn group(&mut self, name: &[u8], last_delivered: Id, entries_read: Option<u64>) {
@@ -107,26 +107,26 @@ impl ValueWriter {
         }
     }
 
-    pub fn finish(self) -> Written {
+    pub fn finish(self) -> EncodedValue {
         let number = match self.kind {
-            Kind::String => types::STRING,
-            Kind::List => types::LIST,
-            Kind::Set => types::SET,
-            Kind::SortedSet => types::SORTED_SET,
-            Kind::Hash if !self.expiries.is_empty() => return self.finish_expiring(),
-            Kind::Hash => types::HASH,
-            Kind::Stream => {
+            RdbKind::String => types::STRING,
+            RdbKind::List => types::LIST,
+            RdbKind::Set => types::SET,
+            RdbKind::SortedSet => types::SORTED_SET,
+            RdbKind::Hash if !self.expiries.is_empty() => return self.finish_expiring(),
+            RdbKind::Hash => types::HASH,
+            RdbKind::Stream => {
                 let (number, value) = self.stream.finish();
-                let version = if number == types::STREAM { Version::REDIS_5 } else { Version::REDIS_7 };
-                return Written { number, value, version };
+                let version = if number == types::STREAM { RdbVersion::REDIS_5 } else { RdbVersion::REDIS_7 };
+                return EncodedValue { number, value, version };
             }
         };
         // The length of a string, or how many elements there are.
-        let length = if self.kind == Kind::String { self.body.len() as u64 } else { self.count };
-        Written { number, value: behind(length, self.body), version: Version::REDIS_5 }
+        let length = if self.kind == RdbKind::String { self.body.len() as u64 } else { self.count };
+        EncodedValue { number, value: behind(length, self.body), version: RdbVersion::REDIS_5 }
     }
 
-    fn finish_expiring(self) -> Written {
+    fn finish_expiring(self) -> EncodedValue {
         let is_valkey = self.version.is_valkey();
         let soonest = self.expiries.iter().map(|(_, at)| *at).min().unwrap_or_default();
         let mut value = Vec::with_capacity(self.body.len() + 9 * self.count as usize + 16);
@@ -134,7 +134,7 @@ impl ValueWriter {
             value.extend_from_slice(&soonest.to_le_bytes());
         }
         put_length(self.count, &mut value);
-        let (mut rest, mut expiries) = (Rest(&self.body), self.expiries.iter().copied().peekable());
+        let (mut rest, mut expiries) = (UnreadBytes(&self.body), self.expiries.iter().copied().peekable());
         while !rest.0.is_empty() {
             let before = rest.0;
             let expires_at_ms = expiries.next_if(|(from, _)| *from == self.body.len() - before.len()).map(|(_, at)| at);
@@ -150,8 +150,8 @@ impl ValueWriter {
             }
         }
         match is_valkey {
-            true => Written { number: types::VALKEY_HASH_WITH_EXPIRIES, value, version: Version::VALKEY_9 },
-            false => Written { number: types::HASH_WITH_EXPIRIES, value, version: Version::REDIS_7_4 },
+            true => EncodedValue { number: types::VALKEY_HASH_WITH_EXPIRIES, value, version: RdbVersion::VALKEY_9 },
+            false => EncodedValue { number: types::HASH_WITH_EXPIRIES, value, version: RdbVersion::REDIS_7_4 },
         }
     }
 }
@@ -167,35 +167,35 @@ fn behind(length: u64, mut bytes: Vec<u8>) -> Vec<u8> {
 /// A file that is being written. Its bytes are to be taken now and then.
 #[derive(Debug)]
 pub struct FileWriter {
-    version: Version,
+    version: RdbVersion,
     /// Written and not taken.
     pub out: Vec<u8>,
     /// Of all that was taken.
     checksum: u64,
     database: Option<u64>,
     /// A version that the file may turn out to need, and the checksum that it then has of all that was taken.
-    higher: Option<(Version, Option<u64>)>,
+    higher: Option<(RdbVersion, Option<u64>)>,
     is_raised: bool,
 }
 
-fn magic(version: Version) -> String {
+fn magic(version: RdbVersion) -> String {
     if version.is_valkey() { format!("VALKEY{:03}", version.0) } else { format!("REDIS{:04}", version.0) }
 }
 
 impl FileWriter {
-    pub fn new(version: Version) -> FileWriter {
+    pub fn new(version: RdbVersion) -> FileWriter {
         let out = magic(version).into_bytes();
         FileWriter { version, out, checksum: 0, database: None, higher: None, is_raised: false }
     }
 
     /// Begins with one version and may end with another. Which one it is stands in the first bytes, so these are known at the end:
     /// [`FileWriter::raised_head`].
-    pub fn rising(version: Version, higher: Version) -> FileWriter {
+    pub fn rising(version: RdbVersion, higher: RdbVersion) -> FileWriter {
         FileWriter { higher: Some((higher, None)), ..FileWriter::new(version) }
     }
 
     /// What comes next needs this version.
-    pub fn raise_to(&mut self, version: Version) {
+    pub fn raise_to(&mut self, version: RdbVersion) {
         self.is_raised |= version > self.version && self.higher.is_some();
     }
 
@@ -218,12 +218,12 @@ impl FileWriter {
     }
 
     /// A key of a database; keys of one database should follow each other. The expiry is in Unix ms.
-    pub fn key(&mut self, database: u64, key: &[u8], expires_at_ms: Option<u64>, written: &Written) {
+    pub fn key(&mut self, database: u64, key: &[u8], expires_at_ms: Option<u64>, written: &EncodedValue) {
         self.key_of(database, key, expires_at_ms, written.number, &written.value);
     }
 
     /// The same, of a value that may be too large to be there twice.
-    pub fn large_key(&mut self, database: u64, key: &[u8], expires_at_ms: Option<u64>, written: Written) {
+    pub fn large_key(&mut self, database: u64, key: &[u8], expires_at_ms: Option<u64>, written: EncodedValue) {
         self.key_of(database, key, expires_at_ms, written.number, &[]);
         let head = std::mem::replace(&mut self.out, written.value);
         self.out.splice(0..0, head);

@@ -145,7 +145,7 @@ impl Beginning {
 
 /// Where a parser keeps the arguments of one request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Kept {
+pub struct ArgsLocation {
     first: u32,
     count: u32,
     is_inline: bool,
@@ -236,13 +236,13 @@ impl Parser {
     }
 
     /// Where the request that the last call completed is kept.
-    pub fn last(&self) -> Kept {
+    pub fn last(&self) -> ArgsLocation {
         let count = (self.ranges.len() - self.first) as u32;
-        Kept { first: self.first as u32, count, is_inline: self.is_inline, is_alike: self.is_alike }
+        ArgsLocation { first: self.first as u32, count, is_inline: self.is_inline, is_alike: self.is_alike }
     }
 
     /// The arguments of a request completed since [`Parser::forget`]; `input` is the slice that call was given.
-    pub fn args_of<'a>(&'a self, kept: Kept, input: &'a [u8]) -> Args<'a> {
+    pub fn args_of<'a>(&'a self, kept: ArgsLocation, input: &'a [u8]) -> Args<'a> {
         let first = kept.first as usize;
         Args {
             bytes: if kept.is_inline { &self.unquoted } else { input },

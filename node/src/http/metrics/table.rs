@@ -3,7 +3,7 @@
 use std::fmt::{self, Write};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum MetricKind {
     Counter,
     Gauge,
     Histogram,
@@ -11,15 +11,15 @@ pub enum Kind {
 }
 
 #[derive(Clone, Debug)]
-pub enum Value {
+pub enum MetricValue {
     Whole(u64),
     Real(f64),
-    Buckets(Buckets),
+    Buckets(HistogramBuckets),
 }
 
 /// One histogram.
 #[derive(Clone, Debug)]
-pub struct Buckets {
+pub struct HistogramBuckets {
     /// Upper bound of each bucket, and how many were at most that.
     pub cumulative: Vec<(f64, u64)>,
     pub sum: f64,
@@ -30,13 +30,13 @@ pub struct Buckets {
 #[derive(Clone, Debug)]
 pub struct Point {
     pub labels: Vec<(&'static str, String)>,
-    pub value: Value,
+    pub value: MetricValue,
 }
 
 #[derive(Clone, Debug)]
 pub struct Metric {
     pub name: &'static str,
-    pub kind: Kind,
+    pub kind: MetricKind,
     pub help: &'static str,
     pub points: Vec<Point>,
 }
@@ -47,7 +47,7 @@ pub struct Metrics(pub Vec<Metric>);
 
 impl Metrics {
     /// Begins a metric. Its points are added to what this returns.
-    pub fn begin(&mut self, name: &'static str, kind: Kind, help: &'static str) -> &mut Metric {
+    pub fn begin(&mut self, name: &'static str, kind: MetricKind, help: &'static str) -> &mut Metric {
         self.0.push(Metric { name, kind, help, points: Vec::new() });
         // It was added just now.
         let last = self.0.len() - 1;
@@ -55,7 +55,7 @@ impl Metrics {
     }
 
     /// Adds a metric without labels.
-    pub fn one(&mut self, name: &'static str, kind: Kind, help: &'static str, value: impl Into<Value>) {
+    pub fn one(&mut self, name: &'static str, kind: MetricKind, help: &'static str, value: impl Into<MetricValue>) {
         self.begin(name, kind, help).add(&[], value);
     }
 
@@ -71,7 +71,7 @@ impl Metrics {
 }
 
 impl Metric {
-    pub fn add(&mut self, labels: &[(&'static str, &str)], value: impl Into<Value>) {
+    pub fn add(&mut self, labels: &[(&'static str, &str)], value: impl Into<MetricValue>) {
         let labels = labels.iter().map(|(label, text)| (*label, text.to_string())).collect();
         self.points.push(Point { labels, value: value.into() });
     }
@@ -81,9 +81,9 @@ impl Metric {
         writeln!(text, "# HELP {name} {}\n# TYPE {name} {}", self.help, self.kind.name())?;
         for Point { labels, value } in &self.points {
             match value {
-                Value::Whole(value) => line(text, name, "", labels, None, value)?,
-                Value::Real(value) => line(text, name, "", labels, None, value)?,
-                Value::Buckets(buckets) => {
+                MetricValue::Whole(value) => line(text, name, "", labels, None, value)?,
+                MetricValue::Real(value) => line(text, name, "", labels, None, value)?,
+                MetricValue::Buckets(buckets) => {
                     for (bound, count) in &buckets.cumulative {
                         line(text, name, "_bucket", labels, Some(&bound.to_string()), count)?;
                     }
@@ -117,50 +117,50 @@ fn line(
     writeln!(text, "{} {value}", if separator == '{' { "" } else { "}" })
 }
 
-impl Kind {
+impl MetricKind {
     fn name(self) -> &'static str {
         match self {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-            Kind::Histogram => "histogram",
-            Kind::Untyped => "untyped",
+            MetricKind::Counter => "counter",
+            MetricKind::Gauge => "gauge",
+            MetricKind::Histogram => "histogram",
+            MetricKind::Untyped => "untyped",
         }
     }
 }
 
-impl From<u64> for Value {
-    fn from(value: u64) -> Value {
-        Value::Whole(value)
+impl From<u64> for MetricValue {
+    fn from(value: u64) -> MetricValue {
+        MetricValue::Whole(value)
     }
 }
 
-impl From<u16> for Value {
-    fn from(value: u16) -> Value {
-        Value::Whole(value.into())
+impl From<u16> for MetricValue {
+    fn from(value: u16) -> MetricValue {
+        MetricValue::Whole(value.into())
     }
 }
 
-impl From<u32> for Value {
-    fn from(value: u32) -> Value {
-        Value::Whole(value.into())
+impl From<u32> for MetricValue {
+    fn from(value: u32) -> MetricValue {
+        MetricValue::Whole(value.into())
     }
 }
 
-impl From<usize> for Value {
-    fn from(value: usize) -> Value {
-        Value::Whole(value as u64)
+impl From<usize> for MetricValue {
+    fn from(value: usize) -> MetricValue {
+        MetricValue::Whole(value as u64)
     }
 }
 
-impl From<f64> for Value {
-    fn from(value: f64) -> Value {
-        Value::Real(value)
+impl From<f64> for MetricValue {
+    fn from(value: f64) -> MetricValue {
+        MetricValue::Real(value)
     }
 }
 
-impl From<Buckets> for Value {
-    fn from(buckets: Buckets) -> Value {
-        Value::Buckets(buckets)
+impl From<HistogramBuckets> for MetricValue {
+    fn from(buckets: HistogramBuckets) -> MetricValue {
+        MetricValue::Buckets(buckets)
     }
 }
 
@@ -171,11 +171,11 @@ mod tests {
     #[test]
     fn lines_are_prometheus_text() {
         let mut metrics = Metrics::default();
-        let metric = metrics.begin("a_total", Kind::Counter, "Help.");
+        let metric = metrics.begin("a_total", MetricKind::Counter, "Help.");
         metric.add(&[], 1u64);
         metric.add(&[("x", "q\"\\"), ("y", "2")], 0.5);
-        let took = Buckets { cumulative: vec![(0.00001, 1), (1.0, 2)], sum: 4.25, count: 3 };
-        metrics.begin("took_seconds", Kind::Histogram, "Time.").add(&[("x", "a")], took);
+        let took = HistogramBuckets { cumulative: vec![(0.00001, 1), (1.0, 2)], sum: 4.25, count: 3 };
+        metrics.begin("took_seconds", MetricKind::Histogram, "Time.").add(&[("x", "a")], took);
         assert_eq!(
             metrics.text(),
             "# HELP a_total Help.\n# TYPE a_total counter\na_total 1\na_total{x=\"q\\\"\\\\\",y=\"2\"} 0.5\n\

@@ -1,7 +1,7 @@
 //! Figures of the whole cluster, which only its metadata leader tells: so sums over nodes are right, and an alert can ask whether anybody
 //! tells them.
 
-use super::table::{Kind, Metrics};
+use super::table::{MetricKind, Metrics};
 use dcache_protocol::control::{ClusterStatus, Health, NodeStatus, Severity};
 use std::collections::BTreeMap;
 
@@ -12,11 +12,11 @@ pub fn figures(metrics: &mut Metrics, status: &ClusterStatus) {
         Health::Critical => 2,
     };
     let help = "Of the cluster: 0 healthy, 1 degraded, 2 critical. Its leader alone tells it.";
-    metrics.one("dcache_health", Kind::Gauge, help, health);
+    metrics.one("dcache_health", MetricKind::Gauge, help, health);
 
     let metric = metrics.begin(
         "dcache_finding",
-        Kind::Gauge,
+        MetricKind::Gauge,
         "What dcache doctor says of the cluster: how often a check finds something. By its leader.",
     );
     let mut findings: BTreeMap<(&str, &str), u64> = BTreeMap::new();
@@ -33,14 +33,14 @@ pub fn figures(metrics: &mut Metrics, status: &ClusterStatus) {
     }
 
     let metric =
-        metrics.begin("dcache_nodes", Kind::Gauge, "Nodes of the cluster by whether they answer. By its leader.");
+        metrics.begin("dcache_nodes", MetricKind::Gauge, "Nodes of the cluster by whether they answer. By its leader.");
     let up = status.nodes.iter().filter(|node| NodeStatus::serves(node)).count();
     metric.add(&[("state", "up")], up);
     metric.add(&[("state", "down")], status.nodes.len() - up);
 
     let metric = metrics.begin(
         "dcache_partitions",
-        Kind::Gauge,
+        MetricKind::Gauge,
         "Partitions: all, those served, those with all copies in sync, those on their way. By the leader.",
     );
     let states = [

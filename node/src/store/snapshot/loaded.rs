@@ -13,21 +13,21 @@ use std::sync::Arc;
 const MEMORY_EACH: u64 = 4;
 const MEMORY_LEAST: u64 = 1 << 30;
 
-pub struct Loaded {
+pub struct LoadedSnapshot {
     node: Arc<Node>,
     session: Session,
     held: Vec<PartitionId>,
 }
 
-impl Loaded {
+impl LoadedSnapshot {
     /// For files of that snapshot, `bytes` at a time at most, or one that is larger.
-    pub fn new(snapshot: &Opened, bytes: u64) -> Loaded {
+    pub fn new(snapshot: &Opened, bytes: u64) -> LoadedSnapshot {
         let manifest = &snapshot.manifest;
         let most = manifest.files.iter().map(|file| file.bytes).max().unwrap_or(0).max(bytes);
         let memory_bytes = most.saturating_mul(MEMORY_EACH) + MEMORY_LEAST;
         let node = Node::for_files(manifest.partitions, &manifest.namespaces, memory_bytes);
         let session = Session::of_node(&node, 0, Arc::new(|| {}));
-        Loaded { node, session, held: Vec::new() }
+        LoadedSnapshot { node, session, held: Vec::new() }
     }
 
     /// Loads a file, or its keys of one namespace.

@@ -1,8 +1,8 @@
 //! Operations and changes of the cluster: what the screens show of them, and what keys lead to being asked, confirmed, refused.
 
 use super::*;
-use crate::change::{Accepted, Change};
-use crate::event::{Answer, Call};
+use crate::change::{Accepted, ClusterChange};
+use crate::event::{ApiAnswer, ApiCall};
 use dcache_protocol::control::{FailoverResult, OperationBrief};
 use dcache_protocol::operation::{
     Balance, MoveState, MoveStatus, Note, OperationId, OperationKind, OperationState, OperationStatus, Pace, Plan,
@@ -112,7 +112,7 @@ fn operations(second: u64, operations: Result<Vec<OperationStatus>, String>) -> 
         .for_each(|each| table.moving[each.partition.index()] = true);
     let at = Duration::from_secs(second);
     let (log, partitions) = (Some(Ok(log())), Some(Ok(table)));
-    Event::Fetched(Box::new(Fetched {
+    Event::Fetched(Box::new(PollResult {
         at,
         cluster: Ok(status),
         needs_login: false,
@@ -176,11 +176,11 @@ fn plan(warnings: &[&str]) -> Box<Plan> {
 }
 
 fn planned(app: &mut App, result: Result<Box<Plan>, Vec<String>>) -> LoopEffect {
-    app.update(Event::Answered(Answer::Planned { node: "cache-2".into(), result }))
+    app.update(Event::Answered(ApiAnswer::Planned { node: "cache-2".into(), result }))
 }
 
-fn changed(app: &mut App, change: Change, result: Result<Accepted, Vec<String>>) -> LoopEffect {
-    app.update(Event::Answered(Answer::Changed { change, result }))
+fn changed(app: &mut App, change: ClusterChange, result: Result<Accepted, Vec<String>>) -> LoopEffect {
+    app.update(Event::Answered(ApiAnswer::Changed { change, result }))
 }
 
 fn done(operation: OperationStatus) -> Result<Accepted, Vec<String>> {
@@ -287,11 +287,11 @@ fn a_running_operation_is_paused_a_paused_one_resumed_and_either_cancelled_once_
     let mut app = app_with(running());
     assert_eq!(press(&mut app, "p"), LoopEffect::None, "it is asked first");
     golden("ask-pause-80x24", &frame(&app, 80, 24));
-    assert_eq!(press(&mut app, "y"), LoopEffect::Call(Call::Pause { id: ID }));
+    assert_eq!(press(&mut app, "y"), LoopEffect::Call(ApiCall::Pause { id: ID }));
     assert!(frame(&app, 80, 24).contains("waiting for the answer"));
     assert_eq!(press(&mut app, "y"), LoopEffect::None, "it is asked for once");
     let paused = OperationStatus { state: OperationState::Paused, ..running() };
-    assert_eq!(changed(&mut app, Change::Pause { id: ID }, done(paused)), LoopEffect::FetchNow);
+    assert_eq!(changed(&mut app, ClusterChange::Pause { id: ID }, done(paused)), LoopEffect::FetchNow);
     let seen = frame(&app, 80, 24);
     assert!(seen.contains("drain 0b57 of cache-2 is paused now") && seen.contains("PAUSED"), "{seen}");
     press(&mut app, "x");
@@ -299,17 +299,17 @@ fn a_running_operation_is_paused_a_paused_one_resumed_and_either_cancelled_once_
 
     press(&mut app, "p");
     assert!(frame(&app, 80, 24).contains("same as: dcache op resume 0b57"));
-    assert_eq!(press(&mut app, "\t\n"), LoopEffect::Call(Call::Resume { id: ID }));
+    assert_eq!(press(&mut app, "\t\n"), LoopEffect::Call(ApiCall::Resume { id: ID }));
     press(&mut app, "\x1b");
     press(&mut app, "c");
     let seen = frame(&app, 80, 24);
     assert!(seen.contains("taken back") && seen.contains("cache-2 may hold its share again"), "{seen}");
-    assert_eq!(press(&mut app, "y"), LoopEffect::Call(Call::Cancel { id: ID }));
+    assert_eq!(press(&mut app, "y"), LoopEffect::Call(ApiCall::Cancel { id: ID }));
     // The answer to what was left meanwhile does not take the place of this one.
-    changed(&mut app, Change::Resume { id: ID }, done(running()));
+    changed(&mut app, ClusterChange::Resume { id: ID }, done(running()));
     assert!(frame(&app, 80, 24).contains("waiting for the answer"));
     let cancelling = OperationStatus { state: OperationState::Cancelling, ..running() };
-    changed(&mut app, Change::Cancel { id: ID }, done(cancelling));
+    changed(&mut app, ClusterChange::Cancel { id: ID }, done(cancelling));
     assert!(frame(&app, 80, 24).contains("is cancelling now"));
     press(&mut app, " ");
     assert!(!app.paused, "that key only closed the box");
@@ -342,7 +342,7 @@ fn enter_changes_nothing_unless_the_change_is_marked() {
     assert_eq!(press(&mut app, "\n"), LoopEffect::None);
     press(&mut app, "D");
     planned(&mut app, Ok(plan(&[])));
-    assert!(matches!(press(&mut app, "\t\n"), LoopEffect::Call(Call::Drain { .. })));
+    assert!(matches!(press(&mut app, "\t\n"), LoopEffect::Call(ApiCall::Drain { .. })));
 }
 
 #[test]
@@ -365,7 +365,7 @@ fn declined_is_not_done() {
 #[test]
 fn a_drain_shows_its_plan_and_carries_out_that_one() {
     let mut app = at_cache_2();
-    assert_eq!(press(&mut app, "D"), LoopEffect::Call(Call::Plan { node: "cache-2".into() }));
+    assert_eq!(press(&mut app, "D"), LoopEffect::Call(ApiCall::Plan { node: "cache-2".into() }));
     assert!(frame(&app, 80, 24).contains("asking the cluster what that would do"));
     assert_eq!(press(&mut app, "y\n"), LoopEffect::None, "nothing to confirm before it is shown");
     let plan = plan(&["cache-3 would be 93 % full, over 90 %: about 300 MiB are evicted"]);
@@ -375,9 +375,9 @@ fn a_drain_shows_its_plan_and_carries_out_that_one() {
     }
     // The order changes under the question; it stays with its node.
     press(&mut app, "j");
-    assert_eq!(press(&mut app, "y"), LoopEffect::Call(Call::Drain { node: "cache-2".into(), plan }));
+    assert_eq!(press(&mut app, "y"), LoopEffect::Call(ApiCall::Drain { node: "cache-2".into(), plan }));
     let begun = OperationStatus { id: OperationId(0xb58), ..running() };
-    assert_eq!(changed(&mut app, Change::Drain { node: "cache-2".into() }, done(begun)), LoopEffect::FetchNow);
+    assert_eq!(changed(&mut app, ClusterChange::Drain { node: "cache-2".into() }, done(begun)), LoopEffect::FetchNow);
     assert_eq!((app.screen, app.ask.is_none()), (Screen::Rebalance, true), "to where it goes on");
     assert!(frame(&app, 80, 24).contains("drain 0b58 of cache-2 began"));
 }
@@ -408,7 +408,7 @@ fn why_it_could_not_be_planned_or_begun_is_shown_and_what_to_do() {
     planned(&mut app, Ok(plan(&[])));
     press(&mut app, "y");
     let why = vec!["rebalance 0b56 is under way".into(), "watch it: dcache op watch 0b56".into()];
-    assert_eq!(changed(&mut app, Change::Drain { node: "cache-2".into() }, Err(why)), LoopEffect::FetchNow);
+    assert_eq!(changed(&mut app, ClusterChange::Drain { node: "cache-2".into() }, Err(why)), LoopEffect::FetchNow);
     let seen = frame(&app, 80, 24);
     assert!(seen.contains("✖ rebalance 0b56 is under way") && seen.contains("dcache op watch 0b56"), "{seen}");
     assert_eq!(app.screen, Screen::Nodes);
@@ -421,14 +421,14 @@ fn failover_of_the_opened_node_and_what_came_of_it() {
     press(&mut app, "\n");
     assert_eq!(press(&mut app, "F"), LoopEffect::None);
     golden("ask-failover-120x40", &frame(&app, 120, 40));
-    assert_eq!(press(&mut app, "y"), LoopEffect::Call(Call::Failover { node: "cache-2".into() }));
+    assert_eq!(press(&mut app, "y"), LoopEffect::Call(ApiCall::Failover { node: "cache-2".into() }));
     press(&mut app, "\x1b");
     assert!(frame(&app, 80, 24).contains("failover of cache-2: what comes of it is said here"));
     let result = FailoverResult { node: "cache-2".into(), moved: 340, kept: 1, took_ms: 212 };
-    changed(&mut app, Change::Failover { node: "cache-2".into() }, Ok(Accepted::Failover(result.clone())));
+    changed(&mut app, ClusterChange::Failover { node: "cache-2".into() }, Ok(Accepted::Failover(result.clone())));
     assert!(frame(&app, 80, 24).contains("340 partitions of cache-2 taken over in 0.21 s"));
     press(&mut app, "Fy");
-    changed(&mut app, Change::Failover { node: "cache-2".into() }, Ok(Accepted::Failover(result)));
+    changed(&mut app, ClusterChange::Failover { node: "cache-2".into() }, Ok(Accepted::Failover(result)));
     assert!(frame(&app, 80, 24).contains("▲ 1 partitions stay"));
 
     let mut serves_nothing = status(32);

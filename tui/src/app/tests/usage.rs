@@ -3,7 +3,7 @@
 use super::*;
 use crate::event::KeyUsage;
 use dcache_protocol::advice::{Advice, CurvePoint, NamespaceCurve, Suggestion};
-use dcache_protocol::misses::Share;
+use dcache_protocol::misses::Fraction;
 use dcache_protocol::usage::{LargestKeys, StoredKey, Usage, UsageBy, UsageRow};
 
 fn row(name: &str, share: f64, hit: Option<f64>) -> UsageRow {
@@ -65,7 +65,7 @@ fn usage(hot: Result<(), String>) -> KeyUsage {
 fn polled(app: &mut App, second: u64, usage: KeyUsage) {
     tick(app, second);
     match fetched(second, Ok(status(second)), None) {
-        Event::Fetched(fetched) => app.update(Event::Fetched(Box::new(Fetched { usage: Some(usage), ..*fetched }))),
+        Event::Fetched(fetched) => app.update(Event::Fetched(Box::new(PollResult { usage: Some(usage), ..*fetched }))),
         other => app.update(other),
     };
 }
@@ -88,8 +88,8 @@ fn curve(namespace: &str, misses: [f64; 5]) -> NamespaceCurve {
     let point = |(times, misses): (f64, f64)| CurvePoint {
         times,
         memory_bytes: (times * 3.0 * f64::from(1 << 30)) as u64,
-        miss_ratio: Share { share: misses, error: (misses - present).abs() / 8.0 },
-        misses: Share { share: misses / present, error: (misses / present - 1.0).abs() / 8.0 },
+        miss_ratio: Fraction { share: misses, error: (misses - present).abs() / 8.0 },
+        misses: Fraction { share: misses / present, error: (misses / present - 1.0).abs() / 8.0 },
     };
     NamespaceCurve {
         namespace: namespace.into(),
@@ -105,7 +105,9 @@ fn curve(namespace: &str, misses: [f64; 5]) -> NamespaceCurve {
 fn advised(app: &mut App, second: u64, advice: Result<Advice, String>) {
     tick(app, second);
     match fetched(second, Ok(status(second)), None) {
-        Event::Fetched(fetched) => app.update(Event::Fetched(Box::new(Fetched { advice: Some(advice), ..*fetched }))),
+        Event::Fetched(fetched) => {
+            app.update(Event::Fetched(Box::new(PollResult { advice: Some(advice), ..*fetched })))
+        }
         other => app.update(other),
     };
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 const PORT: u16 = 6379;
 
 #[derive(Clone)]
-pub struct Server {
+pub struct SourceServer {
     /// `HOST:PORT`, without what is secret.
     pub name: String,
     /// User and password.
@@ -19,9 +19,9 @@ pub struct Server {
     tls: Option<Tls>,
 }
 
-impl Server {
+impl SourceServer {
     /// None: a file is meant.
-    pub fn named(args: &Import) -> Result<Option<Server>> {
+    pub fn named(args: &Import) -> Result<Option<SourceServer>> {
         let Some((scheme, rest)) = args.file.to_str().and_then(|text| text.split_once("://")) else { return Ok(None) };
         let is_tls = match &*scheme.to_ascii_lowercase() {
             "redis" | "valkey" => false,
@@ -51,7 +51,7 @@ impl Server {
         }
         let files = || TlsFiles { ca: args.source_cacert.clone(), identity: None };
         let tls = is_tls.then(|| Tls::new(&files())).transpose()?;
-        Ok(Some(Server { name, login, tls }))
+        Ok(Some(SourceServer { name, login, tls }))
     }
 
     /// A connection that is logged in.
@@ -111,9 +111,9 @@ mod tests {
     use crate::args::{Cli, Verb};
     use clap::Parser;
 
-    fn server(url: &str) -> Result<Option<Server>> {
+    fn server(url: &str) -> Result<Option<SourceServer>> {
         let Some(Verb::Import(import)) = Cli::parse_from(["dcache", "import", url]).verb else { panic!() };
-        Server::named(&import)
+        SourceServer::named(&import)
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The commands that a source sends its replicas, as requests for the cluster.
 
-use crate::command::import::requests::Wanted;
+use crate::command::import::requests::ImportFilter;
 use crate::error::{CliError, Result};
 use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::value::{Value, owned_words, parse_value};
@@ -11,12 +11,12 @@ pub const BATCH_BYTES: u64 = 4 << 20;
 
 /// A write, in that database of the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Command {
+pub struct SourceWrite {
     pub database: u64,
     pub words: Vec<Vec<u8>>,
 }
 
-impl Command {
+impl SourceWrite {
     /// Its name in capital letters.
     pub fn name(&self) -> String {
         String::from_utf8_lossy(&self.words[0]).to_ascii_uppercase()
@@ -30,15 +30,15 @@ impl Command {
 
 /// Reads the stream.
 #[derive(Debug, Default)]
-pub struct Reader {
+pub struct CommandReader {
     /// Bytes that are no whole command yet.
     pub rest: Vec<u8>,
     database: u64,
 }
 
-impl Reader {
+impl CommandReader {
     /// The next commands, up to that many bytes, and how many bytes they took.
-    pub fn next(&mut self, bytes_max: u64) -> Result<(Vec<Command>, u64)> {
+    pub fn next(&mut self, bytes_max: u64) -> Result<(Vec<SourceWrite>, u64)> {
         let (mut commands, mut at) = (Vec::new(), 0);
         let limits = Limits::default();
         while commands.len() < BATCH_COMMANDS && (at as u64) < bytes_max {
@@ -55,7 +55,7 @@ impl Reader {
                 .as_slice()
                 .and_then(|words| words.iter().map(|word| word.as_bytes().map(<[u8]>::to_vec)).collect());
             let words = words.filter(|words| !words.is_empty()).ok_or_else(|| strange("a command has words"))?;
-            let command = Command { database: self.database, words };
+            let command = SourceWrite { database: self.database, words };
             match &*command.name() {
                 "SELECT" => {
                     let number = command.words.get(1).and_then(|word| std::str::from_utf8(word).ok()?.parse().ok());
@@ -72,8 +72,8 @@ impl Reader {
 }
 
 /// Makes requests of commands.
-pub struct Requests<'a> {
-    wanted: &'a Wanted,
+pub struct CommandTranslator<'a> {
+    wanted: &'a ImportFilter,
     /// None: of a new connection.
     selected: Option<u16>,
     pub words: Vec<Vec<Vec<u8>>>,
@@ -81,9 +81,9 @@ pub struct Requests<'a> {
     pub of: Vec<Option<usize>>,
 }
 
-impl<'a> Requests<'a> {
-    pub fn new(wanted: &'a Wanted, selected: Option<u16>) -> Requests<'a> {
-        Requests { wanted, selected, words: Vec::new(), of: Vec::new() }
+impl<'a> CommandTranslator<'a> {
+    pub fn new(wanted: &'a ImportFilter, selected: Option<u16>) -> CommandTranslator<'a> {
+        CommandTranslator { wanted, selected, words: Vec::new(), of: Vec::new() }
     }
 
     fn push(&mut self, words: Vec<Vec<u8>>, of: Option<usize>) {
@@ -103,7 +103,7 @@ impl<'a> Requests<'a> {
     }
 
     /// Adds what a command wants done. Why not, if dcache cannot do it; commands of databases that nobody asked for are passed over.
-    pub fn add(&mut self, index: usize, command: &Command) -> std::result::Result<(), String> {
+    pub fn add(&mut self, index: usize, command: &SourceWrite) -> std::result::Result<(), String> {
         let name = command.name();
         let is_renumbered = !self.wanted.databases.is_empty();
         if name == "FLUSHALL" && is_renumbered {
@@ -146,8 +146,8 @@ mod tests {
         bytes
     }
 
-    fn requests(wanted: &Wanted, commands: &[Command]) -> (Vec<String>, usize) {
-        let mut requests = Requests::new(wanted, None);
+    fn requests(wanted: &ImportFilter, commands: &[SourceWrite]) -> (Vec<String>, usize) {
+        let mut requests = CommandTranslator::new(wanted, None);
         let refused =
             commands.iter().enumerate().filter(|(index, command)| requests.add(*index, command).is_err()).count();
         let text =
@@ -159,7 +159,7 @@ mod tests {
     fn commands_are_read_however_they_are_cut() {
         let bytes = stream(&["SELECT 3", "SET a 1", "PING", "MULTI", "INCR a", "EXEC", "SELECT 0", "DEL a"]);
         for step in 1..bytes.len() {
-            let (mut reader, mut commands, mut taken) = (Reader::default(), Vec::new(), 0);
+            let (mut reader, mut commands, mut taken) = (CommandReader::default(), Vec::new(), 0);
             for chunk in bytes.chunks(step) {
                 reader.rest.extend_from_slice(chunk);
                 let (more, length) = reader.next(u64::MAX).unwrap();
@@ -170,18 +170,22 @@ mod tests {
             assert_eq!(told, [(3, "SET".into()), (3, "INCR".into()), (0, "DEL".into())], "{step}");
             assert_eq!(taken, bytes.len() as u64);
         }
-        let mut reader = Reader { rest: b"+OK\r\n".to_vec(), database: 0 };
+        let mut reader = CommandReader { rest: b"+OK\r\n".to_vec(), database: 0 };
         assert!(reader.next(u64::MAX).is_err());
     }
 
     #[test]
     fn databases_go_where_they_were_asked_to() {
-        let commands: Vec<Command> = [(0, "SET a 1"), (3, "SET b 2"), (3, "MOVE b 4"), (0, "FLUSHALL"), (20, "DEL c")]
-            .map(|(database, text)| Command { database, words: text.split(' ').map(|word| word.into()).collect() })
-            .into();
+        let commands: Vec<SourceWrite> =
+            [(0, "SET a 1"), (3, "SET b 2"), (3, "MOVE b 4"), (0, "FLUSHALL"), (20, "DEL c")]
+                .map(|(database, text)| SourceWrite {
+                    database,
+                    words: text.split(' ').map(|word| word.into()).collect(),
+                })
+                .into();
         let all = ["SELECT 0", "SET a 1", "SELECT 3", "SET b 2", "MOVE b 4", "SELECT 0", "FLUSHALL"];
-        assert_eq!(requests(&Wanted::default(), &commands), (all.map(String::from).into(), 1));
-        let some = Wanted { databases: vec![(3, 0), (20, 1)], ..Wanted::default() };
+        assert_eq!(requests(&ImportFilter::default(), &commands), (all.map(String::from).into(), 1));
+        let some = ImportFilter { databases: vec![(3, 0), (20, 1)], ..ImportFilter::default() };
         let told = ["SELECT 0", "SET b 2", "FLUSHDB", "SELECT 1", "FLUSHDB", "DEL c"];
         assert_eq!(requests(&some, &commands), (told.map(String::from).into(), 1));
     }

@@ -4,7 +4,7 @@
 //! that moment is. Commands up to there go on as ever, but for those that touch such a key. Then the keys get what was read. A key that a left
 //! out command would have changed beside is in doubt from then on, and has its turn next.
 
-use super::commands::{Command, keys_in};
+use super::commands::{SourceWrite, keys_in};
 use super::{Live, SHOW_EVERY};
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
@@ -13,11 +13,11 @@ use dcache_protocol::resp::value::owned_words;
 use std::collections::BTreeSet;
 
 /// Database of the source, and name.
-type Key = (u64, Vec<u8>);
+type SourceKey = (u64, Vec<u8>);
 
 /// What a key had at the source.
 struct Read {
-    key: Key,
+    key: SourceKey,
     /// None: there was none.
     payload: Option<Vec<u8>>,
     /// Unix time; 0: never.
@@ -25,10 +25,10 @@ struct Read {
 }
 
 /// Until nothing is in doubt.
-pub async fn settle(live: &mut Live<'_>, commands: Vec<Command>) -> Result<()> {
+pub async fn settle(live: &mut Live<'_>, commands: Vec<SourceWrite>) -> Result<()> {
     // What is written to the key of a flushed database behind the flush is in doubt itself.
-    let flushes: Vec<Command> = commands.iter().filter(|command| command.is_flush()).cloned().collect();
-    let mut doubtful: BTreeSet<Key> = keys(live, &commands).await?.into_iter().flatten().collect();
+    let flushes: Vec<SourceWrite> = commands.iter().filter(|command| command.is_flush()).cloned().collect();
+    let mut doubtful: BTreeSet<SourceKey> = keys(live, &commands).await?.into_iter().flatten().collect();
     while !flushes.is_empty() {
         live.door().await?;
         if live.send(&flushes).await?.is_ok() {
@@ -63,16 +63,17 @@ pub async fn settle(live: &mut Live<'_>, commands: Vec<Command>) -> Result<()> {
 }
 
 /// The keys of each command.
-async fn keys(live: &mut Live<'_>, commands: &[Command]) -> Result<Vec<Vec<Key>>> {
-    let ask = |command: &Command| {
+async fn keys(live: &mut Live<'_>, commands: &[SourceWrite]) -> Result<Vec<Vec<SourceKey>>> {
+    let ask = |command: &SourceWrite| {
         let mut words = owned_words(&[b"COMMAND", b"GETKEYS"]);
         words.extend(command.words.iter().cloned());
         words
     };
     let questions: Vec<_> = commands.iter().map(ask).collect();
     let replies = again(live, &questions).await?;
-    let of =
-        |(command, reply): (&Command, &Value)| keys_in(reply).into_iter().map(|key| (command.database, key)).collect();
+    let of = |(command, reply): (&SourceWrite, &Value)| {
+        keys_in(reply).into_iter().map(|key| (command.database, key)).collect()
+    };
     Ok(commands.iter().zip(&replies).map(of).collect())
 }
 
@@ -101,7 +102,7 @@ async fn again(live: &mut Live<'_>, requests: &[Vec<Vec<u8>>]) -> Result<Vec<Val
 }
 
 /// Reads keys at the source, and at which byte of its commands that was.
-async fn read(live: &Live<'_>, keys: &BTreeSet<Key>) -> Result<(u64, Vec<Read>)> {
+async fn read(live: &Live<'_>, keys: &BTreeSet<SourceKey>) -> Result<(u64, Vec<Read>)> {
     let server = &live.server;
     let mut source = server.connect(live.app.global.timeout).await?;
     // Servers before 7 only tell how long it is until then.

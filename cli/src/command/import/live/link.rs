@@ -1,8 +1,8 @@
 //! The link to the source, on a thread of its own: to the source this program is a replica, which saves what comes as fast as it comes and tells
 //! how much of it the cluster has.
 
-use super::address::Server;
-use super::spool::{Spool, Writer, unwritable};
+use super::address::SourceServer;
+use super::spool::{Spool, SpoolWriter, unwritable};
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
 use dcache_protocol::resp::value::encode_request;
@@ -49,7 +49,7 @@ pub struct Received {
     pub commands: u64,
 }
 
-pub struct Link {
+pub struct SourceLink {
     pub received: watch::Receiver<Received>,
     /// Bytes of commands that the cluster has.
     pub applied: watch::Sender<u64>,
@@ -57,12 +57,12 @@ pub struct Link {
     pub ended: oneshot::Receiver<CliError>,
 }
 
-impl Link {
-    pub fn start(server: Server, spool: &Spool, timeout: Duration) -> Link {
+impl SourceLink {
+    pub fn start(server: SourceServer, spool: &Spool, timeout: Duration) -> SourceLink {
         let (say_received, received) = watch::channel(Received::default());
         let (applied, hear_applied) = watch::channel(0);
         let (end, ended) = oneshot::channel();
-        let mut replica = Replica {
+        let mut replica = ReplicaConnection {
             server,
             timeout,
             file: spool.file(),
@@ -80,7 +80,7 @@ impl Link {
             // Whoever wanted it may have gone.
             let _ = end.send(error);
         });
-        Link { received, applied, ended }
+        SourceLink { received, applied, ended }
     }
 }
 
@@ -88,12 +88,12 @@ trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// A connection on which the source sends on its own.
-struct Wire {
+struct SourceStream {
     stream: Box<dyn Io>,
     received: Vec<u8>,
 }
 
-impl Wire {
+impl SourceStream {
     /// Waits for more.
     async fn read(&mut self) -> std::result::Result<(), String> {
         self.received.reserve(READ_BYTES);
@@ -133,18 +133,18 @@ impl Wire {
     }
 }
 
-struct Replica {
-    server: Server,
+struct ReplicaConnection {
+    server: SourceServer,
     timeout: Duration,
     file: PathBuf,
-    spool: Writer,
+    spool: SpoolWriter,
     /// Of the source's history of writes.
     id: String,
     received: watch::Sender<Received>,
     applied: watch::Receiver<u64>,
 }
 
-impl Replica {
+impl ReplicaConnection {
     /// Until it can go on no more.
     async fn run(&mut self) -> CliError {
         let mut wire = match self.begin().await {
@@ -169,7 +169,7 @@ impl Replica {
     }
 
     /// Asks for all that comes after that place; the connection, and the source's answer.
-    async fn ask(&self, id: &str, after: &str) -> Result<(Wire, String)> {
+    async fn ask(&self, id: &str, after: &str) -> Result<(SourceStream, String)> {
         let mut data = self.server.connect(self.timeout).await?;
         for options in [&["ip-address", NAME][..], &["capa", "eof", "capa", "psync2"], &["version", KNOWS]] {
             let words = [&["REPLCONF"], options].concat();
@@ -177,7 +177,7 @@ impl Replica {
             data.call(&words).await.map_err(|error| self.server.away(&error.of_read()))?;
         }
         let (stream, received) = data.into_stream();
-        let mut wire = Wire { stream: Box::new(stream), received };
+        let mut wire = SourceStream { stream: Box::new(stream), received };
         wire.send(&["PSYNC", id, after]).await.map_err(|why| self.lost(&why))?;
         let line = wire.line().await.map_err(|why| self.lost(&why))?;
         match line.strip_prefix('-') {
@@ -189,7 +189,7 @@ impl Replica {
     }
 
     /// Takes the source's file.
-    async fn begin(&mut self) -> Result<Wire> {
+    async fn begin(&mut self) -> Result<SourceStream> {
         let (mut wire, line) = self.ask("?", "-1").await?;
         let strange = |line: &str| {
             CliError::failed(format!("{} does not answer as a Redis server does", self.server.name))
@@ -238,7 +238,7 @@ impl Replica {
     }
 
     /// Saves what the source does, until the link is lost: why it was.
-    async fn follow(&mut self, wire: &mut Wire) -> Result<String> {
+    async fn follow(&mut self, wire: &mut SourceStream) -> Result<String> {
         let mut timer = tokio::time::interval(TELL_EVERY);
         let mut heard_at = Instant::now();
         loop {
@@ -274,7 +274,7 @@ impl Replica {
     }
 
     /// Goes on behind what came, once the source is there again.
-    async fn again(&mut self, lost: &str) -> Result<Wire> {
+    async fn again(&mut self, lost: &str) -> Result<SourceStream> {
         let since = Instant::now();
         let next = {
             let received = self.received.borrow();

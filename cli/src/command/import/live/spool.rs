@@ -26,12 +26,12 @@ impl Spool {
         self.0.path().join("source.rdb")
     }
 
-    pub fn writer(&self) -> Writer {
-        Writer { dir: self.0.path().into(), at: 0, part: None }
+    pub fn writer(&self) -> SpoolWriter {
+        SpoolWriter { dir: self.0.path().into(), at: 0, part: None }
     }
 
-    pub fn reader(&self) -> Reader {
-        Reader { dir: self.0.path().into(), at: 0 }
+    pub fn reader(&self) -> SpoolReader {
+        SpoolReader { dir: self.0.path().into(), at: 0 }
     }
 }
 
@@ -45,13 +45,13 @@ fn part(dir: &Path, at: u64) -> PathBuf {
 }
 
 /// Adds the source's commands, as they came.
-pub struct Writer {
+pub struct SpoolWriter {
     dir: PathBuf,
     at: u64,
     part: Option<File>,
 }
 
-impl Writer {
+impl SpoolWriter {
     pub fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
         while !bytes.is_empty() {
             let path = part(&self.dir, self.at);
@@ -74,12 +74,12 @@ impl Writer {
 }
 
 /// Reads them, and deletes the parts that are behind it.
-pub struct Reader {
+pub struct SpoolReader {
     dir: PathBuf,
     at: u64,
 }
 
-impl Reader {
+impl SpoolReader {
     /// Adds up to so many bytes, which must have been written.
     pub fn read(&mut self, bytes: u64, to: &mut Vec<u8>) -> Result<()> {
         let mut left = bytes;

@@ -1,7 +1,7 @@
 //! `dcache import redis://HOST:PORT --switch`: the moment in which clients can move. The source takes no writes for a while, and its live import
 //! catches up.
 
-use super::address::Server;
+use super::address::SourceServer;
 use super::doubt::field;
 use super::link::NAME;
 use crate::command::App;
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-pub async fn switch(app: &App, server: &Server, time: Duration) -> Result<Exit> {
+pub async fn switch(app: &App, server: &SourceServer, time: Duration) -> Result<Exit> {
     let mut source = server.connect(app.global.timeout).await?;
     let (_, has) = replication(server, &mut source).await?;
     if has.is_none() {
@@ -51,7 +51,7 @@ pub async fn switch(app: &App, server: &Server, time: Duration) -> Result<Exit> 
 }
 
 /// How many bytes of commands the source wrote, and how many of them the import has done; none: there is no import.
-async fn replication(server: &Server, source: &mut Data) -> Result<(u64, Option<u64>)> {
+async fn replication(server: &SourceServer, source: &mut Data) -> Result<(u64, Option<u64>)> {
     let Value::Bulk(info) = server.ask(source, &["INFO", "replication"]).await? else {
         return Err(CliError::failed(format!("{} does not answer as a Redis server does", server.name)));
     };

@@ -74,11 +74,11 @@ const GREATEST: &[&str] = &[
 /// Sections whose fields are there once there is something to tell: another node may have more of them.
 const OPEN_SECTIONS: [&str; 5] = ["Commandstats", "Errorstats", "Latencystats", "Keyspace", "Namespaces"];
 
-type Fields<'a> = Vec<(&'a str, &'a str)>;
+type InfoFields<'a> = Vec<(&'a str, &'a str)>;
 
 /// The sections of a text, in its order.
-fn sections(text: &str) -> Vec<(&str, Fields<'_>)> {
-    let mut sections: Vec<(&str, Fields<'_>)> = Vec::new();
+fn sections(text: &str) -> Vec<(&str, InfoFields<'_>)> {
+    let mut sections: Vec<(&str, InfoFields<'_>)> = Vec::new();
     for line in text.split("\r\n") {
         if let Some(name) = line.strip_prefix("# ") {
             sections.push((name, Vec::new()));
@@ -91,7 +91,7 @@ fn sections(text: &str) -> Vec<(&str, Fields<'_>)> {
 
 /// The first text is that of the node asked.
 pub(crate) fn join(texts: &[String]) -> String {
-    let nodes: Vec<BTreeMap<&str, Fields<'_>>> =
+    let nodes: Vec<BTreeMap<&str, InfoFields<'_>>> =
         texts.iter().map(|text| sections(text).into_iter().collect()).collect();
     let mut joined = String::new();
     for (section, own) in texts.first().map(|own| sections(own)).unwrap_or_default() {
@@ -104,7 +104,7 @@ pub(crate) fn join(texts: &[String]) -> String {
             names.sort_by_key(|name| (if section == "Keyspace" { name.len() } else { 0 }, *name));
             names.dedup();
         }
-        let value_of = |fields: &Fields<'_>, name: &str| -> Option<String> {
+        let value_of = |fields: &InfoFields<'_>, name: &str| -> Option<String> {
             fields.iter().find(|(of, _)| *of == name).map(|(_, value)| value.to_string())
         };
         let mut fields: Vec<(&str, String)> = Vec::new();

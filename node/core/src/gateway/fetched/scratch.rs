@@ -1,7 +1,7 @@
 //! The scratch node: a whole node inside this one, alone and nearly always empty. A request runs there on values that were fetched, and
 //! answers what it would anywhere.
 
-use super::{Fetched, FetchedKey, Held, Made, VALUE};
+use super::{DumpedValue, Fetched, FetchedKey, Made, VALUE};
 use crate::command::{Command, Marks, sort, written_keys};
 use crate::gateway::serve;
 use crate::node::{Config, Node, ScratchNode};
@@ -23,7 +23,7 @@ const MEMORY_BYTES: std::ops::RangeInclusive<u64> = (16 << 20)..=(256 << 20);
 const KEYS_MAX: usize = 100_000;
 
 /// What the scratch node makes of a request.
-pub(super) enum Done {
+pub(super) enum ScratchOutcome {
     /// It looks at these keys, too.
     Wants(BTreeSet<Vec<u8>>),
     Made(Made),
@@ -49,7 +49,7 @@ impl ScratchNode {
         request: &[u8],
         version: Version,
         fetched: &Fetched,
-    ) -> Result<Done, WireError> {
+    ) -> Result<ScratchOutcome, WireError> {
         let scratch = self.0.lock();
         let scratch = Cleared(&scratch);
         for known @ FetchedKey { key, .. } in &fetched.keys {
@@ -82,7 +82,7 @@ impl ScratchNode {
                 return Err(WireError::Other(text));
             }
             if !wanted.is_empty() {
-                return Ok(Done::Wants(wanted));
+                return Ok(ScratchOutcome::Wants(wanted));
             }
         }
         let reply = scratch.ask_as(request, version);
@@ -106,12 +106,12 @@ impl ScratchNode {
         // What goes is deleted last: a RENAME that is cut short leaves two, not none.
         changes.sort_by_key(|(_, held)| held.is_some());
         let writes = changes.into_iter().map(|(key, held)| write_of(key, held, tags.as_deref())).collect();
-        Ok(Done::Made(Made { reply: Some(reply), writes }))
+        Ok(ScratchOutcome::Made(Made { reply: Some(reply), writes }))
     }
 }
 
 /// The request that makes a key hold this.
-fn write_of(key: Vec<u8>, held: Held, tag_dump: Option<&[u8]>) -> Vec<Vec<u8>> {
+fn write_of(key: Vec<u8>, held: DumpedValue, tag_dump: Option<&[u8]>) -> Vec<Vec<u8>> {
     let Some((payload, expires_at)) = held else { return vec!["DEL".into(), key] };
     let expires_at = expires_at.max(0).to_string();
     let mut words = vec!["RESTORE".into(), key, expires_at.into(), payload, "REPLACE".into(), "ABSTTL".into()];

@@ -15,7 +15,7 @@ fn nodes_that_have_not_heard_what_they_serve_are_asked_again() {
         let replies: Vec<_> = fanout.parts.iter().map(|part| cluster.carry(part)).collect();
         assert!(replies.iter().all(|reply| *reply == Err(ForwardError::NotOwner)), "{request:?}: {replies:?}");
         let mut out = Vec::new();
-        let Outcome::Again(again) = fanout.finish(&client.node, replies, &mut out) else { panic!("{request:?}") };
+        let FanoutOutcome::Again(again) = fanout.finish(&client.node, replies, &mut out) else { panic!("{request:?}") };
         assert!(again.delay > std::time::Duration::ZERO);
         cluster.publish(&metadata);
         let before: u64 = [0, 2].iter().map(|n| cluster.nodes[*n].items()).sum();
@@ -39,7 +39,9 @@ fn an_answer_of_nodes_that_agreed_on_something_else_meanwhile_is_asked_for_again
     let replies: Vec<_> = fanout.parts.iter().map(|part| cluster.carry(part)).collect();
     assert!(replies.iter().all(Result::is_ok));
     cluster.publish(&moved(2));
-    let Outcome::Again(again) = fanout.finish(&client.node, replies, &mut Vec::new()) else { panic!("slots moved") };
+    let FanoutOutcome::Again(again) = fanout.finish(&client.node, replies, &mut Vec::new()) else {
+        panic!("slots moved")
+    };
     assert_eq!(again.parts.iter().map(|part| part.to).collect::<Vec<_>>(), [id(2)]);
 }
 

@@ -126,13 +126,13 @@ fn a_request_that_found_its_slot_moved_follows_it_once() {
         assert_eq!(replies, [Err(ForwardError::NotOwner)]);
         let mut out = Vec::new();
         match fanout.finish(&client.node, replies, &mut out) {
-            Outcome::Done(..) => assert_eq!(to, 0, "it runs here if it is this node's now"),
-            Outcome::Again(again) => {
+            FanoutOutcome::Done(..) => assert_eq!(to, 0, "it runs here if it is this node's now"),
+            FanoutOutcome::Again(again) => {
                 assert!(again.barrier);
                 assert_eq!(again.parts[0].to, id(2));
                 cluster.finish(&client.node, again, &mut out);
             }
-            Outcome::Wait(_) | Outcome::HangUp => panic!("a SET waits for nothing"),
+            FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => panic!("a SET waits for nothing"),
         }
         assert_eq!(out, b"+OK\r\n");
         assert_eq!(client.call(&["GET", &key]), "$1\r\nv\r\n");
@@ -151,8 +151,8 @@ fn a_request_that_did_not_run_is_asked_again_for_as_long_as_a_failover_takes() {
         vec![Err(error)],
         out,
     ) {
-        Outcome::Again(again) => Some(again),
-        Outcome::Done(..) | Outcome::Wait(_) | Outcome::HangUp => None,
+        FanoutOutcome::Again(again) => Some(again),
+        FanoutOutcome::Done(..) | FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => None,
     };
     let fanout = open(&mut cluster.client(0, Door::Gateway), &["SET", &key, "v"]);
     let fanout = again(fanout, ForwardError::NotOwner, &mut out).expect("it certainly did not run");
@@ -194,7 +194,7 @@ fn a_request_that_comes_back_to_a_node_that_does_not_serve_its_slot_yet_waits_fo
         for attempt in 0..3 {
             let replies: Vec<_> = fanout.parts.iter().map(|part| cluster.carry(part)).collect();
             fanout = match fanout.finish(&client.node, replies, &mut out) {
-                Outcome::Again(again) => again,
+                FanoutOutcome::Again(again) => again,
                 _ => panic!("{line:?}, attempt {attempt}: {}", String::from_utf8_lossy(&out)),
             };
             assert!(fanout.barrier, "{line:?}");
@@ -236,7 +236,7 @@ fn memcached_clients_wait_for_that_too() {
             let fanout = fanout.map(|fanout| {
                 let replies: Vec<_> = fanout.parts.iter().map(|part| cluster.carry(part)).collect();
                 match fanout.finish(&client.node, replies, &mut out) {
-                    Outcome::Again(again) => again,
+                    FanoutOutcome::Again(again) => again,
                     _ => panic!("{line:?}: {}", String::from_utf8_lossy(&out)),
                 }
             });
@@ -283,7 +283,7 @@ fn what_another_node_may_take_over_is_waited_for_unless_a_write_may_have_run_and
         let asks_again = |args: &str, error: ForwardError| {
             let args: Vec<&str> = args.split(' ').collect();
             let fanout = open(&mut cluster.client(0, Door::Gateway), &args);
-            matches!(fanout.finish(&client.node, vec![Err(error)], &mut Vec::new()), Outcome::Again(_))
+            matches!(fanout.finish(&client.node, vec![Err(error)], &mut Vec::new()), FanoutOutcome::Again(_))
         };
         for (request, may_run_twice) in [
             (format!("GET {key}"), true),
@@ -326,12 +326,12 @@ fn a_split_request_asks_again_only_for_what_moved() {
         assert_eq!(replies.iter().filter(|reply| reply.is_err()).count(), 1);
         let mut out = Vec::new();
         match fanout.finish(&client.node, replies, &mut out) {
-            Outcome::Done(..) => assert_eq!(to, 0),
-            Outcome::Again(again) => {
+            FanoutOutcome::Done(..) => assert_eq!(to, 0),
+            FanoutOutcome::Again(again) => {
                 assert_eq!(again.parts.len(), 1);
                 cluster.finish(&client.node, again, &mut out);
             }
-            Outcome::Wait(_) | Outcome::HangUp => panic!("a MSET waits for nothing"),
+            FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => panic!("a MSET waits for nothing"),
         }
         assert_eq!(out, b"+OK\r\n");
         let mut request = vec!["MGET"];
@@ -397,7 +397,7 @@ fn an_answer_in_another_form_is_an_error_not_a_panic() {
             let fanout = open(&mut client, &args);
             let replies = fanout.parts.iter().map(|_| Ok(answer.to_vec())).collect();
             let mut out = Vec::new();
-            assert!(matches!(fanout.finish(&client.node, replies, &mut out), Outcome::Done(..)));
+            assert!(matches!(fanout.finish(&client.node, replies, &mut out), FanoutOutcome::Done(..)));
             assert!(out.starts_with(b"-ERR another node answered"), "{args:?} {answer:?}");
         }
     }
@@ -412,12 +412,12 @@ fn an_answer_in_another_form_is_an_error_not_a_panic() {
     ] {
         let fanout = open(&mut client, &["SCAN", &cursor]);
         let mut out = Vec::new();
-        assert!(matches!(fanout.finish(&client.node, vec![Ok(answer.to_vec())], &mut out), Outcome::Done(..)));
+        assert!(matches!(fanout.finish(&client.node, vec![Ok(answer.to_vec())], &mut out), FanoutOutcome::Done(..)));
         assert!(out.starts_with(b"-ERR another node answered"), "{answer:?}");
     }
     let fanout = open(&mut client, &["MGET", &mine, &there]);
     let mut out = Vec::new();
-    assert!(matches!(fanout.finish(&client.node, Vec::new(), &mut out), Outcome::Done(..)), "too few answers");
+    assert!(matches!(fanout.finish(&client.node, Vec::new(), &mut out), FanoutOutcome::Done(..)), "too few answers");
     assert!(out.starts_with(b"-CLUSTERDOWN"));
 }
 

@@ -4,7 +4,7 @@ use super::leased;
 use crate::clients::door::Door;
 use crate::command::transcript::play;
 use crate::tests::fixture::key_of;
-use dcache_engine::{Subject, TagHash};
+use dcache_engine::{MarkSubject, TagHash};
 
 #[test]
 fn a_page_ends_with_any_tag_of_any_part() {
@@ -70,7 +70,7 @@ fn a_dump_is_as_old_as_the_look_at_its_key() {
     client.ask(&format!("SET {part} v TAGS 1 t"));
     let dump = client.ask(&format!("TAG DUMP {part}")).split('|').nth(1).expect("a text").to_owned();
     // The first round of an invalidation by a node whose era is behind.
-    assert_eq!(cluster.nodes[2].put_marks(&[Subject::Tag(TagHash::of(b"t"))], 2, false), Ok(101));
+    assert_eq!(cluster.nodes[2].put_marks(&[MarkSubject::Tag(TagHash::of(b"t"))], 2, false), Ok(101));
     assert_eq!(client.ask(&format!("TAG DUMP {part}")), "$-1|");
     play(&mut client, &format!("INVALIDATE TAG t => +OK\nSET page v TAGDUMP {dump} => $-1"));
 }

@@ -5,7 +5,7 @@
 use super::curve::{self, SAMPLED_MIN};
 use super::misses;
 use dcache_protocol::advice::{Advice, CurvePoint, NamespaceCurve, Suggestion};
-use dcache_protocol::misses::{NamespaceMisses, NodeMisses, Share};
+use dcache_protocol::misses::{Fraction, NamespaceMisses, NodeMisses};
 use dcache_protocol::namespace::NamespaceSpec;
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 
@@ -18,14 +18,14 @@ const HARMLESS: f64 = 0.01;
 
 /// What advice is about.
 #[derive(Clone, Copy, Debug)]
-pub struct Setting<'a> {
+pub struct ClusterSetup<'a> {
     pub namespaces: &'a [&'a NamespaceSpec],
     /// Memory limits of the nodes.
     pub node_bytes: &'a [u64],
 }
 
 /// Goes by what nodes counted.
-pub fn advise(nodes: Vec<NodeMisses>, missing: Vec<String>, setting: Setting<'_>) -> Advice {
+pub fn advise(nodes: Vec<NodeMisses>, missing: Vec<String>, setting: ClusterSetup<'_>) -> Advice {
     let mut curves = curve::curves(&nodes);
     let misses = misses::answer(nodes, Vec::new()).items;
     let mut found: Vec<(f64, Suggestion)> = Vec::new();
@@ -66,9 +66,9 @@ fn at(curve: &NamespaceCurve, times: f64) -> Option<&CurvePoint> {
     curve.points.iter().find(|point| point.times == times)
 }
 
-fn more_memory(curve: &NamespaceCurve, spec: &NamespaceSpec, setting: Setting<'_>) -> Option<(f64, Suggestion)> {
+fn more_memory(curve: &NamespaceCurve, spec: &NamespaceSpec, setting: ClusterSetup<'_>) -> Option<(f64, Suggestion)> {
     let twice = at(curve, 2.0)?;
-    let saved = Share { share: 1.0 - twice.misses.share, error: twice.misses.error };
+    let saved = Fraction { share: 1.0 - twice.misses.share, error: twice.misses.error };
     if saved.share < WORTH || saved.share < saved.error * SURE {
         return None;
     }
@@ -90,7 +90,7 @@ fn more_memory(curve: &NamespaceCurve, spec: &NamespaceSpec, setting: Setting<'_
     Some((reads, suggestion("MEM-A1", &curve.namespace, message, Some(command))))
 }
 
-fn less_memory(curve: &NamespaceCurve, setting: Setting<'_>) -> Option<(f64, Suggestion)> {
+fn less_memory(curve: &NamespaceCurve, setting: ClusterSetup<'_>) -> Option<(f64, Suggestion)> {
     let is_harmless =
         |point: &&CurvePoint| point.times < 1.0 && point.misses.share - 1.0 + point.misses.error * SURE <= HARMLESS;
     let enough = curve.points.iter().find(is_harmless)?;
@@ -194,7 +194,7 @@ mod tests {
 
     fn advice(namespaces: Vec<SampledMisses>, specs: &[&NamespaceSpec]) -> Advice {
         let nodes = vec![NodeMisses { window_ms: 10_000, namespaces }];
-        advise(nodes, Vec::new(), Setting { namespaces: specs, node_bytes: &[1 << 30] })
+        advise(nodes, Vec::new(), ClusterSetup { namespaces: specs, node_bytes: &[1 << 30] })
     }
 
     #[test]

@@ -12,7 +12,7 @@
 
 use super::misses::{ERRORS, with_error};
 use dcache_protocol::advice::{CurvePoint, NamespaceCurve};
-use dcache_protocol::misses::{NodeMisses, SampledMisses, Share};
+use dcache_protocol::misses::{Fraction, NodeMisses, SampledMisses};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ const MODEL: f64 = 0.1;
 const PRESENT: u64 = 4;
 
 /// Misses by part of the sampled keys, and those at present on the same keys.
-type Parts = Vec<(f64, f64)>;
+type PartialMisses = Vec<(f64, f64)>;
 
 /// All namespaces of which some node knows a curve.
 pub fn curves(nodes: &[NodeMisses]) -> Vec<NamespaceCurve> {
@@ -69,7 +69,7 @@ fn curve(name: &str, of_nodes: &[&SampledMisses], seconds: f64) -> Option<Namesp
         let bytes_error = points.map(|point| point.bytes_error).fold(0.0, f64::max);
         let (of_memory, of_model) = (ERRORS * steepness * bytes_error, ERRORS * MODEL * (ratio - 1.0).abs());
         let error = of_keys.hypot(of_memory).hypot(of_model);
-        let of = |whole: f64| Share { share: ratio * whole, error: error * whole };
+        let of = |whole: f64| Fraction { share: ratio * whole, error: error * whole };
         Some(CurvePoint {
             times: quarters as f64 / PRESENT as f64,
             memory_bytes: memory_bytes / PRESENT * quarters,
@@ -98,8 +98,8 @@ fn misses_of(node: &SampledMisses) -> f64 {
 }
 
 /// None: less than half of the misses are of nodes that know this size.
-fn parts(of_nodes: &[&SampledMisses], quarters: u64) -> Option<Parts> {
-    let mut sums = Parts::new();
+fn parts(of_nodes: &[&SampledMisses], quarters: u64) -> Option<PartialMisses> {
+    let mut sums = PartialMisses::new();
     let (mut known, mut all) = (0.0, 0.0);
     for node in of_nodes {
         let misses = misses_of(node);

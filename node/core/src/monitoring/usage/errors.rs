@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// Kind, command and client.
-type Key = (String, String, String);
+type ErrorKey = (String, String, String);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Occurrences {
@@ -23,25 +23,25 @@ struct Occurrences {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct ErrorTable(BTreeMap<Key, Occurrences>);
+pub(crate) struct ErrorTable(BTreeMap<ErrorKey, Occurrences>);
 
 /// One table a worker.
 #[derive(Debug)]
 pub(crate) struct ErrorTables(Box<[Mutex<ErrorTable>]>);
 
-fn other() -> Key {
+fn other() -> ErrorKey {
     (OTHER.into(), String::new(), String::new())
 }
 
 impl ErrorTable {
-    fn add(&mut self, key: Key, more: Occurrences) {
+    fn add(&mut self, key: ErrorKey, more: Occurrences) {
         let found = self.0.entry(key).or_insert(Occurrences { count: 0, ..more });
         found.count += more.count;
         found.first_ms = found.first_ms.min(more.first_ms);
         found.last_ms = found.last_ms.max(more.last_ms);
     }
 
-    fn note(&mut self, key: Key, at_ms: u64) {
+    fn note(&mut self, key: ErrorKey, at_ms: u64) {
         self.add(key, Occurrences { count: 1, first_ms: at_ms, last_ms: at_ms });
         if self.0.len() > ROWS_MAX {
             let rows = self.0.iter().filter(|(key, _)| **key != other());
@@ -56,7 +56,7 @@ impl ErrorTable {
     /// The most frequent first, and behind them one row for all others.
     fn into_rows(mut self, most: usize) -> Vec<ErrorRow> {
         let others = self.0.remove(&other());
-        let mut rows: Vec<(Key, Occurrences)> = std::mem::take(&mut self.0).into_iter().collect();
+        let mut rows: Vec<(ErrorKey, Occurrences)> = std::mem::take(&mut self.0).into_iter().collect();
         rows.sort_by_key(|(_, occurrences)| Reverse(occurrences.count));
         let rest = rows.split_off(rows.len().min(most)).into_iter().map(|(_, occurrences)| occurrences);
         others.into_iter().chain(rest).for_each(|occurrences| self.add(other(), occurrences));
@@ -121,7 +121,7 @@ pub fn answer(nodes: Vec<ClientErrors>, missing: Vec<String>, most: usize) -> Cl
 mod tests {
     use super::*;
 
-    fn key(client: &str) -> Key {
+    fn key(client: &str) -> ErrorKey {
         ("ERR".into(), "incr".into(), client.into())
     }
 

@@ -4,9 +4,9 @@
 //! sampled keys. How much an estimate changes when one part is left out, for each part, gives its error (the jackknife).
 
 use crate::node::Node;
-use dcache_engine::{CurvePoint, KNOWN_MS};
+use dcache_engine::{KNOWN_MS, MissesAtSize};
 use dcache_protocol::misses::{
-    MissCounts, Misses, NamespaceMisses, NodeMisses, SampledCurve, SampledMisses, SampledPoint, Share,
+    Fraction, MissCounts, Misses, NamespaceMisses, NodeMisses, SampledCurve, SampledMisses, SampledPoint,
 };
 use std::collections::BTreeMap;
 
@@ -19,8 +19,8 @@ impl Node {
         let view = self.view();
         let now_ms = self.time.entry_ms(self.now());
         let by_id = self.engine().miss_figures(now_ms);
-        let of = |figures: &dcache_engine::MissCounts| {
-            let dcache_engine::MissCounts { new, expired, evicted, deleted, evictions, evicted_soon, expired_soon } =
+        let of = |figures: &dcache_engine::FateCounts| {
+            let dcache_engine::FateCounts { new, expired, evicted, deleted, evictions, evicted_soon, expired_soon } =
                 *figures;
             MissCounts { new, expired, evicted, deleted, evictions, evicted_soon, expired_soon }
         };
@@ -46,7 +46,7 @@ impl Node {
     }
 }
 
-fn point(point: &CurvePoint) -> SampledPoint {
+fn point(point: &MissesAtSize) -> SampledPoint {
     let of = |parts: &[f32]| parts.iter().map(|misses| f64::from(*misses)).collect();
     SampledPoint {
         quarters: point.quarters,
@@ -100,7 +100,7 @@ fn summary(namespace: String, sampled: &SampledMisses, seconds: f64) -> Option<N
             part as f64 / whole.max(1) as f64
         });
         // Part and whole are estimated apart, where the sample changed between them.
-        Share { share: share.min(1.0), error: error * unseen }
+        Fraction { share: share.min(1.0), error: error * unseen }
     };
     let is_any = |whole: fn(&MissCounts) -> u64| sampled.recent.iter().any(|counts| whole(counts) > 0);
     Some(NamespaceMisses {
@@ -131,8 +131,8 @@ mod tests {
         let answer = answer(vec![node(35, parts.clone()), node(35, parts)], Vec::new());
         let of_all = &answer.items[0];
         assert_eq!((of_all.misses_a_second, of_all.sampled), (7.0, 70));
-        assert_eq!((of_all.expired, of_all.evicted), (Share { share: 1.0 / 7.0, error: 0.0 }, Share::default()));
-        assert_eq!((of_all.evicted_soon, of_all.expired_soon), (None, Some(Share::default())));
+        assert_eq!((of_all.expired, of_all.evicted), (Fraction { share: 1.0 / 7.0, error: 0.0 }, Fraction::default()));
+        assert_eq!((of_all.evicted_soon, of_all.expired_soon), (None, Some(Fraction::default())));
     }
 
     #[test]

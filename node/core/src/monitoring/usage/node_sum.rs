@@ -3,7 +3,7 @@
 //! Hot keys and clients are the rows with the most requests. Groups need the rare keys too, which together may be most of the traffic: keys
 //! that follow each other by name are joined into one row, so no request is left out. (Systematic sampling: W. G. Madow, 1949.)
 
-use super::sampler::{Found, SampledRequest, WINDOW};
+use super::sampler::{LookupResult, SampledRequest, WINDOW};
 use dcache_protocol::usage::{ROWS_MAX, RequestCounts, SampledRow, SampledUsage, UsageBy};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ const CLIENTS_OF_A_ROW: usize = 8;
 const ROWS_MIN: usize = 256;
 
 /// Requests for one key, or of one client.
-type Run<'s> = &'s [Arc<SampledRequest>];
+type SameSubject<'s> = &'s [Arc<SampledRequest>];
 
 /// The node that asks keeps the rows of all nodes in memory, so they share one bound.
 pub(crate) fn rows_of_a_node(nodes: usize) -> usize {
@@ -34,7 +34,7 @@ pub(crate) fn sum(mut sample: Vec<Arc<SampledRequest>>, by: UsageBy, uptime: Dur
     };
     sample.retain(|request| by == UsageBy::Clients || request.key.is_some());
     sample.sort_unstable_by(|a, b| a.subject(by).cmp(&b.subject(by)));
-    let mut runs: Vec<Run<'_>> = sample.chunk_by(|a, b| a.subject(by) == b.subject(by)).collect();
+    let mut runs: Vec<SameSubject<'_>> = sample.chunk_by(|a, b| a.subject(by) == b.subject(by)).collect();
     if by == UsageBy::Groups && runs.len() > rows {
         join_neighbours(&runs, rows, &mut usage);
     } else {
@@ -45,9 +45,10 @@ pub(crate) fn sum(mut sample: Vec<Arc<SampledRequest>>, by: UsageBy, uptime: Dur
 }
 
 /// Makes about `rows` rows of runs in the order of their names. The key that fills a row gives it its name.
-fn join_neighbours(runs: &[Run<'_>], rows: usize, usage: &mut SampledUsage) {
+fn join_neighbours(runs: &[SameSubject<'_>], rows: usize, usage: &mut SampledUsage) {
     let step = runs.iter().map(|run| requests(run)).sum::<u64>().div_ceil(rows as u64);
-    let (frequent, rare): (Vec<Run<'_>>, Vec<Run<'_>>) = runs.iter().partition(|run| requests(run) >= step);
+    let (frequent, rare): (Vec<SameSubject<'_>>, Vec<SameSubject<'_>>) =
+        runs.iter().partition(|run| requests(run) >= step);
     usage.rows.extend(frequent.iter().map(|run| row(run, UsageBy::Groups)));
     for of_namespace in rare.chunk_by(|a, b| a[0].subject(UsageBy::Groups).0 == b[0].subject(UsageBy::Groups).0) {
         let (mut counts, mut squares, mut filled) = (RequestCounts::default(), 0.0, 0);
@@ -65,11 +66,11 @@ fn join_neighbours(runs: &[Run<'_>], rows: usize, usage: &mut SampledUsage) {
     }
 }
 
-fn requests(run: Run<'_>) -> u64 {
+fn requests(run: SameSubject<'_>) -> u64 {
     run.iter().map(|request| u64::from(request.weight)).sum()
 }
 
-fn row(run: Run<'_>, by: UsageBy) -> SampledRow {
+fn row(run: SameSubject<'_>, by: UsageBy) -> SampledRow {
     let (namespace, name) = run[0].subject(by);
     let partition = run[0].key.as_ref().filter(|_| by != UsageBy::Clients).map(|key| key.partition);
     let (mut counts, mut clients) = (RequestCounts::default(), BTreeMap::<String, f64>::new());
@@ -99,9 +100,9 @@ impl SampledRequest {
         let if_so = |is_so: bool| if is_so { weight } else { 0.0 };
         RequestCounts {
             requests: weight,
-            reads: if_so(matches!(self.found, Found::Hit | Found::Miss)),
-            hits: if_so(self.found == Found::Hit),
-            errors: if_so(self.found == Found::Error),
+            reads: if_so(matches!(self.found, LookupResult::Hit | LookupResult::Miss)),
+            hits: if_so(self.found == LookupResult::Hit),
+            errors: if_so(self.found == LookupResult::Error),
             bytes_in: weight * f64::from(self.bytes_in),
             bytes_out: weight * f64::from(self.bytes_out),
         }

@@ -30,7 +30,7 @@ const STEP_MAX: u32 = 8;
 
 /// What a request found, as far as its reply tells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum LookupResult {
     Hit,
     Miss,
     Error,
@@ -49,7 +49,7 @@ pub struct SampledRequest {
     pub client: Box<str>,
     pub bytes_in: u32,
     pub bytes_out: u32,
-    pub found: Found,
+    pub found: LookupResult,
 }
 
 #[derive(Clone, Debug)]
@@ -184,7 +184,7 @@ impl Node {
         });
         let bytes_in = u32::try_from(bytes_in).unwrap_or(u32::MAX);
         let client = self.name_of_client(client);
-        SampledRequest { at: self.now(), weight, key, client, bytes_in, bytes_out: 0, found: Found::Unknown }
+        SampledRequest { at: self.now(), weight, key, client, bytes_in, bytes_out: 0, found: LookupResult::Unknown }
     }
 
     fn name_of_client(&self, client: u64) -> Box<str> {
@@ -195,14 +195,14 @@ impl Node {
 impl SampledRequest {
     pub fn answered(self, command: &Command, reply: &[u8]) -> SampledRequest {
         let found = match reply {
-            [b'-', ..] => Found::Error,
-            _ if !command.is_read() || self.key.is_none() => Found::Unknown,
+            [b'-', ..] => LookupResult::Error,
+            _ if !command.is_read() || self.key.is_none() => LookupResult::Unknown,
             // As memcached's clients are answered.
-            [b'V', b'A', ..] | [b'H', b'D', ..] => Found::Hit,
-            [b'E', b'N', ..] => Found::Miss,
-            [b'$' | b'*', b'-', ..] | [b'_', ..] | [b'*' | b'%' | b'~', b'0', ..] => Found::Miss,
-            [b'$' | b'*' | b'%' | b'~' | b',' | b'=', ..] => Found::Hit,
-            _ => Found::Unknown,
+            [b'V', b'A', ..] | [b'H', b'D', ..] => LookupResult::Hit,
+            [b'E', b'N', ..] => LookupResult::Miss,
+            [b'$' | b'*', b'-', ..] | [b'_', ..] | [b'*' | b'%' | b'~', b'0', ..] => LookupResult::Miss,
+            [b'$' | b'*' | b'%' | b'~' | b',' | b'=', ..] => LookupResult::Hit,
+            _ => LookupResult::Unknown,
         };
         SampledRequest { bytes_out: u32::try_from(reply.len()).unwrap_or(u32::MAX), found, ..self }
     }

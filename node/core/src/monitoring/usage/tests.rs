@@ -1,6 +1,6 @@
 //! Estimates against what was asked for, and what groups are made of.
 
-use super::sampler::{Found, SampledKey, SampledRequest, Sampler};
+use super::sampler::{LookupResult, SampledKey, SampledRequest, Sampler};
 use super::*;
 use dcache_protocol::usage::ROWS_MAX;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ fn one(key: &str, weight: u32) -> SampledRequest {
         client: "web".into(),
         bytes_in: 30,
         bytes_out: 100,
-        found: Found::Hit,
+        found: LookupResult::Hit,
     }
 }
 

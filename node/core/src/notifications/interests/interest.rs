@@ -1,8 +1,8 @@
 //! What clients of a node are interested in: what this node says of its own, and what it knows of another's. How that is told is in
 //! [`crate::notifications::interests`].
 
-use crate::clients::subscribed::Kind;
-use dcache_keyspace::events::Wanted;
+use crate::clients::subscribed::SubscriptionKind;
+use dcache_keyspace::events::EventFilter;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const BUCKETS: usize = 1 << 16;
@@ -30,7 +30,7 @@ pub(crate) enum Addition {
     Bucket(u16),
     Prefix(Box<[u8]>),
     Tracks,
-    Wanted(Wanted, u64),
+    Wanted(EventFilter, u64),
 }
 
 /// What another node is interested in.
@@ -43,7 +43,7 @@ pub(super) struct Interest {
 }
 
 /// FNV-1a, the same on every node.
-pub(super) fn bucket_of(kind: Kind, name: &[u8]) -> u16 {
+pub(super) fn bucket_of(kind: SubscriptionKind, name: &[u8]) -> u16 {
     let salt = [kind as u8];
     let hash = salt
         .iter()
@@ -60,9 +60,9 @@ fn prefix_of(pattern: &[u8]) -> &[u8] {
 
 impl Own {
     /// A name has its first subscriber here, or its last one is gone. The addition, if others do not know of it.
-    pub(super) fn note(&mut self, kind: Kind, name: &[u8], on: bool) -> Option<Addition> {
+    pub(super) fn note(&mut self, kind: SubscriptionKind, name: &[u8], on: bool) -> Option<Addition> {
         let by = if on { 1 } else { -1 };
-        if kind == Kind::Pattern {
+        if kind == SubscriptionKind::Pattern {
             let prefix: Box<[u8]> = prefix_of(name).into();
             let count = self.prefixes.entry(prefix.clone()).or_default();
             *count += by;
@@ -99,10 +99,11 @@ impl Own {
 }
 
 impl Interest {
-    pub(super) fn has(&self, kind: Kind, bucket: u16, channel: &[u8]) -> bool {
+    pub(super) fn has(&self, kind: SubscriptionKind, bucket: u16, channel: &[u8]) -> bool {
         let bucket = usize::from(bucket);
         let has_bucket = self.bits.get(bucket / 8).is_some_and(|byte| byte >> (bucket % 8) & 1 == 1);
-        has_bucket || kind == Kind::Channel && self.prefixes.iter().any(|prefix| channel.starts_with(prefix))
+        has_bucket
+            || kind == SubscriptionKind::Channel && self.prefixes.iter().any(|prefix| channel.starts_with(prefix))
     }
 
     pub(super) fn add(&mut self, addition: &Addition) {

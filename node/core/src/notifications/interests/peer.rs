@@ -2,7 +2,7 @@
 //! are in `interest.rs`, who sends what waits in [`crate::notifications::interests`].
 
 use super::interest::{Addition, Interest};
-use crate::clients::subscribed::Kind;
+use crate::clients::subscribed::SubscriptionKind;
 use dcache_protocol::Incarnation;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -54,7 +54,7 @@ pub(super) enum Sending {
 
 impl Peer {
     /// Whether a message may have a receiver there.
-    pub(super) fn may_want(&self, kind: Kind, bucket: u16, channel: &[u8]) -> bool {
+    pub(super) fn may_want(&self, kind: SubscriptionKind, bucket: u16, channel: &[u8]) -> bool {
         self.interest.as_ref().is_none_or(|interest| interest.has(kind, bucket, channel))
     }
 

@@ -3,16 +3,16 @@
 
 use super::interest::bucket_of;
 use super::peer::Peer;
-use super::{Requests, others};
+use super::{PartRequests, others};
 use crate::clients::Client;
 use crate::clients::door::Door;
-use crate::clients::push::{Push, Queued};
-use crate::clients::subscribed::Kind;
+use crate::clients::push::{Push, PushOutcome};
+use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{Command, keys_of};
 use crate::node::Node;
-use crate::notifications::tracking::Told;
+use crate::notifications::tracking::Notices;
 use crate::view::View;
-use dcache_keyspace::events::{Event, Reason, Wanted};
+use dcache_keyspace::events::{EventFilter, KeyEvent, WatchReason};
 use dcache_protocol::NodeId;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
@@ -22,26 +22,32 @@ impl Node {
     /// Puts something into a client's queue of pushes.
     pub(crate) fn post(&self, client: &Client, push: Push) {
         match client.pushes.put(push, self.now(), self.interests.limits.of(client.is_subscriber())) {
-            Queued::First => client.wake(),
-            Queued::More => {}
-            Queued::TooMuch => {
+            PushOutcome::First => client.wake(),
+            PushOutcome::More => {}
+            PushOutcome::TooMuch => {
                 self.interests.cut.fetch_add(1, Relaxed);
                 client.kill();
             }
         }
     }
 
-    pub(crate) fn post_all(&self, told: Told) {
+    pub(crate) fn post_all(&self, told: Notices) {
         told.iter().for_each(|(client, push)| self.post(client, push.clone()));
     }
 
     /// Hands a message to this node's subscribers; answers how many there are, and what to send to other nodes that may have some.
-    pub(crate) fn publish_message(&self, view: &View, kind: Kind, channel: &[u8], message: &[u8]) -> (usize, Requests) {
+    pub(crate) fn publish_message(
+        &self,
+        view: &View,
+        kind: SubscriptionKind,
+        channel: &[u8],
+        message: &[u8],
+    ) -> (usize, PartRequests) {
         let count = self.deliver(kind, channel, message);
         let bucket = bucket_of(kind, channel);
         let peers = self.interests.peers.lock();
         let may_want = |id: &NodeId| peers.get(id).is_none_or(|peer| peer.may_want(kind, bucket, channel));
-        let kind: &[u8] = if kind == Kind::Shard { b"shard" } else { b"channel" };
+        let kind: &[u8] = if kind == SubscriptionKind::Shard { b"shard" } else { b"channel" };
         let request = || self.request(&[b"publish", kind, channel, message]);
         (count, others(view).filter(may_want).map(|id| (id, request())).collect())
     }
@@ -53,14 +59,14 @@ impl Node {
         count
     }
 
-    pub(crate) fn deliver(&self, kind: Kind, channel: &[u8], message: &[u8]) -> usize {
+    pub(crate) fn deliver(&self, kind: SubscriptionKind, channel: &[u8], message: &[u8]) -> usize {
         self.interests.subscriptions.deliver(kind, channel, message, &|client, push| self.post(client, push))
     }
 
     /// An event of another node's key. A client of the cluster door asks every node for its own, as it does with Redis: told of
     /// it here too, it would hear everything as many times as there are nodes.
     pub(super) fn deliver_event(&self, channel: &[u8], message: &[u8]) {
-        self.interests.subscriptions.deliver(Kind::Channel, channel, message, &|client, push| {
+        self.interests.subscriptions.deliver(SubscriptionKind::Channel, channel, message, &|client, push| {
             if client.door != Door::Cluster {
                 self.post(client, push);
             }
@@ -68,7 +74,7 @@ impl Node {
     }
 
     /// Names with subscribers here that match a pattern.
-    pub(crate) fn subscribed_names(&self, kind: Kind, pattern: Option<&[u8]>, reply: &mut Reply<'_>) {
+    pub(crate) fn subscribed_names(&self, kind: SubscriptionKind, pattern: Option<&[u8]>, reply: &mut Reply<'_>) {
         let names = self.interests.subscriptions.names(kind, pattern);
         reply.array(names.len());
         names.iter().for_each(|name| reply.bulk(name));
@@ -77,7 +83,7 @@ impl Node {
     /// Names, each with how many subscribers it has here.
     pub(crate) fn subscribed_counts<'a>(
         &self,
-        kind: Kind,
+        kind: SubscriptionKind,
         names: impl Iterator<Item = &'a [u8]> + Clone,
         reply: &mut Reply<'_>,
     ) {
@@ -98,7 +104,7 @@ impl Node {
     /// A command has run, and somebody wants to know what happens to keys: now, or with what runs next, if that is not too much.
     #[cold]
     pub(crate) fn after_command(&self, command: &'static Command, args: Args<'_>, is_last: bool) {
-        if command.is_write() && !command.says_what_it_did() && self.keyspace.events.has(Reason::TRACKED) {
+        if command.is_write() && !command.says_what_it_did() && self.keyspace.events.has(WatchReason::TRACKED) {
             self.stale(&keys_of(command, args).map(|key| (key, 0)).collect::<Vec<_>>());
         }
         if is_last || self.keyspace.events.are_many() {
@@ -115,12 +121,12 @@ impl Node {
             return;
         }
         let wanted = self.keyspace.events.wanted();
-        if self.keyspace.events.has(Reason::TRACKED) {
+        if self.keyspace.events.has(WatchReason::TRACKED) {
             let changes = events.iter().filter(|event| event.is_change());
             self.stale(&changes.map(|event| (&*event.key, event.by)).collect::<Vec<_>>());
         }
         for event in &events {
-            if self.keyspace.events.has(Reason::PUBLISHED) && wanted.has(event.class) {
+            if self.keyspace.events.has(WatchReason::PUBLISHED) && wanted.has(event.class) {
                 self.publish_event(wanted, event);
             }
         }
@@ -130,7 +136,7 @@ impl Node {
         self.wake_if_waiting();
     }
 
-    fn publish_event(&self, wanted: Wanted, event: &Event) {
+    fn publish_event(&self, wanted: EventFilter, event: &KeyEvent) {
         let database = event.database;
         let channel = |door: &str, subject: &[u8]| [format!("__{door}@{database}__:").as_bytes(), subject].concat();
         if wanted.on_keyspace() {
@@ -143,10 +149,11 @@ impl Node {
 
     /// A message for this node's subscribers, and in time for those of others.
     fn spread(&self, channel: &[u8], message: &[u8]) -> usize {
-        let count = self.deliver(Kind::Channel, channel, message);
-        let bucket = bucket_of(Kind::Channel, channel);
+        let count = self.deliver(SubscriptionKind::Channel, channel, message);
+        let bucket = bucket_of(SubscriptionKind::Channel, channel);
         let mut peers = self.interests.peers.lock();
-        let is_interested = |peer: &&mut Peer| peer.interest.is_some() && peer.may_want(Kind::Channel, bucket, channel);
+        let is_interested =
+            |peer: &&mut Peer| peer.interest.is_some() && peer.may_want(SubscriptionKind::Channel, bucket, channel);
         peers.values_mut().filter(is_interested).for_each(|peer| peer.put([b"e", channel, message]));
         count
     }
@@ -172,7 +179,7 @@ impl Node {
 
     /// Whether clients of this node keep copies of keys.
     pub(crate) fn has_trackers(&self) -> bool {
-        self.keyspace.events.has(Reason::TRACKED) && self.interests.tracking.lock().count() > 0
+        self.keyspace.events.has(WatchReason::TRACKED) && self.interests.tracking.lock().count() > 0
     }
 
     /// Another node has written a key for a client of this one. It tells so itself, only later than it answers.
@@ -196,14 +203,16 @@ impl Node {
 
     /// All keys have gone at once.
     pub(crate) fn stale_all(&self) {
-        if self.keyspace.events.has(Reason::TRACKED) {
+        if self.keyspace.events.has(WatchReason::TRACKED) {
             self.all_stale();
             self.wake_if_waiting();
         }
     }
 
-    pub(crate) fn end_subscription(&self, client: &Client, kind: Kind, name: &[u8]) {
-        if self.interests.subscriptions.unsubscribe(client, kind, name) == crate::notifications::pubsub::Changed::Name {
+    pub(crate) fn end_subscription(&self, client: &Client, kind: SubscriptionKind, name: &[u8]) {
+        if self.interests.subscriptions.unsubscribe(client, kind, name)
+            == crate::notifications::pubsub::SubscriptionChange::Name
+        {
             self.interests.note(kind, name, false);
             self.interests.wake();
         }
@@ -212,7 +221,7 @@ impl Node {
     /// The client is gone, or begins anew: it is subscribed to nothing, tracks nothing and looks on at nothing.
     #[cold]
     pub(crate) fn forget_client(&self, client: &Client) {
-        for kind in Kind::ALL {
+        for kind in SubscriptionKind::ALL {
             let names: Vec<Box<[u8]>> = client.subscribed.lock().names(kind).iter().cloned().collect();
             names.iter().for_each(|name| self.end_subscription(client, kind, name));
         }
@@ -223,7 +232,7 @@ impl Node {
     pub(crate) fn end_tracking(&self, client: &Client) {
         self.interests.tracking.lock().end(client.id);
         client.tracks.store(false, Relaxed);
-        if self.review_tracking().is_some() || !self.keyspace.events.has(Reason::TRACKED) {
+        if self.review_tracking().is_some() || !self.keyspace.events.has(WatchReason::TRACKED) {
             self.interests.wake();
         }
     }

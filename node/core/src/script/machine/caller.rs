@@ -1,13 +1,13 @@
 //! Whether a script may do what it asks for: it has the rights of whoever runs it.
 
-use super::{Host, RunningScript};
-use crate::access::acl_log::Within;
+use super::{RunningScript, ScriptHost};
+use crate::access::acl_log::DenialContext;
 use crate::access::rights::Scope;
 use crate::access::{denied_text, sort_text};
 use crate::command::{self, Command};
 use dcache_protocol::resp::parse::{Args, Progress};
 
-impl Host {
+impl ScriptHost {
     /// Why whoever runs the script may not do this.
     pub(super) fn denial(&self, command: &'static Command, args: Args<'_>, running: &RunningScript) -> Option<String> {
         let request = running.job.request();
@@ -18,7 +18,7 @@ impl Host {
             return rights.refused_sort_option(command, args, scope).map(sort_text);
         };
         let client = self.node.clients().find(request.client);
-        self.node.note_denied(denied, Within::Script, rights, command, args, client.as_deref());
+        self.node.note_denied(denied, DenialContext::Script, rights, command, args, client.as_deref());
         Some(format!("ERR ACL failure in script: {}", denied_text(denied, rights, command)))
     }
 

@@ -2,8 +2,8 @@
 
 use super::begin;
 use crate::clients::door::Door;
-use crate::gateway::Outcome;
-use crate::script::job::{End, Job};
+use crate::gateway::FanoutOutcome;
+use crate::script::job::{AbortReason, Job};
 use crate::script::{BUSY_WITH_FUNCTION, Machine, Outside};
 use crate::session::Step;
 use crate::tests::fixture::{Caller, Cluster, key_of, pass};
@@ -100,7 +100,9 @@ fn a_node_that_acts_on_a_library_later_than_the_client_s_is_asked_again() {
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
     let mut out = Vec::new();
     let replies = fanout.parts.iter().map(|part| cluster.carry(part)).collect();
-    let Outcome::Again(again) = fanout.finish(&cluster.nodes[0], replies, &mut out) else { panic!("it is known") };
+    let FanoutOutcome::Again(again) = fanout.finish(&cluster.nodes[0], replies, &mut out) else {
+        panic!("it is known")
+    };
     assert!(out.is_empty());
     cluster.nodes[1].publish(agreed, None);
     cluster.finish(&cluster.nodes[0], again, &mut out);
@@ -281,7 +283,7 @@ fn a_function_that_runs_long_is_told_of_and_killed_as_one() {
     let running = "running_script|*6|$4|name|$7|endless|$7|command|*4|$5|FCALL|$7|endless|$1|1|$1|k|$11|duration_ms|:6";
     assert!(stats.contains(running), "{stats}");
     assert_eq!(two.ask("FUNCTION KILL"), "+OK|");
-    assert_eq!(taken.end(), End::Killed);
+    assert_eq!(taken.end(), AbortReason::Killed);
     node.scripts().end(0);
     node.scripts().finish(&taken);
     assert_eq!(two.ask("GET k"), "$-1|");
@@ -293,7 +295,7 @@ fn a_function_that_is_killed_says_so() {
     let mut client = cluster.client(0, Door::Gateway);
     load(&mut client, "#!lua name=a\nredis.register_function('endless', function() while true do end end)");
     let job = job_of(&mut client, &["FCALL", "endless", "1", "k"]);
-    job.end_by(End::Killed);
+    job.end_by(AbortReason::Killed);
     run_all(&client);
     let reply = client.node.settled(&job);
     assert!(format!("{reply:?}").contains(&format!("{:?}", b"-ERR Script killed by user with FUNCTION KILL.")[1..60]));

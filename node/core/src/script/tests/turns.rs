@@ -3,13 +3,13 @@
 
 use super::{begin, eval};
 use crate::clients::door::Door;
-use crate::gateway::Outcome;
+use crate::gateway::FanoutOutcome;
 use crate::gateway::Served;
 use crate::gateway::tests::pinned::pinning;
 use crate::node::Node;
 use crate::part::ForwardError;
-use crate::script::job::{Job, Request, Ticket, Work};
-use crate::script::queue::{Queue, UNDECLARED};
+use crate::script::job::{EncodedRequest, Job, Ticket, Work};
+use crate::script::queue::{ScriptQueue, UNDECLARED};
 use crate::script::{Machine, Outside};
 use crate::session::Step;
 use crate::tests::fixture::{self, Cluster, PARTITIONS, held_by, key_of};
@@ -44,7 +44,8 @@ fn encoded(words: &[&str]) -> Vec<u8> {
 }
 
 fn job_with(slots: &[u16]) -> Arc<Job> {
-    let request = Request { bytes: Vec::new(), ..Job::new(Work::Ticket, Vec::new(), Duration::ZERO).request().clone() };
+    let request =
+        EncodedRequest { bytes: Vec::new(), ..Job::new(Work::Ticket, Vec::new(), Duration::ZERO).request().clone() };
     Job::new(Work::Request(request), slots.to_vec(), Duration::ZERO)
 }
 
@@ -135,7 +136,7 @@ fn a_flush_waits_for_scripts_wherever_it_comes_from() {
 
 #[test]
 fn who_goes_on_to_a_further_slot_is_before_those_that_wait_for_it() {
-    let queue = Queue::new(1, 4);
+    let queue = ScriptQueue::new(1, 4);
     let (one, two, three) = (job_with(&[7]), job_with(&[9, UNDECLARED]), job_with(&[7, 9]));
     for job in [&one, &two] {
         queue.submit(job);
@@ -177,11 +178,11 @@ fn a_piece_that_is_asked_again_here_waits_for_scripts() {
     node.scripts().submit(script.job().expect("a job"), Arc::new(|| {}));
     let mut out = Vec::new();
     let again = fanout.finish(&node, vec![Err(ForwardError::NotOwner)], &mut out);
-    let Outcome::Again(again) = again else { panic!("it ran before the script: {again:?}") };
+    let FanoutOutcome::Again(again) = again else { panic!("it ran before the script: {again:?}") };
     let mut machine = machine(&node);
     while machine.run_next() {}
     let replies = again.parts.iter().map(|_| Err(ForwardError::NotOwner)).collect();
-    assert!(matches!(again.finish(&node, replies, &mut out), Outcome::Done(..)));
+    assert!(matches!(again.finish(&node, replies, &mut out), FanoutOutcome::Done(..)));
     assert_eq!(String::from_utf8_lossy(&out), ":2\r\n");
 }
 

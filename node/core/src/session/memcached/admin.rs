@@ -5,10 +5,10 @@ use super::{Ran, Session};
 use crate::command;
 use crate::gateway::{self, Fanout};
 use crate::memcached::dump::Dump;
-use crate::memcached::figures::Count;
+use crate::memcached::figures::MemcachedCounter;
 use crate::memcached::{BAD_FORMAT, RELATIVE_SECONDS_MAX, error_line, number_of, stats};
 use crate::node::Node;
-use crate::script::job::Request as Script;
+use crate::script::job::EncodedRequest;
 use crate::script::run::job_of;
 use crate::view::View;
 use dcache_keyspace::number::parse_integer;
@@ -138,7 +138,7 @@ impl Session {
             Some(Some(seconds)) => seconds,
         };
         if let Ok(seconds @ 1..) = u64::try_from(seconds) {
-            node.memcached.figures.count(Count::FlushCommands);
+            node.memcached.figures.count(MemcachedCounter::FlushCommands);
             node.memcached.delayed.set(begun + Duration::from_secs(seconds));
             return say("OK\r\n");
         }
@@ -152,7 +152,7 @@ impl Session {
             Err(why @ (WireError::NotServing | WireError::NoLease)) => Ran::NotServing(why),
             Err(error) => say(&error_line(&error)),
             Ok(fanout) => {
-                node.memcached.figures.count(Count::FlushCommands);
+                node.memcached.figures.count(MemcachedCounter::FlushCommands);
                 node.memcached.delayed.cancel();
                 fanout.map_or_else(|| say("OK\r\n"), Ran::Forward)
             }
@@ -168,7 +168,7 @@ impl Session {
         assert!(matches!(progress, Ok(Progress::Request { .. })), "a request this node encoded is whole and valid");
         let args = parser.args(&bytes);
         let row = command::find(args).expect("CONFIG SET is a command");
-        let request = Script {
+        let request = EncodedRequest {
             bytes: bytes.clone(),
             database: 0,
             version: Version::Resp2,

@@ -4,10 +4,10 @@
 //! what the command of Redis may that does the same.
 
 use super::Session;
-use super::read::Request;
-use crate::access::acl_log::{Reason, Within};
+use super::read::MemcachedRequest;
+use crate::access::acl_log::{DenialContext, DenialReason};
 use crate::access::rights::{Denied, Scope};
-use crate::access::{Limits, denied_text};
+use crate::access::{AccessChecks, denied_text};
 use crate::command::Command;
 use crate::node::Node;
 use crate::transaction::with_request;
@@ -24,23 +24,28 @@ const FLUSHES_ALL: &str = "CLIENT_ERROR this user may use some namespaces only, 
 
 impl Session {
     /// What is answered instead of running a request; none: it may run.
-    pub(super) fn refuse_memcached(&mut self, node: &Node, view: &View, request: &Request<'_>) -> Option<String> {
+    pub(super) fn refuse_memcached(
+        &mut self,
+        node: &Node,
+        view: &View,
+        request: &MemcachedRequest<'_>,
+    ) -> Option<String> {
         let (verb, rest) = request.words.split_first()?;
         match &self.state.access.limits {
-            Limits::None => None,
+            AccessChecks::None => None,
             _ if matches!(*verb, b"version" | b"quit" | b"mn") => None,
-            Limits::Login if *verb == b"set" => {
+            AccessChecks::Login if *verb == b"set" => {
                 Some(self.log_in_by_set(node, view, request.data.unwrap_or_default()).into())
             }
-            Limits::Login => Some(NO_LOGIN.into()),
-            Limits::Rights(rights) => {
+            AccessChecks::Login => Some(NO_LOGIN.into()),
+            AccessChecks::Rights(rights) => {
                 let rights = rights.clone();
                 if *verb == b"flush_all" && rights.have_namespaces {
                     return Some(FLUSHES_ALL.into());
                 }
                 let refused = |command: &'static Command, args: Args<'_>| {
                     let denied: Denied = rights.check(command, args, Scope::new(view.by_key(), 0)).err()?;
-                    node.note_denied(denied, Within::TopLevel, &rights, command, args, Some(&self.client));
+                    node.note_denied(denied, DenialContext::TopLevel, &rights, command, args, Some(&self.client));
                     Some(format!("CLIENT_ERROR {}\r\n", denied_text(denied, &rights, command)))
                 };
                 let mut requests = requests_like(verb, rest).into_iter();
@@ -59,7 +64,7 @@ impl Session {
                 "STORED\r\n"
             }
             None => {
-                node.note_refused_user(Reason::Auth, Within::TopLevel, &name, b"set", Some(&self.client));
+                node.note_refused_user(DenialReason::Auth, DenialContext::TopLevel, &name, b"set", Some(&self.client));
                 WRONG_PASSWORD
             }
         }

@@ -29,7 +29,7 @@ const BINARY_HEADER: usize = 24;
 const BINARY_REFUSAL: &[u8] = b"Unknown command: this server speaks memcached's text protocol";
 
 /// A request that stands whole in the input.
-pub(super) struct Request<'a> {
+pub(super) struct MemcachedRequest<'a> {
     pub words: Vec<&'a [u8]>,
     pub data: Option<&'a [u8]>,
     /// So many bytes behind it are a value that is too large for any server; 0: it is none.
@@ -37,8 +37,8 @@ pub(super) struct Request<'a> {
 }
 
 /// What the input begins with.
-pub(super) enum Next<'a> {
-    Request(Request<'a>, usize),
+pub(super) enum NextInInput<'a> {
+    Request(MemcachedRequest<'a>, usize),
     /// So many bytes are passed over, and this is said.
     Refused(&'static str, usize),
     /// This is the last that is said.
@@ -47,11 +47,11 @@ pub(super) enum Next<'a> {
 }
 
 /// `searched` bytes of the input are known to have no line's end.
-pub(super) fn next<'a>(input: &'a [u8], searched: &mut usize) -> Next<'a> {
+pub(super) fn next<'a>(input: &'a [u8], searched: &mut usize) -> NextInInput<'a> {
     if input.first() == Some(&BINARY) {
         return match input.len().checked_sub(BINARY_HEADER) {
-            Some(_) => Next::Closed(binary_refusal(input)),
-            None => Next::Wanted(BINARY_HEADER - input.len()),
+            Some(_) => NextInInput::Closed(binary_refusal(input)),
+            None => NextInInput::Wanted(BINARY_HEADER - input.len()),
         };
     }
     let from = std::mem::take(searched).min(input.len());
@@ -59,46 +59,46 @@ pub(super) fn next<'a>(input: &'a [u8], searched: &mut usize) -> Next<'a> {
     let asks = asks_for_values(input);
     let bytes_max = if asks { RETRIEVAL_BYTES_MAX } else { LINE_BYTES_MAX };
     if end.unwrap_or(input.len()) >= bytes_max {
-        return Next::Closed(b"CLIENT_ERROR line too long\r\n".to_vec());
+        return NextInInput::Closed(b"CLIENT_ERROR line too long\r\n".to_vec());
     }
     let Some(end) = end else {
         if !asks && input.len() > UNFINISHED_BYTES_MAX {
-            return Next::Closed(Vec::new());
+            return NextInInput::Closed(Vec::new());
         }
         *searched = input.len();
-        return Next::Wanted(1);
+        return NextInInput::Wanted(1);
     };
     let line = input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]);
     let words = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
     let words: Vec<&[u8]> = words.take(WORDS_MAX + 1).collect();
     if words.len() > WORDS_MAX {
-        return Next::Closed(b"CLIENT_ERROR line too long\r\n".to_vec());
+        return NextInInput::Closed(b"CLIENT_ERROR line too long\r\n".to_vec());
     }
     let at = end + 1;
     let length = match (words.first().copied().unwrap_or_default(), words.len()) {
         (b"set" | b"add" | b"replace" | b"append" | b"prepend" | b"cas", 5..) => words[4],
         (b"ms", 3..) => words[2],
-        (b"ms", 2) => return Next::Refused(BAD_FORMAT, at),
-        _ => return Next::Request(Request { words, data: None, excess: 0 }, at),
+        (b"ms", 2) => return NextInInput::Refused(BAD_FORMAT, at),
+        _ => return NextInInput::Request(MemcachedRequest { words, data: None, excess: 0 }, at),
     };
     let length = number_of(length).and_then(|length| usize::try_from(length).ok());
     let Some(length) = length.filter(|length| *length <= LENGTH_MAX) else {
-        return Next::Refused(if is_silent(&words) { "" } else { BAD_FORMAT }, at);
+        return NextInInput::Refused(if is_silent(&words) { "" } else { BAD_FORMAT }, at);
     };
     if length > VALUE_BYTES_MAX {
-        return Next::Request(Request { words, data: None, excess: length + 2 }, at);
+        return NextInInput::Request(MemcachedRequest { words, data: None, excess: length + 2 }, at);
     }
     let whole = at + length + 2;
     if input.len() < whole {
-        return Next::Wanted(whole - input.len());
+        return NextInInput::Wanted(whole - input.len());
     }
     if &input[at + length..whole] != b"\r\n" {
         // What comes up to the next line's end is not what was announced.
         let skipped =
             input[at + length..].iter().position(|byte| *byte == b'\n').map_or(length + 2, |end| length + end + 1);
-        return Next::Refused("CLIENT_ERROR bad data chunk\r\n", at + skipped);
+        return NextInInput::Refused("CLIENT_ERROR bad data chunk\r\n", at + skipped);
     }
-    Next::Request(Request { words, data: Some(&input[at..at + length]), excess: 0 }, whole)
+    NextInInput::Request(MemcachedRequest { words, data: Some(&input[at..at + length]), excess: 0 }, whole)
 }
 
 fn asks_for_values(input: &[u8]) -> bool {

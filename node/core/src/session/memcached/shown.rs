@@ -9,7 +9,7 @@ use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_protocol::resp::value::encode_request;
 
 /// A request that was answered here.
-pub(super) struct Answered<'r> {
+pub(super) struct AnsweredRequest<'r> {
     pub verb: &'r [u8],
     pub keys: &'r [&'r [u8]],
     pub data: Option<&'r [u8]>,
@@ -18,7 +18,7 @@ pub(super) struct Answered<'r> {
 
 impl Session {
     #[cold]
-    pub(super) fn show(&self, node: &Node, answered: &Answered<'_>) {
+    pub(super) fn show(&self, node: &Node, answered: &AnsweredRequest<'_>) {
         let (name, more): (&[u8], Option<&[u8]>) = match answered.verb {
             b"get" | b"gets" | b"mg" if answered.keys.len() > 1 => (b"MGET", None),
             b"get" | b"gets" | b"mg" | b"me" => (b"GET", None),

@@ -1,9 +1,9 @@
 //! Replies that wait for copies: what takes their place when that is never confirmed stands where they stood.
 
 use crate::clients::door::Door;
-use crate::gateway::Outcome;
+use crate::gateway::FanoutOutcome;
 use crate::node::Node;
-use crate::replication::hold::Held;
+use crate::replication::hold::HeldReplies;
 use crate::session::{Session, Step};
 use crate::tests::fixture::{self, id, key_of, pass};
 use dcache_cluster::metadata::Metadata;
@@ -36,7 +36,7 @@ fn unconfirmed(node: &Arc<Node>, lines: &[&str]) -> String {
     let advance = session.advance(node, input.as_bytes(), &mut out);
     assert!(matches!(advance.step, Step::NeedInput { .. }), "{:?}", advance.step);
     let wake: crate::clients::Wake = Arc::new(|| {});
-    let mut held = Held::new(out, advance.holds, node.replication(), &wake);
+    let mut held = HeldReplies::new(out, advance.holds, node.replication(), &wake);
     assert!(!held.settle(node.replication()), "no copy has confirmed it");
     held.give_up();
     String::from_utf8(held.bytes).expect("text").replace("\r\n", "|")
@@ -88,7 +88,9 @@ fn each_reply_waits_for_what_it_says_however_many_nodes_are_asked() {
         let held: Vec<_> = advance.holds.iter().map(|hold| (hold.start, hold.end)).collect();
         assert_eq!(held, [(0, out.len())], "{requests:?}: the write, and nothing else yet");
         let replies = replies.iter().map(|reply| Ok(reply.replace('|', "\r\n").into_bytes())).collect();
-        let Outcome::Done(holds, _) = fanout.finish(&node, replies, &mut Vec::new()) else { panic!("{requests:?}") };
+        let FanoutOutcome::Done(holds, _) = fanout.finish(&node, replies, &mut Vec::new()) else {
+            panic!("{requests:?}")
+        };
         assert!(requests[1].starts_with("SINTER") || !holds.is_empty(), "it tells of the write");
         session.advance(&node, format!("DEL {other}\r\n").as_bytes(), &mut Vec::new());
     }
@@ -108,7 +110,7 @@ fn a_transaction_waits_for_all_that_its_requests_say() {
     let Step::Forward(fanout) = advance.step else { panic!("{:?}", advance.step) };
     let done = fanout.finish(&node, vec![Ok(b"+OK\r\n".to_vec())], &mut Vec::new());
     assert!(
-        matches!(&done, Outcome::Done(holds, _) if !holds.is_empty()),
+        matches!(&done, FanoutOutcome::Done(holds, _) if !holds.is_empty()),
         "this node's share is not copied yet: {done:?}"
     );
 }
@@ -123,10 +125,10 @@ fn wait_is_about_transactions_too() {
     let advance = session.advance(&node, input.as_bytes(), &mut out);
     let Step::Forward(fanout) = advance.step else { panic!("{:?}", advance.step) };
     let mut out = Vec::new();
-    let Outcome::Again(again) = fanout.finish(&node, Vec::new(), &mut out) else {
+    let FanoutOutcome::Again(again) = fanout.finish(&node, Vec::new(), &mut out) else {
         panic!("no copy has said that it has it")
     };
     pass(Duration::from_millis(2));
-    assert!(matches!(again.finish(&node, Vec::new(), &mut out), Outcome::Done(..)));
+    assert!(matches!(again.finish(&node, Vec::new(), &mut out), FanoutOutcome::Done(..)));
     assert_eq!(out, b":0\r\n");
 }

@@ -1,7 +1,7 @@
 //! In which order the requests of one client take effect when several nodes answer them.
 
 use crate::clients::door::Door;
-use crate::gateway::{Fanout, Outcome};
+use crate::gateway::{Fanout, FanoutOutcome};
 use crate::part::ForwardError;
 use crate::session::Step;
 use crate::tests::fixture::{Caller, Cluster, key_of};
@@ -69,7 +69,7 @@ fn what_is_asked_again_is_not_overtaken() {
     let (mut fanouts, _) = under_way(&mut client, &[format!("SET {key} 1")]);
     let (node, fanout) = (client.node.clone(), fanouts.remove(0));
     // Its slot is changing hands, and a moment later it is not any more.
-    let Outcome::Again(again) = fanout.finish(&node, vec![Err(ForwardError::NotOwner)], &mut Vec::new()) else {
+    let FanoutOutcome::Again(again) = fanout.finish(&node, vec![Err(ForwardError::NotOwner)], &mut Vec::new()) else {
         panic!("nothing ran")
     };
     let (fanouts, left) = under_way(&mut client, &[format!("SET {key} 2")]);

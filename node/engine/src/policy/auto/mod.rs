@@ -1,6 +1,6 @@
 //! The default: of a few candidates the one that misses least, found by trying all of them on a sample of the keys.
 //!
-//! [`shadows`] tries them and chooses; it is one for each namespace and lives in [`Shared`]. Each stripe has a [`Follower`],
+//! [`shadows`] tries them and chooses; it is one for each namespace and lives in [`NamespacePolicy`]. Each stripe has a [`Follower`],
 //! which tells the shadows of requests of sampled keys and does as they chose: for all other keys its cost is a compare.
 //! A change keeps every entry where it stands; the next policy begins with what its shadow found.
 
@@ -9,7 +9,7 @@ mod shadows;
 pub use shadows::{CandidatePolicy, Shadows};
 
 use super::sample::{StripeReport, is_sampled, mixed};
-use super::shared::Shared;
+use super::shared::NamespacePolicy;
 use super::{Meta, Policy, QUEUES, QueueFigures, Replacement, Verdict, sum};
 use crate::pages::Arena;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ impl Choice {
 /// One stripe's part: the policy chosen, and the eyes of the shadows.
 #[derive(Debug)]
 pub struct Follower {
-    shared: Arc<Shared>,
+    shared: Arc<NamespacePolicy>,
     part: StripeReport,
     /// Of the choice and of the densities in use.
     generation: u32,
@@ -59,7 +59,7 @@ pub struct Follower {
 }
 
 impl Follower {
-    pub fn new(shared: Arc<Shared>) -> Follower {
+    pub fn new(shared: Arc<NamespacePolicy>) -> Follower {
         let part = shared.join();
         let real = CandidatePolicy::default();
         Follower { shared, part, generation: 0, version: 0, real, arena: None }
@@ -134,14 +134,14 @@ mod tests {
     struct Trial {
         store: Mini,
         policy: Box<dyn Replacement>,
-        shared: Arc<Shared>,
+        shared: Arc<NamespacePolicy>,
         now: u32,
         misses: u32,
     }
 
     impl Trial {
         fn new(policy: Policy, capacity: u64) -> Trial {
-            let shared = Arc::new(Shared::default());
+            let shared = Arc::new(NamespacePolicy::default());
             let policy = policy.replacement(&shared);
             Trial { store: Mini::new(capacity, 128), policy, shared, now: 0, misses: 0 }
         }
@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn without_room_for_its_memory_it_is_lru() {
         let arena = Arena::new(200 << 10, 0, crate::pages::PAGE);
-        let shared = Arc::new(Shared::in_arena(&arena));
+        let shared = Arc::new(NamespacePolicy::in_arena(&arena));
         let mut trial =
             Trial { policy: Policy::Auto.replacement(&shared), shared, ..Trial::new(Policy::Auto, 2_000_000) };
         (0..50_000).for_each(|key| trial.request(key % 10_000, 100 + 3000 * (key % 2) as u32));

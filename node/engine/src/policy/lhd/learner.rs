@@ -34,7 +34,7 @@ struct Track {
     is_set: bool,
 }
 
-type Counts = [[f32; AGES]; CLASSES];
+type AgeCounts = [[f32; AGES]; CLASSES];
 
 /// Expected hits by tick, of an entry of a class at an age, up to the moment at which it is best given up.
 pub type Densities = [[f32; AGES]; CLASSES];
@@ -42,8 +42,8 @@ pub type Densities = [[f32; AGES]; CLASSES];
 #[derive(Debug)]
 pub struct Learner {
     tracks: Box<[Track; TRACKS]>,
-    hits: Box<Counts>,
-    ends: Box<Counts>,
+    hits: Box<AgeCounts>,
+    ends: Box<AgeCounts>,
     /// Hits and ends since the last lesson and since the last halving of the counts.
     unlearnt: u32,
     undecayed: u32,
@@ -53,7 +53,7 @@ pub struct Learner {
 
 impl Learner {
     /// With the densities of two lessons.
-    pub const MEMORY_BYTES: usize = TRACKS * size_of::<Track>() + 4 * size_of::<Counts>();
+    pub const MEMORY_BYTES: usize = TRACKS * size_of::<Track>() + 4 * size_of::<AgeCounts>();
 
     pub fn new() -> Learner {
         let counts = || Box::new([[0.0; AGES]; CLASSES]);

@@ -19,7 +19,7 @@ pub use learner::{Densities, Learner};
 
 use super::ghost::Ghost;
 use super::sample::StripeReport;
-use super::shared::Shared;
+use super::shared::NamespacePolicy;
 use super::{Meta, QUEUES, QueueFigures, Replacement, Verdict, sum, wheel};
 use crate::pages::Arena;
 use class::{AGES, Class, age_bucket, bucket_start};
@@ -212,7 +212,7 @@ impl Replacement for Lhd {
 /// Hit density as a policy of its own: it teaches the namespace's learner, and goes by what that has learnt.
 #[derive(Debug)]
 pub struct Taught {
-    shared: Arc<Shared>,
+    shared: Arc<NamespacePolicy>,
     part: StripeReport,
     /// Of the densities in use.
     version: u32,
@@ -220,7 +220,7 @@ pub struct Taught {
 }
 
 impl Taught {
-    pub fn new(shared: Arc<Shared>) -> Taught {
+    pub fn new(shared: Arc<NamespacePolicy>) -> Taught {
         let part = shared.join();
         Taught { shared, part, version: 0, lhd: Lhd::default() }
     }

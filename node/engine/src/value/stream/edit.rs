@@ -4,7 +4,7 @@
 
 use super::{Group, Keep, Op, Precision, Stream, StreamId};
 use crate::value::edit::{Edit, Undo};
-use crate::value::large::Shape;
+use crate::value::large::Collection;
 use crate::value::packed::{put_item, take_item};
 
 static NOTHING: Stream = Stream::new();
@@ -76,7 +76,7 @@ impl Edit {
     }
 
     fn stream_mut(&mut self) -> Option<&mut Stream> {
-        if let Shape::Stream(stream) = &mut self.grow().0 { Some(stream) } else { None }
+        if let Collection::Stream(stream) = &mut self.grow().0 { Some(stream) } else { None }
     }
 
     /// Does an operation, and notes what brings back what was there.

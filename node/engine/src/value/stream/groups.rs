@@ -36,7 +36,7 @@ pub struct Group {
     last_delivered: StreamId,
     entries_read: Option<u64>,
     consumers: BTreeMap<Arc<[u8]>, Consumer>,
-    pending: Ordered<Pending>,
+    pending: Ordered<PendingEntry>,
     /// Of the consumers' names and IDs.
     consumers_bytes: usize,
 }
@@ -61,7 +61,7 @@ pub struct Consumer {
 
 /// An entry that was given to a consumer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pending {
+pub struct PendingEntry {
     pub consumer: Arc<[u8]>,
     pub delivered_ms: u64,
     /// How often it was given to anybody.
@@ -111,7 +111,10 @@ impl Group {
         self.pending.len()
     }
 
-    pub fn pending(&self, range: impl RangeBounds<StreamId>) -> impl DoubleEndedIterator<Item = (StreamId, &Pending)> {
+    pub fn pending(
+        &self,
+        range: impl RangeBounds<StreamId>,
+    ) -> impl DoubleEndedIterator<Item = (StreamId, &PendingEntry)> {
         self.pending.range(range)
     }
 
@@ -120,17 +123,17 @@ impl Group {
         &self,
         consumer: &[u8],
         range: impl RangeBounds<StreamId>,
-    ) -> impl DoubleEndedIterator<Item = (StreamId, &Pending)> {
+    ) -> impl DoubleEndedIterator<Item = (StreamId, &PendingEntry)> {
         let ids = self.consumers.get(consumer).map(|consumer| consumer.ids.range(range));
         ids.into_iter().flatten().filter_map(|(id, ())| Some((id, self.pending.get(id)?)))
     }
 
     /// One of the blocks of what is pending.
-    pub(super) fn pending_block(&self, index: usize) -> impl Iterator<Item = (StreamId, &Pending)> {
+    pub(super) fn pending_block(&self, index: usize) -> impl Iterator<Item = (StreamId, &PendingEntry)> {
         self.pending.block(index)
     }
 
-    pub fn pending_at(&self, id: StreamId) -> Option<&Pending> {
+    pub fn pending_at(&self, id: StreamId) -> Option<&PendingEntry> {
         self.pending.get(id)
     }
 
@@ -178,7 +181,7 @@ impl Group {
         consumer.ids.insert(id, ());
         let (after, consumer) = (consumer.ids.heap_bytes(), Arc::clone(name));
         self.consumers_bytes = self.consumers_bytes - before + after;
-        self.pending.insert(id, Pending { consumer, delivered_ms, count });
+        self.pending.insert(id, PendingEntry { consumer, delivered_ms, count });
     }
 
     pub(super) fn remove_pending(&mut self, id: StreamId) {

@@ -36,14 +36,14 @@ pub(in crate::value) struct Node {
 
 /// An entry where it lies.
 #[derive(Clone, Copy, Debug)]
-pub struct Entry<'a> {
+pub struct StreamEntry<'a> {
     pub id: StreamId,
     /// The names, when they are the node's.
     names: Option<&'a [u8]>,
     rest: &'a [u8],
 }
 
-impl<'a> Entry<'a> {
+impl<'a> StreamEntry<'a> {
     /// Names and values of its fields, as they were given.
     pub fn fields(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         let (mut names, mut rest) = (self.names, self.rest);
@@ -170,7 +170,7 @@ impl Node {
     }
 
     /// The entry at a place, and where the next one is.
-    fn at<'a>(&'a self, names: &'a [u8], place: usize) -> (Entry<'a>, usize) {
+    fn at<'a>(&'a self, names: &'a [u8], place: usize) -> (StreamEntry<'a>, usize) {
         let (ms, at) = number_at(&self.bytes, place);
         let (sequence, at) = number_at(&self.bytes, at);
         let (count, start) = length_at(&self.bytes, at);
@@ -188,10 +188,10 @@ impl Node {
             }
             _ => (0..2 * count).for_each(|_| pass()),
         }
-        (Entry { id, names: (count == 0).then_some(names), rest: &self.bytes[start..end] }, end)
+        (StreamEntry { id, names: (count == 0).then_some(names), rest: &self.bytes[start..end] }, end)
     }
 
-    fn places(&self) -> impl Iterator<Item = (Entry<'_>, Range<usize>)> {
+    fn places(&self) -> impl Iterator<Item = (StreamEntry<'_>, Range<usize>)> {
         let names = self.names();
         let (mut place, names) = (names.end, &self.bytes[names]);
         std::iter::from_fn(move || {
@@ -205,7 +205,7 @@ impl Node {
         })
     }
 
-    pub fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
+    pub fn entries(&self) -> impl Iterator<Item = StreamEntry<'_>> {
         self.places().map(|(entry, _)| entry)
     }
 

@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::Hasher;
-use crate::value::edit::{Body, Edit, Told};
+use crate::value::edit::{Edit, EditedCollection, JournalNote};
 use crate::value::large::Large;
-use crate::value::{Kind, Limits};
+use crate::value::{Kind, PackingLimits};
 use std::collections::BTreeMap;
 
 type Fields = Vec<(Vec<u8>, Vec<u8>)>;
@@ -89,7 +89,7 @@ impl Script {
     }
 
     fn check(&self) {
-        let shown = |entry: Entry<'_>| {
+        let shown = |entry: StreamEntry<'_>| {
             (entry.id, entry.fields().map(|(name, value)| (name.to_vec(), value.to_vec())).collect::<Fields>())
         };
         let (first, second) = (self.ids[self.ids.len() / 2], self.ids[self.ids.len() - self.ids.len() / 5 - 1]);
@@ -262,9 +262,9 @@ fn any_change(edit: &mut Edit, numbers: &mut Numbers) {
 
 fn edit_of(large: &Large) -> Edit {
     Edit::new(
-        Body::Large(Box::new(large.clone())),
+        EditedCollection::Large(Box::new(large.clone())),
         &Hasher(foldhash::quality::SeedableRandomState::with_seed(1, foldhash::SharedSeed::global_fixed())),
-        Limits::default().of(Kind::Stream),
+        PackingLimits::default().of(Kind::Stream),
         0,
         true,
     )
@@ -272,8 +272,8 @@ fn edit_of(large: &Large) -> Edit {
 
 fn large_of(edit: Edit) -> Large {
     match edit.into_body() {
-        Body::Large(large) => *large,
-        Body::Packed(_) => unreachable!("a stream is large"),
+        EditedCollection::Large(large) => *large,
+        EditedCollection::Packed(_) => unreachable!("a stream is large"),
     }
 }
 
@@ -286,7 +286,7 @@ fn a_walk_and_what_is_done_meanwhile_make_the_same_stream() {
         let live = |source: &mut Large, numbers: &mut Numbers, told: &mut Large, count: u64| {
             let mut edit = edit_of(source);
             (0..count).for_each(|_| any_change(&mut edit, numbers));
-            if let Told::Ops(ops) = edit.told() {
+            if let JournalNote::Ops(ops) = edit.told() {
                 crate::ops_in(ops).for_each(|op| told.apply(&op));
             }
             *source = large_of(edit);
@@ -359,7 +359,7 @@ fn a_step_of_a_walk_tells_some_of_what_is_pending_and_all_of_them_all() {
                     _ => edit.put_group(group, id, None),
                 }
             }
-            if let Told::Ops(ops) = edit.told() {
+            if let JournalNote::Ops(ops) = edit.told() {
                 crate::ops_in(ops).for_each(|op| target.apply(&op));
             }
             source = large_of(edit);

@@ -3,9 +3,9 @@
 //! What is done to it meanwhile may be in it or not, and a list from which items go may lack some others. How many elements there are
 //! stands before them, so they are kept until all came. Strings and streams are told as a whole.
 
-use crate::rdb::Kind;
-use crate::rdb::write::{ValueWriter, Written};
-use crate::rdb::{Version, checksum};
+use crate::rdb::RdbKind;
+use crate::rdb::write::{EncodedValue, ValueWriter};
+use crate::rdb::{RdbVersion, checksum};
 use crate::resp::value::{Value, owned_words as words};
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -15,7 +15,7 @@ const PART_BYTES: u64 = 1 << 20;
 const PART_ELEMENTS: u64 = 5000;
 
 #[derive(Debug)]
-enum At {
+enum LargePhase {
     Kind,
     Length,
     Part,
@@ -24,13 +24,13 @@ enum At {
 }
 
 #[derive(Debug)]
-pub struct Large {
+pub struct LargeExport {
     pub key: Vec<u8>,
     /// About how many it has.
     bytes: u64,
-    version: Version,
-    at: At,
-    kind: Kind,
+    version: RdbVersion,
+    at: LargePhase,
+    kind: RdbKind,
     writer: ValueWriter,
     part_elements: u64,
     /// Items of a list so far.
@@ -44,14 +44,14 @@ pub struct Large {
 
 /// What came of a step.
 #[derive(Debug)]
-pub enum Part {
+pub enum ExportedPart {
     More,
     /// There is no such key any more.
     Gone,
     /// It is to be asked for by DUMP.
     ByDump,
     Whole {
-        written: Written,
+        written: EncodedValue,
         expires_at_ms: Option<u64>,
     },
 }
@@ -64,22 +64,22 @@ fn text(value: &Value) -> Result<&[u8], String> {
     value.as_bytes().ok_or_else(strange)
 }
 
-type Pair<'a> = (&'a [u8], &'a [u8]);
+type FieldAndValue<'a> = (&'a [u8], &'a [u8]);
 
 /// Neighbours, two by two.
-fn pairs(values: &[Value]) -> Result<Vec<Pair<'_>>, String> {
+fn pairs(values: &[Value]) -> Result<Vec<FieldAndValue<'_>>, String> {
     values.as_chunks::<2>().0.iter().map(|[one, other]| Ok((text(one)?, text(other)?))).collect()
 }
 
-impl Large {
-    pub fn new(key: Vec<u8>, bytes: u64, version: Version) -> Large {
-        Large {
+impl LargeExport {
+    pub fn new(key: Vec<u8>, bytes: u64, version: RdbVersion) -> LargeExport {
+        LargeExport {
             key,
             bytes,
             version,
-            at: At::Kind,
-            kind: Kind::String,
-            writer: ValueWriter::new(Kind::String, version),
+            at: LargePhase::Kind,
+            kind: RdbKind::String,
+            writer: ValueWriter::new(RdbKind::String, version),
             part_elements: 1,
             items: 0,
             cursor: b"0".to_vec(),
@@ -92,26 +92,26 @@ impl Large {
     pub fn requests(&self) -> Vec<Vec<Vec<u8>>> {
         let (key, count) = (&self.key[..], self.part_elements.to_string().into_bytes());
         match &self.at {
-            At::Kind => vec![words(&[b"TYPE", key]), words(&[b"PEXPIRETIME", key])],
-            At::Length => {
+            LargePhase::Kind => vec![words(&[b"TYPE", key]), words(&[b"PEXPIRETIME", key])],
+            LargePhase::Length => {
                 let command: &[u8] = match self.kind {
-                    Kind::List => b"LLEN",
-                    Kind::Set => b"SCARD",
-                    Kind::SortedSet => b"ZCARD",
+                    RdbKind::List => b"LLEN",
+                    RdbKind::Set => b"SCARD",
+                    RdbKind::SortedSet => b"ZCARD",
                     _ => b"HLEN",
                 };
                 vec![words(&[command, key])]
             }
-            At::Part => {
+            LargePhase::Part => {
                 let (first, last) = (self.items.to_string(), (self.items + self.part_elements - 1).to_string());
                 vec![match self.kind {
-                    Kind::List => words(&[b"LRANGE", key, first.as_bytes(), last.as_bytes()]),
-                    Kind::Set => words(&[b"SSCAN", key, &self.cursor, b"COUNT", &count]),
-                    Kind::SortedSet => words(&[b"ZSCAN", key, &self.cursor, b"COUNT", &count]),
+                    RdbKind::List => words(&[b"LRANGE", key, first.as_bytes(), last.as_bytes()]),
+                    RdbKind::Set => words(&[b"SSCAN", key, &self.cursor, b"COUNT", &count]),
+                    RdbKind::SortedSet => words(&[b"ZSCAN", key, &self.cursor, b"COUNT", &count]),
                     _ => words(&[b"HSCAN", key, &self.cursor, b"COUNT", &count]),
                 }]
             }
-            At::Expiries(fields) => {
+            LargePhase::Expiries(fields) => {
                 let mut request = words(&[b"HPEXPIRETIME", key, b"FIELDS", fields.len().to_string().as_bytes()]);
                 request.extend(fields.iter().map(|(field, _)| field.clone()));
                 vec![request]
@@ -119,29 +119,29 @@ impl Large {
         }
     }
 
-    pub fn take_replies(&mut self, replies: &[Value]) -> Result<Part, String> {
+    pub fn take_replies(&mut self, replies: &[Value]) -> Result<ExportedPart, String> {
         let reply = replies.first().ok_or_else(strange)?;
-        match std::mem::replace(&mut self.at, At::Part) {
-            At::Kind => {
+        match std::mem::replace(&mut self.at, LargePhase::Part) {
+            LargePhase::Kind => {
                 self.kind = match text(reply)? {
-                    b"none" => return Ok(Part::Gone),
-                    b"list" => Kind::List,
-                    b"set" => Kind::Set,
-                    b"zset" => Kind::SortedSet,
-                    b"hash" => Kind::Hash,
-                    _ => return Ok(Part::ByDump),
+                    b"none" => return Ok(ExportedPart::Gone),
+                    b"list" => RdbKind::List,
+                    b"set" => RdbKind::Set,
+                    b"zset" => RdbKind::SortedSet,
+                    b"hash" => RdbKind::Hash,
+                    _ => return Ok(ExportedPart::ByDump),
                 };
                 let expires_at_ms = replies.get(1).and_then(Value::as_integer).ok_or_else(strange)?;
                 self.expires_at_ms = u64::try_from(expires_at_ms).ok();
                 self.writer = ValueWriter::new(self.kind, self.version);
-                self.at = At::Length;
+                self.at = LargePhase::Length;
             }
-            At::Length => {
+            LargePhase::Length => {
                 let length = reply.as_integer().ok_or_else(strange)?.unsigned_abs();
                 let fitting = PART_BYTES.saturating_mul(length) / self.bytes.max(1);
                 self.part_elements = fitting.clamp(1, PART_ELEMENTS);
             }
-            At::Part if self.kind == Kind::List => {
+            LargePhase::Part if self.kind == RdbKind::List => {
                 let items = reply.as_slice().ok_or_else(strange)?;
                 if items.is_empty() {
                     return Ok(self.finish());
@@ -151,12 +151,12 @@ impl Large {
                 }
                 self.items += items.len() as u64;
             }
-            At::Part => {
+            LargePhase::Part => {
                 let Some([cursor, found]) = reply.as_slice() else { return Err(strange()) };
                 self.cursor = text(cursor)?.to_vec();
                 let found = found.as_slice().ok_or_else(strange)?;
                 match self.kind {
-                    Kind::Set => {
+                    RdbKind::Set => {
                         for member in found {
                             let member = text(member)?;
                             if self.is_new(member) {
@@ -164,7 +164,7 @@ impl Large {
                             }
                         }
                     }
-                    Kind::SortedSet => {
+                    RdbKind::SortedSet => {
                         for (member, score) in pairs(found)? {
                             let score = std::str::from_utf8(score).ok().and_then(|score| score.parse().ok());
                             if self.is_new(member) {
@@ -176,9 +176,9 @@ impl Large {
                         let mut fields = pairs(found)?;
                         fields.retain(|(field, _)| self.is_new(field));
                         if !fields.is_empty() {
-                            let owned = |(field, value): Pair<'_>| (field.to_vec(), value.to_vec());
-                            self.at = At::Expiries(fields.into_iter().map(owned).collect());
-                            return Ok(Part::More);
+                            let owned = |(field, value): FieldAndValue<'_>| (field.to_vec(), value.to_vec());
+                            self.at = LargePhase::Expiries(fields.into_iter().map(owned).collect());
+                            return Ok(ExportedPart::More);
                         }
                     }
                 }
@@ -186,7 +186,7 @@ impl Large {
                     return Ok(self.finish());
                 }
             }
-            At::Expiries(fields) => {
+            LargePhase::Expiries(fields) => {
                 // Of a key that is gone there are none.
                 let expiries = reply.as_slice().unwrap_or_default();
                 for ((field, value), expiry) in fields.iter().zip(expiries) {
@@ -204,7 +204,7 @@ impl Large {
                 }
             }
         }
-        Ok(Part::More)
+        Ok(ExportedPart::More)
     }
 
     fn is_new(&mut self, member: &[u8]) -> bool {
@@ -213,12 +213,12 @@ impl Large {
         self.seen.insert((hasher.finish(), checksum(0, member)))
     }
 
-    fn finish(&mut self) -> Part {
+    fn finish(&mut self) -> ExportedPart {
         let writer = std::mem::replace(&mut self.writer, ValueWriter::new(self.kind, self.version));
         match writer.bytes() {
             // No key has an empty collection.
-            0 => Part::Gone,
-            _ => Part::Whole { written: writer.finish(), expires_at_ms: self.expires_at_ms },
+            0 => ExportedPart::Gone,
+            _ => ExportedPart::Whole { written: writer.finish(), expires_at_ms: self.expires_at_ms },
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 use dcache_protocol::checks::CHECKS;
 use dcache_protocol::control::{DiskFigures, HostFigures, Latency, LinkLag, ReplicationFigures, Window};
-use dcache_protocol::misses::Share;
+use dcache_protocol::misses::Fraction;
 use dcache_protocol::usage::{StoredKey, UsageBy, UsageRow};
 use dcache_protocol::{Epoch, NodeId};
 
@@ -104,11 +104,11 @@ fn each_check_finds_what_it_is_for() {
 
 #[test]
 fn keys_that_are_evicted_too_soon_are_found() {
-    let of = |share, error| Some(Share { share, error });
+    let of = |share, error| Some(Fraction { share, error });
     let well = NamespaceMisses {
         misses_a_second: 50.0,
         sampled: 2000,
-        evicted: Share { share: 0.6, error: 0.01 },
+        evicted: Fraction { share: 0.6, error: 0.01 },
         evicted_soon: of(0.08, 0.01),
         ..NamespaceMisses::default()
     };
