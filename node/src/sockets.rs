@@ -128,6 +128,17 @@ pub fn tune_link(stream: &TcpStream) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    #[tokio::test]
+    async fn a_client_that_vanished_is_given_up_within_two_minutes() {
+        let door = std::net::TcpListener::bind("127.0.0.1:0").expect("free port");
+        let stream = TcpStream::connect(door.local_addr().expect("bound")).await.expect("it listens");
+        tune_client(&stream).expect("a socket");
+        let socket = socket2::SockRef::from(&stream);
+        let probes = socket.tcp_keepalive_interval().expect("set") * socket.tcp_keepalive_retries().expect("set");
+        assert!(socket.keepalive().expect("set"));
+        assert!(socket.tcp_keepalive_time().expect("set") + probes < Duration::from_secs(120));
+    }
+
     #[test]
     fn localhost_is_served_whichever_address_a_client_takes_for_it() {
         let here = bind("gateway", "gateway", "127.0.0.1:0".parse().expect("address")).expect("free port");

@@ -164,6 +164,23 @@ fn many_who_fetch_much_at_the_same_moment_are_all_served() {
 }
 
 #[test]
+fn replies_of_other_nodes_wait_for_a_client_that_reads_late() {
+    const PAGES: usize = 1000;
+    let home = Home::of_busy_cluster();
+    let memory = ["--memory", "256MiB"];
+    let nodes = formed(&home, (1..=3).map(|number| Node::start(&home, &format!("n{number}"), &memory)).collect(), 0);
+    let (mut wire, mut other) = (Wire::connect(&nodes[0].gateway), Wire::connect(&nodes[0].gateway));
+    for page in 0..50 {
+        assert_eq!(wire.ask(&["SET", &format!("page:{page}"), &"p".repeat(100_000)]), "+OK\r\n");
+    }
+    let asked: Vec<u8> = (0..PAGES).flat_map(|page| request(&["GET", &format!("page:{}", page % 50)])).collect();
+    wire.send(&asked);
+    // Another client fetches as much meanwhile.
+    (0..PAGES).for_each(|page| assert!(other.ask(&["GET", &format!("page:{}", page % 50)]).len() > 100_000));
+    (0..PAGES).for_each(|page| assert!(wire.reply().len() > 100_000, "reply {page}"));
+}
+
+#[test]
 fn a_line_added_to_a_long_log_costs_the_line() {
     let home = Home::of_busy_cluster();
     let node = Node::start(&home, "n1", &[]);

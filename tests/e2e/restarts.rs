@@ -150,3 +150,19 @@ fn clients_that_come_with_the_node_itself_hear_of_no_slot_that_is_not_served() {
         nodes[2].wait_until_ready();
     }
 }
+
+#[test]
+fn a_node_that_is_left_alone_or_comes_back_alone_is_not_ready() {
+    let home = Home::new();
+    let mut nodes = cluster(&home);
+    let listed = status(&home, &nodes[0]);
+    let place = nodes.iter().position(|node| listed["leader"] == *node.name).unwrap_or_else(|| panic!("{listed}"));
+    let mut leader = nodes.remove(place);
+    drop(nodes);
+    wait_until("it is not ready", || (leader.readiness().0 == 503).then_some(()));
+    send("KILL", leader.process.id());
+    leader.process.wait();
+    let leader = leader.again(&home, std::path::Path::new(env!("CARGO_BIN_EXE_dcache")));
+    assert!(Wire::connect(&leader.gateway).ask(&["SET", "s:k", "v"]).starts_with('-'));
+    assert_eq!(leader.readiness().0, 503);
+}

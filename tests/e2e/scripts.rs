@@ -252,3 +252,12 @@ fn answers_in_order(door: &str, keys: &[String; 3]) {
         assert!(reply.starts_with(&expected), "{request}: {reply} instead of {expected}");
     }
 }
+
+#[test]
+fn a_script_that_waits_by_the_clock_ends() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &[]);
+    let script = "local function now() local t = redis.call('TIME') return t[1] + t[2] / 1e6 end \
+                  local later = now() + 0.05 while now() < later do end return 1";
+    assert_eq!(Wire::connect(&node.gateway).ask(&["EVAL", script, "0"]), ":1\r\n");
+}

@@ -328,6 +328,8 @@ fn clients_beyond_the_limit_are_not_admitted() {
     assert_eq!(sessions.len(), 100);
     assert!(!node.clients().admits());
     assert_eq!(node.report(0, 0).connections_rejected, 1);
+    drop(sessions);
+    assert!(cluster.client(0, Door::Gateway).ask("INFO stats").contains("|rejected_connections:1|"));
 }
 
 #[test]
