@@ -140,6 +140,8 @@ pub(crate) struct Origin {
     pub user: u64,
     /// See [`DataHeader::host`].
     pub host: u64,
+    /// See [`DataHeader::writer`].
+    pub writer: u64,
     /// The client wants no reply to this one.
     pub is_silent: bool,
     /// Monotonic.
@@ -529,8 +531,8 @@ impl Origin {
     fn part(&self, to: NodeId, args: &[&[u8]]) -> Part {
         let mut request = Vec::with_capacity(args.iter().map(|arg| arg.len() + 16).sum());
         encode_request(args, &mut request);
-        let DataHeader { database, resp, user, host, .. } = self.header();
-        Part { user, host, ..Part::new(to, database, resp, request) }
+        let DataHeader { database, resp, user, host, writer, .. } = self.header();
+        Part { user, host, writer, ..Part::new(to, database, resp, request) }
     }
 
     /// Of all that a node serves: for one that knows as well as this view what that is.
@@ -544,7 +546,12 @@ impl Origin {
         let is_of_keys = !matches!(gateway, command::Gateway::Script | command::Gateway::Everywhere(_));
         let names_user = !is_of_keys || marks.has(command::Marks::EXEC);
         let user = if names_user { self.user } else { 0 };
-        DataHeader { user, host: self.host, ..DataHeader::new(self.database, self.version.number()) }
+        DataHeader {
+            user,
+            host: self.host,
+            writer: self.writer,
+            ..DataHeader::new(self.database, self.version.number())
+        }
     }
 
     /// Runs a piece on this node, which owns its keys.

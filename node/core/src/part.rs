@@ -18,6 +18,8 @@ pub struct Part {
     pub epoch: u64,
     /// See [`DataHeader::host`].
     pub host: u64,
+    /// See [`DataHeader::writer`].
+    pub writer: u64,
     /// How much longer than others it may take.
     pub patience: Duration,
 }
@@ -25,12 +27,20 @@ pub struct Part {
 impl Part {
     /// For any user, by any epoch, soon.
     pub fn new(to: NodeId, database: u16, resp: u8, request: Vec<u8>) -> Part {
-        Part { to, database, resp, request, user: 0, epoch: 0, host: 0, patience: Duration::ZERO }
+        Part { to, database, resp, request, user: 0, epoch: 0, host: 0, writer: 0, patience: Duration::ZERO }
     }
 
     /// As it is said on a link.
     pub fn header(&self, id: u64) -> DataHeader {
-        DataHeader { id, database: self.database, resp: self.resp, user: self.user, epoch: self.epoch, host: self.host }
+        DataHeader {
+            id,
+            database: self.database,
+            resp: self.resp,
+            user: self.user,
+            epoch: self.epoch,
+            host: self.host,
+            writer: self.writer,
+        }
     }
 }
 

@@ -52,7 +52,7 @@ pub struct Context<'a> {
     pub database: u16,
     /// Entry time: Unix milliseconds that never jump; one reading for the whole command.
     pub now_ms: u64,
-    /// The client's id; 0 for a request of another node.
+    /// Names the client in events: its id, or a number that holds on all nodes. 0: not known.
     pub client: u64,
     /// A hash of the client's address without its port; 0: it is not known.
     pub host: u64,

@@ -109,7 +109,7 @@ pub struct KeyEvent {
     pub name: &'static str,
     pub database: u16,
     pub key: Box<[u8]>,
-    /// The client that did it; 0: none of this node.
+    /// The client that did it, as [`crate::Context::client`] names it; 0: not known.
     pub by: u64,
 }
 

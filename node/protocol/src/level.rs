@@ -71,6 +71,9 @@ pub const SNAPSHOTS: u16 = 3;
 /// From which on a copy that was read from disk is compared with its primary.
 pub const COMPARES: u16 = 3;
 
+/// From which on a forwarded request can say which client writes, for `NOLOOP`.
+pub const WRITERS: u16 = 3;
+
 /// The lowest level that this build still speaks.
 pub const LEVEL_OLDEST: u16 = 1;
 

@@ -154,13 +154,16 @@ pub struct DataHeader {
     pub epoch: u64,
     /// A hash of the client's address, by which its writes are matched with its misses. 0 unless a namespace has `fills` or `settle`.
     pub host: u64,
+    /// A number by which a client that tracks with `NOLOOP` knows its own writes, when their node tells of them. 0 for other clients, and
+    /// before level [`crate::level::WRITERS`].
+    pub writer: u64,
 }
 
 impl DataHeader {
     const BYTES_MIN: usize = 11;
 
     /// At most.
-    pub const BYTES: usize = 35;
+    pub const BYTES: usize = 43;
 
     /// In the byte of the RESP version: a user's number follows.
     const HAS_USER: u8 = 0x80;
@@ -171,9 +174,12 @@ impl DataHeader {
     /// In the same byte: a host follows, behind the epoch.
     const HAS_HOST: u8 = 0x20;
 
+    /// In the same byte: a writer follows, behind the host.
+    const HAS_WRITER: u8 = 0x10;
+
     /// Of a request that anybody may make, at any time.
     pub fn new(database: u16, resp: u8) -> DataHeader {
-        DataHeader { id: 0, database, resp, user: 0, epoch: 0, host: 0 }
+        DataHeader { id: 0, database, resp, user: 0, epoch: 0, host: 0, writer: 0 }
     }
 
     /// In which the reply is wanted.
@@ -183,8 +189,12 @@ impl DataHeader {
 
     /// Appends a whole frame: length, header, request.
     pub fn encode_frame(self, request: &[u8], out: &mut Vec<u8>) {
-        let further =
-            [(DataHeader::HAS_USER, self.user), (DataHeader::HAS_EPOCH, self.epoch), (DataHeader::HAS_HOST, self.host)];
+        let further = [
+            (DataHeader::HAS_USER, self.user),
+            (DataHeader::HAS_EPOCH, self.epoch),
+            (DataHeader::HAS_HOST, self.host),
+            (DataHeader::HAS_WRITER, self.writer),
+        ];
         let further = further.into_iter().filter(|(_, number)| *number != 0);
         let bytes = DataHeader::BYTES_MIN + further.clone().count() * size_of::<u64>();
         out.extend_from_slice(&((bytes + request.len()) as u32).to_le_bytes());
@@ -209,10 +219,11 @@ impl DataHeader {
             Some(u64::from_le_bytes(*number))
         };
         let (user, epoch) = (further(DataHeader::HAS_USER)?, further(DataHeader::HAS_EPOCH)?);
-        let host = further(DataHeader::HAS_HOST)?;
-        let resp = resp & !(DataHeader::HAS_USER | DataHeader::HAS_EPOCH | DataHeader::HAS_HOST);
+        let (host, writer) = (further(DataHeader::HAS_HOST)?, further(DataHeader::HAS_WRITER)?);
+        let resp =
+            resp & !(DataHeader::HAS_USER | DataHeader::HAS_EPOCH | DataHeader::HAS_HOST | DataHeader::HAS_WRITER);
         let (id, database) = (u64::from_le_bytes(*id), u16::from_le_bytes(*database));
-        let header = DataHeader { id, database, resp, user, epoch, host };
+        let header = DataHeader { id, database, resp, user, epoch, host, writer };
         matches!(resp, 2 | 3).then_some((header, request))
     }
 }
@@ -449,9 +460,11 @@ mod tests {
 
     #[test]
     fn data_frames_read_back() {
-        for (user, epoch, host) in [(0, 0, 0), (1 << 40, 0, 0), (0, 9, 0), (0, 0, 5), (1, 1 << 50, u64::MAX)] {
+        for [user, epoch, host, writer] in
+            [[0; 4], [1 << 40, 0, 0, 0], [0, 9, 0, 0], [0, 0, 5, 0], [0, 0, 0, 8], [1, 1 << 50, u64::MAX, 1 << 63]]
+        {
             let mut out = Vec::new();
-            let header = DataHeader { id: 7, database: 3, resp: 3, user, epoch, host };
+            let header = DataHeader { id: 7, database: 3, resp: 3, user, epoch, host, writer };
             header.encode_frame(b"PING\r\n", &mut out);
             assert_eq!(u32::from_le_bytes([out[0], out[1], out[2], out[3]]) as usize, out.len() - 4);
             assert_eq!(DataHeader::decode(&out[4..]), Some((header, &b"PING\r\n"[..])));

@@ -8,12 +8,14 @@ use super::{Context, Door};
 use crate::clients::Client;
 use crate::monitoring::spans::TraceParent;
 use crate::node::pause::Pause;
-use crate::notifications::tracking::{Mode, PREFIXES_MAX};
+use crate::notifications::tracking::{Mode, PREFIXES_MAX, WRITER_MIN};
 use crate::part::Answers;
 use crate::part::Tell;
+use dcache_keyspace::SplitMix;
 use dcache_keyspace::events::WatchReason;
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::error::WireError;
+use dcache_protocol::level::WRITERS;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -235,7 +237,7 @@ pub fn client_tracking(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut asked = parse_tracking(context)?;
     let on = context.arg(2);
     if is(on, "off") {
-        context.client.tracking = None;
+        context.client.set_tracking(None);
         client.redirect_broken.store(false, Relaxed);
         client.broadcasts.store(false, Relaxed);
         context.node.end_tracking(&client);
@@ -269,12 +271,16 @@ pub fn client_tracking(context: &mut Context<'_>) -> Result<(), WireError> {
     if asked.prefixes.len() > PREFIXES_MAX {
         return Err(other(format!("ERR a client may name {PREFIXES_MAX} prefixes")));
     }
+    if asked.no_loop && context.view.level() >= WRITERS {
+        let seed = context.node.config().incarnation.0 ^ context.node.random();
+        asked.writer = SplitMix::new(seed).draw() | WRITER_MIN;
+    }
     client.tracks.store(true, Relaxed);
     client.broadcasts.store(asked.broadcasts, Relaxed);
     client.redirect.store(asked.redirect.unwrap_or(0), Relaxed);
     client.redirect_broken.store(false, Relaxed);
     context.node.interests.tracking.lock().begin(&client, &asked);
-    context.client.tracking = Some(Box::new(asked));
+    context.client.set_tracking(Some(asked));
     context.client.is_special = true;
     context.reply.ok();
     // Before the client is told that it tracks, so that no change is missed.

@@ -142,7 +142,7 @@ pub fn reset(context: &mut Context<'_>) -> Result<(), WireError> {
         context.node.forget_client(client);
     }
     context.client.log_out(context.view);
-    context.client.tracking = None;
+    context.client.set_tracking(None);
     context.client.parent = None;
     context.client.end_transaction();
     context.client.is_special = false;

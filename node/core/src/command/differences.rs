@@ -94,7 +94,8 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     (
         "client|tracking",
         "Keys of all nodes are tracked, whichever node the client is connected to. It may name 1,024 prefixes; REDIRECT is to a client \
-         of the same node.",
+         of the same node. With NOLOOP a key stays tracked after the client's own write. An invalidation that a client's own request \
+         causes may come before that request's reply.",
     ),
     ("client|unpause", OF_NODE),
     ("cluster", "At the cluster door only; the gateway answers as a Redis without cluster support."),

@@ -653,7 +653,8 @@ impl<'a> Context<'a> {
             level: self.view.level(),
             database: self.database,
             now_ms: self.now_ms,
-            client: self.client.id,
+            // A writer's number is above every id.
+            client: self.client.id.max(self.client.writer),
             host: self.client.host,
             no_touch: self.client.no_touch,
             only_reads: self.only_reads,

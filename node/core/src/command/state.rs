@@ -30,6 +30,8 @@ pub struct ClientState {
     pub id: u64,
     /// A hash of the client's address without its port; 0: it is not known.
     pub(crate) host: u64,
+    /// See [`dcache_protocol::peer::DataHeader::writer`].
+    pub(crate) writer: u64,
     pub version: Version,
     pub database: u16,
     /// Reads of this client leave the eviction order alone.
@@ -106,6 +108,7 @@ impl ClientState {
         ClientState {
             id: 0,
             host: 0,
+            writer: 0,
             version,
             database,
             no_touch: false,
@@ -142,6 +145,11 @@ impl ClientState {
     #[inline]
     pub(crate) fn has_open_requests(&self) -> bool {
         self.order.as_ref().is_some_and(|order| order.is_open())
+    }
+
+    pub(crate) fn set_tracking(&mut self, mode: Option<Mode>) {
+        self.writer = mode.as_ref().map_or(0, |mode| mode.writer);
+        self.tracking = mode.map(Box::new);
     }
 
     /// Forgets what was said since MULTI or WATCH.

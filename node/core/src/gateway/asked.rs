@@ -162,6 +162,7 @@ impl AnsweredFanout<'_> {
             is_one_slot: false,
             client: 0,
             host: self.origin.host,
+            writer: self.origin.writer,
             no_touch: false,
             rights: self.view.users.of_scripts(self.origin.user),
             tracks: false,

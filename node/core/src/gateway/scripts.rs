@@ -242,6 +242,7 @@ pub(crate) fn turn_of(node: &Node, view: &View, worker: usize, header: DataHeade
         is_one_slot: false,
         client: 0,
         host: header.host,
+        writer: header.writer,
         no_touch: false,
         rights: rights.clone(),
         tracks: false,

@@ -78,7 +78,7 @@ pub(crate) fn serve(
         return DataStatus::NotOwner;
     }
     let mut state = ClientState::of_peer(database, version);
-    state.host = header.host;
+    (state.host, state.writer) = (header.host, header.writer);
     if header.user != 0 {
         match view.users.numbered(header.user) {
             Some(rights) => state.access = Access::checked(Some(rights)),

@@ -422,7 +422,7 @@ impl Node {
                 for at in (4..args.len()).step_by(3) {
                     match word(at) {
                         b"e" => self.deliver_event(word(at + 1), word(at + 2)),
-                        b"i" => stale.push((word(at + 1), 0)),
+                        b"i" => stale.push((word(at + 1), token(at + 2).unwrap_or(0))),
                         b"f" => self.all_stale_here(),
                         b"w" => self.blocking.has_turn(token(at + 1)?, from),
                         b"x" => self.blocking.withdraw(from, token(at + 1)?),

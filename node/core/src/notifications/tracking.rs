@@ -19,6 +19,9 @@ pub(crate) const KEYS_MAX: usize = 1_000_000;
 /// Prefixes one client may name.
 pub(crate) const PREFIXES_MAX: usize = 1024;
 
+/// Numbers that name a writer on all nodes begin here, above all ids of clients.
+pub(crate) const WRITER_MIN: u64 = 1 << 63;
+
 /// The channel on which a client that speaks RESP2 hears of changes.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 
@@ -31,6 +34,8 @@ pub(crate) struct Mode {
     pub opts_in: bool,
     pub opts_out: bool,
     pub no_loop: bool,
+    /// See [`dcache_protocol::peer::DataHeader::writer`].
+    pub writer: u64,
     /// What `CLIENT CACHING` said about the next request.
     pub caching: Option<bool>,
 }
@@ -61,6 +66,7 @@ struct Tracker {
     broadcasts: bool,
     prefixes: Vec<Box<[u8]>>,
     no_loop: bool,
+    writer: u64,
 }
 
 /// What is to be told to whom.
@@ -94,6 +100,7 @@ impl Tracking {
             broadcasts: mode.broadcasts,
             prefixes: mode.prefixes.clone(),
             no_loop: mode.no_loop,
+            writer: mode.writer,
         };
         self.clients.insert(client.id, tracker);
     }
@@ -123,12 +130,12 @@ impl Tracking {
         told
     }
 
-    /// Keys have changed, each by a client of this node, or nobody of it: 0. Who broadcasts hears of all that begin with one prefix of its
-    /// own in one message, as from Redis.
+    /// Keys have changed, each by the client with that id or writer's number; 0: not known. A client that broadcasts hears of all
+    /// keys with one of its prefixes in one message, as from Redis.
     pub fn changed(&mut self, keys: &[(&[u8], u64)], find: FindClient<'_>) -> Notices {
         let mut told: Notices = keys.iter().flat_map(|(key, by)| self.forget(key, *by, find)).collect();
-        for (id, tracker) in self.clients.iter().filter(|(_, tracker)| tracker.broadcasts) {
-            let heard = keys.iter().filter(|(_, by)| !(tracker.no_loop && id == by)).map(|(key, _)| *key);
+        for tracker in self.clients.values().filter(|tracker| tracker.broadcasts) {
+            let heard = keys.iter().filter(|(_, by)| !tracker.passes_over(*by)).map(|(key, _)| *key);
             let mut tell = |prefix: &[u8]| {
                 let stale: Vec<&[u8]> = heard.clone().filter(|key| key.starts_with(prefix)).collect();
                 if !stale.is_empty() {
@@ -146,9 +153,16 @@ impl Tracking {
     /// Tells those who read a key that it has changed, and not those who hear of changes by their prefixes.
     pub fn forget(&mut self, key: &[u8], by: u64, find: FindClient<'_>) -> Notices {
         let readers = self.keys.remove(key).unwrap_or_default();
-        let trackers = readers.iter().filter_map(|id| self.clients.get(id).map(|tracker| (*id, tracker)));
-        let trackers = trackers.filter(|(id, tracker)| !(tracker.broadcasts || tracker.no_loop && *id == by));
-        trackers.filter_map(|(_, tracker)| tracker.tell(Invalidated::Keys(&[key]), find)).collect()
+        let mut told = Notices::new();
+        for tracker in readers.iter().filter_map(|id| self.clients.get(id)).filter(|tracker| !tracker.broadcasts) {
+            if tracker.passes_over(by) {
+                // The client may have read the key again since it wrote it.
+                self.keys.insert(key.into(), BTreeSet::from([tracker.client.id]));
+            } else {
+                told.extend(tracker.tell(Invalidated::Keys(&[key]), find));
+            }
+        }
+        told
     }
 
     /// All keys may have changed.
@@ -171,6 +185,11 @@ impl Tracking {
 pub(crate) type FindClient<'a> = &'a dyn Fn(u64) -> Option<Arc<Client>>;
 
 impl Tracker {
+    /// Whether a change is the client's own, and it wants to hear of none of these.
+    fn passes_over(&self, by: u64) -> bool {
+        self.no_loop && by != 0 && (by == self.client.id || by == self.writer)
+    }
+
     fn tell(&self, stale: Invalidated<'_>, find: FindClient<'_>) -> Option<(Arc<Client>, Push)> {
         let is_resp3 = |client: &Client| client.resp.load(Relaxed) == 3;
         let Some(id) = self.redirect else {

@@ -95,6 +95,7 @@ impl Scripts {
             is_one_slot: false,
             client: 0,
             host: 0,
+            writer: 0,
             no_touch: false,
             rights: None,
             tracks: false,

@@ -112,6 +112,7 @@ impl ScriptHost {
             client: running.state.id,
             user: running.job.request().user(),
             host: running.state.forwarded_host(view),
+            writer: running.state.writer,
             is_silent: false,
             is_memcached: false,
             started: node.now(),

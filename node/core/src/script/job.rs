@@ -39,6 +39,8 @@ pub(crate) struct EncodedRequest {
     pub client: u64,
     /// A hash of the client's address; 0: it is not known.
     pub host: u64,
+    /// See [`dcache_protocol::peer::DataHeader::writer`].
+    pub writer: u64,
     pub no_touch: bool,
     /// What its calls are checked against; none: they may do everything.
     pub rights: Option<Arc<Rights>>,
@@ -201,6 +203,7 @@ impl Job {
             is_one_slot: false,
             client: 0,
             host: 0,
+            writer: 0,
             no_touch: false,
             rights: None,
             tracks: false,

@@ -266,7 +266,7 @@ impl Machine {
         let view = node.view_of_worker(self.host.worker);
         let (mut out, mut holds) = (Vec::new(), Vec::new());
         let (database, resp, user) = (request.database, request.version.number(), request.user());
-        let header = DataHeader { user, host: request.host, ..DataHeader::new(database, resp) };
+        let header = DataHeader { user, host: request.host, writer: request.writer, ..DataHeader::new(database, resp) };
         match gateway::serve(node, &view, self.host.worker, header, &request.bytes, &mut out, &mut holds) {
             DataStatus::Answered => Came::Replied(out, holds),
             DataStatus::NotOwner => Came::Refused(WireError::NotServing),
@@ -464,6 +464,7 @@ pub(crate) fn busy(text: &'static str) -> WireError {
 fn state_of(request: &EncodedRequest, database: u16) -> ClientState {
     let mut state = ClientState::of_peer(database, request.version);
     (state.id, state.host, state.no_touch) = (request.client, request.host, request.no_touch);
+    state.writer = request.writer;
     state.access = Access::checked(request.rights.as_ref());
     state
 }

@@ -284,6 +284,7 @@ impl Session {
             client: 0,
             user: 0,
             host: self.state.forwarded_host(view),
+            writer: 0,
             is_silent,
             started,
             queue: self.paused_since.map_or(Duration::ZERO, |since| started.saturating_sub(since)),

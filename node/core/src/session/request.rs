@@ -407,6 +407,7 @@ impl Request<'_> {
             client: state.id,
             user: state.access.number(),
             host: state.forwarded_host(self.view),
+            writer: state.writer,
             is_silent: self.is_silent(state),
             started: self.started,
             queue: self.queue,

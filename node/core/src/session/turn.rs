@@ -131,6 +131,7 @@ impl Request<'_> {
             is_one_slot: self.door == Door::Cluster,
             client: state.id,
             host: state.host,
+            writer: state.writer,
             no_touch: state.no_touch,
             rights: state.access.rights(),
             tracks: state.tracking.as_ref().is_some_and(|mode| mode.remembers()),

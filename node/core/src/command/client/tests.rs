@@ -121,6 +121,32 @@ fn a_pause_holds_requests_back_until_it_ends() {
 }
 
 #[test]
+fn a_pause_of_writes_lets_transactions_and_scripts_pass_that_only_read() {
+    let cluster = Cluster::new(1);
+    let mut client = cluster.client(0, Door::Gateway);
+    let mut other = cluster.client(0, Door::Gateway);
+    let begun = client.node.now();
+    client.say("CLIENT PAUSE 5000 WRITE");
+    other.say("MULTI");
+    other.say("GET k");
+    assert_eq!(other.ask("EXEC"), "*1|$-1|");
+    assert_eq!(other.ask(r##"EVAL "#!lua flags=no-writes\nreturn 7" 0"##), ":7|");
+    assert!((client.node.now() - begun).as_millis() < 5000, "the node's clock is the test's");
+    other.say("MULTI");
+    other.say("SET k v");
+    assert_eq!(other.ask("EXEC"), "*1|+OK|");
+    assert!((client.node.now() - begun).as_millis() >= 5000);
+}
+
+#[test]
+fn waitaof_answers_as_a_server_without_that_file() {
+    let cluster = Cluster::new(1);
+    let mut client = cluster.client(0, Door::Gateway);
+    assert_eq!(client.ask("WAITAOF 0 0 0"), "*2|:0|:0|");
+    assert!(client.ask("WAITAOF 1 0 0").starts_with("-ERR WAITAOF cannot be used when numlocal is set"));
+}
+
+#[test]
 fn a_monitor_is_shown_what_others_run_and_no_secrets() {
     let cluster = Cluster::new(1);
     let mut monitor = cluster.client(0, Door::Gateway);
@@ -390,12 +416,41 @@ fn what_this_node_had_others_write_is_told_before_they_tell_it() {
     cluster.client(0, Door::Gateway).say(&format!("MSET {one} v {other} v"));
     let told = reader.news();
     assert!(told.contains(&invalidated(&one)) && told.contains(&invalidated(&other)), "{told}");
+    // The keys' nodes have yet to tell of these writes.
+    cluster.talk();
     reader.say("CLIENT TRACKING OFF");
     reader.say("CLIENT TRACKING ON NOLOOP");
     reader.say(&format!("GET {one}"));
     reader.say(&format!("SET {one} v"));
     cluster.talk();
     assert_eq!(reader.news(), "", "it knows what it wrote");
+}
+
+#[test]
+fn noloop_holds_for_keys_of_other_nodes_and_hides_no_write_of_others() {
+    use crate::tests::fixture::key_of;
+    let cluster = Cluster::new(3);
+    cluster.talk();
+    let mut other = cluster.client(2, Door::Gateway);
+    other.say("HELLO 3");
+    other.say("CLIENT TRACKING ON NOLOOP");
+    for (mode, node) in [("", 0), ("", 1), ("BCAST", 0), ("BCAST", 1)] {
+        let key = key_of(node, 3, 0);
+        let mut client = cluster.client(0, Door::Gateway);
+        client.say("HELLO 3");
+        client.say(&format!("CLIENT TRACKING ON NOLOOP {mode}"));
+        for write in ["SET KEY v", "MSET KEY v elsewhere v", "DEL KEY"] {
+            client.say(&format!("GET {key}"));
+            client.say(&write.replace("KEY", &key));
+            // Read again before the key's node has told of the write.
+            client.say(&format!("GET {key}"));
+            cluster.talk();
+            assert_eq!(client.news(), "", "{mode} {write} at node {node}");
+            other.say(&format!("SET {key} w"));
+            cluster.talk();
+            assert_eq!(client.news(), invalidated(&key), "{mode} after {write} at node {node}");
+        }
+    }
 }
 
 #[test]

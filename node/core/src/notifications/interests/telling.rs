@@ -10,7 +10,7 @@ use crate::clients::push::{Push, PushOutcome};
 use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{Command, keys_of};
 use crate::node::Node;
-use crate::notifications::tracking::Notices;
+use crate::notifications::tracking::{Notices, WRITER_MIN};
 use crate::view::View;
 use dcache_keyspace::events::{EventFilter, KeyEvent, WatchReason};
 use dcache_protocol::NodeId;
@@ -158,11 +158,14 @@ impl Node {
         count
     }
 
-    /// Keys have changed, each by one of this node's clients: tells those that keep copies, and in time those of other nodes.
+    /// Keys have changed, each by the client that is named with it: tells those that keep copies, and in time those of other nodes.
     fn stale(&self, keys: &[(&[u8], u64)]) {
         self.stale_here(keys);
         for peer in self.interests.peers.lock().values_mut().filter(|peer| peer.tracks()) {
-            keys.iter().for_each(|(key, _)| peer.put([b"i", key, b""]));
+            for (key, by) in keys {
+                let writer = by.to_le_bytes();
+                peer.put([b"i", key, if *by >= WRITER_MIN { &writer } else { b"" }]);
+            }
         }
     }
 

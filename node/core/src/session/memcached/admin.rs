@@ -176,6 +176,7 @@ impl Session {
             is_one_slot: false,
             client: 0,
             host: 0,
+            writer: 0,
             no_touch: false,
             rights: None,
             tracks: false,
