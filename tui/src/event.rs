@@ -27,7 +27,7 @@ pub enum Event {
     Answered(ApiAnswer),
 }
 
-/// What the cluster answered to a [`ApiCall`]. A failure is lines to be read, the first of them what failed.
+/// What the cluster answered to an [`ApiCall`]. A failure is lines to be read, the first of them what failed.
 #[derive(Clone, Debug)]
 pub enum ApiAnswer {
     Planned { node: String, result: Result<Box<Plan>, Vec<String>> },

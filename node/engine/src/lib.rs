@@ -8,8 +8,8 @@
 //! A command takes one lock and does its work through the [`Guard`]:
 //!
 //! ```
-//! use dcache_engine::{Config, Engine, NamespaceId, ValueRef, charge};
-//! let config = Config { memory_bytes: 1 << 20, slots: 16384, threads: 2, slot_of: |_, key| u16::from(key[0]) };
+//! use dcache_engine::{Engine, EngineConfig, NamespaceId, ValueRef, charge};
+//! let config = EngineConfig { memory_bytes: 1 << 20, slots: 16384, threads: 2, slot_of: |_, key| u16::from(key[0]) };
 //! let engine = Engine::new(config);
 //! let (slot, database, namespace, now_ms) = (u16::from(b'k'), 0, NamespaceId::DEFAULT, 1_000);
 //!
