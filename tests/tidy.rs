@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -161,4 +161,53 @@ fn crates_depend_only_downwards() {
             assert!(is_allowed, "{dir} does no I/O, yet lists {name}");
         }
     }
+}
+
+/// The modules of `node/core` from the top down, as `node/README.md` draws them.
+const CORE_MODULES: &str = "session gateway memcached script blocking handlers transaction route invalidation notifications \
+    replication node monitoring view clients access command part time control";
+
+/// Imports of a module from one above it.
+const CORE_IMPORTS_UPWARDS: [(&str, &str); 10] = [
+    // Rows name the functions that run them.
+    ("command", "handlers"),
+    // The node holds their state.
+    ("node", "blocking"),
+    ("node", "invalidation"),
+    ("node", "notifications"),
+    ("node", "replication"),
+    ("node", "script"),
+    // A client's state has its place behind scripts, and an `EXEC` that is not through keeps a client's state.
+    ("handlers", "script"),
+    ("transaction", "handlers"),
+    // Scripts and waiting clients ask other nodes for keys.
+    ("blocking", "gateway"),
+    ("script", "gateway"),
+];
+
+#[test]
+fn modules_of_core_import_downwards() {
+    let modules: Vec<&str> = CORE_MODULES.split_whitespace().collect();
+    let floor = |name: &str| modules.iter().position(|module| *module == name);
+    let mut upwards = BTreeSet::new();
+    for (path, text) in rust_files() {
+        let Ok(path) = path.strip_prefix(root().join("node/core/src")).map(|path| path.to_str().unwrap()) else {
+            continue;
+        };
+        if ["tests", "replies", "transcript", "lib.rs"].iter().any(|word| path.contains(word)) {
+            continue;
+        }
+        let from = floor(path.split(['/', '.']).next().unwrap()).unwrap_or_else(|| panic!("{path} is in no module"));
+        let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
+        let code: String = lines.filter_map(|line| line.split("//").next()).collect();
+        for import in code.split("crate::").skip(1) {
+            let names = match import.strip_prefix('{') {
+                Some(list) => list.split(';').next(),
+                None => import.split(|letter: char| !letter.is_alphanumeric()).next(),
+            };
+            let floors = names.unwrap().split(|letter: char| !letter.is_alphanumeric()).filter_map(floor);
+            upwards.extend(floors.filter(|to| *to < from).map(|to| (modules[from], modules[to])));
+        }
+    }
+    assert_eq!(upwards, BTreeSet::from(CORE_IMPORTS_UPWARDS));
 }

@@ -1,8 +1,7 @@
-//! Who a client is ([`Access`]), what each user may do ([`rights`]), and what is kept of refusals and changes (`acl_log`, `audited`).
+//! Who a client is ([`Access`]), what each user may do ([`rights`]), and what is kept of refusals (`acl_log`).
 //! A request is checked in `session/access.rs`.
 
 pub(crate) mod acl_log;
-pub(crate) mod audited;
 pub mod rights;
 
 use crate::command::Command;

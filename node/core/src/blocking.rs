@@ -26,10 +26,10 @@ use crate::access::acl_log::DenialContext;
 use crate::access::denied_text;
 use crate::access::rights::Scope;
 use crate::clients::door::Door;
+use crate::clients::traced::TracedRequest;
 use crate::clients::{Client, Wake};
 use crate::command::Command;
 use crate::gateway::{Fanout, Origin};
-use crate::monitoring::spans::TracedRequest;
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
@@ -562,7 +562,7 @@ impl Blocked {
         }
         if let Some(mut traced) = self.waiter.client.traced.lock().take() {
             traced.answered(&reply);
-            traced.end(node, Stages::default());
+            node.end_span(&traced, Stages::default());
         }
         let outcome = match is_error {
             _ if is_refused => CommandOutcome::Rejected,

@@ -9,13 +9,13 @@ pub(crate) mod order;
 pub(crate) mod push;
 pub(crate) mod subscribed;
 pub(crate) mod tls;
+pub(crate) mod traced;
 
 use crate::access::rights::Rights;
 use crate::clients::door::Door;
 use crate::clients::push::PushQueue;
 use crate::clients::subscribed::{Subscribed, SubscriptionKind};
-use crate::monitoring::spans::TracedRequest;
-use crate::monitoring::usage::name_text;
+use dcache_protocol::usage::name_text;
 use dcache_protocol::user::DEFAULT_USER;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU32, AtomicU64, O
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tls::ByTls;
+use traced::TracedRequest;
 
 /// Called when another client kills this one or there is news for it, so that a connection waiting for bytes notices.
 pub type Wake = Arc<dyn Fn() + Send + Sync>;

@@ -47,13 +47,13 @@ pub use serve::Served;
 pub(crate) use serve::{run_served, serve};
 pub(crate) use split::split;
 
-use crate::access::audited::AuditedRequest;
 use crate::blocking::Blocked;
 use crate::clients::Client;
 use crate::clients::order::{OrderedTarget, RequestOrder, Underway};
+use crate::clients::traced::TracedRequest;
 use crate::command::{self, Command, Merge};
+use crate::monitoring::audited::AuditedRequest;
 use crate::monitoring::held::HeldRequest;
-use crate::monitoring::spans::TracedRequest;
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
 use crate::monitoring::usage::sampler::SampledRequest;
@@ -508,7 +508,7 @@ fn done(
     stats.bytes_out.add((out.len() - mark) as u64);
     if holds.is_empty() {
         stats.time(usize::from(origin.command.id), &stages, 1);
-        traced.iter().for_each(|traced| traced.end(node, stages));
+        traced.iter().for_each(|traced| node.end_span(&traced, stages));
         return FanoutOutcome::Done(Vec::new(), Vec::new());
     }
     FanoutOutcome::Done(

@@ -19,6 +19,7 @@ pub mod clients;
 pub mod command;
 pub mod control;
 pub mod gateway;
+pub mod handlers;
 mod invalidation;
 mod memcached;
 pub mod monitoring;
@@ -36,13 +37,14 @@ pub mod view;
 #[cfg(test)]
 mod tests;
 
-pub use access::audited::Audited;
 pub use blocking::{Blocked, Waited};
 pub use clients::door::Door;
+pub use clients::traced::TraceParent;
 pub use gateway::scripts::Settled;
 pub use gateway::{Fanout, FanoutOutcome, Served};
+pub use monitoring::audited::Audited;
 pub use monitoring::held::HeldRequest;
-pub use monitoring::spans::{RequestSpan, TraceParent};
+pub use monitoring::spans::RequestSpan;
 pub use monitoring::stages::Stages;
 pub use node::{Config, Node, PartitionFigures};
 pub use part::{ForwardError, Part};

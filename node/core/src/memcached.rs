@@ -19,36 +19,28 @@
 //!
 //! ```text
 //! memcached/options   the flags of meta commands
-//! memcached/figures   what is counted, for `stats`
-//! memcached/stats     `stats` and its kinds
+//! memcached/stats     `stats` and its kinds, from what `monitoring/memcached` counts
 //! memcached/dump      which keys there are, for `lru_crawler metadump` and `stats cachedump`
-//! memcached/flush     `flush_all` with a delay
 //! ```
 //!
 //! There are no slabs, and so no commands that move them: all entries are in one class for who asks for figures by class.
 
 pub(crate) mod dump;
-pub(crate) mod figures;
-pub(crate) mod flush;
 mod options;
 pub(crate) mod stats;
 
-use crate::command::{self, Categories, Command, Context, Find, Flags, Gateway, KeySpec, Run};
+use crate::command::{self, Categories, Command, Find, Flags, Gateway, KeySpec, Run};
+use crate::handlers::Context;
+use crate::monitoring::memcached::{Deed, MemcachedCounter, MemcachedFigures};
 use dcache_engine::{Guard, NamespaceId, ValueRef};
 use dcache_keyspace::events::EventClass;
 use dcache_keyspace::number::parse_integer;
 use dcache_keyspace::{refused, string_of};
 use dcache_protocol::error::WireError;
-use dcache_protocol::namespace::DATABASES;
-use figures::{Deed, Figures, MemcachedCounter};
-use flush::Delayed;
+use dcache_protocol::namespace::NOTES_DATABASE;
 use options::MetaOptions;
-use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::sync::LazyLock;
-
-/// Where notes are kept; no client can select it.
-pub(crate) const NOTES_DATABASE: u16 = DATABASES;
 
 /// Longest key.
 pub(crate) const KEY_BYTES_MAX: usize = 250;
@@ -63,14 +55,6 @@ const NOTE_BYTES: usize = 4 + 8 + 1 + 8;
 const STALE: u8 = 1;
 /// An empty value that stands for one that a client is making.
 const AWAITED: u8 = 2;
-
-/// What a node has for its memcached clients beside their entries.
-#[derive(Debug, Default)]
-pub(crate) struct MemcachedState {
-    pub figures: Figures,
-    pub base: Mutex<stats::Base>,
-    pub delayed: Delayed,
-}
 
 /// What is kept beside a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -205,7 +189,7 @@ fn run(context: &mut Context<'_>) -> Result<(), WireError> {
 /// One request about one key.
 struct Item<'a> {
     context: dcache_keyspace::Context<'a>,
-    figures: &'a Figures,
+    figures: &'a MemcachedFigures,
     key: &'a [u8],
     namespace: NamespaceId,
 }
@@ -232,7 +216,7 @@ struct FoundItem<'a> {
 
 impl<'a> Item<'a> {
     fn new(context: &'a mut Context<'_>) -> Item<'a> {
-        let figures = &context.node.memcached.figures;
+        let figures = &context.node.memcached;
         let context = context.keys();
         let key = context.arg(1);
         let namespace = context.namespace_of(key);

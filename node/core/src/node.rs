@@ -1,7 +1,9 @@
 //! One node: what it holds, the state of the metadata it acts on, its lease, and its work in the background.
 
 mod clocks;
+mod delayed_flush;
 mod figures;
+mod observe;
 pub(crate) mod pause;
 mod policies;
 mod rest;
@@ -10,30 +12,31 @@ pub(crate) mod slow;
 #[cfg(test)]
 mod tests;
 mod upkeep;
+mod usage;
 mod users;
 
 pub use figures::PartitionFigures;
 
 use crate::access::acl_log::AclLog;
-use crate::access::audited::AuditListener;
 use crate::clients::{self, Clients};
 use crate::command::Command;
 use crate::invalidation::MarksStanding;
-use crate::monitoring::history::History;
+use crate::monitoring::audited::AuditListener;
+use crate::monitoring::history::{History, InfoBase};
+use crate::monitoring::memcached::MemcachedFigures;
 use crate::monitoring::slow::SlowLogs;
 use crate::monitoring::spans::SpanListener;
 use crate::monitoring::stats::Stats;
 use crate::monitoring::tracer::Tracer;
-use crate::monitoring::usage;
 use crate::monitoring::usage::errors::ErrorTables;
-use crate::monitoring::usage::sampler::{Sampler, WINDOW};
+use crate::monitoring::usage::sampler::Sampler;
 use crate::notifications::interests::Interests;
 use crate::notifications::news;
 use crate::notifications::news::TopologyNews;
 use crate::replication::Replication;
 use crate::time::Clock;
 use crate::view::{Alone, NamespaceIds, Published, View};
-use crate::{blocking, command, memcached, script, time, view};
+use crate::{blocking, command, script, time, view};
 use dcache_cluster::failover::Member;
 use dcache_cluster::lease::lease_end;
 use dcache_cluster::metadata::Metadata;
@@ -43,8 +46,8 @@ use dcache_keyspace::events::Events;
 use dcache_keyspace::{Keyspace, SplitMix};
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::tls::Certificate;
-use dcache_protocol::usage::{SampledUsage, UsageBy};
 use dcache_protocol::{Epoch, Incarnation, NodeId, PartitionId, SLOTS};
+use delayed_flush::DelayedFlush;
 use parking_lot::{MappedMutexGuard, Mutex};
 use pause::Pause;
 use policies::{configure, configure_tags};
@@ -100,7 +103,8 @@ pub struct Node {
     news: TopologyNews,
     pub(crate) scripts: Arc<script::Scripts>,
     pub(crate) interests: Interests,
-    pub(crate) memcached: memcached::MemcachedState,
+    pub(crate) memcached: MemcachedFigures,
+    pub(crate) delayed_flush: DelayedFlush,
     pub(crate) blocking: Arc<blocking::Waiters>,
     pub(crate) pause: Mutex<Option<Pause>>,
     pub(crate) slow: SlowLogs,
@@ -139,7 +143,7 @@ pub struct Node {
     /// Shown to clients by TLS; none: no door takes it.
     pub(crate) certificate: Mutex<Option<Certificate>>,
     /// What `CONFIG RESETSTAT` subtracts from what `INFO` shows.
-    pub(crate) info_base: Mutex<command::info::InfoBase>,
+    pub(crate) info_base: Mutex<InfoBase>,
     /// Made when it is needed.
     pub(crate) scratch: OnceLock<ScratchNode>,
 }
@@ -194,7 +198,8 @@ impl Node {
             news: TopologyNews::default(),
             scripts: Arc::new(script::Scripts::new(threads, config.workers.div_ceil(2))),
             interests: Interests::default(),
-            memcached: memcached::MemcachedState::default(),
+            memcached: MemcachedFigures::default(),
+            delayed_flush: DelayedFlush::default(),
             blocking: Arc::default(),
             pause: Mutex::default(),
             slow: SlowLogs::default(),
@@ -344,16 +349,8 @@ impl Node {
         self.upkeep.look_for_strays(self);
         self.note_peak(self.engine().used_bytes());
         self.end_idle_clients();
-        self.end_traces();
+        self.tracer.end_forgotten(self.now());
         self.keyspace.changes.rest(&self.keyspace);
-    }
-
-    /// What clients of this node asked for in the last minute, from a sample of their requests.
-    pub fn sampled_usage(&self, by: UsageBy) -> SampledUsage {
-        let now = self.now();
-        let sample = self.sampler.since(now.saturating_sub(WINDOW));
-        let rows = usage::rows_of_a_node(self.view().metadata.nodes.len());
-        usage::sum(sample, by, now.saturating_sub(self.started), rows)
     }
 
     /// Memory that entries and tables take, with what could go back at once, and the limit for them, in bytes.

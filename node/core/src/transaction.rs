@@ -23,7 +23,7 @@ mod run;
 pub(crate) use place::{RequestPlace, TransactionPlace, place_of, shares_of};
 pub(crate) use run::{LocalTransaction, QueuedRequest};
 
-use crate::command::{self, Categories, Command, Context, Find, Flags, Gateway, KeySpec, Marks, Run};
+use crate::command::{self, Categories, Command, Find, Flags, Gateway, KeySpec, Marks, Run};
 use crate::node::Node;
 use crate::route;
 use crate::view::View;
@@ -32,15 +32,11 @@ use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress, parse_integer};
 use dcache_protocol::{Slot, slot_in};
 use parking_lot::Mutex;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
 
 /// Requests and bytes of one transaction.
 const REQUESTS_MAX: usize = 1 << 20;
 const BYTES_MAX: usize = 256 << 20;
-
-/// Keys one client may watch.
-const WATCHED_MAX: usize = 1 << 16;
 
 /// Databases and keys with what they held.
 pub(crate) type Watched = Arc<Mutex<Vec<(u16, Box<[u8]>, u64)>>>;
@@ -196,85 +192,6 @@ fn value_number(node: &Node, database: u16, key: &[u8]) -> u64 {
         bytes.fold(seed, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
     };
     hash(0xcbf2_9ce4_8422_2325) | 1
-}
-
-pub fn multi(context: &mut Context<'_>) -> Result<(), WireError> {
-    let client = &mut context.client;
-    let transaction = client.transaction.get_or_insert_default();
-    if transaction.is_open {
-        return Err(other("ERR MULTI calls can not be nested"));
-    }
-    transaction.is_open = true;
-    client.is_special = true;
-    if let Some(client) = &client.client {
-        client.queued.store(1, Relaxed);
-    }
-    context.reply.ok();
-    Ok(())
-}
-
-pub fn discard(context: &mut Context<'_>) -> Result<(), WireError> {
-    if !context.client.transaction.as_ref().is_some_and(|transaction| transaction.is_open) {
-        return Err(other("ERR DISCARD without MULTI"));
-    }
-    context.client.end_transaction();
-    context.reply.ok();
-    Ok(())
-}
-
-/// The session runs it where there is a MULTI before it.
-pub fn exec(_: &mut Context<'_>) -> Result<(), WireError> {
-    Err(other("ERR EXEC without MULTI"))
-}
-
-pub fn unwatch(context: &mut Context<'_>) -> Result<(), WireError> {
-    if let Some(transaction) = &mut context.client.transaction {
-        transaction.watched = Watched::default();
-    }
-    note_watched(context, 0);
-    context.reply.ok();
-    Ok(())
-}
-
-/// For `CLIENT LIST`.
-fn note_watched(context: &Context<'_>, count: usize) {
-    if let Some(client) = &context.client.client {
-        client.watched.store(count as u32, Relaxed);
-    }
-}
-
-/// What the keys hold here is kept at once; what they hold elsewhere is asked.
-pub fn watch(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (node, database) = (context.node, context.database);
-    let transaction = context.client.transaction.get_or_insert_default();
-    if transaction.is_open {
-        return Err(other("ERR WATCH inside MULTI is not allowed"));
-    }
-    let mut elsewhere = Vec::new();
-    node.keyspace.changes.watch(&node.keyspace);
-    let count = {
-        let mut watched = transaction.watched.lock();
-        for key in context.args.iter().skip(1) {
-            if watched.len() + elsewhere.len() >= WATCHED_MAX {
-                return Err(other("ERR too many keys are watched"));
-            }
-            if watched.iter().any(|(of, known, _)| *of == database && **known == *key) {
-                continue;
-            }
-            match context.view.is_mine(slot_in(database, key)) {
-                true => watched.push((database, key.into(), number_of(node, database, key))),
-                false => elsewhere.push(Box::from(key)),
-            }
-        }
-        watched.len() + elsewhere.len()
-    };
-    context.client.is_special = true;
-    if !elsewhere.is_empty() {
-        context.client.ask = Some(Box::new(WatchedKeys { keys: elsewhere, into: Arc::clone(&transaction.watched) }));
-    }
-    note_watched(context, count);
-    context.reply.ok();
-    Ok(())
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //!
 //! A [`View`] is made from one state of the metadata and replaced as a whole. It answers three questions without
 //! allocating: who owns a slot, which namespace a key is in, and what the cluster looks like to a cluster-aware client
-//! (bytes made once an epoch, in [`crate::command::cluster`]). Two nodes with the same metadata differ only in who "me" is.
+//! (bytes made once an epoch, in [`crate::handlers::cluster`]). Two nodes with the same metadata differ only in who "me" is.
 //!
 //! ```text
 //! slot ──► partition (shift) ──► owners[partition] ──► nodes[index]: me | up | down

@@ -2,6 +2,7 @@
 //! so they are Redis's own (redis `src/server.c`, `src/cluster.c`) wherever Redis has one.
 
 use crate::Slot;
+use std::borrow::Cow;
 use std::fmt;
 
 /// An error reply without its leading `-`. `Display` is the exact text on the wire.
@@ -106,3 +107,10 @@ impl fmt::Display for WireError {
 }
 
 impl std::error::Error for WireError {}
+
+/// The first word of an error reply.
+pub fn error_kind(text: &[u8]) -> Cow<'_, str> {
+    let text = text.strip_prefix(b"-").unwrap_or(text);
+    let word = text.split(|b| matches!(b, b' ' | b'\r' | b'\n')).next().unwrap_or_default();
+    String::from_utf8_lossy(&word[..word.len().min(32)])
+}

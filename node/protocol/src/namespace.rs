@@ -327,6 +327,9 @@ pub const TTL_JITTER_PERCENT_MAX: u64 = 50;
 /// Numbered databases (`SELECT 0` to `SELECT 15`).
 pub const DATABASES: u16 = 16;
 
+/// Holds what memcached keeps beside the values of database 0; no client can select it.
+pub const NOTES_DATABASE: u16 = DATABASES;
+
 /// Added to a database's number where it is pinned: its keys are others than those it has while it is not.
 pub const PINNED: u16 = 0x100;
 

@@ -276,3 +276,35 @@ impl UsageRow {
         self.hit_ratio.map_or_else(|| "-".into(), |ratio| format!("{:.0}%", ratio * 100.0))
     }
 }
+
+/// Bytes as text, of bounded length. What is no text is written `\xff`.
+pub fn name_text(bytes: &[u8]) -> Box<str> {
+    let mut end = bytes.len().min(NAME_BYTES_MAX);
+    // Not in the middle of a letter.
+    while end > 0 && bytes.get(end).is_some_and(|next| next & 0xc0 == 0x80) {
+        end -= 1;
+    }
+    let mut text = String::with_capacity(end);
+    for chunk in bytes[..end].utf8_chunks() {
+        text.push_str(chunk.valid());
+        chunk.invalid().iter().for_each(|byte| text.push_str(&format!("\\x{byte:02x}")));
+    }
+    if end < bytes.len() {
+        text.push('…');
+    }
+    text.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_text_of_bounded_length() {
+        assert_eq!((&*name_text(b"a\xffb"), &*name_text("ключ".as_bytes())), ("a\\xffb", "ключ"));
+        let long = name_text("ü".repeat(100).as_bytes());
+        assert_eq!(long.chars().count(), NAME_BYTES_MAX / 2 + 1);
+        let odd = name_text(format!("x{}", "ü".repeat(100)).as_bytes());
+        assert!(odd.ends_with("ü…") && !odd.contains('\\'), "{odd}");
+    }
+}

@@ -5,8 +5,8 @@
 //! at in its turn, so moves that wait for each other follow one another; each takes a waiter away, so this ends.
 
 use super::{QueuePlace, Waiter, Waiters, Who};
-use crate::command::ClientState;
 use crate::command::Command;
+use crate::handlers::ClientState;
 use crate::node::Node;
 use crate::view::View;
 use crate::{command, gateway, route, transaction};

@@ -1,34 +1,16 @@
-//! Commands: what one is, how a request finds its row of the [`table`], and what a command may use while it runs.
+//! Commands: what one is, and how a request finds its row of the [`table`].
 //!
 //! [`table`] is the one list; COMMAND, arity checks, key extraction, ACL categories and the gateway's fan-out come from
 //! its rows. The functions are in one file per group and named after the command (`string::get`), subcommands
 //! `container_subcommand` (`key::object_encoding`); those that differ in one word only share one (`set::joined`), which their
-//! rows tell it. Those that only read and write keys are in the crate below, [`dcache_keyspace`]; here are those about the node, its
-//! clients and the cluster. Where a request may run is decided before, in `route`.
+//! rows tell it. Those that only read and write keys are in the crate below, [`dcache_keyspace`]; those about the node, its
+//! clients and the cluster are in [`crate::handlers`]. Where a request may run is decided before, in `route`.
 
-pub mod acl;
-pub mod client;
-pub mod cluster;
-pub mod config;
-pub mod connection;
-pub mod debug;
 pub mod differences;
-pub mod docs;
-pub mod function;
-pub mod info;
-pub mod invalidate;
-pub mod latency;
 pub mod manual;
 mod marks;
-pub mod memory;
-pub mod pubsub;
 #[cfg(test)]
 mod replies;
-pub(crate) mod run;
-pub mod scripting;
-pub mod server;
-mod state;
-pub mod sync;
 pub mod table;
 #[cfg(test)]
 pub(crate) mod transcript;
@@ -38,39 +20,16 @@ pub use dcache_keyspace::{
     bitmap, blocking, collection, dump, geo, hash, help, hyperloglog, key, lcs, lease, list, set, sort, sorted_set,
     stream, string, text, unknown_subcommand_or_arity, wrong_arity,
 };
-pub(crate) use docs::actual_flags;
 pub use marks::Marks;
 pub use table::COMMANDS;
 pub(crate) use table::needs_tags;
 pub use uses::KeyUses;
+pub(crate) use uses::actual_flags;
 
-use crate::clients::door::Door;
-use crate::node::Node;
-use crate::view::View;
-use dcache_keyspace::KeyPlace;
+use crate::handlers::{Context, config};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
-use dcache_protocol::resp::reply::Reply;
-pub use state::{ClientState, Replies};
 use std::ops::Range;
-
-/// What a command about the node, its client or the cluster runs with. Commands on keys have a [`dcache_keyspace::Context`].
-pub struct Context<'a> {
-    pub node: &'a Node,
-    pub view: &'a View,
-    pub client: &'a mut ClientState,
-    pub door: Door,
-    pub database: u16,
-    /// Entry time (`time.rs`), Unix milliseconds that never jump; one reading for the whole command.
-    pub now_ms: u64,
-    /// Its command changes nothing.
-    pub only_reads: bool,
-    /// The whole request, the command's name first.
-    pub args: Args<'a>,
-    /// The request's first key and where it is.
-    pub first_key: Option<(&'a [u8], &'a KeyPlace)>,
-    pub reply: Reply<'a>,
-}
 
 /// What runs a command whose arity was checked. The reply goes to the context's `reply`. `Err` only while nothing was written there:
 /// the caller encodes the error instead.
@@ -636,42 +595,11 @@ pub fn written_keys<'a>(command: &'static Command, args: Args<'a>) -> impl Itera
     specs.flat_map(move |spec| spec.indexes(args)).filter_map(move |index| args.get(index))
 }
 
-impl<'a> Context<'a> {
-    /// The argument at `index`; empty when there is none, which an arity check rules out.
-    pub fn arg(&self, index: usize) -> &'a [u8] {
-        self.args.get(index).unwrap_or_default()
-    }
-
-    /// What a command on keys would run with.
-    #[inline]
-    pub fn keys(&mut self) -> dcache_keyspace::Context<'_> {
-        dcache_keyspace::Context {
-            keyspace: &self.node.keyspace,
-            namespaces: self.view.by_key(),
-            slots: self.view,
-            limits: self.client.access.database_limits.as_deref().map(|rights| rights as _),
-            level: self.view.level(),
-            database: self.database,
-            now_ms: self.now_ms,
-            // A writer's number is above every id.
-            client: self.client.id.max(self.client.writer),
-            host: self.client.host,
-            no_touch: self.client.no_touch,
-            only_reads: self.only_reads,
-            is_cluster_door: self.door == Door::Cluster,
-            args: self.args,
-            first_key: self.first_key,
-            promised: &self.client.promised,
-            waits_for: &mut self.client.waits_for,
-            reply: self.reply.reborrow(),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::transcript::play;
     use super::*;
+    use crate::clients::door::Door;
     use crate::tests::fixture::Cluster;
 
     #[test]

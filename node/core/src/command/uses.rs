@@ -1,7 +1,7 @@
 //! What a command does to keys, as rights ask it: found once from the words of its key specs, since every request of a user with limits
 //! is checked.
 
-use super::{Command, KeySpec, actual_flags};
+use super::{Command, KeySpec};
 use dcache_protocol::resp::parse::Args;
 
 /// What is done to the keys of one spec.
@@ -79,5 +79,21 @@ impl Command {
             true if args.len() == 3 && self.name == "set" => (spec, Uses::WRITES),
             true => (spec, Uses::of_flags(actual_flags(self, spec, args))),
         })
+    }
+}
+
+/// What a request does to keys of a spec. SET reads its key only with GET or IFEQ, and BITFIELD writes only with SET or INCRBY.
+pub(crate) fn actual_flags(command: &Command, spec: &KeySpec, request: Args<'_>) -> &'static [&'static str] {
+    if !spec.flags.contains(&"variable_flags") {
+        return spec.flags;
+    }
+    let has = |first: usize, words: [&str; 2]| {
+        let is_one = |word: &[u8]| words.iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes()));
+        request.iter().skip(first).any(is_one)
+    };
+    match command.name {
+        "bitfield" if !has(2, ["set", "incrby"]) => &["RO", "access"],
+        "set" if !has(3, ["get", "ifeq"]) => &["OW", "update"],
+        _ => &["RW", "access", "update"],
     }
 }

@@ -16,8 +16,8 @@ use super::{
 };
 use crate::blocking::{Asker, Blocked, WaitEnd, Waited};
 use crate::clients::door::Door;
-use crate::command::ClientState;
 use crate::command::{self, Command, Find, Flags, key_indexes};
+use crate::handlers::ClientState;
 use crate::monitoring::stages::Stages;
 use crate::node::Node;
 use crate::replication::hold::Hold;

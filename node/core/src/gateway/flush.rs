@@ -1,4 +1,4 @@
-//! All nodes carry out a delayed `flush_all` of memcached's clients ([`crate::memcached::flush`]).
+//! All nodes carry out a delayed `flush_all` of memcached's clients (`node/delayed_flush.rs`).
 
 use super::serve;
 use crate::node::Node;
@@ -9,7 +9,7 @@ use dcache_protocol::peer::{DataHeader, DataStatus};
 impl Node {
     /// Carries out a delayed `flush_all` that is due; tries again at the next call when scripts run.
     pub(crate) fn flush_when_due(&self, worker: usize) {
-        if !self.memcached.delayed.is_due(self.now()) {
+        if !self.delayed_flush.is_due(self.now()) {
             return;
         }
         let view = self.view_of_worker(worker);
@@ -19,7 +19,7 @@ impl Node {
         let header = DataHeader::new(0, 2);
         let status = serve(self, &view, worker, header, &flush_request(), &mut reply, &mut holds);
         if status == DataStatus::Answered {
-            self.memcached.delayed.cancel();
+            self.delayed_flush.cancel();
             self.have_others_flush(&view);
         }
     }

@@ -2,8 +2,8 @@
 //! are up have them. What the rounds are for is in [`crate::invalidation`].
 
 use super::{AnsweredFanout, Fanout, FanoutPlan, ForwardError, Origin, own_request, split};
-use crate::command::invalidate::Invalidates;
 use crate::command::{self, Merge};
+use crate::handlers::invalidate::Invalidates;
 use crate::invalidation::words_of;
 use crate::node::Node;
 use crate::view::View;

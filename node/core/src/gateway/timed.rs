@@ -1,10 +1,10 @@
 //! How long a client waited for what other nodes answered, and for which of them: from its request to its reply.
 
 use super::{Fanout, FanoutPlan, Origin, own_request};
+use crate::clients::traced::TracedRequest;
 use crate::command::{Flags, keys_of};
 use crate::monitoring::held::HeldRequest;
 use crate::monitoring::slow::Measurement;
-use crate::monitoring::spans::TracedRequest;
 use crate::monitoring::stages::Stages;
 use crate::node::Node;
 use crate::transaction;

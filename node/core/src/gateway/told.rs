@@ -1,7 +1,7 @@
 //! A request that was done here and of which other nodes hear before it is answered: `SUBSCRIBE`, `PUBLISH`, `CLIENT TRACKING`.
 
 use super::{Fanout, FanoutPlan, ForwardError, Origin};
-use crate::command::info::joined;
+use crate::handlers::info::joined;
 use crate::part::{Answers, Tell};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Limits;

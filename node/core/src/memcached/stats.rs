@@ -2,22 +2,14 @@
 //! whoever asked for them; those of commands, of what memcached's clients did to them.
 
 use super::VALUE_BYTES_MAX;
-use super::figures::MemcachedCounter;
 use crate::clients::door::Door;
+use crate::monitoring::memcached::{MemcachedCounter, NodeTotals};
 use crate::node::Node;
 use crate::view::View;
 use dcache_protocol::control::Traffic;
 use dcache_protocol::{Eviction, NamespaceSpec, Slot, VERSION};
 use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering::Relaxed;
-
-/// Totals at the last `stats reset`.
-#[derive(Debug, Default)]
-pub(crate) struct Base {
-    traffic: Traffic,
-    connections: u64,
-    rejected: u64,
-}
 
 /// `STAT name value` lines.
 #[derive(Default)]
@@ -60,17 +52,20 @@ fn bytes(node: &Node) -> (u64, u64) {
 
 /// `stats reset`. Reports, metrics and `INFO` go on.
 pub(crate) fn reset(node: &Node) {
-    node.memcached.figures.reset();
-    *node.memcached.base.lock() =
-        Base { traffic: node.traffic(), connections: node.clients().total(), rejected: node.clients().rejected() };
+    node.memcached.reset();
+    *node.memcached.node_base.lock() = NodeTotals {
+        traffic: node.traffic(),
+        connections: node.clients().total(),
+        rejected: node.clients().rejected(),
+    };
 }
 
 /// `stats`
 pub(crate) fn general(node: &Node, view: &View) -> String {
-    let base = node.memcached.base.lock();
+    let base = node.memcached.node_base.lock();
     let now = node.traffic();
     let since = |of: fn(&Traffic) -> u64| of(&now).saturating_sub(of(&base.traffic));
-    let count = |what| node.memcached.figures.read(what);
+    let count = |what| node.memcached.read(what);
     let clients = node.clients();
     let [system, user] = node.processor_seconds();
     let mut lines = StatLines::default();
@@ -158,7 +153,7 @@ pub(crate) fn settings(node: &Node, view: &View, door: &str) -> String {
     lines.add("shutdown_command", "no");
     lines.add("num_threads", node.config().workers);
     lines.add("stat_key_prefix", ":");
-    lines.add("detail_enabled", yes(node.memcached.figures.has_details()));
+    lines.add("detail_enabled", yes(node.memcached.has_details()));
     lines.add("cas_enabled", "yes");
     lines.add("binding_protocol", "ascii");
     lines.add("auth_enabled_sasl", "no");
@@ -181,12 +176,12 @@ pub(crate) fn by_class(node: &Node, view: &View) -> String {
     let count = items(node, view);
     let mut lines = StatLines::default();
     if count > 0 {
-        let base = node.memcached.base.lock();
+        let base = node.memcached.node_base.lock();
         let now = node.traffic();
         lines.add("items:1:number", count);
         lines.add("items:1:mem_requested", bytes(node).0);
         lines.add("items:1:evicted", now.evictions.saturating_sub(base.traffic.evictions));
-        lines.add("items:1:outofmemory", node.memcached.figures.read(MemcachedCounter::NoMemory));
+        lines.add("items:1:outofmemory", node.memcached.read(MemcachedCounter::NoMemory));
         lines.add("items:1:reclaimed", now.expirations.saturating_sub(base.traffic.expirations));
     }
     lines.end()
@@ -196,7 +191,7 @@ pub(crate) fn by_class(node: &Node, view: &View) -> String {
 pub(crate) fn slabs(node: &Node, view: &View) -> String {
     const PAGE_BYTES: u64 = 1 << 20;
     let (entries, (_, taken)) = (items(node, view), bytes(node));
-    let count = |what| node.memcached.figures.read(what);
+    let count = |what| node.memcached.read(what);
     let mut lines = StatLines::default();
     if entries > 0 {
         let chunk = taken.div_ceil(entries).max(1);

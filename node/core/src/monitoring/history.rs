@@ -4,8 +4,11 @@
 //! Only differences of totals are kept: a ring of a second's samples (two minutes) and one of a minute's (a day), and per
 //! command the non-zero differences of its histogram's buckets. A missed sample makes a span longer, never wrong.
 
+use super::stats::CommandTotals;
 use crate::monitoring::stats::{Latencies, Stats};
+use dcache_protocol::control::Traffic;
 use dcache_protocol::control::Window;
+use std::collections::BTreeMap;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -184,6 +187,16 @@ impl LatencyRing {
             sum.buckets[usize::from(bucket)] += count;
         }
     }
+}
+
+/// Totals at the last `CONFIG RESETSTAT`; `INFO` shows what came after. Reports and metrics never go back.
+#[derive(Debug, Default)]
+pub(crate) struct InfoBase {
+    pub traffic: Traffic,
+    pub connections: u64,
+    pub rejected: u64,
+    pub commands: BTreeMap<u16, (CommandTotals, Option<Latencies>)>,
+    pub errors: BTreeMap<Box<str>, u64>,
 }
 
 #[cfg(test)]

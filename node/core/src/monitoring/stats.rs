@@ -13,8 +13,8 @@
 //! What happened over the last seconds is in [`crate::monitoring::history`]; figures of keys and memory are the engine's.
 
 use crate::monitoring::stages::Stages;
+use dcache_protocol::error::error_kind;
 use parking_lot::Mutex;
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -304,13 +304,6 @@ impl WorkerStats {
             counter.add(1);
         }
     }
-}
-
-/// The first word of an error reply.
-pub(crate) fn error_kind(text: &[u8]) -> Cow<'_, str> {
-    let text = text.strip_prefix(b"-").unwrap_or(text);
-    let word = text.split(|b| matches!(b, b' ' | b'\r' | b'\n')).next().unwrap_or_default();
-    String::from_utf8_lossy(&word[..word.len().min(32)])
 }
 
 const UNIT_SHIFT: u32 = 3;

@@ -4,16 +4,11 @@
 //! requests a second and counts the others. Of another client's requests a trace of one client costs a comparison a batch.
 
 use crate::clients::Client;
-use crate::command::{self, Command};
-use crate::monitoring::slow::{Bounds, beginnings};
-use crate::monitoring::stages::{Stages, micros};
-use crate::monitoring::usage::name_text;
-use crate::node::Node;
-use crate::node::slow::without_values;
+use crate::monitoring::slow::Bounds;
 use dcache_protocol::glob::{self, Case};
-use dcache_protocol::resp::parse::Args;
 use dcache_protocol::trace::{A_SECOND, TraceFilter, TracedRequests};
 use dcache_protocol::usage::SlowRequest;
+use dcache_protocol::usage::name_text;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -46,6 +41,63 @@ impl Tracer {
     pub fn is_on(&self) -> bool {
         self.is_on.load(Relaxed)
     }
+
+    /// Begins a trace, or goes on with one: what came since it was asked for last.
+    pub fn take(&self, id: u64, filter: TraceFilter, now: Duration) -> TracedRequests {
+        let mut traces = self.traces.lock();
+        self.is_on.store(true, Relaxed);
+        if let Some(trace) = traces.iter_mut().find(|trace| trace.id == id) {
+            trace.asked_at = now;
+            return std::mem::take(&mut trace.found);
+        }
+        if traces.len() == TRACES_MAX {
+            let oldest = traces.iter().enumerate().min_by_key(|(_, trace)| trace.asked_at).map(|(place, _)| place);
+            oldest.into_iter().for_each(|place| drop(traces.swap_remove(place)));
+        }
+        traces.push(TraceSession {
+            id,
+            filter,
+            asked_at: now,
+            second: 0,
+            of_second: 0,
+            found: TracedRequests::default(),
+        });
+        TracedRequests::default()
+    }
+
+    /// Ends traces that nobody asks for. Once a second.
+    pub fn end_forgotten(&self, now: Duration) {
+        if self.is_on() {
+            let mut traces = self.traces.lock();
+            traces.retain(|trace| trace.asked_at + KEPT > now);
+            self.is_on.store(!traces.is_empty(), Relaxed);
+        }
+    }
+
+    /// The bounds, lowered for a client whose faster requests are traced too.
+    #[cold]
+    pub fn lower(&self, client: &Client, bounds: Bounds) -> Bounds {
+        let traces = self.traces.lock();
+        let of_client = traces.iter().filter(|trace| trace.is_of(client));
+        let from = of_client.map(|trace| Duration::from_micros(trace.filter.slower_us)).min();
+        Bounds { took: from.map_or(bounds.took, |from| from.min(bounds.took)), ..bounds }
+    }
+
+    /// Shows a request that was answered to all who trace it.
+    pub fn show<'k>(
+        &self,
+        client: &Client,
+        keys: impl Iterator<Item = &'k [u8]> + Clone,
+        took_us: u64,
+        at_unix_ms: u64,
+        shown: impl Fn() -> SlowRequest,
+    ) {
+        for trace in self.traces.lock().iter_mut() {
+            if took_us >= trace.filter.slower_us && trace.is_of(client) && trace.is_about(keys.clone()) {
+                trace.keep(at_unix_ms, &shown);
+            }
+        }
+    }
 }
 
 impl TraceSession {
@@ -77,78 +129,6 @@ impl TraceSession {
         }
         self.of_second += 1;
         self.found.items.push(request());
-    }
-}
-
-impl Node {
-    /// Begins a trace, or goes on with one: what came since it was asked for last.
-    pub fn traced(&self, id: u64, filter: TraceFilter) -> TracedRequests {
-        let now = self.now();
-        let mut traces = self.tracer.traces.lock();
-        self.tracer.is_on.store(true, Relaxed);
-        if let Some(trace) = traces.iter_mut().find(|trace| trace.id == id) {
-            trace.asked_at = now;
-            return std::mem::take(&mut trace.found);
-        }
-        if traces.len() == TRACES_MAX {
-            let oldest = traces.iter().enumerate().min_by_key(|(_, trace)| trace.asked_at).map(|(place, _)| place);
-            oldest.into_iter().for_each(|place| drop(traces.swap_remove(place)));
-        }
-        traces.push(TraceSession {
-            id,
-            filter,
-            asked_at: now,
-            second: 0,
-            of_second: 0,
-            found: TracedRequests::default(),
-        });
-        TracedRequests::default()
-    }
-
-    /// Ends traces that nobody asks for. Once a second.
-    pub(crate) fn end_traces(&self) {
-        if self.tracer.is_on() {
-            let mut traces = self.tracer.traces.lock();
-            traces.retain(|trace| trace.asked_at + KEPT > self.now());
-            self.tracer.is_on.store(!traces.is_empty(), Relaxed);
-        }
-    }
-
-    /// From when on a client's requests are looked at one by one.
-    #[inline]
-    pub(crate) fn bounds_of(&self, client: &Client) -> Bounds {
-        let bounds = self.slow.bounds();
-        if self.tracer.is_on() { self.traced_bounds(client, bounds) } else { bounds }
-    }
-
-    #[cold]
-    fn traced_bounds(&self, client: &Client, bounds: Bounds) -> Bounds {
-        let traces = self.tracer.traces.lock();
-        let of_client = traces.iter().filter(|trace| trace.is_of(client));
-        let from = of_client.map(|trace| Duration::from_micros(trace.filter.slower_us)).min();
-        Bounds { took: from.map_or(bounds.took, |from| from.min(bounds.took)), ..bounds }
-    }
-
-    /// Shows a request that was answered to all who trace it.
-    #[cold]
-    pub(crate) fn trace(&self, client: &Client, command: &'static Command, args: Args<'_>, stages: Stages) {
-        let (at_unix_ms, took) = (self.wall_ms(), micros(stages.total()));
-        for trace in self.tracer.traces.lock().iter_mut() {
-            let is_wanted = took >= trace.filter.slower_us
-                && trace.is_of(client)
-                && trace.is_about(command::keys_of(command, args));
-            if is_wanted {
-                trace.keep(at_unix_ms, || SlowRequest {
-                    last_copy: None,
-                    at_unix_ms,
-                    node: String::new(),
-                    value: took,
-                    stages: Some(stages.shown()),
-                    client: client.shown_name(),
-                    request: without_values(&beginnings(args.iter()), self.view().metadata.hides_key_names()),
-                });
-            }
-        }
     }
 }
 

@@ -15,7 +15,7 @@ pub mod sampler;
 use dcache_protocol::advice::NamespaceCurve;
 use dcache_protocol::misses::NodeMisses;
 use dcache_protocol::usage::{
-    NAME_BYTES_MAX, RequestCounts, SampledKeys, SampledRow, SampledUsage, StoredKey, Usage, UsageBy, UsageRow,
+    RequestCounts, SampledKeys, SampledRow, SampledUsage, StoredKey, Usage, UsageBy, UsageRow,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,24 +45,6 @@ pub struct Question {
 fn keep_most(rows: &mut Vec<SampledRow>, most: usize) {
     rows.sort_by(|a, b| b.counts.requests.total_cmp(&a.counts.requests).then_with(|| a.name.cmp(&b.name)));
     rows.truncate(most);
-}
-
-/// Bytes as text, of bounded length. What is no text is written `\xff`.
-pub(crate) fn name_text(bytes: &[u8]) -> Box<str> {
-    let mut end = bytes.len().min(NAME_BYTES_MAX);
-    // Not in the middle of a letter.
-    while end > 0 && bytes.get(end).is_some_and(|next| next & 0xc0 == 0x80) {
-        end -= 1;
-    }
-    let mut text = String::with_capacity(end);
-    for chunk in bytes[..end].utf8_chunks() {
-        text.push_str(chunk.valid());
-        chunk.invalid().iter().for_each(|byte| text.push_str(&format!("\\x{byte:02x}")));
-    }
-    if end < bytes.len() {
-        text.push('…');
-    }
-    text.into()
 }
 
 /// The cluster's answer from the samples of its nodes. `stored`: for groups, keys that they looked at. `serving`: the name of the node that

@@ -5,11 +5,12 @@ use crate::clients::Client;
 use crate::command::{self, Command, Flags};
 use crate::monitoring::slow::{Measurement, SlowLogKind, length_of};
 use crate::monitoring::stages::Stages;
-use crate::monitoring::usage::{groups, name_text};
+use crate::monitoring::usage::groups;
 use crate::script::Job;
 use dcache_protocol::level::SERVED_TIMES;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::resp::value::encode_request;
+use dcache_protocol::usage::name_text;
 use dcache_protocol::usage::{SlowRequest, SlowRequests, StoodOut};
 use std::time::Duration;
 
@@ -65,7 +66,7 @@ impl Node {
     /// Keeps a client's request that took so long, if that is long enough.
     pub(crate) fn note_slow(&self, client: &Client, command: &Command, args: Args<'_>, stages: Stages) {
         if self.log_slow(client, command, args, Measurement::Took(stages)) {
-            self.tell_slow_span(client, command, stages);
+            self.spans.tell_slow(client, command, stages);
         }
     }
 

@@ -2,11 +2,11 @@
 
 use super::Node;
 use crate::access::acl_log::{DenialContext, DenialReason};
-use crate::access::audited::Audited;
 use crate::access::rights::{Denied, Rights};
 use crate::clients::Client;
 use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{Command, name_of};
+use crate::monitoring::audited::Audited;
 use crate::view::View;
 use dcache_protocol::resp::parse::Args;
 use std::sync::Arc;

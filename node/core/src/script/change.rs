@@ -12,7 +12,7 @@ use super::repeats::Repeats;
 use super::run::Came;
 use super::{ScriptReply, Scripts, WakeCell};
 use crate::clients::Wake;
-use crate::command::{self, Command};
+use crate::command::Command;
 use crate::node::Node;
 use dcache_cluster::metadata::Command as Change;
 use dcache_cluster::metadata::libraries::{
@@ -181,8 +181,8 @@ impl Machine {
                 Reply::new(&mut reply, request.version).bulk(&name);
                 change
             }),
-            "acl|setuser" => command::acl::change_of_user(&node.view(), args).map(Some),
-            "acl|deluser" => command::acl::change_to_delete(&node.view(), args).map(|(count, change)| {
+            "acl|setuser" => crate::handlers::acl::change_of_user(&node.view(), args).map(Some),
+            "acl|deluser" => crate::handlers::acl::change_to_delete(&node.view(), args).map(|(count, change)| {
                 Reply::new(&mut reply, request.version).integer(count as i64);
                 Some(change)
             }),
@@ -190,7 +190,7 @@ impl Machine {
             "function|flush" => change_to_flush(node, repeats, args).map(Some),
             "config|set" => {
                 let by = node.clients().find(request.client).map(|client| client.user_name()).unwrap_or_default();
-                command::config::agreed_change(node, request.database, args, &by)
+                crate::handlers::config::agreed_change(node, request.database, args, &by)
             }
             _ => self.change_to_restore(node, repeats, args),
         };

@@ -9,11 +9,11 @@
 use super::Session;
 use super::request::{Executed, Request};
 use crate::access::acl_log::DenialContext;
-use crate::access::audited::AuditedRequest;
 use crate::access::rights::{Denied, Scope};
 use crate::access::{AccessChecks, denied_text, sort_text};
-use crate::command::ClientState;
 use crate::command::{Command, Flags, Marks};
+use crate::handlers::ClientState;
+use crate::monitoring::audited::AuditedRequest;
 use crate::monitoring::stats::CommandOutcome;
 use crate::transaction;
 use crate::view::View;

@@ -2,8 +2,8 @@
 
 use super::request::Request;
 use crate::clients::Client;
-use crate::command::ClientState;
 use crate::command::{self, Command, Marks};
+use crate::handlers::ClientState;
 use crate::monitoring::slow::Measurement;
 use crate::node::slow::shown_args;
 use crate::{script, transaction};
@@ -42,7 +42,7 @@ impl Request<'_> {
         if !is_sleep || !self.node.has_debug.load(Relaxed) {
             return false;
         }
-        let Some(sleep) = self.args.get(2).and_then(command::debug::sleep_of) else { return false };
+        let Some(sleep) = self.args.get(2).and_then(crate::handlers::debug::sleep_of) else { return false };
         let now = self.node.now();
         match *until {
             None => {

@@ -3,10 +3,10 @@
 use super::{Executed, Request};
 use crate::blocking::{Blocked, WaitRequest, keys_of};
 use crate::clients::door::Door;
-use crate::command::ClientState;
 use crate::command::{Command, Flags, Gateway};
 use crate::gateway::Fanout;
 use crate::gateway::blocking::{NextAttempt, begin};
+use crate::handlers::ClientState;
 use crate::monitoring::stats::CommandOutcome;
 use crate::replication::hold::Hold;
 use crate::route::Route;

@@ -1,8 +1,8 @@
 //! Reads of eventual namespaces that the copy here may answer.
 
 use super::request::Request;
-use crate::command::ClientState;
 use crate::command::{self, Command};
+use crate::handlers::ClientState;
 use dcache_protocol::{PartitionId, slot_in};
 
 impl Request<'_> {

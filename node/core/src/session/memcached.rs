@@ -17,8 +17,8 @@ use crate::clients::millis;
 use crate::command::Command;
 use crate::gateway::{ASK_AGAIN_WITHIN, Fanout, Origin};
 use crate::memcached::dump::Dump;
-use crate::memcached::figures::MemcachedCounter;
 use crate::memcached::{BAD_FORMAT, KEY_BYTES_MAX, error_line, row_of};
+use crate::monitoring::memcached::MemcachedCounter;
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
@@ -183,7 +183,7 @@ impl Session {
         let Some((&verb, rest)) = words.split_first() else { return say(BAD_FORMAT) };
         let rest = if is_silent { &rest[..rest.len() - 1] } else { rest };
         if request.excess > 0 {
-            node.memcached.figures.count(MemcachedCounter::TooLarge);
+            node.memcached.count(MemcachedCounter::TooLarge);
         }
         let (keys, before): (&[&[u8]], &[&[u8]]) = match (verb, rest) {
             // What cannot be kept takes the value before it along, as one that finds no room does.

@@ -4,9 +4,9 @@
 use super::request::{Executed, Request};
 use crate::clients::Client;
 use crate::clients::door::Door;
-use crate::command::ClientState;
-use crate::command::{self, Command, Gateway, Marks, keys_of};
-use crate::monitoring::spans::{TraceParent, TracedRequest};
+use crate::clients::traced::{TraceParent, TracedRequest};
+use crate::command::{Command, Gateway, Marks, keys_of};
+use crate::handlers::ClientState;
 use crate::monitoring::stats::CommandOutcome;
 use crate::replication::hold::Hold;
 use crate::route::{self, Route};
@@ -38,7 +38,7 @@ impl Request<'_> {
             return Some(self.run_traced(parent, command, &client, state, out, holds));
         }
         let is_restricted = state.version == Version::Resp2 && client.is_subscriber();
-        if is_restricted && !command::pubsub::is_for_subscribers(command) {
+        if is_restricted && !crate::handlers::pubsub::is_for_subscribers(command) {
             let text = format!(
                 "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
                 command.name

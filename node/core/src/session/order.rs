@@ -13,8 +13,8 @@
 
 use super::request::Request;
 use crate::clients::order::{OrderedTarget, RequestOrder};
-use crate::command::ClientState;
 use crate::command::{Command, Flags, Gateway, Marks};
+use crate::handlers::ClientState;
 use crate::route;
 use crate::transaction;
 use crate::view::Owner;

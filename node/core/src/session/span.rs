@@ -1,10 +1,10 @@
 //! How long requests took: up to 16 successive ones of one command share two looks at the clock. What took long goes to the slow log.
 
 use crate::clients::Client;
+use crate::clients::traced::TracedRequest;
 use crate::command::{Command, Gateway, Marks};
 use crate::monitoring::held::{HeldRequest, kept_request};
 use crate::monitoring::slow::{Bounds, Measurement};
-use crate::monitoring::spans::TracedRequest;
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::node::Node;
@@ -224,7 +224,7 @@ pub(super) fn note_slow(node: &Node, client: &Client, slow: SlowSuspect, input: 
         Some(_) => _ = node.log_slow(client, command, parser.args(request), Measurement::Took(stages)),
         None => node.note_slow(client, command, parser.args(request), stages),
     }
-    traced.iter().for_each(|traced| traced.end(node, stages));
+    traced.iter().for_each(|traced| node.end_span(&traced, stages));
 }
 
 impl HeldSpan {

@@ -3,9 +3,9 @@
 
 use super::access::is_queued_refused;
 use super::request::Request;
-use crate::command::ClientState;
 use crate::command::{Command, Gateway};
 use crate::gateway::{Fanout, Origin};
+use crate::handlers::ClientState;
 use crate::replication::hold::Hold;
 use crate::session::batch::Ahead;
 use crate::transaction::rest::{PartialReply, UnfinishedExec};

@@ -2,7 +2,7 @@
 //! them make. Also a transaction on keys of several nodes, of which nothing runs together.
 
 use super::RequestPlace;
-use crate::command::{ClientState, Replies};
+use crate::handlers::{ClientState, Replies};
 use crate::replication::hold::Hold;
 use dcache_protocol::NodeId;
 use dcache_protocol::resp::reply::{Reply, Version};

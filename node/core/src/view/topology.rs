@@ -1,4 +1,4 @@
-//! What a view answers to clients that ask for the topology, kept encoded. How it is written: `command/cluster.rs`.
+//! What a view answers to clients that ask for the topology, kept encoded. How it is written: `handlers/cluster.rs`.
 
 use dcache_protocol::resp::reply::{Reply, Version};
 use std::sync::OnceLock;

@@ -1,7 +1,8 @@
 //! Rows of commands about the cluster.
 
 use super::row::{command, docs, integer, string_arg};
-use crate::command::{Categories, Command, Docs, Flags, Run, cluster, docs};
+use crate::command::{Categories, Command, Docs, Flags, Run};
+use crate::handlers::{cluster, docs};
 
 pub(super) const ROWS: &[Command] = &[
     Command {

@@ -1,7 +1,8 @@
 //! Rows of commands of the connection: who it is, what it speaks, COMMAND and CLIENT.
 
 use super::row::{block, command, docs, integer, oneof, pure_token, string_arg};
-use crate::command::{Categories, Command, Docs, Flags, Gateway, Marks, Run, client, connection, docs};
+use crate::command::{Categories, Command, Docs, Flags, Gateway, Marks, Run};
+use crate::handlers::{client, connection, docs};
 
 pub(super) const ROWS: &[Command] = &[
     Command {

@@ -2,7 +2,8 @@
 
 use super::row::{command, docs, oneof, pure_token, string_arg};
 use super::scripting::{ARGS, CHANGED, READ, READ_ONLY, RUN, run};
-use crate::command::{Arg, Categories, Command, Flags, Gateway, Gather, Marks, Run, function};
+use crate::command::{Arg, Categories, Command, Flags, Gateway, Gather, Marks, Run};
+use crate::handlers::function;
 
 const CALL: &[Arg] = &[string_arg("function"), ARGS[0], ARGS[1], ARGS[2]];
 const FLAGS: Flags = Flags::NOSCRIPT;

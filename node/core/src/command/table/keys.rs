@@ -1,7 +1,8 @@
 //! Rows of commands of keys, whatever they hold.
 
 use super::row::{KEY, command, docs, integer, key_arg, keys, oneof, pattern, pure_token, string_arg, unix_time};
-use crate::command::{Categories, Command, Flags, Gateway, Gather, Marks, Merge, Run, docs, key, server};
+use crate::command::{Categories, Command, Flags, Gateway, Gather, Marks, Merge, Run, key};
+use crate::handlers::{docs, server};
 
 pub(super) const ROWS: &[Command] = &[
     Command {

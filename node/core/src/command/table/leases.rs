@@ -1,7 +1,8 @@
 //! Rows of LEASE, which hands out the right to make a value anew.
 
 use super::row::{KEY, command, docs, integer, keys};
-use crate::command::{Categories, Command, Flags, Gateway, Run, docs as about, lease};
+use crate::command::{Categories, Command, Flags, Gateway, Run, lease};
+use crate::handlers::docs as about;
 
 pub(super) const ROWS: &[Command] = &[
     Command {

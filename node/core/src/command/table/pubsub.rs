@@ -1,7 +1,8 @@
 //! Rows of pub/sub: subscribing, publishing, and who is subscribed.
 
 use super::row::{command, docs, keys, pattern, string_arg};
-use crate::command::{Categories, Command, Flags, Gateway, Marks, Run, docs, pubsub};
+use crate::command::{Categories, Command, Flags, Gateway, Marks, Run};
+use crate::handlers::{docs, pubsub};
 
 const SUBSCRIBE: Flags = Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE);
 const PUBLISH: Flags = Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST);

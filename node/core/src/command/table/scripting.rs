@@ -1,7 +1,8 @@
-//! Rows of commands of Lua scripts: EVAL and its kin, SCRIPT. What they do is in `command/scripting.rs`.
+//! Rows of commands of Lua scripts: EVAL and its kin, SCRIPT. What they do is in `handlers/scripting.rs`.
 
 use super::row::{command, counted_keys, docs, integer, key_arg, oneof, pure_token, string_arg};
-use crate::command::{Arg, Categories, Command, Flags, Gateway, Gather, KeySpec, Marks, Run, scripting};
+use crate::command::{Arg, Categories, Command, Flags, Gateway, Gather, KeySpec, Marks, Run};
+use crate::handlers::scripting;
 
 pub(super) const RUN: Flags =
     Flags::NOSCRIPT.or(Flags::STALE).or(Flags::SKIP_MONITOR).or(Flags::NO_MANDATORY_KEYS).or(Flags::MOVABLE_KEYS);

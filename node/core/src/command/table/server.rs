@@ -1,9 +1,8 @@
 //! Rows of commands about the node.
 
 use super::row::{KEY, block, command, docs, integer, keys, oneof, pattern, pure_token, string_arg};
-use crate::command::{
-    Categories, Command, Flags, Gateway, Gather, Marks, Run, acl, config, docs, info, memory, server,
-};
+use crate::command::{Categories, Command, Flags, Gateway, Gather, Marks, Run};
+use crate::handlers::{acl, config, docs, info, memory, server};
 
 pub(super) const ROWS: &[Command] = &[
     Command {

@@ -281,7 +281,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         docs: about("5.0.0", "Depends on subcommand.", "Holds the commands about consumer groups.", &[]),
-        ..command("xgroup", -2, Flags::NONE, Categories::NONE, Run::Node(crate::command::docs::container))
+        ..command("xgroup", -2, Flags::NONE, Categories::NONE, Run::Node(crate::handlers::docs::container))
     },
     sub(
         "xgroup|create",
@@ -334,7 +334,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         docs: about("5.0.0", "Depends on subcommand.", "Holds the commands that tell about streams.", &[]),
-        ..command("xinfo", -2, Flags::NONE, Categories::NONE, Run::Node(crate::command::docs::container))
+        ..command("xinfo", -2, Flags::NONE, Categories::NONE, Run::Node(crate::handlers::docs::container))
     },
     Command {
         tips: NONDETERMINISTIC,

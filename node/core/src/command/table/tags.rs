@@ -1,7 +1,8 @@
 //! Rows of commands of tags, which Redis has not.
 
 use super::row::{KEY, command, docs, keys, oneof, pure_token, string_arg};
-use crate::command::{Categories, Command, Flags, Gateway, Marks, Merge, Run, docs, invalidate};
+use crate::command::{Categories, Command, Flags, Gateway, Marks, Merge, Run};
+use crate::handlers::{docs, invalidate};
 use dcache_keyspace::tag;
 
 const TAG: super::super::Arg = string_arg("tag").multiple();

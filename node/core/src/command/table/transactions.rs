@@ -2,7 +2,7 @@
 
 use super::row::{command, docs, key_arg, keys};
 use crate::command::{Categories, Command, Flags, Gateway, Marks, Run};
-use crate::transaction;
+use crate::handlers::transaction;
 
 const FLAGS: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST).or(Flags::ALLOW_BUSY);
 

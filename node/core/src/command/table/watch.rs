@@ -1,7 +1,8 @@
 //! Rows of what is watched: slow requests, latencies, and what others run.
 
 use super::row::{KEY, command, docs, integer, keys, string_arg};
-use crate::command::{Categories, Command, Flags, Gateway, Marks, Run, client, debug, docs, latency, sync};
+use crate::command::{Categories, Command, Flags, Gateway, Marks, Run};
+use crate::handlers::{client, debug, docs, latency, sync};
 
 const ADMIN: Flags = Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE);
 const LATENCY: Flags = ADMIN.or(Flags::NOSCRIPT);

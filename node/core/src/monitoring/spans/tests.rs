@@ -2,8 +2,10 @@
 
 use super::*;
 use crate::clients::door::Door;
+use crate::node::Node;
 use crate::tests::fixture::{Cluster, key_of};
 use parking_lot::Mutex;
+use std::sync::Arc;
 
 const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 

@@ -5,9 +5,8 @@
 
 use crate::clients::Client;
 use crate::command::Command;
-use crate::monitoring::stats::error_kind;
-use crate::node::Node;
 use dcache_protocol::client_errors::{ClientErrors, ErrorRow, OTHER, ROWS_MAX};
+use dcache_protocol::error::error_kind;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -84,30 +83,24 @@ impl FromIterator<ErrorRow> for ErrorTable {
 }
 
 impl ErrorTables {
-    pub fn new(workers: usize) -> ErrorTables {
-        ErrorTables((0..workers.max(1)).map(|_| Mutex::default()).collect())
-    }
-}
-
-impl Node {
-    /// Counts an error that a client was answered. `reply`: its line, with or without the leading `-`. `command`: none where the request
-    /// named none that there is.
-    #[cold]
-    pub(crate) fn record_error(&self, worker: usize, reply: &[u8], command: Option<&Command>, client: Option<&Client>) {
-        self.stats().worker(worker).record_error(reply);
+    /// Counts an error by its reply's line. `command`: none where the request named none that there is.
+    pub fn note(&self, worker: usize, reply: &[u8], command: Option<&Command>, client: Option<&Client>, at_ms: u64) {
         let command = command.map_or("", |command| command.name);
         let key = (error_kind(reply).into(), command.into(), client.map(Client::label).unwrap_or_default().into());
-        let tables = &self.errors.0;
-        tables[worker.min(tables.len() - 1)].lock().note(key, self.wall_ms());
+        self.0[worker.min(self.0.len() - 1)].lock().note(key, at_ms);
     }
 
-    /// Errors that clients of this node were answered since its start.
-    pub fn client_errors(&self) -> ClientErrors {
+    /// Those of all workers together.
+    pub fn sum(&self) -> ClientErrors {
         let mut sum = ErrorTable::default();
-        for table in &self.errors.0 {
+        for table in &self.0 {
             table.lock().0.iter().for_each(|(key, occurrences)| sum.add(key.clone(), *occurrences));
         }
         ClientErrors { items: sum.into_rows(ROWS_MAX), missing: Vec::new() }
+    }
+
+    pub fn new(workers: usize) -> ErrorTables {
+        ErrorTables((0..workers.max(1)).map(|_| Mutex::default()).collect())
     }
 }
 

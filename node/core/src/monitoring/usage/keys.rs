@@ -1,46 +1,7 @@
 //! Which keys are stored, from those that nodes look at when somebody asks: the largest, and a random sample.
 
-use super::name_text;
-use crate::node::Node;
-use crate::view::View;
-use dcache_engine::EntrySummary;
-use dcache_protocol::Slot;
-use dcache_protocol::usage::{KeySample, LargestKeys, NamespaceSample, SAMPLE_KEYS, SampledKeys, StoredKey};
+use dcache_protocol::usage::{KeySample, LargestKeys, NamespaceSample, SampledKeys, StoredKey};
 use std::collections::BTreeMap;
-
-impl Node {
-    /// The largest keys that this node serves.
-    pub fn largest_keys(&self, count: usize) -> LargestKeys {
-        let (view, now_ms) = (self.view(), self.time.entry_ms(self.now()));
-        let largest = self.engine().largest(count, now_ms, |slot| is_mine(&view, slot));
-        let items = largest.entries.iter().map(|entry| told(&view, entry, now_ms)).collect();
-        LargestKeys { items, others_at_most: largest.others_at_most, missing: Vec::new() }
-    }
-
-    /// A random sample of the keys that this node serves.
-    pub fn sampled_keys(&self) -> SampledKeys {
-        let (view, now_ms) = (self.view(), self.time.entry_ms(self.now()));
-        let entries = self.engine().sample(SAMPLE_KEYS, self.random(), now_ms, |slot| is_mine(&view, slot));
-        let figures = self.engine().slot_figures();
-        let items = figures.iter().filter(|(slot, ..)| is_mine(&view, *slot)).map(|(_, items, _)| items).sum();
-        SampledKeys { keys: entries.iter().map(|entry| told(&view, entry, now_ms)).collect(), items }
-    }
-}
-
-fn is_mine(view: &View, slot: u16) -> bool {
-    Slot::new(slot).is_some_and(|slot| view.is_mine(slot))
-}
-
-fn told(view: &View, entry: &EntrySummary, now_ms: u64) -> StoredKey {
-    StoredKey {
-        name: name_text(&entry.key).into(),
-        namespace: view.namespace(entry.namespace).name.as_str().into(),
-        kind: entry.kind.name().into(),
-        bytes: entry.bytes,
-        ttl_ms: entry.expires_at_ms.map(|at| at.saturating_sub(now_ms)),
-        node: None,
-    }
-}
 
 /// The cluster's largest keys from those of its nodes, each with its name.
 pub fn largest(

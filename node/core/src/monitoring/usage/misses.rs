@@ -3,58 +3,11 @@
 //! Misses of one key are alike, so their number says little of the error: a single key may have most of them. Nodes count by parts of the
 //! sampled keys. How much an estimate changes when one part is left out, for each part, gives its error (the jackknife).
 
-use crate::node::Node;
-use dcache_engine::{KNOWN_MS, MissesAtSize};
-use dcache_protocol::misses::{
-    Fraction, MissCounts, Misses, NamespaceMisses, NodeMisses, SampledCurve, SampledMisses, SampledPoint,
-};
+use dcache_protocol::misses::{Fraction, MissCounts, Misses, NamespaceMisses, NodeMisses, SampledMisses};
 use std::collections::BTreeMap;
 
 /// Within so many standard errors an estimate is right in 95 of 100 cases, where 16 parts give the error (Student's t).
 pub const ERRORS: f64 = 2.13;
-
-impl Node {
-    /// Why reads missed on this node, by namespace.
-    pub fn misses(&self) -> NodeMisses {
-        let view = self.view();
-        let now_ms = self.time.entry_ms(self.now());
-        let by_id = self.engine().miss_figures(now_ms);
-        let of = |figures: &dcache_engine::FateCounts| {
-            let dcache_engine::FateCounts { new, expired, evicted, deleted, evictions, evicted_soon, expired_soon } =
-                *figures;
-            MissCounts { new, expired, evicted, deleted, evictions, evicted_soon, expired_soon }
-        };
-        let namespaces = view.namespaces().filter_map(|(id, spec)| {
-            let figures = by_id.get(usize::from(id.0))?;
-            Some(SampledMisses {
-                namespace: spec.name.to_string(),
-                sampled: figures.sampled,
-                total: of(&figures.total),
-                recent: figures.recent.iter().map(of).collect(),
-                hits: figures.hits,
-                misses: figures.misses,
-                curve: self.engine().curve(id).map(|curve| SampledCurve {
-                    memory_bytes: curve.memory_bytes,
-                    reads: curve.reads,
-                    misses: curve.misses,
-                    points: curve.points.iter().map(point).collect(),
-                }),
-            })
-        });
-        let uptime_ms = self.uptime().as_millis() as u64;
-        NodeMisses { window_ms: uptime_ms.min(KNOWN_MS + now_ms % KNOWN_MS), namespaces: namespaces.collect() }
-    }
-}
-
-fn point(point: &MissesAtSize) -> SampledPoint {
-    let of = |parts: &[f32]| parts.iter().map(|misses| f64::from(*misses)).collect();
-    SampledPoint {
-        quarters: point.quarters,
-        misses: of(&point.misses),
-        at_present: of(&point.at_present),
-        bytes_error: f64::from(point.bytes_error),
-    }
-}
 
 /// An estimate from all parts, and within what it is right in 95 of 100 cases.
 pub fn with_error<P>(parts: &[P], estimate: impl Fn(&mut dyn Iterator<Item = &P>) -> f64) -> (f64, f64) {

@@ -4,12 +4,8 @@
 //! [`A_SECOND`] are sampled whatever its clients do: what this costs has a ceiling. Each request has the same chance as those around it, so
 //! the next gap may be chosen anew at any time.
 
-use super::name_text;
 use crate::command::Command;
-use crate::node::Node;
-use crate::view::View;
 use dcache_keyspace::SplitMix;
-use dcache_protocol::slot_in;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -163,32 +159,6 @@ impl WorkerSampler {
             kept.pop_front();
         }
         kept.push_back(Arc::new(request));
-    }
-}
-
-impl Node {
-    /// A sampled request without its reply. `key`: its first one, with its database.
-    #[cold]
-    pub(crate) fn sampled(
-        &self,
-        view: &View,
-        weight: u32,
-        key: Option<(u16, &[u8])>,
-        client: u64,
-        bytes_in: usize,
-    ) -> SampledRequest {
-        let key = key.map(|(database, key)| SampledKey {
-            name: name_text(key),
-            namespace: view.namespace(view.namespace_of(database, key)).name.as_str().into(),
-            partition: view.partition_of(slot_in(database, key)).0,
-        });
-        let bytes_in = u32::try_from(bytes_in).unwrap_or(u32::MAX);
-        let client = self.name_of_client(client);
-        SampledRequest { at: self.now(), weight, key, client, bytes_in, bytes_out: 0, found: LookupResult::Unknown }
-    }
-
-    fn name_of_client(&self, client: u64) -> Box<str> {
-        self.clients().find(client).map(|client| client.label()).unwrap_or_default()
     }
 }
 

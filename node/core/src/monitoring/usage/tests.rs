@@ -129,12 +129,3 @@ fn groups_of_rare_keys_keep_their_shares_when_there_are_more_keys_than_rows() {
         }
     }
 }
-
-#[test]
-fn names_are_text_of_bounded_length() {
-    assert_eq!((&*name_text(b"a\xffb"), &*name_text("ключ".as_bytes())), ("a\\xffb", "ключ"));
-    let long = name_text("ü".repeat(100).as_bytes());
-    assert_eq!(long.chars().count(), NAME_BYTES_MAX / 2 + 1);
-    let odd = name_text(format!("x{}", "ü".repeat(100)).as_bytes());
-    assert!(odd.ends_with("ü…") && !odd.contains('\\'), "{odd}");
-}

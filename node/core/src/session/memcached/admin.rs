@@ -5,8 +5,8 @@ use super::{Ran, Session};
 use crate::command;
 use crate::gateway::{self, Fanout};
 use crate::memcached::dump::Dump;
-use crate::memcached::figures::MemcachedCounter;
 use crate::memcached::{BAD_FORMAT, RELATIVE_SECONDS_MAX, error_line, number_of, stats};
+use crate::monitoring::memcached::MemcachedCounter;
 use crate::node::Node;
 use crate::script::job::EncodedRequest;
 use crate::script::run::job_of;
@@ -37,7 +37,7 @@ impl Session {
         is_silent: bool,
         out: &mut Vec<u8>,
     ) -> Ran {
-        let figures = &node.memcached.figures;
+        let figures = &node.memcached;
         let answer: std::borrow::Cow<'_, str> = match (verb, rest) {
             (b"flush_all", [] | [_] | [_, _]) => {
                 return self.flush_all(node, view, rest.first(), begun, is_silent, out);
@@ -138,8 +138,8 @@ impl Session {
             Some(Some(seconds)) => seconds,
         };
         if let Ok(seconds @ 1..) = u64::try_from(seconds) {
-            node.memcached.figures.count(MemcachedCounter::FlushCommands);
-            node.memcached.delayed.set(begun + Duration::from_secs(seconds));
+            node.memcached.count(MemcachedCounter::FlushCommands);
+            node.delayed_flush.set(begun + Duration::from_secs(seconds));
             return say("OK\r\n");
         }
         let row = command::lookup(b"flushdb").expect("FLUSHDB is a command");
@@ -152,8 +152,8 @@ impl Session {
             Err(why @ (WireError::NotServing | WireError::NoLease)) => Ran::NotServing(why),
             Err(error) => say(&error_line(&error)),
             Ok(fanout) => {
-                node.memcached.figures.count(MemcachedCounter::FlushCommands);
-                node.memcached.delayed.cancel();
+                node.memcached.count(MemcachedCounter::FlushCommands);
+                node.delayed_flush.cancel();
                 fanout.map_or_else(|| say("OK\r\n"), Ran::Forward)
             }
         }

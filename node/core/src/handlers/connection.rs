@@ -4,9 +4,10 @@
 //! All of them are answered by the node that was asked, for itself: `CLIENT LIST` shows and `CLIENT KILL` ends clients of this
 //! node only. Who a client is stands in `access.rs`.
 
-use super::{Context, Door, acl, pubsub};
+use super::{Context, acl, pubsub};
 use crate::access::AccessChecks;
-use crate::command::Replies;
+use crate::clients::door::Door;
+use crate::handlers::Replies;
 use dcache_keyspace::number;
 use dcache_protocol::REDIS_VERSION;
 use dcache_protocol::error::WireError;

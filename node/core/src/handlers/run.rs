@@ -4,8 +4,10 @@
 //! may it run? ([`crate::replication::guard`]) ─► its row's function ─► what it did to keys is told ─► what its reply waits for
 //! ```
 
-use super::{Command, Context, Door, Run};
-use crate::command::ClientState;
+use super::Context;
+use crate::clients::door::Door;
+use crate::command::{Command, Run};
+use crate::handlers::ClientState;
 use crate::node::Node;
 use crate::replication::guard;
 use crate::replication::hold::Hold;

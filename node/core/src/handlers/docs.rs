@@ -1,6 +1,9 @@
 //! COMMAND and ACL CAT: the command table as clients ask for it. Shapes are Redis 7.2's, in both protocol versions.
 
-use super::{Arg, COMMANDS, Categories, Command, Context, Find, KeySpec, key_indexes, lookup, lookup_subcommand};
+use super::Context;
+use crate::command::{
+    Arg, COMMANDS, Categories, Command, Find, KeySpec, actual_flags, key_indexes, lookup, lookup_subcommand,
+};
 use dcache_keyspace::glob::{self, Case};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
@@ -8,7 +11,7 @@ use dcache_protocol::resp::reply::Reply;
 
 /// What a container runs: nothing, since its arity asks for a subcommand and that has a row of its own.
 pub fn container(context: &mut Context<'_>) -> Result<(), WireError> {
-    Err(WireError::WrongArity { command: super::text(context.arg(0), 128).to_ascii_lowercase() })
+    Err(WireError::WrongArity { command: dcache_keyspace::text(context.arg(0), 128).to_ascii_lowercase() })
 }
 
 /// COMMAND: every command with its subcommands.
@@ -74,7 +77,7 @@ pub fn command_getkeysandflags(context: &mut Context<'_>) -> Result<(), WireErro
 /// The command of a whole request that is somebody else's, if it is one and has keys.
 fn command_with_keys(request: Args<'_>) -> Result<&'static Command, WireError> {
     let other = |text: &str| WireError::Other(format!("ERR {text}"));
-    match super::resolve(request) {
+    match crate::command::resolve(request) {
         Ok(command) if command.keys.is_empty() => Err(other("The command has no key arguments")),
         Ok(command) if !command.keys.iter().all(|spec| spec.are_all_there(request)) => {
             Err(other("Invalid arguments specified for command"))
@@ -82,22 +85,6 @@ fn command_with_keys(request: Args<'_>) -> Result<&'static Command, WireError> {
         Ok(command) => Ok(command),
         Err(WireError::WrongArity { .. }) => Err(other("Invalid number of arguments specified for command")),
         Err(_) => Err(other("Invalid command specified")),
-    }
-}
-
-/// What a request does to keys of a spec. SET reads its key only with GET or IFEQ, and BITFIELD writes only with SET or INCRBY.
-pub(crate) fn actual_flags(command: &Command, spec: &KeySpec, request: Args<'_>) -> &'static [&'static str] {
-    if !spec.flags.contains(&"variable_flags") {
-        return spec.flags;
-    }
-    let has = |first: usize, words: [&str; 2]| {
-        let is_one = |word: &[u8]| words.iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes()));
-        request.iter().skip(first).any(is_one)
-    };
-    match command.name {
-        "bitfield" if !has(2, ["set", "incrby"]) => &["RO", "access"],
-        "set" if !has(3, ["get", "ifeq"]) => &["OW", "update"],
-        _ => &["RW", "access", "update"],
     }
 }
 
@@ -124,7 +111,7 @@ pub fn command_list(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn command_help(context: &mut Context<'_>) -> Result<(), WireError> {
-    super::help::of(
+    dcache_keyspace::help::of(
         &mut context.reply,
         "COMMAND",
         &[
@@ -147,10 +134,10 @@ pub fn acl_cat(context: &mut Context<'_>) -> Result<(), WireError> {
         3 => {
             let name = context.arg(2);
             let category = Categories::named(name);
-            let unknown = || WireError::Other(format!("ERR Unknown category '{}'", super::text(name, 128)));
+            let unknown = || WireError::Other(format!("ERR Unknown category '{}'", dcache_keyspace::text(name, 128)));
             names_in(category.ok_or_else(unknown)?)
         }
-        _ => return Err(super::unknown_subcommand_or_arity("ACL", context.arg(1))),
+        _ => return Err(dcache_keyspace::unknown_subcommand_or_arity("ACL", context.arg(1))),
     };
     context.reply.array(names.len());
     names.iter().for_each(|name| context.reply.bulk(name));

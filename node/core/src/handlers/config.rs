@@ -1,9 +1,10 @@
 //! `CONFIG`: settings under Redis's names. What a client may change it changes on all nodes, as the cluster agrees; `maxmemory` and
 //! `maxmemory-policy` in the namespace of its database. What operators change has an error that names the verb.
 
+use super::Context;
 use super::client::is_cluster;
 use super::pubsub::tell;
-use super::{COMMANDS, Command, Context};
+use crate::command::{COMMANDS, Command};
 use crate::node::Node;
 use crate::node::settings::{self, New, SettingKind, SettingRow, bytes_of};
 use crate::part::Answers;
@@ -189,7 +190,7 @@ const OF_NAMESPACE: [&str; 2] = ["maxmemory", "maxmemory-policy"];
 
 /// Whether a request is a `CONFIG SET` that is answered when the cluster has agreed: all of it is one change. With others beside them, and
 /// within a transaction, nothing can wait for that.
-pub(super) fn is_agreed(command: &Command, args: Args<'_>, level: u16) -> bool {
+pub(crate) fn is_agreed(command: &Command, args: Args<'_>, level: u16) -> bool {
     let names = || args.iter().skip(2).step_by(2);
     let is_of_namespace = |name: &[u8]| OF_NAMESPACE.iter().any(|of| name.eq_ignore_ascii_case(of.as_bytes()));
     command.name == "config|set"
@@ -310,7 +311,7 @@ pub fn config_resetstat(context: &mut Context<'_>) -> Result<(), WireError> {
         let id = usize::from(command.id);
         (command.id, (node.stats().command(id), node.stats().latencies(id)))
     });
-    let base = super::info::InfoBase {
+    let base = crate::monitoring::history::InfoBase {
         traffic: node.traffic(),
         connections: node.clients().total(),
         rejected: node.clients().rejected(),
@@ -323,7 +324,7 @@ pub fn config_resetstat(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn config_help(context: &mut Context<'_>) -> Result<(), WireError> {
-    super::help::of(
+    dcache_keyspace::help::of(
         &mut context.reply,
         "CONFIG",
         &[

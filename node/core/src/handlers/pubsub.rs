@@ -4,7 +4,8 @@
 //! whole cluster, and at the cluster door, as Redis Cluster does, how many this node has. A shard channel's subscribers are at its
 //! slot's owner or at any gateway. `PUBSUB` tells at the gateway of the subscribers of all nodes, and at the cluster door of this node's own.
 
-use super::{Context, Door};
+use super::Context;
+use crate::clients::door::Door;
 use crate::clients::subscribed::SubscriptionKind;
 use crate::notifications::pubsub::{SubscriptionChange, confirmation};
 use crate::part::Answers;
@@ -127,7 +128,7 @@ pub fn pubsub_shardchannels(context: &mut Context<'_>) -> Result<(), WireError> 
 
 fn names(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     if context.args.len() > 3 {
-        return Err(super::unknown_subcommand_or_arity("PUBSUB", context.arg(1)));
+        return Err(dcache_keyspace::unknown_subcommand_or_arity("PUBSUB", context.arg(1)));
     }
     let pattern = context.args.get(2);
     context.node.subscribed_names(kind, pattern, &mut context.reply);
@@ -201,12 +202,12 @@ pub fn pubsub_help(context: &mut Context<'_>) -> Result<(), WireError> {
         "HELP",
         "    Print this help.",
     ];
-    super::help::lines(&mut context.reply, LINES);
+    dcache_keyspace::help::lines(&mut context.reply, LINES);
     Ok(())
 }
 
 /// Whether a client that speaks RESP2 may send this while it is subscribed.
-pub(crate) fn is_for_subscribers(command: &super::Command) -> bool {
+pub(crate) fn is_for_subscribers(command: &crate::command::Command) -> bool {
     let names = [
         "ping",
         "subscribe",

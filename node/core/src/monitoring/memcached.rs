@@ -2,6 +2,7 @@
 //!
 //! Each thread has a row of counters of its own, so that workers do not wait for each other's memory.
 
+use dcache_protocol::control::Traffic;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -49,12 +50,21 @@ struct CounterRow([AtomicU64; COUNTS]);
 
 /// Counters of one node.
 #[derive(Debug, Default)]
-pub(crate) struct Figures {
+pub(crate) struct MemcachedFigures {
     rows: [CounterRow; ROWS],
     /// What they were at the last `stats reset`.
     base: Mutex<[u64; COUNTS]>,
+    /// The same of what the node counts for all its clients.
+    pub node_base: Mutex<NodeTotals>,
     has_details: AtomicBool,
     details: Mutex<BTreeMap<Box<[u8]>, Detail>>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct NodeTotals {
+    pub traffic: Traffic,
+    pub connections: u64,
+    pub rejected: u64,
 }
 
 /// What was done to keys with one beginning.
@@ -82,7 +92,7 @@ fn row_of_thread() -> usize {
     ROW.with(|row| *row)
 }
 
-impl Figures {
+impl MemcachedFigures {
     pub fn count(&self, what: MemcachedCounter) {
         self.rows[row_of_thread()].0[what as usize].fetch_add(1, Relaxed);
     }

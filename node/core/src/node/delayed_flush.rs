@@ -1,4 +1,4 @@
-//! `flush_all` with a delay. The node that was asked remembers it; when the time has come it has all nodes drop what memcached's
+//! memcached's `flush_all` with a delay. The node that was asked remembers it; when the time has come it has all nodes drop what memcached's
 //! clients see, what was written since included, as memcached does. A later `flush_all` at the same node takes its place.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -6,9 +6,9 @@ use std::time::Duration;
 
 /// When a flush is due, in milliseconds of the monotonic clock; 0: never.
 #[derive(Debug, Default)]
-pub(crate) struct Delayed(AtomicU64);
+pub(crate) struct DelayedFlush(AtomicU64);
 
-impl Delayed {
+impl DelayedFlush {
     pub fn set(&self, due: Duration) {
         self.0.store(crate::clients::millis(due).max(1), Relaxed);
     }

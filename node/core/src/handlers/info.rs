@@ -7,10 +7,12 @@
 pub(crate) mod joined;
 
 use super::server::served_keys;
-use super::{COMMANDS, Context, Door, function};
+use super::{Context, function};
 use crate::access::acl_log::DenialReason;
+use crate::clients::door::Door;
 use crate::clients::subscribed::SubscriptionKind;
-use crate::monitoring::stats::{CommandTotals, Latencies};
+use crate::command::COMMANDS;
+use crate::monitoring::history::InfoBase;
 use dcache_protocol::control::Traffic;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
@@ -18,16 +20,6 @@ use dcache_protocol::{NamespaceSpec, NodeRecord, REDIS_VERSION, VERSION};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
-
-/// Totals at the last `CONFIG RESETSTAT`; `INFO` shows what came after. Reports and metrics never go back.
-#[derive(Debug, Default)]
-pub(crate) struct InfoBase {
-    pub traffic: Traffic,
-    pub connections: u64,
-    pub rejected: u64,
-    pub commands: BTreeMap<u16, (CommandTotals, Option<Latencies>)>,
-    pub errors: BTreeMap<Box<str>, u64>,
-}
 
 type WriteSection = fn(&Context<'_>, &mut InfoLines);
 
@@ -476,7 +468,7 @@ pub(super) mod tests {
     use std::time::Duration;
 
     /// The fields of `INFO`, by name.
-    pub(in crate::command) fn info_of(client: &mut Caller<'_>, sections: &str) -> BTreeMap<String, String> {
+    pub(in crate::handlers) fn info_of(client: &mut Caller<'_>, sections: &str) -> BTreeMap<String, String> {
         let reply = client.say(&format!("INFO {sections}"));
         let fields = reply.lines().filter_map(|line| line.split_once(':'));
         fields.map(|(field, value)| (field.to_string(), value.to_string())).collect()

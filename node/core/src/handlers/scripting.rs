@@ -89,6 +89,6 @@ pub fn script_help(context: &mut Context<'_>) -> Result<(), WireError> {
         "HELP",
         "    Print this help.",
     ];
-    super::help::lines(&mut context.reply, LINES);
+    dcache_keyspace::help::lines(&mut context.reply, LINES);
     Ok(())
 }

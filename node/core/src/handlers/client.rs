@@ -3,10 +3,11 @@
 //! Clients are this node's own: another node's are listed and ended there. Tracking is of the whole cluster's keys, whichever node a
 //! client is connected to.
 
+use super::Context;
 use super::pubsub::tell;
-use super::{Context, Door};
 use crate::clients::Client;
-use crate::monitoring::spans::TraceParent;
+use crate::clients::door::Door;
+use crate::clients::traced::TraceParent;
 use crate::node::pause::Pause;
 use crate::notifications::tracking::{Mode, PREFIXES_MAX, WRITER_MIN};
 use crate::part::Answers;
@@ -135,7 +136,7 @@ pub fn client_info(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 fn line_of(context: &Context<'_>, client: &Client) -> String {
-    client.line(context.node.now(), super::name_of)
+    client.line(context.node.now(), crate::command::name_of)
 }
 
 /// `CLIENT KILL addr`, or with the filters of `CLIENT LIST`; this client only when it says `SKIPME no`.
@@ -173,7 +174,7 @@ fn kill(context: &mut Context<'_>, client: &Arc<Client>) {
 /// `CLIENT PAUSE timeout [WRITE|ALL]`: requests of this node's clients wait, those of other nodes do not.
 pub fn client_pause(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.args.len() > 4 {
-        return Err(super::unknown_subcommand_or_arity("CLIENT", context.arg(1)));
+        return Err(dcache_keyspace::unknown_subcommand_or_arity("CLIENT", context.arg(1)));
     }
     let is_for_all = match context.args.get(3) {
         None => true,
@@ -211,7 +212,7 @@ pub fn client_unblock(context: &mut Context<'_>) -> Result<(), WireError> {
         return Err(other("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
     }
     if context.args.len() > 4 {
-        return Err(super::unknown_subcommand_or_arity("CLIENT", context.arg(1)));
+        return Err(dcache_keyspace::unknown_subcommand_or_arity("CLIENT", context.arg(1)));
     }
     let id = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
     let with_error = context.args.get(3).is_some_and(|reason| is(reason, "error"));
@@ -414,7 +415,7 @@ pub fn client_trackinginfo(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn client_help(context: &mut Context<'_>) -> Result<(), WireError> {
-    super::help::of(
+    dcache_keyspace::help::of(
         &mut context.reply,
         "CLIENT",
         &[

@@ -9,7 +9,8 @@
 //! the same bytes in one epoch (clients vote on them); only the `myself` flag of `NODES` differs. What changes the cluster
 //! is an operator's business and names its `dcache` verb. The gateway door presents one standalone node and has none of this.
 
-use super::{Context, Door};
+use super::Context;
+use crate::clients::door::Door;
 use crate::view::{Owner, ViewNode};
 use dcache_keyspace::number;
 use dcache_protocol::error::WireError;
@@ -280,7 +281,7 @@ const OPERATOR_VERBS: &[(&str, &str)] = &[
 
 pub fn cluster_help(context: &mut Context<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
-    super::help::of(
+    dcache_keyspace::help::of(
         &mut context.reply,
         "CLUSTER",
         &[

@@ -192,7 +192,7 @@ fn parts(values: &[String]) -> String {
 mod tests {
     use super::*;
     use crate::clients::door::Door;
-    use crate::command::info::tests::info_of;
+    use crate::handlers::info::tests::info_of;
     use crate::tests::fixture::{Cluster, key_of};
 
     #[test]

@@ -42,7 +42,7 @@ pub fn flushdb(context: &mut Context<'_>) -> Result<(), WireError> {
         return Ok(());
     }
     // What memcached's clients have beside their values goes along.
-    let notes = (context.database == 0).then_some(crate::memcached::NOTES_DATABASE);
+    let notes = (context.database == 0).then_some(dcache_protocol::namespace::NOTES_DATABASE);
     for database in [context.database].into_iter().chain(notes) {
         match context.view.has_copies() {
             false => drop(context.node.engine().clear_database(database)),
@@ -167,7 +167,11 @@ pub fn module_list(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn module_help(context: &mut Context<'_>) -> Result<(), WireError> {
-    super::help::of(&mut context.reply, "MODULE", &[("LIST", "Return a list of loaded modules, which is empty.")]);
+    dcache_keyspace::help::of(
+        &mut context.reply,
+        "MODULE",
+        &[("LIST", "Return a list of loaded modules, which is empty.")],
+    );
     Ok(())
 }
 
@@ -206,7 +210,7 @@ pub fn swapdb(context: &mut Context<'_>) -> Result<(), WireError> {
 #[cfg(test)]
 mod tests {
     use crate::clients::door::Door;
-    use crate::command::info::tests::info_of;
+    use crate::handlers::info::tests::info_of;
     use crate::tests::fixture::{self, Cluster, UNIX_MS, key_of};
     use std::time::Duration;
 

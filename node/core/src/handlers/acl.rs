@@ -160,7 +160,7 @@ pub fn acl_kept(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// `ACL DRYRUN user command [argument ...]`
 pub fn acl_dryrun(context: &mut Context<'_>) -> Result<(), WireError> {
-    let shown = |word: &[u8]| super::text(word, 128);
+    let shown = |word: &[u8]| dcache_keyspace::text(word, 128);
     let name = context.arg(2);
     let user = named(context.view, name).ok_or_else(|| other(format!("ERR User '{}' not found", shown(name))))?;
     let request = context.args.from(3);
@@ -184,13 +184,13 @@ pub(crate) enum DryRun {
 
 /// Whether a user may run a request.
 pub(crate) fn dry_run(user: &Rights, request: Args<'_>, scope: Scope<'_>) -> Result<(), DryRun> {
-    let command = super::resolve(request).map_err(|error| match error {
+    let command = crate::command::resolve(request).map_err(|error| match error {
         WireError::WrongArity { .. } => DryRun::Wrong(error),
         _ => DryRun::NoCommand,
     })?;
     let Err(denied) = user.check(command, request, scope) else { return Ok(()) };
     let (name, row) = (&user.name, command.name);
-    let at = |place: usize| super::text(request.get(place).unwrap_or_default(), 1024);
+    let at = |place: usize| dcache_keyspace::text(request.get(place).unwrap_or_default(), 1024);
     Err(DryRun::Denied(match denied {
         Denied::Command => format!("User {name} has no permissions to run the '{row}' command"),
         Denied::Key(place) => format!("User {name} has no permissions to access the '{}' key", at(place)),
@@ -212,7 +212,7 @@ impl Node {
         match dry_run(user, parser.args(&bytes), Scope::new(view.by_key(), 0)) {
             Ok(()) => Ok(None),
             Err(DryRun::Denied(why)) => Ok(Some(why)),
-            Err(DryRun::NoCommand) => Err(format!("there is no command {:?}", super::text(request[0], 128))),
+            Err(DryRun::NoCommand) => Err(format!("there is no command {:?}", dcache_keyspace::text(request[0], 128))),
             Err(DryRun::Wrong(error)) => Err(error.to_string().trim_start_matches("ERR ").into()),
         }
     }
@@ -243,7 +243,9 @@ const PASSWORD_BITS_MAX: usize = 4096;
 pub fn acl_genpass(context: &mut Context<'_>) -> Result<(), WireError> {
     let bits = match context.args.get(2) {
         None => Some(PASSWORD_BITS),
-        Some(_) if context.args.len() > 3 => return Err(super::unknown_subcommand_or_arity("ACL", context.arg(1))),
+        Some(_) if context.args.len() > 3 => {
+            return Err(dcache_keyspace::unknown_subcommand_or_arity("ACL", context.arg(1)));
+        }
         Some(word) => parse_integer(word).and_then(|bits| usize::try_from(bits).ok()),
     };
     let bits = bits.filter(|bits| (1..=PASSWORD_BITS_MAX).contains(bits)).ok_or_else(|| {
@@ -265,7 +267,7 @@ const ENTRIES: usize = 10;
 pub fn acl_log(context: &mut Context<'_>) -> Result<(), WireError> {
     let log = &context.node.acl_log;
     let most = match context.args.get(2) {
-        _ if context.args.len() > 3 => return Err(super::unknown_subcommand_or_arity("ACL", context.arg(1))),
+        _ if context.args.len() > 3 => return Err(dcache_keyspace::unknown_subcommand_or_arity("ACL", context.arg(1))),
         None => ENTRIES,
         Some(word) if word.eq_ignore_ascii_case(b"reset") => {
             log.clear();
@@ -330,7 +332,7 @@ pub(super) fn log_in(context: &mut Context<'_>, name: &[u8], password: &[u8]) ->
 }
 
 pub fn acl_help(context: &mut Context<'_>) -> Result<(), WireError> {
-    super::help::of(
+    dcache_keyspace::help::of(
         &mut context.reply,
         "ACL",
         &[

@@ -169,6 +169,6 @@ pub fn help(context: &mut Context<'_>) -> Result<(), WireError> {
         "HELP",
         "    Print this help.",
     ];
-    super::help::lines(&mut context.reply, LINES);
+    dcache_keyspace::help::lines(&mut context.reply, LINES);
     Ok(())
 }

@@ -1,0 +1,90 @@
+//! `MULTI`, `DISCARD`, `WATCH` and `UNWATCH`. What `EXEC` does is in [`crate::transaction`].
+
+use super::Context;
+use crate::transaction::{Watched, WatchedKeys, number_of};
+use dcache_protocol::error::WireError;
+use dcache_protocol::slot_in;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// Keys one client may watch.
+const WATCHED_MAX: usize = 1 << 16;
+
+pub fn multi(context: &mut Context<'_>) -> Result<(), WireError> {
+    let client = &mut context.client;
+    let transaction = client.transaction.get_or_insert_default();
+    if transaction.is_open {
+        return Err(WireError::Other("ERR MULTI calls can not be nested".into()));
+    }
+    transaction.is_open = true;
+    client.is_special = true;
+    if let Some(client) = &client.client {
+        client.queued.store(1, Relaxed);
+    }
+    context.reply.ok();
+    Ok(())
+}
+
+pub fn discard(context: &mut Context<'_>) -> Result<(), WireError> {
+    if !context.client.transaction.as_ref().is_some_and(|transaction| transaction.is_open) {
+        return Err(WireError::Other("ERR DISCARD without MULTI".into()));
+    }
+    context.client.end_transaction();
+    context.reply.ok();
+    Ok(())
+}
+
+/// The session runs it where there is a MULTI before it.
+pub fn exec(_: &mut Context<'_>) -> Result<(), WireError> {
+    Err(WireError::Other("ERR EXEC without MULTI".into()))
+}
+
+pub fn unwatch(context: &mut Context<'_>) -> Result<(), WireError> {
+    if let Some(transaction) = &mut context.client.transaction {
+        transaction.watched = Watched::default();
+    }
+    note_watched(context, 0);
+    context.reply.ok();
+    Ok(())
+}
+
+/// For `CLIENT LIST`.
+fn note_watched(context: &Context<'_>, count: usize) {
+    if let Some(client) = &context.client.client {
+        client.watched.store(count as u32, Relaxed);
+    }
+}
+
+/// What the keys hold here is kept at once; what they hold elsewhere is asked.
+pub fn watch(context: &mut Context<'_>) -> Result<(), WireError> {
+    let (node, database) = (context.node, context.database);
+    let transaction = context.client.transaction.get_or_insert_default();
+    if transaction.is_open {
+        return Err(WireError::Other("ERR WATCH inside MULTI is not allowed".into()));
+    }
+    let mut elsewhere = Vec::new();
+    node.keyspace.changes.watch(&node.keyspace);
+    let count = {
+        let mut watched = transaction.watched.lock();
+        for key in context.args.iter().skip(1) {
+            if watched.len() + elsewhere.len() >= WATCHED_MAX {
+                return Err(WireError::Other("ERR too many keys are watched".into()));
+            }
+            if watched.iter().any(|(of, known, _)| *of == database && **known == *key) {
+                continue;
+            }
+            match context.view.is_mine(slot_in(database, key)) {
+                true => watched.push((database, key.into(), number_of(node, database, key))),
+                false => elsewhere.push(Box::from(key)),
+            }
+        }
+        watched.len() + elsewhere.len()
+    };
+    context.client.is_special = true;
+    if !elsewhere.is_empty() {
+        context.client.ask = Some(Box::new(WatchedKeys { keys: elsewhere, into: Arc::clone(&transaction.watched) }));
+    }
+    note_watched(context, count);
+    context.reply.ok();
+    Ok(())
+}

@@ -1,0 +1,134 @@
+//! What a node notes of requests as they are answered: errors, traces, spans, samples. It is kept in [`crate::monitoring`].
+
+use super::Node;
+use super::slow::without_values;
+use crate::clients::Client;
+use crate::clients::traced::TracedRequest;
+use crate::command::{Command, keys_of};
+use crate::monitoring::held::HeldRequest;
+use crate::monitoring::slow::{Bounds, Measurement, beginnings};
+use crate::monitoring::spans::RequestSpan;
+use crate::monitoring::stages::{Stages, micros};
+use crate::monitoring::usage::sampler::{LookupResult, SampledKey, SampledRequest};
+use crate::view::View;
+use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
+use dcache_protocol::slot_in;
+use dcache_protocol::trace::{TraceFilter, TracedRequests};
+use dcache_protocol::usage::{SlowRequest, name_text};
+use std::sync::atomic::Ordering::Relaxed;
+
+impl Node {
+    /// Counts an error that a client was answered. `reply`: its line, with or without the leading `-`. `command`: none where the request
+    /// named none that there is.
+    #[cold]
+    pub(crate) fn record_error(&self, worker: usize, reply: &[u8], command: Option<&Command>, client: Option<&Client>) {
+        self.stats().worker(worker).record_error(reply);
+        self.errors.note(worker, reply, command, client, self.wall_ms());
+    }
+
+    /// Begins a trace, or goes on with one: what came since it was asked for last.
+    pub fn traced(&self, id: u64, filter: TraceFilter) -> TracedRequests {
+        self.tracer.take(id, filter, self.now())
+    }
+
+    /// From when on a client's requests are looked at one by one.
+    #[inline]
+    pub(crate) fn bounds_of(&self, client: &Client) -> Bounds {
+        let bounds = self.slow.bounds();
+        if self.tracer.is_on() { self.tracer.lower(client, bounds) } else { bounds }
+    }
+
+    /// Shows a request that was answered to all who trace it.
+    #[cold]
+    pub(crate) fn trace(&self, client: &Client, command: &'static Command, args: Args<'_>, stages: Stages) {
+        let (at_unix_ms, took) = (self.wall_ms(), micros(stages.total()));
+        self.tracer.show(client, keys_of(command, args), took, at_unix_ms, || SlowRequest {
+            last_copy: None,
+            at_unix_ms,
+            node: String::new(),
+            value: took,
+            stages: Some(stages.shown()),
+            client: client.shown_name(),
+            request: without_values(&beginnings(args.iter()), self.view().metadata.hides_key_names()),
+        });
+    }
+
+    /// Tells `listener` of every span from now on. It must not wait for anything. Only the first one is taken.
+    pub fn on_span(&self, listener: impl Fn(&RequestSpan<'_>) + Send + Sync + 'static) {
+        self.spans.set(Box::new(listener));
+    }
+
+    /// The client of a request with a span has its reply now, or may have it.
+    pub(crate) fn end_span(&self, request: &TracedRequest, stages: Stages) {
+        self.spans.tell_traced(request, stages, self.now());
+    }
+
+    /// The replies of these requests may go now.
+    pub fn answered(&self, requests: Vec<HeldRequest>) {
+        for held in requests {
+            let copies = self.now().saturating_sub(held.since);
+            let stages = Stages { copies, ..held.stages };
+            let stats = self.stats().worker(held.worker);
+            stats.time(usize::from(held.command.id), &stages, held.count.into());
+            let (text, unconfirmed) = held.unconfirmed;
+            stats.fail(usize::from(held.command.id), unconfirmed.into());
+            for _ in 0..unconfirmed {
+                self.record_error(held.worker, text, Some(held.command), held.client.as_deref());
+            }
+            if stages.total() >= self.slow.bounds().took || self.tracer.is_on() {
+                self.note_held(&held, stages);
+            }
+            if let Some(mut traced) = held.traced {
+                if unconfirmed > 0 {
+                    traced.answered(text);
+                }
+                self.end_span(&traced, stages);
+            }
+        }
+    }
+
+    #[cold]
+    fn note_held(&self, held: &HeldRequest, stages: Stages) {
+        self.note_spike(held.command, stages.total());
+        let Some(client) = &held.client else { return };
+        let mut parser = Parser::new(Limits::default());
+        let mut request = &held.request[..];
+        while let Ok(Progress::Empty { consumed }) = parser.parse(request) {
+            request = &request[consumed..];
+        }
+        let args = parser.args(request);
+        if self.tracer.is_on() {
+            self.trace(client, held.command, args, stages);
+        }
+        let database = self.view().database(client.database.load(Relaxed));
+        let last_copy = keys_of(held.command, args).next().and_then(|key| self.last_copy_of(slot_in(database, key)));
+        let is_kept = self.log_slow(client, held.command, args, Measurement::Copied(stages, last_copy));
+        if is_kept && held.traced.is_none() {
+            self.spans.tell_slow(client, held.command, stages);
+        }
+    }
+
+    /// A sampled request without its reply. `key`: its first one, with its database.
+    #[cold]
+    pub(crate) fn sampled(
+        &self,
+        view: &View,
+        weight: u32,
+        key: Option<(u16, &[u8])>,
+        client: u64,
+        bytes_in: usize,
+    ) -> SampledRequest {
+        let key = key.map(|(database, key)| SampledKey {
+            name: name_text(key),
+            namespace: view.namespace(view.namespace_of(database, key)).name.as_str().into(),
+            partition: view.partition_of(slot_in(database, key)).0,
+        });
+        let bytes_in = u32::try_from(bytes_in).unwrap_or(u32::MAX);
+        let client = self.name_of_client(client);
+        SampledRequest { at: self.now(), weight, key, client, bytes_in, bytes_out: 0, found: LookupResult::Unknown }
+    }
+
+    fn name_of_client(&self, client: u64) -> Box<str> {
+        self.clients().find(client).map(|client| client.label()).unwrap_or_default()
+    }
+}
