@@ -1,5 +1,5 @@
-//! Data links: forwarded requests to other nodes, one pipelined stream from each worker to each node, and the side that
-//! answers them.
+//! Data links: forwarded requests to other nodes, one pipelined stream from each worker to each node. The side that
+//! answers them is `link/serve.rs`.
 //!
 //! A link is a queue: frames go out in the order requests came, so the order of one client's requests for one key is kept.
 //! Many requests share one write and one read. Every request has a deadline; one that passes is answered [`ForwardError::TimedOut`]
@@ -9,24 +9,27 @@
 //! A plain stream is followed by an encrypted one while the link is in use, when the cluster goes over to those. Requests wait until all
 //! that was sent is answered, so their order stays; when that takes too long, as with a script, they go on and it is tried again.
 
+mod frames;
+mod serve;
+
+pub use frames::Frames;
+pub use serve::serve;
+
 use crate::dial;
 use crate::nudge::Nudge;
-use crate::outbox::CONFIRM_WITHIN;
 use crate::shared::BufferAccount;
 use crate::wire::Wire;
 use crate::worker::Worker;
 use dcache_core::clients::Wake;
-use dcache_core::gateway::{LINE_SHIFT, SCRIPTS};
-use dcache_core::replication::hold::{HeldReplies, Hold};
-use dcache_core::script::Job;
-use dcache_core::{Fanout, ForwardError, Part, Served, Settled, Stages};
+use dcache_core::gateway::LINE_SHIFT;
+use dcache_core::{Fanout, ForwardError, Part};
 use dcache_protocol::NodeId;
 use dcache_protocol::peer::{
-    DataHeader, DataReply, DataStatus, FRAME_BYTES_MAX, LinkKind, ServedTimes, close_data_reply, close_timed_reply,
-    decode_data_reply, open_data_reply,
+    DataHeader, DataReply, DataStatus, FRAME_BYTES_MAX, LinkKind, ServedTimes, decode_data_reply,
 };
+use frames::{consume, malformed};
 use std::cell::{Cell, RefCell};
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::io;
 use std::rc::Rc;
@@ -453,352 +456,6 @@ fn write_unsent(link: &Link, wire: &mut Wire) -> io::Result<()> {
     result
 }
 
-/// Serves one link of another node: its requests run here as they come, replies go back in one write a batch.
-pub async fn serve(mut wire: Wire, worker: Rc<Worker>) {
-    let peer = wire.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
-    if let Err(error) = answer_requests(&mut wire, &worker).await {
-        tracing::debug!(peer, "data link from a peer: {error}");
-    }
-}
-
-async fn answer_requests(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()> {
-    crate::sockets::tune_link(wire.stream())?;
-    let peer = wire.node();
-    /// Above this the peer's next requests wait until it has read replies.
-    const REPLIES_BYTES_MAX: usize = 64 << 20;
-    let core = &worker.shared.core;
-    let mut input = Frames::default();
-    let mut replies: Vec<u8> = Vec::new();
-    let mut held: VecDeque<HeldReply> = VecDeque::new();
-    let mut jobs: VecDeque<(u64, Arc<Job>)> = VecDeque::new();
-    let mut lines = RequestQueues::default();
-    let settled = Arc::new(Notify::new());
-    let wake: Wake = {
-        let settled = settled.clone();
-        worker.gathered(Arc::new(move || settled.notify_one()))
-    };
-    let mut account = BufferAccount::new(worker.shared.clone());
-    loop {
-        jobs.retain_mut(|(id, job)| {
-            let is_open = !settle_job(core, *id, job, &mut replies, &mut held, &wake);
-            if !is_open {
-                lines.leave(*id);
-            }
-            is_open
-        });
-        while let Some((header, request)) = lines.next() {
-            let mut watch = RequestTimer::new(core);
-            serve_one(worker, header, &request, &wake, &mut replies, &mut held, &mut jobs, &mut lines, &mut watch);
-        }
-        held.retain_mut(|reply| {
-            if reply.since.elapsed() >= CONFIRM_WITHIN {
-                reply.held.give_up();
-            }
-            let waits = !reply.held.settle(core.replication());
-            if !waits {
-                let mark = open_data_reply(reply.id, &mut replies);
-                replies.extend_from_slice(&reply.held.bytes);
-                let stages = Stages { copies: reply.since.elapsed(), ..reply.stages };
-                close_reply(core.told_from(), mark, stages, &mut replies);
-            }
-            waits
-        });
-        let mut done = 0;
-        while done < replies.len() {
-            match wire.try_write(&replies[done..]) {
-                Ok(length) => done += length,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(error) => return Err(error),
-            }
-        }
-        consume(&mut replies, done);
-        input.give_way().await;
-        account.set(replies.capacity() + input.capacity() + lines.waiting_bytes);
-        let is_full = replies.len() > REPLIES_BYTES_MAX
-            || held.len() + jobs.len() + lines.waiting.len() > OPEN_MAX
-            || lines.waiting_bytes > REPLIES_BYTES_MAX;
-        let interest = match (replies.is_empty(), is_full) {
-            (true, _) => Interest::READABLE,
-            (false, false) => Interest::READABLE | Interest::WRITABLE,
-            (false, true) => Interest::WRITABLE,
-        };
-        let ready = match held.front() {
-            None if jobs.is_empty() => wire.ready(interest).await?,
-            None => tokio::select! {
-                ready = wire.ready(interest), if !(is_full && replies.is_empty()) => ready?,
-                () = settled.notified() => continue,
-            },
-            Some(first) => tokio::select! {
-                ready = wire.ready(interest), if !(is_full && replies.is_empty()) => ready?,
-                () = settled.notified() => continue,
-                () = tokio::time::sleep_until((first.since + CONFIRM_WITHIN).into()) => continue,
-            },
-        };
-        if ready.is_readable() && !is_full {
-            if !input.read(wire, &mut worker.scratch.borrow_mut().input)? {
-                return Ok(());
-            }
-            worker.shared.still_admits(peer)?;
-            let mut watch = RequestTimer::new(core);
-            input.each(|frame| {
-                let (header, request) = DataHeader::decode(frame).ok_or_else(malformed)?;
-                match lines.is_busy(header.id) {
-                    true => lines.wait(header, request),
-                    false => serve_one(
-                        worker,
-                        header,
-                        request,
-                        &wake,
-                        &mut replies,
-                        &mut held,
-                        &mut jobs,
-                        &mut lines,
-                        &mut watch,
-                    ),
-                }
-                Ok(())
-            })?;
-            worker.send_copies();
-        }
-    }
-}
-
-/// Times requests that run one after the other.
-struct RequestTimer {
-    /// When the last one was through.
-    since: Duration,
-    told_from: Duration,
-}
-
-impl RequestTimer {
-    fn new(core: &dcache_core::Node) -> RequestTimer {
-        RequestTimer { since: core.monotonic(), told_from: core.told_from() }
-    }
-
-    fn look(&mut self, core: &dcache_core::Node) -> Stages {
-        let before = std::mem::replace(&mut self.since, core.monotonic());
-        Stages::run(self.since.saturating_sub(before))
-    }
-}
-
-/// Closes the reply to a request that was answered. How long it took is told where that is `told_from` or longer.
-fn close_reply(told_from: Duration, mark: usize, stages: Stages, replies: &mut Vec<u8>) {
-    match stages.total() >= told_from {
-        true => close_timed_reply(mark, stages.told(), replies),
-        false => close_data_reply(mark, DataStatus::Answered, replies),
-    }
-}
-
-/// Runs another node's request, or has a script thread run it.
-#[allow(clippy::too_many_arguments)]
-fn serve_one(
-    worker: &Rc<Worker>,
-    header: DataHeader,
-    request: &[u8],
-    wake: &Wake,
-    replies: &mut Vec<u8>,
-    held: &mut VecDeque<HeldReply>,
-    jobs: &mut VecDeque<(u64, Arc<Job>)>,
-    lines: &mut RequestQueues,
-    watch: &mut RequestTimer,
-) {
-    let core = &worker.shared.core;
-    let mark = open_data_reply(header.id, replies);
-    let begin = replies.len();
-    let mut holds = Vec::new();
-    let status = match core.serve_peer(worker.index, header, request, replies, &mut holds) {
-        Served::Now(status) => status,
-        Served::Later(mut job) => {
-            replies.truncate(mark);
-            worker.run_script(&job, wake);
-            if !settle_job(core, header.id, &mut job, replies, held, wake) {
-                lines.enter(header.id);
-                jobs.push_back((header.id, job));
-            }
-            return;
-        }
-    };
-    let stages = watch.look(core);
-    if status == DataStatus::NotOwner {
-        close_data_reply(mark, status, replies);
-        return;
-    }
-    if holds.is_empty() {
-        close_reply(watch.told_from, mark, stages, replies);
-        return;
-    }
-    let bytes = replies.split_off(begin);
-    replies.truncate(mark);
-    hold(core, header.id, bytes, (holds, stages), held, wake);
-}
-
-/// Has the reply of a script thread go out, or be held. False: there is none yet.
-fn settle_job(
-    core: &Arc<dcache_core::Node>,
-    id: u64,
-    job: &mut Arc<Job>,
-    replies: &mut Vec<u8>,
-    held: &mut VecDeque<HeldReply>,
-    wake: &Wake,
-) -> bool {
-    if !job.answer.is_settled() {
-        return false;
-    }
-    match core.settled(job) {
-        Settled::Again(again) => {
-            core.scripts().submit(&again, wake.clone());
-            *job = again;
-            return false;
-        }
-        Settled::Answered(status, bytes, holds) if holds.is_empty() => {
-            let mark = open_data_reply(id, replies);
-            replies.extend_from_slice(&bytes);
-            match status {
-                DataStatus::Answered => close_reply(core.told_from(), mark, core.stages_of(job), replies),
-                DataStatus::NotOwner => close_data_reply(mark, status, replies),
-            }
-        }
-        Settled::Answered(_, bytes, holds) => hold(core, id, bytes, (holds, core.stages_of(job)), held, wake),
-    }
-    true
-}
-
-fn hold(
-    core: &dcache_core::Node,
-    id: u64,
-    bytes: Vec<u8>,
-    (mut holds, stages): (Vec<Hold>, Stages),
-    held: &mut VecDeque<HeldReply>,
-    wake: &Wake,
-) {
-    holds.iter_mut().for_each(|hold| (hold.start, hold.end) = (0, bytes.len()));
-    let waiting = HeldReplies::new(bytes, holds, core.replication(), wake);
-    held.push_back(HeldReply { id, held: waiting, stages, since: Instant::now() });
-}
-
-/// Requests that stand behind another one of their client, which a script thread has not answered yet.
-#[derive(Default)]
-struct RequestQueues {
-    /// By client: requests on script threads, one at most.
-    busy: HashSet<u64>,
-    waiting: VecDeque<(DataHeader, Vec<u8>)>,
-    waiting_bytes: usize,
-}
-
-impl RequestQueues {
-    /// Nobody waits in a line that is not busy once [`RequestQueues::next`] has nothing.
-    fn is_busy(&self, id: u64) -> bool {
-        !self.busy.is_empty() && self.busy.contains(&(id >> LINE_SHIFT))
-    }
-
-    fn enter(&mut self, id: u64) {
-        if !matches!(id >> LINE_SHIFT, 0 | SCRIPTS) {
-            self.busy.insert(id >> LINE_SHIFT);
-        }
-    }
-
-    fn leave(&mut self, id: u64) {
-        self.busy.remove(&(id >> LINE_SHIFT));
-    }
-
-    fn wait(&mut self, header: DataHeader, request: &[u8]) {
-        self.waiting_bytes += request.len();
-        self.waiting.push_back((header, request.to_vec()));
-    }
-
-    /// The first whose client has nothing before it any more.
-    fn next(&mut self) -> Option<(DataHeader, Vec<u8>)> {
-        let at = self.waiting.iter().position(|(header, _)| !self.busy.contains(&(header.id >> LINE_SHIFT)))?;
-        let next = self.waiting.remove(at)?;
-        self.waiting_bytes -= next.1.len();
-        Some(next)
-    }
-}
-
-/// A reply that may not go out before what it says is committed.
-struct HeldReply {
-    id: u64,
-    held: HeldReplies,
-    /// Until it was held.
-    stages: Stages,
-    since: Instant,
-}
-
-fn malformed() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "malformed frame")
-}
-
-/// Removes `done` bytes from the front; gives back the memory of an emptied large buffer.
-fn consume(buffer: &mut Vec<u8>, done: usize) {
-    if done == buffer.len() {
-        if buffer.capacity() > 1 << 20 { *buffer = Vec::new() } else { buffer.clear() }
-    } else if done > 0 {
-        buffer.drain(..done);
-    }
-}
-
-/// Incoming frames: `u32` length, content; lengths above [`FRAME_BYTES_MAX`] end the link.
-#[derive(Default)]
-pub struct Frames {
-    buffer: Vec<u8>,
-    /// The last read took all it had room for: there is more, and others on this worker have their turn before it is read.
-    is_flooded: bool,
-}
-
-impl Frames {
-    fn capacity(&self) -> usize {
-        self.buffer.capacity()
-    }
-
-    /// A frame has come in part.
-    fn is_within_frame(&self) -> bool {
-        !self.buffer.is_empty()
-    }
-
-    /// Reads once. False at the end of the stream.
-    pub fn read(&mut self, wire: &mut Wire, scratch: &mut [u8]) -> io::Result<bool> {
-        match wire.try_read(scratch) {
-            Ok(0) => Ok(false),
-            Ok(length) => {
-                self.is_flooded = length == scratch.len();
-                self.buffer.extend_from_slice(&scratch[..length]);
-                Ok(true)
-            }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(true),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Waiting for a socket that is ready never gives way by itself, so a peer that sends without end would have the worker.
-    pub async fn give_way(&mut self) {
-        if std::mem::take(&mut self.is_flooded) {
-            tokio::task::yield_now().await;
-        }
-    }
-
-    /// Hands over every whole frame.
-    pub fn each(&mut self, mut take: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
-        self.all(|frames| frames.iter().try_for_each(|frame| take(frame)))
-    }
-
-    /// Hands over all whole frames together.
-    pub fn all(&mut self, take: impl FnOnce(&[&[u8]]) -> io::Result<()>) -> io::Result<()> {
-        let (mut frames, mut at) = (Vec::new(), 0);
-        while let Some((length, rest)) = self.buffer[at..].split_first_chunk::<4>() {
-            let length = u32::from_le_bytes(*length) as usize;
-            if length > FRAME_BYTES_MAX {
-                return Err(malformed());
-            }
-            let Some(frame) = rest.get(..length) else { break };
-            frames.push(frame);
-            at += 4 + length;
-        }
-        take(&frames)?;
-        consume(&mut self.buffer, at);
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -821,30 +478,5 @@ mod tests {
         link.open.borrow_mut().push_back(part(1));
         assert!(!link.expire(now), "a reply that does not come in time blocks all behind it");
         assert_eq!(fanout.borrow().missing, 0);
-    }
-
-    #[test]
-    fn frames_come_out_whole_whatever_the_pieces() {
-        let mut bytes = Vec::new();
-        for content in [&b"one"[..], b"", b"three"] {
-            bytes.extend_from_slice(&(content.len() as u32).to_le_bytes());
-            bytes.extend_from_slice(content);
-        }
-        for piece in 1..bytes.len() {
-            let mut frames = Frames::default();
-            let mut seen: Vec<Vec<u8>> = Vec::new();
-            for part in bytes.chunks(piece) {
-                frames.buffer.extend_from_slice(part);
-                frames
-                    .each(|frame| {
-                        seen.push(frame.to_vec());
-                        Ok(())
-                    })
-                    .expect("whole frames");
-            }
-            assert_eq!(seen, [b"one".to_vec(), b"".to_vec(), b"three".to_vec()]);
-        }
-        let mut frames = Frames { buffer: vec![0xff; 8], ..Frames::default() };
-        assert!(frames.each(|_| Ok(())).is_err(), "a hostile length ends the link");
     }
 }

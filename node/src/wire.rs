@@ -101,7 +101,7 @@ impl Wire {
     /// 0: the other side sends nothing more.
     pub fn try_read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         match self {
-            Wire::Plain(stream) => stream.try_read(bytes),
+            Wire::Plain(stream) => try_read(stream, bytes),
             Wire::Tls(encrypted) => encrypted.try_read(bytes),
         }
     }
@@ -139,6 +139,17 @@ impl Wire {
     }
 }
 
+/// A read that did not fill its buffer took all there was. Saying so to the runtime saves the system call that would find nothing; what
+/// comes later is a new event, and the end of the stream stays one.
+pub fn try_read(stream: &TcpStream, bytes: &mut [u8]) -> io::Result<usize> {
+    let mut length = 0;
+    let read = stream.try_io(Interest::READABLE, || {
+        length = stream.try_read(bytes)?;
+        if (1..bytes.len()).contains(&length) { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(length) }
+    });
+    if length > 0 { Ok(length) } else { read }
+}
+
 impl AsyncRead for Wire {
     fn poll_read(
         mut self: Pin<&mut Self>,
@@ -174,5 +185,31 @@ impl AsyncWrite for Wire {
             // The end is told when it drops.
             Wire::Tls(_) => Poll::Ready(Ok(())),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Write;
+
+    #[tokio::test]
+    async fn a_short_read_waits_for_the_next_bytes_and_misses_neither_them_nor_the_end() -> io::Result<()> {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+        let mut other = std::net::TcpStream::connect(listener.local_addr()?)?;
+        let mut wire = Wire::Plain(listener.accept().await?.0);
+        let is_ready =
+            |wire: &Wire| wire.poll_read_ready(&mut Context::from_waker(std::task::Waker::noop())).is_ready();
+        other.write_all(b"abcdef")?;
+        wire.ready(Interest::READABLE).await?;
+        assert_eq!((wire.try_read(&mut [0; 4])?, is_ready(&wire)), (4, true));
+        assert_eq!((wire.try_read(&mut [0; 4])?, is_ready(&wire)), (2, false));
+        other.write_all(b"g")?;
+        drop(other);
+        for length in [1, 0] {
+            tokio::time::timeout(std::time::Duration::from_secs(30), wire.ready(Interest::READABLE)).await??;
+            assert_eq!(wire.try_read(&mut [0; 4])?, length);
+        }
+        Ok(())
     }
 }

@@ -241,8 +241,9 @@ impl Fanout {
 
     /// The whole request, for another node.
     pub(crate) fn whole(origin: Origin, to: &ViewNode, args: Args<'_>) -> Fanout {
-        let args: Vec<&[u8]> = args.iter().collect();
-        Fanout::forward_words(origin, to.id, &args).may_take_long(origin.command.gateway == command::Gateway::Script)
+        let parts = vec![origin.encoded_part(to.id, args.encoded())];
+        Fanout { parts, ..Fanout::new(origin, FanoutPlan::Whole) }
+            .may_take_long(origin.command.gateway == command::Gateway::Script)
     }
 
     /// The same with words that are no client's.
@@ -529,8 +530,12 @@ impl Origin {
     }
 
     fn part(&self, to: NodeId, args: &[&[u8]]) -> Part {
-        let mut request = Vec::with_capacity(args.iter().map(|arg| arg.len() + 16).sum());
+        let mut request = Vec::new();
         encode_request(args, &mut request);
+        self.encoded_part(to, request)
+    }
+
+    fn encoded_part(&self, to: NodeId, request: Vec<u8>) -> Part {
         let DataHeader { database, resp, user, host, writer, .. } = self.header();
         Part { user, host, writer, ..Part::new(to, database, resp, request) }
     }

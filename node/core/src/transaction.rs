@@ -57,9 +57,7 @@ pub(crate) struct Transaction {
 
 impl Transaction {
     pub fn queue(&mut self, args: Args<'_>) -> Result<(), WireError> {
-        let mut request = Vec::new();
-        let args: Vec<&[u8]> = args.iter().collect();
-        dcache_protocol::resp::value::encode_request(&args, &mut request);
+        let request = args.encoded();
         self.bytes += request.len();
         if self.requests.len() >= REQUESTS_MAX || self.bytes > BYTES_MAX {
             self.has_failed = true;

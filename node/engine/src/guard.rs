@@ -536,7 +536,7 @@ impl<'a> Guard<'a> {
         self.engine.pay_for_change(self.number, &mut self.stripe, namespace, bytes, now_ms);
     }
 
-    #[inline]
+    #[inline(always)]
     fn entry(&self, found: Found) -> EntryRef<'_> {
         let bytes = self.stripe.bytes_at(found.word);
         EntryRef { bytes, layout: found.layout, word: found.word, value: self.stripe.value(bytes, &found.layout) }
@@ -558,7 +558,7 @@ impl<'a> Guard<'a> {
     }
 
     /// The hash of a key, its entry, and whether who looks is to see it.
-    #[inline]
+    #[inline(always)]
     fn look(&mut self, database: u16, key: &[u8], now_ms: u64, look: LookupPurpose) -> (u64, Option<Found>, bool) {
         let hash = self.hash(database, key);
         let Some(mut found) = self.stripe.find(self.slot, hash, database, key) else { return (hash, None, false) };

@@ -259,7 +259,7 @@ fn word(bytes: &[u8], at: usize) -> u32 {
 
 impl Layout {
     /// The layout of the entry at the start of `bytes`, which is not a filler.
-    #[inline]
+    #[inline(always)]
     pub fn read(bytes: &[u8]) -> Layout {
         let shape = bytes[0];
         let (key_len, at) = if shape & LONG_KEY == 0 { (u32::from(bytes[1]), 2) } else { (word(bytes, 1), 5) };
@@ -274,6 +274,7 @@ impl Layout {
     }
 
     /// The same of an entry with a database, which may have tags.
+    #[inline(never)]
     fn with_tags(mut self, bytes: &[u8]) -> Layout {
         if bytes[self.used_at as usize + 5] >= 1 << 7 {
             self.has_tags = true;

@@ -37,7 +37,7 @@ use crate::guard::EntryUse;
 use crate::item::{self, Draft, Layout, NEVER, SegmentRecord, tick_of};
 use crate::journal::{Cause, EntryChange, JournalRoles, SlotRole};
 use crate::marks::Invalidations;
-use crate::pages::{Need, PAGE, PageRun, pages_for};
+use crate::pages::{self, Need, PAGE, PageRun, pages_for};
 use crate::policy::{
     CurveSample, KeyAccess, Meta, NamespacePolicy, Policy, QUEUES, QueueFigures, Replacement, SampledWrite, Verdict,
 };
@@ -270,34 +270,59 @@ impl Stripe {
 
     #[inline]
     fn local(&self, slot: u16) -> u32 {
-        u32::from(slot / self.stride)
+        // A power of two.
+        u32::from(slot) >> self.stride.trailing_zeros()
     }
 
     /// The entry of a key, expired or not.
     #[inline]
     pub fn find(&self, slot: u16, hash: u64, database: u16, key: &[u8]) -> Option<Found> {
         let mut layout = None;
-        let (place, word) = self.tables.find(self.local(slot), hash, |word| {
-            let bytes = self.bytes_at(word);
-            let read = Layout::read(bytes);
-            let is_it =
-                read.key_len() as usize == key.len() && bytes[read.key()] == *key && read.database(bytes) == database;
-            if is_it {
-                layout = Some(read);
-            }
-            is_it
-        })?;
+        let (place, word) = self.tables.find(
+            self.local(slot),
+            hash,
+            #[inline(always)]
+            |word| {
+                let bytes = self.bytes_at(word);
+                let read = Layout::read(bytes);
+                let is_it = read.key_len() as usize == key.len()
+                    && bytes[read.key()] == *key
+                    && read.database(bytes) == database;
+                if is_it {
+                    layout = Some(read);
+                }
+                is_it
+            },
+        )?;
         Some(Found { place, word, layout: layout? })
     }
 
-    /// The address of what a hash probably leads to, and the bytes to ask for from there on: as many as an entry of its segment
-    /// has on average, wherever in its line it begins. 0 when there is nothing.
     #[inline]
-    pub fn guess(&self, slot: u16, hash: u64) -> (usize, usize) {
-        let Some(word) = self.tables.guess(self.local(slot), hash) else { return (0, 0) };
-        let Some(Some(segment)) = self.segments.get(word.segment() as usize) else { return (0, 0) };
-        let average = (segment.live / segment.items.max(1)).min(PREFETCHED_MAX) as usize;
-        (segment.run.address() + word.offset() as usize, average + BUCKET_BYTES)
+    pub fn prefetch_table(&self, slot: u16) {
+        self.tables.prefetch_record(self.local(slot));
+    }
+
+    /// The word that a hash probably leads to, whose segment's record is asked for.
+    #[inline]
+    pub fn prefetch_segment(&self, slot: u16, hash: u64) -> Option<Word> {
+        let word = self.tables.guess(self.local(slot), hash)?;
+        let address = std::ptr::from_ref(self.segments.get(word.segment() as usize)?).addr();
+        pages::prefetch(address);
+        pages::prefetch(address + size_of::<Segment>() - 1);
+        Some(word)
+    }
+
+    /// Asks for as many bytes as an entry of the segment has on average, wherever in its line it begins. The word may be out of date.
+    #[inline]
+    pub fn prefetch_entry(&self, word: Word) {
+        let Some(Some(segment)) = self.segments.get(word.segment() as usize) else { return };
+        let first = segment.run.address() + word.offset() as usize;
+        let end = first + (segment.live / segment.items.max(1)).min(PREFETCHED_MAX) as usize;
+        let mut line = first - first % BUCKET_BYTES;
+        while line < end {
+            pages::prefetch(line);
+            line += BUCKET_BYTES;
+        }
     }
 
     /// From an entry's first byte to the end of its segment's entries.

@@ -267,6 +267,12 @@ impl Tables {
         Some((Place { table, index: index as u32 }, Word(words[index])))
     }
 
+    /// Asks for what says where a slot's table is.
+    #[inline]
+    pub fn prefetch_record(&self, slot: u32) {
+        crate::pages::prefetch(std::ptr::from_ref(&self.tables[slot as usize]).addr());
+    }
+
     /// Asks for the bucket a hash leads to.
     pub fn prefetch(&self, slot: u32, hash: u64) {
         let table = &self.tables[self.table_of(slot, hash) as usize];

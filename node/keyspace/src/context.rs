@@ -185,7 +185,7 @@ impl<'a> Context<'a> {
     }
 
     /// Where a key is: known already for the request's first key itself, of which `key` must be the very bytes for that.
-    #[inline]
+    #[inline(always)]
     pub fn place_of(&self, key: &[u8]) -> KeyPlace {
         match self.first_key {
             Some((first, place)) if std::ptr::eq(first, key) => *place,

@@ -75,13 +75,15 @@ impl Encrypted {
     /// As `AsyncRead`, without waiting.
     pub fn try_read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let mut buffer = ReadBuf::new(bytes);
-        let read = self.read(&mut buffer, |stream, sealed| match stream.try_read(sealed.initialize_unfilled()) {
-            Ok(length) => {
-                sealed.advance(length);
-                Poll::Ready(Ok(()))
+        let read = self.read(&mut buffer, |stream, sealed| {
+            match crate::wire::try_read(stream, sealed.initialize_unfilled()) {
+                Ok(length) => {
+                    sealed.advance(length);
+                    Poll::Ready(Ok(()))
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
+                Err(error) => Poll::Ready(Err(error)),
             }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
-            Err(error) => Poll::Ready(Err(error)),
         });
         match read {
             Poll::Ready(read) => read.map(|()| buffer.filled().len()),

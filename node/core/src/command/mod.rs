@@ -359,6 +359,11 @@ impl Command {
         {
             return args.get(1);
         }
+        self.first_key_elsewhere(args)
+    }
+
+    #[inline(never)]
+    fn first_key_elsewhere<'a>(&self, args: Args<'a>) -> Option<&'a [u8]> {
         let first_of = |spec: &KeySpec| {
             let range = spec.range(args);
             (!range.is_empty()).then_some(range.start)

@@ -21,6 +21,9 @@ use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::resp::reply::Reply;
 use std::sync::Arc;
 
+/// Hashing a longer first argument, as the text of a script, takes more than a prefetch saves.
+const PREFETCHED_KEY_BYTES_MAX: usize = 256;
+
 /// What became of another node's request.
 #[derive(Debug)]
 pub enum Served {
@@ -30,6 +33,22 @@ pub enum Served {
 }
 
 impl Node {
+    /// Prefetches for forwarded requests that are about to be served. The first argument is taken for the key: where it is none, only
+    /// the prefetch is in vain.
+    pub fn prefetch_for_peer<'a>(&self, worker: usize, requests: impl Iterator<Item = (u16, &'a [u8])>) {
+        let mut parser = self.spare_parser(worker).lock();
+        let places = requests.filter_map(|(database, request)| {
+            if !matches!(parser.parse(request), Ok(Progress::Request { .. })) {
+                *parser = Parser::new(Limits::default());
+                return None;
+            }
+            let key = parser.args(request).get(1).filter(|key| key.len() <= PREFETCHED_KEY_BYTES_MAX)?;
+            let place = KeyPlace::new(self.engine(), database, key);
+            Some((place.slot.number(), place.hash))
+        });
+        self.engine().prefetch(&places.collect::<Vec<_>>());
+    }
+
     /// Runs one request that another node forwarded, and appends its RESP reply to `out`; nothing when this node does not own
     /// its keys, or when it is answered later.
     pub fn serve_peer(

@@ -145,8 +145,7 @@ impl Request<'_> {
     /// A client that is about to wait; none for one that is not of this node.
     fn blocked(&self, command: &'static Command, state: &ClientState) -> Result<Option<Blocked>, WireError> {
         let Some(client) = &state.client else { return Ok(None) };
-        let mut request = Vec::new();
-        encode_request(&self.args.iter().collect::<Vec<_>>(), &mut request);
+        let request = self.args.encoded();
         let me = self.node.config().id;
         let asked = WaitRequest { me, client, door: self.door, keys: keys_of(command, self.args), request };
         self.node.blocking.begin(self.origin(command, state), asked).map(Some)

@@ -25,7 +25,6 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::level::{FIGURES, TAGS};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
-use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{Slot, slot_in};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -287,8 +286,7 @@ impl Request<'_> {
         if self.door != Door::Gateway || self.view.level() < FIGURES {
             return None;
         }
-        let mut request = Vec::new();
-        encode_request(&self.args.iter().collect::<Vec<_>>(), &mut request);
+        let request = self.args.encoded();
         let others = self.view.nodes().iter().filter(|node| node.is_up && node.id != self.view.me);
         let requests: Vec<_> = others.map(|node| (node.id, request.clone())).collect();
         (!requests.is_empty()).then(|| Box::new(Tell { requests, answers: Answers::Figures }))

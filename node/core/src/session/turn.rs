@@ -114,10 +114,7 @@ impl Request<'_> {
 
     /// A script whose keys are here: a thread for scripts runs it.
     pub(super) fn script(&self, command: &'static Command, state: &ClientState) -> Fanout {
-        let mut bytes = Vec::new();
-        let words: Vec<&[u8]> = self.args.iter().collect();
-        encode_request(&words, &mut bytes);
-        let job = job_of(self.node, self.script_request(bytes, state), command, self.args);
+        let job = job_of(self.node, self.script_request(self.args.encoded(), state), command, self.args);
         let has_keys = command.first_key(self.args).is_some();
         Fanout::script(self.origin(command, state), job, !has_keys)
     }

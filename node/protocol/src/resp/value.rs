@@ -4,7 +4,7 @@
 //! reply that arrives in pieces costs no allocation before its last byte. Attributes (RESP3 `|`) are read over. Streamed
 //! aggregates and strings (`$?`, `*?`) are not understood: no server sends them.
 
-use super::parse::{Limits, ProtocolError, parse_integer};
+use super::parse::{Args, Limits, ProtocolError, parse_integer};
 use super::reply::push_integer;
 
 /// Deepest nesting of aggregates that is followed; `COMMAND DOCS` needs 8.
@@ -82,12 +82,24 @@ pub fn owned_words(words: &[&[u8]]) -> Vec<Vec<u8>> {
 
 /// Appends a request: an array of bulk strings.
 pub fn encode_request<A: AsRef<[u8]>>(args: &[A], out: &mut Vec<u8>) {
-    out.reserve(16 + args.iter().map(|arg| arg.as_ref().len() + 16).sum::<usize>());
+    encode_words(args.iter().map(AsRef::as_ref), out);
+}
+
+impl Args<'_> {
+    /// The request, encoded anew.
+    pub fn encoded(&self) -> Vec<u8> {
+        let mut request = Vec::new();
+        encode_words(self.iter(), &mut request);
+        request
+    }
+}
+
+fn encode_words<'a>(args: impl ExactSizeIterator<Item = &'a [u8]> + Clone, out: &mut Vec<u8>) {
+    out.reserve(16 + args.clone().map(|arg| arg.len() + 16).sum::<usize>());
     out.push(b'*');
     push_integer(args.len() as i64, out);
     out.extend_from_slice(b"\r\n");
     for arg in args {
-        let arg = arg.as_ref();
         out.push(b'$');
         push_integer(arg.len() as i64, out);
         out.extend_from_slice(b"\r\n");
