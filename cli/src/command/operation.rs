@@ -5,21 +5,24 @@
 mod stages;
 mod start;
 pub mod watch;
+mod words;
 
 use super::signals::CliSignals;
-use super::{App, is_describing, upgrade};
+use super::{App, is_describing};
 use crate::args::operation::{OpCancel, OpName, OpShow, OpThrottle, OpVerb, OpWatch, WaitFlags, WatchFlags};
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
 use crate::output::{Column, Style, Table, clean, paint};
 use dcache_client::Control;
 use dcache_protocol::operation::{MoveState, MoveStatus, OperationKind, OperationState, OperationStatus, Pace};
-use dcache_protocol::size::{format_duration_ms, format_size};
+use dcache_protocol::size::format_size;
 use dcache_protocol::time::rfc3339_seconds;
 pub use stages::OperationStages;
 pub use start::{Agreement, begun, start};
 use std::time::Duration;
 use watch::WatchEnd;
+pub use words::{how_far, named, took, upgrade_step};
+use words::{moves_nothing, next, outcome, steps};
 
 /// How long one node may take to answer somebody who watches, before another one is asked.
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
@@ -91,52 +94,6 @@ pub async fn run(app: &App, verb: OpVerb) -> Result<Exit> {
 pub fn describe(app: &App) -> Result<Exit> {
     app.out.describe(&[], "Operation", FIELDS)?;
     Ok(Exit::Ok)
-}
-
-/// `drain 0b58 of n2`.
-pub fn named(status: &OperationStatus) -> String {
-    let nodes: Vec<String> = status.nodes.iter().map(|name| clean(name)).collect();
-    let of = if nodes.is_empty() { String::new() } else { format!(" of {}", nodes.join(", ")) };
-    format!("{} {}{of}", status.kind, status.id)
-}
-
-/// `338 of 512 moves are made`, `2 of 3 nodes run 0.2.0`.
-pub fn how_far(status: &OperationStatus) -> String {
-    match &status.upgrade {
-        Some(upgrade) if upgrade.to.is_empty() => {
-            format!("{} of {} nodes have started again", upgrade.done.len(), status.nodes.len())
-        }
-        Some(upgrade) => {
-            format!("{} of {} nodes run {}", upgrade.done.len(), status.nodes.len(), clean(&upgrade.to))
-        }
-        None if status.kind == OperationKind::Secure => {
-            format!("{} of {} stages are done", status.moves_done, status.moves_total)
-        }
-        None if status.kind == OperationKind::Snapshot => {
-            format!("{} of {} partitions are written", status.moves_done, status.moves_total)
-        }
-        None => format!("{} of {} moves are made", status.moves_done, status.moves_total),
-    }
-}
-
-/// Whether it moves no partitions: an upgrade or a restart has turns, and links that go over to encryption have stages.
-fn moves_nothing(status: &OperationStatus) -> bool {
-    matches!(status.kind, OperationKind::Upgrade | OperationKind::Secure | OperationKind::Restart)
-}
-
-/// Steps that are done, and all: turns of an upgrade or a restart, moves of all others.
-fn steps(status: &OperationStatus) -> (u64, u64) {
-    match &status.upgrade {
-        Some(upgrade) => (upgrade.done.len() as u64, status.nodes.len() as u64),
-        None => (status.moves_done, status.moves_total),
-    }
-}
-
-/// From its start to its end.
-pub fn took(status: &OperationStatus) -> String {
-    let now_ms = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |t| t.as_millis() as u64);
-    let end = status.ended_unix_ms.unwrap_or(now_ms);
-    format_duration_ms(end.saturating_sub(status.started_unix_ms))
 }
 
 /// The operation under way, if there is one.
@@ -255,7 +212,7 @@ fn print(app: &App, status: &OperationStatus) -> Result<()> {
     match &status.upgrade {
         Some(upgrade) => {
             fact("turns", how_far(status))?;
-            if let Some(now) = upgrade::now(status, upgrade) {
+            if let Some(now) = upgrade_step(status, upgrade) {
                 fact("now", now)?;
             }
         }
@@ -275,7 +232,7 @@ fn print(app: &App, status: &OperationStatus) -> Result<()> {
         None => fact("for", took(status))?,
     }
     for (number, each) in status.moving.iter().enumerate() {
-        fact(if number == 0 { "now" } else { "" }, watch::moving(each))?;
+        fact(if number == 0 { "now" } else { "" }, words::moving(each))?;
     }
     for (number, note) in status.notes.iter().enumerate() {
         let text = format!("{}  {}", rfc3339_seconds(note.at_unix_ms), clean(&note.text));
@@ -291,7 +248,7 @@ fn facts_of_moves(status: &OperationStatus) -> Vec<(&'static str, String)> {
     let mut facts = vec![("moves", moves), ("bytes", bytes)];
     if !status.state.is_over() {
         facts.push(("rate", format!("{}/s", format_size(status.bytes_a_second))));
-        facts.push(("guard", watch::guard(status)));
+        facts.push(("guard", words::guard(status)));
     }
     facts.push(("pace", pace(&status.pace)));
     facts
@@ -499,43 +456,5 @@ async fn see_through(
         OperationState::Cancelled => Err(why(CliError::failed(format!("{} was cancelled", named(&status))))),
         _ => Err(why(CliError::failed(format!("{} failed", named(&status))))
             .hint(format!("what happened: dcache op show {}", status.id))),
-    }
-}
-
-/// What a success is, in the words of its kind.
-fn outcome(status: &OperationStatus) -> String {
-    let nodes: Vec<String> = status.nodes.iter().map(|name| clean(name)).collect();
-    let (nodes, is, took) = (nodes.join(", "), if nodes.len() == 1 { "is" } else { "are" }, took(status));
-    let moved = format!("{} moved, {} failed", status.moves_done, status.moves_failed);
-    match status.kind {
-        OperationKind::Snapshot => {
-            let folder = status.snapshot.as_deref().map(clean).unwrap_or_default();
-            format!("{folder} has all {} partitions, after {took}", status.moves_total)
-        }
-        OperationKind::Rebalance => format!("{moved}, in {took}"),
-        OperationKind::Add => format!("{nodes} {is} added: {moved}, in {took}"),
-        OperationKind::Drain => format!("{nodes} {is} empty after {took}; it still serves as a proxy until removed"),
-        OperationKind::Remove => format!("{nodes} {is} removed after {took}; its process can be stopped"),
-        OperationKind::Upgrade | OperationKind::Restart => format!("{}, in {took}", how_far(status)),
-        OperationKind::Secure => format!(
-            "all links between nodes are encrypted, with certificates of the cluster's authority; it took {took}"
-        ),
-    }
-}
-
-fn next(status: &OperationStatus) -> Option<String> {
-    let node = clean(status.nodes.first().map_or("", String::as_str));
-    match status.kind {
-        OperationKind::Drain => {
-            Some(format!("dcache cluster remove {node}     or put it back: dcache cluster undrain {node}"))
-        }
-        OperationKind::Add | OperationKind::Remove => Some("dcache cluster status".into()),
-        OperationKind::Upgrade => Some("who starts again serves less at first: dcache rebalance --plan".into()),
-        OperationKind::Restart => Some("dcache cluster status".into()),
-        OperationKind::Secure => Some("dcache cert list".into()),
-        OperationKind::Snapshot => {
-            status.snapshot.as_ref().map(|folder| format!("dcache snapshot verify {}", clean(folder)))
-        }
-        OperationKind::Rebalance => None,
     }
 }

@@ -173,31 +173,6 @@ async fn start(app: &App, args: &UpgradeStart) -> Result<Exit> {
     operation::start(app, &control, request, &args.wait, Agreement::new(wanted(&args.to), &ask)).await
 }
 
-/// What an upgrade waits for now, in the words of who has to do it.
-pub fn now(status: &OperationStatus, upgrade: &UpgradeStatus) -> Option<String> {
-    let to = clean(&upgrade.to);
-    if status.state == OperationState::Paused {
-        return Some("paused; go on with: dcache cluster upgrade resume".into());
-    }
-    if status.state != OperationState::Running {
-        return None;
-    }
-    let name = clean(upgrade.current.as_ref()?);
-    if to.is_empty() {
-        return Some(match upgrade.doing? {
-            Doing::HandsOver | Doing::Restarts => format!("{name} starts again"),
-            Doing::ComesInSync => format!("the copies of {name} come in sync"),
-            Doing::Done => format!("{name} has started again; the next one follows"),
-        });
-    }
-    Some(match upgrade.doing? {
-        Doing::HandsOver => format!("{name} hands over what it serves; let it run"),
-        Doing::Restarts => format!("start {name} again with {to}; it has handed over what it serves"),
-        Doing::ComesInSync => format!("{name} runs {to}; its copies come in sync"),
-        Doing::Done => format!("{name} runs {to}; the next one follows"),
-    })
-}
-
 /// How far an upgrade is. Kind `Upgrade`.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -299,7 +274,7 @@ fn standing<'a>(
         nodes: nodes.into_iter().map(turn).collect(),
         current: upgrade.current.as_deref(),
         doing: upgrade.doing,
-        now: now(status, upgrade),
+        now: operation::upgrade_step(status, upgrade),
         why: status.why.as_deref(),
     }
 }

@@ -4,16 +4,16 @@
 //! On a terminal a board is drawn; elsewhere there is one line at the start, then at most one each ten seconds or ten percent,
 //! then the result. `--progress json` writes each change as a line of JSON instead.
 
-use super::{how_far, moves_nothing, named, steps};
+use super::words::{ended, guard, how_far, moves_nothing, moving, named, percent, started, steps, upgrade_step};
 use crate::args::operation::{ProgressForm, WatchFlags};
+use crate::command::App;
 use crate::command::signals::CliSignals;
-use crate::command::{App, upgrade};
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
 use crate::output::{Board, BoardReading, Output, clean};
 use dcache_client::{Control, Error as ClientError};
 use dcache_protocol::control::ErrorCode;
-use dcache_protocol::operation::{MoveStatus, OperationId, OperationKind, OperationState, OperationStatus};
+use dcache_protocol::operation::{OperationId, OperationState, OperationStatus};
 use dcache_protocol::size::{format_duration_ms, format_size};
 use dcache_protocol::time::rfc3339_seconds;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -145,7 +145,7 @@ type LastShown = (OperationState, u64, u64, Option<String>);
 
 fn seen(status: &OperationStatus) -> LastShown {
     let waits_for = match &status.upgrade {
-        Some(upgrade) => upgrade::now(status, upgrade),
+        Some(upgrade) => upgrade_step(status, upgrade),
         None => status.held.clone(),
     };
     (status.state, steps(status).0 + status.moves_failed, status.bytes_done, waits_for)
@@ -274,7 +274,7 @@ impl Teller {
             (OperationState::Cancelling, _) => format!("{before}cancelling"),
             (_, Some(why)) if status.upgrade.is_none() => format!("{before}waits: {}", clean(why)),
             _ if status.upgrade.is_some() => {
-                let now = status.upgrade.as_ref().and_then(|upgrade| upgrade::now(status, upgrade));
+                let now = status.upgrade.as_ref().and_then(|upgrade| upgrade_step(status, upgrade));
                 now.map(|now| format!("{before}now: {now}")).unwrap_or_default()
             }
             _ if stalled >= STALLED_AFTER => {
@@ -297,7 +297,7 @@ impl Teller {
                 moves_done: done,
                 moves: all,
                 state: named(status),
-                now: upgrade::now(status, upgrade).unwrap_or_else(|| "-".into()),
+                now: upgrade_step(status, upgrade).unwrap_or_else(|| "-".into()),
                 guard: "-".into(),
                 speed: "-".into(),
                 ..BoardReading::default()
@@ -325,95 +325,7 @@ impl Teller {
     }
 }
 
-fn percent(status: &OperationStatus) -> u64 {
-    let (done, all) = steps(status);
-    match (status.bytes_total, all) {
-        (0, 0) => 100,
-        (0, all) => done * 100 / all,
-        (bytes, _) => (u128::from(status.bytes_done) * 100 / u128::from(bytes)) as u64,
-    }
-}
-
 /// A size without a space, for lines of many figures.
 fn tight(bytes: u64) -> String {
     format_size(bytes).replace(' ', "")
-}
-
-fn started(status: &OperationStatus) -> String {
-    let parts = if status.kind == OperationKind::Snapshot { "partitions" } else { "moves" };
-    let amount = format!("{} {parts}, {}", status.moves_total, format_size(status.bytes_total));
-    match (status.state, steps(status).0) {
-        (_, done) if moves_nothing(status) => {
-            let verb = if done == 0 { "started" } else { "is under way" };
-            format!("{} {verb}: {}", named(status), how_far(status))
-        }
-        (OperationState::Running, 0) => format!("{} started: {amount}", named(status)),
-        (state, made) => format!("{} is {state}: {made} of {amount}", named(status)),
-    }
-}
-
-/// `rebalance 0b57 done: 256 moved, 0 failed, 2m14s`.
-fn ended(status: &OperationStatus) -> String {
-    let took = super::took(status);
-    let counts = match moves_nothing(status) {
-        true => format!("{}, {took}", how_far(status)),
-        false if status.kind == OperationKind::Snapshot => format!("{}, {took}", how_far(status)),
-        false => format!("{} moved, {} failed, {took}", status.moves_done, status.moves_failed),
-    };
-    let why = status.why.as_ref().map(|why| format!("; {}", clean(why))).unwrap_or_default();
-    format!("{} {}: {counts}{why}", named(status), status.state)
-}
-
-/// `0300 a1->d1 82%`.
-pub fn moving(each: &MoveStatus) -> String {
-    let without = |all: &[String], others: &[String]| {
-        let names: Vec<String> = all.iter().filter(|name| !others.contains(name)).map(|name| clean(name)).collect();
-        names.join(",")
-    };
-    let (gives, gets) = (without(&each.from, &each.to), without(&each.to, &each.from));
-    let first = |names: &[String]| names.first().map(|name| clean(name)).unwrap_or_default();
-    let way = match (gives.is_empty(), gets.is_empty()) {
-        // Only another one becomes primary.
-        (true, true) => format!("{}->{}", first(&each.from), first(&each.to)),
-        (true, false) => format!("+{gets}"),
-        (false, true) => format!("-{gives}"),
-        (false, false) => format!("{gives}->{gets}"),
-    };
-    format!("{} {way} {}%", each.partition, each.percent)
-}
-
-/// `p99 +0.3 ms of +2.0 ms allowed`.
-pub fn guard(status: &OperationStatus) -> String {
-    let rise = status.p99_rise_us as f64 / 1000.0;
-    match status.pace.guard_p99_us {
-        0 => format!("p99 {rise:+.1} ms, not looked at"),
-        allowed => format!("p99 {rise:+.1} ms of {:+.1} ms allowed", allowed as f64 / 1000.0),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dcache_protocol::PartitionId;
-    use dcache_protocol::operation::MoveState;
-
-    #[test]
-    fn what_moves_now_in_a_few_letters() {
-        let text = |from: &[&str], to: &[&str]| {
-            let names = |names: &[&str]| names.iter().map(ToString::to_string).collect();
-            let (from, to) = (names(from), names(to));
-            moving(&MoveStatus {
-                partition: PartitionId(300),
-                from,
-                to,
-                state: MoveState::Moving,
-                bytes: 1,
-                percent: 82,
-            })
-        };
-        assert_eq!(text(&["a1", "b1"], &["d1", "b1"]), "0300 a1->d1 82%");
-        assert_eq!(text(&["a1", "b1"], &["b1", "a1"]), "0300 a1->b1 82%");
-        assert_eq!(text(&["a1"], &["a1", "d1"]), "0300 +d1 82%");
-        assert_eq!(text(&["a1", "b1"], &["a1"]), "0300 -b1 82%");
-    }
 }

@@ -1,0 +1,202 @@
+//! An operation's status in words, for lists, progress lines and results.
+
+use crate::output::clean;
+use dcache_protocol::operation::{Doing, MoveStatus, OperationKind, OperationState, OperationStatus, UpgradeStatus};
+use dcache_protocol::size::{format_duration_ms, format_size};
+
+/// `drain 0b58 of n2`.
+pub fn named(status: &OperationStatus) -> String {
+    let nodes: Vec<String> = status.nodes.iter().map(|name| clean(name)).collect();
+    let of = if nodes.is_empty() { String::new() } else { format!(" of {}", nodes.join(", ")) };
+    format!("{} {}{of}", status.kind, status.id)
+}
+
+/// `338 of 512 moves are made`, `2 of 3 nodes run 0.2.0`.
+pub fn how_far(status: &OperationStatus) -> String {
+    match &status.upgrade {
+        Some(upgrade) if upgrade.to.is_empty() => {
+            format!("{} of {} nodes have started again", upgrade.done.len(), status.nodes.len())
+        }
+        Some(upgrade) => {
+            format!("{} of {} nodes run {}", upgrade.done.len(), status.nodes.len(), clean(&upgrade.to))
+        }
+        None if status.kind == OperationKind::Secure => {
+            format!("{} of {} stages are done", status.moves_done, status.moves_total)
+        }
+        None if status.kind == OperationKind::Snapshot => {
+            format!("{} of {} partitions are written", status.moves_done, status.moves_total)
+        }
+        None => format!("{} of {} moves are made", status.moves_done, status.moves_total),
+    }
+}
+
+/// Whether it moves no partitions: an upgrade or a restart has turns, and links that go over to encryption have stages.
+pub(super) fn moves_nothing(status: &OperationStatus) -> bool {
+    matches!(status.kind, OperationKind::Upgrade | OperationKind::Secure | OperationKind::Restart)
+}
+
+/// Steps that are done, and all: turns of an upgrade or a restart, moves of all others.
+pub(super) fn steps(status: &OperationStatus) -> (u64, u64) {
+    match &status.upgrade {
+        Some(upgrade) => (upgrade.done.len() as u64, status.nodes.len() as u64),
+        None => (status.moves_done, status.moves_total),
+    }
+}
+
+/// From its start to its end.
+pub fn took(status: &OperationStatus) -> String {
+    let now_ms = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |t| t.as_millis() as u64);
+    let end = status.ended_unix_ms.unwrap_or(now_ms);
+    format_duration_ms(end.saturating_sub(status.started_unix_ms))
+}
+
+/// What an upgrade waits for now, in the words of who has to do it.
+pub fn upgrade_step(status: &OperationStatus, upgrade: &UpgradeStatus) -> Option<String> {
+    let to = clean(&upgrade.to);
+    if status.state == OperationState::Paused {
+        return Some("paused; go on with: dcache cluster upgrade resume".into());
+    }
+    if status.state != OperationState::Running {
+        return None;
+    }
+    let name = clean(upgrade.current.as_ref()?);
+    if to.is_empty() {
+        return Some(match upgrade.doing? {
+            Doing::HandsOver | Doing::Restarts => format!("{name} starts again"),
+            Doing::ComesInSync => format!("the copies of {name} come in sync"),
+            Doing::Done => format!("{name} has started again; the next one follows"),
+        });
+    }
+    Some(match upgrade.doing? {
+        Doing::HandsOver => format!("{name} hands over what it serves; let it run"),
+        Doing::Restarts => format!("start {name} again with {to}; it has handed over what it serves"),
+        Doing::ComesInSync => format!("{name} runs {to}; its copies come in sync"),
+        Doing::Done => format!("{name} runs {to}; the next one follows"),
+    })
+}
+
+pub(super) fn percent(status: &OperationStatus) -> u64 {
+    let (done, all) = steps(status);
+    match (status.bytes_total, all) {
+        (0, 0) => 100,
+        (0, all) => done * 100 / all,
+        (bytes, _) => (u128::from(status.bytes_done) * 100 / u128::from(bytes)) as u64,
+    }
+}
+
+pub(super) fn started(status: &OperationStatus) -> String {
+    let parts = if status.kind == OperationKind::Snapshot { "partitions" } else { "moves" };
+    let amount = format!("{} {parts}, {}", status.moves_total, format_size(status.bytes_total));
+    match (status.state, steps(status).0) {
+        (_, done) if moves_nothing(status) => {
+            let verb = if done == 0 { "started" } else { "is under way" };
+            format!("{} {verb}: {}", named(status), how_far(status))
+        }
+        (OperationState::Running, 0) => format!("{} started: {amount}", named(status)),
+        (state, made) => format!("{} is {state}: {made} of {amount}", named(status)),
+    }
+}
+
+/// `rebalance 0b57 done: 256 moved, 0 failed, 2m14s`.
+pub(super) fn ended(status: &OperationStatus) -> String {
+    let took = took(status);
+    let counts = match moves_nothing(status) {
+        true => format!("{}, {took}", how_far(status)),
+        false if status.kind == OperationKind::Snapshot => format!("{}, {took}", how_far(status)),
+        false => format!("{} moved, {} failed, {took}", status.moves_done, status.moves_failed),
+    };
+    let why = status.why.as_ref().map(|why| format!("; {}", clean(why))).unwrap_or_default();
+    format!("{} {}: {counts}{why}", named(status), status.state)
+}
+
+/// `0300 a1->d1 82%`.
+pub fn moving(each: &MoveStatus) -> String {
+    let without = |all: &[String], others: &[String]| {
+        let names: Vec<String> = all.iter().filter(|name| !others.contains(name)).map(|name| clean(name)).collect();
+        names.join(",")
+    };
+    let (gives, gets) = (without(&each.from, &each.to), without(&each.to, &each.from));
+    let first = |names: &[String]| names.first().map(|name| clean(name)).unwrap_or_default();
+    let way = match (gives.is_empty(), gets.is_empty()) {
+        // Only another one becomes primary.
+        (true, true) => format!("{}->{}", first(&each.from), first(&each.to)),
+        (true, false) => format!("+{gets}"),
+        (false, true) => format!("-{gives}"),
+        (false, false) => format!("{gives}->{gets}"),
+    };
+    format!("{} {way} {}%", each.partition, each.percent)
+}
+
+/// `p99 +0.3 ms of +2.0 ms allowed`.
+pub fn guard(status: &OperationStatus) -> String {
+    let rise = status.p99_rise_us as f64 / 1000.0;
+    match status.pace.guard_p99_us {
+        0 => format!("p99 {rise:+.1} ms, not looked at"),
+        allowed => format!("p99 {rise:+.1} ms of {:+.1} ms allowed", allowed as f64 / 1000.0),
+    }
+}
+
+/// What a success is, in the words of its kind.
+pub(super) fn outcome(status: &OperationStatus) -> String {
+    let nodes: Vec<String> = status.nodes.iter().map(|name| clean(name)).collect();
+    let (nodes, is, took) = (nodes.join(", "), if nodes.len() == 1 { "is" } else { "are" }, took(status));
+    let moved = format!("{} moved, {} failed", status.moves_done, status.moves_failed);
+    match status.kind {
+        OperationKind::Snapshot => {
+            let folder = status.snapshot.as_deref().map(clean).unwrap_or_default();
+            format!("{folder} has all {} partitions, after {took}", status.moves_total)
+        }
+        OperationKind::Rebalance => format!("{moved}, in {took}"),
+        OperationKind::Add => format!("{nodes} {is} added: {moved}, in {took}"),
+        OperationKind::Drain => format!("{nodes} {is} empty after {took}; it still serves as a proxy until removed"),
+        OperationKind::Remove => format!("{nodes} {is} removed after {took}; its process can be stopped"),
+        OperationKind::Upgrade | OperationKind::Restart => format!("{}, in {took}", how_far(status)),
+        OperationKind::Secure => format!(
+            "all links between nodes are encrypted, with certificates of the cluster's authority; it took {took}"
+        ),
+    }
+}
+
+pub(super) fn next(status: &OperationStatus) -> Option<String> {
+    let node = clean(status.nodes.first().map_or("", String::as_str));
+    match status.kind {
+        OperationKind::Drain => {
+            Some(format!("dcache cluster remove {node}     or put it back: dcache cluster undrain {node}"))
+        }
+        OperationKind::Add | OperationKind::Remove => Some("dcache cluster status".into()),
+        OperationKind::Upgrade => Some("who starts again serves less at first: dcache rebalance --plan".into()),
+        OperationKind::Restart => Some("dcache cluster status".into()),
+        OperationKind::Secure => Some("dcache cert list".into()),
+        OperationKind::Snapshot => {
+            status.snapshot.as_ref().map(|folder| format!("dcache snapshot verify {}", clean(folder)))
+        }
+        OperationKind::Rebalance => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dcache_protocol::PartitionId;
+    use dcache_protocol::operation::MoveState;
+
+    #[test]
+    fn what_moves_now_in_a_few_letters() {
+        let text = |from: &[&str], to: &[&str]| {
+            let names = |names: &[&str]| names.iter().map(ToString::to_string).collect();
+            let (from, to) = (names(from), names(to));
+            moving(&MoveStatus {
+                partition: PartitionId(300),
+                from,
+                to,
+                state: MoveState::Moving,
+                bytes: 1,
+                percent: 82,
+            })
+        };
+        assert_eq!(text(&["a1", "b1"], &["d1", "b1"]), "0300 a1->d1 82%");
+        assert_eq!(text(&["a1", "b1"], &["b1", "a1"]), "0300 a1->b1 82%");
+        assert_eq!(text(&["a1"], &["a1", "d1"]), "0300 +d1 82%");
+        assert_eq!(text(&["a1", "b1"], &["a1"]), "0300 -b1 82%");
+    }
+}
