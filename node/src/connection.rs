@@ -5,6 +5,9 @@
 //! has more. Reading and writing go through buffers of the worker; a connection owns memory only while a request is
 //! incomplete or a reply unread, so an idle one costs its task and little else.
 //!
+//! A single short request runs behind those that other clients sent at the same moment (`round.rs`). Writing their replies together
+//! as well saves nothing that can be measured.
+//!
 //! Replies keep their order: what was forwarded to another node holds its place in [`Outbox`], and later replies of the
 //! same client queue behind it, while later requests already run.
 //!
@@ -19,6 +22,7 @@
 use crate::file_sync;
 use crate::nudge::Nudge;
 use crate::outbox::{Outbox, SLICES_MAX};
+use crate::round;
 use crate::shared::{BufferAccount, LARGE_BYTES, Shared};
 use crate::wire::Wire;
 use crate::worker::Worker;
@@ -230,7 +234,7 @@ impl Connection {
                 ConnectionEvent::Read(0) => turn = NextWait::Close,
                 ConnectionEvent::Read(length) => {
                     self.tell_news(false)?;
-                    turn = self.process_read(length);
+                    turn = self.process_read(length).await;
                     if !self.input.is_empty() {
                         self.read_at = Instant::now();
                     }
@@ -364,14 +368,28 @@ impl Connection {
     }
 
     /// Runs what was just read.
-    fn process_read(&mut self, length: usize) -> NextWait {
+    async fn process_read(&mut self, length: usize) -> NextWait {
         if !self.input.is_empty() {
             return self.process_buffered();
         }
         let worker = self.worker.clone();
-        let scratch = worker.scratch.borrow();
-        let (consumed, turn) = self.process(&scratch.input[..length]);
-        self.input.extend_from_slice(&scratch.input[consumed..length]);
+        let member = {
+            let input = &worker.scratch.borrow().input[..length];
+            let is_short = length <= round::REQUEST_BYTES_MAX;
+            let key = is_short.then(|| self.session.read_early(&self.shared.core, input)).flatten();
+            match key.and_then(|key| worker.round.join(input, key)) {
+                Some(member) => member,
+                None => return self.process_and_keep(input),
+            }
+        };
+        member.wait(|keys| self.shared.core.engine().prefetch(keys)).await;
+        self.process_and_keep(&member.request())
+    }
+
+    /// Runs bytes that are the worker's, and keeps those that are left.
+    fn process_and_keep(&mut self, input: &[u8]) -> NextWait {
+        let (consumed, turn) = self.process(input);
+        self.input.extend_from_slice(&input[consumed..]);
         turn
     }
 

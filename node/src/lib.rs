@@ -56,6 +56,7 @@ mod recover;
 mod reload;
 mod requests;
 mod resident;
+mod round;
 mod scripts;
 mod secure;
 mod shared;

@@ -7,6 +7,7 @@
 use crate::link::{self, Links};
 use crate::nudge::{Bell, Nudge};
 use crate::outbox::Spares;
+use crate::round::Round;
 use crate::shared::{Shared, StopPhase};
 use crate::tls::arrival::Entrance;
 use crate::turns::Thread;
@@ -55,6 +56,7 @@ pub struct Worker {
     pub links: Links,
     pub scratch: RefCell<Scratch>,
     pub spares: Spares,
+    pub round: Round,
     /// Runs scripts that are known to be short.
     machine: RefCell<Machine>,
     /// Something was written that other nodes are to have copies of.
@@ -261,6 +263,7 @@ fn run(
         links: Links::default(),
         scratch: RefCell::new(Scratch { input: vec![0; READ_BYTES] }),
         spares: Spares::default(),
+        round: Round::default(),
         machine: RefCell::new(machine),
         changed: Notify::new(),
         bell: Arc::default(),

@@ -509,7 +509,7 @@ fn done(
     stats.bytes_out.add((out.len() - mark) as u64);
     if holds.is_empty() {
         stats.time(usize::from(origin.command.id), &stages, 1);
-        traced.iter().for_each(|traced| node.end_span(&traced, stages));
+        traced.iter().for_each(|traced| node.end_span(traced, stages));
         return FanoutOutcome::Done(Vec::new(), Vec::new());
     }
     FanoutOutcome::Done(

@@ -155,6 +155,16 @@ impl Session {
         session
     }
 
+    /// Reads the requests of the next [`Session::advance`], which must be given the same input. If that is a single one on a key, answers
+    /// what [`dcache_engine::Engine::prefetch`] takes for it.
+    #[inline]
+    pub fn read_early(&mut self, node: &Node, input: &[u8]) -> Option<(u16, u64)> {
+        if self.door == Door::Memcached {
+            return None;
+        }
+        self.batch.read_early(node, self.state.database, input)
+    }
+
     /// Runs at most what `input` holds; consumes whole requests; stops at a forward. `input` begins at the first byte not
     /// consumed yet.
     pub fn advance(&mut self, node: &Node, input: &[u8], out: &mut Vec<u8>) -> Advance {

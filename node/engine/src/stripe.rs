@@ -275,7 +275,7 @@ impl Stripe {
     }
 
     /// The entry of a key, expired or not.
-    #[inline]
+    #[inline(always)]
     pub fn find(&self, slot: u16, hash: u64, database: u16, key: &[u8]) -> Option<Found> {
         let mut layout = None;
         let (place, word) = self.tables.find(

@@ -220,7 +220,7 @@ impl Tables {
     }
 
     /// The word of an entry: the first with this tag that `is_it` recognizes.
-    #[inline]
+    #[inline(always)]
     pub fn find(&self, slot: u32, hash: u64, mut is_it: impl FnMut(Word) -> bool) -> Option<(Place, Word)> {
         let number = self.table_of(slot, hash);
         let table = &self.tables[number as usize];

@@ -117,6 +117,17 @@ impl Batch {
         NextInBatch::Request
     }
 
+    /// Reads `input` now, unless requests of earlier input are left. Answers slot and hash of the key if it has just one, for which
+    /// nothing was prefetched.
+    #[inline]
+    pub fn read_early(&mut self, node: &Node, database: u16, input: &[u8]) -> Option<(u16, u64)> {
+        if self.next < self.requests.len() {
+            return None;
+        }
+        self.read(node, database, input);
+        self.keys.first().copied().filter(|_| self.requests.len() == 1)
+    }
+
     /// Nothing is left of it but memory that an idle client's session may keep.
     #[inline]
     fn is_small(&self) -> bool {

@@ -224,7 +224,7 @@ pub(super) fn note_slow(node: &Node, client: &Client, slow: SlowSuspect, input: 
         Some(_) => _ = node.log_slow(client, command, parser.args(request), Measurement::Took(stages)),
         None => node.note_slow(client, command, parser.args(request), stages),
     }
-    traced.iter().for_each(|traced| node.end_span(&traced, stages));
+    traced.iter().for_each(|traced| node.end_span(traced, stages));
 }
 
 impl HeldSpan {

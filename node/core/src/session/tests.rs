@@ -31,11 +31,14 @@ fn replies_do_not_depend_on_where_the_bytes_were_cut() {
     .concat();
     let expected = "+OK\r\n$2\r\nv1\r\n$-1\r\n:6\r\n$6\r\nv1\r\n*1\r\n:1\r\n";
     let cluster = Cluster::new(1);
-    for cut in 0..=pipeline.len() {
+    for (cut, is_read_early) in (0..=pipeline.len()).flat_map(|cut| [(cut, false), (cut, true)]) {
         let mut client = cluster.client(0, Door::Gateway);
+        if is_read_early {
+            client.session.read_early(&client.node, &pipeline[..cut]);
+        }
         let mut replies = client.send(&pipeline[..cut]);
         replies.extend(client.send(&pipeline[cut..]));
-        assert_eq!(String::from_utf8_lossy(&replies), expected, "cut at {cut}");
+        assert_eq!(String::from_utf8_lossy(&replies), expected, "cut at {cut}, read early: {is_read_early}");
     }
     let mut client = cluster.client(0, Door::Gateway);
     let replies: Vec<u8> = pipeline.iter().flat_map(|byte| client.send(&[*byte])).collect();
