@@ -151,14 +151,19 @@ class Bench(ExitStack):
         servers = {f"Valkey, {count} I/O": self.serve(f"{valkey} {count}") for count in (1, 2)} | {"dcache": self.node(cores="0,1")}
 
         def rate(server: Server, words: str, requests: int) -> float:
-            begun = time.monotonic()
+            begun, before = time.monotonic(), sum(os.times()[2:4])
             subprocess.run(Case("", server, words).load(requests, 0)[3:], check=True, capture_output=True)
-            return requests / (time.monotonic() - begun)
+            took = time.monotonic() - begun
+            if server is servers["dcache"]:
+                busy.append((sum(os.times()[2:4]) - before) / took)
+            return requests / took
 
         for what, words, requests in (("SET", SET, 600_000), ("GET", GET, 600_000), ("GET, no pipeline", f"-P 1 {GET}", 50_000)):
+            busy: list[float] = []
             rounds = [[rate(server, words, requests) for server in servers.values()] for _ in range(self.args.rounds)]
             rates = ", ".join(f"{name} {statistics.median(one[at] for one in rounds):.0f}" for at, name in enumerate(servers))
-            print(f"{what}: {rates}; of Valkey's best {statistics.median(one[2] / max(one[:2]) for one in rounds):.2f}", flush=True)
+            print(f"{what}: {rates}; of Valkey's best {statistics.median(one[2] / max(one[:2]) for one in rounds):.2f}")
+            print(f"  against dcache the generator's one thread is busy {statistics.median(busy):.0%} of the time", flush=True)
 
     def tail(self) -> None:
         """Latency in an open loop at 70 % of Valkey's highest rate. `dcache bench` reaches Valkey at the address that a node announces."""
