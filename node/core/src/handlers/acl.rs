@@ -6,11 +6,13 @@
 use super::Context;
 use crate::access::acl_log::{AclLogEntry, DenialContext, DenialReason};
 use crate::access::rights::{Denied, Rights, Scope, check_command};
+use crate::command::resolve;
 use crate::node::Node;
 use crate::view::View;
 use dcache_cluster::metadata::Command as Change;
 use dcache_cluster::metadata::users::{self, UserRoles, UserRules};
 use dcache_keyspace::number::parse_integer;
+use dcache_keyspace::{help, unknown_subcommand_or_arity};
 use dcache_protocol::control::UserRefusal;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
@@ -184,7 +186,7 @@ pub(crate) enum DryRun {
 
 /// Whether a user may run a request.
 pub(crate) fn dry_run(user: &Rights, request: Args<'_>, scope: Scope<'_>) -> Result<(), DryRun> {
-    let command = crate::command::resolve(request).map_err(|error| match error {
+    let command = resolve(request).map_err(|error| match error {
         WireError::WrongArity { .. } => DryRun::Wrong(error),
         _ => DryRun::NoCommand,
     })?;
@@ -244,7 +246,7 @@ pub fn acl_genpass(context: &mut Context<'_>) -> Result<(), WireError> {
     let bits = match context.args.get(2) {
         None => Some(PASSWORD_BITS),
         Some(_) if context.args.len() > 3 => {
-            return Err(dcache_keyspace::unknown_subcommand_or_arity("ACL", context.arg(1)));
+            return Err(unknown_subcommand_or_arity("ACL", context.arg(1)));
         }
         Some(word) => parse_integer(word).and_then(|bits| usize::try_from(bits).ok()),
     };
@@ -267,7 +269,7 @@ const ENTRIES: usize = 10;
 pub fn acl_log(context: &mut Context<'_>) -> Result<(), WireError> {
     let log = &context.node.acl_log;
     let most = match context.args.get(2) {
-        _ if context.args.len() > 3 => return Err(dcache_keyspace::unknown_subcommand_or_arity("ACL", context.arg(1))),
+        _ if context.args.len() > 3 => return Err(unknown_subcommand_or_arity("ACL", context.arg(1))),
         None => ENTRIES,
         Some(word) if word.eq_ignore_ascii_case(b"reset") => {
             log.clear();
@@ -332,7 +334,7 @@ pub(super) fn log_in(context: &mut Context<'_>, name: &[u8], password: &[u8]) ->
 }
 
 pub fn acl_help(context: &mut Context<'_>) -> Result<(), WireError> {
-    dcache_keyspace::help::of(
+    help::of(
         &mut context.reply,
         "ACL",
         &[

@@ -8,13 +8,14 @@ use super::pubsub::tell;
 use crate::clients::Client;
 use crate::clients::door::Door;
 use crate::clients::traced::TraceParent;
+use crate::command::name_of;
 use crate::node::pause::Pause;
 use crate::notifications::tracking::{Mode, PREFIXES_MAX, WRITER_MIN};
 use crate::part::Answers;
 use crate::part::Tell;
-use dcache_keyspace::SplitMix;
 use dcache_keyspace::events::WatchReason;
 use dcache_keyspace::number::parse_integer;
+use dcache_keyspace::{SplitMix, help, unknown_subcommand_or_arity};
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::WRITERS;
 use std::collections::BTreeSet;
@@ -136,7 +137,7 @@ pub fn client_info(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 fn line_of(context: &Context<'_>, client: &Client) -> String {
-    client.line(context.node.now(), crate::command::name_of)
+    client.line(context.node.now(), name_of)
 }
 
 /// `CLIENT KILL addr`, or with the filters of `CLIENT LIST`; this client only when it says `SKIPME no`.
@@ -174,7 +175,7 @@ fn kill(context: &mut Context<'_>, client: &Arc<Client>) {
 /// `CLIENT PAUSE timeout [WRITE|ALL]`: requests of this node's clients wait, those of other nodes do not.
 pub fn client_pause(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.args.len() > 4 {
-        return Err(dcache_keyspace::unknown_subcommand_or_arity("CLIENT", context.arg(1)));
+        return Err(unknown_subcommand_or_arity("CLIENT", context.arg(1)));
     }
     let is_for_all = match context.args.get(3) {
         None => true,
@@ -212,7 +213,7 @@ pub fn client_unblock(context: &mut Context<'_>) -> Result<(), WireError> {
         return Err(other("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
     }
     if context.args.len() > 4 {
-        return Err(dcache_keyspace::unknown_subcommand_or_arity("CLIENT", context.arg(1)));
+        return Err(unknown_subcommand_or_arity("CLIENT", context.arg(1)));
     }
     let id = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
     let with_error = context.args.get(3).is_some_and(|reason| is(reason, "error"));
@@ -415,7 +416,7 @@ pub fn client_trackinginfo(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn client_help(context: &mut Context<'_>) -> Result<(), WireError> {
-    dcache_keyspace::help::of(
+    help::of(
         &mut context.reply,
         "CLIENT",
         &[

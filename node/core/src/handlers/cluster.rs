@@ -12,7 +12,7 @@
 use super::Context;
 use crate::clients::door::Door;
 use crate::view::{Owner, ViewNode};
-use dcache_keyspace::number;
+use dcache_keyspace::{help, number};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::{Epoch, NodeId, SLOTS, Slot, SlotRange, slot_of};
@@ -281,7 +281,7 @@ const OPERATOR_VERBS: &[(&str, &str)] = &[
 
 pub fn cluster_help(context: &mut Context<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
-    dcache_keyspace::help::of(
+    help::of(
         &mut context.reply,
         "CLUSTER",
         &[

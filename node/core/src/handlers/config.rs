@@ -12,6 +12,7 @@ use crate::part::Tell;
 use crate::view::View;
 use dcache_cluster::metadata::Command as Agreed;
 use dcache_keyspace::glob::{self, Case};
+use dcache_keyspace::help;
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::SETTINGS;
 use dcache_protocol::namespace::{DATABASES, Eviction, NamespaceSpec};
@@ -324,7 +325,7 @@ pub fn config_resetstat(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn config_help(context: &mut Context<'_>) -> Result<(), WireError> {
-    dcache_keyspace::help::of(
+    help::of(
         &mut context.reply,
         "CONFIG",
         &[

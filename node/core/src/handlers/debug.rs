@@ -1,6 +1,7 @@
 //! `DEBUG`: what test suites need of it, on nodes that were started with `--debug-commands`.
 
 use super::Context;
+use dcache_keyspace::help;
 use dcache_keyspace::key::encoding_of;
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::error::WireError;
@@ -69,7 +70,7 @@ pub fn debug_refused(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn debug_help(context: &mut Context<'_>) -> Result<(), WireError> {
-    dcache_keyspace::help::of(
+    help::of(
         &mut context.reply,
         "DEBUG",
         &[

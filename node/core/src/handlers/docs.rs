@@ -2,9 +2,10 @@
 
 use super::Context;
 use crate::command::{
-    Arg, COMMANDS, Categories, Command, Find, KeySpec, actual_flags, key_indexes, lookup, lookup_subcommand,
+    Arg, COMMANDS, Categories, Command, Find, KeySpec, actual_flags, key_indexes, lookup, lookup_subcommand, resolve,
 };
 use dcache_keyspace::glob::{self, Case};
+use dcache_keyspace::{help, unknown_subcommand_or_arity};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
@@ -77,7 +78,7 @@ pub fn command_getkeysandflags(context: &mut Context<'_>) -> Result<(), WireErro
 /// The command of a whole request that is somebody else's, if it is one and has keys.
 fn command_with_keys(request: Args<'_>) -> Result<&'static Command, WireError> {
     let other = |text: &str| WireError::Other(format!("ERR {text}"));
-    match crate::command::resolve(request) {
+    match resolve(request) {
         Ok(command) if command.keys.is_empty() => Err(other("The command has no key arguments")),
         Ok(command) if !command.keys.iter().all(|spec| spec.are_all_there(request)) => {
             Err(other("Invalid arguments specified for command"))
@@ -111,7 +112,7 @@ pub fn command_list(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn command_help(context: &mut Context<'_>) -> Result<(), WireError> {
-    dcache_keyspace::help::of(
+    help::of(
         &mut context.reply,
         "COMMAND",
         &[
@@ -137,7 +138,7 @@ pub fn acl_cat(context: &mut Context<'_>) -> Result<(), WireError> {
             let unknown = || WireError::Other(format!("ERR Unknown category '{}'", dcache_keyspace::text(name, 128)));
             names_in(category.ok_or_else(unknown)?)
         }
-        _ => return Err(dcache_keyspace::unknown_subcommand_or_arity("ACL", context.arg(1))),
+        _ => return Err(unknown_subcommand_or_arity("ACL", context.arg(1))),
     };
     context.reply.array(names.len());
     names.iter().for_each(|name| context.reply.bulk(name));

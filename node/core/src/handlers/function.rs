@@ -6,6 +6,7 @@ use super::scripting::killed;
 use crate::clients::millis;
 use dcache_cluster::metadata::libraries::{Libraries, Library};
 use dcache_keyspace::glob::{self, Case};
+use dcache_keyspace::help;
 use dcache_protocol::error::WireError;
 use dcache_protocol::rdb::payload;
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
@@ -169,6 +170,6 @@ pub fn help(context: &mut Context<'_>) -> Result<(), WireError> {
         "HELP",
         "    Print this help.",
     ];
-    dcache_keyspace::help::lines(&mut context.reply, LINES);
+    help::lines(&mut context.reply, LINES);
     Ok(())
 }

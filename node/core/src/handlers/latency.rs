@@ -1,10 +1,11 @@
 //! `SLOWLOG`, `COMMANDLOG` and `LATENCY`: this node's requests that stood out, and how long each command takes.
 
 use super::Context;
-use crate::command::{COMMANDS, lookup, lookup_subcommand};
+use crate::command::{COMMANDS, Command, lookup, lookup_subcommand};
 use crate::monitoring::slow::{SlowEntry, SlowLogKind};
 use crate::monitoring::stats::Latencies;
 use dcache_keyspace::number::parse_integer;
+use dcache_keyspace::{help, unknown_subcommand_or_arity};
 use dcache_protocol::error::WireError;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ pub fn slowlog_get(context: &mut Context<'_>) -> Result<(), WireError> {
         Some(count) => parse_integer(count).unwrap_or(-2),
     };
     if context.args.len() > 3 {
-        return Err(dcache_keyspace::unknown_subcommand_or_arity("SLOWLOG", context.arg(1)));
+        return Err(unknown_subcommand_or_arity("SLOWLOG", context.arg(1)));
     }
     if most < -1 {
         return Err(other("ERR count should be greater than or equal to -1"));
@@ -55,7 +56,7 @@ pub fn slowlog_reset(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn slowlog_help(context: &mut Context<'_>) -> Result<(), WireError> {
-    dcache_keyspace::help::of(
+    help::of(
         &mut context.reply,
         "SLOWLOG",
         &[
@@ -94,7 +95,7 @@ pub fn commandlog_reset(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn commandlog_help(context: &mut Context<'_>) -> Result<(), WireError> {
-    dcache_keyspace::help::of(
+    help::of(
         &mut context.reply,
         "COMMANDLOG",
         &[
@@ -188,7 +189,7 @@ pub fn latency_doctor(context: &mut Context<'_>) -> Result<(), WireError> {
 /// `LATENCY HISTOGRAM [command ...]`: for each command that was called, its calls by powers of two of microseconds.
 pub fn latency_histogram(context: &mut Context<'_>) -> Result<(), WireError> {
     let names: Vec<&[u8]> = context.args.iter().skip(2).collect();
-    let is_asked = |command: &crate::command::Command| {
+    let is_asked = |command: &Command| {
         names.is_empty()
             || names.iter().any(|name| {
                 let mut parts = name.splitn(2, |byte| *byte == b'|');
@@ -205,7 +206,7 @@ pub fn latency_histogram(context: &mut Context<'_>) -> Result<(), WireError> {
     };
     let stats = context.node.stats();
     let base = context.node.info_base.lock();
-    let of = |command: &'static crate::command::Command| {
+    let of = |command: &'static Command| {
         let latencies = stats.latencies(usize::from(command.id))?;
         let since = match base.commands.get(&command.id) {
             Some((_, Some(before))) => latencies.since(before),
@@ -213,8 +214,7 @@ pub fn latency_histogram(context: &mut Context<'_>) -> Result<(), WireError> {
         };
         (since.count() > 0).then_some((command, since))
     };
-    let asked: Vec<(&crate::command::Command, Latencies)> =
-        COMMANDS.iter().filter(|row| is_asked(row)).filter_map(of).collect();
+    let asked: Vec<(&Command, Latencies)> = COMMANDS.iter().filter(|row| is_asked(row)).filter_map(of).collect();
     context.reply.map(asked.len());
     for (command, latencies) in asked {
         let bounds: Vec<Duration> = (0..36).map(|power| Duration::from_micros(1 << power)).collect();
@@ -238,7 +238,7 @@ pub fn latency_histogram(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn latency_help(context: &mut Context<'_>) -> Result<(), WireError> {
-    dcache_keyspace::help::of(
+    help::of(
         &mut context.reply,
         "LATENCY",
         &[

@@ -3,6 +3,7 @@
 use super::info::human;
 use super::server::served_keys;
 use super::{Context, function};
+use dcache_keyspace::help;
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
@@ -115,7 +116,7 @@ pub fn memory_malloc_stats(context: &mut Context<'_>) -> Result<(), WireError> {
 
 pub fn memory_help(context: &mut Context<'_>) -> Result<(), WireError> {
     let usage = ("USAGE <key> [SAMPLES <count>]", "Answer the bytes <key> is charged; <count> changes nothing.");
-    dcache_keyspace::help::of(
+    help::of(
         &mut context.reply,
         "MEMORY",
         &[

@@ -7,10 +7,12 @@
 use super::Context;
 use crate::clients::door::Door;
 use crate::clients::subscribed::SubscriptionKind;
+use crate::command::Command;
 use crate::notifications::pubsub::{SubscriptionChange, confirmation};
 use crate::part::Answers;
 use crate::part::PartRequests;
 use crate::part::Tell;
+use dcache_keyspace::{help, unknown_subcommand_or_arity};
 use dcache_protocol::error::WireError;
 use std::sync::Arc;
 
@@ -128,7 +130,7 @@ pub fn pubsub_shardchannels(context: &mut Context<'_>) -> Result<(), WireError> 
 
 fn names(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     if context.args.len() > 3 {
-        return Err(dcache_keyspace::unknown_subcommand_or_arity("PUBSUB", context.arg(1)));
+        return Err(unknown_subcommand_or_arity("PUBSUB", context.arg(1)));
     }
     let pattern = context.args.get(2);
     context.node.subscribed_names(kind, pattern, &mut context.reply);
@@ -202,12 +204,12 @@ pub fn pubsub_help(context: &mut Context<'_>) -> Result<(), WireError> {
         "HELP",
         "    Print this help.",
     ];
-    dcache_keyspace::help::lines(&mut context.reply, LINES);
+    help::lines(&mut context.reply, LINES);
     Ok(())
 }
 
 /// Whether a client that speaks RESP2 may send this while it is subscribed.
-pub(crate) fn is_for_subscribers(command: &crate::command::Command) -> bool {
+pub(crate) fn is_for_subscribers(command: &Command) -> bool {
     let names = [
         "ping",
         "subscribe",

@@ -3,6 +3,7 @@
 use super::Context;
 use crate::script::Killed;
 use crate::script::cache;
+use dcache_keyspace::help;
 use dcache_protocol::error::WireError;
 
 /// The session gives scripts to the script threads; nobody runs them in place.
@@ -89,6 +90,6 @@ pub fn script_help(context: &mut Context<'_>) -> Result<(), WireError> {
         "HELP",
         "    Print this help.",
     ];
-    dcache_keyspace::help::lines(&mut context.reply, LINES);
+    help::lines(&mut context.reply, LINES);
     Ok(())
 }

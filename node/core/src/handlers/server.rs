@@ -4,7 +4,7 @@
 //! `INFO` is in [`super::info`], `CONFIG` in [`super::config`], `MEMORY` in [`super::memory`], `ACL` in [`super::acl`].
 
 use super::Context;
-use dcache_keyspace::{key, number};
+use dcache_keyspace::{help, key, number};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::{REDIS_VERSION, Slot, VERSION};
@@ -167,11 +167,7 @@ pub fn module_list(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn module_help(context: &mut Context<'_>) -> Result<(), WireError> {
-    dcache_keyspace::help::of(
-        &mut context.reply,
-        "MODULE",
-        &[("LIST", "Return a list of loaded modules, which is empty.")],
-    );
+    help::of(&mut context.reply, "MODULE", &[("LIST", "Return a list of loaded modules, which is empty.")]);
     Ok(())
 }
 
