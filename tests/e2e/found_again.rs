@@ -57,9 +57,7 @@ fn a_cluster_that_moved_whole_finds_itself_whoever_starts_first_and_whomever_the
     // All are told of one that has no vote; then each of all, itself included, and the last of the list starts first.
     for round in 0..2 {
         nodes.drain(..).for_each(kill);
-        let free = |_| std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let doors: Vec<String> =
-            names.iter().map(free).collect::<Vec<_>>().iter().map(|d| d.local_addr().unwrap().to_string()).collect();
+        let doors: Vec<String> = names.iter().map(|_| format!("127.0.0.1:{}", free_port())).collect();
         let told: Vec<&str> = match round {
             0 => vec!["--join", &doors[3]],
             _ => doors.iter().flat_map(|door| ["--join", door.as_str()]).collect(),

@@ -167,12 +167,12 @@ fn whoever_may_not_listen_any_more_is_disconnected_wherever_it_is() {
 fn memcached_clients_log_in_with_their_first_set() {
     let home = Home::new();
     let password = home.file("password", "first of all\n");
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let args = ["--memcached", &port.to_string(), "--password-file", password.to_str().unwrap()];
+    let port = format!("127.0.0.1:{}", free_port());
+    let args = ["--memcached", &port, "--password-file", password.to_str().unwrap()];
     let node = Node::start(&home, "n1", &args);
     let mut admin = login(&node, "default", "first of all");
     assert_eq!(admin.ask(&["ACL", "SETUSER", "mc", "on", ">pw of mc", "~m:*", "+@all", "-@dangerous"]), "+OK\r\n");
-    let mut stream = std::net::TcpStream::connect(port).unwrap();
+    let mut stream = std::net::TcpStream::connect(&port).unwrap();
     let mut ask = |line: &str, answer: &str| {
         stream.write_all(line.as_bytes()).unwrap();
         let mut heard = vec![0; answer.len()];

@@ -62,5 +62,5 @@ pub fn silent() -> String {
 
 /// An address where nobody listens.
 pub fn closed() -> String {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
+    format!("127.0.0.1:{}", super::free_port())
 }

@@ -226,6 +226,19 @@ impl Drop for Process {
     }
 }
 
+/// A port at which nothing listens. It is below those that the system gives out by itself, and this process takes it once: so it is
+/// still free when a node starts there later, or again.
+pub fn free_port() -> u16 {
+    const PORTS: std::ops::Range<u32> = 21_000..32_000;
+    static TAKEN: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
+    // Suites that run side by side begin far apart. Ports are not in a row, in which one door could be guessed from another.
+    let (count, first) = (PORTS.len() as u32, std::process::id() % 1000 * 4099);
+    let next = |_| PORTS.start + (first + TAKEN.fetch_add(7, std::sync::atomic::Ordering::Relaxed)) % count;
+    // A listener made for the check would live on for a moment in any process that another test starts meanwhile.
+    let is_free = |port: &u16| std::net::TcpStream::connect(("127.0.0.1", *port)).is_err();
+    (0..count).map(next).map(|port| port as u16).find(is_free).expect("a free port")
+}
+
 /// One node on free ports.
 pub struct Node {
     pub process: Process,
@@ -255,7 +268,7 @@ impl Node {
         let stderr = std::fs::File::create(&log).unwrap();
         command.args(["node", "start", "--name", name, "--log-format", "text"]);
         for (door, host) in ["--gateway", "--listen", "--control", "--peers"].iter().zip(hosts) {
-            let address = if host.contains(':') { host.to_string() } else { format!("{host}:0") };
+            let address = if host.contains(':') { host.to_string() } else { format!("{host}:{}", free_port()) };
             command.args([door, &&*address]);
         }
         if !args.contains(&"--memory") {
