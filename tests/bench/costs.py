@@ -196,7 +196,7 @@ class Bench(ExitStack):
                 self.operate(node, f"namespace set n{number} --prefix key:{number * 1000 // count:010}")
         for words in (SET, GET):
             cases = [Case("as above", small, words), Case("1 M keys", large, f"-r 1000000 {words}"), Case("500 connections", small, f"-c 500 {words}")]
-            self.compare(words[:3], cases + [Case(f"{count} namespaces", node, words) for count, node in spaces.items()])
+            self.compare(words[:3], cases + [Case(f"{count} namespaces", node, words) for count, node in spaces.items()], 640_000)
 
 
 def main() -> None:
