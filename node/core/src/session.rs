@@ -12,7 +12,8 @@
 //! Requests are read ahead ([`crate::session::batch`]) and then run one by one. The view is loaded and the wall clock read once for
 //! all of them. The monotonic clock is read once a [`Span`]: up to 16 successive requests of one command with one key share
 //! what they took evenly, since a look at the clock costs as much as a good part of such a request; any other request is
-//! timed by itself. The end of one span is the start of the next, and what reading ahead took counts for the first. A request that was
+//! timed by itself. The end of one span is the start of the next, and what reading ahead took counts for the first, unless that
+//! was done before ([`Session::read_early`]). A request that was
 //! there and could not run has waited since then, with all behind it; a reply that waits for copies is timed once it may go.
 
 mod access;

@@ -9,8 +9,8 @@
 //!
 //! Addresses can be used from the first one up to a frontier, which moves up as they are needed. Where the system counts what
 //! could be written instead of what was (`vm.overcommit_memory=2`), the rest counts for nothing. Huge pages are declined: the
-//! system would put memory behind addresses that nobody owns, and making one of pages that are all in use (`MADV_COLLAPSE`) stops
-//! the threads that touch them for up to milliseconds.
+//! system would put memory behind addresses that nobody owns, and making one of pages that are all in use (`MADV_COLLAPSE`) takes
+//! up to milliseconds.
 //!
 //! ```text
 //!   granted      pages in runs somebody owns                  ≤ soft limit for writes, ≤ limit for reclaiming

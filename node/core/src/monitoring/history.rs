@@ -1,5 +1,5 @@
 //! What happened over recent time: totals sampled once a second become rates, histograms sampled once a second become
-//! latencies of the last ten seconds.
+//! latencies of the last ten seconds. Also the totals from which `INFO` counts ([`InfoBase`]).
 //!
 //! Only differences of totals are kept: a ring of a second's samples (two minutes) and one of a minute's (a day), and per
 //! command the non-zero differences of its histogram's buckets. A missed sample makes a span longer, never wrong.
