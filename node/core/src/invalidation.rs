@@ -72,6 +72,8 @@ pub(crate) struct MarksStanding {
     are_kept: AtomicBool,
     were_kept: AtomicBool,
     catching_up: Mutex<CatchingUp>,
+    /// LOCK: a leaf. Held by whoever hides tagged entries or shows them again.
+    hiding: Mutex<()>,
     relays: Relays,
     done: Mutex<DoneEvents>,
 }
@@ -110,7 +112,11 @@ fn members_of(view: &View) -> u64 {
 impl Node {
     pub(crate) fn follow_members(&self, view: &View) {
         let has_others = view.cluster_id().is_some() && view.nodes().len() > 1;
-        self.marks.has_others.store(has_others, Relaxed);
+        if !has_others && self.may_lack_marks(self.now()) {
+            // Nobody is left who could tell what was invalidated meanwhile.
+            self.engine().marks().void_tagged();
+        }
+        self.marks.has_others.store(has_others, Release);
         self.marks.members.store(members_of(view), Release);
         if !has_others {
             self.marks.is_behind.store(false, Release);
@@ -135,9 +141,21 @@ impl Node {
     /// Before requests are run. Tagged entries are shown while this node has a lease, since it is not waited for without one.
     #[inline]
     pub(crate) fn look_at_lease(&self, now: Duration) {
-        if self.marks.has_others.load(Relaxed) {
-            self.engine().marks().hide(!self.has_lease(now));
+        if self.engine().marks().hides() != self.may_lack_marks(now) {
+            self.hide_or_show();
         }
+    }
+
+    #[inline]
+    fn may_lack_marks(&self, now: Duration) -> bool {
+        self.marks.has_others.load(Acquire) && !self.has_lease(now)
+    }
+
+    /// The clock is read again under the lock: a worker that is late must not undo what another one decided by a later time.
+    #[cold]
+    fn hide_or_show(&self) {
+        let _in_turn = self.marks.hiding.lock();
+        self.engine().marks().hide(self.may_lack_marks(self.now()));
     }
 
     /// A lease was granted; `is_after_gap`: there was none for a moment, in which others may have gone on without this node.

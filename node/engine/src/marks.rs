@@ -85,8 +85,8 @@ pub struct Invalidations {
     newest: AtomicU64,
     /// Tagged entries that are older are dead.
     floor: AtomicU64,
-    /// Tagged entries are not to be shown: this node may lack marks that others have.
-    hides: AtomicBool,
+    /// Counts how often tagged entries were hidden or shown again. Odd while they are hidden: this node may lack marks that others have.
+    switches: AtomicU64,
     /// The present table and the one put aside, in turns; and the same of soft marks.
     tables: [MarkTable; 2],
     soft: [MarkTable; 2],
@@ -127,7 +127,7 @@ impl Invalidations {
             era: AtomicU64::new(1),
             newest: AtomicU64::new(0),
             floor: AtomicU64::new(0),
-            hides: AtomicBool::new(false),
+            switches: AtomicU64::new(0),
             tables: [MarkTable::new(marks_max), MarkTable::new(marks_max)],
             soft: [MarkTable::new(marks_max), MarkTable::new(marks_max)],
             has_prefixes: AtomicBool::new(false),
@@ -278,15 +278,20 @@ impl Invalidations {
 
     /// Whether tagged entries are there but not to be shown.
     #[inline]
-    pub(crate) fn hides(&self) -> bool {
-        self.hides.load(Relaxed)
+    pub fn hides(&self) -> bool {
+        self.shown_since().is_none()
+    }
+
+    /// A number that stays the same for as long as tagged entries are shown; none while they are hidden.
+    #[inline]
+    pub fn shown_since(&self) -> Option<u64> {
+        Some(self.switches.load(Acquire)).filter(|switches| switches % 2 == 0)
     }
 
     /// Tagged entries are shown or not from now on: a node that others do not wait for may lack marks.
     pub fn hide(&self, hides: bool) {
-        if self.hides.load(Relaxed) != hides {
-            self.hides.store(hides, Release);
-        }
+        let switched = |switches: u64| ((switches % 2 == 1) != hides).then_some(switches + 1);
+        _ = self.switches.fetch_update(Release, Relaxed, switched);
     }
 
     /// The tags of an entry that is written now.

@@ -228,6 +228,32 @@ fn a_node_whose_others_are_all_down_has_a_lease() {
 }
 
 #[test]
+fn the_last_node_of_a_cluster_drops_what_it_cannot_vouch_for_and_shows_new_values() {
+    let cluster = leased(2);
+    let mut client = cluster.client(0, Door::Gateway);
+    let old = fixture::key_of(0, 2, 0);
+    client.say(&format!("SET {old} 1 TAGS 1 t"));
+    cluster.nodes[0].drop_lease();
+    client.say("PING");
+    let mut alone = fixture::metadata(1);
+    alone.epoch.0 += 1;
+    cluster.publish(&alone);
+    assert_eq!(client.say("SET k 1 TAGS 1 t"), "+OK\r\n");
+    assert_eq!(client.say(&format!("MGET k {old}")), "*2\r\n$1\r\n1\r\n$-1\r\n");
+}
+
+#[test]
+fn a_cluster_that_shrinks_to_one_node_in_order_keeps_its_tagged_values() {
+    let cluster = leased(2);
+    let (mut client, key) = (cluster.client(0, Door::Gateway), fixture::key_of(0, 2, 0));
+    client.say(&format!("SET {key} 1 TAGS 1 t"));
+    let mut alone = fixture::metadata(1);
+    alone.epoch.0 += 1;
+    cluster.publish(&alone);
+    assert_eq!(client.say(&format!("GET {key}")), "$1\r\n1\r\n");
+}
+
+#[test]
 fn an_invalidation_is_answered_when_the_last_other_node_goes_between_its_rounds() {
     let cluster = leased(2);
     cluster.nodes[1].engine().marks().raise(100);

@@ -4,6 +4,8 @@
 //! take over when it ends. *After*: what was read in a strong namespace must have been this node's to tell at some moment after
 //! it was read, and the reply waits until everything it says is committed; so does the reply of what was recorded.
 //!
+//! Tagged entries are hidden while there is no lease. A strong request that may have missed one for that reason is run again.
+//!
 //! Where reads are confirmed, they also wait for all copies in sync to say that this node still was the primary after it read.
 //!
 //! Reads of eventual namespaces go on without a lease: they promise nothing about the newest write; where a bound is promised,
@@ -28,6 +30,8 @@ use std::time::Duration;
 pub(crate) struct StrongKeys {
     first: Option<GuardedKey>,
     more: Vec<GuardedKey>,
+    /// Tagged entries were shown when it began, see [`dcache_engine::Invalidations::shown_since`].
+    shown_since: Option<u64>,
     /// Partitions of what it reads in other namespaces.
     read: Option<PartitionId>,
     more_read: Vec<PartitionId>,
@@ -114,6 +118,11 @@ impl GuardedRequest<'_> {
             return Err(WireError::TooFewCopies);
         }
         if is_strong {
+            if begun.first.is_none() && !is_broken(Rule::ServesUnderLease) {
+                // The lease may have come back since the batch began, or ended since the request came.
+                self.node.look_at_lease(self.now);
+                begun.shown_since = Some(self.node.engine().marks().shown_since().ok_or(WireError::NoLease)?);
+            }
             let is_confirmed = kind & CONFIRM != 0;
             let key = GuardedKey { partition, term, hash: place.hash, is_confirmed };
             match begun.first {
@@ -145,6 +154,11 @@ impl GuardedRequest<'_> {
             Err(_) | Ok(()) => {}
         }
         if !begun.read.iter().chain(&begun.more_read).all(|partition| replication.is_primary(*partition)) {
+            return Err(WireError::NotServing);
+        }
+        // A write that took a hidden entry for missing has replaced it, as after an eviction. A miss alone would be taken back later.
+        if !has_recorded && begun.shown_since.is_some() && begun.shown_since != self.node.engine().marks().shown_since()
+        {
             return Err(WireError::NotServing);
         }
         for key in begun.first.iter().chain(&begun.more) {

@@ -1,6 +1,7 @@
 //! What one client's bytes are answered, however they are cut.
 
 mod held;
+mod hidden;
 mod order;
 mod plain;
 mod refused;

@@ -1,0 +1,53 @@
+//! Tagged values are hidden while a node has no lease. A strong read must not tell that as a miss, whenever the lease ends or comes back.
+
+use super::held::primary;
+use crate::command;
+use crate::node::Node;
+use crate::replication::guard::GuardedRequest;
+use crate::tests::fixture::{self, pass};
+use dcache_protocol::error::WireError;
+use dcache_protocol::resp::parse::{Limits, Parser};
+use std::time::Duration;
+
+/// Whether tagged values were shown when a `GET` ran, or why it has no answer. `meanwhile` happens between its beginning and its read.
+fn read(node: &Node, meanwhile: impl FnOnce()) -> Result<bool, WireError> {
+    let (input, mut parser) = (b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", Parser::new(Limits::default()));
+    parser.parse(input).expect("a request");
+    let (args, view) = (parser.args(input), node.view());
+    let command = command::find(args).expect("a command");
+    let request = GuardedRequest { node, view: &view, now: node.now(), command, args, database: 0, place: None };
+    let begun = request.begin()?;
+    meanwhile();
+    let is_shown = !node.engine().marks().hides();
+    request.end(&begun, Ok(()), 0..0, &mut Vec::new()).map(|()| is_shown)
+}
+
+#[test]
+fn a_lease_that_comes_back_within_a_batch_shows_tagged_values() {
+    let (node, _) = primary();
+    pass(Duration::from_secs(3600));
+    node.look_at_lease(node.now());
+    assert_eq!(read(&node, || ()), Err(WireError::NoLease));
+    fixture::lease(&node);
+    assert_eq!(read(&node, || ()), Ok(true));
+}
+
+#[test]
+fn a_read_during_which_another_worker_hides_tagged_values_is_run_again() {
+    let (node, _) = primary();
+    let hide = || {
+        pass(Duration::from_secs(3600));
+        node.look_at_lease(node.now());
+    };
+    assert_eq!(read(&node, hide), Err(WireError::NotServing));
+}
+
+#[test]
+fn a_worker_that_is_late_does_not_show_what_another_has_hidden() {
+    let (node, _) = primary();
+    let before = node.now();
+    pass(Duration::from_secs(3600));
+    node.look_at_lease(node.now());
+    node.look_at_lease(before);
+    assert!(node.engine().marks().hides());
+}
