@@ -15,6 +15,7 @@
 
 use crate::process;
 use dcache_core::Node;
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 /// How often the memory is looked at.
@@ -42,8 +43,13 @@ const HEAP_KEEPS_BYTES: u64 = 8 << 20;
 const TRIM_EVERY: Duration = Duration::from_secs(1);
 const TRIM_EVERY_MAX: Duration = Duration::from_secs(60);
 
+/// Blocks from this part of the limit on come from the system and go back to it when they are freed. The upper bound is glibc's.
+const MAPPED_PART: u64 = 64;
+const MAPPED_BYTES: RangeInclusive<u64> = 1 << 20..=32 << 20;
+
 /// Runs until the process ends.
 pub fn watch(core: &Node) {
+    bound_heap(core.memory().1);
     let (mut excess, mut burst, mut is_full) = (Excess::default(), 0, false);
     let (mut trimmed_at, mut every, mut counted_at) = (Instant::now(), TRIM_EVERY, Instant::now());
     loop {
@@ -109,6 +115,21 @@ impl Excess {
             self.told = lasting;
         }
     }
+}
+
+/// Left to itself, glibc keeps freed blocks of up to 32 MiB once it has seen one, and twice that at the end of each thread's heap, where
+/// [`trim_heap`] does not reach. After a burst of large writes that is a third of a node of 256 MiB. A lower bound has its price:
+/// a value above it takes twice the CPU, for fresh pages.
+fn bound_heap(limit: u64) {
+    let mapped_from = (limit / MAPPED_PART).clamp(*MAPPED_BYTES.start(), *MAPPED_BYTES.end()) as libc::c_int;
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    // SAFETY: it sets two numbers under the heap's own lock; blocks that exist are freed in the way they were made.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, mapped_from);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, mapped_from * 2);
+    }
+    // Other allocators have no such settings.
+    let _ = mapped_from;
 }
 
 /// Has the heap give back pages that nothing is in.

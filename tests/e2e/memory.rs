@@ -135,6 +135,16 @@ fn a_value_above_the_share_for_buffers_is_written_and_read_on_one_node_and_throu
 }
 
 #[test]
+fn what_large_requests_took_goes_back_to_the_system() {
+    let home = Home::of_busy_cluster();
+    let node = Node::start(&home, "n1", &["--memory", "256MiB"]);
+    let mut wire = Wire::connect(&node.gateway);
+    let (before, word) = (resident_mib(&node), "x".repeat(20 << 20));
+    (0..5).for_each(|_| assert!(wire.ask(&["ECHO", &word]).len() > word.len()));
+    wait_until("the heap keeps none of the buffers", || (resident_mib(&node) < before + 12).then_some(()));
+}
+
+#[test]
 fn many_who_fetch_much_at_the_same_moment_are_all_served() {
     const READERS: usize = 40;
     let home = Home::of_busy_cluster();
