@@ -42,7 +42,7 @@ const IN_FLIGHT_BYTES: u64 = 900;
 
 /// A rule of the world to break; those of a copy are in `dcache_cluster::replication`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "mutants"), allow(dead_code, reason = "broken by the mutants' test only"))]
+#[cfg_attr(not(debug_assertions), allow(dead_code, reason = "broken by the mutants' test only"))]
 pub enum Broken {
     FailoverWithoutLease,
     RestartKeepsIncarnation,
@@ -54,7 +54,7 @@ pub enum Broken {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Setting {
     pub broken: Option<Broken>,
-    #[cfg(feature = "mutants")]
+    #[cfg(debug_assertions)]
     pub mutant: Option<dcache_cluster::replication::Mutant>,
     /// The partition has two copies, and goes to other nodes again and again.
     pub moves: bool,
@@ -347,7 +347,7 @@ impl World {
             None => Replica::new(member, copies, 1),
         };
         replica.limit_in_flight(IN_FLIGHT_BYTES);
-        #[cfg(feature = "mutants")]
+        #[cfg(debug_assertions)]
         {
             replica.mutant = self.setting.mutant;
         }

@@ -1,4 +1,4 @@
-//! Rules that can be broken, one at a time, for the simulator to show that it would notice: with the feature `mutants` only.
+//! Rules that can be broken, one at a time, for the simulator to show that it would notice: in debug builds only.
 //! Those of a single copy are in [`crate::replication`].
 
 /// A rule of the nodes together.
@@ -40,7 +40,7 @@ pub enum Rule {
     MarksAreCaughtUp,
 }
 
-#[cfg(feature = "mutants")]
+#[cfg(debug_assertions)]
 mod broken {
     use super::Rule;
     use std::cell::Cell;
@@ -59,11 +59,11 @@ mod broken {
     }
 }
 
-#[cfg(feature = "mutants")]
+#[cfg(debug_assertions)]
 pub use broken::{break_rule, is_broken};
 
-/// Never, without the feature.
-#[cfg(not(feature = "mutants"))]
+/// Never, in a build for users.
+#[cfg(not(debug_assertions))]
 #[inline(always)]
 pub const fn is_broken(_: Rule) -> bool {
     false

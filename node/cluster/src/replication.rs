@@ -30,7 +30,7 @@
 //! Pure: the host says what came and what time it is, and does what [`ReplicaOutput`] asks, in order. Left out: the store, how messages
 //! travel, how many syncs a node runs at once, leases' length.
 //!
-//! With the feature `mutants` each rule can be broken, so that the simulator can show that it would notice.
+//! In debug builds each rule can be broken, so that the simulator can show that it would notice.
 
 mod backup;
 mod dirty;
@@ -170,7 +170,7 @@ pub enum Refusal {
 }
 
 /// A rule to break.
-#[cfg(feature = "mutants")]
+#[cfg(debug_assertions)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
     ReadsWithoutLease,
@@ -241,15 +241,15 @@ pub struct Replica {
     /// Counts the syncs asked for, so that what belongs to an earlier one is known; whether one is awaited.
     attempt: u64,
     awaits_sync: bool,
-    #[cfg(feature = "mutants")]
+    #[cfg(debug_assertions)]
     pub mutant: Option<Mutant>,
 }
 
 macro_rules! broken {
     ($replica:expr, $mutant:ident) => {{
-        #[cfg(feature = "mutants")]
+        #[cfg(debug_assertions)]
         let is_broken = $replica.mutant == Some(crate::replication::Mutant::$mutant);
-        #[cfg(not(feature = "mutants"))]
+        #[cfg(not(debug_assertions))]
         let is_broken = false;
         is_broken
     }};
@@ -285,7 +285,7 @@ impl Replica {
             cut_term: 0,
             attempt: 0,
             awaits_sync: false,
-            #[cfg(feature = "mutants")]
+            #[cfg(debug_assertions)]
             mutant: None,
         }
     }

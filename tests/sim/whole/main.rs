@@ -2,7 +2,7 @@
 //! seeded faults. Interleavings of one partition's copies alone are denser in `tests/sim/main.rs`.
 //!
 //! `cargo test -p dcache-node --test whole` runs `DCACHE_SIM_SEEDS` seeds (40), from `DCACHE_SIM_FIRST` (1) on. One seed alone
-//! with everything that happens in it: `DCACHE_SIM_SEEDS=1 DCACHE_SIM_FIRST=… DCACHE_SIM_TRACE=1`. With `--features mutants`
+//! with everything that happens in it: `DCACHE_SIM_SEEDS=1 DCACHE_SIM_FIRST=… DCACHE_SIM_TRACE=1`. In a debug build
 //! each rule of the nodes together is broken in turn, and must be seen to be.
 
 #![allow(clippy::print_stderr)]
@@ -123,7 +123,7 @@ fn a_seed_is_a_history() {
     }
 }
 
-#[cfg(feature = "mutants")]
+#[cfg(debug_assertions)]
 mod mutants {
     use super::*;
     use dcache_cluster::mutant::{Rule, break_rule};
