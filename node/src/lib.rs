@@ -348,7 +348,7 @@ fn serve(
     let export = otlp::OtlpExporter::start(config.otlp, &cluster).context("starting the export to OpenTelemetry")?;
     let watched = shared.clone();
     // As the two above it carries no clients, and ends with the process.
-    let memory_thread = threads::spawn_beside("memory", move || resident::watch(&watched.core))?;
+    let memory_thread = threads::spawn_beside("memory", move || resident::watch(&watched.core, &watched.buffers))?;
     let (disk_cluster, disk_runtime) = (cluster.clone(), cluster.runtime.clone());
     let disk_thread = threads::spawn_beside("disk", move || store::run(&disk_cluster, &disk_runtime))?;
     let main_runtime = runtime().context("making the signal runtime")?;

@@ -14,6 +14,7 @@
 #![allow(unsafe_code)]
 
 use crate::process;
+use crate::shared::Buffers;
 use dcache_core::Node;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -48,7 +49,7 @@ const MAPPED_PART: u64 = 64;
 const MAPPED_BYTES: RangeInclusive<u64> = 1 << 20..=32 << 20;
 
 /// Runs until the process ends.
-pub fn watch(core: &Node) {
+pub fn watch(core: &Node, buffers: &Buffers) {
     bound_heap(core.memory().1);
     let (mut excess, mut burst, mut is_full) = (Excess::default(), 0, false);
     let (mut trimmed_at, mut every, mut counted_at) = (Instant::now(), TRIM_EVERY, Instant::now());
@@ -80,7 +81,7 @@ pub fn watch(core: &Node) {
         }
         // Also when it is the same: pages that entries have given up meanwhile go back to the system.
         if before > 0 || excess.told > 0 || burst > 0 {
-            core.set_outside_bytes(excess.told.max(burst));
+            core.set_outside_bytes(excess.told.max(burst).min(outside_max(buffers.held(), limit)));
         }
     }
 }
@@ -88,6 +89,12 @@ pub fn watch(core: &Node) {
 /// What others than entries take above their allowance. `taken`: all that the process allocated.
 fn above_allowance(taken: u64, engine: u64, limit: u64) -> u64 {
     taken.saturating_sub(engine).saturating_sub(ALLOWED_BYTES + limit / ALLOWED_PART)
+}
+
+/// The most that is taken off the limit. Large requests and unread replies pass, and a large value needs its room: they cost half of it at
+/// most. Pages of the heap that a few collections hold on to stay until those are evicted, so for them entries give way further.
+fn outside_max(buffered: u64, limit: u64) -> u64 {
+    if buffered > limit / ALLOWED_PART { limit / 2 } else { limit }
 }
 
 /// What is taken off the limit without waiting whether it lasts. It goes down slowly, since the next burst is often near.

@@ -457,7 +457,7 @@ impl Engine {
         self.budget.arena().resident_bytes()
     }
 
-    /// So much of the limit, at most half of it, is taken by others than entries: writes make room for that too from now on.
+    /// So much of the limit, at most three quarters of it, is taken by others than entries: writes make room for that too from now on.
     pub fn set_outside_bytes(&self, bytes: u64) {
         self.budget.arena().set_outside_bytes(bytes);
     }

@@ -281,9 +281,9 @@ impl Arena {
         self.limit_pages - self.outside_pages.load(Relaxed)
     }
 
-    /// So much of the limit, at most half of it, is for others than entries from now on. Runs that are granted stay; kept pages go.
+    /// So much of the limit, at most three quarters of it, is for others than entries from now on. Runs that are granted stay; kept pages go.
     pub fn set_outside_bytes(&self, bytes: u64) {
-        let outside = bytes.div_ceil(PAGE as u64).min(self.limit_pages / 2);
+        let outside = bytes.div_ceil(PAGE as u64).min(self.soft_limit_pages / 4 * 3);
         self.outside_pages.store(outside, Relaxed);
         let mut holes = self.holes.lock();
         while holes.kept_pages > 0 && self.granted_pages.load(Relaxed) + holes.kept_pages + outside > self.limit_pages {
@@ -721,10 +721,10 @@ mod tests {
         assert!(arena.take(77, Need::Write).is_none() && arena.take(76, Need::Write).is_some());
         assert!(arena.take(77, Need::Reclaim).is_some(), "for a moment");
         arena.set_outside_bytes(u64::MAX);
-        assert!(arena.take(29, Need::Write).is_none() && arena.take(28, Need::Write).is_some(), "half of it stays");
-        arena.set_outside_bytes(0);
-        assert!(arena.take(156, Need::Write).is_some());
         drop(run);
+        assert!(arena.take(65, Need::Write).is_none() && arena.take(64, Need::Write).is_some(), "a quarter stays");
+        arena.set_outside_bytes(0);
+        assert!(arena.take(256, Need::Write).is_some());
     }
 
     #[test]
