@@ -125,7 +125,7 @@ impl Excess {
 }
 
 /// Left to itself, glibc keeps freed blocks of up to 32 MiB once it has seen one, and twice that at the end of each thread's heap, where
-/// [`trim_heap`] does not reach. After a burst of large writes that is a third of a node of 256 MiB. A lower bound has its price:
+/// [`trim_heap`] does not reach. After a burst of large writes that is up to a quarter of a node of 256 MiB. A lower bound has its price:
 /// a value above it takes twice the CPU, for fresh pages.
 fn bound_heap(limit: u64) {
     let mapped_from = (limit / MAPPED_PART).clamp(*MAPPED_BYTES.start(), *MAPPED_BYTES.end()) as libc::c_int;
