@@ -6,10 +6,10 @@
 //! ```
 //!
 //! The rest may be an allowance. What it is above that for longer than a moment is taken off the engine's limit, so that the next
-//! writes make room for it; before, the heap is asked to give back what it keeps. That way nothing that takes memory has to be known
-//! here. On a node that is nearly full, the first [`BURST_BYTES_MAX`] of it are taken off at once.
+//! writes make room for it; before, the heap is asked to give back what it keeps. On a node that is nearly full, the first
+//! [`BURST_BYTES_MAX`] of it are taken off at once. Only clients' buffers are told apart from the rest ([`outside_max`]).
 //!
-//! Left out: bounds of each of them, which are where they are.
+//! How much the heap keeps is set here too ([`bound_heap`]). Left out: the bounds of logs, queues and buffers, which are where those are.
 
 #![allow(unsafe_code)]
 
