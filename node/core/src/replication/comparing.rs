@@ -9,7 +9,8 @@
 //! ```
 //!
 //! The machines know nothing of this. To them a kept entry is one that was loaded with the first piece, which a full sync allows for
-//! any value that the primary has later on. The inventory is sent once: if it is lost, the sync is a plain one.
+//! any value that the primary has later on. Without an inventory the sync is a plain one. Links come and go just after a start, so until
+//! the first piece has come, the inventory is sent again after each failure of its link and for each new attempt.
 //!
 //! A fingerprint covers key, value, expiry and tags, and is seeded by the learner's incarnation. Eras are left out, since each node
 //! renews them by itself; so an entry is kept only if the primary's is not newer than the learner's file. Values that a walk tells in
@@ -17,9 +18,10 @@
 
 use super::apply::{Applier, PIECE_BYTES};
 use super::effect::{self, Effect};
+use super::queue::CopyQueue;
 use super::{Partition, Replication, WantedChunk, walk, wire};
 use dcache_cluster::failover::Member;
-use dcache_cluster::replication::{Body, Replica, ReplicaOutput, SyncState};
+use dcache_cluster::replication::{Body, Message, Replica, ReplicaOutput, SyncState};
 use dcache_engine::{Engine, Tags};
 use dcache_protocol::PartitionId;
 use siphasher::sip::SipHasher13;
@@ -66,12 +68,22 @@ impl Fingerprinter {
 pub(super) struct Inventory {
     /// The era in which its file was begun.
     era: u64,
-    /// Ascending; empty once they are sent.
+    /// Ascending; empty once the first piece has come.
     pub fingerprints: Vec<u64>,
+    sent: Option<InventorySent>,
     /// The engine's hashes of the keys, in the order of the fingerprints.
     keys: Vec<u64>,
     /// Hashes of the keys that were written or removed since the first piece; none: that has not come.
     written: Option<BTreeSet<u64>>,
+}
+
+/// When an inventory was sent last.
+#[derive(Debug, PartialEq, Eq)]
+struct InventorySent {
+    to: Member,
+    attempt: u64,
+    /// Of the queue that took it.
+    clearings: u64,
 }
 
 impl Inventory {
@@ -91,11 +103,25 @@ impl Inventory {
         }
         entries.sort_unstable();
         let (fingerprints, keys): (Vec<u64>, Vec<u64>) = entries.into_iter().unzip();
-        (!keys.is_empty()).then_some(Inventory { era, fingerprints, keys, written: None })
+        (!keys.is_empty()).then_some(Inventory { era, fingerprints, sent: None, keys, written: None })
     }
 
     pub(super) fn bytes(&self) -> u64 {
         16 * self.keys.len() as u64
+    }
+
+    /// Sends it for an attempt, unless it is on its way already. Returns the bytes of the fingerprints that went.
+    pub(super) fn send(&mut self, queue: &CopyQueue, number: PartitionId, to: Member, attempt: u64) -> u64 {
+        let now = || Some(InventorySent { to, attempt, clearings: queue.clearings() });
+        let mut bytes = 0;
+        if self.written.is_none() && self.sent != now() {
+            // A full queue does not call this.
+            queue.push(|out| {
+                wire::encode_inventory(number, self.era, &self.fingerprints, out);
+                (self.sent, bytes) = (now(), 8 * self.fingerprints.len() as u64);
+            });
+        }
+        bytes
     }
 
     /// Whether a change loads a piece that leaves entries out.
@@ -110,10 +136,10 @@ impl Inventory {
         change: ReplicaOutput,
         next: Option<&ReplicaOutput>,
     ) -> Option<ReplicaOutput> {
-        let Some(Inventory { written, .. }) = inventory else { return Some(change) };
+        let Some(Inventory { written, fingerprints, .. }) = inventory else { return Some(change) };
         match (&change, written) {
             (ReplicaOutput::Clear, written @ None) if next.is_some_and(Inventory::is_needed_by) => {
-                *written = Some(BTreeSet::new());
+                (*written, *fingerprints) = (Some(BTreeSet::new()), Vec::new());
                 return None;
             }
             (ReplicaOutput::Apply(effects), Some(written)) => {
@@ -238,6 +264,15 @@ pub(super) struct Comparing {
 }
 
 impl Comparing {
+    /// Takes a learner's inventory for its next sync. One that is sent again must not disturb a sync that runs.
+    pub(super) fn accept(&mut self, replica: &Replica, comparison: Comparison) {
+        let standing = replica.lag(comparison.learner).map(|lag| lag.standing);
+        if standing == Some(SyncState::Learner) {
+            self.comparisons.retain(|known| known.learner.node != comparison.learner.node);
+            self.comparisons.push(comparison);
+        }
+    }
+
     /// The comparison by which a piece is read. It serves one sync only, and that from its first piece on.
     pub(super) fn take_for(&mut self, piece: &WantedChunk) -> Option<Comparison> {
         let index = self.comparisons.iter().position(|comparison| comparison.learner == piece.to)?;
@@ -248,7 +283,7 @@ impl Comparing {
         (comparison.attempt == Some(piece.attempt)).then_some(comparison)
     }
 
-    /// After a step of the machine and before its messages go out: sends the inventory ahead of the first word that the copy is behind,
+    /// After a step of the machine and before its messages go out: sends the inventory ahead of the word that the copy is behind,
     /// and forgets what is of no use any more.
     pub(super) fn tend(
         &mut self,
@@ -259,15 +294,12 @@ impl Comparing {
     ) {
         let is_behind = |learner| replica.lag(learner).is_some_and(|lag| lag.standing != SyncState::InSync);
         self.comparisons.retain(|comparison| is_behind(comparison.learner));
-        let Some(Inventory { era, fingerprints, .. }) = &mut self.inventory else { return };
-        let asked = out.iter().find_map(|output| match output {
-            ReplicaOutput::Send(primary, message) if matches!(message.body, Body::Behind { .. }) => Some(primary),
-            _ => None,
-        });
-        if let Some(primary) = asked.filter(|_| !fingerprints.is_empty()) {
-            let fingerprints = std::mem::take(fingerprints);
-            replication.syncs.bytes.fetch_add(8 * fingerprints.len() as u64, Relaxed);
-            replication.queues.of(primary.node).push(|out| wire::encode_inventory(number, *era, &fingerprints, out));
+        let Some(inventory) = &mut self.inventory else { return };
+        for output in out {
+            if let ReplicaOutput::Send(primary, Message { body: Body::Behind { attempt, .. }, .. }) = output {
+                let bytes = inventory.send(&replication.queues.of(primary.node), number, *primary, *attempt);
+                replication.syncs.bytes.fetch_add(bytes, Relaxed);
+            }
         }
     }
 }

@@ -25,6 +25,7 @@ pub struct CopyQueue {
     /// Something was added since it was drained last.
     is_filled: AtomicBool,
     lost: AtomicU64,
+    clearings: AtomicU64,
 }
 
 impl CopyQueue {
@@ -64,8 +65,15 @@ impl CopyQueue {
 
     /// Drops what waits: whoever it was for is not there.
     pub fn clear(&self) {
-        empty(&mut self.bytes.lock());
+        let mut bytes = self.bytes.lock();
+        empty(&mut bytes);
         self.is_filled.store(false, Relaxed);
+        self.clearings.fetch_add(1, Relaxed);
+    }
+
+    /// How often it was cleared. While this stays the same, the link has not failed, and what was added is on its way or has arrived.
+    pub(crate) fn clearings(&self) -> u64 {
+        self.clearings.load(Relaxed)
     }
 
     /// Whether nothing is to be added that can wait: pieces of full syncs.
@@ -102,8 +110,8 @@ impl Queues {
             return Arc::clone(queue);
         }
         let empty = || {
-            let (bytes, is_filled, lost) = Default::default();
-            Arc::new(CopyQueue { bytes, bytes_max: self.bytes_max, is_filled, lost })
+            let (bytes, is_filled, lost, clearings) = Default::default();
+            Arc::new(CopyQueue { bytes, bytes_max: self.bytes_max, is_filled, lost, clearings })
         };
         Arc::clone(self.all.write().entry(node).or_insert_with(empty))
     }

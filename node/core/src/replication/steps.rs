@@ -348,12 +348,10 @@ impl Node {
 
     fn receive_inventory(&self, from: Member, frame: &[u8]) -> bool {
         let Some((number, era, fingerprints)) = wire::decode_inventory(frame) else { return false };
-        if let Some(partition) = self.replication.of(number) {
-            let PartitionState { replica, comparing, .. } = &mut *partition.state.lock();
-            comparing.comparisons.retain(|known| known.learner.node != from.node);
-            if replica.as_ref().is_some_and(Replica::is_primary) {
-                comparing.comparisons.push(Comparison::new(from, era, fingerprints));
-            }
+        if let Some(partition) = self.replication.of(number)
+            && let PartitionState { replica: Some(replica), comparing, .. } = &mut *partition.state.lock()
+        {
+            comparing.accept(replica, Comparison::new(from, era, fingerprints));
         }
         true
     }

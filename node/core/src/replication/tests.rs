@@ -5,6 +5,7 @@
 use super::apply::Applier;
 use super::comparing::{Comparison, Inventory};
 use super::effect::{Effect, decode_tagged, put_tags};
+use super::queue::Queues;
 use super::{Partition, walk};
 use crate::node::Node;
 use crate::tests::fixture::{member, metadata, node};
@@ -14,7 +15,7 @@ use dcache_engine::{
     Edit, Engine, EngineConfig, EntryChange, Journal, Keep, Kind, MarkSubject, NamespaceId, Op, Precision, SlotRole,
     Spliced, StreamId, TagHash, Tags, ValueRef, charge,
 };
-use dcache_protocol::{Slot, SlotRange};
+use dcache_protocol::{PartitionId, Slot, SlotRange};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -597,4 +598,29 @@ fn a_sync_that_leaves_out_what_an_older_copy_has_brings_what_the_source_has() {
         assert_eq!(held.len(), expected.len(), "seed {seed}");
     }
     assert!(kept > 1000, "{kept}");
+}
+
+#[test]
+fn an_inventory_is_sent_again_when_it_may_be_lost_and_only_then() {
+    let target = Target::new(64 << 20);
+    assert!(target.part(KEY, 0, b"0123456789"));
+    let inventory = Inventory::take(&target.engine, &target.partition, member(1), 0);
+    let mut inventory = inventory.expect("it has an entry");
+    let queue = Queues::new(0).of(member(2).node);
+    let mut send = |to, attempt| inventory.send(&queue, PartitionId(0), member(to), attempt);
+    assert_eq!([send(2, 0), send(2, 0)], [8, 0]);
+    queue.clear();
+    assert_eq!([send(2, 0), send(2, 0)], [8, 0], "the link was down");
+    assert_eq!([send(2, 1), send(2, 1)], [8, 0], "the first piece was lost");
+    queue.push(|out| out.resize(5 << 20, 0));
+    assert_eq!(send(3, 1), 0, "the queue is full");
+    queue.drain_into(&mut Vec::new());
+    assert_eq!([send(3, 1), send(3, 1)], [8, 0], "the primary is another");
+
+    let piece = Comparison::new(member(1), 0, inventory.fingerprints.clone()).piece(&[], false);
+    let mut inventory = Some(inventory);
+    target.carry_out(vec![ReplicaOutput::Clear, ReplicaOutput::Load(piece.into())], &mut inventory);
+    queue.clear();
+    let sent = inventory.map(|mut inventory| inventory.send(&queue, PartitionId(0), member(3), 2));
+    assert_eq!(sent, Some(0), "the sync has begun");
 }
