@@ -40,11 +40,13 @@ pub enum ControlEvent {
 pub struct ControlMachine {
     metadata: Arc<Metadata>,
     leader: Option<NodeId>,
+    /// The leader that was reported last.
+    reported: Option<NodeId>,
 }
 
 impl ControlMachine {
     pub fn new(metadata: Arc<Metadata>) -> ControlMachine {
-        ControlMachine { metadata, leader: None }
+        ControlMachine { metadata, leader: None, reported: None }
     }
 
     pub fn step(&mut self, input: ControlInput, out: &mut Vec<ControlOutput>) {
@@ -61,6 +63,7 @@ impl ControlMachine {
             return;
         }
         self.metadata = metadata;
+        self.report_leader(out);
         out.push(ControlOutput::Publish { metadata: self.metadata.clone(), leader: self.leader });
     }
 
@@ -69,9 +72,17 @@ impl ControlMachine {
             return;
         }
         self.leader = leader;
-        let name = leader.and_then(|id| self.metadata.nodes.get(&id)).map(|node| node.name.clone());
-        out.push(ControlOutput::Report(ControlEvent::Leader { name }));
+        self.report_leader(out);
         out.push(ControlOutput::Publish { metadata: self.metadata.clone(), leader });
+    }
+
+    /// A node that forms or joins a cluster knows the leader before it knows the leader's name. The report waits for the name.
+    fn report_leader(&mut self, out: &mut Vec<ControlOutput>) {
+        let record = self.leader.and_then(|id| self.metadata.nodes.get(&id));
+        if self.leader != self.reported && record.is_some() == self.leader.is_some() {
+            self.reported = self.leader;
+            out.push(ControlOutput::Report(ControlEvent::Leader { name: record.map(|node| node.name.clone()) }));
+        }
     }
 }
 
@@ -110,5 +121,18 @@ mod tests {
         let report = ControlOutput::Report(ControlEvent::Leader { name: Some("n3".into()) });
         assert_eq!(out, [report, ControlOutput::Publish { metadata, leader }]);
         assert_eq!(step(&mut control, ControlInput::Leadership { leader }), []);
+    }
+
+    #[test]
+    fn a_leader_without_a_name_yet_is_not_reported_as_missing() {
+        let alone = Arc::new(Metadata::standalone(fixture::record(0)));
+        let mut control = ControlMachine::new(alone.clone());
+        let leader = Some(fixture::id(2));
+        let out = step(&mut control, ControlInput::Leadership { leader });
+        assert_eq!(out, [ControlOutput::Publish { metadata: alone, leader }]);
+        let out = step(&mut control, ControlInput::Committed(Arc::new(fixture::metadata(3))));
+        assert_eq!(out[0], ControlOutput::Report(ControlEvent::Leader { name: Some("n3".into()) }));
+        let out = step(&mut control, ControlInput::Leadership { leader: None });
+        assert_eq!(out[0], ControlOutput::Report(ControlEvent::Leader { name: None }));
     }
 }
