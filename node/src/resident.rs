@@ -165,6 +165,12 @@ mod tests {
     }
 
     #[test]
+    fn buffers_of_clients_cost_entries_half_of_the_limit_at_most() {
+        let taken_off = |buffered: u64| (90 * MIB).min(outside_max(buffered, 96 * MIB));
+        assert_eq!([0, 6 * MIB, 7 * MIB, 500 * MIB].map(taken_off), [90 * MIB, 90 * MIB, 48 * MIB, 48 * MIB]);
+    }
+
+    #[test]
     fn what_lasts_above_the_allowance_is_taken_off_the_limit_and_given_back() {
         let mut excess = Excess::default();
         let limit = 160 * MIB;
