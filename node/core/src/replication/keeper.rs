@@ -1,7 +1,10 @@
 //! Whoever keeps keys on disk is told at once of what ends them.
 
+#[cfg(test)]
+mod tests;
+
 use super::{Replication, effect};
-use bytes::Bytes;
+use dcache_cluster::replication::Body;
 use dcache_protocol::PartitionId;
 use std::sync::OnceLock;
 
@@ -38,11 +41,15 @@ impl Replication {
     pub(crate) fn void(&self, partition: Option<PartitionId>) {
         self.keeper.0.get().into_iter().for_each(|keeper| keeper.void(partition));
     }
+}
 
-    /// The same if one of these changes empties a partition.
-    pub(super) fn void_if_cleared<'c>(&self, number: PartitionId, mut changes: impl Iterator<Item = &'c Bytes>) {
-        if changes.any(|change| effect::is_clear(change)) {
-            self.void(Some(number));
-        }
+/// Whether a copy's file is void once this message has come.
+pub(super) fn voids_file(body: &Body) -> bool {
+    match body {
+        // The flush is answered as soon as it is acknowledged, which is before the copy carries it out.
+        Body::Append { entries, .. } => entries.iter().any(|entry| effect::is_clear(&entry.effect)),
+        // This node is in sync next, and then its file counts. But what was flushed before the sync began is in no entry that came here.
+        Body::Chunk { end, .. } => end.is_some(),
+        _ => false,
     }
 }

@@ -15,7 +15,7 @@ use super::{NOTHING, Partition, Replication, SAVED, SAVED_WHILE_RUNNING, effect,
 use crate::node::Node;
 use bytes::Bytes;
 use dcache_cluster::metadata::Metadata;
-use dcache_cluster::replication::Position;
+use dcache_cluster::replication::{Position, Replica};
 use dcache_engine::{Engine, NamespaceId, SlotRole, Tags};
 use dcache_protocol::{PartitionId, SLOTS};
 use effect::Effect;
@@ -203,6 +203,11 @@ impl Node {
             let position = self.position_of(&view.metadata, saving.number, saving.is_final);
             let Some(position) = position else { return SavingStep::Void };
             let mut state = partition.state.lock();
+            // A flush that is acknowledged and not done yet may have been answered: its keys must not be in a file again.
+            let awaits_flush = |replica: &Replica| replica.due(u64::MAX).any(|change| effect::is_clear(change));
+            if !saving.is_final && saving.cursor.is_none() && state.replica.as_ref().is_some_and(awaits_flush) {
+                return SavingStep::Void;
+            }
             match (&mut state.tap, saving.is_final) {
                 (Some(tap), false) => (position, std::mem::take(tap).changes),
                 (None, false) => return SavingStep::Void,

@@ -4,6 +4,7 @@
 use super::apply::{After, Applier};
 use super::comparing::{Comparing, Comparison, Inventory};
 use super::effect::Effect;
+use super::keeper;
 use super::wire::{self, OfAll};
 use super::{
     ANY_COPY, BACKUP, CONFIRM, MINORITY, NOTHING, PRIMARY, Partition, PartitionState, Partitions, RECORDED, REPLICATED,
@@ -127,16 +128,15 @@ impl Node {
             }
         }
         let was_kept = agreed.moving.is_none() && partition.is_goal.swap(false, Relaxed);
-        let (committed, mut left) = (partition.committed.load(Relaxed), None);
         self.step(number, partition, |replica, now, out| {
-            let before = &replica.configuration().in_sync;
-            left = before.iter().find(|member| **member != me && !agreed.in_sync.contains(member)).copied();
+            let (before, committed) = (&replica.configuration().in_sync, replica.commit());
+            let left = before.iter().find(|member| **member != me && !agreed.in_sync.contains(member)).copied();
             replica.configure(now, agreed, agreed.learners(registry), out);
+            if let Some(left) = left.filter(|_| replica.commit() > committed) {
+                // It was waited for until now.
+                partition.committed_by.store(left.node.0, Relaxed);
+            }
         });
-        if let Some(left) = left.filter(|_| partition.committed.load(Relaxed) > committed) {
-            // It was waited for until now.
-            partition.committed_by.store(left.node.0, Relaxed);
-        }
         if agreed.moving.as_ref().is_some_and(|moving| moving.to.first() == Some(&me.node)) {
             partition.is_goal.store(true, Relaxed);
         }
@@ -285,7 +285,7 @@ impl Node {
             let clears = applied.flatten().any(|effect| super::effect::is_clear(effect));
             lossy = !self.carry_out(partition, changes, after, &mut inventory) || keeps_loss;
             if clears {
-                // A file may have been written since the entry came.
+                // A file may have been begun since the entry came.
                 self.replication.void(Some(number));
             }
         }
@@ -325,23 +325,29 @@ impl Node {
         if let Body::Chunk { state, end, .. } = &message.body {
             self.replication.syncs.count(state, end.is_some());
         }
-        match &message.body {
-            // Before it is acknowledged: then the flush is answered.
-            Body::Append { entries, .. } => {
-                self.replication.void_if_cleared(number, entries.iter().map(|entry| &entry.effect));
-            }
-            // This node is in sync next, and then its file counts. But what was flushed before the sync began is in no entry that came here.
-            Body::Chunk { end: Some(_), .. } => self.replication.void(Some(number)),
-            _ => {}
-        }
+        let voids_file = keeper::voids_file(&message.body);
         let is_wanted =
             |partition: &&Partition| partition.admits(&message.body) && !self.is_too_early(partition, &message.body);
-        let Some(partition) = self.replication.of(number).filter(is_wanted) else { return true };
-        let committed = partition.committed.load(Relaxed);
-        if self.step(number, partition, |replica, now, out| replica.receive(now, message, out)).is_none() {
-            partition.note_call(from);
-        } else if partition.committed.load(Relaxed) > committed {
-            partition.committed_by.store(from.node.0, Relaxed);
+        let wanted = self.replication.of(number).filter(is_wanted);
+        let stepped = wanted.and_then(|partition| {
+            self.step(number, partition, |replica, now, out| {
+                // Within the step, so that no file is finished between this and the message, and before it is acknowledged.
+                if voids_file {
+                    self.replication.void(Some(number));
+                }
+                let committed = replica.commit();
+                replica.receive(now, message, out);
+                // Writes that wait go on before the step returns, and their slow log names this copy.
+                if replica.commit() > committed {
+                    partition.committed_by.store(from.node.0, Relaxed);
+                }
+            })
+        });
+        if stepped.is_none() {
+            if voids_file {
+                self.replication.void(Some(number));
+            }
+            wanted.into_iter().for_each(|partition| partition.note_call(from));
         }
         true
     }

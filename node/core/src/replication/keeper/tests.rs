@@ -1,0 +1,59 @@
+//! A copy acknowledges a flush before it carries it out. Its disk must not keep the flushed keys in between.
+
+use super::Keeper;
+use crate::node::Node;
+use crate::replication::effect::Effect;
+use crate::replication::saving::SavingStep;
+use crate::replication::wire;
+use crate::tests::fixture::{self, member};
+use dcache_cluster::replication::{Body, Entry, Message, Position};
+use dcache_protocol::PartitionId;
+use dcache_protocol::level::LEVEL;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+const PARTITION: PartitionId = PartitionId(0);
+
+/// Counts how often the partition's file became void.
+struct VoidCounter(Arc<AtomicUsize>);
+
+impl Keeper for VoidCounter {
+    fn void(&self, partition: Option<PartitionId>) {
+        self.0.fetch_add(usize::from(partition == Some(PARTITION)), Relaxed);
+    }
+
+    fn mark(&self, _: &[u8]) {}
+}
+
+/// The primary sends entries, and says that all before them is committed.
+fn hear(copy: &Node, previous: Position, entries: Vec<Entry>) {
+    let body = Body::Append { previous, entries, commit: previous.seq, term_start: 0 };
+    let mut frame = Vec::new();
+    wire::encode(PARTITION, &Message { from: member(0), generation: 2, term: 2, body }, LEVEL, None, &mut frame);
+    assert!(copy.receive_copies(member(0), &[&frame]));
+}
+
+fn save(copy: &Node) -> SavingStep {
+    let mut saving = copy.begin_saving(PARTITION, false).expect("the copy has all data");
+    let end = (0..1000).map(|_| copy.save_on(&mut saving, &mut Vec::new())).find(|step| *step != SavingStep::More);
+    copy.end_saving(&saving);
+    end.expect("the partition is small")
+}
+
+#[test]
+fn a_copy_writes_no_file_between_a_flush_and_its_commit() {
+    let mut metadata = fixture::metadata(2);
+    metadata.table.iter_mut().for_each(|partition| *partition = fixture::copied(0, 1));
+    let (copy, voids) = (fixture::node(1, &metadata), Arc::new(AtomicUsize::new(0)));
+    copy.publish(Arc::new(metadata), None);
+    let start = Position { term: 0, seq: 0 };
+    copy.replication().keep(Box::new(VoidCounter(voids.clone())));
+    assert_eq!(save(&copy), SavingStep::All(start));
+
+    let (flush, mut effect) = (Position { term: 2, seq: 1 }, Vec::new());
+    Effect::Clear { database: None }.encode(&mut effect);
+    hear(&copy, start, vec![Entry { position: flush, effect: effect.into() }]);
+    assert_eq!((voids.load(Relaxed), save(&copy)), (1, SavingStep::Void));
+    hear(&copy, flush, Vec::new());
+    assert_eq!(save(&copy), SavingStep::All(flush));
+}
