@@ -90,6 +90,17 @@ fn a_node_that_hangs_does_not_hide_the_cluster() {
 }
 
 #[test]
+fn inits_that_want_the_same_ports_at_once_all_succeed() {
+    let homes: Vec<Home> = (0..10).map(|_| Home::new()).collect();
+    let locals: Vec<Local> = std::thread::scope(|scope| {
+        let inits: Vec<_> = homes.iter().map(|home| scope.spawn(move || Local::start(home, "racing", 1))).collect();
+        inits.into_iter().map(|init| init.join().unwrap()).collect()
+    });
+    let gateways: std::collections::BTreeSet<u16> = locals.iter().map(|local| local.nodes[0].gateway).collect();
+    assert_eq!(gateways.len(), homes.len());
+}
+
+#[test]
 fn whoever_has_the_usual_port_is_named() {
     let home = Home::new();
     // Whether it is this listener or somebody else's: the port is taken.

@@ -46,6 +46,9 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 /// Tries with other ports when somebody was faster.
 const PORT_TRIES: usize = 5;
 
+/// A further try takes one of so many free sets of ports, by its process id. If all took the lowest, two inits would meet there again.
+const PORT_SPREAD: u32 = 16;
+
 /// The answer for programs.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -282,7 +285,9 @@ async fn start(
     let until = begun + args.wait_timeout;
     for &index in missing {
         await_free(&cluster.nodes[index]).await;
-        move_if_taken(cluster, index)?;
+        if !cluster.nodes[index].ports.are_free() {
+            move_ports(cluster, index, 0)?;
+        }
         children.insert(index, spawn(cluster, index)?);
         cluster.save()?;
     }
@@ -321,14 +326,20 @@ async fn await_free(node: &LocalNode) {
     }
 }
 
-/// A node whose doors somebody else has now gets others; the cluster learns them from the node itself.
-fn move_if_taken(cluster: &mut LocalCluster, index: usize) -> Result<()> {
-    if cluster.nodes[index].ports.are_free() {
-        return Ok(());
-    }
+/// Gives a node other ports, past `skipped` free sets of them. The cluster learns them from the node itself.
+fn move_ports(cluster: &mut LocalCluster, index: usize, skipped: u32) -> Result<()> {
     let mut taken: BTreeSet<u16> = cluster.nodes.iter().flat_map(|node| node.ports.all()).collect();
-    cluster.nodes[index].ports = choose_ports(&mut taken, &is_free)?;
+    for _ in 0..=skipped {
+        cluster.nodes[index].ports = choose_ports(&mut taken, &is_free)?;
+    }
     Ok(())
+}
+
+/// Whether a node ended because one of its ports was taken. Its log decides, since whoever had the port may have ended too.
+fn lost_a_port(log: &str) -> bool {
+    log.lines()
+        .rfind(|line| line.trim_start().starts_with("error:"))
+        .is_some_and(|line| line.ends_with("address in use"))
 }
 
 fn spawn(cluster: &mut LocalCluster, index: usize) -> Result<Child> {
@@ -386,15 +397,16 @@ async fn await_node(
         if let Some(child) = children.get_mut(&index)
             && let Some(status) = child.try_wait().context("cannot watch a node")?
         {
-            if tries < PORT_TRIES && !node.ports.are_free() {
+            let log = last_lines(&node.log, 8);
+            if tries < PORT_TRIES && lost_a_port(&log) {
                 tries += 1;
-                move_if_taken(cluster, index)?;
+                move_ports(cluster, index, child.id() % PORT_SPREAD)?;
                 children.insert(index, spawn(cluster, index)?);
                 cluster.save()?;
                 continue;
             }
             break Err(CliError::failed(format!("node {} ended while starting ({status})", node.name))
-                .why(format!("\n{}", last_lines(&node.log, 8)))
+                .why(format!("\n{log}"))
                 .hint(format!("its log: {}", node.log.display())));
         }
         if Instant::now() >= until {
