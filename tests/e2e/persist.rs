@@ -43,8 +43,13 @@ fn kill(nodes: &mut [Node]) {
     nodes.iter_mut().for_each(|node| _ = node.process.wait());
 }
 
+/// At the same time: the others wait only a moment for a late node's invalidations, and then drop their tagged keys.
 fn start_all(home: &Home, nodes: &mut [Node]) {
-    nodes.iter_mut().for_each(|node| *node = node.again(home, binary()));
+    std::thread::scope(|scope| {
+        for node in nodes {
+            scope.spawn(move || *node = node.again(home, binary()));
+        }
+    });
 }
 
 /// Files of partitions in a node's data directory.
@@ -414,5 +419,10 @@ fn what_was_invalidated_stays_so_after_all_nodes_were_killed() {
             Wire::connect(&nodes[1].gateway).ask(&words).trim().strip_prefix(':')?.parse::<usize>().ok()
         })
     };
-    assert_eq!([count("t:", 0), count("t:", 1), count("page:", 0)], [100, 0, 0]);
+    // A node hides all tagged values until it has the marks of the others, so the invalidated ones are counted after the living ones.
+    wait_until("the living ones are shown", || {
+        let living = count("t:", 0);
+        assert_eq!([count("t:", 1), count("page:", 0)], [0, 0]);
+        (living == 100).then_some(())
+    });
 }
