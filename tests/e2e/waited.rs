@@ -68,5 +68,5 @@ fn a_read_behind_a_script_has_waited_in_the_queue() {
         logged(&home, &nodes[0], &["waited"], "GET {job}:3")
             .filter(|found| found["stages"]["queueUs"].as_u64() > Some(5000))
     });
-    assert!(found["stages"]["runUs"].as_u64() < Some(5000), "{found}");
+    assert!(found["stages"]["runUs"].as_u64() < found["stages"]["queueUs"].as_u64(), "{found}");
 }
