@@ -59,6 +59,10 @@ fn a_write_that_waited_for_copies_is_as_slow_as_its_client_found_it() {
 fn a_read_behind_a_script_has_waited_in_the_queue() {
     let home = Home::new();
     let nodes = cluster(&home);
+    // On a busy machine the script takes longer than a read waits by default.
+    for node in &nodes {
+        assert_eq!(Wire::connect(&node.gateway).ask(&["CONFIG", "SET", "busy-reply-threshold", "60000"]), "+OK\r\n");
+    }
     let (mut script, mut reader) = (Wire::connect(&nodes[0].gateway), Wire::connect(&nodes[0].gateway));
     let long = "local sum = 0 for i = 1, 30000000 do sum = sum + i end return redis.call('GET', KEYS[1])";
     let found = wait_until("a read comes while a script is on its slot", || {
