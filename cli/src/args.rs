@@ -5,55 +5,45 @@
 //! Rules: noun then verb, bare verbs for what is typed a hundred times a day; a flag means the same everywhere; short flags
 //! only for `-o -f -n -c -q -v -y -w`. A verb that does not work yet is not here.
 
-pub mod bench;
 pub mod bundle;
 pub mod cert;
 pub mod cluster;
 pub mod config;
 pub mod context;
 pub mod data;
-pub mod figures;
 pub mod keys;
 pub mod manual;
 pub mod metrics;
 pub mod namespace;
 pub mod node;
+pub mod observe;
 pub mod operation;
 pub mod rebalance;
 pub mod snapshot;
-pub mod tls;
 pub mod token;
-pub mod transfer;
 pub mod user;
-pub mod value;
 
-use self::bench::Bench;
 use self::bundle::BundleVerb;
 use self::cert::Cert;
 use self::cluster::ClusterVerb;
 use self::config::ConfigVerb;
 use self::context::ContextVerb;
 use self::data::{Del, Exists, Get, Incr, Invalidate, Mget, Scan, Set, Ttl};
-use self::figures::{Doctor, EventsArgs, SlowLog, StatsArgs, Top, TraceArgs};
 use self::keys::KeysVerb;
 use self::manual::{Completions, Help, Man};
 use self::metrics::MetricsVerb;
 use self::namespace::NamespaceVerb;
 use self::node::NodeVerb;
+use self::observe::{Doctor, EventsArgs, SlowLog, StatsArgs, Top, TraceArgs};
 use self::operation::OpVerb;
 use self::rebalance::Rebalance;
 use self::snapshot::SnapshotVerb;
-use self::tls::TrustFlags;
 use self::token::{LoginArgs, TokenVerb};
-use self::transfer::{ExportArgs, Import};
 use self::user::UserVerb;
-use self::value::duration;
-use crate::complete;
-use clap::builder::FalseyValueParser;
-use clap::{Args, Parser, Subcommand, ValueEnum, ValueHint};
-use clap_complete::engine::ArgValueCandidates;
-use std::path::PathBuf;
-use std::time::Duration;
+use clap::{Parser, Subcommand};
+use dcache_app::flags::Global;
+use dcache_bulk::args::{ExportArgs, Import};
+use dcache_bulk::bench::args::Bench;
 
 /// A distributed cache that speaks the Redis protocol: nodes, clusters and the data in them.
 #[derive(Debug, Parser)]
@@ -63,98 +53,6 @@ pub struct Cli {
     pub global: Global,
     #[command(subcommand)]
     pub verb: Option<Verb>,
-}
-
-/// Flags every verb takes.
-#[derive(Clone, Debug, Args)]
-#[command(next_help_heading = "Global options")]
-pub struct Global {
-    /// Named cluster of the config file; environment: DCACHE_CONTEXT
-    #[arg(short, long, global = true, value_name = "NAME", add = ArgValueCandidates::new(complete::contexts))]
-    pub context: Option<String>,
-
-    /// Control door of any node, instead of a context; may be repeated; environment: DCACHE_ENDPOINTS
-    #[arg(long = "endpoint", global = true, value_name = "HOST:PORT", value_hint = ValueHint::Hostname)]
-    pub endpoints: Vec<String>,
-
-    #[command(flatten)]
-    pub trust: TrustFlags,
-
-    /// User to log in as; environment: DCACHE_USER
-    #[arg(long, global = true, value_name = "NAME")]
-    pub user: Option<String>,
-
-    /// File with the user's password in one line; environment: DCACHE_PASSWORD_FILE
-    #[arg(long, global = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
-    pub password_file: Option<PathBuf>,
-
-    /// File with a token instead, which you alone can read; environment: DCACHE_TOKEN_FILE
-    #[arg(long, global = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
-    pub token_file: Option<PathBuf>,
-
-    /// How answers are printed; `help` lists the columns and fields of this command
-    #[arg(short, long, global = true, env = "DCACHE_OUTPUT", value_name = "FORMAT", default_value = "table")]
-    pub output: Format,
-
-    /// Leave out the header line of tables
-    #[arg(long, global = true)]
-    pub no_headers: bool,
-
-    /// Only these columns of a table, in this order
-    #[arg(long, global = true, value_name = "A,B", value_delimiter = ',')]
-    pub columns: Vec<String>,
-
-    /// How long to wait for an answer, as 500ms, 10s or 2m
-    #[arg(long, global = true, env = "DCACHE_TIMEOUT", value_name = "DUR", default_value = "10s", value_parser = duration)]
-    pub timeout: Duration,
-
-    /// Answer yes to ordinary questions
-    #[arg(short, long, global = true, env = "DCACHE_YES", value_parser = FalseyValueParser::new())]
-    pub yes: bool,
-
-    /// Confirm what is severe by the name it asks for, where nobody can be asked
-    #[arg(long, global = true, value_name = "NAME")]
-    pub confirm: Option<String>,
-
-    /// Never ask; a question that would be needed is exit code 2
-    #[arg(long, global = true, env = "DCACHE_NO_INPUT", value_parser = FalseyValueParser::new())]
-    pub no_input: bool,
-
-    /// Only data and errors
-    #[arg(short, long, global = true)]
-    pub quiet: bool,
-
-    /// Tell each request and how long it took; twice: bodies too
-    #[arg(short, long, global = true, action = clap::ArgAction::Count)]
-    pub verbose: u8,
-
-    /// Colours; also NO_COLOR, CLICOLOR_FORCE and TERM=dumb, which the flag beats
-    #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
-    pub color: Colour,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Format {
-    /// Aligned columns for people
-    Table,
-    /// A table with more columns
-    Wide,
-    /// One JSON object
-    Json,
-    Yaml,
-    /// One JSON object a line
-    Ndjson,
-    /// Names only, one a line
-    Name,
-    /// Lists the columns and fields of this command
-    Help,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Colour {
-    Auto,
-    Always,
-    Never,
 }
 
 #[derive(Debug, Subcommand)]

@@ -3,8 +3,8 @@
 //! The report holds the version, the message, the place and a backtrace; of the command line only the verb, as arguments may be
 //! data. In a node a panic in one thread does not end the others; only the first one is reported.
 
-use crate::output::last_words;
-use crate::profile::{state_dir, write_private};
+use dcache_app::auth::profile::{state_dir, write_private};
+use dcache_app::output::last_words;
 use std::backtrace::Backtrace;
 use std::panic::PanicHookInfo;
 use std::path::PathBuf;

@@ -1,6 +1,6 @@
 //! A text that is changed in the operator's editor.
 
-use crate::error::{CliError, Result};
+use dcache_app::error::{CliError, Result};
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::Command;

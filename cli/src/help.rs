@@ -2,29 +2,22 @@
 //!
 //! [`tree`] is the whole command tree with all of it put in; parsing, completions and man pages use that one.
 
+pub mod complete;
+pub mod docs;
 mod examples;
+pub mod layout;
+pub mod redis_commands;
+pub mod suggestions;
+
+use dcache_app::verbs::GROUPS;
+pub use docs::TOPICS;
 
 use crate::args::Cli;
-use crate::command::commands;
-use crate::docs;
-use crate::exit::Exit;
-use crate::layout::wrapped;
 use clap::{Command, CommandFactory};
+use dcache_app::exit::Exit;
 use examples::{EXAMPLES, Example};
+use layout::wrapped;
 use std::fmt::Write as _;
-
-/// Groups of the top page; every verb and noun is in exactly one.
-pub const GROUPS: &[(&str, &[&str])] = &[
-    ("Data", &["get", "mget", "set", "del", "invalidate", "exists", "ttl", "incr", "scan", "import", "export"]),
-    ("Node (this machine)", &["node"]),
-    ("Cluster (the fleet)", &["cluster", "rebalance", "op", "snapshot", "namespace"]),
-    (
-        "Observe",
-        &["doctor", "advise", "keys", "stats", "slowlog", "trace", "events", "metrics", "bundle", "top", "bench"],
-    ),
-    ("Admin", &["login", "logout", "user", "token", "cert", "config", "context"]),
-    ("Meta", &["completions", "man", "version", "help"]),
-];
 
 /// The first things to try, on the top page.
 const FIRST_STEPS: &[(&str, &str)] = &[
@@ -102,32 +95,6 @@ pub fn top_page(tree: &Command) -> String {
     page
 }
 
-/// Names of the topics of `dcache help`: the pages of `cli/docs`, then lists to look things up in.
-pub const TOPICS: [&str; 22] = [
-    "install",
-    "nodes",
-    "clients",
-    "namespaces",
-    "invalidation",
-    "usage",
-    "load",
-    "users",
-    "security",
-    "copies",
-    "disk",
-    "snapshots",
-    "moving",
-    "redis",
-    "tls",
-    "config",
-    "commands",
-    "exit-codes",
-    "environment",
-    "formats",
-    "patterns",
-    "glossary",
-];
-
 /// The text of a topic.
 pub fn topic(name: &str) -> Option<String> {
     Some(match name {
@@ -136,7 +103,7 @@ pub fn topic(name: &str) -> Option<String> {
         "formats" => FORMATS.into(),
         "patterns" => PATTERNS.into(),
         "glossary" => GLOSSARY.into(),
-        "commands" => commands::text(&[]).ok()?,
+        "commands" => redis_commands::text(&[]).ok()?,
         _ => return docs::text(name),
     })
 }

@@ -3,30 +3,18 @@
 mod args;
 mod bug;
 mod command;
-mod complete;
-mod confirm;
-mod docs;
 mod edit;
-mod encoding;
-mod error;
-mod exit;
 mod help;
-mod layout;
-mod login;
-mod output;
-mod pointers;
-mod profile;
-mod rows;
-mod saved;
-mod secret;
-mod trust;
+mod local;
 
-use args::{Cli, Colour, Format};
+use args::Cli;
 use clap::FromArgMatches;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use error::CliError;
-use exit::Exit;
-use output::Output;
+use dcache_app::error::CliError;
+use dcache_app::exit::Exit;
+use dcache_app::flags::{Colour, Format};
+use dcache_app::output::Output;
+use help::{complete, suggestions};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -89,7 +77,7 @@ fn pointed(told: CliError, error: &clap::Error, words: &[std::ffi::OsString]) ->
         Some(ContextValue::String(word)) => word,
         _ => return told,
     };
-    match pointers::to(&words, unknown) {
+    match suggestions::to(&words, unknown) {
         Some(instead) => CliError { hints: vec![instead], ..told },
         None => told,
     }

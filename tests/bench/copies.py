@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """What a further copy costs: server CPU per request, summed over all nodes of a local cluster, of an unreplicated, an eventual and
 a strong namespace, in one run; and how long a strong write takes beside an unreplicated one and beside the round trip between
-two nodes. Python 3 and redis-benchmark. Not here: full syncs (sync.py), failover times (tests/e2e/copies.rs).
+two nodes. Python 3 and redis-benchmark. Not here: full syncs (sync.py), failover times (tests/e2e/cluster/replication.rs).
 
     copies.py cost [--rounds 7] [--requests 200000] [--gateway] PATH_TO_DCACHE
     copies.py latency [--rounds 5] [--requests 20000] PATH_TO_DCACHE

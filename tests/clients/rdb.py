@@ -2,7 +2,7 @@
 """Files of real servers, into dcache and out of it again, every value compared.
 
     tests/clients/rdb.py DCACHE GATEWAY SERVER...     SERVER: the path of a redis-server or valkey-server
-    tests/clients/rdb.py --sample SERVER FILE         writes a small file, as those in tests/e2e/rdb
+    tests/clients/rdb.py --sample SERVER FILE         writes a small file, as those in tests/fixtures/rdb
 
 Each server is filled with every type in every encoding that it writes, and saves. `dcache import` brings the file in, `dcache export` and
 `redis-cli --rdb` write one that the same server loads. Not here: a cluster's start, which is `run-rdb`'s.

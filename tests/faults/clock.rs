@@ -1,9 +1,9 @@
 //! A wall clock that is an hour off, or jumps by an hour, on one node: neither safety nor any time to live rests on it.
 
-use crate::harness::history::*;
-use crate::harness::resp::Wire;
-use crate::harness::*;
 use crate::lab::{Lab, Path, pass};
+use dcache_harness::history::*;
+use dcache_harness::resp::Wire;
+use dcache_harness::*;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 

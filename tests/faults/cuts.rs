@@ -1,10 +1,10 @@
 //! Nodes cut off by packets that go nowhere, in one direction or both: from their peers, from their clients.
 
-use crate::harness::history::*;
-use crate::harness::loss::lose_no_more_than_was_shown;
-use crate::harness::*;
 use crate::lab::{Lab, Path, cut_while, pass};
 use crate::net::{Way, With};
+use dcache_harness::history::*;
+use dcache_harness::loss::lose_no_more_than_was_shown;
+use dcache_harness::*;
 use std::time::{Duration, Instant};
 
 /// Three leases.

@@ -1,9 +1,9 @@
 //! A disk that is full: it takes a node's vote away, not its data.
 
-use crate::harness::history::*;
-use crate::harness::resp::Wire;
-use crate::harness::*;
 use crate::lab::{Lab, Path};
+use dcache_harness::history::*;
+use dcache_harness::resp::Wire;
+use dcache_harness::*;
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::Stdio;

@@ -1,8 +1,8 @@
 //! Leaders and several nodes at once, killed or stopped.
 
-use crate::harness::history::*;
-use crate::harness::*;
 use crate::lab::{Lab, Path, pass};
+use dcache_harness::history::*;
+use dcache_harness::*;
 use std::time::Duration;
 
 /// The place of who leads the metadata log.

@@ -1,6 +1,6 @@
 //! Commands that watch, as process 1 of a container: the kernel ends that one by no signal it does not handle.
 
-use crate::harness::{Home, Local, Process, send, wait_until};
+use dcache_harness::{Home, Local, Process, send, wait_until};
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 

@@ -1,9 +1,9 @@
 //! One thread of a node that stands still while the others run: the process lives, its heartbeats would go on, and nobody is served.
 
-use crate::harness::history::{formed, time_to_write, wait_until_healthy};
-use crate::harness::resp::Wire;
-use crate::harness::*;
 use crate::lab::{Lab, Path};
+use dcache_harness::history::{formed, time_to_write, wait_until_healthy};
+use dcache_harness::resp::Wire;
+use dcache_harness::*;
 use std::process::Stdio;
 
 /// Stops one thread alone, as a debugger does, until its stdin is closed.

@@ -1,10 +1,10 @@
 //! Nodes in network namespaces of their own, a proxy between all of them. One at a time in a process: what a test of faults measures
 //! is worth little beside another.
 
-use crate::harness::history::{formed, seed};
-use crate::harness::*;
 use crate::net::{Net, Way, With};
 use crate::proxy::Proxy;
+use dcache_harness::history::{formed, seed};
+use dcache_harness::*;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 

@@ -1,10 +1,10 @@
 //! Connections between nodes that are late, silent, dead in one direction or broken, by a seed.
 
-use crate::harness::history::*;
-use crate::harness::loss::lose_no_more_than_was_shown;
-use crate::harness::*;
 use crate::lab::{Lab, Path, pass};
 use crate::proxy::Fault;
+use dcache_harness::history::*;
+use dcache_harness::loss::lose_no_more_than_was_shown;
+use dcache_harness::*;
 use std::time::{Duration, Instant};
 
 /// How long a storm lasts, and how often it changes.

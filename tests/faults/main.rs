@@ -15,12 +15,9 @@
 //! | `strangers.rs` | none: clients and nodes of another machine, which a fresh node refuses |
 //! | `tags.rs` | cuts while something is invalidated |
 //!
-//! Faults that need no root are in `tests/e2e/copies.rs`, seeded ones without real time in `tests/sim`.
+//! Faults that need no root are in `tests/e2e/cluster/replication.rs`, seeded ones without real time in `tests/sim`.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
-
-#[path = "../harness/mod.rs"]
-mod harness;
 
 mod clock;
 mod cuts;

@@ -1,8 +1,8 @@
 //! Nodes that know each other by names: a name service that is slow, and one name for all nodes, as a headless service has.
 
-use crate::harness::history::{formed, time_to_write, wait_until_healthy};
-use crate::harness::*;
 use crate::lab::Lab;
+use dcache_harness::history::{formed, time_to_write, wait_until_healthy};
+use dcache_harness::*;
 
 /// Each look-up takes longer than a node waits for a connection.
 const SLOW_RESOLVER: &str = r#"

@@ -10,7 +10,7 @@
 //! Packets from node to node that the proxy does not take are passed on. Addresses and names hold a number that no other node of
 //! this process has, so tests do not meet.
 
-use crate::harness::run;
+use dcache_harness::run;
 use std::process::Command;
 use std::sync::Once;
 use std::sync::atomic::{AtomicU8, Ordering::SeqCst};

@@ -4,7 +4,7 @@
 //! Nodes announce the proxy's door in the place of their own. It knows who calls by the address a connection comes from; what a
 //! connection carries in one direction is one thread-like task with a queue of bytes that are due later.
 
-use crate::harness::Dice;
+use dcache_harness::Dice;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};

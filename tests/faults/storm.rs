@@ -7,10 +7,10 @@
 use crate::clock;
 use crate::disk::Disk;
 use crate::frozen::stop_thread;
-use crate::harness::history::*;
-use crate::harness::*;
 use crate::lab::{Lab, Path, pass};
 use crate::net::{Way, With};
+use dcache_harness::history::*;
+use dcache_harness::*;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

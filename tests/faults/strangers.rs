@@ -1,8 +1,8 @@
 //! Clients on another machine of a node that was started without `--insecure`: a network namespace of its own is one.
 
-use crate::harness::resp::Wire;
-use crate::harness::*;
 use crate::net::{Net, With};
+use dcache_harness::resp::Wire;
+use dcache_harness::*;
 use std::io::{Read, Write};
 
 #[test]

@@ -1,10 +1,10 @@
 //! Invalidations while a node is cut off from the others, or two nodes from each other.
 
-use crate::harness::history::wait_until_healthy;
-use crate::harness::resp::Wire;
-use crate::harness::*;
 use crate::lab::{Lab, Path, cut_while};
 use crate::net::{Way, With};
+use dcache_harness::history::wait_until_healthy;
+use dcache_harness::resp::Wire;
+use dcache_harness::*;
 use std::time::Instant;
 
 /// A strong and an eventual key that this node serves, both with the tag `t`.

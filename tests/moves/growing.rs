@@ -6,12 +6,12 @@
 
 #![allow(clippy::print_stdout)]
 
-use crate::harness::admin::{Admin, unbounded};
-use crate::harness::contend::Contended;
-use crate::harness::history::{History, formed_of, number, wait_until_healthy};
-use crate::harness::load::{Load, NAMESPACES};
-use crate::harness::resp::{Wire, request};
-use crate::harness::*;
+use dcache_harness::admin::{Admin, unbounded};
+use dcache_harness::contend::Contended;
+use dcache_harness::history::{History, formed_of, number, wait_until_healthy};
+use dcache_harness::load::{Load, NAMESPACES};
+use dcache_harness::resp::{Wire, request};
+use dcache_harness::*;
 
 use dcache_protocol::operation::{OperationKind, Pace, Plan};
 use dcache_protocol::slot_of;

@@ -1,13 +1,13 @@
 //! Nodes are killed while partitions move, on real processes: whatever had been acknowledged under `strong` is there afterwards,
 //! every slot has one owner, and the operation comes to its end by itself or once the node is back, and tells so. Seeded
-//! interleavings of the same are the simulator's (`tests/sim/whole`); moves without faults are in `growing.rs`.
+//! interleavings of the same are the simulator's (`tests/sim/tests/whole`); moves without faults are in `growing.rs`.
 
 #![allow(clippy::print_stdout)]
 
-use crate::harness::admin::{Admin, unbounded};
-use crate::harness::history::{formed_of, seed, survive_rounds};
-use crate::harness::resp::Wire;
-use crate::harness::*;
+use dcache_harness::admin::{Admin, unbounded};
+use dcache_harness::history::{formed_of, seed, survive_rounds};
+use dcache_harness::resp::Wire;
+use dcache_harness::*;
 
 use dcache_protocol::operation::{
     MoveStatus, OperationKind, OperationState, OperationStatus, PlanRequest, StartRequest,

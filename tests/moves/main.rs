@@ -3,8 +3,5 @@
 
 #![allow(clippy::unwrap_used)]
 
-#[path = "../harness/mod.rs"]
-mod harness;
-
 mod growing;
 mod killed;

@@ -3,12 +3,14 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::collections::{BTreeMap, BTreeSet};
+mod layering;
+
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf()
+    Path::new(env!("CARGO_MANIFEST_DIR")).to_path_buf()
 }
 
 /// Files below a folder, without what is built or fetched.
@@ -130,84 +132,4 @@ fn no_path_of_somebodys_machine_is_left() {
             }
         }
     }
-}
-
-/// The floors of the house: what a crate without I/O must not depend on, and who may know whom.
-#[test]
-fn crates_depend_only_downwards() {
-    let allowed: [(&str, &[&str]); 9] = [
-        ("node/protocol", &[]),
-        ("node/engine", &[]),
-        ("node/cluster", &["dcache-protocol"]),
-        ("node/keyspace", &["dcache-protocol", "dcache-engine"]),
-        ("node/core", &["dcache-protocol", "dcache-engine", "dcache-keyspace", "dcache-cluster"]),
-        ("node/client", &["dcache-protocol"]),
-        ("node", &["dcache-protocol", "dcache-cluster", "dcache-core"]),
-        ("tui", &["dcache-client", "dcache-protocol"]),
-        ("cli", &["dcache-client", "dcache-node", "dcache-protocol", "dcache-tui"]),
-    ];
-    let without_io = ["node/protocol", "node/engine", "node/keyspace", "node/cluster", "node/core"];
-    let doing_io = ["tokio", "reqwest", "axum", "openraft", "socket2", "rustix", "libc", "rand"];
-    for (dir, ours) in allowed {
-        let manifest = std::fs::read_to_string(root().join(dir).join("Cargo.toml")).unwrap();
-        let section = manifest.split("[dependencies]").nth(1).unwrap().split("\n[").next().unwrap();
-        for line in section.lines().filter(|line| line.contains('=')) {
-            let name = line.split(['=', '.', ' ']).next().unwrap();
-            assert!(!name.starts_with("dcache-") || ours.contains(&name), "{dir} depends on {name}");
-            // Memory from the system is no I/O: the engine may ask for pages, and for nothing else.
-            let asks_for_pages =
-                dir == "node/engine" && name == "rustix" && line.contains("features = [\"mm\", \"param\"]");
-            let is_allowed = !without_io.contains(&dir) || !doing_io.contains(&name) || asks_for_pages;
-            assert!(is_allowed, "{dir} does no I/O, yet lists {name}");
-        }
-    }
-}
-
-/// The modules of `node/core` from the top down, as `node/README.md` draws them.
-const CORE_MODULES: &str = "session gateway memcached script blocking handlers transaction route invalidation notifications \
-    replication node monitoring view clients access command part time control";
-
-/// Imports of a module from one above it.
-const CORE_IMPORTS_UPWARDS: [(&str, &str); 10] = [
-    // Rows name the functions that run them.
-    ("command", "handlers"),
-    // The node holds their state.
-    ("node", "blocking"),
-    ("node", "invalidation"),
-    ("node", "notifications"),
-    ("node", "replication"),
-    ("node", "script"),
-    // A client's state has its place behind scripts, and an `EXEC` that is not through keeps a client's state.
-    ("handlers", "script"),
-    ("transaction", "handlers"),
-    // Scripts and waiting clients ask other nodes for keys.
-    ("blocking", "gateway"),
-    ("script", "gateway"),
-];
-
-#[test]
-fn modules_of_core_import_downwards() {
-    let modules: Vec<&str> = CORE_MODULES.split_whitespace().collect();
-    let floor = |name: &str| modules.iter().position(|module| *module == name);
-    let mut upwards = BTreeSet::new();
-    for (path, text) in rust_files() {
-        let Ok(path) = path.strip_prefix(root().join("node/core/src")).map(|path| path.to_str().unwrap()) else {
-            continue;
-        };
-        if ["tests", "replies", "transcript", "lib.rs"].iter().any(|word| path.contains(word)) {
-            continue;
-        }
-        let from = floor(path.split(['/', '.']).next().unwrap()).unwrap_or_else(|| panic!("{path} is in no module"));
-        let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
-        let code: String = lines.filter_map(|line| line.split("//").next()).collect();
-        for import in code.split("crate::").skip(1) {
-            let names = match import.strip_prefix('{') {
-                Some(list) => list.split(';').next(),
-                None => import.split(|letter: char| !letter.is_alphanumeric()).next(),
-            };
-            let floors = names.unwrap().split(|letter: char| !letter.is_alphanumeric()).filter_map(floor);
-            upwards.extend(floors.filter(|to| *to < from).map(|to| (modules[from], modules[to])));
-        }
-    }
-    assert_eq!(upwards, BTreeSet::from(CORE_IMPORTS_UPWARDS));
 }

@@ -6,12 +6,9 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
-#[path = "../harness/mod.rs"]
-mod harness;
-
+use dcache_harness::history::{History, formed};
+use dcache_harness::*;
 use dcache_protocol::LEVEL;
-use harness::history::{History, formed};
-use harness::*;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::{Read, Write};

@@ -3,9 +3,9 @@
 //! In a script nobody can be asked: moderate needs `--yes`, severe `--yes` and `--confirm NAME`. What is declined is exit code 11,
 //! what could not be asked is exit code 2 with the missing flag named.
 
-use crate::args::Global;
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
+use crate::flags::Global;
 use crate::output::{Output, quoted};
 use std::io::{self, BufRead, IsTerminal, Read};
 

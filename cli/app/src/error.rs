@@ -4,6 +4,7 @@
 
 use crate::exit::Exit;
 use dcache_client::{Distrust, Error as ClientError};
+use dcache_node::snapshot::SnapshotError;
 use dcache_node::{ConfigError, StartError};
 use dcache_protocol::control::{ApiError, ErrorCode};
 use std::fmt::Display;
@@ -212,6 +213,23 @@ impl From<anyhow::Error> for CliError {
         let causes: Vec<String> = error.chain().skip(1).map(ToString::to_string).collect();
         let failed = CliError::failed(error.to_string());
         if causes.is_empty() { failed } else { failed.why(causes.join(": ")) }
+    }
+}
+
+impl From<SnapshotError> for CliError {
+    fn from(error: SnapshotError) -> CliError {
+        let message = error.to_string();
+        match error {
+            SnapshotError::Foreign { .. } => CliError::new(Exit::NotFound, message)
+                .hint("name the folder of one snapshot; those in a folder: dcache snapshot list DIR"),
+            SnapshotError::Newer { .. } => {
+                CliError::new(Exit::Version, message).hint("use the dcache program of that release")
+            }
+            SnapshotError::Key { .. } => {
+                CliError::new(Exit::Auth, message).hint("give that key: --persist-key file:PATH")
+            }
+            SnapshotError::Damaged { .. } => CliError::new(Exit::Unhealthy, message),
+        }
     }
 }
 

@@ -4,8 +4,8 @@
 //! Nothing is remembered between runs. With `--namespace` it knows which keys are inside.
 
 use super::App;
+use crate::auth::login::spoken;
 use crate::error::{CliError, Result};
-use crate::login::spoken;
 use crate::output::show_bytes;
 use dcache_client::{Control, Data, Error as ClientError, Tls, Value};
 use dcache_protocol::NamespaceSpec;
@@ -238,6 +238,18 @@ fn namespace_of<'a>(specs: &'a [NamespaceSpec], database: u16, key: &[u8]) -> &'
     });
     let by_database = specs.iter().find(|spec| spec.matches == Some(Match::Database(database)));
     by_prefix.max().map(|(_, name)| name).or(by_database.map(|spec| spec.name.as_str())).unwrap_or(DEFAULT)
+}
+
+pub fn glob_of_prefix(prefix: &[u8]) -> Vec<u8> {
+    let mut pattern = Vec::with_capacity(prefix.len() + 1);
+    for &byte in prefix {
+        if b"*?[]\\".contains(&byte) {
+            pattern.push(b'\\');
+        }
+        pattern.push(byte);
+    }
+    pattern.push(b'*');
+    pattern
 }
 
 #[cfg(test)]

@@ -8,9 +8,9 @@ mod progress;
 
 pub use progress::{Board, BoardReading, LiveLine, TransferProgress, WorkProgress};
 
-use crate::args::{Colour, Format, Global};
 use crate::error::{CliError, Result, nearest};
 use crate::exit::Exit;
+use crate::flags::{Colour, Format, Global};
 use comfy_table::{CellAlignment, TableStyle};
 use dcache_protocol::control::{Envelope, List};
 use serde::Serialize;
@@ -308,7 +308,7 @@ fn program() -> String {
 
 /// Command lines in a text, with the program called as it was: what is proposed is to run when it is copied.
 fn as_called(text: &str, program: &str) -> String {
-    let is_verb = |word: &str| crate::help::GROUPS.iter().any(|(_, verbs)| verbs.contains(&word));
+    let is_verb = |word: &str| crate::verbs::GROUPS.iter().any(|(_, verbs)| verbs.contains(&word));
     let mut changed = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find("dcache ") {
@@ -476,6 +476,15 @@ impl Table {
     pub fn row(&mut self, cells: Vec<String>) {
         assert_eq!(cells.len(), self.columns.len(), "one cell a column");
         self.rows.push(cells);
+    }
+}
+
+/// `0.21ms`, `7.8ms`, `1.2s`.
+pub fn format_us(us: f64) -> String {
+    match us {
+        us if us < 9_995.0 => format!("{:.2}ms", us / 1000.0),
+        us if us < 999_500.0 => format!("{:.0}ms", us / 1000.0),
+        us => format!("{:.1}s", us / 1e6),
     }
 }
 

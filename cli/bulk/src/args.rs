@@ -1,8 +1,8 @@
 //! The verbs that bring data from a Redis server's file and write one: `import` and `export`.
 
-use crate::command::FileFormat;
+use crate::import::text::FileFormat;
 use clap::{ArgGroup, Args, ValueEnum, ValueHint};
-use dcache_protocol::rdb::RdbVersion;
+use dcache_rdb::RdbVersion;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -42,7 +42,7 @@ pub struct Import {
     pub live: bool,
 
     /// Have a server take no writes for so long, and wait until its live import has them all: now move the clients
-    #[arg(long, value_name = "DUR", num_args = 0..=1, require_equals = true, default_missing_value = "60s", value_parser = super::value::duration, conflicts_with = "live")]
+    #[arg(long, value_name = "DUR", num_args = 0..=1, require_equals = true, default_missing_value = "60s", value_parser = dcache_app::flags::value::duration, conflicts_with = "live")]
     pub switch: Option<Duration>,
 
     /// File with the server's password in one line

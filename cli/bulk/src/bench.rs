@@ -9,6 +9,7 @@
 //! listens: to what they counted, and to Ctrl-C.
 
 mod alarm;
+pub mod args;
 mod client;
 mod fill;
 mod pace;
@@ -19,15 +20,15 @@ mod schedule;
 mod tally;
 mod worker;
 
-use super::door::{DataDoor, Gateways};
-use super::node::format_us;
-use super::signals::CliSignals;
-use super::{App, is_describing};
-use crate::args::bench::{Bench, Workload};
-use crate::confirm::Danger;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::LiveLine;
+use args::{Bench, Workload};
+use dcache_app::confirm::Danger;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::gateway::{DataDoor, Gateways};
+use dcache_app::output::LiveLine;
+use dcache_app::output::format_us;
+use dcache_app::signals::CliSignals;
+use dcache_app::{App, is_describing};
 use dcache_client::Value;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};

@@ -3,18 +3,18 @@
 
 mod rows;
 
-use super::door::DataDoor;
-use super::scan::glob_of_prefix;
-use super::signals::CliSignals;
-use super::{App, is_describing};
-use crate::args::transfer::ExportArgs as Args;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Style, TransferProgress, paint};
+use crate::args::ExportArgs as Args;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::gateway::DataDoor;
+use dcache_app::gateway::glob_of_prefix;
+use dcache_app::output::{Style, TransferProgress, paint};
+use dcache_app::signals::CliSignals;
+use dcache_app::{App, is_describing};
 use dcache_client::Control;
-use dcache_protocol::rdb::RdbVersion;
-use dcache_protocol::rdb::export::{Export, ExportFilter};
 use dcache_protocol::size::format_size;
+use dcache_rdb::RdbVersion;
+use dcache_rdb::export::{Export, ExportFilter};
 use rows::{RowWriter, TextFormat};
 use serde::Serialize;
 use std::collections::BTreeMap;

@@ -10,10 +10,10 @@
 //! when fields of hashes expire.
 
 use crate::encoding::{Encoded, KeyEncoding};
-use dcache_protocol::rdb::file::{KeyRecord, Record};
-use dcache_protocol::rdb::value::Element;
-use dcache_protocol::rdb::{Id, RdbKind};
 use dcache_protocol::size::parse_duration_ms;
+use dcache_rdb::file::{KeyRecord, Record};
+use dcache_rdb::value::Element;
+use dcache_rdb::{Id, RdbKind};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};

@@ -1,10 +1,10 @@
 //! `cluster`: forming one, its health, who is in it, and running another build.
 
 use super::operation::{OpCancel, OpName, OpWatch, SafetyCheck, StartFlags, WaitFlags};
-use super::value::{duration, size_text, version};
-use crate::complete;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
+use dcache_app::candidates;
+use dcache_app::flags::value::{duration, size_text, version};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -133,7 +133,7 @@ pub struct ClusterStatusArgs {
 #[derive(Debug, Args)]
 pub struct ClusterAdd {
     /// Names of nodes that joined, or any of their doors as HOST:PORT; all that joined without one
-    #[arg(value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
+    #[arg(value_name = "NODE", add = ArgValueCandidates::new(candidates::nodes))]
     pub nodes: Vec<String>,
 
     #[command(flatten)]
@@ -143,7 +143,7 @@ pub struct ClusterAdd {
 #[derive(Debug, Args)]
 pub struct ClusterDrain {
     /// The node that is to hold nothing
-    #[arg(add = ArgValueCandidates::new(complete::nodes))]
+    #[arg(add = ArgValueCandidates::new(candidates::nodes))]
     pub node: String,
 
     #[command(flatten)]
@@ -153,7 +153,7 @@ pub struct ClusterDrain {
 #[derive(Debug, Args)]
 pub struct ClusterUndrain {
     /// The node
-    #[arg(add = ArgValueCandidates::new(complete::nodes))]
+    #[arg(add = ArgValueCandidates::new(candidates::nodes))]
     pub node: String,
 
     /// Say what would change and change nothing
@@ -164,7 +164,7 @@ pub struct ClusterUndrain {
 #[derive(Debug, Args)]
 pub struct ClusterRemove {
     /// The node
-    #[arg(add = ArgValueCandidates::new(complete::nodes))]
+    #[arg(add = ArgValueCandidates::new(candidates::nodes))]
     pub node: String,
 
     /// Move what it holds to other nodes first
@@ -178,7 +178,7 @@ pub struct ClusterRemove {
 #[derive(Debug, Args)]
 pub struct ClusterForget {
     /// The node that will not come back
-    #[arg(add = ArgValueCandidates::new(complete::nodes))]
+    #[arg(add = ArgValueCandidates::new(candidates::nodes))]
     pub node: String,
 
     /// Override a safety check: `last-replica` gives up the keys of which the node has the only copy
@@ -196,7 +196,7 @@ pub struct ClusterMaintenance {
     pub what: OnOff,
 
     /// The node
-    #[arg(add = ArgValueCandidates::new(complete::nodes))]
+    #[arg(add = ArgValueCandidates::new(candidates::nodes))]
     pub node: String,
 
     /// How long at most [default: 30m]
@@ -218,7 +218,7 @@ pub enum OnOff {
 #[derive(Debug, Args)]
 pub struct ClusterFailover {
     /// The node that is to serve nothing any more
-    #[arg(add = ArgValueCandidates::new(complete::nodes))]
+    #[arg(add = ArgValueCandidates::new(candidates::nodes))]
     pub node: String,
 
     /// Say what would be handed over and change nothing
@@ -279,7 +279,7 @@ pub struct UpgradeStart {
 #[derive(Debug, Args)]
 pub struct ClusterRestart {
     /// Only these nodes [default: all]
-    #[arg(value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
+    #[arg(value_name = "NODE", add = ArgValueCandidates::new(candidates::nodes))]
     pub nodes: Vec<String>,
 
     /// Show the order and change nothing
@@ -303,7 +303,7 @@ pub struct ClusterSecure {
 #[derive(Debug, Args)]
 pub struct ClusterDestroy {
     /// Name of the local cluster
-    #[arg(add = ArgValueCandidates::new(complete::local_clusters))]
+    #[arg(add = ArgValueCandidates::new(crate::local::record::candidates))]
     pub name: String,
 
     /// Tell what would be stopped and removed, and do nothing

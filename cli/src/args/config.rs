@@ -1,8 +1,8 @@
 //! `config`: settings that hold on all nodes, changed while these run.
 
-use crate::complete;
 use clap::{Args, Subcommand};
 use clap_complete::engine::ArgValueCandidates;
+use dcache_app::candidates;
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigVerb {
@@ -25,14 +25,14 @@ pub enum ConfigVerb {
 #[derive(Debug, Args)]
 pub struct ConfigGet {
     /// Names, or patterns as 'slowlog*' [default: all]
-    #[arg(value_name = "NAME", add = ArgValueCandidates::new(complete::settings))]
+    #[arg(value_name = "NAME", add = ArgValueCandidates::new(candidates::settings))]
     pub names: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub struct ConfigSet {
     /// What each is to be, as timeout=5m; one alone also as two words
-    #[arg(required = true, value_name = "NAME=VALUE", allow_negative_numbers = true, add = ArgValueCandidates::new(complete::settings))]
+    #[arg(required = true, value_name = "NAME=VALUE", allow_negative_numbers = true, add = ArgValueCandidates::new(candidates::settings))]
     pub settings: Vec<String>,
 
     #[command(flatten)]
@@ -42,7 +42,7 @@ pub struct ConfigSet {
 #[derive(Debug, Args)]
 pub struct ConfigUnset {
     /// Names of settings
-    #[arg(required = true, value_name = "NAME", add = ArgValueCandidates::new(complete::settings))]
+    #[arg(required = true, value_name = "NAME", add = ArgValueCandidates::new(candidates::settings))]
     pub names: Vec<String>,
 
     #[command(flatten)]

@@ -1,8 +1,8 @@
 //! `context`: named clusters in the config file.
 
-use crate::complete;
 use clap::{Args, Subcommand, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
+use dcache_app::candidates;
 
 #[derive(Debug, Subcommand)]
 pub enum ContextVerb {
@@ -27,14 +27,14 @@ pub enum ContextVerb {
 #[derive(Debug, Args)]
 pub struct ContextName {
     /// The context's name
-    #[arg(add = ArgValueCandidates::new(complete::contexts))]
+    #[arg(add = ArgValueCandidates::new(candidates::contexts))]
     pub name: String,
 }
 
 #[derive(Debug, Args)]
 pub struct ContextMaybeName {
     /// The context's name
-    #[arg(add = ArgValueCandidates::new(complete::contexts))]
+    #[arg(add = ArgValueCandidates::new(candidates::contexts))]
     pub name: Option<String>,
 }
 
@@ -67,7 +67,7 @@ pub struct ContextAdd {
 #[derive(Debug, Args)]
 pub struct ContextRename {
     /// The context's name
-    #[arg(add = ArgValueCandidates::new(complete::contexts))]
+    #[arg(add = ArgValueCandidates::new(candidates::contexts))]
     pub name: String,
 
     /// Its new name

@@ -1,10 +1,10 @@
 //! The verbs without a noun, for data: `get`, `mget`, `set`, `del`, `exists`, `ttl`, `incr` and `scan`.
 
-use super::value::duration;
-use crate::complete;
-use crate::encoding::KeyEncoding;
 use clap::{Args, ValueEnum, ValueHint};
 use clap_complete::engine::{ArgValueCandidates, ArgValueCompleter};
+use dcache_app::candidates;
+use dcache_app::flags::value::duration;
+use dcache_bulk::encoding::KeyEncoding;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use std::time::Duration;
 #[derive(Clone, Debug, Args)]
 pub struct KeyOptions {
     /// Namespace the keys must be in; selects its database when it has one
-    #[arg(short, long, value_name = "NAME", add = ArgValueCandidates::new(complete::namespaces))]
+    #[arg(short, long, value_name = "NAME", add = ArgValueCandidates::new(candidates::namespaces))]
     pub namespace: Option<String>,
 
     /// How keys are written, for those a shell cannot carry
@@ -24,7 +24,7 @@ pub struct KeyOptions {
 #[derive(Debug, Args)]
 pub struct Get {
     /// The key
-    #[arg(add = ArgValueCompleter::new(complete::keys))]
+    #[arg(add = ArgValueCompleter::new(candidates::keys))]
     pub key: OsString,
 
     /// Print this, with exit code 0, when the key does not exist
@@ -46,7 +46,7 @@ pub struct Get {
 #[derive(Debug, Args)]
 pub struct Mget {
     /// The keys
-    #[arg(value_name = "KEY", required = true, add = ArgValueCompleter::new(complete::keys))]
+    #[arg(value_name = "KEY", required = true, add = ArgValueCompleter::new(candidates::keys))]
     pub keys: Vec<OsString>,
 
     /// Print the values in order, each followed by a NUL byte; a missing one is empty
@@ -60,7 +60,7 @@ pub struct Mget {
 #[derive(Debug, Args)]
 pub struct Set {
     /// The key
-    #[arg(add = ArgValueCompleter::new(complete::keys))]
+    #[arg(add = ArgValueCompleter::new(candidates::keys))]
     pub key: OsString,
 
     /// The value; `-` reads stdin to its end
@@ -98,7 +98,7 @@ pub struct Set {
 #[derive(Debug, Args)]
 pub struct Del {
     /// The keys
-    #[arg(value_name = "KEY", required_unless_present = "pattern", add = ArgValueCompleter::new(complete::keys))]
+    #[arg(value_name = "KEY", required_unless_present = "pattern", add = ArgValueCompleter::new(candidates::keys))]
     pub keys: Vec<OsString>,
 
     /// Every key that matches, as `tmp:*`; asks first
@@ -123,7 +123,7 @@ pub struct Invalidate {
     #[arg(
         value_name = "KEY",
         required_unless_present_any = ["tags", "prefixes"],
-        add = ArgValueCompleter::new(complete::keys)
+        add = ArgValueCompleter::new(candidates::keys)
     )]
     pub keys: Vec<OsString>,
 
@@ -146,7 +146,7 @@ pub struct Invalidate {
 #[derive(Debug, Args)]
 pub struct Exists {
     /// The keys
-    #[arg(value_name = "KEY", required = true, add = ArgValueCompleter::new(complete::keys))]
+    #[arg(value_name = "KEY", required = true, add = ArgValueCompleter::new(candidates::keys))]
     pub keys: Vec<OsString>,
 
     #[command(flatten)]
@@ -156,7 +156,7 @@ pub struct Exists {
 #[derive(Debug, Args)]
 pub struct Ttl {
     /// The key
-    #[arg(add = ArgValueCompleter::new(complete::keys))]
+    #[arg(add = ArgValueCompleter::new(candidates::keys))]
     pub key: OsString,
 
     /// Set the time to live
@@ -174,7 +174,7 @@ pub struct Ttl {
 #[derive(Debug, Args)]
 pub struct Incr {
     /// The key
-    #[arg(add = ArgValueCompleter::new(complete::keys))]
+    #[arg(add = ArgValueCompleter::new(candidates::keys))]
     pub key: OsString,
 
     /// How much to add; may be negative
@@ -195,7 +195,7 @@ pub struct Scan {
     pub pattern: Option<OsString>,
 
     /// Only keys of this namespace
-    #[arg(short, long, value_name = "NAME", add = ArgValueCandidates::new(complete::namespaces))]
+    #[arg(short, long, value_name = "NAME", add = ArgValueCandidates::new(candidates::namespaces))]
     pub namespace: Option<String>,
 
     /// What to show beside each key

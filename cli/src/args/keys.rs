@@ -1,8 +1,8 @@
 //! `keys`: which keys are asked for, and which are there.
 
-use crate::complete;
 use clap::{Args, Subcommand};
 use clap_complete::engine::ArgValueCandidates;
+use dcache_app::candidates;
 
 #[derive(Debug, Subcommand)]
 pub enum KeysVerb {
@@ -23,6 +23,6 @@ pub struct KeysOptions {
     pub limit: u16,
 
     /// Only keys of this namespace
-    #[arg(short, long, value_name = "NAME", add = ArgValueCandidates::new(complete::namespaces))]
+    #[arg(short, long, value_name = "NAME", add = ArgValueCandidates::new(candidates::namespaces))]
     pub namespace: Option<String>,
 }

@@ -1,6 +1,6 @@
 //! `help`, `man` and `completions`: what this program tells of itself.
 
-use crate::complete;
+use crate::help::complete;
 use clap::{Args, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
 use std::path::PathBuf;

@@ -1,11 +1,11 @@
 //! `namespace`: the policies of sets of keys.
 
-use super::value::{
-    Maybe, PersistOr, maybe_copies, maybe_duration, maybe_percent, maybe_size, persist, tag_rule, words,
-};
-use crate::complete;
 use clap::{Args, Subcommand, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
+use dcache_app::candidates;
+use dcache_app::flags::value::{
+    Maybe, PersistOr, maybe_copies, maybe_duration, maybe_percent, maybe_size, persist, tag_rule, words,
+};
 use dcache_protocol::namespace::{Reads, StrongRead};
 use dcache_protocol::{Consistency, Eviction, Placement};
 use std::path::PathBuf;
@@ -28,14 +28,14 @@ pub enum NamespaceVerb {
 #[derive(Debug, Args)]
 pub struct NamespaceName {
     /// The namespace's name
-    #[arg(add = ArgValueCandidates::new(complete::namespaces))]
+    #[arg(add = ArgValueCandidates::new(candidates::namespaces))]
     pub name: String,
 }
 
 #[derive(Debug, Args)]
 pub struct NamespaceSet {
     /// The namespace's name
-    #[arg(required_unless_present = "file", add = ArgValueCandidates::new(complete::namespaces))]
+    #[arg(required_unless_present = "file", add = ArgValueCandidates::new(candidates::namespaces))]
     pub name: Option<String>,
 
     /// Keys that begin with this
@@ -152,7 +152,7 @@ pub struct NamespaceSet {
 #[derive(Debug, Args)]
 pub struct NamespaceDelete {
     /// The namespace's name
-    #[arg(add = ArgValueCandidates::new(complete::namespaces))]
+    #[arg(add = ArgValueCandidates::new(candidates::namespaces))]
     pub name: String,
 
     /// Tell what would be deleted and delete nothing

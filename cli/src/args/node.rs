@@ -1,11 +1,11 @@
 //! `node`: starting one, and looking at those of a cluster.
 
-use super::tls::NodeTls;
-use super::value::duration;
-use crate::complete;
 use clap::builder::FalseyValueParser;
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
+use dcache_app::candidates;
+use dcache_app::flags::tls::NodeTls;
+use dcache_app::flags::value::duration;
 use dcache_protocol::log::LogLevel;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub enum NodeVerb {
 #[derive(Debug, Args)]
 pub struct NodeReload {
     /// Only this node [default: all]
-    #[arg(add = ArgValueCandidates::new(complete::nodes))]
+    #[arg(add = ArgValueCandidates::new(candidates::nodes))]
     pub node: Option<String>,
 }
 
@@ -46,7 +46,7 @@ pub struct CheckConfig {
 #[derive(Debug, Args)]
 pub struct NodeLogs {
     /// Only this node's
-    #[arg(add = ArgValueCandidates::new(complete::nodes))]
+    #[arg(add = ArgValueCandidates::new(candidates::nodes))]
     pub node: Option<String>,
 
     /// Go on with what is written, until interrupted
@@ -94,7 +94,7 @@ pub struct NodeLogLevel {
     pub filter: Option<String>,
 
     /// Only this node
-    #[arg(long, value_name = "NODE", requires = "filter", add = ArgValueCandidates::new(complete::nodes))]
+    #[arg(long, value_name = "NODE", requires = "filter", add = ArgValueCandidates::new(candidates::nodes))]
     pub node: Option<String>,
 
     /// For how long, 24h at most
@@ -207,6 +207,6 @@ pub struct NodeStart {
 #[derive(Debug, Args)]
 pub struct NodeShow {
     /// The node's name
-    #[arg(add = ArgValueCandidates::new(complete::nodes))]
+    #[arg(add = ArgValueCandidates::new(candidates::nodes))]
     pub node: String,
 }

@@ -1,9 +1,9 @@
 //! `stats`, `events` and `top`: what one looks at while a cluster runs.
 
-use super::value::duration;
-use crate::complete;
 use clap::{Args, ValueEnum, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
+use dcache_app::candidates;
+use dcache_app::flags::value::duration;
 use dcache_protocol::control::Severity;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,7 +15,7 @@ pub struct StatsArgs {
     pub sections: Vec<Section>,
 
     /// Show this node only
-    #[arg(long, value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
+    #[arg(long, value_name = "NODE", add = ArgValueCandidates::new(candidates::nodes))]
     pub node: Option<String>,
 
     /// Print again every so often, 2s without a number
@@ -76,7 +76,7 @@ pub struct EventsArgs {
     pub level: Option<EventLevel>,
 
     /// Only events about this node
-    #[arg(long, value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
+    #[arg(long, value_name = "NODE", add = ArgValueCandidates::new(candidates::nodes))]
     pub node: Option<String>,
 }
 
@@ -114,7 +114,7 @@ pub struct SlowLog {
     pub since: Option<Duration>,
 
     /// Only those of clients of this node
-    #[arg(long, value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
+    #[arg(long, value_name = "NODE", add = ArgValueCandidates::new(candidates::nodes))]
     pub node: Option<String>,
 }
 

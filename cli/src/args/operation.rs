@@ -1,9 +1,9 @@
 //! `op`, and the flags of every verb that starts long work or waits for it.
 
-use super::value::{duration, guard, rate};
-use crate::complete;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use clap_complete::engine::ArgValueCandidates;
+use dcache_app::candidates;
+use dcache_app::flags::value::{duration, guard, rate};
 use dcache_protocol::operation::Pace;
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub enum OpVerb {
 #[derive(Debug, Args)]
 pub struct OpName {
     /// The operation [default: the one under way]
-    #[arg(add = ArgValueCandidates::new(complete::operations))]
+    #[arg(add = ArgValueCandidates::new(candidates::operations))]
     pub id: Option<String>,
 }
 

@@ -1,8 +1,8 @@
 //! `rebalance`, and what a plan of one is to heed.
 
 use super::operation::{OpCancel, OpName, OpThrottle, OpWatch, PaceFlags, StartFlags, WaitFlags};
-use super::value::words;
 use clap::{Args, Subcommand, ValueHint};
+use dcache_app::flags::value::words;
 use dcache_protocol::operation::Balance;
 use std::path::PathBuf;
 

@@ -1,9 +1,9 @@
 //! `snapshot`: all keys of the cluster in a folder, and back.
 
 use super::operation::WaitFlags;
-use super::transfer::OnConflict;
-use super::value::{duration, rate};
 use clap::{ArgGroup, Args, Subcommand, ValueHint};
+use dcache_app::flags::value::{duration, rate};
+use dcache_bulk::args::OnConflict;
 use dcache_node::KeySource;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! `login`, `logout` and `token`: passwords that the cluster makes, with an end.
 
-use super::value::duration;
-use crate::complete;
 use clap::{Args, Subcommand, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
+use dcache_app::candidates;
+use dcache_app::flags::value::duration;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub struct TokenCreate {
     pub name: String,
 
     /// User whom it lets in [default: yourself]
-    #[arg(long, value_name = "NAME", add = ArgValueCandidates::new(complete::users))]
+    #[arg(long, value_name = "NAME", add = ArgValueCandidates::new(candidates::users))]
     pub owner: Option<String>,
 
     /// How long the token is good, at most 366d

@@ -1,9 +1,9 @@
 //! `user`: who may log in, and what each may do.
 
-use crate::complete;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
+use dcache_app::candidates;
 use dcache_protocol::Role;
 use std::path::PathBuf;
 
@@ -38,7 +38,7 @@ fn roles() -> impl TypedValueParser<Value = Role> {
 #[derive(Debug, Args)]
 pub struct UserName {
     /// The user's name
-    #[arg(add = ArgValueCandidates::new(complete::users))]
+    #[arg(add = ArgValueCandidates::new(candidates::users))]
     pub name: String,
 }
 
@@ -53,7 +53,7 @@ pub struct UserSet {
     pub role: Option<Role>,
 
     /// The user's name
-    #[arg(add = ArgValueCandidates::new(complete::users))]
+    #[arg(add = ArgValueCandidates::new(candidates::users))]
     pub name: String,
 
     /// Rules, applied in this order: on, off, ~PATTERN of keys, namespace=NAME,…, &PATTERN of channels, +COMMAND, -COMMAND,
@@ -65,14 +65,14 @@ pub struct UserSet {
 #[derive(Debug, Args)]
 pub struct UserDelete {
     /// The user's name
-    #[arg(add = ArgValueCandidates::new(complete::users))]
+    #[arg(add = ArgValueCandidates::new(candidates::users))]
     pub name: String,
 }
 
 #[derive(Debug, Args)]
 pub struct UserPasswd {
     /// The user's name
-    #[arg(add = ArgValueCandidates::new(complete::users))]
+    #[arg(add = ArgValueCandidates::new(candidates::users))]
     pub name: String,
 
     /// Make a password that nobody can guess, and write it to this new file
@@ -87,7 +87,7 @@ pub struct UserPasswd {
 #[derive(Debug, Args)]
 pub struct UserCan {
     /// The user's name
-    #[arg(add = ArgValueCandidates::new(complete::users))]
+    #[arg(add = ArgValueCandidates::new(candidates::users))]
     pub name: String,
 
     /// The command and its arguments
@@ -98,7 +98,7 @@ pub struct UserCan {
 #[derive(Debug, Args)]
 pub struct UserLog {
     /// Show this user only
-    #[arg(long, value_name = "NAME", add = ArgValueCandidates::new(complete::users))]
+    #[arg(long, value_name = "NAME", add = ArgValueCandidates::new(candidates::users))]
     pub of: Option<String>,
 }
 

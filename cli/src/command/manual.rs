@@ -1,17 +1,18 @@
 //! Completions, man pages and help, all made from the command tree. `completions/` and `man/` are what `--out` writes; a test
 //! sees to it that they are fresh.
 
-use super::{App, commands};
 use crate::args::manual::{Completions, Man};
-use crate::complete;
-use crate::docs::{self, title};
-use crate::error::{CliError, Result, nearest};
-use crate::exit::Exit;
+use crate::help::complete;
+use crate::help::docs::{self, title};
+use crate::help::redis_commands;
 use crate::help::{self, TOPICS};
 use anyhow::Context as _;
 use clap::Command as Tree;
 use clap_complete::Shell;
 use clap_mangen::roff::{Roff, bold, roman};
+use dcache_app::App;
+use dcache_app::error::{CliError, Result, nearest};
+use dcache_app::exit::Exit;
 use std::fs;
 use std::io::Write;
 use std::path::Path;
@@ -71,7 +72,7 @@ pub fn man(app: &App, args: &Man) -> Result<Exit> {
         let mut pages = Vec::new();
         collect(&tree, "", &mut pages)?;
         pages.push(("dcache-exit-codes.7".into(), exit_codes_page()?));
-        pages.push(("dcache-commands.7".into(), rendered(&commands::page())?));
+        pages.push(("dcache-commands.7".into(), rendered(&redis_commands::page())?));
         for (file, roff) in docs::names().filter_map(docs::man) {
             pages.push((file, rendered(&roff)?));
         }
@@ -81,7 +82,7 @@ pub fn man(app: &App, args: &Man) -> Result<Exit> {
     let page = match (words.as_str(), docs::man(&words)) {
         (_, Some((_, roff))) => rendered(&roff)?,
         ("exit-codes", _) => exit_codes_page()?,
-        ("commands", _) => rendered(&commands::page())?,
+        ("commands", _) => rendered(&redis_commands::page())?,
         (path, _) => page(find(&tree, &args.page)?, path)?,
     };
     match app.out.is_terminal {
@@ -241,7 +242,7 @@ pub fn help(app: &App, words: &[String]) -> Result<Exit> {
     let mut tree = help::tree();
     let text = match words {
         [] => Some(help::top_page(&tree)),
-        [topic, words @ ..] if topic == "commands" => Some(commands::text(words)?),
+        [topic, words @ ..] if topic == "commands" => Some(redis_commands::text(words)?),
         [name] => help::topic(name),
         _ => None,
     };

@@ -3,10 +3,10 @@
 //! The rule: a client works with nodes of the same and of the previous minor version. A node that cannot be reached is no
 //! failure here; the answer then says so.
 
-use super::{App, is_describing};
-use crate::error::Result;
-use crate::exit::Exit;
-use crate::output::{Style, clean, paint};
+use dcache_app::error::Result;
+use dcache_app::exit::Exit;
+use dcache_app::output::{Style, clean, paint};
+use dcache_app::{App, is_describing};
 use dcache_client::Error as ClientError;
 use dcache_protocol::control::API_VERSION;
 use dcache_protocol::{REDIS_VERSION, VERSION};

@@ -9,27 +9,27 @@
 //!
 //! A terminal has no room for wide tables, so each becomes a list: the first column, and behind it what the others say.
 
-use crate::layout::{beside, wrapped, wrapped_after};
+use crate::help::layout::{beside, wrapped, wrapped_after};
 use clap_mangen::roff::{Inline, Roff, bold, roman};
 
 /// By the names of their topics.
 const PAGES: [(&str, &str); 16] = [
-    ("install", include_str!("../docs/install.md")),
-    ("nodes", include_str!("../docs/nodes.md")),
-    ("clients", include_str!("../docs/clients.md")),
-    ("namespaces", include_str!("../docs/namespaces.md")),
-    ("invalidation", include_str!("../docs/invalidation.md")),
-    ("users", include_str!("../docs/users.md")),
-    ("security", include_str!("../docs/security.md")),
-    ("copies", include_str!("../docs/copies.md")),
-    ("disk", include_str!("../docs/disk.md")),
-    ("snapshots", include_str!("../docs/snapshots.md")),
-    ("moving", include_str!("../docs/moving.md")),
-    ("redis", include_str!("../docs/redis.md")),
-    ("tls", include_str!("../docs/tls.md")),
-    ("usage", include_str!("../docs/usage.md")),
-    ("load", include_str!("../docs/load.md")),
-    ("config", include_str!("../docs/config.md")),
+    ("install", include_str!("../../docs/install.md")),
+    ("nodes", include_str!("../../docs/nodes.md")),
+    ("clients", include_str!("../../docs/clients.md")),
+    ("namespaces", include_str!("../../docs/namespaces.md")),
+    ("invalidation", include_str!("../../docs/invalidation.md")),
+    ("users", include_str!("../../docs/users.md")),
+    ("security", include_str!("../../docs/security.md")),
+    ("copies", include_str!("../../docs/copies.md")),
+    ("disk", include_str!("../../docs/disk.md")),
+    ("snapshots", include_str!("../../docs/snapshots.md")),
+    ("moving", include_str!("../../docs/moving.md")),
+    ("redis", include_str!("../../docs/redis.md")),
+    ("tls", include_str!("../../docs/tls.md")),
+    ("usage", include_str!("../../docs/usage.md")),
+    ("load", include_str!("../../docs/load.md")),
+    ("config", include_str!("../../docs/config.md")),
 ];
 
 /// Where what is said behind the first column of a table begins.
@@ -180,6 +180,32 @@ pub fn title(name: &str, section: &str) -> Roff {
     roff
 }
 
+/// Names of the topics of `dcache help`: the pages of `cli/docs`, then lists to look things up in.
+pub const TOPICS: [&str; 22] = [
+    "install",
+    "nodes",
+    "clients",
+    "namespaces",
+    "invalidation",
+    "usage",
+    "load",
+    "users",
+    "security",
+    "copies",
+    "disk",
+    "snapshots",
+    "moving",
+    "redis",
+    "tls",
+    "config",
+    "commands",
+    "exit-codes",
+    "environment",
+    "formats",
+    "patterns",
+    "glossary",
+];
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -206,7 +232,7 @@ mod tests {
     /// The file is what an administrator sees first, so it must not fall behind the program.
     #[test]
     fn the_settings_of_packages_explain_every_flag_and_no_other() {
-        let settings = include_str!("../package/node.yaml");
+        let settings = include_str!("../../package/node.yaml");
         let is_name = |name: &str| name.chars().all(|letter| letter.is_ascii_lowercase() || letter == '-');
         let mut explained = Vec::new();
         for line in settings.lines() {

@@ -1,9 +1,9 @@
 //! The list of the commands that clients may send, made from the node's table: `dcache help commands`, and the man page.
 
-use crate::docs;
-use crate::error::{CliError, Result, nearest};
-use crate::layout::{beside, wrapped, wrapped_after};
+use crate::help::docs;
+use crate::help::layout::{beside, wrapped, wrapped_after};
 use clap_mangen::roff::{Roff, bold, italic, roman};
+use dcache_app::error::{CliError, Result, nearest};
 use dcache_node::commands::differences::{ABSENT, GENERAL, is_different, of, why_absent};
 use dcache_node::commands::manual::{GROUPS, at_gateway, in_group, syntax, title};
 use dcache_node::commands::{COMMANDS, Command};
@@ -165,7 +165,7 @@ fn page_entry(roff: &mut Roff, command: &Command) {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::layout::WIDTH;
+    use crate::help::layout::WIDTH;
 
     fn help(words: &str) -> String {
         text(&words.split_whitespace().map(str::to_string).collect::<Vec<_>>()).unwrap()

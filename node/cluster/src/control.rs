@@ -3,12 +3,9 @@
 //! [`ControlInput`] and [`ControlOutput`] together list everything the control path can be told and can do. The node crate selects an
 //! input, steps this, and performs the outputs; the machine waits for nothing and touches nothing. Forming a cluster and
 //! answering operators are requests the node crate carries out with the metadata log directly; they end up here as
-//! [`ControlInput::Committed`]. Who is up is found out in [`crate::control::heartbeat`].
+//! [`ControlInput::Committed`]. Who is up is found out in [`crate::heartbeat`].
 
-pub mod health;
-pub mod heartbeat;
-
-use dcache_cluster::metadata::Metadata;
+use crate::metadata::Metadata;
 use dcache_protocol::NodeId;
 use std::sync::Arc;
 
@@ -89,8 +86,8 @@ impl ControlMachine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::fixture;
-    use dcache_cluster::metadata::Command;
+    use crate::metadata::Command;
+    use crate::metadata::tests::{cluster, node};
 
     fn step(control: &mut ControlMachine, input: ControlInput) -> Vec<ControlOutput> {
         let mut out = Vec::new();
@@ -100,11 +97,11 @@ mod tests {
 
     #[test]
     fn a_change_is_published_once() {
-        let before = Arc::new(fixture::metadata(3));
+        let before = Arc::new(cluster(3));
         let mut control = ControlMachine::new(before.clone());
         let mut after = (*before).clone();
-        let member = fixture::member(1);
-        let expire = Command::Expire { node: member.node, incarnation: member.incarnation };
+        let member = node(2, 1);
+        let expire = Command::Expire { node: member.id, incarnation: member.incarnation };
         after.apply(&expire, 0).expect("up before");
         let after = Arc::new(after);
         let out = step(&mut control, ControlInput::Committed(after.clone()));
@@ -114,9 +111,9 @@ mod tests {
 
     #[test]
     fn a_leader_is_reported_and_published_once() {
-        let metadata = Arc::new(fixture::metadata(3));
+        let metadata = Arc::new(cluster(3));
         let mut control = ControlMachine::new(metadata.clone());
-        let leader = Some(fixture::id(2));
+        let leader = Some(NodeId(3));
         let out = step(&mut control, ControlInput::Leadership { leader });
         let report = ControlOutput::Report(ControlEvent::Leader { name: Some("n3".into()) });
         assert_eq!(out, [report, ControlOutput::Publish { metadata, leader }]);
@@ -125,12 +122,12 @@ mod tests {
 
     #[test]
     fn a_leader_without_a_name_yet_is_not_reported_as_missing() {
-        let alone = Arc::new(Metadata::standalone(fixture::record(0)));
+        let alone = Arc::new(Metadata::standalone(node(1, 1)));
         let mut control = ControlMachine::new(alone.clone());
-        let leader = Some(fixture::id(2));
+        let leader = Some(NodeId(3));
         let out = step(&mut control, ControlInput::Leadership { leader });
         assert_eq!(out, [ControlOutput::Publish { metadata: alone, leader }]);
-        let out = step(&mut control, ControlInput::Committed(Arc::new(fixture::metadata(3))));
+        let out = step(&mut control, ControlInput::Committed(Arc::new(cluster(3))));
         assert_eq!(out[0], ControlOutput::Report(ControlEvent::Leader { name: Some("n3".into()) }));
         let out = step(&mut control, ControlInput::Leadership { leader: None });
         assert_eq!(out[0], ControlOutput::Report(ControlEvent::Leader { name: None }));

@@ -5,7 +5,7 @@
 
 pub mod closer;
 
-use dcache_cluster::metadata::Metadata;
+use crate::metadata::Metadata;
 use dcache_protocol::checks::finding;
 use dcache_protocol::control::{Finding, Health, NodeStatus, OperationBrief, Severity};
 use dcache_protocol::operation::{OperationKind, OperationState};

@@ -17,10 +17,10 @@
 //! before. The machine has a thread of its own, apart from the control path, since a node
 //! whose heartbeats wait behind other work would be taken for dead.
 
-use dcache_cluster::lease::lease_end;
-use dcache_cluster::membership::{HEARTBEAT_EVERY, LEASE, Membership};
-use dcache_cluster::metadata::{Command, Metadata};
-use dcache_cluster::mutant::{Rule, is_broken};
+use crate::lease::lease_end;
+use crate::membership::{HEARTBEAT_EVERY, LEASE, Membership};
+use crate::metadata::{Command, Metadata};
+use crate::mutant::{Rule, is_broken};
 use dcache_protocol::{Epoch, Incarnation, NodeId, NodeRecord};
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -2,8 +2,11 @@
 //! ([`ring`], [`placement`]), and what moves to get them there ([`plan`]).
 //! Everything here is pure: no I/O, no clock, no randomness, no async; deterministic containers only.
 
+pub mod control;
 pub mod events;
 pub mod failover;
+pub mod health;
+pub mod heartbeat;
 pub mod lease;
 pub mod membership;
 pub mod metadata;

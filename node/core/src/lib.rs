@@ -17,7 +17,6 @@ pub mod access;
 pub mod blocking;
 pub mod clients;
 pub mod command;
-pub mod control;
 pub mod gateway;
 pub mod handlers;
 mod invalidation;

@@ -14,26 +14,20 @@
 //!
 //! Not here: Lua ([`machine`]), its libraries, and what other nodes know (`gateway/scripts.rs`).
 
-pub(crate) mod bits;
 pub(crate) mod cache;
 pub(crate) mod change;
 pub(crate) mod convert;
 pub(crate) mod declared;
 pub(crate) mod elsewhere;
-pub(crate) mod format;
 pub(crate) mod functions;
 pub(crate) mod job;
-pub(crate) mod json;
 pub(crate) mod library;
+pub(crate) mod lualib;
 pub(crate) mod machine;
-pub(crate) mod msgpack;
-pub(crate) mod pattern;
 pub(crate) mod queue;
 pub(crate) mod repeats;
 pub(crate) mod run;
 pub(crate) mod straight;
-pub(crate) mod strings;
-pub(crate) mod structs;
 
 pub use change::Proposal;
 pub use elsewhere::RemoteCall;

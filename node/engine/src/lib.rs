@@ -20,7 +20,7 @@
 //! let mut guard = engine.lock(slot);
 //! assert_eq!(guard.get(database, b"key", namespace, 1_999).and_then(|entry| entry.value().as_string()), Some(&b"value"[..]));
 //! assert!(guard.get(database, b"key", namespace, 2_000).is_none());
-//! # Ok::<(), dcache_engine::Refused>(())
+//! # Ok::<(), crate::Refused>(())
 //! ```
 //!
 //! ```text

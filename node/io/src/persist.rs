@@ -17,7 +17,6 @@ pub mod folder;
 mod key;
 mod marks;
 mod reading;
-mod revival;
 mod rules;
 mod seal;
 pub mod snapshot;
@@ -25,10 +24,8 @@ mod writing;
 
 pub use key::KeySource;
 pub use reading::revive_alone;
-pub use revival::decide;
 
-use crate::cluster::Cluster;
-use crate::process;
+use crate::sys::process;
 use dcache_cluster::failover::{Change, Configuration};
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_cluster::revival::StoredPartition;
@@ -232,9 +229,17 @@ fn in_parallel(count: usize, run: impl Fn() + Sync) {
     });
 }
 
-/// Runs until the process ends.
-pub fn run(cluster: &Arc<Cluster>, runtime: &tokio::runtime::Handle) {
-    let store = &cluster.shared.store;
+/// The cluster metadata, as the disk thread needs it.
+pub trait MetadataAccess {
+    /// Returns the latest committed metadata.
+    fn metadata(&self) -> Arc<Metadata>;
+
+    /// Proposes a change and blocks until it is committed. The error is a message for the log.
+    fn propose(&self, command: Command) -> Result<(), String>;
+}
+
+/// Runs the disk thread until the process ends.
+pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
     while !store.is_ending.load(Relaxed) {
         let is_unused =
             store.core.is_resting() && !cluster.metadata().persists() && cluster.metadata().operation().is_none();
@@ -258,9 +263,9 @@ pub fn run(cluster: &Arc<Cluster>, runtime: &tokio::runtime::Handle) {
         };
         let changes: Vec<_> = (0..).zip(metadata.table.iter()).filter_map(read).collect();
         if !changes.is_empty()
-            && let Err(error) = runtime.block_on(cluster.propose(Command::Change { from: me, changes }))
+            && let Err(error) = cluster.propose(Command::Change { from: me, changes })
         {
-            tracing::debug!("what was read from disk is not served yet: {}", error.message);
+            tracing::debug!("what was read from disk is not served yet: {error}");
         }
         store.keep_marks(metadata.persists());
         store.write_due(&metadata);
@@ -268,8 +273,8 @@ pub fn run(cluster: &Arc<Cluster>, runtime: &tokio::runtime::Handle) {
         if let Some((operation, steps)) = store.take_snapshot(&metadata, &is_wanted) {
             for step in steps {
                 // What the cluster does not hear of is told again.
-                if let Err(error) = runtime.block_on(cluster.propose(Command::StepOperation { operation, step })) {
-                    tracing::debug!("what was written of a snapshot is not known yet: {}", error.message);
+                if let Err(error) = cluster.propose(Command::StepOperation { operation, step }) {
+                    tracing::debug!("what was written of a snapshot is not known yet: {error}");
                 }
             }
         }

@@ -1,23 +1,31 @@
 //! What all threads of a node share: the core node, the address book, buffer accounts, the stop signal.
 //! Everything here is read often and changed seldom, or is one atomic number.
 
-use crate::admin_token::AdminToken;
-use crate::audit::Audit;
-use crate::copies::CopyLinks;
-use crate::otlp::SpanCounts;
-use crate::requests::ApiRequests;
-use crate::store::Store;
-use crate::tls::DoorTls;
-use crate::tls::links::LinkTls;
-use crate::turns::Turns;
+pub mod admin_token;
+pub mod api_queue;
+pub mod host;
+pub mod memory;
+pub mod protected_mode;
+pub mod replica_links;
+pub mod watchdog;
+
+use crate::net::tls::DoorTls;
+use crate::net::tls::links::LinkTls;
+use crate::persist::Store;
+use crate::telemetry::SpanCounts;
+use crate::telemetry::audit::Audit;
+use admin_token::AdminToken;
+use api_queue::ApiRequests;
 use dcache_core::Door;
 use dcache_protocol::{Addresses, NodeId};
 use parking_lot::RwLock;
+use replica_links::CopyLinks;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
+use watchdog::Turns;
 
 /// One per process, behind an `Arc`.
 pub struct Shared {
@@ -26,7 +34,7 @@ pub struct Shared {
     pub book: AddressBook,
     pub buffers: Buffers,
     pub cut: CutCounters,
-    pub host: crate::host::Host,
+    pub host: crate::state::host::Host,
     pub connections: Connections,
     /// None: no door takes encrypted connections.
     pub tls: Option<Arc<DoorTls>>,

@@ -4,12 +4,15 @@
 //! A thread of its own writes them. Whoever logs never waits for the reader of the log, and nothing happens to the node when a line
 //! cannot be written: the disk is full, the reader has gone or reads no more. Such lines are lost.
 
+pub mod audit;
 pub mod filter;
+pub mod options;
 pub mod recent;
 
-use crate::config::LogFormat;
+use options::LogFormat;
 use parking_lot::Mutex;
 use std::io::IsTerminal;
+use std::sync::atomic::AtomicU64;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -56,6 +59,7 @@ pub fn start(format: LogFormat) {
     // A second node in one process (tests) finds the log installed already.
     if installed.is_ok() {
         *WRITER.lock() = Some(writer);
+        crate::sys::threads::before_exit(finish);
         filter::installed(at_start, reload);
     }
 }
@@ -63,4 +67,11 @@ pub fn start(format: LogFormat) {
 /// Before the process ends: writes what waits, as far as that goes within a second. What is logged later is lost.
 pub fn finish() {
     drop(WRITER.lock().take());
+}
+
+/// Counts of spans that were exported to the OpenTelemetry collector or dropped.
+#[derive(Debug, Default)]
+pub struct SpanCounts {
+    pub sent: AtomicU64,
+    pub dropped: AtomicU64,
 }

@@ -3,7 +3,7 @@
 //! `RESTORE … TAGHASHES n hash…` is dcache's own: a snapshot has the tags of its keys as hashes, and no names of them. So is `TAGDUMP`
 //! (`tag/inherit.rs`).
 //!
-//! The bytes are read and written by `dcache_protocol::rdb`; here its elements become a value, and a value its elements. Streams are in
+//! The bytes are read and written by `dcache_rdb`; here its elements become a value, and a value its elements. Streams are in
 //! `stream`.
 
 mod stream;
@@ -16,20 +16,21 @@ use crate::refused;
 use crate::tag::{NewTags, count_of};
 use dcache_engine::{Edit, EntryUse, Kind, Op, TagHash, Value, ValueRef};
 use dcache_protocol::error::WireError;
-use dcache_protocol::rdb::payload::{PayloadReader, body_of, of_value};
-use dcache_protocol::rdb::value::Element;
-use dcache_protocol::rdb::write::ValueWriter;
-use dcache_protocol::rdb::{self, RdbVersion};
+use dcache_rdb;
+use dcache_rdb::RdbVersion;
+use dcache_rdb::payload::{PayloadReader, body_of, of_value};
+use dcache_rdb::value::Element;
+use dcache_rdb::write::ValueWriter;
 
 /// The payload of a value. Expiries of fields are told in Unix time, which is ahead of entry time by `ahead_ms`.
 fn dumped(value: ValueRef<'_>, ahead_ms: i64) -> Vec<u8> {
     let kind = match value.kind() {
-        Kind::List => rdb::RdbKind::List,
-        Kind::Set => rdb::RdbKind::Set,
-        Kind::SortedSet => rdb::RdbKind::SortedSet,
-        Kind::Hash => rdb::RdbKind::Hash,
-        Kind::Stream => rdb::RdbKind::Stream,
-        _ => rdb::RdbKind::String,
+        Kind::List => dcache_rdb::RdbKind::List,
+        Kind::Set => dcache_rdb::RdbKind::Set,
+        Kind::SortedSet => dcache_rdb::RdbKind::SortedSet,
+        Kind::Hash => dcache_rdb::RdbKind::Hash,
+        Kind::Stream => dcache_rdb::RdbKind::Stream,
+        _ => dcache_rdb::RdbKind::String,
     };
     let mut writer = ValueWriter::new(kind, RdbVersion::REDIS_7_4);
     if let Some(text) = value.as_string() {
@@ -66,15 +67,15 @@ pub fn dump(context: &mut Context<'_>) -> Result<(), WireError> {
 fn restored(context: &Context<'_>, body: &[u8], version: RdbVersion) -> Option<Option<Value>> {
     let mut reader = PayloadReader::new(body, version).ok()?;
     let kind = match reader.kind()? {
-        rdb::RdbKind::String => {
+        dcache_rdb::RdbKind::String => {
             let Some(Element::Text(text)) = reader.next_element().ok()? else { return None };
             return reader.next_element().ok()?.is_none().then(|| Some(Value::string(text)));
         }
-        rdb::RdbKind::List => Kind::List,
-        rdb::RdbKind::Set => Kind::Set,
-        rdb::RdbKind::SortedSet => Kind::SortedSet,
-        rdb::RdbKind::Hash => Kind::Hash,
-        rdb::RdbKind::Stream => Kind::Stream,
+        dcache_rdb::RdbKind::List => Kind::List,
+        dcache_rdb::RdbKind::Set => Kind::Set,
+        dcache_rdb::RdbKind::SortedSet => Kind::SortedSet,
+        dcache_rdb::RdbKind::Hash => Kind::Hash,
+        dcache_rdb::RdbKind::Stream => Kind::Stream,
     };
     let mut is_whole = true;
     let epoch_ms = context.keyspace.unix.epoch_ms();

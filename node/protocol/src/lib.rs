@@ -25,7 +25,6 @@ pub mod operation;
 pub mod partition;
 pub mod peer;
 pub mod persist;
-pub mod rdb;
 pub mod resp;
 pub mod role;
 pub mod settings;

@@ -9,7 +9,7 @@ use super::network::{self, LogMessage};
 use super::runtime::Dice;
 use super::standing::VoterStanding;
 use super::{ELECTION, HEARTBEAT, Heard, LogId, RaftId, Transport, TypeConfig, Vote};
-use crate::timers;
+use dcache_node_io::sys::timers;
 use dcache_protocol::NodeId;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::{Raft, ServerState};

@@ -33,9 +33,9 @@ pub use disk::{Disk, LogDirectory};
 pub use network::{Transport, TransportError};
 pub use wal::StoreError;
 
-use crate::timers;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_cluster::repair::Members;
+use dcache_node_io::sys::timers;
 use dcache_protocol::{Epoch, NodeId};
 use election::Election;
 use openraft::error::{ClientWriteError, Fatal, InitializeError, RaftError};

@@ -18,7 +18,7 @@ use self::large::{ExportedPart, LargeExport};
 use super::payload::{PayloadReader, body_of, libraries_of};
 use super::write::{EncodedValue, FileWriter, ValueWriter};
 use super::{Interruption, RdbKind, RdbVersion, types};
-use crate::resp::value::{Value, owned_words as words};
+use dcache_protocol::resp::value::{Value, owned_words as words};
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
 /// Names asked for at once.

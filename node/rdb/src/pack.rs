@@ -13,7 +13,7 @@
 
 use super::bytes::UnreadBytes;
 use super::{Interruption, Parsed, whole};
-use crate::resp::parse::parse_integer;
+use dcache_protocol::resp::parse::parse_integer;
 
 const HEAD: usize = 6;
 const END: u8 = 0xff;

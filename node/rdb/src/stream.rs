@@ -242,7 +242,8 @@ fn block(first: Id, bytes: Vec<u8>) -> Parsed<StreamBlock> {
 
 fn entry(block: &mut StreamBlock) -> Parsed<ReadStep> {
     let Some(flags) = block.pack.next()? else { return Ok(ReadStep::End) };
-    let flags = crate::resp::parse::parse_integer(&flags).ok_or(Interruption::Bad("a stream's entry has no flags"))?;
+    let flags = dcache_protocol::resp::parse::parse_integer(&flags)
+        .ok_or(Interruption::Bad("a stream's entry has no flags"))?;
     let pack = &mut block.pack;
     let ms = block.first.ms.wrapping_add_signed(pack.number()?);
     let id = Id::new(ms, block.first.sequence.wrapping_add_signed(pack.number()?));

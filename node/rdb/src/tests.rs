@@ -8,7 +8,7 @@ use super::payload::{PayloadReader, body_of, of_libraries, of_value};
 use super::value::{Element, StreamCounts};
 use super::write::{FileWriter, ValueWriter};
 use super::{Id, RdbKind, RdbVersion, types};
-use crate::resp::value::Value;
+use dcache_protocol::resp::value::Value;
 use proptest::collection::vec;
 use proptest::prelude::*;
 

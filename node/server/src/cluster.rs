@@ -1,24 +1,42 @@
 //! This node as a member: what it acts on, how a change is agreed, and what it answers to other nodes' calls.
 //!
 //! A standalone node agrees with itself: commands apply at once and are kept in `node.json`. A member agrees through the
-//! metadata log (`raft/`). Either way the result reaches the control machine as [`ControlInput::Committed`]. Forming and joining are in
-//! `forming.rs`, collecting figures from all nodes in `collect.rs`.
+//! metadata log (`node/raft`). Either way the result reaches the control machine as [`ControlInput::Committed`]. Forming and joining are in
+//! `bootstrap.rs`, collecting figures from all nodes in `query/status.rs`.
 
-use crate::heartbeat;
-use crate::identity::Identity;
-use crate::logs;
-use crate::peer::{Answer, Call, CallError, PartitionColumns, PeerIdentity, Peers};
-use crate::raft::{LogDirectory, LogOptions, MetadataLog, ProposeError, Transport, TransportError};
-use crate::readiness::FirstSync;
-use crate::shared::Shared;
-use crate::telemetry;
+pub mod bootstrap;
+pub mod certificates;
+pub mod control_loop;
+pub mod degraded;
+pub mod disk_recovery;
+pub mod enroll;
+pub mod event_log;
+pub mod failback;
+pub mod heartbeat;
+pub mod listener;
+pub mod operations;
+pub mod proposer;
+pub mod query;
+pub mod readiness;
+pub mod recover;
+pub mod rpc;
+pub mod switchover;
+pub mod systemd;
+
+use crate::config::data_dir::Identity;
+use dcache_cluster::control::ControlInput;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_core::PartitionFigures;
-use dcache_core::control::ControlInput;
+use dcache_node_io::state::Shared;
+use dcache_node_io::telemetry;
+use dcache_node_raft::{LogDirectory, LogOptions, MetadataLog, ProposeError, Transport, TransportError};
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::peer::LinkKind;
 use dcache_protocol::{Addresses, Epoch, Incarnation, LEVEL, NodeId, NodeRecord};
 use parking_lot::{Mutex, RwLock};
+use query::logs;
+use readiness::FirstSync;
+use rpc::{Answer, Call, CallError, PartitionColumns, PeerIdentity, Peers};
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -61,7 +79,7 @@ pub struct Cluster {
     pub(crate) takes_back: AtomicBool,
     /// Why the process is to end.
     pub(crate) parted: watch::Sender<Option<Parted>>,
-    pub(crate) speeds: Mutex<Option<crate::operations::Speed>>,
+    pub(crate) speeds: Mutex<Option<crate::cluster::operations::Speed>>,
     pub(crate) first_sync: FirstSync,
 }
 
@@ -211,7 +229,13 @@ impl Cluster {
             internal(format!("cannot open the metadata log in {}: {error}", dir.display()))
         };
         let disk = LogDirectory::open(&dir).map_err(|error| failed(&error))?;
-        let options = LogOptions { id: self.shared.id, disk, transport, unix_ms: crate::process::unix_ms, is_doubtful };
+        let options = LogOptions {
+            id: self.shared.id,
+            disk,
+            transport,
+            unix_ms: dcache_node_io::sys::process::unix_ms,
+            is_doubtful,
+        };
         let log = MetadataLog::open(options).await.map_err(|error| failed(&error))?;
         *self.log.write() = Some(log.clone());
         self.runtime.spawn(heartbeat::follow_leadership(self.clone(), log.leadership()));
@@ -316,7 +340,7 @@ impl Cluster {
         let mut identity = self.identity.lock();
         let mut applied = self.applied.lock();
         let mut metadata = (**applied.get_or_insert_with(|| self.metadata())).clone();
-        let result = metadata.apply(command, crate::process::unix_ms());
+        let result = metadata.apply(command, dcache_node_io::sys::process::unix_ms());
         if result.is_ok() {
             identity.state.standalone = Some(metadata.clone());
             identity.save().map_err(|error| internal(format!("cannot write node.json: {error}")))?;
@@ -431,7 +455,7 @@ impl Cluster {
     }
 
     /// Tells the heartbeat thread.
-    pub fn beat(&self, input: dcache_core::control::heartbeat::Input) {
+    pub fn beat(&self, input: dcache_cluster::heartbeat::Input) {
         // It ends only with the process.
         let _ = self.beats.send(heartbeat::HeartbeatInput::Machine(input));
     }

@@ -1,20 +1,23 @@
 //! What a node runs with: file, environment and flags become one [`Config`], validated once, before anything is bound.
 //!
 //! The command line hands over raw text ([`StartOptions`]); flags beat the file, which is read by `yaml.rs`. Errors say what to
-//! do. Identity (id, data directory contents) is in `identity.rs`; binding the doors is in `lib.rs`.
+//! do. Identity (id, data directory contents) is in `data_dir.rs`; binding the doors is in `startup.rs`.
 
-mod logs;
+pub mod data_dir;
 mod otlp;
 mod tls;
+pub mod yaml;
 
-pub use logs::{AuditTo, LogFormat};
 pub use otlp::OtlpEndpoint;
-pub use tls::{TlsOptions, TlsSettings, mode_of};
+pub use tls::TlsOptions;
 
-use crate::identity::Identity;
-use crate::store::KeySource;
-use crate::tls::links::are_required;
-use crate::yaml::{load_yaml, one_or_many};
+use data_dir::Identity;
+use dcache_node_io::error::ConfigError;
+use dcache_node_io::net::tls::TlsSettings;
+use dcache_node_io::net::tls::links::are_required;
+use dcache_node_io::persist::KeySource;
+use dcache_node_io::sys::paths::folder;
+use dcache_node_io::telemetry::options::{AuditTo, LogFormat};
 use dcache_protocol::address::{parse_address, parse_host};
 use dcache_protocol::namespace::is_name;
 use dcache_protocol::size::{format_size, parse_duration_ms, parse_size};
@@ -24,6 +27,7 @@ use std::io::Read;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use yaml::{load_yaml, one_or_many};
 
 /// What the command line says, as typed. The environment is already folded in by the argument parser.
 #[derive(Clone, Debug, Default)]
@@ -59,37 +63,6 @@ pub struct StartOptions {
     /// Where the key for keys on disk is, and those before it.
     pub persist_key: Vec<String>,
     pub tls: TlsOptions,
-}
-
-/// Why a node cannot start as asked, in the form the command line prints.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{message}")]
-pub struct ConfigError {
-    pub message: String,
-    pub why: Option<String>,
-    pub hints: Vec<String>,
-    /// The request itself is wrong (exit code 2), as opposed to the machine's state (exit code 1).
-    pub usage: bool,
-}
-
-impl ConfigError {
-    pub fn usage(message: impl Into<String>) -> ConfigError {
-        ConfigError { message: message.into(), why: None, hints: Vec::new(), usage: true }
-    }
-
-    pub fn failed(message: impl Into<String>) -> ConfigError {
-        ConfigError { usage: false, ..ConfigError::usage(message) }
-    }
-
-    pub fn why(mut self, why: impl Into<String>) -> ConfigError {
-        self.why = Some(why.into());
-        self
-    }
-
-    pub fn hint(mut self, hint: impl Into<String>) -> ConfigError {
-        self.hints.push(hint.into());
-        self
-    }
 }
 
 /// Result of `node start --check`.
@@ -272,7 +245,7 @@ impl Config {
         };
         let persist_key = if options.persist_key.is_empty() { &file.persist_key } else { &options.persist_key };
         let persist_keys = persist_key.iter().map(|text| key_source(text)).collect::<Result<_, _>>()?;
-        let tls = TlsSettings::resolve(&options.tls, file.tls)?;
+        let tls = tls::resolve(&options.tls, file.tls)?;
         Ok(Config {
             name,
             zone,
@@ -306,7 +279,7 @@ impl Config {
 /// Validates as [`Config::load`] does, reads the certificate, and tells the warnings.
 pub fn check(options: &StartOptions) -> Result<CheckReport, ConfigError> {
     let mut config = Config::load(options)?;
-    let tls = config.tls.map(crate::tls::DoorTls::open).transpose()?;
+    let tls = config.tls.map(dcache_node_io::net::tls::DoorTls::open).transpose()?;
     config.warnings.extend(tls.and_then(|tls| tls.warning()));
     Ok(CheckReport { file: options.file.clone(), warnings: config.warnings })
 }
@@ -340,7 +313,7 @@ pub fn distance(a: &str, b: &str) -> usize {
 }
 
 fn memory(text: Option<&str>, warnings: &mut Vec<String>) -> Result<(u64, bool), ConfigError> {
-    let machine = crate::limits::memory_bytes();
+    let machine = dcache_node_io::sys::memory_limit::memory_bytes();
     let Some(text) = text else {
         // A machine that does not say gets what a small one would.
         let bytes = machine.map_or(1 << 30, |all| all / 4).max(MEMORY_BYTES_MIN);
@@ -472,24 +445,6 @@ fn announced(text: &str) -> Result<String, ConfigError> {
             Err(wrong("a zone names an interface of this machine, which others do not know".into()))
         }
         _ => Ok(host),
-    }
-}
-
-/// A folder as it is typed: `~` is the user's own, also where no shell has replaced it.
-pub fn folder(path: PathBuf) -> Result<PathBuf, ConfigError> {
-    let Some(text) = path.to_str() else { return Ok(path) };
-    let wrong = |why: &str| ConfigError::usage(format!("invalid folder {text:?}")).why(why).hint("write it in full");
-    if text.trim() != text || text.is_empty() {
-        return Err(wrong("it is empty, or has blanks around it"));
-    }
-    if text.starts_with('$') {
-        return Err(wrong("variables are not replaced here"));
-    }
-    let Some(rest) = text.strip_prefix('~') else { return Ok(path) };
-    match rest.strip_prefix('/') {
-        Some(rest) => dirs::home_dir().map(|home| home.join(rest)).ok_or_else(|| wrong("there is no home folder")),
-        None if rest.is_empty() => dirs::home_dir().ok_or_else(|| wrong("there is no home folder")),
-        None => Err(wrong("only one's own home folder is looked up")),
     }
 }
 

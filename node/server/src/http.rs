@@ -8,6 +8,7 @@ mod invalidate;
 mod links;
 mod logs;
 pub mod metrics;
+pub mod otlp;
 mod routes;
 mod serve;
 mod settings;
@@ -20,12 +21,12 @@ pub use self::routes::HttpRoute;
 use self::access::Operator;
 use self::routes::Routes;
 use crate::cluster::Cluster;
-use crate::process;
 use axum::Router;
 use axum::extract::{Extension, Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use dcache_cluster::metadata::{ChangeRefused, Command, OperationStep};
+use dcache_node_io::sys::process;
 use dcache_protocol::checks::Checkup;
 use dcache_protocol::control::{
     CallerStatus, ClusterEvent, ClusterStatus, Envelope, ErrorCode, FailoverResult, InitRequest, InitResult, List,
@@ -124,7 +125,7 @@ pub async fn serve(listeners: Vec<std::net::TcpListener>, cluster: Arc<Cluster>)
     let mut stop = cluster.shared.stop.clone();
     let stopped = async move {
         // The sender lives as long as the process.
-        let _ = stop.wait_for(|stop| *stop >= crate::shared::StopPhase::Orderly).await;
+        let _ = stop.wait_for(|stop| *stop >= dcache_node_io::state::StopPhase::Orderly).await;
     };
     let served = async {
         let listeners = listeners.into_iter().map(tokio::net::TcpListener::from_std);

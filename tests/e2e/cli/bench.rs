@@ -1,7 +1,7 @@
 //! `dcache bench`: it measures what there is, shows waits that a closed loop hides, and leaves nothing behind.
 
-use crate::harness::resp::Wire;
-use crate::harness::{Home, Node, code, fake, read_all, send, wait_until};
+use dcache_harness::resp::Wire;
+use dcache_harness::{Home, Node, code, fake, read_all, send, wait_until};
 use dcache_protocol::resp::value::skip_value;
 use std::io::{Read, Write};
 use std::net::TcpStream;

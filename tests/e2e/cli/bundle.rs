@@ -1,8 +1,8 @@
 //! `dcache bundle create`: all that helps, and nothing that is nobody's business.
 
-use crate::harness::history::cluster;
-use crate::harness::resp::Wire;
-use crate::harness::*;
+use dcache_harness::history::cluster;
+use dcache_harness::resp::Wire;
+use dcache_harness::*;
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;

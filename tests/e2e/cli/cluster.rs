@@ -1,6 +1,6 @@
 //! Clusters from the operator's side: local ones, formed ones, and what happens to them.
 
-use crate::harness::{Home, Local, LocalNode, Node, Process, is_alive, nodes_of, read_all, send, wait_until};
+use dcache_harness::{Home, Local, LocalNode, Node, Process, is_alive, nodes_of, read_all, send, wait_until};
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::process::Stdio;
@@ -124,7 +124,7 @@ fn in_the_foreground_logs_are_relayed_and_ctrl_c_leaves_nothing() {
     assert!(said.iter().any(|line| line.contains("formed, 1024/1024")), "{said:?}");
     let mut answer = String::new();
     BufReader::new(process.0.stdout.take().unwrap()).read_line(&mut answer).unwrap();
-    let outcome = crate::harness::Outcome { code: 0, stdout: answer.into_bytes(), stderr: String::new() };
+    let outcome = dcache_harness::Outcome { code: 0, stdout: answer.into_bytes(), stderr: String::new() };
     let nodes = nodes_of(&outcome);
     home.ok(&["set", "k", "v"]);
 

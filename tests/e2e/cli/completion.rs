@@ -1,6 +1,6 @@
 //! Completion on TAB, as bash calls it: the function that a shell registers is run with what bash would hand it.
 
-use crate::harness::{Home, Node, Outcome, run};
+use dcache_harness::{Home, Node, Outcome, run};
 
 /// What a shell sources at its start, and what packages install: that asks the program in the PATH.
 const REGISTRATIONS: [&str; 2] = ["\"$program\" completions bash --dynamic", "dcache completions bash"];
@@ -101,7 +101,7 @@ fn verbs_flags_contexts_nodes_and_namespaces_complete() {
 #[test]
 fn nobody_there_is_silence() {
     let home = Home::new();
-    home.ok(&["context", "add", "gone", &crate::harness::fake::closed(), "--complete-keys"]);
+    home.ok(&["context", "add", "gone", &dcache_harness::fake::closed(), "--complete-keys"]);
     assert!(!offers(&home, "dcache node show ").iter().any(|word| word.starts_with('n')));
     assert!(!offers(&home, "dcache get us").iter().any(|word| word.starts_with("us")));
 }

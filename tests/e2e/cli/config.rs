@@ -1,8 +1,8 @@
 //! `dcache config`: settings that hold on all nodes, whoever changes them, and stay.
 
-use crate::harness::history::{cluster, wait_until_healthy};
-use crate::harness::resp::Wire;
-use crate::harness::*;
+use dcache_harness::history::{cluster, wait_until_healthy};
+use dcache_harness::resp::Wire;
+use dcache_harness::*;
 use std::process::Stdio;
 
 /// What a client reads at a node.

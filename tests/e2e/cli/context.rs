@@ -1,6 +1,6 @@
 //! Contexts: which cluster is meant, and what is kept about it.
 
-use crate::harness::{Home, Node, fake, run};
+use dcache_harness::{Home, Node, fake, run};
 use std::os::unix::fs::PermissionsExt;
 
 #[test]

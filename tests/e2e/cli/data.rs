@@ -1,6 +1,6 @@
 //! The data verbs: bytes in are bytes out, whatever they are.
 
-use crate::harness::{Dice, Home, Node, run, run_with_input};
+use dcache_harness::{Dice, Home, Node, run, run_with_input};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
@@ -134,7 +134,7 @@ fn many_keys_are_listed_and_deleted_by_pattern() {
     let mut resp = std::net::TcpStream::connect(&node.gateway).unwrap();
     let requests: String = (0..2500).map(|n| format!("SET tmp:{n} {n}\r\n")).collect();
     std::io::Write::write_all(&mut resp, (requests + "SET keep 1\r\nQUIT\r\n").as_bytes()).unwrap();
-    crate::harness::read_all(resp);
+    dcache_harness::read_all(resp);
 
     let listed = node.ok(&home, &["scan", "-o", "name"]);
     assert_eq!(listed.text().lines().count(), 2501);

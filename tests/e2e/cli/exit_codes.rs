@@ -2,7 +2,7 @@
 //!
 //! AUTH needs a door of our own making: nodes of this release have no logins.
 
-use crate::harness::{Home, Local, Node, Process, fake, is_alive, run, run_with_input, send, wait_until};
+use dcache_harness::{Home, Local, Node, Process, fake, is_alive, run, run_with_input, send, wait_until};
 use std::ffi::OsStr;
 use std::io::{Read, Write};
 use std::net::TcpListener;

@@ -3,9 +3,9 @@
 //!
 //! That no write is lost while partitions move is tried elsewhere; here it is what an operator sees.
 
-use crate::cli_completion::offers;
-use crate::harness::resp::Wire;
-use crate::harness::{Home, Node, Outcome, Process, read_all, run_with_input, send, status, wait_until};
+use crate::cli::completion::offers;
+use dcache_harness::resp::Wire;
+use dcache_harness::{Home, Node, Outcome, Process, read_all, run_with_input, send, status, wait_until};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;

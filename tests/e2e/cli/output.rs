@@ -1,6 +1,6 @@
 //! What is printed where: formats, colours, errors for programs, help.
 
-use crate::harness::{Home, Node, fake, run};
+use dcache_harness::{Home, Node, fake, run};
 
 #[test]
 fn colour_only_where_it_is_wanted() {

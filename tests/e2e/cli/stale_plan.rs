@@ -1,6 +1,6 @@
 //! The cluster changes after an operation was planned and before it starts: its operator does not have to begin anew.
 
-use crate::harness::{Home, Node, run, run_with_input, wait_until};
+use dcache_harness::{Home, Node, run, run_with_input, wait_until};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Mutex;

@@ -1,6 +1,6 @@
 //! The dashboard in a terminal of its own: what it leaves behind, however it is ended.
 
-use crate::harness::{Home, Local, Process, run, send, wait_until};
+use dcache_harness::{Home, Local, Process, run, send, wait_until};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::Stdio;

@@ -1,9 +1,9 @@
 //! Clients that wait for keys, on real connections: at every door and for every node's keys, until they are served, leave, are
 //! ended, or the node that has the key is gone.
 
-use crate::harness::history::{cluster, wait_until_healthy};
-use crate::harness::{Home, Node, key_of, send, status, wait_until};
-use crate::talk::wire::Wire;
+use crate::clients::pubsub::wire::Wire;
+use dcache_harness::history::{cluster, wait_until_healthy};
+use dcache_harness::{Home, Node, key_of, send, status, wait_until};
 use std::time::{Duration, Instant};
 
 fn trio(home: &Home) -> Vec<Node> {

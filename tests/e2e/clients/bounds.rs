@@ -1,7 +1,7 @@
 //! Hostile and careless clients: what they may cost is bounded, and others do not notice.
 
-use crate::harness::resp::{Wire, request};
-use crate::harness::{Home, Node, wait_until};
+use dcache_harness::resp::{Wire, request};
+use dcache_harness::{Home, Node, wait_until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Values that are past their time and still read while one client makes a new one: through all nodes, and after a failover.
 
-use crate::harness::history::cluster;
-use crate::harness::resp::Wire;
-use crate::harness::{Home, key_of, send, status, wait_until};
+use dcache_harness::history::cluster;
+use dcache_harness::resp::Wire;
+use dcache_harness::{Home, key_of, send, status, wait_until};
 
 const OLD: &str = "$3\r\nold\r\n";
 const MISSED: &str = "$-1\r\n";

@@ -1,9 +1,9 @@
 //! Resident memory, as the kernel counts it, is near the limit that the operator gave, whatever is written; and what is large can be
 //! read again, by many at the same time too.
 
-use crate::harness::history::formed;
-use crate::harness::resp::{Wire, request};
-use crate::harness::{Dice, Home, Node, wait_until};
+use dcache_harness::history::formed;
+use dcache_harness::resp::{Wire, request};
+use dcache_harness::{Dice, Home, Node, wait_until};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 

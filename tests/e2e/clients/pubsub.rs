@@ -1,12 +1,12 @@
 //! Connections of real nodes talking: pub/sub, events, tracking, transactions and memcached's protocol, in bytes on the wire.
 
-use crate::harness::{Home, Node, key_of, status, wait_until};
+use dcache_harness::{Home, Node, key_of, status, wait_until};
 use wire::Wire;
 
 pub mod wire {
     //! One connection, bytes as they are; `|` stands for the end of a line.
 
-    use crate::harness::DEADLINE;
+    use dcache_harness::DEADLINE;
     use std::io::{Read, Write};
     use std::net::TcpStream;
     use std::time::Duration;

@@ -1,9 +1,9 @@
 //! Scripts on real nodes: an endless one beside others' requests, killing it, the time limit, sums through any node;
 //! functions that all nodes have, after a restart too.
 
-use crate::harness::history::formed;
-use crate::harness::resp::{Wire, request};
-use crate::harness::{Home, Node, key_of, send, status, wait_until};
+use dcache_harness::history::formed;
+use dcache_harness::resp::{Wire, request};
+use dcache_harness::{Home, Node, key_of, send, status, wait_until};
 use std::path::Path;
 use std::time::{Duration, Instant};
 

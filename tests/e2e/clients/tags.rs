@@ -1,8 +1,8 @@
 //! Tags as users say them, at three nodes: what one of them invalidates is gone at all, also when one is killed, comes back, or is cut off.
 
-use crate::harness::history::{cluster, wait_until_healthy};
-use crate::harness::resp::Wire;
-use crate::harness::{Home, Node, send, status, wait_until};
+use dcache_harness::history::{cluster, wait_until_healthy};
+use dcache_harness::resp::Wire;
+use dcache_harness::{Home, Node, send, status, wait_until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 

@@ -1,9 +1,9 @@
 //! Nodes that are somewhere else than they were, or are others than they were: addresses that belong to another cluster now, a
 //! cluster that moved whole, data directories lost one after the other, voters that never come back.
 
-use crate::harness::history::{cluster, wait_until_healthy};
-use crate::harness::resp::Wire;
-use crate::harness::*;
+use dcache_harness::history::{cluster, wait_until_healthy};
+use dcache_harness::resp::Wire;
+use dcache_harness::*;
 
 const OK: &str = "+OK\r\n";
 

@@ -1,7 +1,7 @@
 //! Nodes that all wait for a cluster, as those of a StatefulSet do: any of them can be asked to form it, and for nothing else.
 
-use crate::harness::resp::Wire;
-use crate::harness::*;
+use dcache_harness::resp::Wire;
+use dcache_harness::*;
 use std::net::TcpListener;
 
 /// Two nodes that look for a cluster at a door where nobody answers.

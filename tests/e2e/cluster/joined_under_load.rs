@@ -1,8 +1,8 @@
 //! A node joins while large values are written, so that the links that carry copies are full: nobody stands still.
 
-use crate::harness::history::formed;
-use crate::harness::resp::{Wire, request};
-use crate::harness::{Home, Node, read_all, wait_until};
+use dcache_harness::history::formed;
+use dcache_harness::resp::{Wire, request};
+use dcache_harness::{Home, Node, read_all, wait_until};
 use std::io::Write;
 
 /// A node's file as one has it that was in no cluster yet.

@@ -3,10 +3,10 @@
 
 #![allow(clippy::print_stdout)]
 
-use crate::harness::history::*;
-use crate::harness::loss::lose_no_more_than_was_shown;
-use crate::harness::resp::Wire;
-use crate::harness::*;
+use dcache_harness::history::*;
+use dcache_harness::loss::lose_no_more_than_was_shown;
+use dcache_harness::resp::Wire;
+use dcache_harness::*;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::SeqCst;

@@ -1,9 +1,9 @@
 //! Nodes restarted one after the other, as an update does it: nothing is lost, whether whoever restarts them waits for `/readyz`
 //! or for nothing, and what a node served before it serves again.
 
-use crate::harness::history::{cluster, wait_until_healthy};
-use crate::harness::resp::{Wire, request};
-use crate::harness::*;
+use dcache_harness::history::{cluster, wait_until_healthy};
+use dcache_harness::resp::{Wire, request};
+use dcache_harness::*;
 
 const KEYS: usize = 12_000;
 const VALUE_BYTES: usize = 4_000;

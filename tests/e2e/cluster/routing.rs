@@ -1,7 +1,7 @@
 //! Several nodes as one cache: any gateway for any key, the cluster door's redirects, the loss of a node and its return.
 
-use crate::harness::resp::{Wire, request};
-use crate::harness::{Home, Node, key_of, status, wait_until};
+use dcache_harness::resp::{Wire, request};
+use dcache_harness::{Home, Node, key_of, status, wait_until};
 use dcache_protocol::slot_of;
 
 /// Three nodes formed into a cluster.

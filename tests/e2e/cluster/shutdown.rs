@@ -1,10 +1,10 @@
 //! A node that is asked to stop hands over first: no write is lost, no client of another node is told of an error. And nodes that
-//! are all asked at once do not wait for each other. What a hand-over that was asked for loses is in `copies.rs`.
+//! are all asked at once do not wait for each other. What a hand-over that was asked for loses is in `replication.rs`.
 
 #![allow(clippy::print_stdout)]
 
-use crate::harness::history::*;
-use crate::harness::*;
+use dcache_harness::history::*;
+use dcache_harness::*;
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;

@@ -1,6 +1,6 @@
 //! What systemd hears of a node whose unit is `Type=notify`: when it is ready, what it waits for, and that it stops.
 
-use crate::harness::*;
+use dcache_harness::*;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 

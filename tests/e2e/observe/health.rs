@@ -1,9 +1,9 @@
 //! `GET /v1/cluster` never says `healthy` while something is not as it should be: every answer is looked at from before a cause to
 //! after it, and all of it that is told beside the health must allow it. What each finding says is in `core::health`.
 
-use crate::harness::admin::{Admin, unbounded};
-use crate::harness::history::{Over, cluster};
-use crate::harness::*;
+use dcache_harness::admin::{Admin, unbounded};
+use dcache_harness::history::{Over, cluster};
+use dcache_harness::*;
 
 use dcache_protocol::control::{ClusterStatus, Health};
 use dcache_protocol::operation::{OperationKind, OperationState};

@@ -1,7 +1,7 @@
 //! The control API from outside: health, metrics, typed errors.
 
-use crate::harness::resp::Wire;
-use crate::harness::{Home, Node};
+use dcache_harness::resp::Wire;
+use dcache_harness::{Home, Node};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 

@@ -1,8 +1,8 @@
 //! `dcache keys`, `dcache stats clients` and `dcache doctor`: with few requests every figure is exact, whichever node is asked.
 
-use crate::harness::history::cluster;
-use crate::harness::resp::Wire;
-use crate::harness::{Home, Node, send, status, wait_until};
+use dcache_harness::history::cluster;
+use dcache_harness::resp::Wire;
+use dcache_harness::{Home, Node, send, status, wait_until};
 use serde_json::Value;
 
 fn named<'a>(rows: &'a Value, name: &str) -> &'a Value {

@@ -1,8 +1,8 @@
 //! Latency is what clients wait, and nodes say for what: copies that stand still, and scripts that are before a request.
 
-use crate::harness::history::cluster;
-use crate::harness::resp::{Wire, request};
-use crate::harness::{Home, Node, key_of, send, status, wait_until};
+use dcache_harness::history::cluster;
+use dcache_harness::resp::{Wire, request};
+use dcache_harness::{Home, Node, key_of, send, status, wait_until};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,8 @@
 //! `dcache metrics`: what the alert rules and the dashboard ask for, nodes tell.
 
-use crate::harness::history::cluster;
-use crate::harness::resp::Wire;
-use crate::harness::{Home, send, wait_until};
+use dcache_harness::history::cluster;
+use dcache_harness::resp::Wire;
+use dcache_harness::{Home, send, wait_until};
 use std::collections::BTreeSet;
 
 /// Names of metrics in a text that is not only about them.

@@ -1,7 +1,7 @@
 //! `dcache node logs` and `dcache node log-level`: what other machines log, from here.
 
-use crate::harness::history::cluster;
-use crate::harness::*;
+use dcache_harness::history::cluster;
+use dcache_harness::*;
 use serde_json::Value;
 
 /// What each node's log takes, and whether it goes back to something else.

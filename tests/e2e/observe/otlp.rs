@@ -1,8 +1,8 @@
 //! Metrics and spans for OpenTelemetry: a collector of the tests' own reads what a node sends.
 
-use crate::harness::history::formed;
-use crate::harness::resp::Wire;
-use crate::harness::{Home, Node, key_of, send, status, wait_until};
+use dcache_harness::history::formed;
+use dcache_harness::resp::Wire;
+use dcache_harness::{Home, Node, key_of, send, status, wait_until};
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::{KeyValue, any_value::Value};

@@ -1,7 +1,7 @@
 //! A node whose log cannot be written: the disk is full, the reader has gone, or reads no more. It costs the lines and nothing else.
 
-use crate::harness::history::{cluster, time_to_write, wait_until_healthy};
-use crate::harness::*;
+use dcache_harness::history::{cluster, time_to_write, wait_until_healthy};
+use dcache_harness::*;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 

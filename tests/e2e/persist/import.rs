@@ -1,12 +1,12 @@
 //! `dcache import` and `dcache export`: files that real servers wrote (`tests/clients/rdb.py --sample`), and files that are no good.
 
-use crate::harness::resp::Wire;
-use crate::harness::{Home, Local, Node, read_all, run_with_input, send, wait_until};
+use dcache_harness::resp::Wire;
+use dcache_harness::{Home, Local, Node, read_all, run_with_input, send, wait_until};
 use std::path::PathBuf;
 use std::process::Stdio;
 
 fn sample(name: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../tests/e2e/rdb").join(name)
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/rdb").join(name)
 }
 
 /// A file of strings, as long as the keys' numbers.

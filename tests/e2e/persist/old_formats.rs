@@ -1,8 +1,8 @@
-//! What earlier releases stored opens, whole. Each format of the data directory has a directory in `kept/` that its release wrote; which
+//! What earlier releases stored opens, whole. Each format of the data directory has a directory in `tests/fixtures/data-dirs` that its release wrote; which
 //! one that was is in `node/README.md`.
 
-use crate::harness::resp::Wire;
-use crate::harness::{Home, Node, wait_until};
+use dcache_harness::resp::Wire;
+use dcache_harness::{Home, Node, wait_until};
 use std::path::Path;
 
 /// What keys on disk are sealed with.
@@ -22,7 +22,7 @@ fn copy(from: &Path, to: &Path) {
 /// A cluster of one node with two namespaces and a library of functions.
 #[test]
 fn the_data_directory_of_every_format_opens_whole() {
-    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/e2e/kept");
+    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/data-dirs");
     let formats: Vec<_> = std::fs::read_dir(kept).unwrap().map(|entry| entry.unwrap().path()).collect();
     assert!(!formats.is_empty());
     for format in formats {

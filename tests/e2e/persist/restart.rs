@@ -1,8 +1,8 @@
 //! Keys on disk: what comes back after a stop and after a kill, of one node and of all, and what stays gone.
 
-use crate::harness::history::{formed_of, wait_until_healthy};
-use crate::harness::resp::{Wire, request};
-use crate::harness::*;
+use dcache_harness::history::{formed_of, wait_until_healthy};
+use dcache_harness::resp::{Wire, request};
+use dcache_harness::*;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Keys as rows of text: out of a cluster and back, and as people and their programs write them.
 
-use crate::harness::resp::Wire;
-use crate::harness::{Home, Node, run_with_input};
+use dcache_harness::resp::Wire;
+use dcache_harness::{Home, Node, run_with_input};
 use std::path::{Path, PathBuf};
 
 fn sorted(path: &Path) -> Vec<String> {
@@ -15,7 +15,7 @@ fn all_types_of_a_real_server_go_out_as_rows_and_come_back() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let mut wire = Wire::connect(&node.gateway);
-    let sample = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../tests/e2e/rdb/redis-7.0.rdb");
+    let sample = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/rdb/redis-7.0.rdb");
     for format in ["ndjson", "csv"] {
         wire.ask(&["FLUSHALL"]);
         node.ok(&home, &["import", sample.to_str().unwrap()]);

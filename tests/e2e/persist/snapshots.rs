@@ -1,8 +1,8 @@
 //! `dcache snapshot`: all keys of a cluster into a folder and back, whatever happens to nodes, files and keys meanwhile.
 
-use crate::harness::history::formed_of;
-use crate::harness::resp::{Wire, request};
-use crate::harness::*;
+use dcache_harness::history::formed_of;
+use dcache_harness::resp::{Wire, request};
+use dcache_harness::*;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -76,7 +76,7 @@ fn rows(home: &Home, node: &Node) -> BTreeMap<String, BTreeSet<String>> {
 fn three_nodes_go_into_one_with_other_partitions() {
     let home = Home::new();
     let nodes = trio(&home, |name| Node::start(&home, name, &[]));
-    let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/e2e/rdb/redis-8.8.rdb");
+    let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/rdb/redis-8.8.rdb");
     nodes[0].ok(&home, &["import", path(&sample)]);
     nodes[0].ok(&home, &["namespace", "set", "carts", "--ttl-jitter", "20%"]);
     for prefix in ["cart:", "s:", "other:"] {
@@ -245,7 +245,7 @@ fn the_schedule_makes_them_and_keeps_the_newest() {
 /// Each format has a snapshot in `snapshots/` that its release wrote; which one that was is in `node/README.md`.
 #[test]
 fn snapshots_of_every_format_can_be_restored() {
-    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/e2e/snapshots");
+    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/snapshots");
     let formats: Vec<PathBuf> = std::fs::read_dir(kept).unwrap().map(|entry| entry.unwrap().path()).collect();
     assert!(formats.len() > 1);
     let home = Home::new();

@@ -1,9 +1,9 @@
 //! New nodes and a cluster whose links are encrypted: a token lets in as many as it was made for, and who is refused hears why and leaves
 //! nothing behind.
 
-use crate::harness::history::formed_of;
-use crate::harness::resp::Wire;
-use crate::harness::{Home, Node, Outcome, send, status, wait_until};
+use dcache_harness::history::formed_of;
+use dcache_harness::resp::Wire;
+use dcache_harness::{Home, Node, Outcome, send, status, wait_until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
 //! A user with some namespaces, in a cluster with copies: what it empties is gone everywhere, and nothing else is.
 
-use crate::harness::history::cluster;
-use crate::harness::resp::Wire;
-use crate::harness::*;
+use dcache_harness::history::cluster;
+use dcache_harness::resp::Wire;
+use dcache_harness::*;
 
 const KEYS: usize = 200;
 

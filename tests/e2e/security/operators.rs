@@ -1,7 +1,7 @@
 //! Operators: who may do what by the control API, and who is asked.
 
-use crate::harness::resp::Wire;
-use crate::harness::*;
+use dcache_harness::resp::Wire;
+use dcache_harness::*;
 use dcache_protocol::Role;
 use std::fs::{self, Permissions};
 use std::io::Write;

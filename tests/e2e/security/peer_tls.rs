@@ -1,10 +1,10 @@
 //! Links between nodes go over to encryption while the cluster serves, whatever becomes of single nodes meanwhile; from then on nobody
 //! gets in who does not belong.
 
-use crate::harness::history::{cluster, survive_with, wait_until_healthy};
-use crate::harness::load::Load;
-use crate::harness::resp::Wire;
-use crate::harness::{Home, Node, send, status, wait_until};
+use dcache_harness::history::{cluster, survive_with, wait_until_healthy};
+use dcache_harness::load::Load;
+use dcache_harness::resp::Wire;
+use dcache_harness::{Home, Node, send, status, wait_until};
 use serde_json::Value;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

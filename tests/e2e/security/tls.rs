@@ -1,8 +1,8 @@
 //! Encrypted clients at every door: what they get is what plain ones get, on the same port, also while certificates are renewed.
 
-use crate::harness::resp::{Wire, request};
-use crate::harness::tls::{About, Authority, Pair};
-use crate::harness::{Home, Node, read_all, send, wait_until};
+use dcache_harness::resp::{Wire, request};
+use dcache_harness::tls::{About, Authority, Pair};
+use dcache_harness::{Home, Node, read_all, send, wait_until};
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

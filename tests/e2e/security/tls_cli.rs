@@ -1,7 +1,7 @@
 //! `dcache` itself against nodes that take TLS only: every verb, and what it says when the two sides do not trust each other.
 
-use crate::harness::tls::{About, Authority, Pair};
-use crate::harness::{Home, Node, Outcome, run};
+use dcache_harness::tls::{About, Authority, Pair};
+use dcache_harness::{Home, Node, Outcome, run};
 
 /// A node whose doors take TLS only, with a certificate for `hosts`.
 fn start(home: &Home, authority: &Authority, hosts: &[&str], args: &[&str]) -> Node {

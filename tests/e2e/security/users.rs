@@ -1,8 +1,8 @@
 //! Users and their rights: the same at all nodes, after restarts and failovers, by all doors, and no secret anywhere.
 
-use crate::harness::history::cluster;
-use crate::harness::resp::Wire;
-use crate::harness::*;
+use dcache_harness::history::cluster;
+use dcache_harness::resp::Wire;
+use dcache_harness::*;
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{Read, Write};

@@ -2,7 +2,7 @@
 //! is missing is counted, every account agrees.
 #![no_main]
 
-#[path = "../../../node/engine/tests/history/mod.rs"]
+#[path = "../../../node/engine/tests/engine/history.rs"]
 mod history;
 
 use dcache_engine::{NamespaceConfig, Policy};

@@ -2,11 +2,11 @@
 //! and the same records however the bytes were cut. What was read is written, and read again it is the same.
 #![no_main]
 
-use dcache_protocol::rdb::RdbVersion;
-use dcache_protocol::rdb::file::{FileReader, Record};
-use dcache_protocol::rdb::payload::{PayloadReader, body_of, of_value};
-use dcache_protocol::rdb::value::Element;
-use dcache_protocol::rdb::write::ValueWriter;
+use dcache_rdb::RdbVersion;
+use dcache_rdb::file::{FileReader, Record};
+use dcache_rdb::payload::{PayloadReader, body_of, of_value};
+use dcache_rdb::value::Element;
+use dcache_rdb::write::ValueWriter;
 use libfuzzer_sys::fuzz_target;
 
 /// Most records that are looked at: a few bytes can stand for many elements, as compressed ones do.
@@ -31,7 +31,7 @@ fn records(bytes: &[u8], piece: usize) -> (Vec<Record>, bool) {
 }
 
 /// The elements of a payload's value, if it is one.
-fn elements(body: &[u8], version: RdbVersion) -> Option<(dcache_protocol::rdb::RdbKind, Vec<Element>)> {
+fn elements(body: &[u8], version: RdbVersion) -> Option<(dcache_rdb::RdbKind, Vec<Element>)> {
     let mut reader = PayloadReader::new(body, version).ok()?;
     let (kind, mut found) = (reader.kind()?, Vec::new());
     while let Some(element) = reader.next_element().ok()? {

@@ -4,9 +4,9 @@
 #![allow(clippy::print_stdout)]
 
 use super::history::History;
-use super::linearizable::{Kind, Operation, check};
 use super::resp::Wire;
 use super::*;
+use dcache_sim::linearizable::{Kind, Operation, check};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 

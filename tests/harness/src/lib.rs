@@ -1,14 +1,12 @@
 //! What end-to-end tests stand on: the real binary in a home of its own, nodes and local clusters that end with the test, doors
 //! that answer what they are told, and waiting with a deadline. Nothing here sleeps a fixed time and hopes.
 
-#![allow(dead_code, clippy::unwrap_used, clippy::print_stderr)]
+#![allow(clippy::unwrap_used, clippy::print_stderr)]
 
 pub mod admin;
 pub mod contend;
 pub mod fake;
 pub mod history;
-#[path = "../sim/checker/linearizable.rs"]
-mod linearizable;
 pub mod load;
 pub mod loss;
 pub mod resp;
@@ -29,6 +27,15 @@ pub const DEADLINE: Duration = Duration::from_secs(60);
 
 /// What a node says once its doors are open; ready then or a moment later, as its cluster or its disk lets it.
 pub const HAS_STARTED: [&str; 2] = ["node started", "node ready"];
+
+/// Returns the path of the `dcache` binary under test, which Cargo puts one directory above the test executable.
+pub fn binary() -> &'static str {
+    static PATH: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| {
+        let test = std::env::current_exe().unwrap();
+        test.parent().unwrap().with_file_name("dcache").into_os_string().into_string().unwrap()
+    });
+    &PATH
+}
 
 /// A user's folders, empty at first. Processes of two homes know nothing of each other.
 pub struct Home {
@@ -88,7 +95,7 @@ impl Home {
 
     /// The binary under test.
     pub fn dcache(&self) -> Command {
-        self.program(env!("CARGO_BIN_EXE_dcache"))
+        self.program(binary())
     }
 
     /// Runs the binary to its end.

@@ -1,4 +1,4 @@
-//! What must hold, one property a file.
+//! Code shared by the two simulators in `tests/`. The process tests use the linearizability checker too.
 
-pub mod invariants;
 pub mod linearizable;
+pub mod random;

@@ -1,5 +1,5 @@
 //! How keys and polls change the state, and what the screens show at several sizes, compared with the text files in
-//! `tests/golden/tui` (rewritten with `UPDATE=1`). Operations and changes of the cluster are in `tests/operations.rs`.
+//! `tui/tests/golden` (rewritten with `UPDATE=1`). Operations and changes of the cluster are in `tests/operations.rs`.
 
 mod operations;
 mod polls;
@@ -244,7 +244,7 @@ fn frame(app: &App, width: u16, height: u16) -> String {
 }
 
 fn golden(name: &str, seen: &str) {
-    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/tui").join(format!("{name}.txt"));
+    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(format!("{name}.txt"));
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(&path, seen).expect("writes the golden file");
     }

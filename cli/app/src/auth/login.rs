@@ -1,12 +1,12 @@
 //! Who this program logs in as: by flags, then the environment, then the context, then `dcache login`. Control doors and doors of data are
 //! told the same.
 
-use crate::args::Global;
+use crate::auth::profile::Context;
+use crate::auth::saved::SavedLogins;
+use crate::auth::secret;
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
-use crate::profile::Context;
-use crate::saved::SavedLogins;
-use crate::secret;
+use crate::flags::Global;
 use dcache_client::{Control, Login};
 use dcache_protocol::user::DEFAULT_USER;
 use std::path::PathBuf;

@@ -3,10 +3,10 @@
 //! Contexts are kept in `dcache/config.yaml` in the user's config folder, readable by the user alone. State (local clusters,
 //! reports) goes to the state folder, never here.
 
-use crate::args::Global;
+use crate::auth::login::Logins;
+use crate::auth::trust::TrustFiles;
 use crate::error::{CliError, Result};
-use crate::login::Logins;
-use crate::trust::TrustFiles;
+use crate::flags::Global;
 use dcache_client::Control;
 use dcache_protocol::control::API_VERSION;
 use dcache_protocol::namespace::is_name;
@@ -268,7 +268,7 @@ mod tests {
     }
 
     fn global(args: &[&str]) -> Global {
-        crate::args::Cli::try_parse_from([&["dcache"], args, &["version"]].concat()).unwrap().global
+        Global::parse_from(args).unwrap()
     }
 
     #[test]

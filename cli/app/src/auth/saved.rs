@@ -1,8 +1,8 @@
 //! What `dcache login` keeps: tokens in the state folder, in a file that the user alone can read. A token is shown to the very endpoints that
 //! it was made at, whatever context names them.
 
+use crate::auth::profile::{state_dir, write_private};
 use crate::error::{CliError, Result};
-use crate::profile::{state_dir, write_private};
 use dcache_protocol::token::id_in;
 use serde::{Deserialize, Serialize};
 use std::fs;

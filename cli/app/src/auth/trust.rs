@@ -1,8 +1,8 @@
 //! Whom this program trusts when it speaks to nodes by TLS, and who it says it is: by flags, then the context, then the environment.
 
-use crate::args::tls::TrustFlags;
+use crate::auth::profile::Context;
 use crate::error::{CliError, Result};
-use crate::profile::Context;
+use crate::flags::tls::TrustFlags;
 use dcache_client::{Control, Tls, TlsFiles};
 use dcache_protocol::control::NodeIdentity;
 use dcache_protocol::tls::TlsMode;

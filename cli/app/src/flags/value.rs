@@ -15,11 +15,11 @@ pub struct Maybe(pub Option<u64>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PersistOr(pub Option<Persist>);
 
-pub(super) fn persist(text: &str) -> Result<PersistOr, String> {
+pub fn persist(text: &str) -> Result<PersistOr, String> {
     if text == "default" { Ok(PersistOr(None)) } else { text.parse().map(|persist| PersistOr(Some(persist))) }
 }
 
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
+pub fn duration(text: &str) -> Result<Duration, String> {
     match parse_duration_ms(text)? {
         0 => Err("a duration here is above 0".into()),
         ms => Ok(Duration::from_millis(ms)),
@@ -27,7 +27,7 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
 }
 
 /// As builds say theirs: a slip in it would be waited for in vain.
-pub(super) fn version(text: &str) -> Result<String, String> {
+pub fn version(text: &str) -> Result<String, String> {
     let numbers = text.split(['-', '+']).next().unwrap_or_default();
     let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     match numbers.split('.').count() == 3 && numbers.split('.').all(is_number) {
@@ -37,7 +37,7 @@ pub(super) fn version(text: &str) -> Result<String, String> {
 }
 
 /// Bytes a second; 0: no limit.
-pub(super) fn rate(text: &str) -> Result<u64, String> {
+pub fn rate(text: &str) -> Result<u64, String> {
     match text {
         "unlimited" => Ok(0),
         _ => parse_size(text.strip_suffix("/s").unwrap_or(text)),
@@ -45,7 +45,7 @@ pub(super) fn rate(text: &str) -> Result<u64, String> {
 }
 
 /// Microseconds; 0: off.
-pub(super) fn guard(text: &str) -> Result<u64, String> {
+pub fn guard(text: &str) -> Result<u64, String> {
     match text {
         "off" => Ok(0),
         _ => parse_duration_ms(text).map(|ms| ms.saturating_mul(1000)),
@@ -53,19 +53,19 @@ pub(super) fn guard(text: &str) -> Result<u64, String> {
 }
 
 /// A size checked here and passed on as text.
-pub(super) fn size_text(text: &str) -> Result<String, String> {
+pub fn size_text(text: &str) -> Result<String, String> {
     parse_size(text).map(|_| text.to_string())
 }
 
-pub(super) fn maybe_size(text: &str) -> Result<Maybe, String> {
+pub fn maybe_size(text: &str) -> Result<Maybe, String> {
     if text == "none" { Ok(Maybe(None)) } else { parse_size(text).map(|bytes| Maybe(Some(bytes))) }
 }
 
-pub(super) fn maybe_duration(text: &str) -> Result<Maybe, String> {
+pub fn maybe_duration(text: &str) -> Result<Maybe, String> {
     if text == "none" { Ok(Maybe(None)) } else { parse_duration_ms(text).map(|ms| Maybe(Some(ms))) }
 }
 
-pub(super) fn maybe_percent(text: &str) -> Result<Maybe, String> {
+pub fn maybe_percent(text: &str) -> Result<Maybe, String> {
     if text == "none" {
         return Ok(Maybe(None));
     }
@@ -77,14 +77,14 @@ pub(super) fn maybe_percent(text: &str) -> Result<Maybe, String> {
 }
 
 /// A tag that follows from a key's name, or `none`.
-pub(super) fn tag_rule(text: &str) -> Result<String, String> {
+pub fn tag_rule(text: &str) -> Result<String, String> {
     if text != "none" {
         text.parse::<TagRule>()?;
     }
     Ok(text.to_owned())
 }
 
-pub(super) fn maybe_copies(text: &str) -> Result<Maybe, String> {
+pub fn maybe_copies(text: &str) -> Result<Maybe, String> {
     if text == "none" {
         return Ok(Maybe(None));
     }
@@ -95,7 +95,7 @@ pub(super) fn maybe_copies(text: &str) -> Result<Maybe, String> {
 }
 
 /// One of an enumeration's values, by its name.
-pub(super) fn words<T: Copy + Send + Sync + 'static, const N: usize>(
+pub fn words<T: Copy + Send + Sync + 'static, const N: usize>(
     all: [T; N],
     name: fn(T) -> &'static str,
 ) -> impl TypedValueParser<Value = T> {

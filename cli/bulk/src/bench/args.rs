@@ -1,9 +1,9 @@
 //! The verb that puts load on a cluster: `bench`. Everything that is asked for has a bound, as the load is made on one machine.
 
-use super::value::duration;
-use crate::complete;
 use clap::{Args, ValueEnum, ValueHint, value_parser};
 use clap_complete::engine::ArgValueCandidates;
+use dcache_app::candidates;
+use dcache_app::flags::value::duration;
 use dcache_protocol::size::parse_size;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -50,7 +50,7 @@ pub struct Bench {
     pub zipf: Option<f64>,
 
     /// Namespace the keys are in
-    #[arg(short, long, value_name = "NAME", add = ArgValueCandidates::new(complete::namespaces))]
+    #[arg(short, long, value_name = "NAME", add = ArgValueCandidates::new(candidates::namespaces))]
     pub namespace: Option<String>,
 
     /// Write the figures into a file, for --compare

@@ -3,8 +3,8 @@
 use super::pace::BenchPace;
 use super::requests::{Dataset, RequestGenerator};
 use super::tally::Tally;
-use crate::command::door::Gateways;
-use crate::error::Result;
+use dcache_app::error::Result;
+use dcache_app::gateway::Gateways;
 use dcache_client::{Data as Connection, Error as ClientError};
 use std::cell::RefCell;
 use std::io;

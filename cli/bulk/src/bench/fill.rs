@@ -1,9 +1,9 @@
 //! One request for each key, over a few connections: to write all of them before they are read, and to remove them afterwards.
 
 use super::requests::Dataset;
-use crate::command::door::Gateways;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::gateway::Gateways;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;

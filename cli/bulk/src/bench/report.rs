@@ -1,11 +1,11 @@
 //! The figures of a measurement: as a table, as JSON, in a file, and beside those of another one.
 
 use super::{BenchCounts, BenchPlan};
-use crate::args::bench::Workload;
-use crate::command::node::format_us;
-use crate::error::{CliError, Result};
-use crate::output::{Column, Output, Style, Table, clean, paint};
-use crate::profile::write_private;
+use crate::bench::args::Workload;
+use dcache_app::auth::profile::write_private;
+use dcache_app::error::{CliError, Result};
+use dcache_app::output::format_us;
+use dcache_app::output::{Column, Output, Style, Table, clean, paint};
 use dcache_protocol::control::Envelope;
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! What clients ask for: keys, values, and requests as bytes.
 
-use crate::args::bench::Workload;
+use crate::bench::args::Workload;
 use dcache_protocol::resp::value::encode_request;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

@@ -1,7 +1,7 @@
 //! The keys of an export as rows of text: what would be written into a Redis server's file is read again, and told row by row.
 
 use crate::rows::{Row, RowMaker};
-use dcache_protocol::rdb::file::FileReader;
+use dcache_rdb::file::FileReader;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io;

@@ -1,8 +1,8 @@
 //! What an import has done so far: keys by type, and what did not come along, by reason. It is kept with the bookmark, so that at the end it
 //! is of the whole file.
 
-use crate::error::Result;
-use crate::output::{Column, Output, Style, Table, paint, show_bytes};
+use dcache_app::error::Result;
+use dcache_app::output::{Column, Output, Style, Table, paint, show_bytes};
 use dcache_protocol::size::format_size;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

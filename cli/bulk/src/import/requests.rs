@@ -8,12 +8,12 @@
 use super::report::ImportReport;
 use dcache_protocol::glob::{Case, matches};
 use dcache_protocol::namespace::DATABASES;
-use dcache_protocol::rdb::file::{Bookmark, Checksum, KeyRecord, LastUse, Record};
-use dcache_protocol::rdb::payload::of_value;
-use dcache_protocol::rdb::value::{Element, StreamCounts};
-use dcache_protocol::rdb::write::ValueWriter;
-use dcache_protocol::rdb::{Id, RdbKind, RdbVersion};
 use dcache_protocol::resp::value::owned_words as words;
+use dcache_rdb::file::{Bookmark, Checksum, KeyRecord, LastUse, Record};
+use dcache_rdb::payload::of_value;
+use dcache_rdb::value::{Element, StreamCounts};
+use dcache_rdb::write::ValueWriter;
+use dcache_rdb::{Id, RdbKind, RdbVersion};
 
 /// Values up to about this size go over as one.
 const WHOLE_BYTES: usize = 8 << 20;

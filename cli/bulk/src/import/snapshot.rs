@@ -8,14 +8,14 @@
 //! node knows. A file that is damaged is left out as a whole, and told.
 
 use super::requests::{ImportBatch, ImportRequests};
-use crate::error::CliError;
+use dcache_app::error::CliError;
 use dcache_node::snapshot::{LoadedSnapshot, Opened};
 use dcache_protocol::namespace::DATABASES;
-use dcache_protocol::rdb::RdbVersion;
-use dcache_protocol::rdb::export::{Export, ExportFilter};
-use dcache_protocol::rdb::file::{Bookmark, FileReader, Record};
 use dcache_protocol::resp::value::owned_words as words;
 use dcache_protocol::snapshot::SnapshotFile;
+use dcache_rdb::RdbVersion;
+use dcache_rdb::export::{Export, ExportFilter};
+use dcache_rdb::file::{Bookmark, FileReader, Record};
 use std::path::PathBuf;
 
 /// Bytes of files that are loaded at a time, or of one that is larger.
@@ -110,7 +110,7 @@ fn tell(
     let version = Some(RdbVersion::REDIS_7_4);
     let mut export = Export::new(ExportFilter { databases, pattern: None, has_libraries: false, version });
     let mut reader = FileReader::new();
-    let broken = |why: String| CliError::new(crate::exit::Exit::Bug, why);
+    let broken = |why: String| CliError::new(dcache_app::exit::Exit::Bug, why);
     while let Some(ask) = export.next_ask() {
         let replies = loaded.ask(ask.database, &ask.requests);
         export.take_replies(replies).map_err(broken)?;

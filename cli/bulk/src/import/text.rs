@@ -4,8 +4,8 @@
 
 use super::requests::{ImportBatch, ImportRequests};
 use crate::rows::Row;
-use dcache_protocol::rdb::RdbVersion;
-use dcache_protocol::rdb::file::Bookmark;
+use dcache_rdb::RdbVersion;
+use dcache_rdb::file::Bookmark;
 use serde_json::{Map, Value};
 use std::io::{self, BufRead, Read};
 

@@ -1,10 +1,11 @@
 //! `dcache cert`: certificates by which the nodes of a cluster know each other.
 
-use super::{App, is_describing, secure};
 use crate::args::cert::Cert;
-use crate::error::Result;
-use crate::exit::Exit;
-use crate::output::{Column, Style, Table, clean, paint};
+use crate::command::cluster::secure;
+use dcache_app::error::Result;
+use dcache_app::exit::Exit;
+use dcache_app::output::{Column, Style, Table, clean, paint};
+use dcache_app::{App, is_describing};
 use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::tls::CertificateStatus;
 

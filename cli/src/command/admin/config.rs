@@ -1,13 +1,13 @@
 //! `dcache config`: settings of the cluster, read, changed and taken back.
 
-use super::{App, is_describing};
-use crate::args::Format;
 use crate::args::config::{ConfigSet, ConfigVerb as Verb, DryRunFlag};
-use crate::confirm::Danger;
 use crate::edit;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Column, Style, Table, clean, paint, quoted};
+use dcache_app::confirm::Danger;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::flags::Format;
+use dcache_app::output::{Column, Style, Table, clean, paint, quoted};
+use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::glob::{self, Case};
 use dcache_protocol::settings::{Setting, SettingValues, Settings, SettingsRequest, SettingsRevision, rolled_back};

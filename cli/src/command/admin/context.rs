@@ -1,13 +1,13 @@
 //! `dcache context`: named clusters in the config file. Only `test` talks to a node.
 
-use super::{App, is_describing};
-use crate::args::Format;
 use crate::args::context::{ContextAdd, ContextVerb as Verb};
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Column, Style, Table, clean, paint};
-use crate::profile::{Context, Profiles, Target, check_name};
-use crate::trust::TrustFiles;
+use dcache_app::auth::profile::{Context, Profiles, Target, check_name};
+use dcache_app::auth::trust::TrustFiles;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::flags::Format;
+use dcache_app::output::{Column, Style, Table, clean, paint};
+use dcache_app::{App, is_describing};
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 

@@ -1,13 +1,13 @@
 //! `dcache login`, `logout` and `token`: passwords that the cluster makes, with an end.
 
-use super::{App, is_describing};
 use crate::args::token::{LoginArgs, TokenCreate, TokenVerb as Verb};
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Column, Style, Table, clean, paint};
-use crate::profile::{Target, write_private};
-use crate::saved::{SavedLogin, SavedLogins};
-use crate::secret;
+use dcache_app::auth::profile::{Target, write_private};
+use dcache_app::auth::saved::{SavedLogin, SavedLogins};
+use dcache_app::auth::secret;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::output::{Column, Style, Table, clean, paint};
+use dcache_app::{App, is_describing};
 use dcache_client::{Control, Error, Login};
 use dcache_protocol::control::{TokenRequest, TokenStatus};
 use dcache_protocol::time::rfc3339_seconds;

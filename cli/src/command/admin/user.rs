@@ -3,15 +3,15 @@
 //! Rules are Redis's words, so what is known of `ACL SETUSER` holds, and its files are taken as they are. Passwords leave this program as
 //! hashes.
 
-use super::{App, is_describing};
-use crate::args::Format;
 use crate::args::user::{UserImport, UserPasswd, UserSet, UserVerb as Verb};
-use crate::confirm::Danger;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Column, Style, Table, clean, paint};
-use crate::profile::write_private;
-use crate::secret;
+use dcache_app::auth::profile::write_private;
+use dcache_app::auth::secret;
+use dcache_app::confirm::Danger;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::flags::Format;
+use dcache_app::output::{Column, Style, Table, clean, paint};
+use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::control::{UserChange, UserRefusal, UserStatus};
 use dcache_protocol::time::rfc3339;

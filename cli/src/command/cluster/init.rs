@@ -1,13 +1,14 @@
 //! `dcache cluster init`: either starts a local cluster (`local.rs`), or forms one of nodes that run already, from a file.
 
-use super::{App, files, is_describing, local};
+use super::{local, spec_files};
 use crate::args::cluster::ClusterInit;
-use crate::confirm::Danger;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Column, Style, Table, clean, paint};
-use crate::profile::{Context, Profiles, Target};
-use crate::trust::{TrustFiles, is_https};
+use dcache_app::auth::profile::{Context, Profiles, Target};
+use dcache_app::auth::trust::{TrustFiles, is_https};
+use dcache_app::confirm::Danger;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::output::{Column, Style, Table, clean, paint};
+use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::control::{ClusterSpec, ClusterSpecNode, Finding, InitOutcome, InitRequest, InitResult};
 use std::net::SocketAddr;
@@ -43,7 +44,7 @@ const COLUMNS: &[Column] = &[
 ];
 
 async fn from_file(app: &App, args: &ClusterInit, path: &Path) -> Result<Exit> {
-    let spec = files::load_cluster(path)?;
+    let spec = spec_files::load_cluster(path)?;
     let timeout = args.wait_timeout.max(app.global.timeout);
     let (control, target) = find_node(app, &spec, timeout).await?;
     let request = InitRequest { spec, dry_run: true, drop_keys: args.drop_keys };

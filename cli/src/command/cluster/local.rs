@@ -6,26 +6,24 @@
 //! directory, and on its doors unless somebody else has them now. A process is ended only when its command line says that it
 //! is ours.
 
-mod record;
 mod stay;
 
-pub use record::names;
-
-use super::App;
-use super::signals::CliSignals;
 use crate::args::cluster::{ClusterDestroy, ClusterInit};
-use crate::confirm::Danger;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Style, WorkProgress, paint};
-use crate::profile::{Profiles, Target};
-use crate::secret;
+use crate::local::record::names;
+use crate::local::record::{FORMAT, GATEWAY_PORT, LocalCluster, LocalNode, Ports, choose_ports, door, is_free, lock};
 use anyhow::Context as _;
+use dcache_app::App;
+use dcache_app::auth::profile::{Profiles, Target};
+use dcache_app::auth::secret;
+use dcache_app::confirm::Danger;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::output::{Style, WorkProgress, paint};
+use dcache_app::signals::CliSignals;
 use dcache_client::{Control, Login};
 use dcache_node::{folder, holder_of};
 use dcache_protocol::control::{InitRequest, NodeIdentity, copies_default, partitions_default};
 use dcache_protocol::namespace::is_name;
-use record::{FORMAT, GATEWAY_PORT, LocalCluster, LocalNode, Ports, choose_ports, door, is_free, lock};
 use serde::Serialize;
 use stay::{last_lines, stay, stop};
 use std::collections::{BTreeMap, BTreeSet};
@@ -477,7 +475,7 @@ async fn undo(cluster: &mut LocalCluster, is_new: bool, missing: &[usize], signa
 
 pub async fn destroy(app: &App, args: &ClusterDestroy) -> Result<Exit> {
     let name = args.name.as_str();
-    if super::is_describing(app) {
+    if dcache_app::is_describing(app) {
         app.out.describe(&[], "LocalCluster", &["name", "outcome", "nodes"])?;
         return Ok(Exit::Ok);
     }

@@ -1,10 +1,11 @@
 //! `dcache node logs` and `dcache node log-level`: the logs of all nodes, from here.
 
-use super::{App, is_describing, node};
+use super::node;
 use crate::args::node::{NodeLogLevel, NodeLogs};
-use crate::error::Result;
-use crate::exit::Exit;
-use crate::output::{Column, Style, Table, clean, paint};
+use dcache_app::error::Result;
+use dcache_app::exit::Exit;
+use dcache_app::output::{Column, Style, Table, clean, paint};
+use dcache_app::{App, is_describing};
 use dcache_protocol::log::{LINES_MAX, LogFilterChange, LogLevel, LogLine, LogQuery};
 use dcache_protocol::size::format_duration_ms;
 use dcache_protocol::time::rfc3339;

@@ -4,15 +4,16 @@
 //! of the cluster (`operation.rs`); the others are changed at once.
 
 use super::operation::Agreement;
-use super::{App, is_describing, node, operation, plan};
+use super::{node, operation, plan};
 use crate::args::cluster::{
     ClusterAdd, ClusterDrain, ClusterForget, ClusterMaintenance, ClusterRemove, ClusterUndrain, OnOff,
 };
 use crate::args::operation::{SafetyCheck, StartFlags};
-use crate::confirm::Danger;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Style, clean, paint};
+use dcache_app::confirm::Danger;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::output::{Style, clean, paint};
+use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::control::{ClusterStatus, EventKind, NodeStatus};
 use dcache_protocol::operation::{OperationKind, OperationStatus, Pace, Plan, PlanRequest, StartRequest};
@@ -321,7 +322,7 @@ async fn maintenance_on(app: &App, control: &Control, node: &NodeStatus, args: &
         return Ok(Exit::Ok);
     }
     let result = control.failover(&args.node).await?;
-    let exit = super::cluster::tell_failover(app, &result);
+    let exit = super::status::tell_failover(app, &result);
     app.out.next(&format!("when it is back: dcache cluster maintenance off {name}"));
     Ok(exit)
 }

@@ -1,13 +1,14 @@
 //! `dcache namespace`: sets of keys with their own policy, changed on all nodes at once.
 
-use super::door::DataDoor;
-use super::{App, files, is_describing};
-use crate::args::Format;
+use super::spec_files;
 use crate::args::namespace::{NamespaceSet, NamespaceVerb};
-use crate::confirm::Danger;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Column, Style, Table, clean, paint};
+use dcache_app::confirm::Danger;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::flags::Format;
+use dcache_app::gateway::DataDoor;
+use dcache_app::output::{Column, Style, Table, clean, paint};
+use dcache_app::{App, is_describing};
 use dcache_client::{Control, Value};
 use dcache_protocol::control::{ClusterStatus, NamespaceStatus, PolicyChoice};
 use dcache_protocol::namespace::{DEFAULT, Match, Reads};
@@ -187,7 +188,7 @@ async fn find(control: &Control, name: &str) -> Result<NamespaceStatus> {
 
 async fn set(app: &App, control: &Control, args: &NamespaceSet) -> Result<Exit> {
     let given = match &args.file {
-        Some(path) => Some(files::load_namespace(path)?),
+        Some(path) => Some(spec_files::load_namespace(path)?),
         None => None,
     };
     let name = match (&args.name, &given) {
@@ -230,7 +231,7 @@ async fn edit(app: &App, control: &Control, name: &str) -> Result<Exit> {
         return Ok(Exit::Ok);
     };
     let changed = async {
-        let after = files::load_namespace(edited.path())?;
+        let after = spec_files::load_namespace(edited.path())?;
         if after.name != name {
             return Err(CliError::usage(format!("the name is {:?} now, and namespaces keep theirs", after.name)));
         }

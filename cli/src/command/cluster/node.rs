@@ -1,10 +1,12 @@
 //! `dcache node`: start one on this machine, list and show those of the cluster.
 
-use super::{App, is_describing, keys};
 use crate::args::node::NodeStart;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Column, Output, Style, Table, clean, paint};
+use crate::command::observe::key_usage;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::output::format_us;
+use dcache_app::output::{Column, Output, Style, Table, clean, paint};
+use dcache_app::{App, is_describing};
 use dcache_node::{NodeEnd, StartOptions, TlsOptions};
 use dcache_protocol::control::{ClusterStatus, DiskFigures, NodeStatus, Window};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
@@ -111,7 +113,7 @@ pub async fn reload(app: &App, name: Option<&str>) -> Result<Exit> {
             app.out.next("what they found: dcache node logs --since 1m");
         }
     }
-    Ok(keys::told_missing(app, &told.missing))
+    Ok(key_usage::told_missing(app, &told.missing))
 }
 
 /// Columns of `node list` and `cluster status`.
@@ -239,15 +241,6 @@ fn share(share: Share) -> &'static str {
     }
 }
 
-/// `0.21ms`, `7.8ms`, `1.2s`.
-pub fn format_us(us: f64) -> String {
-    match us {
-        us if us < 9_995.0 => format!("{:.2}ms", us / 1000.0),
-        us if us < 999_500.0 => format!("{:.0}ms", us / 1000.0),
-        us => format!("{:.1}s", us / 1e6),
-    }
-}
-
 pub async fn list(app: &App) -> Result<Exit> {
     if is_describing(app) {
         app.out.describe(COLUMNS, "NodeList", NODE_FIELDS)?;
@@ -304,7 +297,7 @@ pub async fn show(app: &App, name: &str) -> Result<Exit> {
     let node = find(&status, name)?;
     if app.out.is_machine() {
         app.out.object("NodeStatus", node)?;
-    } else if app.out.format == crate::args::Format::Name {
+    } else if app.out.format == dcache_app::flags::Format::Name {
         app.out.line(&clean(&node.name))?;
     } else {
         print(&app.out, &status, node)?;
@@ -343,7 +336,7 @@ fn print(out: &Output, status: &ClusterStatus, node: &NodeStatus) -> Result<()> 
         facts.push(("maint", format!("until {}", rfc3339_seconds(node.maintenance_until_unix_ms))));
     }
     let moving = status.operation.as_ref().filter(|operation| operation.nodes.contains(&node.name));
-    facts.extend(moving.map(|operation| ("operation", super::cluster::operation_line(operation))));
+    facts.extend(moving.map(|operation| ("operation", super::status::operation_line(operation))));
     let disk = node.report.as_ref().and_then(|report| report.disk.as_ref());
     facts.extend(disk.map(|disk| ("disk", on_disk(disk))));
     let syncs = node.report.as_ref().map(|report| &report.replication).filter(|figures| figures.sync_bytes > 0);
@@ -368,7 +361,7 @@ fn print(out: &Output, status: &ClusterStatus, node: &NodeStatus) -> Result<()> 
         out.line(&format!("  {what:10}  {value}"))?;
     }
     for finding in status.findings.iter().filter(|finding| finding.node.as_deref() == Some(&node.name)) {
-        super::cluster::finding_lines(finding).iter().try_for_each(|line| out.line(line))?;
+        super::status::finding_lines(finding).iter().try_for_each(|line| out.line(line))?;
     }
     Ok(())
 }

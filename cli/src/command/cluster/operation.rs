@@ -7,12 +7,12 @@ mod start;
 pub mod watch;
 mod words;
 
-use super::signals::CliSignals;
-use super::{App, is_describing};
 use crate::args::operation::{OpCancel, OpName, OpShow, OpThrottle, OpVerb, OpWatch, WaitFlags, WatchFlags};
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Column, Style, Table, clean, paint};
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::output::{Column, Style, Table, clean, paint};
+use dcache_app::signals::CliSignals;
+use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::operation::{MoveState, MoveStatus, OperationKind, OperationState, OperationStatus, Pace};
 use dcache_protocol::size::format_size;
@@ -188,7 +188,7 @@ async fn show(app: &App, args: &OpShow) -> Result<Exit> {
     let status = control.operation(found.id, args.moves).await?;
     if app.out.is_machine() {
         app.out.object("Operation", &status)?;
-    } else if app.out.format == crate::args::Format::Name {
+    } else if app.out.format == dcache_app::flags::Format::Name {
         app.out.line(&status.id.to_string())?;
     } else {
         print(app, &status)?;

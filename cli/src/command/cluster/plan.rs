@@ -2,10 +2,10 @@
 //!
 //! Used by every verb that starts an operation. Making plans is the cluster's; starting one is in `operation.rs`.
 
-use super::App;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Column, Output, Style, Table, clean, paint};
+use dcache_app::App;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::output::{Column, Output, Style, Table, clean, paint};
 use dcache_protocol::control::{API_VERSION, Envelope};
 use dcache_protocol::operation::{OperationKind, Pace, Plan, PlannedMove, PlannedShare};
 use dcache_protocol::size::{format_duration_ms, format_size};

@@ -1,13 +1,14 @@
 //! `dcache rebalance`: plan, look, apply. Watching and steering what is under way is `operation.rs`'s, which knows every kind.
 
 use super::operation::Agreement;
-use super::{App, is_describing, operation, plan};
+use super::{operation, plan};
 use crate::args::operation::{PaceFlags, StartFlags, WaitFlags};
 use crate::args::rebalance::{PlanFlags, Rebalance, RebalanceApply, RebalanceVerb};
-use crate::confirm::Danger;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::clean;
+use dcache_app::confirm::Danger;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::output::clean;
+use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::PartitionId;
 use dcache_protocol::operation::{OperationKind, Pace, Plan, PlanRequest, StartRequest};
@@ -82,7 +83,7 @@ fn answer(app: &App, made: &Plan, pace: &Pace) -> Result<()> {
     if app.out.is_machine() {
         return app.out.object("Plan", made);
     }
-    if app.out.format == crate::args::Format::Name {
+    if app.out.format == dcache_app::flags::Format::Name {
         return app.out.line(&clean(&made.id));
     }
     if app.out.quiet {

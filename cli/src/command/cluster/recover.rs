@@ -1,11 +1,11 @@
 //! `dcache cluster recover`: most of the voters are gone for good, and the nodes that are left go on without them.
 
-use super::App;
 use crate::args::cluster::ClusterRecover;
-use crate::confirm::Danger;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Style, clean, paint};
+use dcache_app::App;
+use dcache_app::confirm::Danger;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::output::{Style, clean, paint};
 use dcache_protocol::control::NodeStatus;
 
 pub async fn recover(app: &App, args: &ClusterRecover) -> Result<Exit> {

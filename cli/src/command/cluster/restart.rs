@@ -2,10 +2,11 @@
 //! `operation.rs`'s.
 
 use super::operation::OperationStages;
-use super::{App, is_describing, node, plan};
+use super::{node, plan};
 use crate::args::cluster::ClusterRestart;
-use crate::error::Result;
-use crate::exit::Exit;
+use dcache_app::error::Result;
+use dcache_app::exit::Exit;
+use dcache_app::{App, is_describing};
 use dcache_protocol::operation::{OperationKind, PlanRequest};
 
 pub async fn run(app: &App, args: &ClusterRestart) -> Result<Exit> {

@@ -2,13 +2,14 @@
 //! steering it is `operation.rs`'s.
 
 use super::operation::{Agreement, OperationStages};
-use super::{App, is_describing, operation, plan};
+use super::{operation, plan};
 use crate::args::cluster::{ClusterSecure, JoinTokenCreate};
 use crate::args::operation::WaitFlags;
-use crate::confirm::Danger;
-use crate::error::Result;
-use crate::exit::Exit;
-use crate::output::clean;
+use dcache_app::confirm::Danger;
+use dcache_app::error::Result;
+use dcache_app::exit::Exit;
+use dcache_app::output::clean;
+use dcache_app::{App, is_describing};
 use dcache_protocol::operation::{OperationKind, Pace, Plan, PlanRequest, StartRequest};
 use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::tls::{JoinTokenRequest, NEW_ROOT};

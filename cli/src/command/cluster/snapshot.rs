@@ -1,17 +1,17 @@
-//! `dcache snapshot`: the cluster writes them (`store/snapshot.rs` in the node), and this program reads them, with no node needed. Restoring one
+//! `dcache snapshot`: the cluster writes them (`persist/snapshot.rs` in the node), and this program reads them, with no node needed. Restoring one
 //! is an import (`import.rs`) of what is in its files.
 
 mod restore;
 
 use super::operation::begun;
-use super::signals::CliSignals;
-use super::{App, is_describing};
-use crate::args::Format;
 use crate::args::snapshot::{SnapshotCreate, SnapshotList, SnapshotSchedule, SnapshotVerb, SnapshotVerify};
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Column, Style, Table, WorkProgress, clean, paint};
-use dcache_node::snapshot::{LoadedSnapshot, Opened, SnapshotError, list};
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::flags::Format;
+use dcache_app::output::{Column, Style, Table, WorkProgress, clean, paint};
+use dcache_app::signals::CliSignals;
+use dcache_app::{App, is_describing};
+use dcache_node::snapshot::{LoadedSnapshot, Opened, list};
 use dcache_protocol::settings::{SNAPSHOT_SCHEDULE, SettingsRequest};
 use dcache_protocol::size::{format_duration_ms, format_size};
 use dcache_protocol::snapshot::{Schedule, SnapshotRequest};
@@ -81,23 +81,6 @@ impl<'a> SnapshotRow<'a> {
             libraries: of.libraries.keys().map(String::as_str).collect(),
             is_sealed: None,
             damaged: None,
-        }
-    }
-}
-
-impl From<SnapshotError> for CliError {
-    fn from(error: SnapshotError) -> CliError {
-        let message = error.to_string();
-        match error {
-            SnapshotError::Foreign { .. } => CliError::new(Exit::NotFound, message)
-                .hint("name the folder of one snapshot; those in a folder: dcache snapshot list DIR"),
-            SnapshotError::Newer { .. } => {
-                CliError::new(Exit::Version, message).hint("use the dcache program of that release")
-            }
-            SnapshotError::Key { .. } => {
-                CliError::new(Exit::Auth, message).hint("give that key: --persist-key file:PATH")
-            }
-            SnapshotError::Damaged { .. } => CliError::new(Exit::Unhealthy, message),
         }
     }
 }

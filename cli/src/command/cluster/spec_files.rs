@@ -1,7 +1,7 @@
 //! `cluster.yaml` and a namespace's file. Fields are named as the flags are; the spelling of the JSON API is taken too. Sizes and
 //! times have units as on the command line.
 
-use crate::error::{CliError, Result};
+use dcache_app::error::{CliError, Result};
 use dcache_protocol::address::parse_address;
 use dcache_protocol::control::{
     API_VERSION, ClusterSpec, ClusterSpecNode, copies_default, partitions_default, rebuild_after_default,
@@ -313,7 +313,7 @@ mod tests {
     }
     #[test]
     fn the_page_of_files_has_examples_that_are_read_and_names_every_field() {
-        let page = include_str!("../../docs/config.md");
+        let page = include_str!("../../../docs/config.md");
         let example = |begin: &str| {
             let (_, text) = page.split_once(&format!("```yaml\n{begin}")).unwrap();
             format!("{begin}{}", text.split("```").next().unwrap())

@@ -1,13 +1,14 @@
 //! `dcache cluster status`: one line of health, the nodes, what an operator should know; and `failover`. Forming is in `init.rs`,
 //! who is of the cluster in `membership.rs`.
 
-use super::{App, is_describing, node};
-use crate::args::Format;
+use super::node;
 use crate::args::cluster::{ClusterFailover, ClusterStatusArgs};
-use crate::confirm::Danger;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Style, clean, paint};
+use dcache_app::confirm::Danger;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::flags::Format;
+use dcache_app::output::{Style, clean, paint};
+use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::control::{
     ClusterStatus, DiskFigures, Envelope, FailoverResult, Finding, Health, NodeStatus, OperationBrief, Severity,

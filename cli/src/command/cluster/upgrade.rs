@@ -4,13 +4,14 @@
 //! An upgrade is an operation: watching and steering it is `operation.rs`'s.
 
 use super::operation::Agreement;
-use super::{App, is_describing, operation, plan};
-use crate::args::Format;
+use super::{operation, plan};
 use crate::args::cluster::{ClusterUpgrade, UpgradePlan, UpgradeStart};
-use crate::confirm::Danger;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Column, Style, Table, clean, paint};
+use dcache_app::confirm::Danger;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::flags::Format;
+use dcache_app::output::{Column, Style, Table, clean, paint};
+use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::NodeState;
 use dcache_protocol::control::{ClusterStatus, NodeStatus};

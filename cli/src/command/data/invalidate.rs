@@ -1,12 +1,12 @@
 //! `dcache invalidate`: ends what many keys have in common, without looking for them.
 
-use super::door::DataDoor;
-use super::key::keys_of;
-use super::{App, is_describing};
+use super::key_value::keys_of;
 use crate::args::data::Invalidate;
-use crate::error::Result;
-use crate::exit::Exit;
-use crate::output::{Style, paint};
+use dcache_app::error::Result;
+use dcache_app::exit::Exit;
+use dcache_app::gateway::DataDoor;
+use dcache_app::output::{Style, paint};
+use dcache_app::{App, is_describing};
 use dcache_protocol::control::Invalidation;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Instant;

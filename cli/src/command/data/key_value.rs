@@ -2,14 +2,14 @@
 //!
 //! The connection is in `door.rs`, scanning in `scan.rs`.
 
-use super::door::{BATCH, DataDoor, checked};
-use super::{App, is_describing};
 use crate::args::data::{Del, Exists, Get, Incr, KeyOptions, Mget, Set, Ttl};
-use crate::confirm::Danger;
-use crate::encoding::Encoded;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Column, Style, Table, WorkProgress, paint, show_bytes};
+use dcache_app::confirm::Danger;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::gateway::{BATCH, DataDoor, checked};
+use dcache_app::output::{Column, Style, Table, WorkProgress, paint, show_bytes};
+use dcache_app::{App, is_describing};
+use dcache_bulk::encoding::Encoded;
 use dcache_client::Value;
 use dcache_protocol::size::{format_duration_ms, format_size};
 use dcache_protocol::time::rfc3339;
@@ -113,7 +113,7 @@ pub async fn get(app: &App, args: &Get) -> Result<Exit> {
 
 /// Exactly the bytes; on a terminal text gets a line end and binary is refused.
 fn print_value(app: &App, key: &[u8], value: &[u8], is_raw: bool) -> Result<()> {
-    if app.out.format == crate::args::Format::Name {
+    if app.out.format == dcache_app::flags::Format::Name {
         return app.out.line(&show_bytes(key));
     }
     if !app.out.is_terminal || is_raw {

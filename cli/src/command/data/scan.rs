@@ -1,13 +1,14 @@
 //! `dcache scan`: keys of the whole cluster, a batch at a time, so that a pipe that closes early costs one batch.
 
-use super::door::{BATCH, DataDoor};
-use super::{App, is_describing};
-use crate::args::Format;
 use crate::args::data::{Scan, With};
-use crate::encoding::Encoded;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Column, Output, Table, show_bytes};
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::flags::Format;
+use dcache_app::gateway::glob_of_prefix;
+use dcache_app::gateway::{BATCH, DataDoor};
+use dcache_app::output::{Column, Output, Table, show_bytes};
+use dcache_app::{App, is_describing};
+use dcache_bulk::encoding::Encoded;
 use dcache_client::Value;
 use dcache_protocol::control::PartitionTable;
 use dcache_protocol::size::{format_duration_ms, format_size};
@@ -66,18 +67,6 @@ impl ScanWalk {
         }
         Ok(Some(keys))
     }
-}
-
-pub fn glob_of_prefix(prefix: &[u8]) -> Vec<u8> {
-    let mut pattern = Vec::with_capacity(prefix.len() + 1);
-    for &byte in prefix {
-        if b"*?[]\\".contains(&byte) {
-            pattern.push(b'\\');
-        }
-        pattern.push(byte);
-    }
-    pattern.push(b'*');
-    pattern
 }
 
 const COLUMNS: &[Column] = &[

@@ -1,9 +1,10 @@
 //! `dcache advise`: what more memory, less memory or a longer time to live would bring, and what to type for it. It changes nothing.
 
-use super::{App, is_describing, keys};
-use crate::error::Result;
-use crate::exit::Exit;
-use crate::output::{Column, Table, clean};
+use super::key_usage;
+use dcache_app::error::Result;
+use dcache_app::exit::Exit;
+use dcache_app::output::{Column, Table, clean};
+use dcache_app::{App, is_describing};
 use dcache_protocol::advice::NamespaceCurve;
 use dcache_protocol::size::format_size;
 
@@ -28,7 +29,7 @@ pub async fn run(app: &App) -> Result<Exit> {
     let advice = app.control()?.advice().await?;
     if app.out.is_machine() {
         app.out.object("Advice", &advice)?;
-        return Ok(keys::told_missing(app, &advice.missing));
+        return Ok(key_usage::told_missing(app, &advice.missing));
     }
     for one in &advice.items {
         app.out.line(&format!("{}  {}", one.id, clean(&one.message)))?;
@@ -46,7 +47,7 @@ pub async fn run(app: &App) -> Result<Exit> {
         app.out.table(&table)?;
     }
     advice.open.iter().for_each(|why| app.out.say(&clean(why)));
-    Ok(keys::told_missing(app, &advice.missing))
+    Ok(key_usage::told_missing(app, &advice.missing))
 }
 
 fn cells(curve: &NamespaceCurve) -> Vec<String> {

@@ -1,11 +1,11 @@
 //! `dcache bundle create`: what the nodes know of the cluster, in one file for whoever is asked for help. It has no key, value or
 //! password. What a cluster in trouble cannot tell is left out, and named.
 
-use super::{App, is_describing};
 use crate::args::bundle::BundleCreate;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Style, clean, paint};
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::output::{Style, clean, paint};
+use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::VERSION;
 use dcache_protocol::control::ClusterStatus;

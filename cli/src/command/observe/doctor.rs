@@ -1,11 +1,11 @@
 //! `dcache doctor`: what is wrong, why that matters, and what to do; for people, programs and Nagios.
 
-use super::cluster::finding_lines;
-use super::{App, is_describing};
-use crate::args::figures::Doctor;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Column, Style, Table, clean, paint};
+use crate::args::observe::Doctor;
+use crate::command::cluster::status::finding_lines;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::output::{Column, Style, Table, clean, paint};
+use dcache_app::{App, is_describing};
 use dcache_protocol::checks::{CHECKS, Check, Checkup};
 use dcache_protocol::control::{Finding, Severity};
 

@@ -1,9 +1,10 @@
 //! `dcache stats errors`: which errors clients of all nodes were answered, since each node's start.
 
-use super::{App, is_describing, keys};
-use crate::error::Result;
-use crate::exit::Exit;
-use crate::output::{Column, Table, clean};
+use super::key_usage;
+use dcache_app::error::Result;
+use dcache_app::exit::Exit;
+use dcache_app::output::{Column, Table, clean};
+use dcache_app::{App, is_describing};
 use dcache_protocol::size::format_count;
 use dcache_protocol::time::rfc3339_seconds;
 
@@ -27,7 +28,7 @@ pub async fn run(app: &App) -> Result<Exit> {
     let errors = app.control()?.client_errors(ROWS).await?;
     if app.out.is_machine() {
         app.out.object("Errors", &errors)?;
-        return Ok(keys::told_missing(app, &errors.missing));
+        return Ok(key_usage::told_missing(app, &errors.missing));
     }
     let name = |name: &str| if name.is_empty() { "-".into() } else { clean(name) };
     let mut table = Table::new(COLUMNS);
@@ -45,5 +46,5 @@ pub async fn run(app: &App) -> Result<Exit> {
     if errors.items.is_empty() {
         app.out.say("no client was answered an error");
     }
-    Ok(keys::told_missing(app, &errors.missing))
+    Ok(key_usage::told_missing(app, &errors.missing))
 }

@@ -1,10 +1,10 @@
 //! `dcache events`: what happened to the cluster, as it agreed on it, oldest first.
 
-use super::{App, is_describing};
-use crate::args::figures::{EventLevel, EventsArgs as Args};
-use crate::error::Result;
-use crate::exit::Exit;
-use crate::output::{Column, Style, Table, clean, paint};
+use crate::args::observe::{EventLevel, EventsArgs as Args};
+use dcache_app::error::Result;
+use dcache_app::exit::Exit;
+use dcache_app::output::{Column, Style, Table, clean, paint};
+use dcache_app::{App, is_describing};
 use dcache_protocol::control::{ClusterEvent, Severity};
 use dcache_protocol::time::rfc3339;
 use serde::Serialize;

@@ -1,11 +1,11 @@
 //! `dcache keys`, and `dcache stats clients`: which keys are asked for, by whom, and what is there. All but the largest keys are estimates,
 //! with their error beside them.
 
-use super::{App, is_describing};
 use crate::args::keys::{KeysOptions, KeysVerb};
-use crate::error::Result;
-use crate::exit::Exit;
-use crate::output::{Column, Table, clean};
+use dcache_app::error::Result;
+use dcache_app::exit::Exit;
+use dcache_app::output::{Column, Table, clean};
+use dcache_app::{App, is_describing};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::usage::{KeySample, LargestKeys, NamespaceSample, Usage, UsageRow};
 
@@ -79,7 +79,7 @@ pub async fn run(app: &App, verb: KeysVerb) -> Result<Exit> {
     }
 }
 
-pub(super) fn told_missing(app: &App, missing: &[String]) -> Exit {
+pub fn told_missing(app: &App, missing: &[String]) -> Exit {
     if missing.is_empty() {
         return Exit::Ok;
     }

@@ -2,11 +2,11 @@
 
 mod grafana;
 
-use super::{App, is_describing};
 use crate::args::metrics::MetricsVerb;
-use crate::error::Result;
-use crate::exit::Exit;
-use crate::output::{Column, Table};
+use dcache_app::error::Result;
+use dcache_app::exit::Exit;
+use dcache_app::output::{Column, Table};
+use dcache_app::{App, is_describing};
 use std::collections::BTreeMap;
 
 const ALERTS: &str = include_str!("metrics/alerts.yaml");

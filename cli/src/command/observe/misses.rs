@@ -1,9 +1,10 @@
 //! `dcache stats misses`: why reads find nothing, by namespace, with the error of each estimate beside it.
 
-use super::{App, is_describing, keys};
-use crate::error::Result;
-use crate::exit::Exit;
-use crate::output::{Column, Table, clean};
+use super::key_usage;
+use dcache_app::error::Result;
+use dcache_app::exit::Exit;
+use dcache_app::output::{Column, Table, clean};
+use dcache_app::{App, is_describing};
 use dcache_protocol::misses::Fraction;
 use dcache_protocol::size::{format_count, format_duration_ms};
 
@@ -26,7 +27,7 @@ pub async fn run(app: &App) -> Result<Exit> {
     let misses = app.control()?.misses().await?;
     if app.out.is_machine() {
         app.out.object("Misses", &misses)?;
-        return Ok(keys::told_missing(app, &misses.missing));
+        return Ok(key_usage::told_missing(app, &misses.missing));
     }
     let share = |share: Option<Fraction>| share.map_or_else(|| "-".into(), |share| share.text("±"));
     let mut table = Table::new(COLUMNS);
@@ -48,5 +49,5 @@ pub async fn run(app: &App) -> Result<Exit> {
         0u64 => format!("nothing was missed in the last {window}"),
         _ => format!("from {} misses that were looked at in the last {window}", format_count(sampled as f64)),
     });
-    Ok(keys::told_missing(app, &misses.missing))
+    Ok(key_usage::told_missing(app, &misses.missing))
 }

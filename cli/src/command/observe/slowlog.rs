@@ -1,10 +1,13 @@
 //! `dcache slowlog`: requests of all nodes that stood out, without values.
 
-use super::{App, is_describing, keys, node};
-use crate::args::figures::{SlowBy, SlowLog};
-use crate::error::Result;
-use crate::exit::Exit;
-use crate::output::{Column, Table, clean};
+use super::key_usage;
+use crate::args::observe::{SlowBy, SlowLog};
+use crate::command::cluster::node;
+use dcache_app::error::Result;
+use dcache_app::exit::Exit;
+use dcache_app::output::format_us;
+use dcache_app::output::{Column, Table, clean};
+use dcache_app::{App, is_describing};
 use dcache_protocol::size::format_size;
 use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::usage::{SlowRequest, StageTimes, StoodOut};
@@ -32,7 +35,7 @@ const SIZE_COLUMNS: &[Column] =
 /// `-`: none of it to speak of.
 pub(super) fn stages(stages: Option<StageTimes>) -> [String; 4] {
     let StageTimes { queue_us, run_us, node_us, copies_us } = stages.unwrap_or_default();
-    [queue_us, run_us, node_us, copies_us].map(|us| if us < 5 { "-".into() } else { node::format_us(us as f64) })
+    [queue_us, run_us, node_us, copies_us].map(|us| if us < 5 { "-".into() } else { format_us(us as f64) })
 }
 
 pub async fn run(app: &App, args: &SlowLog) -> Result<Exit> {
@@ -73,7 +76,7 @@ pub async fn run(app: &App, args: &SlowLog) -> Result<Exit> {
         for request in &slow.items {
             let mut row = vec![rfc3339_seconds(request.at_unix_ms), clean(&request.node)];
             if is_time {
-                row.push(node::format_us(request.value as f64));
+                row.push(format_us(request.value as f64));
                 row.extend(stages(request.stages));
                 let waited_for = request.stages.is_some_and(|stages| stages.copies_us > 0);
                 let last_copy = request.last_copy.as_ref().filter(|_| waited_for);
@@ -91,5 +94,5 @@ pub async fn run(app: &App, args: &SlowLog) -> Result<Exit> {
             app.out.say("others did not run long and waited: dcache slowlog waited");
         }
     }
-    Ok(keys::told_missing(app, &slow.missing))
+    Ok(key_usage::told_missing(app, &slow.missing))
 }

@@ -3,12 +3,15 @@
 //! Rates and totals add up; percentiles do not, so the cluster's latency is that of its slowest node for each percentile, and
 //! is called so. A node that did not answer is named and the exit code is 9: a sum without it is not the cluster's.
 
-use super::{App, errors, is_describing, keys, misses, node};
-use crate::args::Format;
-use crate::args::figures::{Section, StatsArgs as Args};
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Column, Output, Style, Table, clean, paint};
+use super::{errors, key_usage, misses};
+use crate::args::observe::{Section, StatsArgs as Args};
+use crate::command::cluster::node;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::flags::Format;
+use dcache_app::output::format_us;
+use dcache_app::output::{Column, Output, Style, Table, clean, paint};
+use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::control::{
     ClusterStatus, CommandFigures, CopyLag, Envelope, Latency, LinkLag, NamespaceFigures, NodeReport, NodeStatus,
@@ -31,7 +34,7 @@ pub async fn stats(app: &App, args: &Args) -> Result<Exit> {
                 .hint(format!("leave out everything but: dcache stats {name}")));
         }
         return match section {
-            Section::Clients => keys::clients(app).await,
+            Section::Clients => key_usage::clients(app).await,
             Section::Errors => errors::run(app).await,
             _ => misses::run(app).await,
         };
@@ -390,11 +393,11 @@ fn print_latency(out: &Output, summary: &Summary) -> Result<()> {
     }
     out.line(&format!(
         "latency     p50 {}   p90 {}   p99 {}   p99.9 {}   max {}{whose}",
-        node::format_us(latency.p50_us),
-        node::format_us(latency.p90_us),
-        node::format_us(latency.p99_us),
-        node::format_us(latency.p999_us),
-        node::format_us(latency.max_us)
+        format_us(latency.p50_us),
+        format_us(latency.p90_us),
+        format_us(latency.p99_us),
+        format_us(latency.p999_us),
+        format_us(latency.max_us)
     ))
 }
 
@@ -505,7 +508,7 @@ const CALL_COLUMNS: &[Column] = &[
 fn print_calls(out: &Output, calls: &[Calls]) -> Result<()> {
     let mut table = Table::new(CALL_COLUMNS);
     for one in calls {
-        let p99 = if one.p99_us > 0.0 { node::format_us(one.p99_us) } else { "-".into() };
+        let p99 = if one.p99_us > 0.0 { format_us(one.p99_us) } else { "-".into() };
         table.row(vec![clean(&one.name), one.calls.to_string(), one.errors.to_string(), p99]);
     }
     out.table(&table)

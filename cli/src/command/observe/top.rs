@@ -1,10 +1,11 @@
 //! `dcache top`: opens the dashboard, or prints one look at the cluster.
 
 use super::bundle::new_file;
-use super::{App, cluster, is_describing};
-use crate::args::figures::{Top, TopScreen};
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
+use crate::args::observe::{Top, TopScreen};
+use crate::command::cluster::status;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::{App, is_describing};
 use dcache_protocol::size::format_size;
 use dcache_tui::{LeftBy, Options, ReplayOptions, Screen, Theme};
 use std::fs::File;
@@ -39,7 +40,7 @@ pub async fn top(app: &App, args: &Top) -> Result<Exit> {
         let snapshot = dcache_tui::once(&app.control()?).await?;
         match app.out.is_machine() {
             true => app.out.object("Snapshot", &snapshot)?,
-            false => cluster::print(app, &snapshot.cluster)?,
+            false => status::print(app, &snapshot.cluster)?,
         }
         return Ok(Exit::Ok);
     }
@@ -59,7 +60,7 @@ pub async fn top(app: &App, args: &Top) -> Result<Exit> {
         theme,
         record: args.record.as_deref().map(new_file).transpose()?,
     };
-    super::signals::leave_to_command();
+    dcache_app::signals::leave_to_command();
     let left = match has_terminal {
         true => dcache_tui::run(options).await?,
         false => dcache_tui::record(options).await?,
@@ -95,7 +96,7 @@ async fn replay(args: &Top, path: &Path, theme: Theme) -> Result<Exit> {
     if !io::stdout().is_terminal() || !io::stdin().is_terminal() {
         return Err(no_terminal());
     }
-    super::signals::leave_to_command();
+    dcache_app::signals::leave_to_command();
     let options = ReplayOptions { file, speed: args.speed, screen: screen(args.screen), theme };
     match dcache_tui::replay(options).await.map_err(|error| CliError::failed(cannot()).why(error))? {
         LeftBy::Interrupt => Ok(Exit::Interrupted),

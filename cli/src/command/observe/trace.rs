@@ -1,10 +1,12 @@
 //! `dcache trace`: requests of all nodes as they are answered, a line each.
 
-use super::{App, is_describing, keys, node, slowlog};
-use crate::args::figures::TraceArgs as Args;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::clean;
+use super::{key_usage, slowlog};
+use crate::args::observe::TraceArgs as Args;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::output::clean;
+use dcache_app::output::format_us;
+use dcache_app::{App, is_describing};
 use dcache_protocol::time::rfc3339;
 use dcache_protocol::trace::{A_SECOND, TraceFilter, TracedRequests};
 use dcache_protocol::usage::SlowRequest;
@@ -56,7 +58,7 @@ pub async fn run(app: &App, args: &Args) -> Result<Exit> {
     // Nodes look from now on.
     let mut missing = control.traced(id, &filter).await?.missing;
     if !missing.is_empty() {
-        keys::told_missing(app, &missing);
+        key_usage::told_missing(app, &missing);
     }
     let mut lines = TraceLines::default();
     // Why nobody answered the last time; told once.
@@ -71,7 +73,7 @@ pub async fn run(app: &App, args: &Args) -> Result<Exit> {
                 show(app, &found, &mut lines)?;
                 if found.missing != missing {
                     missing = found.missing;
-                    keys::told_missing(app, &missing);
+                    key_usage::told_missing(app, &missing);
                 }
             }
             Err(error) => {
@@ -108,7 +110,7 @@ fn line(request: &SlowRequest) -> String {
     let stages = slowlog::stages(*stages);
     let waited = ["queue", "run", "remote", "copies"].iter().zip(&stages).filter(|(_, time)| *time != "-");
     let waited: Vec<String> = waited.map(|(stage, time)| format!("{stage} {time}")).collect();
-    let (took, waited) = (node::format_us(*value as f64), waited.join(", "));
+    let (took, waited) = (format_us(*value as f64), waited.join(", "));
     let waited = if waited.is_empty() { waited } else { format!("  ({waited})") };
     format!("{}  {}  {took:>7}  {}  {}{waited}", rfc3339(*at_unix_ms), clean(node), clean(client), clean(request))
 }

@@ -20,9 +20,9 @@ use dcache_cluster::metadata::libraries::{
 };
 use dcache_protocol::Epoch;
 use dcache_protocol::error::WireError;
-use dcache_protocol::rdb::payload;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_rdb::payload;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};

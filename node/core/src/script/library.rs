@@ -174,7 +174,7 @@ pub(super) fn text_of(value: &Value) -> Option<Vec<u8>> {
     match value {
         Value::String(text) => Some(text.as_bytes().to_vec()),
         Value::Integer(number) => Some(number.to_string().into_bytes()),
-        Value::Number(number) => Some(super::format::general(*number, 14).into_bytes()),
+        Value::Number(number) => Some(super::lualib::format::general(*number, 14).into_bytes()),
         _ => None,
     }
 }

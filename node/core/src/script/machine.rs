@@ -9,12 +9,13 @@
 
 mod caller;
 
+use super::THREADS_MAX;
 use super::cache::Sum;
 use super::functions::{self, LoadedLibrary, Loading};
 use super::job::{AbortReason, Job};
 use super::library::{self, reply_error};
+use super::lualib::{bits, json, msgpack, strings, structs};
 use super::queue::UNDECLARED;
-use super::{THREADS_MAX, bits, json, msgpack, strings, structs};
 use crate::blocking::WaitedKey;
 use crate::clients::door::Door;
 use crate::clients::subscribed::SubscriptionKind;
@@ -820,7 +821,7 @@ fn write_failure(value: &Value, name: &str, reply: &mut Reply<'_>) -> Result<()>
         Ok(match table.raw_get::<Value>(field)? {
             Value::String(text) => text.as_bytes().to_vec(),
             Value::Integer(number) => number.to_string().into_bytes(),
-            Value::Number(number) => super::format::general(number, 14).into_bytes(),
+            Value::Number(number) => super::lualib::format::general(number, 14).into_bytes(),
             _ => Vec::new(),
         })
     };

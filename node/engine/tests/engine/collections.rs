@@ -1,8 +1,6 @@
 //! What the engine promises of collections: they are what was done to them or gone as a whole, whatever is evicted, expired and
 //! cleared meanwhile; what they take of the heap stands in the limit; and freeing a large one is done in steps.
 
-#![allow(clippy::unwrap_used)]
-
 use dcache_engine::*;
 use std::collections::BTreeMap;
 

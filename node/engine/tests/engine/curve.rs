@@ -1,7 +1,5 @@
 //! What is said of other amounts of memory is what they bring.
 
-#![allow(clippy::unwrap_used)]
-
 use dcache_engine::*;
 
 const NS: NamespaceId = NamespaceId::DEFAULT;

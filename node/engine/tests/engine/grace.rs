@@ -1,7 +1,5 @@
 //! Entries that stay past their time, in virtual time: who gets the old value, who is to make a new one, and when it goes.
 
-#![allow(clippy::unwrap_used)]
-
 use dcache_engine::{
     Cause, Engine, EngineConfig, EntryChange, Freshness, Journal, Kind, NamespaceConfig, NamespaceId, Policy, Refresh,
     SlotRole, ValueRef, charge,

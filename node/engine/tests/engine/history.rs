@@ -3,8 +3,6 @@
 //! every count and account must agree with the entries. Where histories come from is the user's: `model.rs` draws them, the
 //! fuzz target `engine` reads them from bytes.
 
-#![allow(clippy::unwrap_used)]
-
 use dcache_engine::*;
 use std::collections::{BTreeMap, BTreeSet};
 

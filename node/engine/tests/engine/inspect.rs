@@ -1,7 +1,5 @@
 //! The largest entries and some at random, against all that there are.
 
-#![allow(clippy::unwrap_used)]
-
 use dcache_engine::*;
 use proptest::prelude::*;
 

@@ -1,8 +1,6 @@
 //! What the engine promises to whoever keeps a copy of it: that all it does to journaled slots is told before, in order, and not
 //! done when it is not taken; that kept slots stay; that a walk for a copy meets every entry.
 
-#![allow(clippy::unwrap_used)]
-
 use dcache_engine::*;
 use proptest::prelude::*;
 use std::collections::BTreeMap;

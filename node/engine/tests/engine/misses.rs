@@ -1,7 +1,5 @@
 //! Why reads miss: the causes that are told of are those that were.
 
-#![allow(clippy::unwrap_used)]
-
 use dcache_engine::*;
 
 const NS: NamespaceId = NamespaceId::DEFAULT;

@@ -1,12 +1,8 @@
 //! The engine against the model of `history`, for drawn histories: for every policy, through changes of policy, with and
 //! without pressure.
 
-#![allow(clippy::unwrap_used)]
-
-mod history;
-
+use crate::history::{Id, Op, SLOTS, run, run_with_pages};
 use dcache_engine::*;
-use history::{Id, Op, SLOTS, run, run_with_pages};
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence;
 

@@ -2,8 +2,6 @@
 //! like any other, and gives its memory back when it does not; a walk for a copy tells long values part by part, whatever
 //! becomes of them and their neighbours meanwhile.
 
-#![allow(clippy::unwrap_used)]
-
 use dcache_engine::*;
 use std::collections::BTreeMap;
 

@@ -1,8 +1,6 @@
 //! What the engine promises, in small scenes: who is evicted, what is refused, whose memory is safe, what expires, what a scan
 //! shows, and that no schedule of threads passes a bound or mixes up values. Random histories are in `model.rs`.
 
-#![allow(clippy::unwrap_used)]
-
 use dcache_engine::*;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,6 @@
 //! Tags and marks: what an invalidation ends and what it leaves, whatever is done to entries, and that marks go without anything old coming
 //! back.
 
-#![allow(clippy::unwrap_used)]
-
 use dcache_engine::*;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,58 +1,24 @@
 //! Requests of clients that come by the control API: a worker runs them as it runs those of connections at the gateway door, and what other
 //! nodes are to do goes over its links.
 
-use crate::worker::Worker;
+use crate::data::worker::Worker;
+use crate::state::api_queue::ApiRequest;
 use dcache_core::clients::Wake;
 use dcache_core::replication::hold::{HeldReplies, Hold};
 use dcache_core::session::PAUSE;
 use dcache_core::{Fanout, FanoutOutcome, ForwardError, HeldRequest, Part, Session, Step};
-use dcache_protocol::resp::value::encode_request;
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
-
-/// Requests that may wait; whoever brings more is told so.
-const WAITING_MAX: usize = 1024;
 
 /// Those that run at a time.
 const RUNNING_MAX: usize = 64;
 
 /// How long a reply waits for copies.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
-
-/// A request, and where its reply goes.
-struct ApiRequest {
-    request: Vec<u8>,
-    reply: oneshot::Sender<Vec<u8>>,
-}
-
-/// The way from the control API to the worker.
-pub struct ApiRequests {
-    sender: mpsc::Sender<ApiRequest>,
-    receiver: Mutex<Option<mpsc::Receiver<ApiRequest>>>,
-}
-
-impl ApiRequests {
-    pub fn new() -> ApiRequests {
-        let (sender, receiver) = mpsc::channel(WAITING_MAX);
-        ApiRequests { sender, receiver: Mutex::new(Some(receiver)) }
-    }
-
-    /// The reply as a client of RESP2 reads it, in that database; none: too many wait, or the node stops.
-    pub async fn ask(&self, database: &str, words: &[&[u8]]) -> Option<Vec<u8>> {
-        let mut request = Vec::new();
-        encode_request(&[b"SELECT", database.as_bytes()], &mut request);
-        encode_request(words, &mut request);
-        let (reply, answered) = oneshot::channel();
-        self.sender.try_send(ApiRequest { request, reply }).ok()?;
-        let replies = answered.await.ok()?;
-        Some(replies.strip_prefix(b"+OK\r\n").map(<[u8]>::to_vec).unwrap_or(replies))
-    }
-}
 
 /// Runs for as long as the worker's thread does.
 pub async fn run(worker: Rc<Worker>) {

@@ -5,7 +5,7 @@
 //! has more. Reading and writing go through buffers of the worker; a connection owns memory only while a request is
 //! incomplete or a reply unread, so an idle one costs its task and little else.
 //!
-//! A single short request runs behind those that other clients sent at the same moment (`round.rs`). Writing their replies together
+//! A single short request runs behind those that other clients sent at the same moment (`prefetch_batch.rs`). Writing their replies together
 //! as well saves nothing that can be measured.
 //!
 //! Replies keep their order: what was forwarded to another node holds its place in [`Outbox`], and later replies of the
@@ -19,13 +19,13 @@
 //! How large the replies of other nodes are is not known before they come. So a connection begins with few forwards at a time, and
 //! has more the smaller their replies are.
 
-use crate::file_sync;
-use crate::nudge::Nudge;
-use crate::outbox::{Outbox, SLICES_MAX};
-use crate::round;
-use crate::shared::{BufferAccount, LARGE_BYTES, Shared};
-use crate::wire::Wire;
-use crate::worker::Worker;
+use crate::data::prefetch_batch;
+use crate::data::rdb_sync;
+use crate::data::reply_queue::{Outbox, SLICES_MAX};
+use crate::data::worker::Worker;
+use crate::net::stream::Wire;
+use crate::state::{BufferAccount, LARGE_BYTES, Shared};
+use crate::sys::waker::Nudge;
 use dcache_core::clients::Wake;
 use dcache_core::session::PAUSE;
 use dcache_core::{Door, Fanout, FanoutOutcome, Session, Step};
@@ -375,7 +375,7 @@ impl Connection {
         let worker = self.worker.clone();
         let member = {
             let input = &worker.scratch.borrow().input[..length];
-            let is_short = length <= round::REQUEST_BYTES_MAX;
+            let is_short = length <= prefetch_batch::REQUEST_BYTES_MAX;
             let key = is_short.then(|| self.session.read_early(&self.shared.core, input)).flatten();
             match key.and_then(|key| worker.round.join(input, key)) {
                 Some(member) => member,
@@ -545,7 +545,7 @@ impl Connection {
 
     async fn send_file(mut self) -> io::Result<()> {
         let (session, worker) = (&self.session, &self.worker);
-        file_sync::send(&mut self.wire, worker, || session.is_killed() || worker.is_stopping()).await
+        rdb_sync::send(&mut self.wire, worker, || session.is_killed() || worker.is_stopping()).await
     }
 
     /// The node stops: answers what is open, bounded in time.

@@ -5,11 +5,11 @@
 //! never reaches another one in its place, be that a node of another cluster. On an encrypted link a certificate says the same, before
 //! anything is said.
 
-use crate::shared::Shared;
-use crate::sockets;
-use crate::tls::encrypted::Encrypted;
-use crate::tls::links::{OpenLink, peer_of};
-use crate::wire::Wire;
+use crate::net::stream::Wire;
+use crate::net::tls::encrypted::Encrypted;
+use crate::net::tls::links::{OpenLink, peer_of};
+use crate::state::Shared;
+use crate::sys::sockets;
 use dcache_protocol::NodeId;
 use dcache_protocol::level::ADDRESSED;
 use dcache_protocol::peer::{Addressee, Hello, LinkKind, WELCOME};

@@ -1,5 +1,5 @@
 //! Data links: forwarded requests to other nodes, one pipelined stream from each worker to each node. The side that
-//! answers them is `link/serve.rs`.
+//! answers them is `forward/serve.rs`.
 //!
 //! A link is a queue: frames go out in the order requests came, so the order of one client's requests for one key is kept.
 //! Many requests share one write and one read. Every request has a deadline; one that passes is answered [`ForwardError::TimedOut`]
@@ -15,11 +15,11 @@ mod serve;
 pub use frames::Frames;
 pub use serve::serve;
 
-use crate::dial;
-use crate::nudge::Nudge;
-use crate::shared::BufferAccount;
-use crate::wire::Wire;
-use crate::worker::Worker;
+use crate::data::dial;
+use crate::data::worker::Worker;
+use crate::net::stream::Wire;
+use crate::state::BufferAccount;
+use crate::sys::waker::Nudge;
 use dcache_core::clients::Wake;
 use dcache_core::gateway::LINE_SHIFT;
 use dcache_core::{Fanout, ForwardError, Part};

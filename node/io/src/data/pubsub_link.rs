@@ -1,7 +1,7 @@
 //! Carries what this node tells others for its clients' sake (`notifications/interests.rs` of core): the first worker sends
 //! it over its data links, one request at a time to each node. It also carries what scripts ask of other nodes, for their threads have no links.
 
-use crate::worker::Worker;
+use crate::data::worker::Worker;
 use dcache_core::Part;
 use dcache_core::gateway::SCRIPTS;
 use std::rc::Rc;

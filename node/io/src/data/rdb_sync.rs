@@ -4,20 +4,20 @@
 //! $EOF:<mark>\r\n │ the file │ <mark>        the mark is 40 random characters
 //! ```
 //!
-//! What is asked of the nodes, and what becomes of the answers, is [`dcache_protocol::rdb::export`]'s. Memory is that of one batch of values;
+//! What is asked of the nodes, and what becomes of the answers, is [`dcache_rdb::export`]'s. Memory is that of one batch of values;
 //! the next one is asked for once the client has taken it. Without the mark at the end a client knows that the file is not whole.
 
-use crate::identity::random_u64;
-use crate::requests::answer;
-use crate::wire::Wire;
-use crate::worker::Worker;
+use crate::data::api_requests::answer;
+use crate::data::worker::Worker;
+use crate::net::stream::Wire;
+use crate::sys::process::random_u64;
 use dcache_core::View;
 use dcache_protocol::NodeId;
 use dcache_protocol::namespace::DATABASES;
-use dcache_protocol::rdb::export::{Export, RequestBatch};
 use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::value::{Value, encode_request, parse_value};
 use dcache_protocol::slot::SlotRange;
+use dcache_rdb::export::{Export, RequestBatch};
 use futures_util::future::join_all;
 use std::io;
 use std::rc::Rc;

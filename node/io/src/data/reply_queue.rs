@@ -1,9 +1,9 @@
 //! Replies of one client that are not written yet, in the order of its requests: what was forwarded to another node holds its place,
 //! and so do replies that wait for copies. Writing them is the connection's (`connection.rs`).
 
-use crate::link::OpenFanout;
-use crate::nudge::Nudge;
-use crate::worker::Worker;
+use crate::data::forward::OpenFanout;
+use crate::data::worker::Worker;
+use crate::sys::waker::Nudge;
 use dcache_core::clients::Wake;
 use dcache_core::replication::hold::{HeldReplies, Hold};
 use dcache_core::{Blocked, FanoutOutcome, HeldRequest, Node, Waited};

@@ -3,7 +3,7 @@
 //!
 //! The first that sleeps is woken, so that the same few do the work and the others' states are never made.
 
-use crate::shared::Shared;
+use crate::state::Shared;
 use dcache_core::script::{Machine, Outside, THREADS_MAX};
 use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeSet;

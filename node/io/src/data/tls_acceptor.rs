@@ -4,11 +4,11 @@
 //! Handshakes take a third of a millisecond each: a thread of its own makes them, so that many clients that come at once hold up
 //! nobody who is connected. A worker is given a connection that is ready for requests.
 
-use super::DoorTls;
-use crate::shared::{ConnectionCounts, Shared};
-use crate::sockets::Refusals;
-use crate::wire::Incoming;
-use crate::worker::{ArrivalPermit, admit};
+use crate::data::worker::{ArrivalPermit, admit};
+use crate::net::stream::Incoming;
+use crate::net::tls::DoorTls;
+use crate::state::{ConnectionCounts, Shared};
+use crate::sys::sockets::Refusals;
 use dcache_core::Door;
 use dcache_protocol::tls::TlsMode;
 use parking_lot::Mutex;
@@ -54,7 +54,7 @@ impl Entrance {
     }
 
     pub fn mode(&self, door: Door) -> TlsMode {
-        crate::config::mode_of(&self.tls.settings.doors, door)
+        crate::net::tls::mode_of(&self.tls.settings.doors, door)
     }
 
     /// Brings a new client to a worker, or tells it why not.

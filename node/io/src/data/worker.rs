@@ -4,15 +4,17 @@
 //! a cache hold few long connections, and the kernel's own spreading (`SO_REUSEPORT`) leaves cores uneven, besides letting a
 //! second process take the same port unnoticed. That is one hop in a connection's life, none per request.
 
-use crate::link::{self, Links};
-use crate::nudge::{Bell, Nudge};
-use crate::outbox::Spares;
-use crate::round::Round;
-use crate::shared::{Shared, StopPhase};
-use crate::tls::arrival::Entrance;
-use crate::turns::Thread;
-use crate::wire::{Incoming, Wire};
-use crate::{connection, copies, interests, process, requests, scripts, sockets, strangers, threads, timers};
+use crate::data::forward::{self, Links};
+use crate::data::prefetch_batch::Round;
+use crate::data::reply_queue::Spares;
+use crate::data::tls_acceptor::Entrance;
+use crate::data::{api_requests, connection, pubsub_link, replication_link, script_threads};
+use crate::net::stream::{Incoming, Wire};
+use crate::state::protected_mode;
+use crate::state::watchdog::Thread;
+use crate::state::{Shared, StopPhase};
+use crate::sys::waker::{Bell, Nudge};
+use crate::sys::{process, sockets, threads, timers};
 use dcache_core::Door;
 use dcache_core::clients::Wake;
 use dcache_core::script::{Job, Machine};
@@ -233,7 +235,7 @@ pub fn start(shared: &Arc<Shared>, count: usize, clients_max: usize) -> io::Resu
         let connections = Arc::new(AtomicUsize::new(0));
         hands.push(Hand { arrivals, connections: connections.clone() });
         let shared = shared.clone();
-        let builder = std::thread::Builder::new().stack_size(scripts::STACK_BYTES);
+        let builder = std::thread::Builder::new().stack_size(script_threads::STACK_BYTES);
         let body = move || run(index, count, shared, incoming, (connections, stirred));
         running.push(threads::spawn_by(builder, &format!("worker-{index}"), body)?);
     }
@@ -256,7 +258,7 @@ fn run(
             return;
         }
     };
-    let machine = Machine::of_worker(&shared.core, index, scripts::OUTSIDE);
+    let machine = Machine::of_worker(&shared.core, index, script_threads::OUTSIDE);
     let worker = Rc::new(Worker {
         index,
         shared,
@@ -273,10 +275,10 @@ fn run(
         next_connection: Cell::new(0),
     });
     runtime.block_on(async {
-        tokio::task::spawn_local(copies::tend(worker.clone(), count));
+        tokio::task::spawn_local(replication_link::tend(worker.clone(), count));
         if index == 0 {
-            tokio::task::spawn_local(interests::run(worker.clone()));
-            tokio::task::spawn_local(requests::run(worker.clone()));
+            tokio::task::spawn_local(pubsub_link::run(worker.clone()));
+            tokio::task::spawn_local(api_requests::run(worker.clone()));
         }
         let bell = worker.bell.clone();
         tokio::task::spawn_local(async move { bell.answer().await });
@@ -343,8 +345,8 @@ fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>
         let _counted = counted;
         match arrival {
             Arrival::Client(incoming, door) => connection::serve(Wire::new(incoming)?, door, worker).await,
-            Arrival::Peer(incoming) => link::serve(Wire::new(incoming)?, worker).await,
-            Arrival::Copies(incoming) => copies::serve(Wire::new(incoming)?, worker).await,
+            Arrival::Peer(incoming) => forward::serve(Wire::new(incoming)?, worker).await,
+            Arrival::Copies(incoming) => replication_link::serve(Wire::new(incoming)?, worker).await,
         }
         io::Result::Ok(())
     };
@@ -414,8 +416,8 @@ pub async fn accept(
 pub fn admit(incoming: Incoming, door: Door, hands: &Hands, shared: &Shared) {
     shared.connections.of(door).accept(incoming.session.is_some());
     let ends = (incoming.stream.peer_addr(), incoming.stream.local_addr());
-    let is_elsewhere = matches!(ends, (Ok(remote), Ok(local)) if strangers::is_elsewhere(remote, local));
-    if let Some(refusal) = strangers::refusal(shared, door).filter(|_| is_elsewhere) {
+    let is_elsewhere = matches!(ends, (Ok(remote), Ok(local)) if protected_mode::is_elsewhere(remote, local));
+    if let Some(refusal) = protected_mode::refusal(shared, door).filter(|_| is_elsewhere) {
         shared.core.clients().refuse();
         return incoming.refuse(refusal.as_bytes());
     }

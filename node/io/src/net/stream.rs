@@ -1,9 +1,9 @@
 //! A connection as whoever serves it reads and writes it, be it a client's or a link between nodes: the socket itself, or TLS on it.
 //! A plain one pays one comparison a call.
 
-use crate::tls::common_name;
-use crate::tls::encrypted::Encrypted;
-use crate::tls::links::peer_of;
+use crate::net::tls::common_name;
+use crate::net::tls::encrypted::Encrypted;
+use crate::net::tls::links::peer_of;
 use dcache_protocol::NodeId;
 use rustls::Connection;
 use std::future::poll_fn;

@@ -5,7 +5,6 @@
 //!
 //! ```text
 //! files.rs      the files: read, checked, made into a configuration
-//! arrival.rs    new connections: encrypted or plain, and the handshake
 //! encrypted.rs  a connection from then on, read and written by its worker
 //! links.rs      links to other nodes: how they are opened and taken, and with what
 //! authority.rs  the cluster's own authority, and certificates that name a node
@@ -14,7 +13,6 @@
 //! trust.rs      whether a certificate is of that authority
 //! ```
 
-pub mod arrival;
 pub mod authority;
 pub mod encrypted;
 mod files;
@@ -27,9 +25,12 @@ pub use files::common_name;
 #[cfg(test)]
 pub use files::is_good_for;
 
-use crate::config::{ConfigError, TlsSettings};
-use crate::process;
-use crate::shared::Shared;
+use crate::error::ConfigError;
+use dcache_core::Door;
+use dcache_protocol::tls::{DoorModes, TlsMode};
+use std::path::PathBuf;
+
+use crate::sys::process;
 use dcache_protocol::tls::Certificate;
 use files::TlsFileContents;
 use parking_lot::{Mutex, RwLock};
@@ -156,7 +157,7 @@ impl Serving {
 }
 
 /// Looks at the files for as long as the node runs.
-pub async fn watch(tls: Arc<DoorTls>, shared: Arc<Shared>) {
+pub async fn watch(tls: Arc<DoorTls>, core: Arc<dcache_core::Node>) {
     let mut timer = tokio::time::interval_at((std::time::Instant::now() + LOOK_EVERY).into(), LOOK_EVERY);
     timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut warned = tls.warning();
@@ -167,7 +168,7 @@ pub async fn watch(tls: Arc<DoorTls>, shared: Arc<Shared>) {
         };
         match tls.look(is_asked) {
             FileCheck::Renewed => {
-                shared.core.set_certificate(tls.certificate());
+                core.set_certificate(tls.certificate());
                 tracing::info!(certificate = %tls.settings.cert.display(), "new connections have the new certificate");
             }
             FileCheck::Refused(error) => {
@@ -183,5 +184,29 @@ pub async fn watch(tls: Arc<DoorTls>, shared: Arc<Shared>) {
             tracing::warn!("{text}");
         }
         warned = warning;
+    }
+}
+
+/// The validated TLS configuration of the client and control ports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TlsSettings {
+    /// The node's certificate, with those that lead to its authority behind it.
+    pub cert: PathBuf,
+    pub key: PathBuf,
+    /// Authorities of clients' certificates.
+    pub ca: Option<PathBuf>,
+    /// Names that clients use for every node; the certificate has to be good for each.
+    pub names: Vec<String>,
+    pub client_certificates: TlsMode,
+    pub doors: DoorModes,
+}
+
+/// How a client door takes connections. Links of other nodes have a port of their own.
+pub fn mode_of(doors: &DoorModes, door: Door) -> TlsMode {
+    match door {
+        Door::Gateway => doors.gateway,
+        Door::Cluster => doors.cluster,
+        Door::Memcached => doors.memcached,
+        Door::Peer => TlsMode::Off,
     }
 }

@@ -14,7 +14,7 @@ use super::Store;
 use super::file::{PartitionWriter, WrittenTotals};
 use super::folder::expect_room_in;
 use super::seal::{SecretKey, write_whole};
-use crate::process;
+use crate::sys::process;
 use dcache_cluster::failover::Member;
 use dcache_cluster::metadata::{Metadata, OperationStep};
 use dcache_cluster::replication::Position;

@@ -5,7 +5,7 @@ use super::file::{FileHead, FileSummary, PartitionWriter};
 use super::folder::{DraftFile, Last, LastPartition};
 use super::rules::DiskRules;
 use super::{Store, in_parallel};
-use crate::process;
+use crate::sys::process;
 use dcache_cluster::failover::Configuration;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::replication::Position;

@@ -1,7 +1,7 @@
 //! The way back in when every password is lost: a token in the data directory, which is `admin` at this node's control door and from this
 //! machine only. Whoever can read the file could read and change all that the node keeps.
 
-use crate::config::ConfigError;
+use crate::error::ConfigError;
 use dcache_protocol::token::{RANDOM_BYTES, is_hash_of, text_of};
 use dcache_protocol::user::hash_password;
 use std::fs::{self, File};

@@ -1,7 +1,7 @@
 //! What the machine does to a node, for `dcache doctor`: memory in swap, processor time that goes to other guests, a disk that fills.
 
-use crate::process;
-use crate::store::folder::free_in;
+use crate::persist::folder::free_in;
+use crate::sys::process;
 use dcache_protocol::control::HostFigures;
 use parking_lot::Mutex;
 use std::path::PathBuf;

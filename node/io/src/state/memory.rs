@@ -13,8 +13,8 @@
 
 #![allow(unsafe_code)]
 
-use crate::process;
-use crate::shared::Buffers;
+use crate::state::Buffers;
+use crate::sys::process;
 use dcache_core::Node;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! Clients of other machines, as long as nobody has said who may come in: a fresh node serves its own machine without a login, and nobody
 //! else before the user `default` has a password. `--insecure` opens it.
 
-use crate::shared::Shared;
+use crate::state::Shared;
 use dcache_core::Door;
 use std::net::SocketAddr;
 

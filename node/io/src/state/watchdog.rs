@@ -2,9 +2,9 @@
 //! not return, makes the node unfit: `/healthz` says so, and the node asks for no lease, so its partitions go to other nodes.
 //! Heartbeats have a thread of their own, which would go on saying that all is well.
 
-use crate::process;
-use crate::shared::Shared;
-use crate::timers;
+use crate::state::Shared;
+use crate::sys::process;
+use crate::sys::timers;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;

@@ -118,3 +118,10 @@ pub fn raise_open_files() -> u64 {
         Err(_) => limit.current.unwrap_or(1024),
     }
 }
+
+/// 64 bits from the system's random source.
+pub fn random_u64() -> std::io::Result<u64> {
+    let mut bytes = [0; 8];
+    std::io::Read::read_exact(&mut std::fs::File::open("/dev/urandom")?, &mut bytes)?;
+    Ok(u64::from_ne_bytes(bytes))
+}

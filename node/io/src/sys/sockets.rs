@@ -1,6 +1,6 @@
 //! Binding and tuning of sockets: no delay, keep-alive, and a bound on how long a dead peer's socket lingers.
 
-use crate::config::ConfigError;
+use crate::error::ConfigError;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::time::{Duration, Instant};

@@ -2,13 +2,21 @@
 //! started again by whoever runs it: a node without its control thread or without a worker would go on answering as if it were
 //! whole. A panic in what one client or one peer asked for ends that task alone.
 
-use crate::{process, telemetry};
+use crate::sys::process;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::OnceLock;
 use std::thread::{Builder, JoinHandle};
 
 /// The exit code of a bug, as the command line has it (sysexits' `EX_SOFTWARE`).
 const PANICKED: i32 = 70;
+
+static BEFORE_EXIT: OnceLock<fn()> = OnceLock::new();
+
+/// Registers a function that runs before a panic ends the process. Only the first call has an effect.
+pub fn before_exit(flush: fn()) {
+    BEFORE_EXIT.get_or_init(|| flush);
+}
 
 /// Starts a thread that lives as long as the node.
 pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
@@ -46,6 +54,8 @@ pub fn spawn_task(name: &'static str, body: impl Future<Output = ()> + Send + 's
 
 fn end(what: &str) -> ! {
     tracing::error!("{what} panicked: the node ends with {PANICKED}, to be started again");
-    telemetry::finish();
+    if let Some(flush) = BEFORE_EXIT.get() {
+        flush();
+    }
     std::process::exit(PANICKED);
 }

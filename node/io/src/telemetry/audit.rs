@@ -7,10 +7,9 @@
 //! Nobody waits for the disk: what finds the queue full, or cannot be written, is counted, and the next line says how much is missing. What
 //! happens again and again, as a wrong password, has a line at once and then one a minute with its count.
 
-use crate::config::AuditTo;
-use crate::process::unix_ms;
-use crate::shared::Shared;
-use crate::threads;
+use crate::sys::process::unix_ms;
+use crate::sys::threads;
+use crate::telemetry::options::AuditTo;
 use dcache_core::clients::Client;
 use dcache_protocol::Role;
 use dcache_protocol::time::rfc3339;
@@ -145,9 +144,8 @@ impl Audit {
 }
 
 /// Has the node tell of what clients do.
-pub fn listen(shared: &Shared) {
-    let audit = shared.audit.clone();
-    shared.core.on_audited(move |audited| {
+pub fn listen(core: &dcache_core::Node, audit: Arc<Audit>) {
+    core.on_audited(move |audited| {
         let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
         let event = AuditEvent {
             event: audited.event.into(),

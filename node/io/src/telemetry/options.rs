@@ -1,6 +1,6 @@
 //! Where a node's logs go, and in which form.
 
-use super::ConfigError;
+use crate::error::ConfigError;
 use serde::Deserialize;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]

@@ -1,10 +1,10 @@
 //! Streams in a dump: their entries, what is known of those that are gone, and groups.
 
 use dcache_engine::{Edit, Stream, StreamEntry, StreamId};
-use dcache_protocol::rdb::Id;
-use dcache_protocol::rdb::payload::PayloadReader;
-use dcache_protocol::rdb::value::{Element, StreamCounts};
-use dcache_protocol::rdb::write::ValueWriter;
+use dcache_rdb::Id;
+use dcache_rdb::payload::PayloadReader;
+use dcache_rdb::value::{Element, StreamCounts};
+use dcache_rdb::write::ValueWriter;
 
 /// What entries may take: this much, and this many times the bytes of the payload. Packed, a name is there once for any number of entries,
 /// in memory here once for some hundred at most, so a few bytes could ask for any memory.
@@ -84,8 +84,9 @@ pub fn fill(edit: &mut Edit, reader: &mut PayloadReader<'_>, bytes: usize) -> Op
 mod tests {
     use super::*;
     use crate::fixture::Keys;
-    use dcache_protocol::rdb::payload::{of_value, seal};
-    use dcache_protocol::rdb::{self, RdbVersion};
+    use dcache_rdb;
+    use dcache_rdb::RdbVersion;
+    use dcache_rdb::payload::{of_value, seal};
 
     /// Behind the value.
     const FOOT: usize = 10;
@@ -181,7 +182,7 @@ mod tests {
         let keys = Keys::new();
         let name = vec![b'x'; 1 << 20];
         let with = |entries: u64| {
-            let mut writer = ValueWriter::new(rdb::RdbKind::Stream, RdbVersion::REDIS_7);
+            let mut writer = ValueWriter::new(dcache_rdb::RdbKind::Stream, RdbVersion::REDIS_7);
             (1..=entries).for_each(|entry| writer.entry(Id::new(0, entry), false, &[(&name, b"7")]));
             writer.state(
                 Id::new(0, entries),

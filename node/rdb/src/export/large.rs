@@ -3,10 +3,10 @@
 //! What is done to it meanwhile may be in it or not, and a list from which items go may lack some others. How many elements there are
 //! stands before them, so they are kept until all came. Strings and streams are told as a whole.
 
-use crate::rdb::RdbKind;
-use crate::rdb::write::{EncodedValue, ValueWriter};
-use crate::rdb::{RdbVersion, checksum};
-use crate::resp::value::{Value, owned_words as words};
+use crate::RdbKind;
+use crate::write::{EncodedValue, ValueWriter};
+use crate::{RdbVersion, checksum};
+use dcache_protocol::resp::value::{Value, owned_words as words};
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 

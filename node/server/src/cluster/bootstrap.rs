@@ -4,15 +4,16 @@
 //! first voters elect a leader, and commit `Form` as the log's first entry. Every step may be repeated: a run that died
 //! half-way is finished by running it again. What is refused is refused before anything was changed.
 
+use crate::cluster::rpc::{Answer, Call, PeerIdentity};
 use crate::cluster::{Cluster, internal, unavailable};
-use crate::dial;
-use crate::identity::{KnownMembership, random_u64};
-use crate::peer::{Answer, Call, PeerIdentity};
+use crate::config::data_dir::KnownMembership;
+use dcache_cluster::control::ControlInput;
 use dcache_cluster::failover::Configuration;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_cluster::placement::{self, Assignment, Candidate};
 use dcache_cluster::repair::voters_of;
-use dcache_core::control::ControlInput;
+use dcache_node_io::data::dial;
+use dcache_node_io::sys::process::random_u64;
 use dcache_protocol::control::{ApiError, ClusterSpec, ErrorCode, InitOutcome, InitRequest, InitResult, InitShare};
 use dcache_protocol::namespace::{COPIES_MAX, is_name};
 use dcache_protocol::{Addresses, NodeId, NodeRecord, NodeState, SLOTS, Share, VERSION};

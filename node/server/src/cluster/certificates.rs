@@ -1,11 +1,11 @@
 //! The certificate by which this node proves to others who it is: made, renewed, and handed the key it is made with. What it is made of is in
 //! `tls/authority.rs`, how links use it in `tls/links.rs`.
 
-use crate::audit::AuditEvent;
+use crate::cluster::rpc::{Answer, Call};
 use crate::cluster::{Cluster, internal, unavailable};
-use crate::peer::{Answer, Call};
-use crate::tls::handover::SealedKey;
 use dcache_cluster::metadata::Metadata;
+use dcache_node_io::net::tls::handover::SealedKey;
+use dcache_node_io::telemetry::audit::AuditEvent;
 use dcache_protocol::Addresses;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::time::rfc3339_seconds;

@@ -2,14 +2,14 @@
 //! own, so a busy data plane cannot hold up the metadata log; heartbeats have another thread (`heartbeat.rs`).
 
 use crate::cluster::Cluster;
-use crate::happened::{Happened, tell};
-use crate::telemetry::filter;
-use crate::{process, store};
+use crate::cluster::event_log::{Happened, tell};
+use dcache_cluster::control::ControlInput;
+use dcache_cluster::control::{ControlEvent, ControlMachine, ControlOutput};
 use dcache_cluster::metadata::Command;
 use dcache_cluster::repair::{Repair, Task};
 use dcache_cluster::revival::LostSince;
-use dcache_core::control::ControlInput;
-use dcache_core::control::{ControlEvent, ControlMachine, ControlOutput};
+use dcache_node_io::sys::process;
+use dcache_node_io::telemetry::filter;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
@@ -129,7 +129,7 @@ async fn mend(cluster: Arc<Cluster>, repair: Arc<Mutex<(Repair, LostSince)>>) {
         *waiting = LostSince::default();
         return repair.follow();
     };
-    store::decide(&cluster, &log, waiting).await;
+    super::disk_recovery::decide(&cluster, &log, waiting).await;
     for task in repair.step(process::monotonic(), &cluster.metadata(), &members) {
         let result = match &task {
             Task::Enrol(node) => log.add_learner(*node).await.map_err(|error| error.to_string()),

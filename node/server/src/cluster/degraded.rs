@@ -7,9 +7,9 @@
 //! when that works: disks that were full at the same time may have cost the cluster its majority.
 
 use crate::cluster::Cluster;
-use crate::peer::{Answer, Call};
-use crate::raft::MetadataLog;
-use dcache_core::control::heartbeat;
+use crate::cluster::rpc::{Answer, Call};
+use dcache_cluster::heartbeat;
+use dcache_node_raft::MetadataLog;
 use dcache_protocol::{Epoch, NodeId};
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,11 +2,11 @@
 //! (`revival` in `cluster`).
 
 use crate::cluster::Cluster;
-use crate::peer::{Answer, Call};
-use crate::process;
-use crate::raft::MetadataLog;
+use crate::cluster::rpc::{Answer, Call};
 use dcache_cluster::failover::Member;
 use dcache_cluster::revival::{LostSince, StoredPartition, lost};
+use dcache_node_io::sys::process;
+use dcache_node_raft::MetadataLog;
 use dcache_protocol::NodeState;
 use dcache_protocol::level::PERSIST;
 use futures_util::future::join_all;

@@ -1,4 +1,4 @@
-//! How a new node gets a certificate of a cluster whose links are encrypted: both sides. Joining itself is in `forming.rs`, and goes by
+//! How a new node gets a certificate of a cluster whose links are encrypted: both sides. Joining itself is in `bootstrap.rs`, and goes by
 //! encrypted links as everything between members.
 //!
 //! ```text
@@ -12,22 +12,19 @@
 //! Until then the newcomer has written nothing, so a node that is refused leaves nothing behind.
 
 use crate::cluster::Cluster;
-use crate::config::ConfigError;
-use crate::dial;
-use crate::peer::{Answer, CONTROL_FRAME_BYTES_MAX, Call, read_frame, write_frame};
-use crate::tls::authority::ClusterKey;
-use crate::tls::token::{JoinSecret, hash_of};
-use crate::tls::trust::newcomer;
-use dcache_cluster::metadata::authority::Authority;
+use crate::cluster::rpc::{Answer, CONTROL_FRAME_BYTES_MAX, Call, read_frame, write_frame};
 use dcache_cluster::metadata::join_tokens::JoinTokenChange;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
+use dcache_node_io::data::dial;
+use dcache_node_io::error::ConfigError;
+use dcache_node_io::net::tls::token::Admission;
+use dcache_node_io::net::tls::token::{JoinSecret, hash_of};
+use dcache_node_io::net::tls::trust::newcomer;
+use dcache_protocol::NodeId;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::peer::{Hello, LinkKind};
 use dcache_protocol::tls::{JoinToken, TlsMode};
-use dcache_protocol::{Addresses, NodeId};
 use rustls::{CertificateError, ClientConfig};
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,16 +44,6 @@ const AGAIN_AFTER: Duration = Duration::from_millis(500);
 const QUESTION_BYTES_MAX: usize = 4 << 10;
 
 const QUESTION_ID: u64 = 1;
-
-/// What a newcomer gets.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Admission {
-    pub cluster: NodeId,
-    pub authority: Authority,
-    pub key: ClusterKey,
-    pub known: BTreeMap<NodeId, Addresses>,
-}
 
 enum Failed {
     /// Asking again changes nothing.
@@ -153,7 +140,7 @@ impl Cluster {
             });
         };
         let token = JoinSecret::new(&authority.root);
-        let expires_unix_ms = crate::process::unix_ms() + lasts.as_millis() as u64;
+        let expires_unix_ms = dcache_node_io::sys::process::unix_ms() + lasts.as_millis() as u64;
         let change = JoinTokenChange::Create { hash: hash_of(&token.secret), expires_unix_ms, uses };
         match self.propose(Command::ChangeTokens { change }).await? {
             Ok(_) => Ok(JoinToken { token: token.text(), expires_unix_ms, uses }),

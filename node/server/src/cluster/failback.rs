@@ -6,10 +6,10 @@
 //! took from a running node stays where it is until that node starts again.
 
 use crate::cluster::Cluster;
-use crate::peer::Call;
-use crate::timers;
+use crate::cluster::rpc::Call;
 use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::metadata::Metadata;
+use dcache_node_io::sys::timers;
 use dcache_protocol::level::GIVES_BACK;
 use dcache_protocol::{NodeId, NodeState, PartitionId, Share};
 use futures_util::future::join_all;

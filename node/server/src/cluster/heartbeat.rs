@@ -2,10 +2,10 @@
 //! hold a heartbeat up. What an answer means is decided in the machine; here it is carried.
 
 use crate::cluster::Cluster;
-use crate::peer::{Answer, Call, Peers};
-use crate::turns::Thread;
-use crate::{process, timers};
-use dcache_core::control::heartbeat::{HeartbeatOutput, Heartbeats, Input, LeadingTerm};
+use crate::cluster::rpc::{Answer, Call, Peers};
+use dcache_cluster::heartbeat::{HeartbeatOutput, Heartbeats, Input, LeadingTerm};
+use dcache_node_io::state::watchdog::Thread;
+use dcache_node_io::sys::{process, timers};
 use dcache_protocol::{Epoch, NodeId, NodeRecord};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -93,7 +93,7 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
 }
 
 /// Follows who leads, which is known on the control thread.
-pub async fn follow_leadership(cluster: Arc<Cluster>, mut leadership: watch::Receiver<crate::raft::Leadership>) {
+pub async fn follow_leadership(cluster: Arc<Cluster>, mut leadership: watch::Receiver<dcache_node_raft::Leadership>) {
     loop {
         let known = leadership.borrow_and_update().clone();
         let lead = known.is_me.then_some(LeadingTerm { term: known.term, quiet: known.quiet.unwrap_or_default() });

@@ -14,14 +14,14 @@
 //! those that say nothing do not keep it out.
 
 use crate::cluster::Cluster;
-use crate::entering;
-use crate::peer::{Answer, CALLS_MAX, CONTROL_FRAME_BYTES_MAX, Call, read_frame, write_frame};
-use crate::strangers::is_elsewhere;
-use crate::tls::arrival::is_encrypted;
-use crate::tls::links::peer_of;
-use crate::wire::{Incoming, Wire};
-use crate::worker::{Arrival, Hands};
-use crate::{sockets, threads};
+use crate::cluster::enroll;
+use crate::cluster::rpc::{Answer, CALLS_MAX, CONTROL_FRAME_BYTES_MAX, Call, read_frame, write_frame};
+use dcache_node_io::data::tls_acceptor::is_encrypted;
+use dcache_node_io::data::worker::{Arrival, Hands};
+use dcache_node_io::net::stream::{Incoming, Wire};
+use dcache_node_io::net::tls::links::peer_of;
+use dcache_node_io::state::protected_mode::is_elsewhere;
+use dcache_node_io::sys::{sockets, threads};
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::peer::{Addressee, Hello, LinkKind, WELCOME};
 use dcache_protocol::tls::TlsMode;
@@ -191,7 +191,7 @@ async fn serve(
     greeted: Greeted,
     cluster: Arc<Cluster>,
     hands: Hands,
-    stop: watch::Receiver<crate::shared::StopPhase>,
+    stop: watch::Receiver<dcache_node_io::state::StopPhase>,
 ) -> io::Result<()> {
     let (kind, incoming) = match greeted {
         Greeted::Link(kind, incoming) => (kind, incoming),
@@ -200,7 +200,7 @@ async fn serve(
             let _permit = ENTERING.try_acquire().map_err(io::Error::other)?;
             let entered = async {
                 hear_hello(&mut encrypted, &cluster).await?;
-                entering::answer(&mut encrypted, &cluster).await
+                enroll::answer(&mut encrypted, &cluster).await
             };
             return tokio::time::timeout(ENTER_WITHIN, entered).await?;
         }
@@ -253,7 +253,7 @@ async fn hear_hello(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), cluster:
 async fn answer_calls(
     incoming: Incoming,
     cluster: Arc<Cluster>,
-    mut stop: watch::Receiver<crate::shared::StopPhase>,
+    mut stop: watch::Receiver<dcache_node_io::state::StopPhase>,
 ) -> io::Result<()> {
     let wire = Wire::new(incoming)?;
     sockets::tune_link(wire.stream())?;
@@ -286,6 +286,6 @@ async fn answer_calls(
     tokio::select! {
         result = reading => result,
         result = writing => result,
-        _ = stop.wait_for(|stop| *stop >= crate::shared::StopPhase::Orderly) => Ok(()),
+        _ = stop.wait_for(|stop| *stop >= dcache_node_io::state::StopPhase::Orderly) => Ok(()),
     }
 }

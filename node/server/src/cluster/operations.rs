@@ -3,13 +3,16 @@
 //!
 //! Left out: how plans are made (`cluster::plan`), how partitions move (`cluster::replication`).
 
+pub mod secure;
+pub mod snapshots;
+pub mod upgrade;
+
+use crate::cluster::rpc::{Answer, Call};
 use crate::cluster::{Cluster, unavailable};
-use crate::peer::{Answer, Call};
-use crate::process;
-use crate::{secure, upgrade};
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata, OperationStep, Start};
 use dcache_cluster::operation::{Operations, Pressure};
 use dcache_cluster::plan::{self, Load, NodeLoad, PartitionLoad, PlanError};
+use dcache_node_io::sys::process;
 use dcache_protocol::control::{ApiError, ErrorCode, NodeReport};
 use dcache_protocol::operation::{
     Move, MoveState, MoveStatus, Operation, OperationId, OperationKind, OperationStatus, Pace, Plan, PlanRequest,

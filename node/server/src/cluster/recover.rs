@@ -1,10 +1,10 @@
 //! Going on after a majority of the metadata's voters is gone for good, as an operator decides: one node that is left votes alone
 //! from then on, and the cluster grows around it again. What only the lost nodes had is lost.
 
+use crate::cluster::rpc::{Answer, Call};
 use crate::cluster::{Cluster, internal, unavailable};
-use crate::peer::{Answer, Call};
-use crate::raft;
 use dcache_cluster::metadata::Metadata;
+use dcache_node_raft;
 use dcache_protocol::control::{ApiError, ErrorCode, RecoverResult};
 use dcache_protocol::{Epoch, NodeId};
 use futures_util::future::join_all;
@@ -60,8 +60,8 @@ impl Cluster {
         log.shutdown().await;
         let (dir, me) = (self.identity.lock().raft_dir(), self.shared.id);
         let rewriting = tokio::task::spawn_blocking(move || {
-            let disk = raft::LogDirectory::open(&dir).map_err(|error| error.to_string())?;
-            raft::vote_alone(disk, me).map_err(|error| error.to_string())
+            let disk = dcache_node_raft::LogDirectory::open(&dir).map_err(|error| error.to_string())?;
+            dcache_node_raft::vote_alone(disk, me).map_err(|error| error.to_string())
         });
         let rewritten = rewriting.await.map_err(|error| internal(error.to_string()))?;
         // Whatever became of it, the node takes part again with what is on disk.

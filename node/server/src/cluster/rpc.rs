@@ -3,18 +3,18 @@
 //! One link a peer, opened when needed, with any number of calls under way; every call has a deadline, also while connecting. The
 //! first thing asked on a link is who answers: a call that is meant for one node is never put to another one that has its address
 //! now.
-//! What a call means is in `cluster.rs`, and where calls arrive in `peers_door.rs`; forwarded client requests have links of their own
+//! What a call means is in `cluster.rs`, and where calls arrive in `listener.rs`; forwarded client requests have links of their own
 //! (`link.rs`).
 
-use crate::dial;
-use crate::entering::Admission;
-use crate::shared::Shared;
-use crate::tls::handover::SealedKey;
-use crate::tls::links::OpenLink;
-use crate::wire::Wire;
 use dcache_cluster::failover::Member;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_cluster::revival::StoredPartition;
+use dcache_node_io::data::dial;
+use dcache_node_io::net::stream::Wire;
+use dcache_node_io::net::tls::handover::SealedKey;
+use dcache_node_io::net::tls::links::OpenLink;
+use dcache_node_io::net::tls::token::Admission;
+use dcache_node_io::state::Shared;
 use dcache_protocol::client_errors::ClientErrors;
 use dcache_protocol::clock::ClockReading;
 use dcache_protocol::control::{ApiError, ErrorCode, FailoverResult, NodeReport};

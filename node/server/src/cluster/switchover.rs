@@ -1,8 +1,8 @@
 //! Planned failover: a node hands over what it serves to copies in sync, some partitions at a time, so that each is without a
 //! primary only for a moment. Unplanned failover needs nobody here: it follows from a lease that ran out.
 
+use crate::cluster::rpc::{Answer, Call};
 use crate::cluster::{Cluster, unavailable};
-use crate::peer::{Answer, Call};
 use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_protocol::control::{ApiError, ErrorCode, FailoverResult};

@@ -12,8 +12,8 @@
 //! ```
 
 use crate::cluster::Cluster;
-use crate::process;
-use crate::readiness::LOOK_EVERY;
+use crate::cluster::readiness::LOOK_EVERY;
+use dcache_node_io::sys::process;
 use std::convert::Infallible;
 use std::ffi::OsStr;
 use std::os::unix::net::UnixDatagram;

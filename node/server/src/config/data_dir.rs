@@ -1,11 +1,12 @@
 //! Who this node is: its data directory, the id made with it, and the lock that keeps a second process out.
 //!
 //! `node.json` holds the random [`NodeId`] (never reused: a wiped directory is another node) and what is needed to find the
-//! cluster again. Raft's own files are in `raft/` below it, written by `raft/store.rs`.
+//! cluster again. Raft's own files are in `raft/` below it, written by `raft/src/store.rs`.
 
-use crate::config::ConfigError;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::metadata::users::{UserRules, Users, changed};
+use dcache_node_io::error::ConfigError;
+use dcache_node_io::sys::process::random_u64;
 use dcache_protocol::level::level_first;
 use dcache_protocol::user::DEFAULT_USER;
 use dcache_protocol::{Addresses, Epoch, Incarnation, LEVEL, NodeId, NodeRecord, VERSION};
@@ -242,13 +243,6 @@ fn lock(dir: &Path) -> Result<File, ConfigError> {
         ConfigError::failed(format!("cannot write {}", path.display())).why(e.to_string()).hint("check free space")
     })?;
     Ok(file)
-}
-
-/// 64 bits from the system's random source.
-pub fn random_u64() -> std::io::Result<u64> {
-    let mut bytes = [0; 8];
-    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(u64::from_ne_bytes(bytes))
 }
 
 #[cfg(test)]

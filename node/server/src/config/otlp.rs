@@ -1,6 +1,6 @@
 //! Where metrics and spans are sent: the URL of an OpenTelemetry collector, and the headers it asks for.
 
-use super::ConfigError;
+use dcache_node_io::error::ConfigError;
 use reqwest::Url;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 

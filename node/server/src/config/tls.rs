@@ -2,9 +2,10 @@
 //!
 //! Only what is written is looked at here; the files are read by `tls/files.rs`.
 
-use super::{ConfigError, folder};
-use crate::yaml::one_or_many;
-use dcache_core::Door;
+use crate::config::yaml::one_or_many;
+use dcache_node_io::error::ConfigError;
+use dcache_node_io::net::tls::TlsSettings;
+use dcache_node_io::sys::paths::folder;
 use dcache_protocol::address::parse_host;
 use dcache_protocol::tls::{DoorModes, TlsMode};
 use serde::Deserialize;
@@ -32,104 +33,77 @@ pub struct TlsOptions {
     pub memcached: Option<String>,
 }
 
-/// What the options mean.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TlsSettings {
-    /// The node's certificate, with those that lead to its authority behind it.
-    pub cert: PathBuf,
-    pub key: PathBuf,
-    /// Authorities of clients' certificates.
-    pub ca: Option<PathBuf>,
-    /// Names that clients use for every node; the certificate has to be good for each.
-    pub names: Vec<String>,
-    pub client_certificates: TlsMode,
-    pub doors: DoorModes,
-}
-
-impl TlsSettings {
-    /// Flags beat the file. None: no door takes encrypted connections.
-    pub fn resolve(flags: &TlsOptions, file: TlsOptions) -> Result<Option<TlsSettings>, ConfigError> {
-        let mode =
-            |name: &str, flag: &Option<String>, in_file: &Option<String>| match flag.as_ref().or(in_file.as_ref()) {
-                None => Ok(None),
-                Some(text) => TlsMode::parse(text).map(Some).ok_or_else(|| {
-                    ConfigError::usage(format!("{text:?} given for --tls-{name} is no mode"))
-                        .hint("use off, optional or required")
-                }),
-            };
-        let path = |flag: &Option<PathBuf>, in_file: Option<PathBuf>| flag.clone().or(in_file).map(folder).transpose();
-        let all = mode("mode", &flags.mode, &file.mode)?;
-        let door = |name, flag, in_file| Ok(mode(name, flag, in_file)?.or(all));
-        let gateway = door("gateway", &flags.gateway, &file.gateway)?;
-        let cluster = door("listen", &flags.listen, &file.listen)?;
-        let control = door("control", &flags.control, &file.control)?;
-        let memcached = door("memcached", &flags.memcached, &file.memcached)?;
-        let client_certificates =
-            mode("client-certificates", &flags.client_certificates, &file.client_certificates)?.unwrap_or_default();
-        let (cert, key) = (path(&flags.cert, file.cert)?, path(&flags.key, file.key)?);
-        let ca = path(&flags.ca, file.ca)?;
-        let (cert, key) = match (cert, key) {
-            (Some(cert), Some(key)) => (cert, key),
-            (None, None) => {
-                let wanted = [gateway, cluster, control, memcached, Some(client_certificates)];
-                if wanted.into_iter().flatten().all(|mode| mode == TlsMode::Off) {
-                    return Ok(None);
-                }
-                return Err(ConfigError::usage("encryption needs a certificate and its key")
-                    .why("a door is to take TLS, and the node has nothing to prove itself with")
-                    .hint("give both: --tls-cert node.crt --tls-key node.key (dcache help tls)"));
+/// Flags beat the file. None: no door takes encrypted connections.
+pub fn resolve(flags: &TlsOptions, file: TlsOptions) -> Result<Option<TlsSettings>, ConfigError> {
+    let mode = |name: &str, flag: &Option<String>, in_file: &Option<String>| match flag.as_ref().or(in_file.as_ref()) {
+        None => Ok(None),
+        Some(text) => TlsMode::parse(text).map(Some).ok_or_else(|| {
+            ConfigError::usage(format!("{text:?} given for --tls-{name} is no mode"))
+                .hint("use off, optional or required")
+        }),
+    };
+    let path = |flag: &Option<PathBuf>, in_file: Option<PathBuf>| flag.clone().or(in_file).map(folder).transpose();
+    let all = mode("mode", &flags.mode, &file.mode)?;
+    let door = |name, flag, in_file| Ok(mode(name, flag, in_file)?.or(all));
+    let gateway = door("gateway", &flags.gateway, &file.gateway)?;
+    let cluster = door("listen", &flags.listen, &file.listen)?;
+    let control = door("control", &flags.control, &file.control)?;
+    let memcached = door("memcached", &flags.memcached, &file.memcached)?;
+    let client_certificates =
+        mode("client-certificates", &flags.client_certificates, &file.client_certificates)?.unwrap_or_default();
+    let (cert, key) = (path(&flags.cert, file.cert)?, path(&flags.key, file.key)?);
+    let ca = path(&flags.ca, file.ca)?;
+    let (cert, key) = match (cert, key) {
+        (Some(cert), Some(key)) => (cert, key),
+        (None, None) => {
+            let wanted = [gateway, cluster, control, memcached, Some(client_certificates)];
+            if wanted.into_iter().flatten().all(|mode| mode == TlsMode::Off) {
+                return Ok(None);
             }
-            (given, _) => {
-                let (has, lacks) = if given.is_some() { ("cert", "key") } else { ("key", "cert") };
-                return Err(ConfigError::usage(format!("--tls-{has} needs --tls-{lacks}"))
-                    .why("a certificate is of use only together with its private key"));
-            }
-        };
-        if ca.is_none() && client_certificates != TlsMode::Off {
-            return Err(ConfigError::usage(format!(
-                "client certificates are {client_certificates}, and none can be checked"
-            ))
-            .why("a certificate counts when an authority signed it that the node trusts")
-            .hint("give the authority's certificate: --tls-ca clients-ca.crt"));
+            return Err(ConfigError::usage("encryption needs a certificate and its key")
+                .why("a door is to take TLS, and the node has nothing to prove itself with")
+                .hint("give both: --tls-cert node.crt --tls-key node.key (dcache help tls)"));
         }
-        let names = if flags.names.is_empty() { file.names } else { flags.names.clone() };
-        if names.len() > NAMES_MAX {
-            return Err(ConfigError::usage(format!("{} names are more than {NAMES_MAX}", names.len())));
+        (given, _) => {
+            let (has, lacks) = if given.is_some() { ("cert", "key") } else { ("key", "cert") };
+            return Err(ConfigError::usage(format!("--tls-{has} needs --tls-{lacks}"))
+                .why("a certificate is of use only together with its private key"));
         }
-        let names = names.iter().map(|name| host(name)).collect::<Result<_, _>>()?;
-        // Who has a certificate offers it, and keeps out nobody who did not ask for that.
-        let or_usual = |mode: Option<TlsMode>| mode.unwrap_or(TlsMode::Optional);
-        let doors = DoorModes {
-            gateway: or_usual(gateway),
-            cluster: or_usual(cluster),
-            control: or_usual(control),
-            memcached: or_usual(memcached),
-        };
-        Ok(Some(TlsSettings { cert, key, ca, names, client_certificates, doors }))
+    };
+    if ca.is_none() && client_certificates != TlsMode::Off {
+        return Err(ConfigError::usage(format!(
+            "client certificates are {client_certificates}, and none can be checked"
+        ))
+        .why("a certificate counts when an authority signed it that the node trusts")
+        .hint("give the authority's certificate: --tls-ca clients-ca.crt"));
     }
+    let names = if flags.names.is_empty() { file.names } else { flags.names.clone() };
+    if names.len() > NAMES_MAX {
+        return Err(ConfigError::usage(format!("{} names are more than {NAMES_MAX}", names.len())));
+    }
+    let names = names.iter().map(|name| host(name)).collect::<Result<_, _>>()?;
+    // Who has a certificate offers it, and keeps out nobody who did not ask for that.
+    let or_usual = |mode: Option<TlsMode>| mode.unwrap_or(TlsMode::Optional);
+    let doors = DoorModes {
+        gateway: or_usual(gateway),
+        cluster: or_usual(cluster),
+        control: or_usual(control),
+        memcached: or_usual(memcached),
+    };
+    Ok(Some(TlsSettings { cert, key, ca, names, client_certificates, doors }))
 }
 
 fn host(name: &str) -> Result<String, ConfigError> {
     parse_host(name).map_err(|why| ConfigError::usage(format!("{name:?} given for --tls-names is no host")).why(why))
 }
 
-/// How a client door takes connections. Links of other nodes have a port of their own.
-pub fn mode_of(doors: &DoorModes, door: Door) -> TlsMode {
-    match door {
-        Door::Gateway => doors.gateway,
-        Door::Cluster => doors.cluster,
-        Door::Memcached => doors.memcached,
-        Door::Peer => TlsMode::Off,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::yaml::parse_yaml;
+    use crate::config::yaml::parse_yaml;
 
     fn resolve(flags: &TlsOptions, yaml: &str) -> Result<Option<TlsSettings>, ConfigError> {
-        TlsSettings::resolve(flags, parse_yaml(yaml, "node.yaml")?)
+        super::resolve(flags, parse_yaml(yaml, "node.yaml")?)
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Reading a YAML file of ours as people write and save it. What a file marks is followed: a byte-order mark, UTF-16. What is
 //! ambiguous or wrong is refused in the words of whoever wrote it, with the line and a caret.
 
-use crate::config::{ConfigError, distance};
+use crate::config::distance;
+use dcache_node_io::error::ConfigError;
 use serde::Deserializer;
 use serde::de::{DeserializeOwned, SeqAccess, Visitor};
 use serde_yaml::Error;

@@ -7,15 +7,15 @@
 
 use super::error::Failure;
 use super::routes::HttpRoute;
-use crate::audit::{Audit, AuditEvent};
 use crate::cluster::Cluster;
-use crate::process;
-use crate::strangers::{self, NO_PASSWORD};
 use axum::extract::Request;
 use axum::http::{HeaderMap, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use dcache_core::access::rights::Rights;
+use dcache_node_io::state::protected_mode::{self, NO_PASSWORD};
+use dcache_node_io::sys::process;
+use dcache_node_io::telemetry::audit::{Audit, AuditEvent};
 use dcache_protocol::Role;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::user::PASSWORD_BYTES_MAX;
@@ -229,7 +229,7 @@ impl Caller {
     fn lacks(&self, needs: Role, operator: &Operator) -> ApiError {
         let view = self.cluster.shared.core.view();
         if !view.users().are_known() {
-            return crate::cluster::unavailable(strangers::NOT_KNOWN.into());
+            return crate::cluster::unavailable(protected_mode::NOT_KNOWN.into());
         }
         let name = operator.user.as_deref().unwrap_or_default();
         ApiError {
@@ -250,7 +250,7 @@ impl Caller {
         };
         let (message, why) = match why {
             _ if !users.are_known() => {
-                return crate::cluster::unavailable(strangers::NOT_KNOWN.into());
+                return crate::cluster::unavailable(protected_mode::NOT_KNOWN.into());
             }
             NoLogin::NotTried if users.have_no_password() => {
                 return ApiError {

@@ -1,11 +1,11 @@
 //! Our errors → HTTP status and body, in one place.
 
-use crate::tls::arrival::TLS_ONLY;
 use axum::body::Bytes;
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{FromRequest, Request};
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
+use dcache_node_io::data::tls_acceptor::TLS_ONLY;
 use dcache_protocol::control::{ApiError, ErrorBody, ErrorCode};
 
 /// What a caller can log in with, as RFC 9110 wants it said.

@@ -4,8 +4,8 @@
 use super::error::{Failure, Json};
 use super::routes::Routes;
 use super::{ApiResult, ClusterState, wrap};
-use crate::telemetry::filter;
 use axum::extract::{Query, State};
+use dcache_node_io::telemetry::filter;
 use dcache_protocol::Role;
 use dcache_protocol::log::{FILTER_MS_MAX, LINES_MAX, LogFilterChange, LogFilters, LogLevel, LogLines, LogQuery};
 use serde::Deserialize;

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! No client waits for the collector. While it does not answer, spans wait in the queue, and what finds that full is counted. Metrics need
-//! no queue: the next ones say all that the missing ones did. Left out: which requests have spans (`core/src/spans.rs`), and what the
+//! no queue: the next ones say all that the missing ones did. Left out: which requests have spans (`core/src/monitoring/spans.rs`), and what the
 //! messages look like (`otlp/messages.rs`).
 
 mod messages;
@@ -14,8 +14,9 @@ mod messages;
 use crate::cluster::Cluster;
 use crate::config::OtlpEndpoint;
 use crate::http::metrics;
-use crate::threads;
 use anyhow::Context as _;
+use dcache_node_io::sys::threads;
+use dcache_node_io::telemetry::SpanCounts;
 use messages::QueuedSpan;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use prost::Message;
@@ -24,7 +25,7 @@ use reqwest::redirect::Policy;
 use reqwest::{StatusCode, Url};
 use rustls::RootCertStore;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::watch;
@@ -42,13 +43,6 @@ const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 /// How long the end of the node waits for what is still to be sent.
 const FINISH_WITHIN: Duration = Duration::from_secs(2);
-
-/// What became of spans.
-#[derive(Debug, Default)]
-pub struct SpanCounts {
-    pub sent: AtomicU64,
-    pub dropped: AtomicU64,
-}
 
 /// Sends until it is told to finish.
 pub struct OtlpExporter {

@@ -7,9 +7,10 @@
 use super::access::Caller;
 use super::error;
 use crate::cluster::Cluster;
-use crate::tls::arrival::{HANDSHAKE_WITHIN, is_encrypted};
-use crate::{sockets, strangers};
 use axum::Router;
+use dcache_node_io::data::tls_acceptor::{HANDSHAKE_WITHIN, is_encrypted};
+use dcache_node_io::state::protected_mode;
+use dcache_node_io::sys::sockets;
 use dcache_protocol::tls::TlsMode;
 use hyper::Request;
 use hyper::body::Incoming;
@@ -57,7 +58,7 @@ pub async fn serve(listener: TcpListener, router: Router, cluster: Arc<Cluster>)
             oldest.task.abort();
         }
         let used = Arc::new(AtomicU64::new(uses.fetch_add(1, Relaxed)));
-        let is_elsewhere = stream.local_addr().is_ok_and(|local| strangers::is_elsewhere(remote, local));
+        let is_elsewhere = stream.local_addr().is_ok_and(|local| protected_mode::is_elsewhere(remote, local));
         let caller =
             Caller { cluster: cluster.clone(), remote, is_encrypted: false, known: Arc::default(), is_elsewhere };
         let uses = ConnectionUse { used: used.clone(), uses: uses.clone() };

@@ -1,17 +1,16 @@
 //! The simulator: seeded worlds of copies under faults, and what must hold in each.
 //!
-//! `cargo test -p dcache-cluster --test sim` runs `DCACHE_SIM_SEEDS` seeds (200), from `DCACHE_SIM_FIRST` (1) on. One seed
+//! `cargo test --workspace --test replication` runs `DCACHE_SIM_SEEDS` seeds (200), from `DCACHE_SIM_FIRST` (1) on. One seed
 //! alone with everything that happens in it: `DCACHE_SIM_SEEDS=1 DCACHE_SIM_FIRST=… DCACHE_SIM_TRACE=1`. In a
 //! debug build each rule of replication is broken in turn, and must be seen to be.
 
 // A test has an environment and a terminal, which the machines have not.
 #![allow(clippy::disallowed_methods, clippy::print_stderr)]
 
-mod checker;
-mod random;
+mod invariants;
 mod world;
 
-use checker::linearizable;
+use dcache_sim::linearizable;
 use world::{Outcome, Setting, World};
 
 fn number(name: &str, otherwise: u64) -> u64 {

@@ -6,14 +6,14 @@
 //! may not know), the store, and the network, which delays, loses, repeats, reorders and cuts. Nodes pause, crash and come back
 //! empty or with what their disk has, and their clocks run at other rates. Left out: openraft itself and the rest of a node.
 
-use crate::checker::invariants::{Copy, Invariants};
-use crate::checker::linearizable::{Kind, Operation};
-use crate::random::Random;
+use crate::invariants::{Copy, Invariants};
 use dcache_cluster::failover::{Change, Configuration, Member, Registry};
 use dcache_cluster::lease::{Leases, lease_end};
 use dcache_cluster::membership;
 use dcache_cluster::replication::{EffectBytes, Message, Position, Replica, ReplicaOutput};
 use dcache_protocol::{Incarnation, NodeId};
+use dcache_sim::linearizable::{Kind, Operation};
+use dcache_sim::random::Random;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::hash::{DefaultHasher, Hash, Hasher};

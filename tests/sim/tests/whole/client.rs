@@ -1,11 +1,11 @@
 //! Clients: each a connection at the gateway door of some node, one request at a time, and what they were told.
 
-use crate::linearizable::{Kind, Operation};
 use crate::net::{MS, now};
 use crate::process::Process;
 use crate::world::{CALM_FROM, END, MAX_STALENESS, World};
 use dcache_core::{Door, Session};
 use dcache_protocol::resp::value::encode_request;
+use dcache_sim::linearizable::{Kind, Operation};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;

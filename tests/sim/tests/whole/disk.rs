@@ -1,7 +1,7 @@
 //! A node's disk: keeps what it acknowledged, may tear what it did not, may be full, and takes nothing more from a process that
 //! is gone.
 
-use dcache_node::raft::Disk;
+use dcache_node_raft::Disk;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;

@@ -1,7 +1,7 @@
 //! The simulator of whole nodes: engine, sessions, replication, heartbeats, control machine and openraft as they ship, under
-//! seeded faults. Interleavings of one partition's copies alone are denser in `tests/sim/main.rs`.
+//! seeded faults. Interleavings of one partition's copies alone are denser in `../replication`.
 //!
-//! `cargo test -p dcache-node --test whole` runs `DCACHE_SIM_SEEDS` seeds (40), from `DCACHE_SIM_FIRST` (1) on. One seed alone
+//! `cargo test --workspace --test whole` runs `DCACHE_SIM_SEEDS` seeds (40), from `DCACHE_SIM_FIRST` (1) on. One seed alone
 //! with everything that happens in it: `DCACHE_SIM_SEEDS=1 DCACHE_SIM_FIRST=… DCACHE_SIM_TRACE=1`. In a debug build
 //! each rule of the nodes together is broken in turn, and must be seen to be.
 
@@ -10,13 +10,9 @@
 mod aimed_marks;
 mod client;
 mod disk;
-#[path = "../checker/linearizable.rs"]
-mod linearizable;
 mod net;
 mod operator;
 mod process;
-#[path = "../random.rs"]
-mod random;
 mod staleness;
 mod tags;
 mod world;

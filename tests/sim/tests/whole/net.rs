@@ -1,7 +1,7 @@
 //! The network between nodes: it delays, loses, and cuts, each direction for itself; and the clocks of the nodes, which run at
 //! rates of their own and whose wall time jumps.
 
-use crate::random::Random;
+use dcache_sim::random::Random;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -3,11 +3,9 @@
 use crate::aimed_marks;
 use crate::client::{self, CLIENTS};
 use crate::disk::{Platter, SimDisk};
-use crate::linearizable::{self, Operation};
 use crate::net::{self, MS, Net, NodeClock, now};
 use crate::operator;
 use crate::process::Process;
-use crate::random::Random;
 use crate::staleness::Staleness;
 use crate::tags::{self, Invalidated};
 use dcache_cluster::metadata::Command;
@@ -18,6 +16,8 @@ use dcache_protocol::operation::OperationState;
 use dcache_protocol::{
     Addresses, Consistency, Incarnation, Match, NamespaceSpec, NodeId, NodeRecord, PartitionId, slot_of,
 };
+use dcache_sim::linearizable::{self, Operation};
+use dcache_sim::random::Random;
 use parking_lot::Mutex;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -112,7 +112,7 @@ pub struct World {
 
 /// One run, on a thread that has no runtime.
 pub fn run(seed: u64, setting: Setting) -> Outcome {
-    dcache_node::raft::runtime::seed(seed);
+    dcache_node_raft::runtime::seed(seed);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     #[cfg(tokio_unstable)]
     runtime.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));

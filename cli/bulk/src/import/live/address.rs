@@ -1,9 +1,9 @@
 //! A Redis server as its clients name it: `redis://USER:PASSWORD@HOST:PORT`, or `rediss://` by TLS.
 
-use crate::args::transfer::Import;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::secret;
+use crate::args::Import;
+use dcache_app::auth::secret;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
 use dcache_client::{Data, Error as ClientError, Tls, TlsFiles, Value};
 use percent_encoding::percent_decode_str;
 use std::time::Duration;
@@ -108,11 +108,11 @@ fn with_port(door: &str) -> Option<String> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::args::{Cli, Verb};
-    use clap::Parser;
+    use clap::{Args, Command, FromArgMatches};
 
     fn server(url: &str) -> Result<Option<SourceServer>> {
-        let Some(Verb::Import(import)) = Cli::parse_from(["dcache", "import", url]).verb else { panic!() };
+        let matches = Import::augment_args(Command::new("import")).get_matches_from(["import", url]);
+        let import = Import::from_arg_matches(&matches).unwrap();
         SourceServer::named(&import)
     }
 

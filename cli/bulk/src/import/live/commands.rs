@@ -1,7 +1,7 @@
 //! The commands that a source sends its replicas, as requests for the cluster.
 
-use crate::command::import::requests::ImportFilter;
-use crate::error::{CliError, Result};
+use crate::import::requests::ImportFilter;
+use dcache_app::error::{CliError, Result};
 use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::value::{Value, owned_words, parse_value};
 

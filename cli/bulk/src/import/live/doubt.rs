@@ -6,8 +6,8 @@
 
 use super::commands::{SourceWrite, keys_in};
 use super::{Live, SHOW_EVERY};
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
 use dcache_client::Value;
 use dcache_protocol::resp::value::owned_words;
 use std::collections::BTreeSet;

@@ -3,8 +3,8 @@
 
 use super::address::SourceServer;
 use super::spool::{Spool, SpoolWriter, unwritable};
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
 use dcache_protocol::resp::value::encode_request;
 use std::fs::File;
 use std::io::Write;

@@ -2,7 +2,7 @@
 //!
 //! First its file, then its commands, in parts that are deleted once the cluster has them.
 
-use crate::error::{CliError, Result};
+use dcache_app::error::{CliError, Result};
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};

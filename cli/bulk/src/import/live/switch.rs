@@ -4,10 +4,10 @@
 use super::address::SourceServer;
 use super::doubt::field;
 use super::link::NAME;
-use crate::command::App;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Style, paint};
+use dcache_app::App;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::output::{Style, paint};
 use dcache_client::{Data, Value};
 use std::time::{Duration, Instant};
 

@@ -1,10 +1,11 @@
 //! The foreground of a local cluster: relays the nodes' logs, sees when one ends, and stops all of them at a signal.
 
-use super::record::{LocalCluster, LocalNode, Ports, lock};
-use crate::command::signals::CliSignals;
-use crate::command::{App, process};
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
+use crate::local::process;
+use crate::local::record::{LocalCluster, LocalNode, Ports, lock};
+use dcache_app::App;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::signals::CliSignals;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
@@ -162,7 +163,7 @@ impl Tail {
         };
         let lines: Vec<u8> = self.rest.drain(..whole).collect();
         for line in String::from_utf8_lossy(&lines).lines() {
-            each(&self.node, &crate::output::clean(line));
+            each(&self.node, &dcache_app::output::clean(line));
         }
     }
 }
@@ -170,8 +171,8 @@ impl Tail {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::super::record::Ports;
     use super::*;
+    use crate::local::record::Ports;
     use std::io::Write;
 
     #[test]

@@ -3,11 +3,12 @@
 
 use super::{Agreement, is_under_way, join, start, under_way};
 use crate::args::operation::WaitFlags;
-use crate::command::{App, plan};
-use crate::confirm::Danger;
-use crate::error::Result;
-use crate::exit::Exit;
-use crate::output::clean;
+use crate::command::cluster::plan;
+use dcache_app::App;
+use dcache_app::confirm::Danger;
+use dcache_app::error::Result;
+use dcache_app::exit::Exit;
+use dcache_app::output::clean;
 use dcache_client::Control;
 use dcache_protocol::operation::{Pace, Plan, PlanRequest, StartRequest};
 

@@ -5,9 +5,9 @@
 
 use super::{App, not_waited_for, see_through, watch};
 use crate::args::operation::WaitFlags;
-use crate::command::signals::CliSignals;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::signals::CliSignals;
 use dcache_client::Control;
 use dcache_protocol::operation::{OperationStatus, Plan, PlanRequest, StartRequest};
 use std::collections::BTreeSet;

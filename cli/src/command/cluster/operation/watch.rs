@@ -6,11 +6,11 @@
 
 use super::words::{ended, guard, how_far, moves_nothing, moving, named, percent, started, steps, upgrade_step};
 use crate::args::operation::{ProgressForm, WatchFlags};
-use crate::command::App;
-use crate::command::signals::CliSignals;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::{Board, BoardReading, Output, clean};
+use dcache_app::App;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::output::{Board, BoardReading, Output, clean};
+use dcache_app::signals::CliSignals;
 use dcache_client::{Control, Error as ClientError};
 use dcache_protocol::control::ErrorCode;
 use dcache_protocol::operation::{OperationId, OperationState, OperationStatus};

@@ -1,6 +1,6 @@
 //! An operation's status in words, for lists, progress lines and results.
 
-use crate::output::clean;
+use dcache_app::output::clean;
 use dcache_protocol::operation::{Doing, MoveStatus, OperationKind, OperationState, OperationStatus, UpgradeStatus};
 use dcache_protocol::size::{format_duration_ms, format_size};
 

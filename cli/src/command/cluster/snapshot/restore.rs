@@ -2,12 +2,12 @@
 
 use super::open;
 use crate::args::snapshot::SnapshotRestore;
-use crate::args::transfer::OnConflict;
-use crate::command::import::{self, ImportFilter, SnapshotSource};
-use crate::command::{App, is_describing};
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::output::clean;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::output::clean;
+use dcache_app::{App, is_describing};
+use dcache_bulk::args::OnConflict;
+use dcache_bulk::import::{self, ImportFilter, SnapshotSource};
 use dcache_node::snapshot::Opened;
 use dcache_protocol::NamespaceSpec;
 use dcache_protocol::namespace::DEFAULT;

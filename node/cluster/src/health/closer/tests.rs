@@ -37,7 +37,7 @@ fn status(reports: Vec<NodeReport>) -> ClusterStatus {
         name: report.name.clone(),
         reachable: true,
         report: Some(report),
-        ..crate::control::health::tests::node("", dcache_protocol::NodeState::Up, true, 100)
+        ..crate::health::tests::node("", dcache_protocol::NodeState::Up, true, 100)
     });
     let empty = serde_json::json!({
         "name": "c", "id": "", "formed": true, "epoch": 1, "leader": null, "quorum": true, "health": "healthy", "findings": [],

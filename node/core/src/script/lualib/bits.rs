@@ -1,6 +1,6 @@
 //! The library `bit`: operations on 32 bits, as LuaBitOp has them.
 
-use super::library::argument_error;
+use crate::script::library::argument_error;
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
 fn number(lua: &Lua, args: &MultiValue, index: usize, function: &str) -> Result<f64> {
@@ -31,7 +31,7 @@ fn result(bits: u32) -> Result<Value> {
 type Fold = fn(u32, u32) -> u32;
 type Shift = fn(u32, u32) -> u32;
 
-pub(super) fn library(lua: &Lua) -> Result<Table> {
+pub(in crate::script) fn library(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
     let one = |name: &'static str, run: fn(u32) -> u32| -> Result<()> {
         let function = lua.create_function(move |lua, args: MultiValue| result(run(bits(lua, &args, 0, name)?)))?;

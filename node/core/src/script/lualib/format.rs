@@ -1,7 +1,7 @@
 //! Numbers as C's `printf` writes them with `%.*g`, which Lua and cjson use.
 
 /// `%.{precision}g`.
-pub(super) fn general(number: f64, precision: usize) -> String {
+pub(in crate::script) fn general(number: f64, precision: usize) -> String {
     if number.is_nan() {
         return if number.is_sign_negative() { "-nan" } else { "nan" }.into();
     }

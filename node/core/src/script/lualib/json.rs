@@ -4,7 +4,7 @@
 //! is an array if not too sparse. Settings last until the script ends, since the next one may run in another state.
 
 use super::format::general;
-use super::library::{MADE_BYTES_MAX, argument_error, error_at};
+use crate::script::library::{MADE_BYTES_MAX, argument_error, error_at};
 use mlua::{Lua, MultiValue, Result, Table, Value};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -43,16 +43,16 @@ impl Default for JsonSettings {
 const DEPTH_MAX: i64 = 4000;
 
 /// The settings of the library that scripts find.
-pub(super) struct SharedJsonSettings(Rc<Cell<JsonSettings>>);
+pub(in crate::script) struct SharedJsonSettings(Rc<Cell<JsonSettings>>);
 
 /// Has the next script find the usual settings.
-pub(super) fn reset(lua: &Lua) {
+pub(in crate::script) fn reset(lua: &Lua) {
     if let Some(shared) = lua.app_data_ref::<SharedJsonSettings>() {
         shared.0.set(JsonSettings::default());
     }
 }
 
-pub(super) fn library(lua: &Lua) -> Result<Table> {
+pub(in crate::script) fn library(lua: &Lua) -> Result<Table> {
     let settings = Rc::new(Cell::new(JsonSettings::default()));
     lua.set_app_data(SharedJsonSettings(Rc::clone(&settings)));
     table(lua, settings)

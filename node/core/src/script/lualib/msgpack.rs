@@ -3,7 +3,7 @@
 //! Whole numbers are packed in the fewest bytes, others as a float where that keeps them; a table whose keys are 1 to its count is an
 //! array; what is nested deeper than 16 is nil.
 
-use super::library::{MADE_BYTES_MAX, argument_error, error_at, raised};
+use crate::script::library::{MADE_BYTES_MAX, argument_error, error_at, raised};
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
 const NESTING_MAX: usize = 16;
@@ -11,7 +11,7 @@ const NESTING_MAX: usize = 16;
 /// Nothing deeper is unpacked: it is the thread's own stack that would run out.
 const DECODE_DEPTH_MAX: usize = 1000;
 
-pub(super) fn library(lua: &Lua) -> Result<Table> {
+pub(in crate::script) fn library(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
     let pack = lua.create_function(|lua, args: MultiValue| {
         if args.is_empty() {

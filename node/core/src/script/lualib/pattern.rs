@@ -14,7 +14,7 @@ const STEPS_EVERY: u32 = 1 << 14;
 
 /// Why nothing was matched or could be.
 #[derive(Debug)]
-pub(super) enum PatternError {
+pub(in crate::script) enum PatternError {
     /// What Lua says of the pattern.
     Pattern(&'static str),
     /// The script is to end.
@@ -39,14 +39,14 @@ struct MatchSpan {
 
 /// What a capture holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Capture<'a> {
+pub(in crate::script) enum Capture<'a> {
     Text(&'a [u8]),
     /// From 1 on.
     Position(usize),
 }
 
 /// One pattern on one text.
-pub(super) struct Matcher<'a> {
+pub(in crate::script) struct Matcher<'a> {
     text: &'a [u8],
     pattern: &'a [u8],
     captures: Vec<MatchSpan>,
@@ -56,12 +56,12 @@ pub(super) struct Matcher<'a> {
 }
 
 /// A pattern ends at its first zero.
-pub(super) fn whole(pattern: &[u8]) -> &[u8] {
+pub(in crate::script) fn whole(pattern: &[u8]) -> &[u8] {
     pattern.split(|byte| *byte == 0).next().unwrap_or_default()
 }
 
 /// Whether a pattern stands for itself.
-pub(super) fn is_plain(pattern: &[u8]) -> bool {
+pub(in crate::script) fn is_plain(pattern: &[u8]) -> bool {
     !pattern.iter().any(|byte| b"^$*+?.([%-".contains(byte))
 }
 

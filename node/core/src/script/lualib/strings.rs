@@ -1,16 +1,16 @@
 //! `string.find`, `match`, `gmatch`, `gsub` and `rep` of scripts. They answer as Lua 5.1's, and can be ended in the middle of their work.
 //! How a pattern is matched is in `pattern.rs`.
 
-use super::library::{argument_error, error_at};
-use super::machine::{NO_MEMORY, STATE_BYTES_MAX, ScriptHost};
 use super::pattern::{Capture, Matcher, PatternError, is_plain, whole};
+use crate::script::library::{argument_error, error_at};
+use crate::script::machine::{NO_MEMORY, STATE_BYTES_MAX, ScriptHost};
 use memchr::memmem;
 use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 use std::cell::Cell;
 use std::rc::Rc;
 
 /// Replaces the functions of `string`.
-pub(super) fn install(lua: &Lua, host: &Rc<ScriptHost>) -> Result<()> {
+pub(in crate::script) fn install(lua: &Lua, host: &Rc<ScriptHost>) -> Result<()> {
     let string: Table = lua.globals().get("string")?;
     let set = |name: &str, run: fn(&Lua, &Rc<ScriptHost>, &MultiValue) -> Result<MultiValue>| {
         let host = Rc::clone(host);

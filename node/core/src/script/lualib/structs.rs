@@ -2,7 +2,7 @@
 //!
 //! Byte order and sizes are those of the usual 64-bit machine: little-endian, `int` of 4 bytes, `long` and `size_t` of 8.
 
-use super::library::{MADE_BYTES_MAX, argument_error, error_at};
+use crate::script::library::{MADE_BYTES_MAX, argument_error, error_at};
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
 const INTEGER_BYTES_MAX: usize = 32;
@@ -10,7 +10,7 @@ const INTEGER_BYTES_MAX: usize = 32;
 /// More results than this have no room on Lua's stack.
 const RESULTS_MAX: usize = 7000;
 
-pub(super) fn library(lua: &Lua) -> Result<Table> {
+pub(in crate::script) fn library(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
     table.raw_set("pack", lua.create_function(pack)?)?;
     table.raw_set("unpack", lua.create_function(unpack)?)?;

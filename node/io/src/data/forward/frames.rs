@@ -1,6 +1,6 @@
 //! Frames as they come in on a link between nodes, whole whatever the pieces.
 
-use crate::wire::Wire;
+use crate::net::stream::Wire;
 use dcache_protocol::peer::FRAME_BYTES_MAX;
 use std::io;
 

@@ -4,10 +4,10 @@
 
 use super::OPEN_MAX;
 use super::frames::{Frames, consume, malformed};
-use crate::outbox::CONFIRM_WITHIN;
-use crate::shared::BufferAccount;
-use crate::wire::Wire;
-use crate::worker::Worker;
+use crate::data::reply_queue::CONFIRM_WITHIN;
+use crate::data::worker::Worker;
+use crate::net::stream::Wire;
+use crate::state::BufferAccount;
 use dcache_core::clients::Wake;
 use dcache_core::gateway::{LINE_SHIFT, SCRIPTS};
 use dcache_core::replication::hold::{HeldReplies, Hold};
@@ -37,7 +37,7 @@ pub async fn serve(mut wire: Wire, worker: Rc<Worker>) {
 }
 
 async fn answer_requests(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()> {
-    crate::sockets::tune_link(wire.stream())?;
+    crate::sys::sockets::tune_link(wire.stream())?;
     let peer = wire.node();
     let mut input = Frames::default();
     let settled = Arc::new(Notify::new());

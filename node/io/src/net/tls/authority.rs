@@ -8,7 +8,7 @@
 //! So a node makes its own certificates, and needs nobody to renew one. The authority is not in logs, snapshots or bug reports. Whoever has
 //! the files of one node and the metadata has it, as with any key of a member: take such a node out, then `cert rotate --root`.
 
-use crate::process;
+use crate::sys::process;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use dcache_cluster::metadata::authority::Authority;
 use dcache_protocol::NodeId;
@@ -249,7 +249,7 @@ mod tests {
         let der = CertificateDer::from_pem_slice(pair.certificate.as_bytes()).expect("PEM");
         assert_eq!(node_of(&der), Some(NodeId(0xabc)));
         for host in &hosts {
-            assert!(crate::tls::is_good_for(&der, host), "{host}");
+            assert!(crate::net::tls::is_good_for(&der, host), "{host}");
         }
         let NodeCertificate { issued_unix_ms, expires_unix_ms, renews_unix_ms, .. } = pair.about;
         let days = |from: u64, to: u64| (to - from) / (24 * 3_600_000);

@@ -76,7 +76,7 @@ impl Encrypted {
     pub fn try_read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let mut buffer = ReadBuf::new(bytes);
         let read = self.read(&mut buffer, |stream, sealed| {
-            match crate::wire::try_read(stream, sealed.initialize_unfilled()) {
+            match crate::net::stream::try_read(stream, sealed.initialize_unfilled()) {
                 Ok(length) => {
                     sealed.advance(length);
                     Poll::Ready(Ok(()))

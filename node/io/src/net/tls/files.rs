@@ -1,6 +1,7 @@
 //! The operator's certificate files: read, checked, and made into what rustls serves with. Errors name the files and the way out.
 
-use crate::config::{ConfigError, TlsSettings};
+use crate::error::ConfigError;
+use crate::net::tls::TlsSettings;
 use dcache_protocol::tls::{Certificate, TlsMode};
 use rustls::client::verify_server_name;
 use rustls::crypto::aws_lc_rs::default_provider;

@@ -11,9 +11,9 @@
 use super::authority::{CertificatePair, ClusterKey, certify, fingerprint, fingerprint_of, node_of};
 use super::handover::{Receiver, SealedKey};
 use super::trust::LinkVerifier;
-use crate::config::ConfigError;
-use crate::entering::Admission;
-use crate::process;
+use crate::error::ConfigError;
+use crate::net::tls::token::Admission;
+use crate::sys::process;
 use dcache_cluster::metadata::authority::Authority;
 use dcache_protocol::NodeId;
 use dcache_protocol::tls::{LinkFigures, TlsMode};
@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use tokio::sync::watch;
 
-/// One per process, in [`crate::shared::Shared`].
+/// One per process, in [`crate::state::Shared`].
 pub struct LinkTls {
     /// `tls` in the data directory; there once the node has something to keep in it.
     dir: PathBuf,

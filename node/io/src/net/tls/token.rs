@@ -1,10 +1,16 @@
 //! The token with which a node joins a cluster whose links are encrypted: `dcj1-FINGERPRINT-SECRET`, in hexadecimal digits. By the first part
 //! the newcomer knows the cluster's root, by the second the cluster knows that somebody asked the newcomer in.
 
+use super::authority::ClusterKey;
 use super::authority::{fingerprint, to_hex};
-use crate::config::{ConfigError, folder};
+use crate::error::ConfigError;
+use crate::sys::paths::folder;
+use dcache_cluster::metadata::authority::Authority;
+use dcache_protocol::{Addresses, NodeId};
 use rand::RngCore;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::PathBuf;
 
@@ -64,6 +70,16 @@ impl JoinSecret {
 /// By which the cluster knows a secret.
 pub fn hash_of(secret: &str) -> String {
     to_hex(&Sha256::digest(secret.as_bytes()))
+}
+
+/// The cluster identity and CA that a new node receives in exchange for its token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Admission {
+    pub cluster: NodeId,
+    pub authority: Authority,
+    pub key: ClusterKey,
+    pub known: BTreeMap<NodeId, Addresses>,
 }
 
 #[cfg(test)]

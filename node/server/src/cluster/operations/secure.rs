@@ -16,14 +16,14 @@
 //! A node that is away is waited for: it could not come back. How one link takes the place of another without losing a request is in
 //! `link.rs`, `copies.rs` and `peer.rs`.
 
-use crate::certificates::not_encrypted;
 use crate::cluster::Cluster;
-use crate::peer::{Answer, Call};
-use crate::tls::authority::{ClusterKey, fingerprint, make_root};
-use crate::tls::handover::seal_for;
-use crate::upgrade::plan_id;
+use crate::cluster::certificates::not_encrypted;
+use crate::cluster::operations::upgrade::plan_id;
+use crate::cluster::rpc::{Answer, Call};
 use dcache_cluster::metadata::authority::{Authority, AuthorityChange, Renewal};
 use dcache_cluster::metadata::{Command, Metadata, OperationStep};
+use dcache_node_io::net::tls::authority::{ClusterKey, fingerprint, make_root};
+use dcache_node_io::net::tls::handover::seal_for;
 use dcache_protocol::control::{ApiError, ErrorCode, NodeReport};
 use dcache_protocol::level::SECURE_LINKS;
 use dcache_protocol::operation::{Balance, Operation, OperationKind, OperationState, Plan, PlanRequest};

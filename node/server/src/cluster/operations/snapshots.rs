@@ -1,11 +1,11 @@
 //! Snapshots of the cluster: how one is asked for, by a person or by the schedule. From then on it is an operation, which all nodes see in the
-//! metadata (`store/snapshot.rs`, and `cluster::snapshot` for what comes next).
+//! metadata (`persist/snapshot.rs`, and `cluster::snapshot` for what comes next).
 
 use crate::cluster::Cluster;
-use crate::operations::conflict;
-use crate::peer::{Answer, Call};
-use crate::process;
+use crate::cluster::operations::conflict;
+use crate::cluster::rpc::{Answer, Call};
 use dcache_cluster::metadata::{Metadata, Start};
+use dcache_node_io::sys::process;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::level::SNAPSHOTS;
 use dcache_protocol::operation::{Move, MoveState, OperationKind, OperationStatus, Pace};

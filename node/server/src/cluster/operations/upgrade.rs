@@ -5,7 +5,7 @@
 //! nodes: how a build gets to a machine is not ours.
 
 use crate::cluster::Cluster;
-use crate::peer::Call;
+use crate::cluster::rpc::Call;
 use dcache_cluster::metadata::{Command, Metadata, OperationStep};
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::operation::{

@@ -1,8 +1,8 @@
 //! The logs of all nodes, for whoever has no login on their machines: the newest lines, and what the logs take.
 
+use crate::cluster::rpc::{Answer, Call};
 use crate::cluster::{Cluster, internal};
-use crate::peer::{Answer, Call};
-use crate::telemetry::filter;
+use dcache_node_io::telemetry::filter;
 use dcache_protocol::control::ApiError;
 use dcache_protocol::log::{LogFilter, LogFilterChange, LogFilters, LogLine, LogLines, LogQuery};
 use std::sync::Arc;

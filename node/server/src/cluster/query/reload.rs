@@ -2,7 +2,7 @@
 //! what came of it is in the node's log.
 
 use crate::cluster::Cluster;
-use crate::peer::{Answer, Call};
+use crate::cluster::rpc::{Answer, Call};
 use dcache_protocol::control::{ApiError, Reload, Reloads};
 use std::sync::Arc;
 

@@ -2,13 +2,13 @@
 //! the metadata says. A node that does not answer is shown as such, never with old or zero figures.
 
 use crate::cluster::Cluster;
-use crate::peer::{Answer, Call, PartitionColumns};
-use crate::process;
-use crate::{secure, upgrade};
+use crate::cluster::operations::{secure, upgrade};
+use crate::cluster::rpc::{Answer, Call, PartitionColumns};
+use dcache_cluster::health::closer::{self, Evidence};
+use dcache_cluster::health::{self, Copies, Sight};
 use dcache_cluster::metadata::Metadata;
-use dcache_core::control::health::closer::{self, Evidence};
-use dcache_core::control::health::{self, Copies, Sight};
 use dcache_core::monitoring::usage::Question;
+use dcache_node_io::sys::process;
 use dcache_protocol::checks::{CHECKS, Checkup};
 use dcache_protocol::control::{
     ApiError, ClusterStatus, ErrorCode, Location, NamespaceFigures, NamespaceStatus, NodeIdentity, NodeReport,

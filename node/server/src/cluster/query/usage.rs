@@ -1,8 +1,8 @@
-//! Which keys the whole cluster is asked for, and which it has: asks every node at once, as `collect.rs` does, and has the answers put
+//! Which keys the whole cluster is asked for, and which it has: asks every node at once, as `status.rs` does, and has the answers put
 //! together (`dcache_core::monitoring::usage`).
 
 use crate::cluster::Cluster;
-use crate::peer::{Answer, Call};
+use crate::cluster::rpc::{Answer, Call};
 use dcache_core::monitoring::usage::advice::{self, ClusterSetup};
 use dcache_core::monitoring::usage::{self, Question, errors, groups, keys, misses};
 use dcache_protocol::advice::Advice;

@@ -3,8 +3,8 @@
 
 use crate::cluster::Cluster;
 use crate::http::metrics::{Metric as Figure, MetricKind, MetricValue, Metrics, Point};
-use crate::process;
 use dcache_core::{Stages, TraceParent};
+use dcache_node_io::sys::process;
 use dcache_protocol::VERSION;
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;

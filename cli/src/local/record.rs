@@ -1,10 +1,11 @@
 //! What is written down about a local cluster, before anything is started: its nodes, their processes, doors and folders.
 
-use crate::command::process;
-use crate::error::{CliError, Result};
-use crate::exit::Exit;
-use crate::profile::{self, Context, Profiles};
+use crate::local::process;
 use anyhow::Context as _;
+use clap_complete::engine::CompletionCandidate;
+use dcache_app::auth::profile::{self, Context, Profiles};
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
 use dcache_protocol::control::{ClusterSpec, ClusterSpecNode, copies_default, rebuild_after_default};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -15,72 +16,72 @@ use std::path::{Path, PathBuf};
 /// First ports: a node takes its cluster door here and every ten above, control and peers beside it.
 const CLUSTER_PORT: u16 = 7400;
 const CLUSTER_STEP: u16 = 10;
-pub(super) const GATEWAY_PORT: u16 = 6379;
+pub const GATEWAY_PORT: u16 = 6379;
 
 /// Version of the file's form.
-pub(super) const FORMAT: u32 = 1;
+pub const FORMAT: u32 = 1;
 
 /// Content of `cluster.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct LocalCluster {
-    pub(super) format: u32,
-    pub(super) name: String,
-    pub(super) partitions: u16,
+pub struct LocalCluster {
+    pub format: u32,
+    pub name: String,
+    pub partitions: u16,
     #[serde(default = "copies_default")]
-    pub(super) copies: u8,
-    pub(super) memory: String,
-    pub(super) data_dir: PathBuf,
+    pub copies: u8,
+    pub memory: String,
+    pub data_dir: PathBuf,
     /// The data outlives a stop in the foreground.
-    pub(super) keeps_data: bool,
+    pub keeps_data: bool,
     /// Context that was selected before this one.
     #[serde(default)]
-    pub(super) context_before: Option<String>,
-    pub(super) nodes: Vec<LocalNode>,
+    pub context_before: Option<String>,
+    pub nodes: Vec<LocalNode>,
     /// It was started before. A node that lost its data must find the others then, or it would be a cluster of its own.
     #[serde(skip)]
-    pub(super) is_known: bool,
+    pub is_known: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct LocalNode {
-    pub(super) name: String,
-    pub(super) pid: Option<u32>,
-    pub(super) ports: Ports,
-    pub(super) data_dir: PathBuf,
-    pub(super) log: PathBuf,
+pub struct LocalNode {
+    pub name: String,
+    pub pid: Option<u32>,
+    pub ports: Ports,
+    pub data_dir: PathBuf,
+    pub log: PathBuf,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Ports {
-    pub(super) gateway: u16,
-    pub(super) cluster: u16,
-    pub(super) control: u16,
-    pub(super) peers: u16,
+pub struct Ports {
+    pub gateway: u16,
+    pub cluster: u16,
+    pub control: u16,
+    pub peers: u16,
 }
 
 impl Ports {
-    pub(super) fn all(self) -> [u16; 4] {
+    pub fn all(self) -> [u16; 4] {
         [self.gateway, self.cluster, self.control, self.peers]
     }
 
-    pub(super) fn are_free(self) -> bool {
+    pub fn are_free(self) -> bool {
         self.all().into_iter().all(is_free)
     }
 }
 
-pub(super) fn is_free(port: u16) -> bool {
+pub fn is_free(port: u16) -> bool {
     TcpListener::bind(("127.0.0.1", port)).is_ok()
 }
 
-pub(super) fn door(port: u16) -> String {
+pub fn door(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
 /// The lowest ports of the pattern that nobody has, not even in `taken`, which they are added to.
-pub(super) fn choose_ports(taken: &mut BTreeSet<u16>, is_free: &dyn Fn(u16) -> bool) -> Result<Ports> {
+pub fn choose_ports(taken: &mut BTreeSet<u16>, is_free: &dyn Fn(u16) -> bool) -> Result<Ports> {
     let none = || CliError::failed("no free ports are left on this machine");
     let free = |port: u16, taken: &BTreeSet<u16>| !taken.contains(&port) && is_free(port);
     let cluster = (CLUSTER_PORT..=u16::MAX - 2)
@@ -93,7 +94,7 @@ pub(super) fn choose_ports(taken: &mut BTreeSet<u16>, is_free: &dyn Fn(u16) -> b
     Ok(Ports { gateway, cluster, control: cluster + 1, peers: cluster + 2 })
 }
 
-pub(super) fn root() -> Result<PathBuf> {
+pub fn root() -> Result<PathBuf> {
     Ok(profile::state_dir()?.join("local"))
 }
 
@@ -112,11 +113,11 @@ pub fn names() -> Vec<String> {
 }
 
 impl LocalCluster {
-    pub(super) fn dir(name: &str) -> Result<PathBuf> {
+    pub fn dir(name: &str) -> Result<PathBuf> {
         Ok(root()?.join(name))
     }
 
-    pub(super) fn load(name: &str) -> Result<Option<LocalCluster>> {
+    pub fn load(name: &str) -> Result<Option<LocalCluster>> {
         let path = LocalCluster::dir(name)?.join("cluster.json");
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
@@ -135,18 +136,18 @@ impl LocalCluster {
         Ok(Some(LocalCluster { is_known: true, ..cluster }))
     }
 
-    pub(super) fn save(&self) -> Result<()> {
+    pub fn save(&self) -> Result<()> {
         let path = LocalCluster::dir(&self.name)?.join("cluster.json");
         let bytes = serde_json::to_vec_pretty(self).context("cannot write down the local cluster")?;
         profile::write_private(&path, &bytes).with_context(|| format!("cannot write {}", path.display()))?;
         Ok(())
     }
 
-    pub(super) fn is_running(node: &LocalNode) -> bool {
+    pub fn is_running(node: &LocalNode) -> bool {
         node.pid.is_some_and(|pid| process::is_node(pid, &node.data_dir))
     }
 
-    pub(super) fn spec(&self) -> ClusterSpec {
+    pub fn spec(&self) -> ClusterSpec {
         let node = |node: &LocalNode| ClusterSpecNode {
             peers: door(node.ports.peers),
             name: Some(node.name.clone()),
@@ -165,7 +166,7 @@ impl LocalCluster {
     }
 
     /// Removes everything that was written for this cluster: the nodes' data too.
-    pub(super) fn remove(&self) -> Result<()> {
+    pub fn remove(&self) -> Result<()> {
         for node in &self.nodes {
             remove_dir(&node.data_dir)?;
         }
@@ -175,12 +176,12 @@ impl LocalCluster {
     }
 
     /// Removes state, logs and context, and leaves the nodes' data.
-    pub(super) fn forget(&self) -> Result<()> {
+    pub fn forget(&self) -> Result<()> {
         self.forget_context()?;
         remove_dir(&LocalCluster::dir(&self.name)?)
     }
 
-    pub(super) fn forget_context(&self) -> Result<()> {
+    pub fn forget_context(&self) -> Result<()> {
         let mut profiles = Profiles::load()?;
         if profiles.contexts.remove(&self.name).is_none() {
             return Ok(());
@@ -191,7 +192,7 @@ impl LocalCluster {
         profiles.save()
     }
 
-    pub(super) fn save_context(&self) -> Result<()> {
+    pub fn save_context(&self) -> Result<()> {
         let mut profiles = Profiles::load()?;
         let endpoints = self.nodes.iter().map(|node| door(node.ports.control)).collect();
         let context = profiles.contexts.entry(self.name.clone()).or_default();
@@ -201,7 +202,7 @@ impl LocalCluster {
     }
 }
 
-pub(super) fn remove_dir(dir: &Path) -> Result<()> {
+pub fn remove_dir(dir: &Path) -> Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(CliError::failed(format!("cannot remove {}", dir.display())).why(error))
@@ -211,7 +212,7 @@ pub(super) fn remove_dir(dir: &Path) -> Result<()> {
 }
 
 /// Keeps a second `init` or `destroy` of the same cluster out until dropped.
-pub(super) fn lock(name: &str) -> Result<File> {
+pub fn lock(name: &str) -> Result<File> {
     let path = root()?.join(format!("{name}.lock"));
     let failed = |error: std::io::Error| CliError::failed(format!("cannot open {}", path.display())).why(error);
     fs::create_dir_all(root()?).map_err(failed)?;
@@ -238,4 +239,9 @@ mod tests {
         assert_eq!((chosen[0].control, chosen[0].peers), (7401, 7402));
         assert!(choose_ports(&mut BTreeSet::new(), &|_| false).is_err());
     }
+}
+
+/// Returns the names of the local clusters for shell completion.
+pub fn candidates() -> Vec<CompletionCandidate> {
+    names().into_iter().map(CompletionCandidate::new).collect()
 }

@@ -1,0 +1,17 @@
+//! The base that every `dcache` command builds on: global flags, output, errors, credentials and connections.
+//!
+//! The commands themselves are in `cli/src` and `cli/bulk`. Nothing here depends on them.
+
+mod app;
+pub mod auth;
+pub mod candidates;
+pub mod confirm;
+pub mod error;
+pub mod exit;
+pub mod flags;
+pub mod gateway;
+pub mod output;
+pub mod signals;
+pub mod verbs;
+
+pub use app::{App, is_describing};

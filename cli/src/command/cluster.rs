@@ -1,0 +1,18 @@
+//! Commands that operate nodes and clusters.
+
+pub mod init;
+pub mod local;
+pub mod logs;
+pub mod membership;
+pub mod namespace;
+pub mod node;
+pub mod operation;
+pub mod plan;
+pub mod rebalance;
+pub mod recover;
+pub mod restart;
+pub mod secure;
+pub mod snapshot;
+pub mod spec_files;
+pub mod status;
+pub mod upgrade;

@@ -1,0 +1,9 @@
+//! The Lua libraries that Redis offers to scripts: `cjson`, `cmsgpack`, `struct`, `bit` and bounded string functions.
+
+pub(crate) mod bits;
+pub(crate) mod format;
+pub(crate) mod json;
+pub(crate) mod msgpack;
+pub(crate) mod pattern;
+pub(crate) mod strings;
+pub(crate) mod structs;

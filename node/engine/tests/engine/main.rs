@@ -1,0 +1,15 @@
+//! Tests of the engine through its public API, built as one binary.
+
+#![allow(clippy::unwrap_used)]
+
+mod collections;
+mod curve;
+mod grace;
+mod history;
+mod inspect;
+mod journal;
+mod misses;
+mod model;
+mod parts;
+mod promises;
+mod tags;

@@ -1,0 +1,21 @@
+//! The data plane: worker threads and the connections that they serve.
+//!
+//! ```text
+//! client ─► worker::accept ─► (tls_acceptor) ─► connection ─► reply_queue
+//!                                                  ├─► forward            requests for other nodes' keys
+//!                                                  ├─► replication_link   writes for replicas
+//!                                                  └─► pubsub_link        messages and tracking notifications
+//! ```
+
+mod api_requests;
+mod connection;
+pub mod dial;
+pub mod forward;
+mod prefetch_batch;
+mod pubsub_link;
+mod rdb_sync;
+mod replication_link;
+mod reply_queue;
+pub mod script_threads;
+pub mod tls_acceptor;
+pub mod worker;

@@ -1,0 +1,23 @@
+//! The I/O around `dcache-core`: client connections, links to other nodes, TLS, files and threads.
+//!
+//! All code that runs for a client request and does I/O is in this crate, which is fully optimised in release builds.
+//! The control plane (`dcache-node`) starts it and shares [`state::Shared`] with it. A module imports only from the
+//! modules below it:
+//!
+//! ```text
+//! data        workers, client connections, forwarding and replication links
+//! state       state shared by all threads
+//! persist     partition files, the invalidation log, snapshots
+//! net         plain and TLS streams, certificates
+//! telemetry   the log and the audit log
+//! sys         the operating system: clocks, threads, timers, sockets
+//! error       startup errors
+//! ```
+
+pub mod data;
+pub mod error;
+pub mod net;
+pub mod persist;
+pub mod state;
+pub mod sys;
+pub mod telemetry;

@@ -1,0 +1,4 @@
+//! Byte streams to clients and other nodes, and the TLS that protects them.
+
+pub mod stream;
+pub mod tls;

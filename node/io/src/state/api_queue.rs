@@ -1,0 +1,40 @@
+//! The bounded queue that carries data requests from the control API to a worker (`data/api_requests.rs`).
+
+use dcache_protocol::resp::value::encode_request;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+
+/// Requests that may wait; whoever brings more is told so.
+const WAITING_MAX: usize = 1024;
+
+/// A request, and where its reply goes.
+pub(crate) struct ApiRequest {
+    pub request: Vec<u8>,
+    pub reply: oneshot::Sender<Vec<u8>>,
+}
+
+/// The way from the control API to the worker.
+pub struct ApiRequests {
+    sender: mpsc::Sender<ApiRequest>,
+    pub(crate) receiver: Mutex<Option<mpsc::Receiver<ApiRequest>>>,
+}
+
+impl Default for ApiRequests {
+    fn default() -> ApiRequests {
+        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+        ApiRequests { sender, receiver: Mutex::new(Some(receiver)) }
+    }
+}
+
+impl ApiRequests {
+    /// The reply as a client of RESP2 reads it, in that database; none: too many wait, or the node stops.
+    pub async fn ask(&self, database: &str, words: &[&[u8]]) -> Option<Vec<u8>> {
+        let mut request = Vec::new();
+        encode_request(&[b"SELECT", database.as_bytes()], &mut request);
+        encode_request(words, &mut request);
+        let (reply, answered) = oneshot::channel();
+        self.sender.try_send(ApiRequest { request, reply }).ok()?;
+        let replies = answered.await.ok()?;
+        Some(replies.strip_prefix(b"+OK\r\n").map(<[u8]>::to_vec).unwrap_or(replies))
+    }
+}

@@ -1,0 +1,9 @@
+//! The operating system: process facts and clocks, threads, timers, sockets and paths.
+
+pub mod memory_limit;
+pub mod paths;
+pub mod process;
+pub mod sockets;
+pub mod threads;
+pub mod timers;
+pub mod waker;

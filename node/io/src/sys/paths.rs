@@ -1,0 +1,22 @@
+//! Expands and validates paths that an operator typed.
+
+use crate::error::ConfigError;
+use std::path::PathBuf;
+
+/// A folder as it is typed: `~` is the user's own, also where no shell has replaced it.
+pub fn folder(path: PathBuf) -> Result<PathBuf, ConfigError> {
+    let Some(text) = path.to_str() else { return Ok(path) };
+    let wrong = |why: &str| ConfigError::usage(format!("invalid folder {text:?}")).why(why).hint("write it in full");
+    if text.trim() != text || text.is_empty() {
+        return Err(wrong("it is empty, or has blanks around it"));
+    }
+    if text.starts_with('$') {
+        return Err(wrong("variables are not replaced here"));
+    }
+    let Some(rest) = text.strip_prefix('~') else { return Ok(path) };
+    match rest.strip_prefix('/') {
+        Some(rest) => dirs::home_dir().map(|home| home.join(rest)).ok_or_else(|| wrong("there is no home folder")),
+        None if rest.is_empty() => dirs::home_dir().ok_or_else(|| wrong("there is no home folder")),
+        None => Err(wrong("only one's own home folder is looked up")),
+    }
+}

@@ -1,0 +1,130 @@
+//! Stops a node: handles signals, switches its partitions over to replicas, and writes persisted keys.
+
+use crate::cluster::systemd;
+use crate::cluster::{Cluster, Parted};
+use anyhow::Context as _;
+use dcache_node_io::net::tls::DoorTls;
+use dcache_node_io::state::StopPhase;
+use dcache_node_io::telemetry;
+use std::io::IsTerminal;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::watch;
+
+/// How long a node that is asked to stop may hand over what it serves.
+const LEAVE_WITHIN: Duration = Duration::from_secs(10);
+
+/// What the rest of an orderly stop may take: last replies, logs, threads that end.
+const END_WITHIN: Duration = Duration::from_secs(10);
+
+/// By which an operator asks a node to stop, and those that mean nothing to a node but would end it if nobody listened: a closed
+/// terminal, a log rotation, a unit that was made for another server.
+pub struct StopSignals {
+    stop: [Signal; 2],
+    hangup: Signal,
+    other: [Signal; 2],
+    /// Whoever closes the terminal wants the node to go.
+    is_on_terminal: bool,
+    /// Looks at its files at SIGHUP.
+    tls: Option<Arc<DoorTls>>,
+}
+
+impl StopSignals {
+    pub fn listen(tls: Option<Arc<DoorTls>>) -> anyhow::Result<StopSignals> {
+        let listen = |kind, name| signal(kind).with_context(|| format!("listening for {name}"));
+        Ok(StopSignals {
+            stop: [listen(SignalKind::terminate(), "SIGTERM")?, listen(SignalKind::interrupt(), "SIGINT")?],
+            hangup: listen(SignalKind::hangup(), "SIGHUP")?,
+            other: [listen(SignalKind::user_defined1(), "SIGUSR1")?, listen(SignalKind::user_defined2(), "SIGUSR2")?],
+            is_on_terminal: std::io::stderr().is_terminal(),
+            tls,
+        })
+    }
+
+    async fn recv(&mut self) {
+        let [terminate, interrupt] = &mut self.stop;
+        let [first, second] = &mut self.other;
+        loop {
+            let ignored = tokio::select! {
+                _ = terminate.recv() => return,
+                _ = interrupt.recv() => return,
+                _ = self.hangup.recv() => match self.is_on_terminal {
+                    true => return,
+                    false => {
+                        if let Some(tls) = &self.tls {
+                            tls.look_soon();
+                            continue;
+                        }
+                        "SIGHUP"
+                    }
+                },
+                _ = first.recv() => "SIGUSR1",
+                _ = second.recv() => "SIGUSR2",
+            };
+            tracing::info!("{ignored} means nothing to a node and is ignored; SIGTERM stops it");
+        }
+    }
+}
+
+/// Waits for the first signal, or for what parts the node from its cluster, and stops in order; a second signal ends the process
+/// at once.
+pub async fn wait_and_stop(
+    mut signals: StopSignals,
+    stop: watch::Sender<StopPhase>,
+    cluster: &Arc<Cluster>,
+    threads: Vec<JoinHandle<()>>,
+    persist_within: Duration,
+    begun: Instant,
+) -> Option<Parted> {
+    let mut parts = cluster.parted.subscribe();
+    let parted = tokio::select! {
+        () = signals.recv() => None,
+        // Its sender lives as long as the cluster.
+        parted = parts.wait_for(Option::is_some) => parted.ok().and_then(|parted| parted.clone()),
+        never = systemd::report(cluster) => match never {},
+        never = cluster.log_readiness(begun) => match never {},
+    };
+    let within = LEAVE_WITHIN + persist_within + END_WITHIN;
+    match &parted {
+        Some(Parted::Restarts) => systemd::restarting(within),
+        _ => systemd::stopping(within),
+    }
+    let clients = cluster.shared.core.clients().count();
+    match &parted {
+        Some(Parted::Removed) => tracing::info!(clients, "this node was removed from the cluster: stopping"),
+        Some(Parted::Outdated { .. }) => tracing::error!(clients, "this build is too old for its cluster: stopping"),
+        None | Some(Parted::Restarts) => {
+            tracing::info!(clients, "stopping (SIGTERM or Ctrl-C again to force)");
+            tokio::select! {
+                () = cluster.leave_orderly(LEAVE_WITHIN) => {}
+                () = signals.recv() => force(),
+            }
+        }
+    }
+    stop.send_replace(StopPhase::Orderly);
+    let (last, is_removed) = (cluster.clone(), matches!(parted, Some(Parted::Removed)));
+    let ended = tokio::task::spawn_blocking(move || {
+        for thread in threads {
+            // A thread that panicked has said so on stderr.
+            let _ = thread.join();
+        }
+        // Nothing changes any more.
+        match is_removed {
+            true => last.shared.store.drop_all(),
+            false => last.shared.store.write_last(&last.metadata(), persist_within),
+        }
+    });
+    tokio::select! {
+        _ = ended => {}
+        () = signals.recv() => force(),
+    }
+    parted
+}
+
+fn force() {
+    tracing::warn!("stopped at once on a second signal");
+    telemetry::finish();
+    std::process::exit(130);
+}

@@ -1,0 +1,382 @@
+//! Starts a node: binds its ports, opens its data directory and starts its threads.
+//!
+//! ```text
+//! thread        runs
+//! main          signals, the order of start and stop
+//! acceptor      accepts clients on both client doors, hands them to workers
+//! worker-0..n   clients and data links, background work on memory
+//! control       the control loop, the metadata log, control links, the peers door
+//! heartbeat     this node's lease, and those it grants while it leads
+//! http          the control API
+//! tls           handshakes of encrypted clients, where there are any
+//! link-tls      handshakes of encrypted links
+//! memory        what the process takes beside its entries
+//! audit         the audit log
+//! otlp          metrics and spans for an OpenTelemetry collector, where there is one
+//! disk          keys that are written to disk, and read after a start
+//! ```
+
+mod banner;
+
+use crate::cluster::{Cluster, Parted};
+use crate::cluster::{certificates, control_loop, enroll, heartbeat, listener, operations, proposer, rpc};
+use crate::config::data_dir::Identity;
+use crate::config::{Config, StartOptions};
+use crate::http::{self, otlp};
+use crate::shutdown::{StopSignals, wait_and_stop};
+use crate::{NodeEnd, StartError};
+use anyhow::Context as _;
+use banner::banner;
+use dcache_cluster::control::ControlInput;
+use dcache_cluster::metadata::{Command, Metadata};
+use dcache_core::{Clock, Door};
+use dcache_node_io::data::tls_acceptor::Entrance;
+use dcache_node_io::data::{script_threads, worker};
+use dcache_node_io::error::ConfigError;
+use dcache_node_io::net::tls;
+use dcache_node_io::net::tls::DoorTls;
+use dcache_node_io::net::tls::links::LinkTls;
+use dcache_node_io::net::tls::token::Admission;
+use dcache_node_io::net::tls::token::JoinSecret;
+use dcache_node_io::persist::Store;
+use dcache_node_io::state::admin_token::AdminToken;
+use dcache_node_io::state::api_queue::ApiRequests;
+use dcache_node_io::state::replica_links::CopyLinks;
+use dcache_node_io::state::watchdog::{Thread, Turns};
+use dcache_node_io::state::{AddressBook, Buffers, Connections, CutCounters, Shared, StopPhase};
+use dcache_node_io::state::{host, memory, watchdog};
+use dcache_node_io::sys::{memory_limit, process, sockets, threads, timers};
+use dcache_node_io::telemetry::audit;
+use dcache_node_io::telemetry::audit::Audit;
+use dcache_node_io::{persist, telemetry};
+use dcache_protocol::peer::LinkKind;
+use dcache_protocol::{Addresses, LEVEL, NodeId, NodeRecord, VERSION};
+use futures_util::future::join_all;
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+use tokio::sync::{mpsc, watch};
+
+/// File descriptors kept for what is not a client: links, files, listeners.
+const FILES_RESERVED: u64 = 256;
+
+/// Most clients a node takes, however many files it may open.
+const CLIENTS_MAX: u64 = 100_000;
+
+/// Starts a node and runs it until a signal ends it.
+pub fn run(options: StartOptions) -> Result<NodeEnd, StartError> {
+    let begun = Instant::now();
+    let config = Config::load(&options)?;
+    let tls = config.tls.clone().map(DoorTls::open).transpose()?.map(Arc::new);
+    process::monotonic();
+    process::decline_huge_pages();
+    process::keep_files_private();
+    telemetry::start(config.log);
+    let doors = Doors::bind(&config)?;
+    let newcomer = newcomer(&config)?;
+    let mut identity = Identity::open(&config.data_dir, newcomer.as_ref().map(|(node, _)| *node))?;
+    identity.begin_with(config.password.as_deref())?;
+    let links = LinkTls::open(&identity.dir, identity.state.id)?;
+    if let Some((_, admission)) = newcomer {
+        let failed =
+            |why: String| ConfigError::failed("the certificate for links to other nodes cannot be kept").why(why);
+        let addresses = doors.addresses(config.announce.as_deref()).map_err(|error| failed(error.to_string()))?;
+        links.enter_with(&admission, &certificates::hosts_of(&addresses)).map_err(failed)?;
+        identity.state.known = admission.known;
+        identity.save().map_err(|error| failed(error.to_string()))?;
+    }
+    let admin_token = AdminToken::make(&config.data_dir)?;
+    let served = serve(config, tls, links, doors, identity, admin_token, begun);
+    telemetry::finish();
+    served.map_err(StartError::Failed)
+}
+
+/// With a token, what a node that is in no cluster yet needs to join one, and its id there. Nothing is written before it has that.
+fn newcomer(config: &Config) -> Result<Option<(NodeId, Admission)>, StartError> {
+    let Some(path) = &config.token_file else { return Ok(None) };
+    let node = match Identity::peek(&config.data_dir)? {
+        Some(state) if state.cluster.is_some() => return Ok(None),
+        Some(state) => state.id,
+        None => NodeId(process::random_u64().map_err(|error| StartError::Failed(error.into()))?),
+    };
+    let token = JoinSecret::from_file(path.clone())?;
+    let admission = enroll::enter(&config.join, &token, node).map_err(StartError::Refused)?;
+    Ok(Some((node, admission)))
+}
+
+/// The listeners, bound before anything else is done.
+struct Doors {
+    gateway: TcpListener,
+    cluster: TcpListener,
+    control: TcpListener,
+    peers: TcpListener,
+    memcached: Option<TcpListener>,
+}
+
+impl Doors {
+    fn bind(config: &Config) -> Result<Doors, ConfigError> {
+        Ok(Doors {
+            gateway: sockets::bind("gateway", "gateway", config.gateway)?,
+            cluster: sockets::bind("cluster", "listen", config.cluster)?,
+            control: sockets::bind("control", "control", config.control)?,
+            peers: sockets::bind("peers", "peers", config.peers)?,
+            memcached: config.memcached.map(|address| sockets::bind("memcached", "memcached", address)).transpose()?,
+        })
+    }
+
+    fn addresses(&self, announce: Option<&str>) -> std::io::Result<Addresses> {
+        let told = |listener: &TcpListener| {
+            let address = listener.local_addr()?;
+            Ok::<String, std::io::Error>(match announce {
+                Some(host) => format!("{host}:{}", address.port()),
+                None => address.to_string(),
+            })
+        };
+        Ok(Addresses {
+            gateway: told(&self.gateway)?,
+            cluster: told(&self.cluster)?,
+            control: told(&self.control)?,
+            peers: told(&self.peers)?,
+        })
+    }
+}
+
+fn serve(
+    config: Config,
+    tls: Option<Arc<DoorTls>>,
+    links: LinkTls,
+    doors: Doors,
+    identity: Identity,
+    admin_token: AdminToken,
+    begun: Instant,
+) -> anyhow::Result<NodeEnd> {
+    let me = NodeRecord {
+        zone: config.zone.clone(),
+        weight: config.weight,
+        addresses: doors.addresses(config.announce.as_deref()).context("reading the bound addresses")?,
+        memory_bytes: config.memory_bytes,
+        ..NodeRecord::new(identity.state.id, identity.incarnation, &config.name)
+    };
+    let mut metadata = identity.first_metadata(&me, !config.join.is_empty());
+    let (stop, stopping) = watch::channel(StopPhase::No);
+    let files = process::raise_open_files();
+    let clients_max = files.saturating_sub(FILES_RESERVED).clamp(16, CLIENTS_MAX) as usize;
+    let core = Arc::new(dcache_core::Node::new(
+        dcache_core::Config {
+            id: me.id,
+            incarnation: me.incarnation,
+            workers: config.workers,
+            memory_bytes: config.memory_bytes,
+            clock: Clock { monotonic: process::monotonic, unix_ms: process::unix_ms },
+            clients_max,
+            seed: process::random_u64().context("reading random numbers")?,
+            fill_secret: |bytes| rand::RngCore::fill_bytes(&mut rand::thread_rng(), bytes),
+            process_id: std::process::id(),
+        },
+        Arc::new(metadata.clone()),
+    ));
+    let owner = identity.state.cluster.as_ref().map_or(me.id, |cluster| cluster.cluster_id);
+    let store = Store::open(core.clone(), &config.data_dir, owner, &config.persist_keys)
+        .context("looking at the keys on disk")?;
+    persist::revive_alone(&mut metadata, &me, &store.stored(), identity.before);
+    let metadata = Arc::new(metadata);
+    core.publish(metadata.clone(), None);
+    let book = AddressBook::default();
+    for (id, addresses) in identity.state.known.iter().filter(|(id, _)| **id != me.id) {
+        book.learn(*id, addresses);
+    }
+    let audit = Audit::start(config.audit, &config.data_dir, &config.name).context("starting the audit log")?;
+    let shared = Arc::new(Shared {
+        core,
+        store,
+        id: me.id,
+        book,
+        buffers: Buffers::new(config.memory_bytes),
+        cut: CutCounters::default(),
+        host: host::Host::new(identity.dir.clone()),
+        connections: Connections::default(),
+        tls: tls.clone(),
+        links: Arc::new(links),
+        copies: CopyLinks::default(),
+        turns: Turns::new(config.workers, process::monotonic()),
+        stop: stopping,
+        is_insecure: config.insecure,
+        admin_token,
+        audit: Arc::new(audit),
+        requests: ApiRequests::default(),
+        spans: config.otlp.is_some().then(Arc::default),
+    });
+    audit::listen(&shared.core, shared.audit.clone());
+    if config.insecure {
+        shared.audit.tell(audit::AuditEvent { event: "insecure".into(), result: "ok", ..audit::AuditEvent::default() });
+    }
+    script_threads::start(&shared).context("starting the threads for scripts")?;
+    shared.core.set_system_memory(memory_limit::memory_bytes().unwrap_or(0));
+    let (hands, workers) = worker::start(&shared, config.workers, clients_max).context("starting the workers")?;
+    let runtime = timers::Runtime::new;
+    let control_runtime = runtime().context("making the control runtime")?;
+    let (inputs, control_inputs) = mpsc::unbounded_channel::<ControlInput>();
+    let heartbeat_runtime = runtime().context("making the heartbeat runtime")?;
+    let (beats, heartbeat_messages) = mpsc::unbounded_channel();
+    let handles = [&control_runtime, &heartbeat_runtime].map(|runtime| runtime.handle().clone());
+    let cluster = Cluster::new(shared.clone(), identity, me.clone(), metadata, inputs, beats, handles);
+    let memcached = doors.memcached.as_ref().and_then(|door| door.local_addr().ok());
+    banner(&config, &me, &cluster, memcached);
+
+    let Doors { gateway, cluster: cluster_door, control: control_door, peers, memcached } = doors;
+    if config.debug_commands {
+        shared.core.allow_debug();
+    }
+    start_control(control_runtime, &cluster, hands.clone(), peers, control_inputs, config.join.clone())?;
+    start_heartbeat(heartbeat_runtime, &cluster, heartbeat_messages)?;
+    let http = start_http(&cluster, control_door)?;
+    let doors = [(gateway, Door::Gateway), (cluster_door, Door::Cluster)];
+    let doors = doors.into_iter().chain(memcached.map(|door| (door, Door::Memcached))).collect();
+    let acceptor = start_acceptor(&cluster, doors, hands)?;
+    let export = otlp::OtlpExporter::start(config.otlp, &cluster).context("starting the export to OpenTelemetry")?;
+    start_memory(&shared)?;
+    start_disk(&cluster)?;
+    let main_runtime = runtime().context("making the signal runtime")?;
+    // Listen before the node reports that it is ready: from then on it may receive SIGTERM.
+    let signals = main_runtime.block_on(async { StopSignals::listen(tls) })?;
+    // Only threads that serve clients are joined. The others end with the process.
+    let running = [http, acceptor].into_iter().chain(workers).collect();
+    let parted = main_runtime.block_on(wait_and_stop(signals, stop, &cluster, running, config.persist_within, begun));
+    cluster.remember_addresses();
+    export.into_iter().for_each(otlp::OtlpExporter::finish);
+    if let Some(log) = cluster.log() {
+        main_runtime.block_on(async {
+            // What was agreed is on disk; a log that does not stop in time is left to the process's end.
+            let _ = tokio::time::timeout(Duration::from_secs(1), log.shutdown()).await;
+        });
+    }
+    shared.audit.finish();
+    if let Some(Parted::Outdated { level }) = parted {
+        anyhow::bail!(
+            "the cluster is at level {level}, and {VERSION} speaks up to level {LEVEL}: start a newer build; \
+             there is no way back once all nodes run the newer release"
+        );
+    }
+    if parted == Some(Parted::Restarts) {
+        tracing::info!(node = me.name, "stopped, starting again");
+        return Ok(NodeEnd::Restarts);
+    }
+    tracing::info!(node = me.name, "stopped, bye");
+    Ok(NodeEnd::Stopped)
+}
+
+fn start_control(
+    runtime: timers::Runtime,
+    cluster: &Arc<Cluster>,
+    hands: worker::Hands,
+    peers: TcpListener,
+    inputs: mpsc::UnboundedReceiver<ControlInput>,
+    join: Vec<String>,
+) -> std::io::Result<()> {
+    let control = control_thread(cluster.clone(), hands, peers, inputs, join);
+    threads::spawn_beside("control", move || runtime.block_on(control)).map(drop)
+}
+
+fn start_heartbeat(
+    runtime: timers::Runtime,
+    cluster: &Arc<Cluster>,
+    messages: mpsc::UnboundedReceiver<heartbeat::HeartbeatInput>,
+) -> std::io::Result<()> {
+    let cluster = cluster.clone();
+    let run = move || {
+        let peers = rpc::Peers::new(cluster.shared.clone(), runtime.handle().clone(), LinkKind::Heartbeat);
+        runtime.block_on(heartbeat::run(cluster, messages, Arc::new(peers)));
+    };
+    threads::spawn("heartbeat", run).map(drop)
+}
+
+fn start_http(cluster: &Arc<Cluster>, listener: TcpListener) -> anyhow::Result<JoinHandle<()>> {
+    let runtime = timers::Runtime::new().context("making the HTTP runtime")?;
+    let (cluster, listeners) = (cluster.clone(), sockets::with_beside(listener));
+    Ok(threads::spawn_beside("http", move || runtime.block_on(http::serve(listeners, cluster)))?)
+}
+
+/// Starts the thread that accepts clients and passes them to the workers.
+fn start_acceptor(
+    cluster: &Arc<Cluster>,
+    doors: Vec<(TcpListener, Door)>,
+    hands: worker::Hands,
+) -> anyhow::Result<JoinHandle<()>> {
+    let (cluster, shared) = (cluster.clone(), cluster.shared.clone());
+    let entrance = shared.tls.as_ref().map(|tls| open_entrance(tls, &shared)).transpose()?;
+    let runtime = timers::Runtime::new().context("making the acceptor's runtime")?;
+    Ok(threads::spawn("acceptor", move || {
+        runtime.block_on(async {
+            tokio::spawn(watchdog::keep(Thread::Acceptor, shared.clone()));
+            cluster.until_in_place().await;
+            let listeners = doors.into_iter().flat_map(|(listener, door)| {
+                sockets::with_beside(listener).into_iter().map(move |listener| (listener, door))
+            });
+            join_all(listeners.map(|(listener, door)| {
+                worker::accept(listener, door, hands.clone(), entrance.clone(), shared.clone())
+            }))
+            .await;
+        });
+    })?)
+}
+
+fn start_memory(shared: &Arc<Shared>) -> std::io::Result<()> {
+    let shared = shared.clone();
+    threads::spawn_beside("memory", move || memory::watch(&shared.core, &shared.buffers)).map(drop)
+}
+
+fn start_disk(cluster: &Arc<Cluster>) -> std::io::Result<()> {
+    let cluster = BlockingCluster(cluster.clone());
+    threads::spawn_beside("disk", move || persist::run(&cluster.0.shared.store, &cluster)).map(drop)
+}
+
+/// The cluster, for a thread without a runtime.
+struct BlockingCluster(Arc<Cluster>);
+
+impl persist::MetadataAccess for BlockingCluster {
+    fn metadata(&self) -> Arc<Metadata> {
+        self.0.metadata()
+    }
+
+    fn propose(&self, command: Command) -> Result<(), String> {
+        self.0.runtime.block_on(self.0.propose(command)).map(drop).map_err(|error| error.message)
+    }
+}
+
+/// Starts the thread that makes TLS handshakes and looks at the certificate's files. It ends with the process.
+fn open_entrance(tls: &Arc<DoorTls>, shared: &Arc<Shared>) -> anyhow::Result<Arc<Entrance>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.context("making the runtime for TLS")?;
+    let entrance = Arc::new(Entrance::new(tls.clone(), runtime.handle().clone()));
+    shared.core.set_certificate(tls.certificate());
+    let (tls, core) = (tls.clone(), shared.core.clone());
+    threads::spawn_beside("tls", move || runtime.block_on(tls::watch(tls, core)))?;
+    Ok(entrance)
+}
+
+async fn control_thread(
+    cluster: Arc<Cluster>,
+    hands: worker::Hands,
+    peers: TcpListener,
+    inputs: mpsc::UnboundedReceiver<ControlInput>,
+    join: Vec<String>,
+) {
+    tokio::spawn(watchdog::keep(Thread::Control, cluster.shared.clone()));
+    threads::spawn_task("the peers door", listener::accept(peers, cluster.clone(), hands));
+    if cluster.is_member()
+        && let Err(error) = cluster.open_log().await
+    {
+        // Serving without the log would be serving a table that may be long outdated.
+        tracing::error!("{}; this node serves nothing until that is mended", error.message);
+    }
+    if !join.is_empty() {
+        let cluster = cluster.clone();
+        threads::spawn_task("the search for the cluster", async move { cluster.find_cluster(join).await });
+    }
+    threads::spawn_task("the driver of operations", operations::drive(cluster.clone()));
+    threads::spawn_task("taking back what others serve", cluster.clone().take_back());
+    threads::spawn_task("the certificate for links", cluster.clone().tend_certificate());
+    threads::spawn_task("the proposer for clients", proposer::run(cluster.clone()));
+    control_loop::run(cluster, inputs).await;
+}

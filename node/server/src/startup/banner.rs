@@ -1,0 +1,76 @@
+//! The first log lines of a node: its addresses, and warnings about who can reach them.
+
+use crate::cluster::Cluster;
+use crate::config::Config;
+use dcache_cluster::metadata::users::find;
+use dcache_protocol::control::API_VERSION;
+use dcache_protocol::size::format_size;
+use dcache_protocol::tls::TlsMode;
+use dcache_protocol::user::DEFAULT_USER;
+use dcache_protocol::{NodeRecord, VERSION};
+use std::net::SocketAddr;
+
+/// First lines an operator reads, on stderr as all talk.
+pub fn banner(config: &Config, me: &NodeRecord, cluster: &Cluster, memcached: Option<SocketAddr>) {
+    let identity = cluster.identify();
+    let role = match identity.cluster_id {
+        Some(_) => format!("cluster {:?}", identity.cluster_name),
+        None if !config.join.is_empty() => "joining".into(),
+        None => "single node".into(),
+    };
+    let share = if config.memory_is_default { " (25 % of this machine)" } else { "" };
+    let takes_tls_only = config.tls.as_ref().is_some_and(|tls| tls.doors.control == TlsMode::Required);
+    let scheme = if takes_tls_only { "https" } else { "http" };
+    let banner = format!(
+        "dcache {VERSION}  {role}  {:?}  memory {}{share}  {} workers\n  gateway   {}   any Redis client\n  cluster   {}   cluster-aware Redis clients\n  control   {scheme}://{}   {API_VERSION}\n  peers     {}\n  data      {}",
+        me.name,
+        format_size(config.memory_bytes),
+        config.workers,
+        me.addresses.gateway,
+        me.addresses.cluster,
+        me.addresses.control,
+        me.addresses.peers,
+        config.data_dir.display(),
+    );
+    let memcached = memcached.map(|address| format!("\n  memcached {address}   clients of memcached's text protocol"));
+    let tls =
+        config.tls.as_ref().map(|tls| format!("\n  tls       {}   certificate {}", tls.doors, tls.cert.display()));
+    let banner = banner + &memcached.unwrap_or_default() + &tls.unwrap_or_default();
+    for line in banner.lines() {
+        tracing::info!("{line}");
+    }
+    let tls = cluster.shared.tls.as_ref().and_then(|tls| tls.warning());
+    for warning in config.warnings.iter().chain(&tls) {
+        tracing::warn!("{warning}");
+    }
+    let open: Vec<&SocketAddr> = [&config.gateway, &config.cluster, &config.control, &config.peers]
+        .into_iter()
+        .chain(&config.memcached)
+        .filter(|address| !address.ip().is_loopback())
+        .collect();
+    if !config.insecure && !config.peers.ip().is_loopback() && cluster.shared.links.mode() != TlsMode::Required {
+        tracing::info!("nodes of other machines are let in once links are encrypted: dcache cluster secure");
+    }
+    let users = &cluster.metadata().users;
+    let needs_login = find(users, DEFAULT_USER).is_some_and(|user| !(user.rules.is_open && user.rules.is_on));
+    let is_member = identity.cluster_id.is_some() || !config.join.is_empty();
+    match (open.is_empty(), config.insecure) {
+        (true, true) => tracing::info!("started with --insecure, though only this machine is served"),
+        (true, _) if needs_login || is_member => tracing::info!("only this machine is served"),
+        (true, _) => tracing::info!("only this machine is served and no login is needed"),
+        (false, true) if needs_login => tracing::warn!("INSECURE: nodes need no login at {open:?}"),
+        (false, true) if is_member => {
+            tracing::warn!(
+                "INSECURE: reachable from the network, without a login unless there is a password: {open:?}"
+            );
+        }
+        (false, true) => {
+            let lacks = if config.tls.is_some() { "a login" } else { "encryption or login" };
+            tracing::warn!("INSECURE: reachable from the network without {lacks}: {open:?}");
+        }
+        (false, false) if needs_login => tracing::info!("clients and operators log in"),
+        (false, false) => {
+            tracing::info!("other machines are served once there is a password: dcache user passwd default")
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! The command line: flags, output, exit codes and operator workflows.
+
+mod bench;
+mod bundle;
+mod cluster;
+mod completion;
+mod config;
+mod context;
+mod data;
+mod exit_codes;
+mod operations;
+mod output;
+mod stale_plan;
+mod top;

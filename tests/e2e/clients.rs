@@ -1,0 +1,9 @@
+//! Redis and memcached clients on real connections.
+
+mod blocking;
+mod bounds;
+mod grace;
+mod memory;
+mod pubsub;
+mod scripts;
+mod tags;

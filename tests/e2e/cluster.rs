@@ -1,0 +1,10 @@
+//! Clusters of real nodes: routing, replication, restarts and membership.
+
+mod address_change;
+mod bootstrap;
+mod joined_under_load;
+mod replication;
+mod restarts;
+mod routing;
+mod shutdown;
+mod systemd;
