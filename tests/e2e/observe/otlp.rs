@@ -7,7 +7,7 @@ use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequ
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::{KeyValue, any_value::Value};
 use opentelemetry_proto::tonic::metrics::v1::{Metric, metric::Data, number_data_point};
-use opentelemetry_proto::tonic::trace::v1::{Span, span::SpanKind};
+use opentelemetry_proto::tonic::trace::v1::{Span, Status, span::SpanKind, status::StatusCode};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -123,6 +123,8 @@ fn a_collector_gets_spans_with_their_parents_and_all_metrics() {
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         assert_eq!((hex(&span.trace_id), hex(&span.parent_span_id)), (TRACE.into(), PARENT.into()));
         assert!(span.span_id.len() == 8 && span.kind == SpanKind::Server as i32);
+        assert_eq!(span.flags, 0x301, "sampled, with a remote parent");
+        assert_eq!(span.status.as_ref().map(Status::code), (span.name == "INCR").then_some(StatusCode::Error));
         // Both clocks are this machine's; one counts from the other.
         assert!(begun <= span.end_time_unix_nano && span.end_time_unix_nano <= nanoseconds(), "{span:?}");
         assert!(span.start_time_unix_nano <= span.end_time_unix_nano);
@@ -140,6 +142,8 @@ fn a_collector_gets_spans_with_their_parents_and_all_metrics() {
     let resource = texts(&resource.attributes);
     let named = ["service.name", "service.namespace", "service.instance.id"].map(|name| &*resource[name]);
     assert_eq!(named, ["dcache", "trio", "n1"]);
+    let scope = last.scope_metrics[0].scope.as_ref().unwrap();
+    assert_eq!((&*scope.name, &scope.version), ("dcache", &resource["service.version"]));
     let metrics = &last.scope_metrics[0].metrics;
     metrics.iter().for_each(is_valid);
     // All that `/metrics` has, but for gauges of what the node has handed over by now.

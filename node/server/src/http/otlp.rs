@@ -10,6 +10,7 @@
 //! messages look like (`otlp/messages.rs`).
 
 mod messages;
+mod proto;
 
 use crate::cluster::Cluster;
 use crate::config::OtlpEndpoint;
@@ -18,8 +19,8 @@ use anyhow::Context as _;
 use dcache_node_io::sys::threads;
 use dcache_node_io::telemetry::SpanCounts;
 use messages::QueuedSpan;
-use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use prost::Message;
+use proto::ExportTraceServiceResponse;
 use reqwest::header::{CONTENT_TYPE, HeaderMap};
 use reqwest::redirect::Policy;
 use reqwest::{StatusCode, Url};

@@ -1,23 +1,17 @@
 //! Metrics and spans as OTLP's messages (<https://opentelemetry.io/docs/specs/otlp/>). Metrics keep the names that `/metrics` has, with the
 //! unit beside them; spans and their attributes have those of OpenTelemetry's conventions for databases.
 
+use super::proto::{
+    AnyValue, AttributeValue, Data, ExportMetricsServiceRequest, ExportTraceServiceRequest, Gauge, Histogram,
+    HistogramDataPoint, InstrumentationScope, KeyValue, Metric, Number, NumberDataPoint, Resource, ResourceMetrics,
+    ResourceSpans, SPAN_KIND_SERVER, STATUS_CODE_ERROR, ScopeMetrics, ScopeSpans, Span, Status, Sum,
+    TEMPORALITY_CUMULATIVE,
+};
 use crate::cluster::Cluster;
 use crate::http::metrics::{Metric as Figure, MetricKind, MetricValue, Metrics, Point};
 use dcache_core::{Stages, TraceParent};
 use dcache_node_io::sys::process;
 use dcache_protocol::VERSION;
-use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
-use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
-use opentelemetry_proto::tonic::common::v1::any_value::Value as Any;
-use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue};
-use opentelemetry_proto::tonic::metrics::v1::metric::Data;
-use opentelemetry_proto::tonic::metrics::v1::{
-    AggregationTemporality, Gauge, Histogram, HistogramDataPoint, Metric, NumberDataPoint, ResourceMetrics,
-    ScopeMetrics, Sum, number_data_point,
-};
-use opentelemetry_proto::tonic::resource::v1::Resource;
-use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
-use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span::SpanKind};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A span's flags: the trace is recorded; it is known whether the parent is another program's; it is.
@@ -43,12 +37,12 @@ fn nanoseconds(at: SystemTime) -> u64 {
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }
 
-fn attribute(key: &str, value: Any) -> KeyValue {
-    KeyValue { key: key.into(), value: Some(AnyValue { value: Some(value) }), ..KeyValue::default() }
+fn attribute(key: &str, value: AttributeValue) -> KeyValue {
+    KeyValue { key: key.into(), value: Some(AnyValue { value: Some(value) }) }
 }
 
 fn text(key: &str, value: impl Into<String>) -> KeyValue {
-    attribute(key, Any::StringValue(value.into()))
+    attribute(key, AttributeValue::String(value.into()))
 }
 
 /// Which node tells: its name is unique in the cluster.
@@ -62,34 +56,29 @@ fn resource(cluster: &Cluster) -> Resource {
     if identity.cluster_id.is_some() {
         attributes.push(text("service.namespace", identity.cluster_name));
     }
-    Resource { attributes, ..Resource::default() }
+    Resource { attributes }
 }
 
 fn scope() -> InstrumentationScope {
-    InstrumentationScope { name: "dcache".into(), version: VERSION.into(), ..InstrumentationScope::default() }
+    InstrumentationScope { name: "dcache".into(), version: VERSION.into() }
 }
 
 pub fn metrics(cluster: &Cluster, metrics: &Metrics) -> ExportMetricsServiceRequest {
     let now = nanoseconds(SystemTime::now());
     let told = metrics.0.iter().filter(|metric| !metric.points.is_empty());
-    let scope_metrics = ScopeMetrics {
-        scope: Some(scope()),
-        metrics: told.map(|figure| metric(figure, now)).collect(),
-        ..ScopeMetrics::default()
-    };
-    let all =
-        ResourceMetrics { resource: Some(resource(cluster)), scope_metrics: vec![scope_metrics], ..Default::default() };
+    let scope_metrics =
+        ScopeMetrics { scope: Some(scope()), metrics: told.map(|figure| metric(figure, now)).collect() };
+    let all = ResourceMetrics { resource: Some(resource(cluster)), scope_metrics: vec![scope_metrics] };
     ExportMetricsServiceRequest { resource_metrics: vec![all] }
 }
 
 fn metric(figure: &Figure, now: u64) -> Metric {
     // Counters are counted since the process began.
     let since = process::started_at() * 1_000_000_000;
-    let cumulative = AggregationTemporality::Cumulative as i32;
     let data = match figure.kind {
         MetricKind::Counter => Data::Sum(Sum {
             data_points: figure.points.iter().filter_map(|point| number(point, since, now)).collect(),
-            aggregation_temporality: cumulative,
+            aggregation_temporality: TEMPORALITY_CUMULATIVE,
             is_monotonic: true,
         }),
         MetricKind::Gauge | MetricKind::Untyped => {
@@ -97,7 +86,7 @@ fn metric(figure: &Figure, now: u64) -> Metric {
         }
         MetricKind::Histogram => Data::Histogram(Histogram {
             data_points: figure.points.iter().filter_map(|point| histogram(point, since, now)).collect(),
-            aggregation_temporality: cumulative,
+            aggregation_temporality: TEMPORALITY_CUMULATIVE,
         }),
     };
     Metric {
@@ -105,7 +94,6 @@ fn metric(figure: &Figure, now: u64) -> Metric {
         description: figure.help.into(),
         unit: unit(figure.name).into(),
         data: Some(data),
-        ..Metric::default()
     }
 }
 
@@ -125,8 +113,8 @@ fn labels(point: &Point) -> Vec<KeyValue> {
 
 fn number(point: &Point, since: u64, now: u64) -> Option<NumberDataPoint> {
     let value = match point.value {
-        MetricValue::Whole(value) => number_data_point::Value::AsInt(i64::try_from(value).unwrap_or(i64::MAX)),
-        MetricValue::Real(value) => number_data_point::Value::AsDouble(value),
+        MetricValue::Whole(value) => Number::Int(i64::try_from(value).unwrap_or(i64::MAX)),
+        MetricValue::Real(value) => Number::Double(value),
         MetricValue::Buckets(_) => return None,
     };
     Some(NumberDataPoint {
@@ -134,7 +122,6 @@ fn number(point: &Point, since: u64, now: u64) -> Option<NumberDataPoint> {
         start_time_unix_nano: since,
         time_unix_nano: now,
         value: Some(value),
-        ..NumberDataPoint::default()
     })
 }
 
@@ -151,14 +138,13 @@ fn histogram(point: &Point, since: u64, now: u64) -> Option<HistogramDataPoint> 
         sum: Some(buckets.sum),
         bucket_counts,
         explicit_bounds: buckets.cumulative.iter().map(|(bound, _)| *bound).collect(),
-        ..HistogramDataPoint::default()
     })
 }
 
 pub fn spans(cluster: &Cluster, requests: &[QueuedSpan]) -> ExportTraceServiceRequest {
     let spans = requests.iter().map(span).collect();
-    let scope_spans = ScopeSpans { scope: Some(scope()), spans, ..ScopeSpans::default() };
-    let all = ResourceSpans { resource: Some(resource(cluster)), scope_spans: vec![scope_spans], ..Default::default() };
+    let scope_spans = ScopeSpans { scope: Some(scope()), spans };
+    let all = ResourceSpans { resource: Some(resource(cluster)), scope_spans: vec![scope_spans] };
     ExportTraceServiceRequest { resource_spans: vec![all] }
 }
 
@@ -171,19 +157,19 @@ fn span(request: &QueuedSpan) -> Span {
     ];
     if let Some((host, port)) = request.client.rsplit_once(':') {
         attributes.push(text("client.address", host.trim_matches(['[', ']'])));
-        attributes.extend(port.parse().ok().map(|port| attribute("client.port", Any::IntValue(port))));
+        attributes.extend(port.parse().ok().map(|port| attribute("client.port", AttributeValue::Int(port))));
     }
     let Stages { queue, run, node, copies } = request.stages;
     let stages =
         [("dcache.queue_us", queue), ("dcache.run_us", run), ("dcache.node_us", node), ("dcache.copies_us", copies)];
     for (key, time) in stages.into_iter().filter(|(_, time)| !time.is_zero()) {
         let us = i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
-        attributes.push(attribute(key, Any::IntValue(us)));
+        attributes.push(attribute(key, AttributeValue::Int(us)));
     }
     let mut status = None;
     if let Some(error) = &request.error {
         attributes.extend(["db.response.status_code", "error.type"].map(|key| text(key, error.as_str())));
-        status = Some(Status { code: StatusCode::Error as i32, ..Status::default() });
+        status = Some(Status { code: STATUS_CODE_ERROR });
     }
     let origin = if request.parent.is_some() { IS_REMOTE } else { 0 };
     Span {
@@ -192,11 +178,10 @@ fn span(request: &QueuedSpan) -> Span {
         parent_span_id: request.parent.map(|parent| parent.span.to_vec()).unwrap_or_default(),
         flags: SAMPLED | SAYS_IF_REMOTE | origin,
         name: operation,
-        kind: SpanKind::Server as i32,
+        kind: SPAN_KIND_SERVER,
         start_time_unix_nano: nanoseconds(request.ended_at.checked_sub(request.took).unwrap_or(UNIX_EPOCH)),
         end_time_unix_nano: nanoseconds(request.ended_at),
         attributes,
         status,
-        ..Span::default()
     }
 }
