@@ -5,6 +5,7 @@
 //! cannot be written: the disk is full, the reader has gone or reads no more. Such lines are lost.
 
 pub mod audit;
+mod directive;
 pub mod filter;
 pub mod options;
 pub mod recent;
@@ -16,6 +17,7 @@ use std::sync::atomic::AtomicU64;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{Layer, reload};
 
 /// Lines that wait to be written; more are dropped.
 const LINES_MAX: usize = 10_000;
@@ -25,7 +27,6 @@ static WRITER: Mutex<Option<WorkerGuard>> = Mutex::new(None);
 
 /// Installs the process's log. Only the first call does anything.
 pub fn start(format: LogFormat) {
-    let (at_start, filter) = filter::at_start();
     let terminal = std::io::stderr().is_terminal();
     let json = match format {
         LogFormat::Auto => !terminal,
@@ -35,32 +36,19 @@ pub fn start(format: LogFormat) {
     let colour = terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let (lines, writer) =
         NonBlockingBuilder::default().thread_name("log").buffered_lines_limit(LINES_MAX).finish(std::io::stderr());
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
+    let output = tracing_subscriber::fmt::layer()
         .with_writer(lines)
         .with_ansi(colour)
         // It would tell of a line that failed on stderr too, and panic when that fails.
         .log_internal_errors(false);
-    let reload: Box<dyn Fn(_) -> bool + Send>;
-    let installed = match json {
-        true => {
-            let builder = builder.json().flatten_event(true).with_filter_reloading();
-            let handle = builder.reload_handle();
-            reload = Box::new(move |filter| handle.reload(filter).is_ok());
-            builder.finish().with(recent::Recent).try_init()
-        }
-        false => {
-            let builder = builder.with_target(false).with_filter_reloading();
-            let handle = builder.reload_handle();
-            reload = Box::new(move |filter| handle.reload(filter).is_ok());
-            builder.finish().with(recent::Recent).try_init()
-        }
-    };
+    let output = if json { output.json().flatten_event(true).boxed() } else { output.with_target(false).boxed() };
+    let (filter, handle) = reload::Layer::new(filter::default());
+    let installed = tracing_subscriber::registry().with(output).with(filter).with(recent::Recent).try_init();
     // A second node in one process (tests) finds the log installed already.
     if installed.is_ok() {
         *WRITER.lock() = Some(writer);
         crate::sys::threads::before_exit(finish);
-        filter::installed(at_start, reload);
+        filter::installed(Box::new(move |filter| handle.reload(filter).is_ok()));
     }
 }
 

@@ -1,9 +1,11 @@
 //! Which lines the log takes: as the node was started, or something else for a while.
 
+use super::directive;
 use dcache_protocol::log::{LogFilter, LogLevel};
 use parking_lot::Mutex;
+use std::env::VarError;
 use std::time::{Duration, Instant};
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::Targets;
 
 /// openraft logs its own workings at info; an operator's log is about the node.
 const DEFAULT: &str = "info,openraft=off";
@@ -11,7 +13,7 @@ const DEFAULT: &str = "info,openraft=off";
 const FILTER_BYTES_MAX: usize = 1024;
 
 /// Has the log take these lines from now on. False: there is no log any more.
-type SetFilter = Box<dyn Fn(EnvFilter) -> bool + Send>;
+type SetFilter = Box<dyn Fn(Targets) -> bool + Send>;
 
 static LOG: Mutex<Option<FilterState>> = Mutex::new(None);
 
@@ -27,16 +29,38 @@ struct TemporaryFilter {
     until: Instant,
 }
 
-/// What `DCACHE_LOG` says, or the default.
-pub fn at_start() -> (String, EnvFilter) {
-    let given = std::env::var("DCACHE_LOG").ok();
-    let given = given.and_then(|text| EnvFilter::try_new(&text).ok().map(|filter| (text, filter)));
-    given.unwrap_or_else(|| (DEFAULT.into(), EnvFilter::new(DEFAULT)))
+/// Returns the filter that applies until [`installed`] has read `DCACHE_LOG`.
+pub fn default() -> Targets {
+    directive::parse(DEFAULT).unwrap_or_default()
 }
 
-/// The log is there, and takes what it does at the start.
-pub fn installed(at_start: String, reload: SetFilter) {
+/// Applies `DCACHE_LOG` to the newly installed subscriber and keeps `reload` for later changes.
+pub fn installed(reload: SetFilter) {
+    let (at_start, warnings) = startup_filter(std::env::var("DCACHE_LOG"));
+    // Logged first, because the requested filter may hide warnings.
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
+    reload(directive::parse(&at_start).unwrap_or_else(|_| default()));
     *LOG.lock() = Some(FilterState { reload, at_start, changed: None });
+}
+
+/// Returns the usable directives of `DCACHE_LOG`, and a warning for each part that is ignored.
+fn startup_filter(variable: Result<String, VarError>) -> (String, Vec<String>) {
+    let text = match variable {
+        Ok(text) => text,
+        Err(VarError::NotPresent) => return (DEFAULT.into(), Vec::new()),
+        Err(error) => return (DEFAULT.into(), vec![format!("ignoring DCACHE_LOG: {error}")]),
+    };
+    let (mut usable, mut warnings) = (Vec::new(), Vec::new());
+    for part in text.split(',') {
+        match directive::parse(part) {
+            Ok(_) => usable.push(part),
+            Err(error @ directive::Error::Span(_)) => warnings.push(format!("ignoring part of DCACHE_LOG: {error}")),
+            Err(error) => return (DEFAULT.into(), vec![format!("ignoring DCACHE_LOG: {error}")]),
+        }
+    }
+    (if usable.is_empty() { DEFAULT.into() } else { usable.join(",") }, warnings)
 }
 
 /// The directives that an operator's words stand for.
@@ -66,7 +90,7 @@ fn directives(words: &str) -> Result<String, String> {
 
 /// Whether it is one that a node takes.
 pub fn check(words: &str) -> Result<(), String> {
-    EnvFilter::try_new(directives(words)?).map(drop).map_err(|error| error.to_string())
+    directive::parse(&directives(words)?).map(drop).map_err(|error| error.to_string())
 }
 
 /// Takes other lines for a while; none: those of the start again.
@@ -78,7 +102,7 @@ pub fn change(words: Option<&str>, lasts: Duration) -> Result<(), String> {
     let mut log = LOG.lock();
     let log = log.as_mut().ok_or("this node has no log")?;
     let filter = changed.as_ref().map_or(&log.at_start, |changed| &changed.filter);
-    let filter = EnvFilter::try_new(filter).map_err(|error| error.to_string())?;
+    let filter = directive::parse(filter).map_err(|error| error.to_string())?;
     if !(log.reload)(filter) {
         return Err("the log of this node has ended".into());
     }
@@ -123,5 +147,22 @@ mod tests {
         }
         assert!(check("dcache_node=loud").is_err());
         assert!(check(&"a=info,".repeat(1000)).is_err());
+    }
+
+    #[test]
+    fn startup_warns_about_ignored_directives() {
+        assert_eq!(startup_filter(Err(VarError::NotPresent)), (DEFAULT.into(), vec![]));
+        for valid in ["", "debug,openraft=off"] {
+            assert_eq!(startup_filter(Ok(valid.into())), (valid.into(), vec![]));
+        }
+        for (given, applied, culprit) in [
+            ("debug,openraft[vote]=trace", "debug", "openraft[vote]=trace"),
+            ("[vote]=trace", DEFAULT, "[vote]=trace"),
+            ("debug,dcache_node=loud", DEFAULT, "dcache_node=loud"),
+        ] {
+            let (filter, warnings) = startup_filter(Ok(given.into()));
+            assert_eq!(filter, applied);
+            assert!(matches!(&warnings[..], [warning] if warning.contains(culprit)), "{warnings:?}");
+        }
     }
 }
