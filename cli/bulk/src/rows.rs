@@ -10,6 +10,7 @@
 //! when fields of hashes expire.
 
 use crate::encoding::{Encoded, KeyEncoding};
+use dcache_protocol::encoding::to_base64;
 use dcache_protocol::size::parse_duration_ms;
 use dcache_rdb::file::{KeyRecord, Record};
 use dcache_rdb::value::Element;
@@ -202,7 +203,7 @@ impl RowMaker {
         let is_text = elements.iter().all(|element| texts(element).all(|text| std::str::from_utf8(text).is_ok()));
         let text = |bytes: &[u8]| match std::str::from_utf8(bytes) {
             Ok(text) if is_text => text.to_owned(),
-            _ => crate::encoding::base64(bytes),
+            _ => to_base64(bytes),
         };
         let mut lost = BTreeMap::new();
         let value = match kind {

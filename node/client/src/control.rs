@@ -18,6 +18,7 @@ use dcache_protocol::control::{
     InitRequest, InitResult, List, Location, MaintenanceRequest, NamespaceStatus, NodeIdentity, NodeName, NodeReport,
     PartitionTable, RecoverResult, Reloads,
 };
+use dcache_protocol::encoding::to_base64_url;
 use dcache_protocol::log::{LogFilterChange, LogFilters, LogLines, LogQuery};
 use dcache_protocol::misses::Misses;
 use dcache_protocol::namespace::is_name;
@@ -410,7 +411,7 @@ impl Control {
 
     /// Where a key of a numbered database lives.
     pub async fn locate(&self, database: u16, key: &[u8]) -> Result<Location, Error> {
-        self.read(&format!("/v1/locate?keyBase64={}&database={database}", base64_url(key))).await
+        self.read(&format!("/v1/locate?keyBase64={}&database={database}", to_base64_url(key))).await
     }
 
     /// Whether the answering node is ready to serve: `GET /readyz`.
@@ -714,20 +715,6 @@ fn namespace_path(name: &str) -> Result<String, Error> {
     Ok(format!("/v1/namespaces/{name}"))
 }
 
-/// The URL-safe alphabet of RFC 4648 without padding.
-fn base64_url(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let group = chunk.iter().fold(0u32, |group, &b| group << 8 | u32::from(b)) << (8 * (3 - chunk.len()));
-        for position in 0..=chunk.len() {
-            let index = (group >> (18 - 6 * position)) & 63;
-            text.push(char::from(ALPHABET[index as usize]));
-        }
-    }
-    text
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -855,14 +842,5 @@ mod tests {
         assert!(Control::new(&[], Duration::from_secs(1)).is_err());
         let untrusted = Control::new(&["https://host:1".into()], Duration::from_secs(1));
         assert!(untrusted.is_err(), "nothing says whom to trust");
-    }
-
-    #[test]
-    fn base64_of_every_length() {
-        assert_eq!(base64_url(b""), "");
-        assert_eq!(base64_url(b"h"), "aA");
-        assert_eq!(base64_url(b"he"), "aGU");
-        assert_eq!(base64_url(b"hel"), "aGVs");
-        assert_eq!(base64_url(&[0xfb, 0xff]), "-_8");
     }
 }

@@ -14,6 +14,7 @@ pub mod checks;
 pub mod client_errors;
 pub mod clock;
 pub mod control;
+pub mod encoding;
 pub mod error;
 pub mod glob;
 pub mod level;

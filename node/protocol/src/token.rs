@@ -6,6 +6,7 @@
 //!
 //! The id says which token it is, so that its user is found without trying all, and so that it can be named where the secret must not be.
 
+use crate::encoding::to_hex;
 use crate::user::hash_password;
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +48,7 @@ impl Token {
 
 /// The text of a new token.
 pub fn text_of(random: &[u8; RANDOM_BYTES]) -> String {
-    let digits: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits = to_hex(random);
     let (id, secret) = digits.split_at(ID_DIGITS);
     format!("{PREFIX}{id}_{secret}")
 }

@@ -13,6 +13,7 @@
 //! holds their text. Left out: which commands there are, which whoever takes rules from outside has checked, and what a user may do,
 //! which `core::rights` makes of them.
 
+use crate::encoding::to_hex;
 use crate::namespace::is_name;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -432,7 +433,7 @@ pub fn check_user_name(name: &str) -> Result<(), String> {
 
 /// Passwords are agreed on, kept and compared in this form: SHA-256 without salt, as Redis has it.
 pub fn hash_password(password: &[u8]) -> String {
-    Sha256::digest(password).iter().map(|byte| format!("{byte:02x}")).collect()
+    to_hex(&Sha256::digest(password))
 }
 
 /// Longest password that is read from a file.

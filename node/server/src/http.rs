@@ -33,6 +33,7 @@ use dcache_protocol::control::{
     Location, MaintenanceRequest, NamespaceStatus, NodeIdentity, NodeName, NodeReport, PartitionTable, RecoverResult,
     Reloads,
 };
+use dcache_protocol::encoding::from_base64;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::operation::{OperationStatus, Pace, Plan, PlanRequest, StartRequest};
 use dcache_protocol::snapshot::SnapshotRequest;
@@ -378,7 +379,9 @@ struct LocateQuery {
 async fn locate(State(cluster): ClusterState, Query(query): Query<LocateQuery>) -> ApiResult<Location> {
     let key = match (query.key, query.key_base64) {
         (Some(key), None) => key.into_bytes(),
-        (None, Some(text)) => decode_base64(&text).ok_or_else(|| Failure::invalid("keyBase64 is not base64".into()))?,
+        (None, Some(text)) => {
+            from_base64(text.as_bytes()).ok_or_else(|| Failure::invalid("keyBase64 is not base64".into()))?
+        }
         _ => return Err(Failure::invalid("give key=TEXT or keyBase64=BASE64, one of them".into())),
     };
     let database = query.database.unwrap_or(0);
@@ -386,29 +389,6 @@ async fn locate(State(cluster): ClusterState, Query(query): Query<LocateQuery>) 
         return Err(Failure::invalid(format!("database {database} is not in 0 to {}", DATABASES - 1)));
     }
     wrap("Location", cluster.locate(database, &key))
-}
-
-/// Standard or URL-safe alphabet, padding optional.
-fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    let mut out = Vec::with_capacity(text.len() / 4 * 3);
-    let (mut bits, mut count) = (0u32, 0);
-    for byte in text.trim_end_matches('=').bytes() {
-        let value = match byte {
-            b'A'..=b'Z' => byte - b'A',
-            b'a'..=b'z' => byte - b'a' + 26,
-            b'0'..=b'9' => byte - b'0' + 52,
-            b'+' | b'-' => 62,
-            b'/' | b'_' => 63,
-            _ => return None,
-        };
-        bits = bits << 6 | u32::from(value);
-        count += 6;
-        if count >= 8 {
-            count -= 8;
-            out.push((bits >> count) as u8);
-        }
-    }
-    Some(out)
 }
 
 /// 200 while every thread of the node turns; restarting it is the only help otherwise.
@@ -427,18 +407,5 @@ async fn ready(State(cluster): ClusterState) -> Response {
     match cluster.unready() {
         None => "ready\n".into_response(),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")).into_response(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn base64_in_both_alphabets() {
-        assert_eq!(decode_base64("aGVsbG8="), Some(b"hello".to_vec()));
-        assert_eq!(decode_base64("aGVsbG8"), Some(b"hello".to_vec()));
-        assert_eq!(decode_base64("-_8"), Some(vec![0xfb, 0xff]));
-        assert_eq!(decode_base64("a b"), None);
     }
 }

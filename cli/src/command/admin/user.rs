@@ -14,6 +14,7 @@ use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::control::{UserChange, UserRefusal, UserStatus};
+use dcache_protocol::encoding::to_hex;
 use dcache_protocol::time::rfc3339;
 use dcache_protocol::user::{DEFAULT_USER, User, any_command, hash_password, hash_rule, joined_rules};
 use std::collections::BTreeMap;
@@ -231,7 +232,7 @@ fn generated(path: &Path) -> Result<String> {
     }
     let mut bytes = [0; 32];
     std::fs::File::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut bytes)).map_err(failed)?;
-    let password: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let password = to_hex(&bytes);
     write_private(path, format!("{password}\n").as_bytes()).map_err(failed)?;
     Ok(password)
 }

@@ -2,6 +2,7 @@
 
 use super::Client;
 use crate::command::Command;
+use data_encoding::HEXLOWER;
 use dcache_protocol::error::error_kind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -41,27 +42,18 @@ impl TraceParent {
         if !is_whole || [0, 33, 50].iter().any(|dash| rest[*dash] != b'-') {
             return Err("it is not four fields of 2, 32, 16 and 2 digits");
         }
-        let fields = [&rest[1..33], &rest[34..50], &rest[51..53]];
-        if !fields.iter().all(|field| is_hex(field)) {
-            return Err("it has digits other than 0-9 and a-f");
-        }
         let mut parent = TraceParent { trace: [0; 16], span: [0; 8], is_sampled: false };
         let mut flags = [0];
-        read_hex(fields[0], &mut parent.trace);
-        read_hex(fields[1], &mut parent.span);
-        read_hex(fields[2], &mut flags);
+        let decode = |digits, bytes: &mut [u8]| {
+            HEXLOWER.decode_mut(digits, bytes).map_err(|_| "it has digits other than 0-9 and a-f")
+        };
+        decode(&rest[1..33], &mut parent.trace)?;
+        decode(&rest[34..50], &mut parent.span)?;
+        decode(&rest[51..53], &mut flags)?;
         if parent.trace == [0; 16] || parent.span == [0; 8] {
             return Err("an id is all zeros");
         }
         Ok(TraceParent { is_sampled: flags[0] & 1 == 1, ..parent })
-    }
-}
-
-/// Reads lowercase digits, two a byte.
-fn read_hex(digits: &[u8], bytes: &mut [u8]) {
-    let value = |digit: u8| if digit.is_ascii_digit() { digit - b'0' } else { digit - b'a' + 10 };
-    for (pair, byte) in digits.chunks_exact(2).zip(bytes) {
-        *byte = value(pair[0]) << 4 | value(pair[1]);
     }
 }
 

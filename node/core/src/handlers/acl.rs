@@ -14,6 +14,7 @@ use dcache_cluster::metadata::users::{self, UserRoles, UserRules};
 use dcache_keyspace::number::parse_integer;
 use dcache_keyspace::{help, unknown_subcommand_or_arity};
 use dcache_protocol::control::UserRefusal;
+use dcache_protocol::encoding::to_hex;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::resp::reply::Reply;
@@ -257,7 +258,7 @@ pub fn acl_genpass(context: &mut Context<'_>) -> Result<(), WireError> {
     })?;
     let mut bytes = vec![0; bits.div_ceil(8)];
     (context.node.config().fill_secret)(&mut bytes);
-    let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits = to_hex(&bytes);
     context.reply.bulk(&digits[..bits.div_ceil(4)]);
     Ok(())
 }

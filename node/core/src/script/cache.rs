@@ -4,6 +4,7 @@
 
 use super::declared::names_its_keys;
 use super::straight::{is_straight, leaves_libraries};
+use data_encoding::HEXLOWER;
 use sha1::{Digest, Sha1};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -74,12 +75,8 @@ struct CachedScript {
 }
 
 pub(crate) fn sum_of(text: &[u8]) -> Sum {
-    let digest = Sha1::digest(text);
     let mut sum = [0; 40];
-    for (place, byte) in sum.chunks_exact_mut(2).zip(digest) {
-        const DIGITS: &[u8; 16] = b"0123456789abcdef";
-        place.copy_from_slice(&[DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]);
-    }
+    HEXLOWER.encode_mut(&Sha1::digest(text), &mut sum);
     sum
 }
 

@@ -24,6 +24,7 @@ use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
 use crate::view::View;
 use dcache_protocol::VERSION;
+use dcache_protocol::encoding::from_base64;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::reply::Version;
@@ -298,22 +299,9 @@ impl Session {
 /// A key in base64, with or without its padding.
 fn decode_base64(text: &[u8]) -> Option<Vec<u8>> {
     let text = text.strip_suffix(b"==").or_else(|| text.strip_suffix(b"=")).unwrap_or(text);
-    let (mut bits, mut count, mut key) = (0_u32, 0, Vec::new());
-    for byte in text {
-        let six = match byte {
-            b'A'..=b'Z' => byte - b'A',
-            b'a'..=b'z' => byte - b'a' + 26,
-            b'0'..=b'9' => byte - b'0' + 52,
-            b'+' => 62,
-            b'/' => 63,
-            _ => return None,
-        };
-        bits = bits << 6 | u32::from(six);
-        count += 6;
-        if count >= 8 {
-            count -= 8;
-            key.push((bits >> count) as u8);
-        }
+    // memcached accepts neither the URL-safe alphabet nor excess padding.
+    if text.iter().any(|symbol| b"-_=".contains(symbol)) {
+        return None;
     }
-    (!key.is_empty()).then_some(key)
+    from_base64(text).filter(|key| !key.is_empty())
 }

@@ -1,7 +1,7 @@
 //! Where the master key of keys on disk comes from: a file, the environment, or a command, as one that asks a key service.
 
 use super::seal::{KEY_BYTES, SecretKey};
-use crate::net::tls::authority::from_hex;
+use dcache_protocol::encoding::from_hex;
 use std::fs;
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;

@@ -8,10 +8,10 @@
 //! the head of its file: one that is missing, moved, or of another file is noticed. (STREAM: Hoang, Reyhanitabar, Rogaway, Vizár, "Online
 //! Authenticated-Encryption and its Nonce-Reuse Misuse-Resistance", 2015.) Left out: where the master key comes from (`key.rs`).
 
-use crate::net::tls::authority::{from_hex, to_hex};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, RandomizedNonceKey, UnboundKey};
 use aws_lc_rs::error::Unspecified;
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
+use dcache_protocol::encoding::{from_hex, to_hex};
 use rand::RngCore;
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -18,6 +18,7 @@ use dcache_node_io::sys::process;
 use dcache_node_io::telemetry::audit::{Audit, AuditEvent};
 use dcache_protocol::Role;
 use dcache_protocol::control::{ApiError, ErrorCode};
+use dcache_protocol::encoding::from_base64;
 use dcache_protocol::user::PASSWORD_BYTES_MAX;
 use parking_lot::Mutex;
 use std::net::SocketAddr;
@@ -278,7 +279,7 @@ fn shown(headers: &HeaderMap) -> Credentials {
     let (scheme, rest) = words.unwrap_or_default();
     match rest.trim() {
         rest if scheme.eq_ignore_ascii_case("basic") && rest.len() <= 2 * PASSWORD_BYTES_MAX => {
-            let bytes = super::decode_base64(rest).unwrap_or_default();
+            let bytes = from_base64(rest.as_bytes()).unwrap_or_default();
             let Some(colon) = bytes.iter().position(|byte| *byte == b':') else { return Credentials::Unclear };
             let user = String::from_utf8_lossy(&bytes[..colon]).into_owned();
             Credentials::Password { user, password: bytes[colon + 1..].to_vec() }

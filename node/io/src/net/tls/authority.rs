@@ -12,6 +12,7 @@ use crate::sys::process;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use dcache_cluster::metadata::authority::Authority;
 use dcache_protocol::NodeId;
+use dcache_protocol::encoding::{from_hex, to_hex};
 use dcache_protocol::tls::NodeCertificate;
 use rand::{Rng, RngCore};
 use rcgen::{
@@ -207,16 +208,6 @@ pub fn node_of(certificate: &CertificateDer<'_>) -> Option<NodeId> {
         GeneralName::URI(uri) => uri.strip_prefix(NODE_URI)?.parse().ok(),
         _ => None,
     })
-}
-
-pub fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-pub fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: &u8| (*byte as char).to_digit(16).map(|digit| digit as u8);
-    let pairs = text.as_bytes().chunks(2);
-    pairs.map(|pair| if let [high, low] = pair { Some(digit(high)? << 4 | digit(low)?) } else { None }).collect()
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use crate::error::ConfigError;
 use crate::net::tls::TlsSettings;
+use dcache_protocol::encoding::to_hex;
 use dcache_protocol::tls::{Certificate, TlsMode};
 use rustls::client::verify_server_name;
 use rustls::crypto::aws_lc_rs::default_provider;
@@ -147,7 +148,7 @@ fn describe(certificate: &CertificateDer<'_>) -> Result<Certificate, String> {
         not_before: date(validity.not_before),
         not_after: date(validity.not_after),
         expires_at: validity.not_after.timestamp(),
-        serial: parsed.raw_serial().iter().map(|byte| format!("{byte:02X}")).collect(),
+        serial: to_hex(parsed.raw_serial()).to_uppercase(),
     })
 }
 

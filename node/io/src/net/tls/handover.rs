@@ -1,9 +1,10 @@
 //! The cluster key on its way to another node while links are still plain. It is sealed with a secret that both sides make of each other's
 //! public key (X25519), so whoever only listens learns nothing. Whoever can change what is said on the way could still stand in between.
 
-use super::authority::{ClusterKey, from_hex, to_hex};
+use super::authority::ClusterKey;
 use aws_lc_rs::agreement::{PrivateKey, UnparsedPublicKey, X25519, agree};
 use dcache_protocol::NodeId;
+use dcache_protocol::encoding::{from_hex, to_hex};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 

@@ -2,10 +2,11 @@
 //! the newcomer knows the cluster's root, by the second the cluster knows that somebody asked the newcomer in.
 
 use super::authority::ClusterKey;
-use super::authority::{fingerprint, to_hex};
+use super::authority::fingerprint;
 use crate::error::ConfigError;
 use crate::sys::paths::folder;
 use dcache_cluster::metadata::authority::Authority;
+use dcache_protocol::encoding::to_hex;
 use dcache_protocol::{Addresses, NodeId};
 use rand::RngCore;
 use serde::{Deserialize, Serialize};
