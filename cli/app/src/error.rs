@@ -112,7 +112,7 @@ pub fn nearest<'a>(name: &str, known: &[&'a str]) -> Vec<&'a str> {
     let lower = name.to_lowercase();
     let mut near: Vec<(usize, &str)> = known
         .iter()
-        .map(|&other| (dcache_node::distance(&lower, &other.to_lowercase()), other))
+        .map(|&other| (strsim::levenshtein(&lower, &other.to_lowercase()), other))
         .filter(|(distance, other)| *distance <= 2.max(other.len() / 3) || (lower.len() > 1 && other.starts_with(name)))
         .collect();
     near.sort_unstable();

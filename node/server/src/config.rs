@@ -296,22 +296,6 @@ fn check_header(file: &NodeFile, path: Option<&Path>) -> Result<(), ConfigError>
     expect("kind", &file.kind, "Node")
 }
 
-/// Edit distance (Levenshtein 1966), for names as short as ours.
-pub fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let substituted = diagonal + usize::from(x != *y);
-            diagonal = row[j + 1];
-            row[j + 1] = substituted.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
-}
-
 fn memory(text: Option<&str>, warnings: &mut Vec<String>) -> Result<(u64, bool), ConfigError> {
     let machine = dcache_node_io::sys::memory_limit::memory_bytes();
     let Some(text) = text else {
@@ -517,11 +501,5 @@ mod tests {
             assert_eq!(gateway(text).as_deref(), Ok("127.0.0.1:7000"), "{text}");
         }
         assert_eq!(gateway("[::1]:7000").as_deref(), Ok("[::1]:7000"));
-    }
-
-    #[test]
-    fn edit_distance() {
-        assert_eq!(distance("kitten", "sitting"), 3);
-        assert_eq!(distance("", "abc"), 3);
     }
 }

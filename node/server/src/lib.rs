@@ -20,7 +20,7 @@ mod startup;
 pub use dcache_core::command as commands;
 
 pub use config::yaml::load_yaml;
-pub use config::{CheckReport, Config, StartOptions, TlsOptions, check, distance};
+pub use config::{CheckReport, Config, StartOptions, TlsOptions, check};
 pub use dcache_node_io::error::ConfigError;
 pub use dcache_node_io::persist::{KeySource, snapshot};
 pub use dcache_node_io::sys::paths::folder;

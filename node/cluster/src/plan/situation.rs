@@ -161,22 +161,7 @@ pub fn node_named<'a>(metadata: &'a Metadata, name: &str) -> Result<&'a NodeReco
     let found = metadata.nodes.values().find(|node| node.name == name);
     found.ok_or_else(|| {
         let mut near: Vec<&str> = metadata.nodes.values().map(|node| node.name.as_str()).collect();
-        near.sort_by_key(|other| (distance(name, other), *other));
+        near.sort_by_key(|other| (strsim::levenshtein(name, other), *other));
         PlanError::NoSuchNode { name: name.into(), near: near.into_iter().take(3).map(String::from).collect() }
     })
-}
-
-/// Letters to be put in, left out or changed between two names (Levenshtein, 1966).
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, of_a) in a.chars().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], i + 1);
-        for (j, of_b) in b.iter().enumerate() {
-            let changed = diagonal + usize::from(of_a != *of_b);
-            diagonal = row[j + 1];
-            row[j + 1] = changed.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
 }

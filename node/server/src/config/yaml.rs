@@ -1,7 +1,6 @@
 //! Reading a YAML file of ours as people write and save it. What a file marks is followed: a byte-order mark, UTF-16. What is
 //! ambiguous or wrong is refused in the words of whoever wrote it, with the line and a caret.
 
-use crate::config::distance;
 use dcache_node_io::error::ConfigError;
 use serde::Deserializer;
 use serde::de::{DeserializeOwned, SeqAccess, Visitor};
@@ -229,7 +228,7 @@ fn list(names: &[&str]) -> String {
 
 fn nearest(given: &str, known: &[&str]) -> Option<String> {
     let known = documented(known);
-    let near = known.iter().map(|name| (distance(&given.to_lowercase(), &name.to_lowercase()), *name));
+    let near = known.iter().map(|name| (strsim::levenshtein(&given.to_lowercase(), &name.to_lowercase()), *name));
     near.filter(|(d, name)| *d <= 2.max(name.len() / 3)).min().map(|(_, name)| name.into())
 }
 
