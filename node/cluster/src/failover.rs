@@ -9,6 +9,7 @@
 //! Everything here is applied from the log, so it is pure, and it never looks at a clock: that a lease ran out is a command.
 //! Left out: what the copies do ([`crate::replication`]), and when leases run out ([`crate::membership`]).
 
+use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{Incarnation, NodeId, NodeRecord, NodeState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -287,7 +288,7 @@ impl Configuration {
 
     fn order(&mut self) {
         let place = |member: &Member| self.copies.iter().position(|node| *node == member.node);
-        self.in_sync.sort_by_key(place);
+        self.in_sync.cold_sort_by_key(place);
     }
 
     /// The leases of these have run out, all of them by now. When nobody in sync is left, all of them stay: the primary among
@@ -408,7 +409,7 @@ impl Configuration {
     /// What makes this a configuration nothing may act on; invariant I6.
     pub fn check(&self) -> Result<(), String> {
         let mut nodes: Vec<NodeId> = self.in_sync.iter().map(|member| member.node).collect();
-        nodes.sort_unstable();
+        nodes.cold_sort();
         nodes.dedup();
         if nodes.len() != self.in_sync.len() {
             return Err(format!("one node twice in {:?}", self.in_sync));

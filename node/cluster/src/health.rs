@@ -9,6 +9,7 @@ use crate::metadata::Metadata;
 use dcache_protocol::checks::finding;
 use dcache_protocol::control::{Finding, Health, NodeStatus, OperationBrief, Severity};
 use dcache_protocol::operation::{OperationKind, OperationState};
+use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{Eviction, Share, SlotRange};
 use std::collections::BTreeSet;
 
@@ -109,7 +110,7 @@ pub fn assess(sight: Sight<'_>) -> (Health, Vec<Finding>) {
     findings.extend(sight.nodes.iter().filter_map(stopped));
     findings.extend(sight.nodes.iter().filter_map(off));
     findings.extend(sight.nodes.iter().filter_map(refusing));
-    findings.sort_by_key(|finding| std::cmp::Reverse(finding.level));
+    findings.cold_sort_by_key(|finding| std::cmp::Reverse(finding.level));
     let health = match findings.first().map(|finding| finding.level) {
         Some(Severity::Critical) => Health::Critical,
         Some(Severity::Warning) => Health::Degraded,

@@ -33,6 +33,7 @@ pub use copies::place_copies;
 pub(crate) use copies::{Around, place_copies_around, place_holders, shares_of_copies, targets, zone_cap};
 
 use crate::ring::Ring;
+use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -212,7 +213,7 @@ fn release(primary: &mut [Option<NodeId>], node: NodeId, mut surplus: usize, is_
         beside.and_then(|at| primary.get(at)).is_some_and(|owner| owner.as_ref().is_none_or(&is_taker))
     };
     let mut runs = runs_where(primary, Some(node));
-    runs.sort_by_key(|(start, end)| {
+    runs.cold_sort_by_key(|(start, end)| {
         let joined = [start.checked_sub(1), Some(*end)].into_iter().filter(|beside| joins(primary, *beside)).count();
         (end - start, std::cmp::Reverse(joined), *start)
     });

@@ -21,6 +21,7 @@
 use dcache_keyspace::UnixTime;
 use dcache_protocol::NodeId;
 use dcache_protocol::clock::ClockReading;
+use dcache_protocol::sort::ColdSort;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -140,7 +141,7 @@ impl Time {
         clocks.others.retain(|_, (_, at)| is_recent(*at));
         let own = clocks.wall_ms - self.offset_ms.load(Relaxed);
         let mut all: Vec<i64> = clocks.others.values().map(|(ahead, _)| *ahead).chain([own]).collect();
-        all.sort_unstable();
+        all.cold_sort();
         let now_ahead = self.unix.ahead_ms();
         // Of an even number the one in the middle that changes less: two clocks do not tell which of them is wrong.
         let middle = [all[(all.len() - 1) / 2], all[all.len() / 2]];

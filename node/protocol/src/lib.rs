@@ -32,6 +32,7 @@ pub mod settings;
 pub mod size;
 pub mod slot;
 pub mod snapshot;
+pub mod sort;
 pub mod tag_rule;
 pub mod time;
 pub mod tls;

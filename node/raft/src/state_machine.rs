@@ -8,6 +8,7 @@ use super::disk::{self, Disk};
 use super::wal::{StoreError, crc32};
 use super::{Applied, LogId, LogMembership, RaftEntry, RaftId, RaftNode, Stamped, StorageError, TypeConfig};
 use dcache_cluster::metadata::Metadata;
+use dcache_protocol::sort::ColdSort;
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, StorageIOError};
 use parking_lot::Mutex;
@@ -147,7 +148,7 @@ impl Snapshots {
             digits.len() == 20 && digits.bytes().all(|byte| byte.is_ascii_digit())
         };
         let mut names: Vec<String> = disk.names()?.into_iter().filter(is_snapshot).collect();
-        names.sort();
+        names.cold_sort();
         Ok(names)
     }
 

@@ -4,6 +4,7 @@ use dcache_protocol::checks;
 use dcache_protocol::control::{ClusterStatus, Finding, NodeReport, NodeStatus, PartitionTable};
 use dcache_protocol::misses::{Misses, NamespaceMisses};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
+use dcache_protocol::sort::ColdSort;
 use dcache_protocol::usage::{LargestKeys, Usage};
 
 /// Below this many requests a second no key or partition is hot.
@@ -89,7 +90,7 @@ pub fn look(evidence: Evidence<'_>) -> Vec<Finding> {
             .open_nodes()
             .map(|nodes| finding("SEC-01", None, nodes, "have clients log in: dcache help users")),
     );
-    findings.sort_by_key(|finding| std::cmp::Reverse(finding.level));
+    findings.cold_sort_by_key(|finding| std::cmp::Reverse(finding.level));
     findings
 }
 
@@ -135,7 +136,7 @@ fn slow(nodes: &[NodeStatus], node: &NodeStatus, report: &NodeReport) -> Option<
     let p99 = |report: &NodeReport| (report.latency.count > 0).then_some(report.latency.p99_us);
     let others = nodes.iter().filter(|other| other.id != node.id).filter_map(|other| p99(other.report.as_ref()?));
     let mut others: Vec<f64> = others.collect();
-    others.sort_by(f64::total_cmp);
+    others.cold_sort_by(f64::total_cmp);
     // Of two nodes nobody knows which is the odd one.
     let median = *others.get(others.len() / 2).filter(|_| others.len() >= 2)?;
     let own = p99(report)?;

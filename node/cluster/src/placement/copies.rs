@@ -13,6 +13,7 @@
 
 use super::{Assignment, Candidate, distinct};
 use dcache_protocol::NodeId;
+use dcache_protocol::sort::ColdSort;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The table with the copies added: `copies` of each partition, its primary among them, as far as there are nodes. `today`:
@@ -158,7 +159,9 @@ fn shares(total: u64, wanted: &[Quota]) -> Vec<u64> {
                 parts[index] = Some(floor);
                 order.push((wanted[index].held > floor, remainder, index));
             }
-            order.sort_by_key(|(holds_more, remainder, index)| (!holds_more, std::cmp::Reverse(*remainder), *index));
+            order.cold_sort_by_key(|(holds_more, remainder, index)| {
+                (!holds_more, std::cmp::Reverse(*remainder), *index)
+            });
             let rounded_up =
                 order.into_iter().filter(|(_, remainder, _)| *remainder > 0).take((left - sum.min(left)) as usize);
             rounded_up.for_each(|(_, _, index)| parts[index] = parts[index].map(|part: u64| part + 1));
@@ -247,7 +250,7 @@ impl Ground {
         let by_id = distinct(nodes);
         let ids: Vec<NodeId> = by_id.keys().copied().collect();
         let mut names: Vec<String> = by_id.values().map(|node| node.zone.clone()).collect();
-        names.sort_unstable();
+        names.cold_sort();
         names.dedup();
         let zone_of: Vec<usize> = by_id.values().map(|node| names.partition_point(|name| *name < node.zone)).collect();
         let bounded = copies.clamp(1, ids.len().max(1));
@@ -555,7 +558,7 @@ impl Flow {
             let mut backups = self.backups[partition].clone();
             let place =
                 |node: &usize| self.today[partition].iter().position(|other| other == node).unwrap_or(usize::MAX);
-            backups.sort_by_key(|node| (place(node), *node));
+            backups.cold_sort_by_key(|node| (place(node), *node));
             backups.into_iter().map(|node| self.nodes[node]).collect()
         };
         let whole = |(partition, assignment): (usize, &Assignment)| Assignment {

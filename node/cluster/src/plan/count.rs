@@ -10,6 +10,7 @@ use super::situation::Situation;
 use crate::placement::{
     Assignment, Candidate, held, place_copies_around, place_holders, quotas, settle, shares_of_copies,
 };
+use dcache_protocol::sort::ColdSort;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How often a table is looked at again that came out short.
@@ -109,7 +110,7 @@ pub(super) fn holders(
     }
     others.extend(situation.down.get(&number).into_iter().flatten());
     let place = |node: &NodeId| situation.today[number].iter().position(|other| other == node).unwrap_or(usize::MAX);
-    others.sort_by_key(place);
+    others.cold_sort_by_key(place);
     primary.into_iter().chain(others).collect()
 }
 

@@ -4,6 +4,7 @@
 //! by then most of the plan is done, and what is learnt from it may speak against moving them.
 
 use super::{Load, NodeId};
+use dcache_protocol::sort::ColdSort;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
@@ -85,7 +86,7 @@ fn interleaved(changed: &[usize], before: &[Vec<NodeId>], after: &[Vec<NodeId>])
     // The middles of strides compared as fractions; of equals, those of pairs in their order.
     let middle =
         |a: &Due, b: &Due| -> Ordering { ((2 * a.stride + 1) * b.strides).cmp(&((2 * b.stride + 1) * a.strides)) };
-    due.sort_by(middle);
+    due.cold_sort_by(middle);
     due.into_iter().map(|due| due.partition).collect()
 }
 

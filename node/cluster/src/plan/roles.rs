@@ -24,6 +24,7 @@
 use super::NodeId;
 use super::situation::Situation;
 use crate::placement::zone_cap;
+use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeMap;
 
 /// Cost of a copy, more than all changes of primaries together.
@@ -228,7 +229,7 @@ impl Graph {
             self.owned[taker].push(arc.partition);
         }
         let mut touched: Vec<usize> = cycle.iter().map(|place| place / 2).collect();
-        touched.sort_unstable();
+        touched.cold_sort();
         touched.dedup();
         touched.into_iter().for_each(|node| self.look_at(node));
     }

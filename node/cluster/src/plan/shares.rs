@@ -3,6 +3,7 @@
 use super::situation::Situation;
 use super::{Balance, Load, Metadata, NodeId};
 use dcache_protocol::operation::PlannedShare;
+use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{NodeRecord, NodeState};
 
 /// Memory in use above which a node is thought to evict, in percent of its limit.
@@ -11,7 +12,7 @@ const MEMORY_PERCENT: u64 = 90;
 /// All nodes that hold something before or after, by name.
 pub(super) fn of(metadata: &Metadata, load: &Load, before: &[Vec<NodeId>], after: &[Vec<NodeId>]) -> Vec<PlannedShare> {
     let mut nodes: Vec<&NodeRecord> = metadata.nodes.values().collect();
-    nodes.sort_by_key(|node| &node.name);
+    nodes.cold_sort_by_key(|node| &node.name);
     let share = |node: &&NodeRecord| {
         let primaries = |table: &[Vec<NodeId>]| table.iter().filter(|all| all.first() == Some(&node.id)).count() as u16;
         let copies = |table: &[Vec<NodeId>]| table.iter().filter(|all| all.contains(&node.id)).count() as u16;
@@ -63,7 +64,7 @@ pub(super) fn unanswered(metadata: &Metadata, load: &Load, situation: &Situation
             is_candidate || situation.today.iter().any(|holders| holders.contains(&node.id))
         })
         .collect();
-    silent.sort_by_key(|node| &node.name);
+    silent.cold_sort_by_key(|node| &node.name);
     let warning = |node: &NodeRecord| {
         format!("{} did not answer: what it serves counts as no bytes and no requests, its memory as unused", node.name)
     };

@@ -22,6 +22,7 @@ use super::count::holders;
 use super::situation::Situation;
 use super::{Balance, Load, NodeId};
 use crate::placement::{targets, zone_cap};
+use dcache_protocol::sort::ColdSort;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How far from its share a node may be, in percent of it.
@@ -181,7 +182,7 @@ impl<'a> LoadTable<'a> {
             self.enter(partition);
         }
         let all = |partition: &usize| (self.load.of(*partition).ops, self.load.of(*partition).bytes);
-        missing.sort_by_key(|partition| {
+        missing.cold_sort_by_key(|partition| {
             let (ops, bytes) = all(partition);
             (std::cmp::Reverse(if self.by == Balance::Load { ops } else { bytes }), *partition)
         });
@@ -295,7 +296,7 @@ impl<'a> LoadTable<'a> {
             let is_giver = self.excess(worst) > 0;
             let mut others: Vec<usize> =
                 (0..self.nodes.len()).filter(|number| (self.excess(*number) > 0) != is_giver).collect();
-            others.sort_by_key(|number| (std::cmp::Reverse(self.excess(*number).abs()), *number));
+            others.cold_sort_by_key(|number| (std::cmp::Reverse(self.excess(*number).abs()), *number));
             let pair = |other: usize| if is_giver { (worst, other) } else { (other, worst) };
             let one = others.iter().find_map(|other| Some((pair(*other), self.one(pair(*other))?)));
             let step =
@@ -368,7 +369,7 @@ impl<'a> LoadTable<'a> {
             let node = self.nodes[number];
             let mut values: Vec<(i128, usize)> =
                 self.at[number].iter().map(|partition| (self.value(*partition, node), *partition)).collect();
-            values.sort_unstable();
+            values.cold_sort();
             values
         };
         let (gives, takes) = (values(giver), values(taker));

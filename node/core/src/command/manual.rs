@@ -2,6 +2,7 @@
 //! ([`super::differences`]), and how it is laid out.
 
 use super::{Arg, COMMANDS, Command, Gateway, Gather};
+use dcache_protocol::sort::ColdSort;
 
 /// The groups of commands, as COMMAND DOCS names them, with their titles.
 pub const GROUPS: &[(&str, &str)] = &[
@@ -27,7 +28,7 @@ pub const GROUPS: &[(&str, &str)] = &[
 pub fn in_group(group: &str) -> Vec<&'static Command> {
     let is_shown = |command: &&Command| command.docs.group == group && !(command.is_container && command.arity < -1);
     let mut commands: Vec<&Command> = COMMANDS.iter().filter(is_shown).collect();
-    commands.sort_unstable_by_key(|command| command.name);
+    commands.cold_sort_by_key(|command| command.name);
     commands
 }
 

@@ -18,6 +18,7 @@ use dcache_keyspace::number::parse_integer;
 use dcache_keyspace::{SplitMix, help, unknown_subcommand_or_arity};
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::WRITERS;
+use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -269,7 +270,7 @@ pub fn client_tracking(context: &mut Context<'_>) -> Result<(), WireError> {
     let known = before.map(|before| before.prefixes.clone()).unwrap_or_default();
     check_prefixes(&asked.prefixes, &known)?;
     asked.prefixes.extend(known);
-    asked.prefixes.sort_unstable();
+    asked.prefixes.cold_sort();
     if asked.prefixes.len() > PREFIXES_MAX {
         return Err(other(format!("ERR a client may name {PREFIXES_MAX} prefixes")));
     }

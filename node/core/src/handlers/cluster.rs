@@ -15,6 +15,7 @@ use crate::view::{Owner, ViewNode};
 use dcache_keyspace::{help, number};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::Reply;
+use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{Epoch, NodeId, SLOTS, Slot, SlotRange, slot_of};
 use std::fmt::Write;
 
@@ -25,7 +26,7 @@ const KEYS_MAX: usize = 1 << 20;
 fn encode_slots(nodes: &[ViewNode], reply: &mut Reply<'_>) {
     let mut ranges: Vec<(SlotRange, &ViewNode)> =
         nodes.iter().flat_map(|node| node.slots.iter().map(move |range| (*range, node))).collect();
-    ranges.sort_by_key(|(range, _)| *range);
+    ranges.cold_sort_by_key(|(range, _)| *range);
     reply.array(ranges.len());
     for (range, node) in ranges {
         reply.array(3);

@@ -19,6 +19,7 @@ use dcache_protocol::namespace::{DATABASES, Eviction, NamespaceSpec};
 use dcache_protocol::resp::parse::{Args, Limits};
 use dcache_protocol::settings::SettingValues;
 use dcache_protocol::size::parse_size;
+use dcache_protocol::sort::ColdSort;
 use dcache_protocol::user::DEFAULT_USER;
 
 /// A setting that can be read, and how it is changed.
@@ -91,7 +92,7 @@ fn settings(context: &Context<'_>) -> Vec<ConfigParameter> {
             change: ChangedBy::Agreed(row),
         }));
     }
-    settings.sort_by_key(|setting| setting.name);
+    settings.cold_sort_by_key(|setting| setting.name);
     settings
 }
 

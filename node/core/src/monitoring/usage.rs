@@ -14,6 +14,7 @@ pub mod sampler;
 
 use dcache_protocol::advice::NamespaceCurve;
 use dcache_protocol::misses::NodeMisses;
+use dcache_protocol::sort::ColdSort;
 use dcache_protocol::usage::{
     RequestCounts, SampledKeys, SampledRow, SampledUsage, StoredKey, Usage, UsageBy, UsageRow,
 };
@@ -43,7 +44,7 @@ pub struct Question {
 }
 
 fn keep_most(rows: &mut Vec<SampledRow>, most: usize) {
-    rows.sort_by(|a, b| b.counts.requests.total_cmp(&a.counts.requests).then_with(|| a.name.cmp(&b.name)));
+    rows.cold_sort_by(|a, b| b.counts.requests.total_cmp(&a.counts.requests).then_with(|| a.name.cmp(&b.name)));
     rows.truncate(most);
 }
 
@@ -88,7 +89,7 @@ pub fn answer(
             (!stored.is_empty()).then(|| weighted.sum::<f64>().round() as u64)
         };
         let mut clients: Vec<(String, f64)> = row.clients.into_iter().filter(|(name, _)| !name.is_empty()).collect();
-        clients.sort_by(|a, b| b.1.total_cmp(&a.1));
+        clients.cold_sort_by(|a, b| b.1.total_cmp(&a.1));
         UsageRow {
             name: row.name,
             namespace: Some(row.namespace).filter(|namespace| !namespace.is_empty()),

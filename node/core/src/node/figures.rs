@@ -9,6 +9,7 @@ use crate::monitoring::stats::Latencies;
 use crate::{clients, command};
 use dcache_protocol::Slot;
 use dcache_protocol::control::{CommandFigures, NamespaceFigures, NodeReport, Traffic};
+use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -130,7 +131,7 @@ impl Node {
                 latency: history.latencies(usize::from(command.id)).report(),
             })
             .collect();
-        figures.sort_by(|a, b| b.calls.cmp(&a.calls).then_with(|| a.name.cmp(&b.name)));
+        figures.cold_sort_by(|a, b| b.calls.cmp(&a.calls).then_with(|| a.name.cmp(&b.name)));
         figures
     }
 

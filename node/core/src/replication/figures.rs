@@ -7,6 +7,7 @@ use dcache_cluster::replication::{Replica, SyncState};
 use dcache_engine::Engine;
 use dcache_protocol::control::{CopyLag, LinkLag, ReplicationFigures};
 use dcache_protocol::operation::MoveProgress;
+use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{NodeId, PartitionId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -114,7 +115,7 @@ impl Node {
                 }
             }
         }
-        behind.sort_by_key(|copy| (copy.in_sync, Reverse(copy.lag_ms), Reverse(copy.entries)));
+        behind.cold_sort_by_key(|copy| (copy.in_sync, Reverse(copy.lag_ms), Reverse(copy.entries)));
         behind.truncate(CopyLag::MAX);
         figures.behind = behind;
         figures.links = links.into_values().collect();

@@ -8,6 +8,7 @@ use dcache_node_io::net::tls::handover::SealedKey;
 use dcache_node_io::telemetry::audit::AuditEvent;
 use dcache_protocol::Addresses;
 use dcache_protocol::control::{ApiError, ErrorCode};
+use dcache_protocol::sort::ColdSort;
 use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::tls::{CertificateStatus, TlsMode};
 use futures_util::future::join_all;
@@ -138,7 +139,7 @@ pub(crate) fn not_encrypted() -> ApiError {
 }
 
 fn sorted(mut all: Vec<CertificateStatus>) -> Vec<CertificateStatus> {
-    all.sort_by(|a, b| a.node.cmp(&b.node));
+    all.cold_sort_by(|a, b| a.node.cmp(&b.node));
     all
 }
 
@@ -148,7 +149,7 @@ pub fn hosts_of(addresses: &Addresses) -> Vec<String> {
         |door: &String| door.rsplit_once(':').map_or(&**door, |(host, _)| host).trim_matches(['[', ']']).to_string();
     let told = [&addresses.gateway, &addresses.cluster, &addresses.control, &addresses.peers].map(host);
     let mut hosts: Vec<String> = told.into_iter().chain(["localhost", "127.0.0.1", "::1"].map(Into::into)).collect();
-    hosts.sort_unstable();
+    hosts.cold_sort();
     hosts.dedup();
     hosts
 }

@@ -7,6 +7,7 @@ use crate::cluster::Cluster;
 use axum::extract::{Query, State};
 use dcache_protocol::Role;
 use dcache_protocol::control::{ErrorCode, InvalidateRequest, Invalidation};
+use dcache_protocol::sort::ColdSort;
 use serde_json::Value;
 
 /// Names that one request of the node takes.
@@ -87,7 +88,7 @@ async fn invalidate_change(
         request.keys.extend(names(&templates.keys));
     }
     for names in [&mut request.tags, &mut request.prefixes, &mut request.keys] {
-        names.sort_unstable();
+        names.cold_sort();
         names.dedup();
     }
     wrap("Invalidation", carry_out(&cluster, &request).await?)

@@ -5,6 +5,7 @@
 //! cannot be joined: the longest of all nodes stands for them.
 
 use super::human;
+use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeMap;
 
 /// Fields that are added up. Those of the section `Namespaces` and the like, which have several figures, are below.
@@ -101,7 +102,7 @@ pub(crate) fn join(texts: &[String]) -> String {
             let more = others.clone().flatten().map(|(name, _)| *name);
             names.extend(more.filter(|name| !own.iter().any(|(known, _)| known == name)));
             // Databases by their number.
-            names.sort_by_key(|name| (if section == "Keyspace" { name.len() } else { 0 }, *name));
+            names.cold_sort_by_key(|name| (if section == "Keyspace" { name.len() } else { 0 }, *name));
             names.dedup();
         }
         let value_of = |fields: &InfoFields<'_>, name: &str| -> Option<String> {

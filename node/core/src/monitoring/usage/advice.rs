@@ -8,6 +8,7 @@ use dcache_protocol::advice::{Advice, CurvePoint, NamespaceCurve, Suggestion};
 use dcache_protocol::misses::{Fraction, NamespaceMisses, NodeMisses};
 use dcache_protocol::namespace::NamespaceSpec;
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
+use dcache_protocol::sort::ColdSort;
 
 /// A gain must be so many times the error that is shown, which is that of 95 of 100 cases.
 const SURE: f64 = 1.5;
@@ -41,7 +42,7 @@ pub fn advise(nodes: Vec<NodeMisses>, missing: Vec<String>, setting: ClusterSetu
             curve => open.push(unsaid(of_one, curve)),
         }
     }
-    found.sort_by(|a, b| b.0.total_cmp(&a.0));
+    found.cold_sort_by(|a, b| b.0.total_cmp(&a.0));
     curves.retain(|curve| curve.sampled >= SAMPLED_MIN);
     Advice { items: found.into_iter().map(|(_, suggestion)| suggestion).collect(), open, curves, missing }
 }

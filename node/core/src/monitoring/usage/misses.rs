@@ -4,6 +4,7 @@
 //! sampled keys. How much an estimate changes when one part is left out, for each part, gives its error (the jackknife).
 
 use dcache_protocol::misses::{Fraction, MissCounts, Misses, NamespaceMisses, NodeMisses, SampledMisses};
+use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeMap;
 
 /// Within so many standard errors an estimate is right in 95 of 100 cases, where 16 parts give the error (Student's t).
@@ -35,7 +36,7 @@ pub fn answer(nodes: Vec<NodeMisses>, missing: Vec<String>) -> Misses {
     let seconds = window_ms.max(1000) as f64 / 1000.0;
     let mut items: Vec<NamespaceMisses> =
         by_name.into_iter().filter_map(|(name, sum)| summary(name, &sum, seconds)).collect();
-    items.sort_by(|a, b| b.misses_a_second.total_cmp(&a.misses_a_second));
+    items.cold_sort_by(|a, b| b.misses_a_second.total_cmp(&a.misses_a_second));
     Misses { window_ms, items, missing }
 }
 

@@ -4,6 +4,7 @@
 //! that follow each other by name are joined into one row, so no request is left out. (Systematic sampling: W. G. Madow, 1949.)
 
 use super::sampler::{LookupResult, SampledRequest, WINDOW};
+use dcache_protocol::sort::ColdSort;
 use dcache_protocol::usage::{ROWS_MAX, RequestCounts, SampledRow, SampledUsage, UsageBy};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ pub(crate) fn sum(mut sample: Vec<Arc<SampledRequest>>, by: UsageBy, uptime: Dur
         rows: Vec::new(),
     };
     sample.retain(|request| by == UsageBy::Clients || request.key.is_some());
-    sample.sort_unstable_by(|a, b| a.subject(by).cmp(&b.subject(by)));
+    sample.cold_sort_by(|a, b| a.subject(by).cmp(&b.subject(by)));
     let mut runs: Vec<SameSubject<'_>> = sample.chunk_by(|a, b| a.subject(by) == b.subject(by)).collect();
     if by == UsageBy::Groups && runs.len() > rows {
         join_neighbours(&runs, rows, &mut usage);

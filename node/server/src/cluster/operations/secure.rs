@@ -27,6 +27,7 @@ use dcache_node_io::net::tls::handover::seal_for;
 use dcache_protocol::control::{ApiError, ErrorCode, NodeReport};
 use dcache_protocol::level::SECURE_LINKS;
 use dcache_protocol::operation::{Balance, Operation, OperationKind, OperationState, Plan, PlanRequest};
+use dcache_protocol::sort::ColdSort;
 use dcache_protocol::tls::{LinkFigures, NEW_ROOT, TlsMode};
 use dcache_protocol::{NodeId, NodeRecord, NodeState};
 use futures_util::future::join_all;
@@ -57,7 +58,7 @@ impl Cluster {
         let down = nodes.iter().filter(|node| node.state == NodeState::Down);
         let warnings = down.map(|node| format!("{} is down: it is waited for", node.name)).collect();
         let mut names: Vec<String> = nodes.iter().map(|node| node.name.clone()).collect();
-        names.sort_unstable();
+        names.cold_sort();
         Ok(Plan {
             id: plan_id(&format!("secure {:?} {names:?} {}", request.to, metadata.topology.0)),
             cluster: metadata.name.clone(),

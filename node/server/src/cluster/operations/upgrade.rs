@@ -11,6 +11,7 @@ use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::operation::{
     Balance, Doing, Operation, OperationKind, OperationState, Plan, PlanRequest, Upgrade, UpgradeStatus,
 };
+use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{NodeId, NodeRecord, NodeState};
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,7 +74,7 @@ impl Cluster {
         }
         let is_wanted = |node: &&NodeRecord| if is_restart { is_named(node) } else { node.version != to };
         let mut nodes: Vec<&NodeRecord> = metadata.nodes.values().filter(is_wanted).collect();
-        nodes.sort_by_key(|node| (leader == Some(node.id), &node.name));
+        nodes.cold_sort_by_key(|node| (leader == Some(node.id), &node.name));
         let mut warnings: Vec<String> = Vec::new();
         for node in nodes.iter().filter(|node| node.state == NodeState::Down) {
             warnings.push(format!("{} is down: it is waited for when its turn comes", node.name));

@@ -5,6 +5,7 @@ use crate::cluster::{Cluster, internal};
 use dcache_node_io::telemetry::filter;
 use dcache_protocol::control::ApiError;
 use dcache_protocol::log::{LogFilter, LogFilterChange, LogFilters, LogLine, LogLines, LogQuery};
+use dcache_protocol::sort::ColdSort;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,7 +38,7 @@ impl Cluster {
         };
         let mut items: Vec<LogLine> = nodes.into_iter().flat_map(of_node).collect();
         // Lines of one node stay in their order.
-        items.sort_by_key(|line| line.at_unix_ms);
+        items.cold_sort_by_key(|line| line.at_unix_ms);
         items.drain(..items.len().saturating_sub(query.limit));
         Ok(LogLines { items, missing })
     }
@@ -54,7 +55,7 @@ impl Cluster {
         };
         let (nodes, missing) = self.ask_named(node, Call::LogFilter { change }, told).await?;
         let mut items: Vec<LogFilter> = nodes.into_iter().map(|(node, filter)| LogFilter { node, ..filter }).collect();
-        items.sort_by(|one, other| one.node.cmp(&other.node));
+        items.cold_sort_by(|one, other| one.node.cmp(&other.node));
         Ok(LogFilters { items, missing })
     }
 }

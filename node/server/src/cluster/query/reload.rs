@@ -4,6 +4,7 @@
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{Answer, Call};
 use dcache_protocol::control::{ApiError, Reload, Reloads};
+use dcache_protocol::sort::ColdSort;
 use std::sync::Arc;
 
 impl Cluster {
@@ -21,7 +22,7 @@ impl Cluster {
         };
         let (nodes, missing) = self.ask_named(node, Call::Reload, told).await?;
         let mut items: Vec<Reload> = nodes.into_iter().map(|(node, has_files)| Reload { node, has_files }).collect();
-        items.sort_by(|one, other| one.node.cmp(&other.node));
+        items.cold_sort_by(|one, other| one.node.cmp(&other.node));
         Ok(Reloads { items, missing })
     }
 }

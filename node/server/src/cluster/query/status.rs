@@ -15,6 +15,7 @@ use dcache_protocol::control::{
     NodeStatus, OperationBrief, PartitionTable,
 };
 use dcache_protocol::operation::{MoveState, Operation};
+use dcache_protocol::sort::ColdSort;
 use dcache_protocol::tls::{LinkStatus, TlsMode};
 use dcache_protocol::usage::UsageBy;
 use dcache_protocol::{Incarnation, NodeId, NodeRecord, NodeState, PartitionId, Slot, SlotRange, slot_in};
@@ -72,7 +73,7 @@ impl Cluster {
             let is_leader = lead.leader == Some(node.id);
             nodes.push(node_status(&metadata, node, report, is_leader, lead.voters.contains(&node.id)));
         }
-        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        nodes.cold_sort_by(|a, b| a.name.cmp(&b.name));
         let unowned = slots_where(&metadata, |node| node.is_none());
         let copies = Copies::of(&metadata);
         let operation = metadata.operation().map(|operation| brief(&metadata, operation));

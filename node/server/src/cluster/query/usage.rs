@@ -10,6 +10,7 @@ use dcache_protocol::client_errors::ClientErrors;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::level::USAGE;
 use dcache_protocol::misses::{Misses, NodeMisses};
+use dcache_protocol::sort::ColdSort;
 use dcache_protocol::trace::{TraceFilter, TracedRequests};
 use dcache_protocol::usage::{
     KeySample, LIMIT_MAX, LargestKeys, ROWS_MAX, SampledKeys, SlowRequest, SlowRequests, StoodOut, Usage, UsageBy,
@@ -88,7 +89,7 @@ impl Cluster {
                 None => missing.push(name),
             }
         }
-        missing.sort();
+        missing.cold_sort();
         (answers, missing)
     }
 
@@ -117,7 +118,7 @@ impl Cluster {
         };
         let ((mut usage, mut missing), (mut stored, others)) = join(usage, stored).await;
         missing.extend(others);
-        missing.sort();
+        missing.cold_sort();
         missing.dedup();
         let metadata = self.metadata();
         let serving = |partition: u16| {
@@ -179,7 +180,7 @@ impl Cluster {
             all.left_out += requests.left_out;
             all.items.extend(requests.items.into_iter().map(|request| SlowRequest { node: node.clone(), ..request }));
         }
-        all.items.sort_by_key(|request| request.at_unix_ms);
+        all.items.cold_sort_by_key(|request| request.at_unix_ms);
         all
     }
 
@@ -218,7 +219,7 @@ impl Cluster {
             requests.items.into_iter().map(move |request| SlowRequest { node: node.clone(), ..request })
         };
         let mut items: Vec<SlowRequest> = nodes.into_iter().flat_map(of_node).collect();
-        items.sort_by_key(|request| std::cmp::Reverse(request.at_unix_ms));
+        items.cold_sort_by_key(|request| std::cmp::Reverse(request.at_unix_ms));
         items.truncate(count);
         SlowRequests { items, missing }
     }
