@@ -42,15 +42,17 @@ pub enum Value {
 }
 
 /// Which type a value is of.
+///
+/// The discriminants are part of the `WATCH` digest that nodes exchange, and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kind {
-    String,
-    Hash,
-    List,
-    Set,
-    SortedSet,
-    Stream,
+    String = 0,
+    Hash = 1,
+    List = 2,
+    Set = 3,
+    SortedSet = 4,
+    Stream = 5,
 }
 
 impl Kind {

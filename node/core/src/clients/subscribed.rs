@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+/// The kind of a subscription. The discriminants are part of a hash that nodes exchange, and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SubscriptionKind {
-    Channel,
-    Pattern,
-    Shard,
+    Channel = 0,
+    Pattern = 1,
+    Shard = 2,
 }
 
 impl SubscriptionKind {

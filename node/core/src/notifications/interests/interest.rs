@@ -118,3 +118,14 @@ impl Interest {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buckets_match_those_of_released_nodes() {
+        assert_eq!(bucket_of(SubscriptionKind::Channel, b"news"), 33117);
+        assert_eq!(bucket_of(SubscriptionKind::Shard, b"news"), 42001);
+    }
+}
