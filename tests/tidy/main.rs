@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod layering;
+mod serialized;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
