@@ -2,7 +2,7 @@
 """Server CPU of a request in several settings side by side, and what a crowd of new TLS clients costs the others.
 
     costs.py [--rounds N] [--parts plain,rules,tags,tls,crowd,growth,observing,cores,tail] [--before DCACHE] [--valkey VALKEY_SERVER]
-             [--unobserved DCACHE] PATH_TO_DCACHE
+             PATH_TO_DCACHE
 
 One server thread on one core, redis-benchmark on another; 50 connections, pipeline 16, 100,000 keys of 100 B unless a line says otherwise.
 The cases of a group take turns. Printed are their medians, and the medians of their ratios to the group's first case.
@@ -132,13 +132,7 @@ class Bench(ExitStack):
         print(f"p99 of a GET: {statistics.median(quiet):.2f} ms, and {statistics.median(busy):.2f} ms while 1,000 clients connect by TLS")
 
     def observing(self) -> None:
-        """Beside a build without samples, in a namespace that evicts; and `auto` beside `lru` where all keys are hot and sampled."""
-        nodes = {"without samples": self.node(program=self.args.unobserved), "dcache": self.node()}
-        for node in nodes.values():
-            self.operate(node, "namespace set default --memory-max 32MiB")
-        for words in (SET, GET):
-            self.compare(words[:3], [Case(name, node, f"-r 400000 {words}") for name, node in nodes.items()], 320_000)
-        print("resident:", ", ".join(f"{name} {node.resident() / 2**20:.1f} MiB" for name, node in nodes.items()))
+        """`auto` beside `lru` where all keys are hot and sampled."""
         small = {policy: self.node() for policy in ("lru", "auto")}
         for policy, node in small.items():
             self.operate(node, f"namespace set default --memory-max 1MiB --eviction {policy}")
@@ -205,7 +199,6 @@ def main() -> None:
     parser.add_argument("--parts", default="plain,rules,tags,crowd,growth")
     parser.add_argument("--client-core", type=int, default=1, help="0: the server's, which then never sleeps and wakes for a slow client")
     parser.add_argument("--before", type=os.path.realpath)
-    parser.add_argument("--unobserved", type=os.path.realpath, help="a build with that feature; needed by the part observing")
     parser.add_argument("--valkey", help="needed by the part tls")
     parser.add_argument("dcache", type=os.path.realpath)
     args = parser.parse_args()

@@ -206,11 +206,6 @@ pub enum Command {
         node: NodeId,
         incarnation: Incarnation,
     },
-    /// What the next release adds: a word in the event log.
-    #[cfg(feature = "next")]
-    Annotate {
-        text: String,
-    },
     /// A node that holds nothing leaves; one that is down is forgotten with what it holds, with its only copies if `loses`.
     RemoveNode {
         node: NodeId,
@@ -222,8 +217,6 @@ impl Command {
     /// Of the nodes that can read it.
     fn level(&self) -> u16 {
         match self {
-            #[cfg(feature = "next")]
-            Command::Annotate { .. } => dcache_protocol::LEVEL,
             Command::Revive { .. } => PERSIST,
             Command::SetNamespace { spec } => spec.level(),
             Command::SetLibrary { .. } | Command::DeleteLibrary { .. } | Command::RestoreLibraries { .. } => FUNCTIONS,
@@ -440,8 +433,6 @@ impl Metadata {
             Command::SetShare { node, share } => self.set_share(*node, *share)?,
             Command::SetMaintenance { node, until_unix_ms } => self.set_maintenance(*node, *until_unix_ms)?,
             Command::SetStopping { node, incarnation } => self.set_stopping(*node, *incarnation)?,
-            #[cfg(feature = "next")]
-            Command::Annotate { .. } => {}
             Command::RemoveNode { node, loses } => self.remove_node(*node, *loses)?,
         }
         self.epoch = Epoch(self.epoch.0 + 1);

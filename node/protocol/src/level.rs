@@ -4,12 +4,9 @@
 //! with its own; the cluster's is the lowest of its nodes', and never goes down. Nothing of a higher level is said or agreed on
 //! before the cluster is there. So nodes of one release and of the next work side by side, one may go back to the older one
 //! as long as any node still runs it, and a node that is too old for what was agreed is refused with a reason.
-//!
-//! With the feature `next` this build stands for the next release: it has a level more and a new entry of the metadata log, so
-//! that a test can run both together.
 
 /// What this build can say and read.
-pub const LEVEL: u16 = if cfg!(feature = "next") { 4 } else { 3 };
+pub const LEVEL: u16 = 3;
 
 /// From which on values may be collections, which copies are told in their own words.
 pub const COLLECTIONS: u16 = 2;

@@ -50,7 +50,7 @@ pub use role::Role;
 pub use slot::{SLOTS, Slot, SlotRange, slot_in, slot_of};
 
 /// The version this build reports everywhere: banner, `INFO`, control API, peers.
-pub const VERSION: &str = if cfg!(feature = "next") { "0.2.0" } else { env!("CARGO_PKG_VERSION") };
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The Redis version whose behaviour clients may expect. Clients parse it and gate features on it
 /// (Sidekiq refuses below 7.0.0, redis-py caches on the client's side from 7.4.0 on, which is also where fields of hashes

@@ -90,7 +90,6 @@ fn routes() -> Routes {
         .merge(usage::routes())
         .merge(logs::routes())
         .merge(settings::routes())
-        .merge(next_release())
 }
 
 /// What the control API has, for a test that asks for all of it.
@@ -105,20 +104,6 @@ fn router(cluster: Arc<Cluster>) -> Router {
         .method_not_allowed_fallback(error::no_such_method)
         .layer(axum::extract::DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(cluster)
-}
-
-/// What the next release adds.
-fn next_release() -> Routes {
-    #[cfg(feature = "next")]
-    return Routes::default().post(Role::Admin, "/v1/annotations", "annotate", annotate);
-    #[cfg(not(feature = "next"))]
-    Routes::default()
-}
-
-#[cfg(feature = "next")]
-async fn annotate(State(cluster): ClusterState, text: String) -> ApiResult<List<String>> {
-    agree(&cluster, Command::Annotate { text: text.clone() }).await?;
-    wrap("AnnotationList", List { items: vec![text] })
 }
 
 /// Serves the control door until the stop signal.

@@ -169,11 +169,6 @@ impl Before {
                 let kind = if *until_unix_ms > 0 { EventKind::MaintenanceOn } else { EventKind::MaintenanceOff };
                 vec![NewEvent::of_node(kind, &name(node))]
             }
-            #[cfg(feature = "next")]
-            Command::Annotate { text } => {
-                let detail = text.clone();
-                vec![NewEvent { node: None, detail, ..NewEvent::of_node(EventKind::OperationChanged, "") }]
-            }
             Command::SetStopping { node, .. } => vec![NewEvent::of_node(EventKind::NodeStopping, &name(node))],
             Command::RemoveNode { loses, .. } => {
                 let name = self.node.as_ref().map(|node| node.name.clone()).unwrap_or_default();

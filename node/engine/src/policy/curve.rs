@@ -95,7 +95,7 @@ impl CurveSample {
 
     #[inline]
     pub fn has(&self, hash: u64) -> bool {
-        !cfg!(feature = "unobserved") && u64::from(mixed(hash)) & ((1 << self.halvings) - 1) == 0
+        u64::from(mixed(hash)) & ((1 << self.halvings) - 1) == 0
     }
 }
 

@@ -180,7 +180,7 @@ impl Fates {
     /// Whether a key is of the sample.
     #[inline]
     pub fn has(&self, hash: u64) -> bool {
-        !cfg!(feature = "unobserved") && is_sampled(tag_of(hash), self.halvings)
+        is_sampled(tag_of(hash), self.halvings)
     }
 
     /// A key of the sample was written that was not there; `life`: the ticks after which it expires.

@@ -112,9 +112,6 @@ impl WorkerSampler {
     /// A request has passed: its weight, if it is sampled. Only the worker itself may call this.
     #[inline]
     pub fn sample(&self) -> Option<u32> {
-        if cfg!(feature = "unobserved") {
-            return None;
-        }
         let left = self.left.load(Relaxed);
         if left > 0 {
             self.left.store(left - 1, Relaxed);
