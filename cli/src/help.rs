@@ -149,6 +149,9 @@ fn environment() -> String {
     line("XDG_STATE_HOME", "local clusters and reports of bugs are in dcache/ below it; ~/.local/state without it");
     line("XDG_DATA_HOME", "nodes' data is in dcache/ below it, unless --data-dir says more; ~/.local/share without it");
     line("DCACHE_LOG", "what a node logs: error, warn, info, debug, or module=level");
+    text.push_str(
+        "\nOf dcache cluster init\n\n  DCACHE_FAILURE_TIMEOUT  as --failure-timeout; overrides the cluster file\n",
+    );
     text.push_str("\nOf dcache node start\n\n");
     let start = tree.find_subcommand("node").and_then(|node| node.find_subcommand("start"));
     for arg in start.into_iter().flat_map(Command::get_arguments) {

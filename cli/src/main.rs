@@ -10,6 +10,7 @@ mod local;
 use args::Cli;
 use clap::FromArgMatches;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::parser::ValueSource;
 use dcache_app::error::CliError;
 use dcache_app::exit::Exit;
 use dcache_app::flags::{Colour, Format};
@@ -46,7 +47,11 @@ fn parse() -> Result<(Cli, Output), Exit> {
     let words: Vec<std::ffi::OsString> = std::env::args_os().collect();
     let (format, colour) = guess(&words);
     let early = Output::before_parsing(format, colour);
-    let parsed = help::tree().try_get_matches_from(&words).and_then(|matches| Cli::from_arg_matches(&matches));
+    let parsed = help::tree().try_get_matches_from(&words).and_then(|matches| {
+        let mut cli = Cli::from_arg_matches(&matches)?;
+        cli.global.scales_timeout = matches.value_source("timeout") == Some(ValueSource::DefaultValue);
+        Ok(cli)
+    });
     let error = match parsed {
         Ok(cli) => {
             let out = Output::new(&cli.global);

@@ -2,6 +2,7 @@
 
 mod address_change;
 mod bootstrap;
+mod failure_timeout;
 mod joined_under_load;
 mod replication;
 mod restarts;

@@ -33,7 +33,7 @@ impl App {
 
     /// The same, for another cluster than the selected one.
     pub fn control_of(&self, target: &Target, endpoints: &[String], timeout: Duration) -> Result<Control> {
-        let control = target.control(endpoints, timeout)?;
+        let control = target.control(endpoints, timeout)?.scale_timeout(self.global.scales_timeout);
         if self.out.verbose == 0 {
             return Ok(control);
         }

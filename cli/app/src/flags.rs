@@ -51,9 +51,13 @@ pub struct Global {
     #[arg(long, global = true, value_name = "A,B", value_delimiter = ',')]
     pub columns: Vec<String>,
 
-    /// How long to wait for an answer, as 500ms, 10s or 2m
+    /// How long to wait for an answer, as 500ms, 10s or 2m; the default grows with the cluster's failure-timeout
     #[arg(long, global = true, env = "DCACHE_TIMEOUT", value_name = "DUR", default_value = "10s", value_parser = duration)]
     pub timeout: Duration,
+
+    /// Whether `timeout` is the default, and so scales with the cluster's failure timeout.
+    #[arg(skip)]
+    pub scales_timeout: bool,
 
     /// Answer yes to ordinary questions
     #[arg(short, long, global = true, env = "DCACHE_YES", value_parser = FalseyValueParser::new())]

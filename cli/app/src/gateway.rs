@@ -70,7 +70,7 @@ impl DataDoor {
             Err(error) => self.app.out.say(&format!("only {own} is used, as other nodes are not known: {error}")),
         }
         let (tls, login, database) = (self.tls.clone(), self.login.clone(), self.database);
-        Gateways { addresses, tls, login, database, timeout: self.app.global.timeout }
+        Gateways { addresses, tls, login, database, timeout: self.control.timeout() }
     }
 
     /// The numbered database that requests are of.
@@ -200,8 +200,8 @@ fn of<A: AsRef<[u8]>>(name: Option<&A>, error: ClientError) -> ClientError {
 
 /// Connects to the gateway of the node that answers, or of any other node.
 async fn connect(app: &App, control: &Control) -> Result<(Data, Option<Tls>)> {
-    let timeout = app.global.timeout;
     let node = control.node().await?;
+    let timeout = control.timeout();
     let tls = app.target()?.trust.gateway(control, &node)?;
     let first = node.addresses.gateway;
     let data = match Data::connect_by(std::slice::from_ref(&first), timeout, tls.as_ref()).await {

@@ -5,6 +5,7 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
 use dcache_app::candidates;
 use dcache_app::flags::value::{duration, size_text, version};
+use dcache_protocol::FailureTimeout;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -94,6 +95,10 @@ pub struct ClusterInit {
     #[arg(long, value_name = "N", conflicts_with = "file", value_parser = clap::value_parser!(u8).range(0..=4))]
     pub copies: Option<u8>,
 
+    /// Fail over a node that is unresponsive for this long, 1500ms to 1m; fixed for the cluster's life [default: 1500ms]
+    #[arg(long, env = "DCACHE_FAILURE_TIMEOUT", value_name = "DUR")]
+    pub failure_timeout: Option<FailureTimeout>,
+
     /// Keep the nodes' data in this folder when the cluster stops
     #[arg(long, value_name = "DIR", conflicts_with = "file", value_hint = ValueHint::DirPath)]
     pub data_dir: Option<PathBuf>,
@@ -110,9 +115,16 @@ pub struct ClusterInit {
     #[arg(long, requires = "dry_run")]
     pub exit_code: bool,
 
-    /// How long nodes may take to start and to agree
-    #[arg(long, value_name = "DUR", default_value = "30s", value_parser = duration)]
-    pub wait_timeout: Duration,
+    /// How long nodes may take to start and to agree [default: 30s, or 20 times the failure timeout]
+    #[arg(long, value_name = "DUR", value_parser = duration)]
+    pub wait_timeout: Option<Duration>,
+}
+
+impl ClusterInit {
+    /// Returns `--wait-timeout`, or its default for a cluster with this failure timeout.
+    pub fn wait_timeout(&self, failure_timeout: FailureTimeout) -> Duration {
+        self.wait_timeout.unwrap_or_else(|| failure_timeout.bootstrap() * 2)
+    }
 }
 
 #[derive(Debug, Args)]

@@ -6,6 +6,7 @@ use clap_complete::engine::CompletionCandidate;
 use dcache_app::auth::profile::{self, Context, Profiles};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
+use dcache_protocol::FailureTimeout;
 use dcache_protocol::control::{ClusterSpec, ClusterSpecNode, copies_default, rebuild_after_default};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -30,6 +31,8 @@ pub struct LocalCluster {
     pub partitions: u16,
     #[serde(default = "copies_default")]
     pub copies: u8,
+    #[serde(default, rename = "failureTimeoutMs", skip_serializing_if = "FailureTimeout::is_default")]
+    pub failure_timeout: FailureTimeout,
     pub memory: String,
     pub data_dir: PathBuf,
     /// The data outlives a stop in the foreground.
@@ -159,6 +162,7 @@ impl LocalCluster {
             partitions: self.partitions,
             copies: self.copies,
             rebuild_after_ms: rebuild_after_default(),
+            failure_timeout: self.failure_timeout,
             auto_rebalance: false,
             nodes: self.nodes.iter().map(node).collect(),
             namespaces: Vec::new(),

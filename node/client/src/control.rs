@@ -3,12 +3,14 @@
 //! Any node will do: the endpoint that answered last is asked first, then the others given, then the control doors learned
 //! from [`ClusterStatus`]. A read that is not answered within [`PATIENCE`] goes to the others as well, and the first answer
 //! counts: a node that hangs takes its connections and says nothing. A change is sent once, to an endpoint that answers;
-//! only one that certainly did not arrive is tried elsewhere. All tries of one call share one deadline.
+//! only one that certainly did not arrive is tried elsewhere. All tries of one call share one deadline, which can
+//! scale with the cluster's failure timeout ([`Control::scale_timeout`]).
 
 use crate::endpoint::{base_url, is_https, short};
 use crate::login::Login;
 use crate::tls::{Distrust, Tls};
 use crate::{Error, root};
+use dcache_protocol::FailureTimeout;
 use dcache_protocol::NamespaceSpec;
 use dcache_protocol::advice::Advice;
 use dcache_protocol::checks::Checkup;
@@ -30,9 +32,11 @@ use dcache_protocol::usage::{KeySample, LargestKeys, SlowRequests, StoodOut, Usa
 use reqwest::Method;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
+use tokio::time::sleep_until;
 
 /// Largest answer that is read: the status of a thousand nodes is a tenth of it.
 const BODY_BYTES_MAX: usize = 64 << 20;
@@ -58,6 +62,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Control {
     http: reqwest::Client,
     timeout: Duration,
+    scales_timeout: bool,
     known: Arc<Mutex<KnownEndpoints>>,
     watcher: Option<Watcher>,
     login: Option<Login>,
@@ -94,6 +99,8 @@ struct KnownEndpoints {
     last: usize,
     /// When that was; none: no answer yet.
     answered_at: Option<Instant>,
+    /// The cluster's failure timeout, once a response has reported it.
+    failure_timeout: Option<FailureTimeout>,
 }
 
 /// An endpoint's base URL, the HTTP status and the body.
@@ -134,8 +141,14 @@ impl Control {
             .build()
             .map_err(|error| failed(&error))?;
         let given = urls.len();
-        let known = Arc::new(Mutex::new(KnownEndpoints { endpoints: urls, given, last: 0, answered_at: None }));
-        Ok(Control { http, timeout, known, watcher: None, login: None })
+        let known = Arc::new(Mutex::new(KnownEndpoints {
+            endpoints: urls,
+            given,
+            last: 0,
+            answered_at: None,
+            failure_timeout: None,
+        }));
+        Ok(Control { http, timeout, scales_timeout: false, known, watcher: None, login: None })
     }
 
     /// The same, with every try told to `watch`.
@@ -151,6 +164,17 @@ impl Control {
     /// The same with another deadline, sharing what is learned.
     pub fn within(self, timeout: Duration) -> Control {
         Control { timeout, ..self }
+    }
+
+    /// Sets whether the timeout grows with the cluster's failure timeout, as the nodes' own limits do. Off by default.
+    pub fn scale_timeout(self, scales_timeout: bool) -> Control {
+        Control { scales_timeout, ..self }
+    }
+
+    /// Returns the timeout of one call, scaled if that is enabled and the cluster's failure timeout is known.
+    pub fn timeout(&self) -> Duration {
+        let failure_timeout = self.known().failure_timeout.filter(|_| self.scales_timeout);
+        failure_timeout.map_or(self.timeout, |failure_timeout| failure_timeout.scale(self.timeout))
     }
 
     /// The base URL that answered last; before any answer, the first given.
@@ -172,6 +196,7 @@ impl Control {
         let status: ClusterStatus = self.read("/v1/cluster").await?;
         let doors: Vec<String> = status.nodes.iter().map(|node| self.beside(&node.addresses.control)).collect();
         let mut known = self.known();
+        known.failure_timeout = status.formed.then_some(status.failure_timeout);
         for door in doors {
             if let Ok(url) = base_url(&door)
                 && !known.endpoints.contains(&url)
@@ -347,7 +372,9 @@ impl Control {
 
     /// Who the answering node is.
     pub async fn node(&self) -> Result<NodeIdentity, Error> {
-        self.read("/v1/node").await
+        let node = self.read("/v1/node").await?;
+        self.learn_failure_timeout(&node);
+        Ok(node)
     }
 
     /// Who the answering node takes this caller for.
@@ -457,18 +484,43 @@ impl Control {
         is_read: bool,
     ) -> Result<HttpAnswer, Error> {
         let deadline = Instant::now() + self.timeout;
+        let mut expired = pin!(self.expire(deadline));
         if is_read {
-            return self.ask(path, deadline).await;
+            return self.ask(path, deadline, expired).await;
         }
         if !self.is_answered_lately() {
             // Finds an endpoint that answers, without anything being changed.
-            self.ask("/healthz", deadline).await?;
+            self.ask("/healthz", deadline, expired.as_mut()).await?;
         }
-        self.change_once(method, path, body.unwrap_or_default(), deadline).await
+        self.change_once(method, path, body.unwrap_or_default(), deadline, expired).await
+    }
+
+    /// Completes when a call with this unscaled deadline has timed out.
+    ///
+    /// If the timeout scales and the failure timeout is still unknown halfway to the deadline, requests it from the
+    /// nodes. Calls that complete quickly therefore cost no extra request.
+    async fn expire(&self, deadline: Instant) {
+        if self.scales_timeout {
+            sleep_until((deadline - self.timeout / 2).into()).await;
+            if self.known().failure_timeout.is_none()
+                && let Ok((endpoint, status, body)) = self.ask("/v1/node", deadline, sleep_until(deadline.into())).await
+                && let Ok(node) = decode(endpoint, status, &body)
+            {
+                self.learn_failure_timeout(&node);
+            }
+        }
+        sleep_until((deadline + self.timeout().saturating_sub(self.timeout)).into()).await;
+    }
+
+    fn learn_failure_timeout(&self, node: &NodeIdentity) {
+        if !node.cluster_id.is_empty() {
+            self.known().failure_timeout = Some(node.failure_timeout);
+        }
     }
 
     /// A read: of the endpoint that answered last, and of the others while it is silent.
-    async fn ask(&self, path: &str, deadline: Instant) -> Result<HttpAnswer, Error> {
+    async fn ask(&self, path: &str, deadline: Instant, expired: impl Future<Output = ()>) -> Result<HttpAnswer, Error> {
+        let mut expired = pin!(expired);
         let begun = Instant::now();
         let patience = PATIENCE.min(deadline.saturating_duration_since(begun) / 3);
         let mut waiting = self.order().into_iter();
@@ -506,11 +558,11 @@ impl Control {
                     Some(Err(_)) => {}
                     None => break,
                 },
-                () = tokio::time::sleep_until(others_at.into()), if are_others_left => {
+                () = sleep_until(others_at.into()), if are_others_left => {
                     others_at = Instant::now() + patience;
                     are_others_left = ask(&mut tries, &mut silent, ASKED_AT_ONCE);
                 }
-                () = tokio::time::sleep_until(deadline.into()) => break,
+                () = &mut expired => break,
             }
         }
         match silent.first() {
@@ -529,25 +581,32 @@ impl Control {
         path: &str,
         body: Vec<u8>,
         deadline: Instant,
+        expired: impl Future<Output = ()>,
     ) -> Result<HttpAnswer, Error> {
+        let mut expired = pin!(expired);
         let begun = Instant::now();
         let mut tried = Vec::new();
         for endpoint in self.order() {
             let exchange = self.exchange(method.clone(), &endpoint, path, body.clone(), deadline);
-            match tokio::time::timeout_at(deadline.into(), exchange).await {
-                Ok(Ok((status, body))) => {
+            let result = tokio::select! {
+                biased;
+                result = exchange => Some(result),
+                () = &mut expired => None,
+            };
+            match result {
+                Some(Ok((status, body))) => {
                     self.answered(&endpoint);
                     return Ok((endpoint, status, body));
                 }
-                Ok(Err(error)) if error.is_connect() => match Distrust::behind(&error) {
+                Some(Err(error)) if error.is_connect() => match Distrust::behind(&error) {
                     Some(why) => return Err(Error::Distrusted { endpoint: short(&endpoint), why }),
                     None => tried.push((short(&endpoint), root(&error))),
                 },
-                Ok(Err(error)) => {
+                Some(Err(error)) => {
                     let (endpoint, why) = (short(&endpoint), root(&error));
                     return Err(Error::Lost { endpoint, why, outcome_unknown: true });
                 }
-                Err(_) => {
+                None => {
                     let (endpoint, after) = (short(&endpoint), begun.elapsed());
                     return Err(Error::Timeout { endpoint, after, outcome_unknown: true });
                 }

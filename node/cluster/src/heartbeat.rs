@@ -18,10 +18,10 @@
 //! whose heartbeats wait behind other work would be taken for dead.
 
 use crate::lease::lease_end;
-use crate::membership::{HEARTBEAT_EVERY, LEASE, Membership};
+use crate::membership::{HEARTBEAT_EVERY, Membership};
 use crate::metadata::{Command, Metadata};
 use crate::mutant::{Rule, is_broken};
-use dcache_protocol::{Epoch, Incarnation, NodeId, NodeRecord};
+use dcache_protocol::{Epoch, FailureTimeout, Incarnation, NodeId, NodeRecord};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,11 +48,11 @@ const WAITING_MAX: usize = 10_000;
 /// Leases that may wait for the state they were granted upon.
 const GRANTED_MAX: usize = 16;
 
-/// A confirmation that does not come this long is given up.
-const CONFIRM_WITHIN: Duration = Duration::from_millis(1000);
+/// Time without a reply from the leader after which heartbeats go to every node.
+const BROADCAST_AFTER: Duration = Duration::from_millis(750);
 
-/// A leader judges others up to this long after it was confirmed: less than a lease lasts beyond the last heartbeat before a cut.
-const JUDGES_FOR: Duration = Duration::from_millis(1000);
+/// Time after its election during which a leader confirms each heartbeat without batching.
+const UNBATCHED_PERIOD: Duration = Duration::from_millis(1500);
 
 /// What the machine is told.
 #[derive(Clone, Debug)]
@@ -199,11 +199,16 @@ impl Heartbeats {
         }
     }
 
+    /// Returns the cluster's failure timeout. No lease is requested, granted or expired before the metadata is formed.
+    fn timeout(&self) -> FailureTimeout {
+        self.metadata.failure_timeout()
+    }
+
     fn granted(&mut self, upon: Epoch, sent: Duration, out: &mut Vec<HeartbeatOutput>) {
         if self.granted.len() == GRANTED_MAX {
             self.granted.pop_front();
         }
-        self.granted.push_back((upon, lease_end(sent)));
+        self.granted.push_back((upon, lease_end(sent, self.timeout())));
         self.take_granted(out);
     }
 
@@ -224,7 +229,7 @@ impl Heartbeats {
         if !self.metadata.is_formed() {
             return;
         }
-        if self.asked_at.is_some_and(|at| now.saturating_sub(at) > CONFIRM_WITHIN) {
+        if self.asked_at.is_some_and(|at| now.saturating_sub(at) > self.timeout().leader_confirmation()) {
             self.confirmed(now, self.round, None, out);
         }
         if is_fit && self.beat_at.is_none_or(|at| now.saturating_sub(at) + early >= HEARTBEAT_EVERY) {
@@ -239,7 +244,8 @@ impl Heartbeats {
     }
 
     fn is_confirmed_lately(&self, now: Duration) -> bool {
-        now.saturating_sub(self.confirmed_at) <= JUDGES_FOR || is_broken(Rule::GrantsAreConfirmed)
+        now.saturating_sub(self.confirmed_at) <= self.timeout().leader_authority()
+            || is_broken(Rule::GrantsAreConfirmed)
     }
 
     /// When the next [`Input::Tick`] is due.
@@ -269,7 +275,7 @@ impl Heartbeats {
             let me = self.me.clone();
             return self.heard(now, &me, Whose::Mine { sent: now }, out);
         }
-        let leader_answers = now.saturating_sub(self.answered_at) <= LEASE / 2;
+        let leader_answers = now.saturating_sub(self.answered_at) <= BROADCAST_AFTER;
         match self.leader.filter(|leader| *leader != self.me.id && leader_answers) {
             Some(to) => out.push(HeartbeatOutput::Send { to }),
             // Nobody is known to lead, or it may have moved: whoever leads will hear it.
@@ -294,7 +300,8 @@ impl Heartbeats {
             let (waiting, upon) = (std::mem::take(&mut self.waiting), self.metadata.clone());
             return self.answer(&waiting, Some(&upon), out);
         }
-        let gathers = now.saturating_sub(self.round_at) + EARLY < GATHER && now.saturating_sub(self.led_since) > LEASE;
+        let gathers =
+            now.saturating_sub(self.round_at) + EARLY < GATHER && now.saturating_sub(self.led_since) > UNBATCHED_PERIOD;
         if self.asked_at.is_none() && !self.waiting.is_empty() && !gathers {
             self.confirming = std::mem::take(&mut self.waiting);
             self.round += 1;
@@ -509,7 +516,7 @@ mod tests {
         assert_eq!(step(&mut heartbeats, 5000, answered(4990, 7)), [], "it was replaced, perhaps, in between");
         assert_eq!(step(&mut heartbeats, 5001, answered(5000, 8)), []);
         assert_eq!(step(&mut heartbeats, 5002, Input::Committed(newer(6))), []);
-        let lease = |sent| HeartbeatOutput::Lease { until: lease_end(at(sent)) };
+        let lease = |sent| HeartbeatOutput::Lease { until: lease_end(at(sent), FailureTimeout::DEFAULT) };
         assert_eq!(step(&mut heartbeats, 5003, Input::Committed(newer(7))), [lease(4990)]);
         assert_eq!(step(&mut heartbeats, 5004, Input::Committed(newer(9))), [lease(5000)]);
         assert_eq!(step(&mut heartbeats, 5200, answered(5190, 9)), [lease(5190)]);

@@ -17,13 +17,6 @@ use std::time::Duration;
 /// How often a node renews its lease.
 pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(200);
 
-/// How long a lease lasts: seven heartbeats lost in a row.
-pub const LEASE: Duration = Duration::from_millis(1500);
-
-/// A new leader hears everyone out before it judges: who is there sends two heartbeats within this time. An election may take
-/// as long as a lease, and those who are silent only because there was nobody to talk to are not dead.
-const HEARD_OUT_AFTER: Duration = HEARTBEAT_EVERY.saturating_mul(2);
-
 /// A proposal for one node is not repeated sooner than this: the log needs time to answer.
 const REPROPOSE_AFTER: Duration = Duration::from_millis(500);
 
@@ -32,7 +25,8 @@ const REPROPOSE_AFTER: Duration = Duration::from_millis(500);
 pub struct Membership {
     /// While it leads.
     leases: Option<Leases>,
-    judges_from: Duration,
+    /// The start of the grace period in which this leader expires no lease.
+    listening_since: Duration,
     /// Processes that were registered when it was looked last; none: not since it leads.
     seen: Option<BTreeMap<NodeId, Incarnation>>,
     proposed: BTreeMap<NodeId, Duration>,
@@ -44,13 +38,12 @@ impl Membership {
     /// This node won the lead `now`, and no earlier leader was confirmed after `since`: nobody is judged before every lease
     /// granted until then has run out.
     pub fn lead(&mut self, now: Duration, since: Duration) {
-        let judges_from = now + HEARD_OUT_AFTER;
-        *self = Membership { leases: Some(Leases::lead(since)), judges_from, ..Membership::default() };
+        *self = Membership { leases: Some(Leases::lead(since)), listening_since: now, ..Membership::default() };
     }
 
     /// This node was out of touch with the majority until `now`: others were silent because they could not reach it.
     pub fn hear_out(&mut self, now: Duration) {
-        self.judges_from = now + HEARD_OUT_AFTER;
+        self.listening_since = now;
     }
 
     pub fn follow(&mut self) {
@@ -101,16 +94,18 @@ impl Membership {
             let new = metadata.nodes.values().filter(is_new);
             new.for_each(|node| leases.renew((node.id, node.incarnation), now));
         }
-        let leases = Some(leases).filter(|_| now >= self.judges_from)?;
-        leases.forget_silent(now);
+        let timeout = metadata.failure_timeout();
+        let leases = Some(leases).filter(|_| now >= self.listening_since + timeout.new_leader_grace())?;
+        leases.forget_silent(now, timeout);
         let is_up = |node: NodeId, incarnation: Incarnation| {
             let known = metadata.nodes.get(&node);
             known.is_some_and(|known| known.state == NodeState::Up && known.incarnation == incarnation)
         };
         self.judged.retain(|node, incarnation| is_up(*node, *incarnation));
         let up = metadata.nodes.values().filter(|node| node.state == NodeState::Up);
-        let is_overdue =
-            |node: &&NodeRecord| self.judged.contains_key(&node.id) || leases.is_over((node.id, node.incarnation), now);
+        let is_overdue = |node: &&NodeRecord| {
+            self.judged.contains_key(&node.id) || leases.is_over((node.id, node.incarnation), now, timeout)
+        };
         let overdue: Vec<(NodeId, Incarnation)> =
             up.filter(is_overdue).map(|node| (node.id, node.incarnation)).collect();
         self.judged.extend(overdue.iter().copied());
@@ -124,12 +119,12 @@ impl Membership {
         }
     }
 
-    /// While it leads: whether a node that is up has not been heard for longer than two heartbeats take.
+    /// While it leads: whether a node that is up has not been heard within the grace period of a new leader.
     pub fn misses_somebody(&self, now: Duration, metadata: &Metadata) -> bool {
         let Some(leases) = &self.leases else { return false };
         let up = metadata.nodes.values().filter(|node| node.state == NodeState::Up);
-        up.into_iter()
-            .any(|node| !leases.is_heard_since((node.id, node.incarnation), now.saturating_sub(HEARD_OUT_AFTER)))
+        let since = now.saturating_sub(metadata.failure_timeout().new_leader_grace());
+        up.into_iter().any(|node| !leases.is_heard_since((node.id, node.incarnation), since))
     }
 
     fn may_propose(&mut self, now: Duration, node: NodeId) -> bool {
@@ -175,6 +170,19 @@ mod tests {
         assert_eq!(membership.expired(at(2600), &metadata), Some(expire(2, 20)));
         assert!(membership.expired(at(2700), &metadata).is_none(), "proposed just now");
         assert!(membership.expired(at(3101), &metadata).is_some(), "and again when the log did not answer");
+    }
+
+    #[test]
+    fn raised_failure_timeout_delays_expiry() {
+        let mut metadata = two_nodes();
+        let failure_timeout = "15s".parse().expect("in range");
+        let spec = crate::metadata::tests::cluster(1).spec;
+        metadata.spec = spec.map(|spec| dcache_protocol::control::ClusterSpec { failure_timeout, ..spec });
+        let mut membership = Membership::default();
+        membership.lead(at(0), at(0));
+        membership.heartbeat(at(15_000), &node(1, 10), &metadata);
+        assert_eq!(membership.expired(at(15_750), &metadata), None);
+        assert_eq!(membership.expired(at(15_751), &metadata), Some(expire(2, 20)));
     }
 
     #[test]

@@ -23,14 +23,14 @@ use crate::revival::Revival;
 use authority::{Authority, AuthorityChange};
 use dcache_protocol::control::ClusterSpec;
 use dcache_protocol::level::{
-    FUNCTIONS, LEVEL, PERSIST, RESTARTS, SECURE_LINKS, SETTINGS, SNAPSHOTS, USERS, level_first,
+    FAILURE_TIMEOUT, FUNCTIONS, LEVEL, PERSIST, RESTARTS, SECURE_LINKS, SETTINGS, SNAPSHOTS, USERS, level_first,
 };
 use dcache_protocol::operation::{Operation, OperationId, OperationKind, OperationState};
 use dcache_protocol::settings::SettingValues;
 use dcache_protocol::token::Token;
 use dcache_protocol::{
-    Addresses, Epoch, Incarnation, NamespaceSpec, NodeId, NodeRecord, NodeState, PartitionId, SLOTS, Share, Slot,
-    namespace,
+    Addresses, Epoch, FailureTimeout, Incarnation, NamespaceSpec, NodeId, NodeRecord, NodeState, PartitionId, SLOTS,
+    Share, Slot, namespace,
 };
 use join_tokens::{JoinTokenChange, JoinTokenRecord};
 use libraries::{Libraries, Library, Restore};
@@ -222,6 +222,7 @@ impl Command {
             Command::SetLibrary { .. } | Command::DeleteLibrary { .. } | Command::RestoreLibraries { .. } => FUNCTIONS,
             Command::SetUsers { .. } | Command::DeleteUsers { .. } => USERS,
             Command::AddToken { .. } | Command::DeleteToken { .. } => USERS,
+            Command::Form { spec, .. } if !spec.failure_timeout.is_default() => FAILURE_TIMEOUT,
             Command::Form { users, .. } if !users.is_empty() => USERS,
             Command::Form { namespaces, .. } => {
                 namespaces.iter().map(NamespaceSpec::level).max().unwrap_or_else(level_first)
@@ -325,6 +326,11 @@ impl Metadata {
 
     pub fn is_formed(&self) -> bool {
         self.cluster_id.is_some()
+    }
+
+    /// Returns the failure timeout set by `cluster init`, or the default if the cluster is not formed.
+    pub fn failure_timeout(&self) -> FailureTimeout {
+        self.spec.as_ref().map_or(FailureTimeout::DEFAULT, |spec| spec.failure_timeout)
     }
 
     /// What makes this unfit to act on, in words for an operator; for metadata read from a file or received whole.

@@ -15,15 +15,8 @@ use dcache_protocol::{NodeId, NodeRecord, NodeState, PartitionId, Share};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long a voter, or only its log, may be down before another node votes in its place.
+/// How long a voter may be down before another node votes in its place.
 pub const VOTER_GRACE: Duration = Duration::from_secs(10);
-
-/// How long a node that was removed receives the log still, by which it hears of that and stops. More than it takes to find out
-/// that a node is silent.
-const TOLD_WITHIN: Duration = Duration::from_secs(3);
-
-/// How long one that has not received all of it yet is waited for.
-const TOLD_AT_LAST: Duration = Duration::from_secs(30);
 
 /// Copies that are built at the same time, in the whole cluster: each takes memory and network of two nodes.
 pub const BUILT_AT_ONCE: usize = 32;
@@ -102,14 +95,15 @@ impl Repair {
         let mut tasks: Vec<Task> = Vec::new();
         let unknown = metadata.nodes.keys().filter(|node| !members.all.contains(node));
         tasks.extend(unknown.map(|node| Task::Enrol(*node)));
-        let lost = &away(VOTER_GRACE) | &since(&self.silent_since, VOTER_GRACE);
+        let timeout = metadata.failure_timeout();
+        let lost = &away(VOTER_GRACE) | &since(&self.silent_since, timeout.silent_voter());
         let voters = voters(metadata, members, &lost);
         if voters != members.voters {
             tasks.push(Task::Elect(voters));
         } else {
             let is_through = |node: &NodeId| members.current.contains(node) || members.silent.contains(node);
-            let told = since(&self.strange_since, TOLD_WITHIN).into_iter().filter(is_through);
-            let told: BTreeSet<NodeId> = told.chain(since(&self.strange_since, TOLD_AT_LAST)).collect();
+            let told = since(&self.strange_since, timeout.removal_notice()).into_iter().filter(is_through);
+            let told: BTreeSet<NodeId> = told.chain(since(&self.strange_since, timeout.removal_notice_max())).collect();
             tasks.extend(told.into_iter().map(Task::Dismiss));
         }
         let grace = metadata.rebuild_after();

@@ -42,6 +42,7 @@ mod tests;
 
 use crate::failover::{Change, Configuration, Member};
 use bytes::Bytes;
+use dcache_protocol::FailureTimeout;
 use dirty::Dirty;
 use log::Log;
 use moving::Carry;
@@ -64,9 +65,6 @@ const WINDOW: u64 = 4;
 
 /// An entry not acknowledged for so long is sent again.
 const RESEND_AFTER: Duration = Duration::from_millis(60);
-
-/// A member that acknowledges nothing for so long, with entries on their way to it, is proposed to leave the in-sync set.
-const SILENT_AFTER: Duration = Duration::from_millis(300);
 
 /// A sync with chunks on their way and nothing that came back for so long begins anew.
 const SNAPSHOT_AGAIN_AFTER: Duration = Duration::from_millis(300);
@@ -210,6 +208,7 @@ pub struct Replica {
     configuration: Configuration,
     learners: Vec<Member>,
     min_in_sync: usize,
+    failure_timeout: FailureTimeout,
     /// Of what the log begins after and what is applied.
     data: CopyData,
     /// The store has lost entries that other copies hold.
@@ -265,6 +264,7 @@ impl Replica {
             configuration: blank,
             learners: Vec::new(),
             min_in_sync,
+            failure_timeout: FailureTimeout::DEFAULT,
             data: CopyData::None,
             is_lossy: false,
             log: Log::default(),
@@ -288,6 +288,11 @@ impl Replica {
             #[cfg(debug_assertions)]
             mutant: None,
         }
+    }
+
+    /// Sets the cluster's failure timeout, which determines when a silent replica leaves the in-sync set.
+    pub fn set_failure_timeout(&mut self, timeout: FailureTimeout) {
+        self.failure_timeout = timeout;
     }
 
     /// The primary of a partition that had no other copies until now: its store is the data. It serves on without a break.

@@ -12,7 +12,7 @@
 //!
 //! A slot may change hands between the look at the view and the part's arrival: the receiver then says so and has run
 //! nothing. Such a part is planned anew, at once when this node has a newer view by then and a little later otherwise, until
-//! [`ASK_AGAIN_WITHIN`] is over. So is what never reached a node whose copies another one may take over, and a read of which
+//! the retry window is over. So is what never reached a node whose copies another one may take over, and a read of which
 //! nobody knows whether it ran, and a plain `SET` of an eventual namespace. Any other write of which nobody knows that is never
 //! sent again, and the error says so.
 //!
@@ -74,9 +74,6 @@ use dcache_protocol::{Epoch, NodeId};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// How long a request that certainly did not run, or may run twice, is tried: longer than a failover takes.
-pub const ASK_AGAIN_WITHIN: Duration = Duration::from_millis(4500);
 
 /// Pause before it is tried again without news about who owns what.
 const ASK_AGAIN_EVERY: Duration = Duration::from_millis(10);

@@ -41,9 +41,6 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-/// After that long without an answer of other nodes their marks are taken for lost.
-const CATCH_UP_WITHIN: Duration = Duration::from_secs(2);
-
 /// How long an event's id is remembered, and how many are at most.
 const DONE_FOR: Duration = Duration::from_secs(600);
 const DONE_MAX: usize = 100_000;
@@ -186,7 +183,7 @@ impl Node {
         let view = self.view();
         let is_alone = !view.nodes().iter().any(|node| node.is_up && node.id != view.me);
         let mut catching_up = self.marks.catching_up.lock();
-        if is_alone || now.saturating_sub(catching_up.since) >= CATCH_UP_WITHIN {
+        if is_alone || now.saturating_sub(catching_up.since) >= self.failure_timeout().invalidation_catch_up() {
             self.caught_up(&mut catching_up);
         }
     }

@@ -46,7 +46,7 @@ use dcache_keyspace::events::Events;
 use dcache_keyspace::{Keyspace, SplitMix};
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::tls::Certificate;
-use dcache_protocol::{Epoch, Incarnation, NodeId, PartitionId, SLOTS};
+use dcache_protocol::{Epoch, FailureTimeout, Incarnation, NodeId, PartitionId, SLOTS};
 use delayed_flush::DelayedFlush;
 use parking_lot::{MappedMutexGuard, Mutex};
 use pause::Pause;
@@ -127,6 +127,8 @@ pub struct Node {
     history: Mutex<History>,
     upkeep: Upkeep,
     rest: Idleness,
+    /// The cluster's failure timeout in milliseconds.
+    failure_timeout_ms: AtomicU64,
     /// Nanoseconds of the monotonic clock.
     lease_until: AtomicU64,
     /// Leases that end before this do not count; the same clock.
@@ -218,6 +220,7 @@ impl Node {
             history: Mutex::new(History::new(started, command::COMMANDS.len())),
             upkeep: Upkeep::default(),
             rest: Idleness::new(),
+            failure_timeout_ms: AtomicU64::new(metadata.failure_timeout().into()),
             lease_until: AtomicU64::new(0),
             lease_beyond: AtomicU64::new(0),
             leased_since: AtomicU64::new(0),
@@ -240,6 +243,9 @@ impl Node {
     /// Entries of slots this node lost are dropped in the background. A slot it gains begins empty: what may be left in it
     /// from an earlier ownership is stale.
     pub fn publish(&self, metadata: Arc<Metadata>, leader: Option<NodeId>) {
+        if metadata.is_formed() {
+            self.set_failure_timeout(metadata.failure_timeout());
+        }
         let before = self.view();
         let mut next = {
             let mut ids = self.namespace_ids.lock();
@@ -272,7 +278,7 @@ impl Node {
         self.follow_members(&next);
         self.in_force.store(next.epoch().0, Release);
         self.stir();
-        self.scripts.acts_on(next.epoch(), now);
+        self.scripts.acts_on(next.epoch(), now, self.failure_timeout());
         if let Some(push) = news::between(&before, &next) {
             self.news.add(push);
             self.clients.list().iter().filter(|client| client.wants_news()).for_each(|client| client.wake());
@@ -322,7 +328,7 @@ impl Node {
             self.flush_when_due(worker);
             self.look_at_clocks();
             self.scripts.sweep(self.now());
-            self.scripts.acts_on(self.epoch_in_force(), self.now());
+            self.scripts.acts_on(self.epoch_in_force(), self.now(), self.failure_timeout());
             self.rest_when_idle(now);
         }
         if worker == 0 && self.blocking.has_waiters() {
@@ -393,6 +399,17 @@ impl Node {
         self.view().slots_served() > 0
     }
 
+    /// Returns the cluster's failure timeout.
+    pub fn failure_timeout(&self) -> FailureTimeout {
+        // Only valid values are stored.
+        FailureTimeout::try_from(self.failure_timeout_ms.load(Relaxed)).unwrap_or_default()
+    }
+
+    /// Sets the failure timeout of a member that has not yet read or received its cluster's metadata.
+    pub fn set_failure_timeout(&self, timeout: FailureTimeout) {
+        self.failure_timeout_ms.store(timeout.into(), Relaxed);
+    }
+
     /// The metadata leader granted this process a lease; it runs until that moment of the monotonic clock.
     pub fn renew_lease(&self, until: Duration) {
         let now = self.now();
@@ -412,7 +429,7 @@ impl Node {
 
     /// Ends the lease, and with it all that were asked for until now: only one that is asked for later counts.
     pub(crate) fn drop_lease(&self) {
-        self.lease_beyond.store(nanos(lease_end(self.now())), Relaxed);
+        self.lease_beyond.store(nanos(lease_end(self.now(), self.failure_timeout())), Relaxed);
         self.lease_until.store(0, Relaxed);
     }
 

@@ -39,13 +39,12 @@ use crate::blocking::Blocked;
 use crate::clients::door::Door;
 use crate::clients::{Client, Wake, millis};
 use crate::command::{self};
-use crate::gateway::{ASK_AGAIN_WITHIN, Fanout};
+use crate::gateway::Fanout;
 use crate::handlers::{ClientState, Replies};
 use crate::monitoring::held::HeldRequest;
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use crate::session::batch::{Batch, NextInBatch};
-use dcache_cluster::membership::LEASE;
 use dcache_engine::TagHash;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::resp::reply::{Reply, Version};
@@ -288,8 +287,8 @@ impl Session {
                 Executed::NotServing(why) => {
                     let since = *self.paused_since.get_or_insert(span.since);
                     let patience = match self.door {
-                        Door::Cluster => LEASE,
-                        _ => ASK_AGAIN_WITHIN,
+                        Door::Cluster => self.node.failure_timeout().lease(),
+                        _ => self.node.failure_timeout().gateway_retry(),
                     };
                     if span.since.saturating_sub(since) < patience {
                         consumed -= ahead.bytes();

@@ -320,15 +320,15 @@ mod tests {
         let cluster = Cluster::new(1);
         let node = &cluster.nodes[0];
         let asked = node.monotonic();
-        node.renew_lease(lease_end(asked));
+        node.renew_lease(lease_end(asked, node.failure_timeout()));
         assert!(node.has_lease(node.monotonic()));
         // Paused for 10 s: only the wall clock, which the host sets again, knows of it.
         set(&cluster, 10_000);
         assert!(!node.has_lease(node.monotonic()));
-        node.renew_lease(lease_end(asked));
+        node.renew_lease(lease_end(asked, node.failure_timeout()));
         assert!(!node.has_lease(node.monotonic()), "an answer that was on its way");
         pass(Duration::from_millis(1));
-        node.renew_lease(lease_end(node.monotonic()));
+        node.renew_lease(lease_end(node.monotonic(), node.failure_timeout()));
         assert!(node.has_lease(node.monotonic()));
         set(&cluster, 0);
         assert!(node.has_lease(node.monotonic()), "nothing was missed");

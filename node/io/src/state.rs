@@ -17,7 +17,7 @@ use crate::telemetry::audit::Audit;
 use admin_token::AdminToken;
 use api_queue::ApiRequests;
 use dcache_core::Door;
-use dcache_protocol::{Addresses, NodeId};
+use dcache_protocol::{Addresses, FailureTimeout, NodeId};
 use parking_lot::RwLock;
 use replica_links::CopyLinks;
 use std::collections::BTreeMap;
@@ -56,6 +56,11 @@ pub struct Shared {
 }
 
 impl Shared {
+    /// Returns the cluster's failure timeout.
+    pub fn failure_timeout(&self) -> FailureTimeout {
+        self.core.failure_timeout()
+    }
+
     /// Whether a node is a member, or about to be one, as far as this one knows. One that has not heard from its cluster yet goes by whom it remembers.
     pub fn is_of_cluster(&self, node: NodeId) -> bool {
         let view = self.core.view();

@@ -14,6 +14,7 @@ pub use forming::*;
 pub use tokens::*;
 pub use users::*;
 
+use crate::failure_timeout::FailureTimeout;
 use crate::level::level_first;
 use crate::operation::{MoveProgress, OperationId, OperationKind, OperationState, UpgradeStatus};
 use crate::tls::{DoorModes, LinkFigures, LinkStatus};
@@ -104,6 +105,9 @@ pub struct ClusterStatus {
     /// Of what its nodes say to each other: the lowest of theirs, which never goes down ([`crate::level`]).
     #[serde(default = "level_first")]
     pub level: u16,
+    /// The time a node may be unresponsive before it loses its partitions.
+    #[serde(default, rename = "failureTimeoutMs")]
+    pub failure_timeout: FailureTimeout,
     /// Name of the metadata leader this node knows of.
     pub leader: Option<String>,
     /// Whether metadata can change now: the leader answered within its lease.
@@ -492,6 +496,9 @@ pub struct NodeIdentity {
     /// Id of the cluster it belongs to; empty: none.
     pub cluster_id: String,
     pub cluster_name: String,
+    /// The failure timeout of its cluster.
+    #[serde(default, rename = "failureTimeoutMs", skip_serializing_if = "FailureTimeout::is_default")]
+    pub failure_timeout: FailureTimeout,
     pub data_dir: String,
     /// Keys it holds now.
     pub items: u64,

@@ -6,7 +6,7 @@
 //! as long as any node still runs it, and a node that is too old for what was agreed is refused with a reason.
 
 /// What this build can say and read.
-pub const LEVEL: u16 = 3;
+pub const LEVEL: u16 = 4;
 
 /// From which on values may be collections, which copies are told in their own words.
 pub const COLLECTIONS: u16 = 2;
@@ -70,6 +70,9 @@ pub const COMPARES: u16 = 3;
 
 /// From which on a forwarded request can say which client writes, for `NOLOOP`.
 pub const WRITERS: u16 = 3;
+
+/// The first level at which the failure timeout may differ from the default.
+pub const FAILURE_TIMEOUT: u16 = 4;
 
 /// The lowest level that this build still speaks.
 pub const LEVEL_OLDEST: u16 = 1;

@@ -16,6 +16,7 @@ pub mod clock;
 pub mod control;
 pub mod encoding;
 pub mod error;
+pub mod failure_timeout;
 pub mod glob;
 pub mod level;
 pub mod log;
@@ -41,6 +42,7 @@ pub mod trace;
 pub mod usage;
 pub mod user;
 
+pub use failure_timeout::FailureTimeout;
 pub use level::{LEVEL, LEVEL_OLDEST};
 pub use namespace::{Consistency, Eviction, Match, NamespaceSpec, Placement};
 pub use node::{Addresses, Incarnation, NodeId, NodeRecord, NodeState, Share};

@@ -7,6 +7,9 @@ use std::collections::BTreeMap;
 /// How long a node may be down before its copies are built on other nodes.
 pub const REBUILD_AFTER: &str = "rebuild-after";
 
+/// The read-only setting that shows the cluster's [`crate::FailureTimeout`].
+pub const FAILURE_TIMEOUT: &str = "failure-timeout";
+
 /// Whether nodes that join get their share by themselves.
 pub const AUTO_REBALANCE: &str = "auto-rebalance";
 

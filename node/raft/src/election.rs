@@ -4,13 +4,18 @@
 //! that was cut off and lacks entries, unseats one leader after the other and can win no election itself. So its timer is off,
 //! and the other voters are asked first, which changes nothing for anybody: each says whether it has heard no leader either and
 //! has no entry that this node lacks. (Pre-vote: D. Ongaro, "Consensus: bridging theory and practice", 2014, section 9.6.)
+//!
+//! The silence that starts an election scales with the failure timeout only while there is a leader to wait for. After a
+//! start, during an election, and if the leader is shutting down, the default applies, so a raised failure timeout does
+//! not slow down restarts. Leases do not depend on either value: see `standing.rs`.
 
 use super::network::{self, LogMessage};
 use super::runtime::Dice;
 use super::standing::VoterStanding;
 use super::{ELECTION, HEARTBEAT, Heard, LogId, RaftId, Transport, TypeConfig, Vote};
+use dcache_cluster::metadata::Metadata;
 use dcache_node_io::sys::timers;
-use dcache_protocol::NodeId;
+use dcache_protocol::{FailureTimeout, NodeId, NodeRecord, NodeState, Share};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::{Raft, ServerState};
 use parking_lot::Mutex;
@@ -18,6 +23,7 @@ use rand::Rng;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 /// How often it is looked whether a leader is missing, once none was heard for [`CALM_FOR`].
@@ -29,21 +35,55 @@ const LOOK_WHEN_CALM: Duration = Duration::from_millis(300);
 /// Heartbeats may come a little late.
 const CALM_FOR: Duration = HEARTBEAT.saturating_mul(2);
 
-pub(super) struct Election {
+/// One voter's failure detector for the leader.
+#[derive(Clone)]
+pub(super) struct LeaderDetector {
     pub raft: Raft<TypeConfig>,
     pub me: NodeId,
-    pub transport: Arc<dyn Transport>,
     pub heard: Arc<Mutex<Heard>>,
+    pub committed: watch::Receiver<Arc<Metadata>>,
+    pub failure_timeout: FailureTimeout,
+}
+
+impl LeaderDetector {
+    /// Returns `true` if this node would vote for a candidate whose log ends at `last`.
+    pub fn would_vote(&self, standing: &VoterStanding, last: Option<LogId>) -> bool {
+        let stickiness = self.timeout().raft_leader_stickiness();
+        let known = self.raft.data_metrics();
+        let known = known.borrow();
+        let leads = known.millis_since_quorum_ack.is_some_and(|silence| Duration::from_millis(silence) < stickiness);
+        !leads && standing.has_been_quiet(stickiness) && last >= known.last_log
+    }
+
+    /// Returns the cluster's failure timeout if the current leader is expected to stay, and the default otherwise.
+    fn timeout(&self) -> FailureTimeout {
+        let leader = self.raft.metrics().borrow().current_leader.map(NodeId);
+        let is_active =
+            |leader: &NodeId| *leader == self.me || self.heard.lock().is_some_and(|(node, _)| node == *leader);
+        // A drained node exits as soon as its removal commits, possibly before the followers learn of the commit.
+        let stays =
+            |node: &NodeRecord| node.state == NodeState::Up && !node.is_stopping && node.share != Share::Drained;
+        match leader.filter(is_active) {
+            Some(leader) if self.committed.borrow().nodes.get(&leader).is_some_and(stays) => self.failure_timeout,
+            _ => FailureTimeout::DEFAULT,
+        }
+    }
+}
+
+pub(super) struct Election {
+    pub detector: LeaderDetector,
+    pub transport: Arc<dyn Transport>,
 }
 
 impl Election {
     /// Runs until the log stops. A node that has just started has as much time to hear a leader as one that heard it just now.
     pub async fn run(self) {
+        let LeaderDetector { raft, me, heard, .. } = &self.detector;
         let (mut since, mut patience) = (Instant::now(), patience());
         let mut known_vote = Vote::default();
         loop {
-            let is_calm = self.heard.lock().is_some_and(|(_, at)| at.elapsed() < CALM_FOR)
-                || self.raft.metrics().borrow().state == ServerState::Leader;
+            let is_calm = heard.lock().is_some_and(|(_, at)| at.elapsed() < CALM_FOR)
+                || raft.metrics().borrow().state == ServerState::Leader;
             let due = match is_calm {
                 true => timers::unhurried(Instant::now() + LOOK_WHEN_CALM),
                 false => Instant::now() + LOOK_EVERY,
@@ -54,15 +94,15 @@ impl Election {
                 since = Instant::now();
             }
             let (state, vote, voters) = {
-                let metrics = self.raft.metrics();
+                let metrics = raft.metrics();
                 let metrics = metrics.borrow();
                 if metrics.running_state.is_err() {
                     return;
                 }
                 (metrics.state, metrics.vote, metrics.membership_config.membership().get_joint_config().clone())
             };
-            let is_voter = voters.iter().any(|config| config.contains(&self.me.0));
-            if let Some((_, at)) = *self.heard.lock() {
+            let is_voter = voters.iter().any(|config| config.contains(&me.0));
+            if let Some((_, at)) = *heard.lock() {
                 since = since.max(at);
             }
             // Whom this node voted for has as much time to be heard as a leader.
@@ -72,37 +112,44 @@ impl Election {
             }
             // There is nobody to hear.
             let is_alone = is_voter && state == ServerState::Follower && voters.iter().all(|config| config.len() == 1);
-            if since.elapsed() < patience && !is_alone {
+            if since.elapsed() < self.detector.timeout().scale(patience) && !is_alone {
                 continue;
             }
             let would_win = self.would_win(&voters).await;
             // Meanwhile another one may have been elected, and is not to be unseated.
-            let is_news =
-                self.raft.metrics().borrow().vote != vote || self.heard.lock().is_some_and(|(_, at)| at > since);
+            let is_news = raft.metrics().borrow().vote != vote || heard.lock().is_some_and(|(_, at)| at > since);
             if would_win && !is_news {
                 // It fails only when the log has stopped, which is seen above.
-                let _ = self.raft.trigger().elect().await;
+                let _ = raft.trigger().elect().await;
             }
             // Whoever was tied with another one tries again at another time.
             (since, patience) = (Instant::now(), between(HEARTBEAT, ELECTION.1));
-            if self.heard.lock().is_some_and(|(_, at)| at.elapsed() < ELECTION.0) {
+            if heard.lock().is_some_and(|(_, at)| at.elapsed() < ELECTION.0) {
                 patience = self::patience();
             }
         }
     }
 
     async fn would_win(&self, voters: &[BTreeSet<RaftId>]) -> bool {
-        let last = self.raft.data_metrics().borrow().last_log;
-        let others: BTreeSet<RaftId> = voters.iter().flatten().copied().filter(|voter| *voter != self.me.0).collect();
+        let LeaderDetector { raft, me, failure_timeout, .. } = &self.detector;
+        let last = raft.data_metrics().borrow().last_log;
+        let others: BTreeSet<RaftId> = voters.iter().flatten().copied().filter(|voter| *voter != me.0).collect();
         let mut asked: FuturesUnordered<_> = others
             .iter()
             .map(|voter| async move {
                 let message = LogMessage::WouldVote { last };
-                let would = network::call::<bool>(&*self.transport, NodeId(*voter), message, b"", HEARTBEAT).await;
+                let would = network::call::<bool>(
+                    &*self.transport,
+                    NodeId(*voter),
+                    message,
+                    b"",
+                    failure_timeout.raft_pre_vote(),
+                )
+                .await;
                 would.unwrap_or(false).then_some(*voter)
             })
             .collect();
-        let mut granted = BTreeSet::from([self.me.0]);
+        let mut granted = BTreeSet::from([me.0]);
         let is_majority = |granted: &BTreeSet<RaftId>| {
             voters.iter().all(|config| config.intersection(granted).count() > config.len() / 2)
         };
@@ -124,12 +171,4 @@ fn patience() -> Duration {
 
 fn between(least: Duration, most: Duration) -> Duration {
     Duration::from_millis(Dice.gen_range(least.as_millis() as u64..most.as_millis() as u64))
-}
-
-/// Whether this node would vote for one whose log ends there.
-pub(super) fn would_vote(raft: &Raft<TypeConfig>, standing: &VoterStanding, last: Option<LogId>) -> bool {
-    let known = raft.data_metrics();
-    let known = known.borrow();
-    let leads = known.millis_since_quorum_ack.is_some_and(|silence| Duration::from_millis(silence) < ELECTION.1);
-    !leads && standing.has_been_quiet() && last >= known.last_log
 }

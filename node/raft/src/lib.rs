@@ -36,8 +36,8 @@ pub use wal::StoreError;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_cluster::repair::Members;
 use dcache_node_io::sys::timers;
-use dcache_protocol::{Epoch, NodeId};
-use election::Election;
+use dcache_protocol::{Epoch, FailureTimeout, NodeId};
+use election::{Election, LeaderDetector};
 use openraft::error::{ClientWriteError, Fatal, InitializeError, RaftError};
 use openraft::{Config, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
@@ -93,20 +93,11 @@ const HEARTBEAT: Duration = Duration::from_millis(200);
 const BEATS_EARLY: Duration = Duration::from_millis(50);
 
 /// A voter that has not heard its leader for the second and a time between both stands for election: after 1.1 to 1.4 s, within
-/// the lease that a failover waits for anyway.
+/// the lease that a failover waits for anyway. These are the values at the default failure timeout; see `election.rs`.
 const ELECTION: (Duration, Duration) = (Duration::from_millis(400), Duration::from_millis(700));
-
-/// Deadline of an append: it allows for a slow disk, and for a node that shares its cores with the clients it serves. While one is
-/// under way no heartbeat is sent there, and more than one must fit before the member stands for election.
-const APPEND_WITHIN: Duration = Duration::from_millis(500);
 
 /// Entries that a member which received nearly all of them may lack.
 const NEARLY_ALL: u64 = 100;
-
-const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(10);
-
-/// After this long without an answer a leader's quorum, and without a message a follower's leader, counts as lost.
-const SILENCE_MAX: Duration = Duration::from_millis(1500);
 
 /// Entries after which a snapshot is taken. Tests have to write all of them.
 const SNAPSHOT_EVERY: u64 = if cfg!(test) { 20 } else { 500 };
@@ -116,9 +107,6 @@ const ENTRIES_KEPT: u64 = 2 * SNAPSHOT_EVERY;
 
 /// Largest command; it must fit the frames between nodes. Forming 1000 nodes takes some 400 KB.
 const COMMAND_BYTES_MAX: usize = 4 << 20;
-
-/// How long a change of members may take.
-const MEMBERS_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Pause before a proposal is tried again.
 const RETRY_EVERY: Duration = Duration::from_millis(20);
@@ -133,12 +121,14 @@ pub struct LogOptions {
     pub unix_ms: fn() -> u64,
     /// A write to the log failed before: what can be read of it is to be written anew.
     pub is_doubtful: bool,
+    /// The cluster's failure timeout.
+    pub failure_timeout: FailureTimeout,
 }
 
 /// Who leads, as this node knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
-    /// None too when it was not heard for 1.5 s.
+    /// None too when it was not heard for the failure timeout.
     pub leader: Option<NodeId>,
     pub is_me: bool,
     pub term: u64,
@@ -153,8 +143,8 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    /// Whether metadata can change, as far as this node can tell: as leader, a quorum answered within 1.5 s; else, a leader
-    /// is heard.
+    /// Whether metadata can change, as far as this node can tell: as leader, a quorum answered within the failure timeout;
+    /// else, a leader is heard.
     pub fn has_quorum(&self) -> bool {
         self.quorum
     }
@@ -210,6 +200,8 @@ pub struct MetadataLog {
     /// When openraft was last told to say that it leads.
     beaten_at: Arc<Mutex<Instant>>,
     unix_ms: fn() -> u64,
+    failure_timeout: FailureTimeout,
+    detector: LeaderDetector,
 }
 
 /// When each member last answered an append of this node's.
@@ -221,7 +213,7 @@ type Heard = Option<(NodeId, Instant)>;
 impl MetadataLog {
     /// Opens the log; a restart finds what it had. Must be called on the runtime that is to run it.
     pub async fn open(options: LogOptions) -> Result<MetadataLog, OpenError> {
-        let LogOptions { id, disk, transport, unix_ms, is_doubtful } = options;
+        let LogOptions { id, disk, transport, unix_ms, is_doubtful, failure_timeout } = options;
         let store = LogStore::open(disk.clone())?.awaiting_snapshots();
         if is_doubtful {
             store.rewrite().map_err(StoreError::io(&disk.path("log")))?;
@@ -232,11 +224,9 @@ impl MetadataLog {
         }
         let config = Config {
             cluster_name: "dcache".into(),
-            // For openraft the deadline of an append; heartbeats are sent by `beat`.
-            heartbeat_interval: APPEND_WITHIN.as_millis() as u64,
-            election_timeout_min: APPEND_WITHIN.as_millis() as u64 + 1,
+            election_timeout_min: FailureTimeout::DEFAULT.raft_append().as_millis() as u64 + 1,
             election_timeout_max: ELECTION.1.as_millis() as u64,
-            install_snapshot_timeout: SNAPSHOT_DEADLINE.as_millis() as u64,
+            install_snapshot_timeout: failure_timeout.raft_snapshot().as_millis() as u64,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
             enable_elect: false,
             max_in_snapshot_log_to_keep: ENTRIES_KEPT,
@@ -244,7 +234,12 @@ impl MetadataLog {
             ..Config::default()
         };
         let stopped = |error: &dyn std::fmt::Display| OpenError::Raft(error.to_string());
-        let config = Arc::new(config.validate().map_err(|error| stopped(&error))?);
+        let config = config.validate().map_err(|error| stopped(&error))?;
+        // With its timers disabled, openraft uses `heartbeat_interval` as the append timeout; `beat` sends the heartbeats.
+        // It is set after validation, which would require longer election timeouts too. Those must not scale: openraft
+        // rejects votes for `election_timeout_max` after every start and after a leader's graceful shutdown.
+        let config =
+            Arc::new(Config { heartbeat_interval: failure_timeout.raft_append().as_millis() as u64, ..config });
         let committed = state.watch();
         let is_restart = store.has_voted();
         let standing = Arc::new(VoterStanding::new(is_restart));
@@ -253,11 +248,30 @@ impl MetadataLog {
             network::Network { transport: transport.clone(), standing: standing.clone(), answered: answered.clone() };
         let raft = Raft::new(id.0, config, network, store, state).await.map_err(|error| stopped(&error))?;
         let heard: Arc<Mutex<Heard>> = Arc::default();
-        tokio::spawn(Election { raft: raft.clone(), me: id, transport, heard: heard.clone() }.run());
+        let detector = LeaderDetector {
+            raft: raft.clone(),
+            me: id,
+            heard: heard.clone(),
+            committed: committed.clone(),
+            failure_timeout,
+        };
+        tokio::spawn(Election { detector: detector.clone(), transport }.run());
         let beaten_at = Arc::new(Mutex::new(Instant::now()));
         tokio::spawn(beat(raft.clone(), beaten_at.clone(), heard.clone()));
-        let leadership = follow(&raft, id, Arc::clone(&heard), Arc::clone(&standing));
-        Ok(MetadataLog { id, raft, committed, leadership, heard, standing, answered, beaten_at, unix_ms })
+        let leadership = follow(&raft, id, Arc::clone(&heard), Arc::clone(&standing), failure_timeout);
+        Ok(MetadataLog {
+            id,
+            raft,
+            committed,
+            leadership,
+            heard,
+            standing,
+            answered,
+            beaten_at,
+            unix_ms,
+            failure_timeout,
+            detector,
+        })
     }
 
     /// Whether the log has begun: it has a first entry or voted.
@@ -294,7 +308,7 @@ impl MetadataLog {
         let is_current = |at: &Option<LogId>| at.is_some_and(|at| at.index + NEARLY_ALL >= last);
         let answered = self.answered.lock().clone();
         let is_silent = |node: &NodeId| {
-            let answers = answered.get(&node.0).is_some_and(|at| at.elapsed() <= SILENCE_MAX);
+            let answers = answered.get(&node.0).is_some_and(|at| at.elapsed() <= self.failure_timeout.raft_silence());
             *node != self.id && !answers
         };
         let known = self.leadership.borrow();
@@ -317,10 +331,11 @@ impl MetadataLog {
         &self,
         change: impl Future<Output = Result<T, E>>,
     ) -> Result<(), MemberError> {
-        match tokio::time::timeout(MEMBERS_DEADLINE, change).await {
+        let timeout = self.failure_timeout.raft_membership_change();
+        match tokio::time::timeout(timeout, change).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(MemberError(error.to_string())),
-            Err(_) => Err(MemberError(format!("no agreement within {MEMBERS_DEADLINE:?}; the outcome is unknown"))),
+            Err(_) => Err(MemberError(format!("no agreement within {timeout:?}; the outcome is unknown"))),
         }
     }
 
@@ -406,7 +421,7 @@ impl MetadataLog {
 
     /// Answers another node's log.
     pub async fn handle(&self, rpc: &[u8]) -> Vec<u8> {
-        let (answer, leader) = network::answer(&self.raft, self.id, &self.standing, rpc).await;
+        let (answer, leader) = network::answer(&self.raft, self.id, &self.standing, &self.detector, rpc).await;
         if let Some(leader) = leader {
             *self.heard.lock() = Some((leader, Instant::now()));
         }
@@ -449,13 +464,14 @@ fn follow(
     me: NodeId,
     heard: Arc<Mutex<Heard>>,
     standing: Arc<VoterStanding>,
+    timeout: FailureTimeout,
 ) -> watch::Receiver<Leadership> {
     let mut metrics = raft.metrics();
-    let first = leadership(&metrics.borrow_and_update(), me, *heard.lock());
+    let first = leadership(&metrics.borrow_and_update(), me, *heard.lock(), timeout);
     let (sender, receiver) = watch::channel(first);
     tokio::spawn(async move {
         while metrics.changed().await.is_ok() {
-            let mut next = leadership(&metrics.borrow_and_update(), me, *heard.lock());
+            let mut next = leadership(&metrics.borrow_and_update(), me, *heard.lock(), timeout);
             if next.is_me {
                 let current = sender.borrow();
                 let is_elected = !current.is_me || current.term != next.term;
@@ -483,8 +499,8 @@ fn follow(
     receiver
 }
 
-fn leadership(metrics: &LogMetrics, me: NodeId, heard: Heard) -> Leadership {
-    let is_recent = |silence: Duration| silence <= SILENCE_MAX;
+fn leadership(metrics: &LogMetrics, me: NodeId, heard: Heard, timeout: FailureTimeout) -> Leadership {
+    let is_recent = |silence: Duration| silence <= timeout.raft_silence();
     let is_heard = |leader: &NodeId| heard.is_some_and(|(node, at)| node == *leader && is_recent(at.elapsed()));
     let leader = metrics.current_leader.map(NodeId).filter(|leader| *leader == me || is_heard(leader));
     let is_me = leader == Some(me);

@@ -10,7 +10,7 @@
 //! empty log must not answer for the one that was there before. An unanswered message without a deadline would wedge
 //! replication to that node for good.
 
-use super::election;
+use super::election::LeaderDetector;
 use super::standing::VoterStanding;
 use super::state_machine::AppliedState;
 use super::{LastAnswers, LogId, RaftEntry, RaftId, RaftNode, TypeConfig, Vote};
@@ -253,6 +253,7 @@ pub async fn answer(
     raft: &Raft<TypeConfig>,
     me: NodeId,
     standing: &VoterStanding,
+    detector: &LeaderDetector,
     rpc: &[u8],
 ) -> (Vec<u8>, Option<NodeId>) {
     let (head, attached) = match rpc.iter().position(|byte| *byte == b'\n') {
@@ -283,7 +284,7 @@ pub async fn answer(
             (said(raft.vote(rpc).await.map(|response| Voted { response, quiet_ms })), None)
         }
         LogMessage::WouldVote { last } => {
-            let would = election::would_vote(raft, standing, last);
+            let would = detector.would_vote(standing, last);
             (said(Ok::<_, Fatal<RaftId>>(would)), None)
         }
         LogMessage::Snapshot { vote, meta } => {

@@ -56,9 +56,9 @@ impl VoterStanding {
         self.known.lock().confirmed_at = Some(Instant::now());
     }
 
-    /// Whether no leader was confirmed here for so long that another one could be elected.
-    pub fn has_been_quiet(&self) -> bool {
-        self.known.lock().confirmed_at.is_none_or(|at| at.elapsed() > ELECTION.1)
+    /// Returns `true` if this voter has confirmed no leader for longer than `period`.
+    pub fn has_been_quiet(&self, period: Duration) -> bool {
+        self.known.lock().confirmed_at.is_none_or(|at| at.elapsed() > period)
     }
 
     /// To be held while a vote is given, with how long ago a leader was confirmed here; none: too short a time ago.

@@ -156,12 +156,17 @@ struct Nodes {
     wires: Arc<Wires>,
     /// Whose disks are full.
     full: BTreeMap<NodeId, Arc<AtomicBool>>,
+    failure_timeout: FailureTimeout,
 }
 
 impl Nodes {
     /// Nodes 1 to `count`; all vote.
     async fn voting(count: u64) -> Nodes {
-        let mut nodes = Nodes { dirs: BTreeMap::new(), wires: Arc::default(), full: BTreeMap::new() };
+        Nodes::voting_with(count, FailureTimeout::DEFAULT).await
+    }
+
+    async fn voting_with(count: u64, failure_timeout: FailureTimeout) -> Nodes {
+        let mut nodes = Nodes { dirs: BTreeMap::new(), wires: Arc::default(), full: BTreeMap::new(), failure_timeout };
         for id in 1..=count {
             nodes.add(id).await;
         }
@@ -185,7 +190,15 @@ impl Nodes {
         let transport = Arc::new(Wire { from: NodeId(id), wires: self.wires.clone() });
         let files = LogDirectory::open(self.dir(id)).expect("opens");
         let disk = Arc::new(Full { files, is_full: self.full[&NodeId(id)].clone() });
-        MetadataLog::open(LogOptions { id: NodeId(id), disk, transport, unix_ms: || 0, is_doubtful: true }).await
+        MetadataLog::open(LogOptions {
+            id: NodeId(id),
+            disk,
+            transport,
+            unix_ms: || 0,
+            is_doubtful: true,
+            failure_timeout: self.failure_timeout,
+        })
+        .await
     }
 
     async fn stop(&self, id: u64) {
@@ -350,7 +363,7 @@ fn a_member_that_is_slow_receives_what_it_lacks_in_parts_that_it_can_take() {
             nodes.propose(set(&format!("a{number}"))).await.expect("two of three agree");
         }
         // All of it takes longer than any message may.
-        let each = APPEND_WITHIN / 10;
+        let each = FailureTimeout::DEFAULT.raft_append() / 10;
         nodes.wires.slow.lock().insert(NodeId(slow), each);
         nodes.wires.cut.lock().clear();
         nodes.sees(slow, &format!("a{}", ENTRIES_KEPT - 6)).await;
@@ -565,6 +578,7 @@ fn the_largest_clusters_first_entry_reaches_everyone() {
             partitions: 16384,
             copies: 0,
             rebuild_after_ms: 60_000,
+            failure_timeout: FailureTimeout::DEFAULT,
             auto_rebalance: false,
             nodes: Vec::new(),
             namespaces: Vec::new(),
@@ -605,6 +619,64 @@ fn a_voter_that_lacks_entries_unseats_no_leader_when_it_comes_back() {
     });
 }
 
+/// Starts three registered voters with a failure timeout of 15 s. Returns them and their leader.
+async fn patient_voters() -> (Nodes, u64) {
+    let nodes = Nodes::voting_with(3, "15s".parse().expect("in range")).await;
+    for id in 1..=3 {
+        let node = NodeRecord::new(NodeId(id), Incarnation(id), format!("n{id}"));
+        nodes.propose(Command::Register { node }).await.expect("registers");
+    }
+    let leader = nodes.leader().await;
+    for id in others(leader) {
+        in_time(nodes.log(id).committed().wait_for(|metadata| metadata.nodes.len() == 3)).await.expect("it runs");
+    }
+    (nodes, leader)
+}
+
+/// Stops the leader and returns the time until another one is elected.
+async fn election_time(nodes: &Nodes, leader: u64) -> Duration {
+    let since = Instant::now();
+    nodes.stop(leader).await;
+    nodes.leader().await;
+    since.elapsed()
+}
+
+#[tokio::test(start_paused = true)]
+async fn raised_timeout_delays_replacing_a_silent_leader() {
+    runtime::seed(1);
+    let (nodes, leader) = patient_voters().await;
+    let took = election_time(&nodes, leader).await;
+    assert!(took > Duration::from_secs(10) && took <= nodes.failure_timeout.lease(), "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn raised_timeout_does_not_delay_replacing_a_stopping_leader() {
+    runtime::seed(1);
+    let (nodes, leader) = patient_voters().await;
+    let stopping = Command::SetStopping { node: NodeId(leader), incarnation: Incarnation(leader) };
+    let epoch = nodes.propose(stopping).await.expect("commits");
+    for id in others(leader) {
+        in_time(nodes.log(id).committed().wait_for(|metadata| metadata.epoch >= epoch)).await.expect("it runs");
+    }
+    let took = election_time(&nodes, leader).await;
+    assert!(took < Duration::from_secs(3), "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn raised_timeout_does_not_delay_election_after_restart() {
+    runtime::seed(1);
+    let (nodes, leader) = patient_voters().await;
+    for id in 1..=3 {
+        nodes.stop(id).await;
+    }
+    let since = Instant::now();
+    for id in others(leader) {
+        nodes.start(id).await;
+    }
+    nodes.leader().await;
+    assert!(since.elapsed() < Duration::from_secs(3), "{:?}", since.elapsed());
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_stands_still_is_replaced_by_one_that_is_not_unseated() {
     for seed in 0..20 {
@@ -619,7 +691,7 @@ async fn a_leader_that_stands_still_is_replaced_by_one_that_is_not_unseated() {
         nodes.wires.running.lock().remove(&NodeId(old));
         let new = nodes.leader().await;
         let took = since.elapsed();
-        assert!(took <= SILENCE_MAX, "seed {seed}: {took:?}, a lease may not be waited for twice");
+        assert!(took <= FailureTimeout::DEFAULT.lease(), "seed {seed}: {took:?}, a lease may not be waited for twice");
         tokio::time::sleep(Duration::from_secs(3)).await;
         let known = nodes.log(new).leadership().borrow().clone();
         assert_eq!((known.leader, known.term), (Some(NodeId(new)), term + 1), "seed {seed}: unseated");

@@ -23,7 +23,7 @@ pub mod rpc;
 pub mod switchover;
 pub mod systemd;
 
-use crate::config::data_dir::Identity;
+use crate::config::data_dir::{Identity, KnownMembership};
 use dcache_cluster::control::ControlInput;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_core::PartitionFigures;
@@ -43,9 +43,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
-
-/// How long a change may take to be agreed, elections included.
-pub const PROPOSE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Pause between two tries to reach the leader.
 const RETRY_EVERY: Duration = Duration::from_millis(50);
@@ -235,6 +232,7 @@ impl Cluster {
             transport,
             unix_ms: dcache_node_io::sys::process::unix_ms,
             is_doubtful,
+            failure_timeout: self.shared.failure_timeout(),
         };
         let log = MetadataLog::open(options).await.map_err(|error| failed(&error))?;
         *self.log.write() = Some(log.clone());
@@ -285,8 +283,17 @@ impl Cluster {
 
     /// Has `command` agreed, wherever the leader is. `Ok(Err(..))`: agreed that it changes nothing.
     pub async fn propose(&self, command: Command) -> Result<Result<Epoch, ChangeRefused>, ApiError> {
+        self.propose_with_timeout(command, self.shared.failure_timeout().proposal()).await
+    }
+
+    /// Proposes `command` like [`Cluster::propose`], but gives up after `timeout`.
+    pub(crate) async fn propose_with_timeout(
+        &self,
+        command: Command,
+        timeout: Duration,
+    ) -> Result<Result<Epoch, ChangeRefused>, ApiError> {
         let Some(log) = self.log() else { return self.apply_alone(&command) };
-        let until = Instant::now() + PROPOSE_DEADLINE;
+        let until = Instant::now() + timeout;
         let mut reason = String::from("no leader is known");
         loop {
             let left = until.saturating_duration_since(Instant::now());
@@ -327,7 +334,7 @@ impl Cluster {
     /// Only on the leader: what another node's [`Call::Propose`] gets.
     async fn propose_here(&self, command: Command) -> Answer {
         let Some(log) = self.log() else { return Answer::NotLeader { leader: None } };
-        match log.propose(command, PROPOSE_DEADLINE).await {
+        match log.propose(command, self.shared.failure_timeout().proposal()).await {
             Ok(Ok(epoch)) => Answer::Proposed { epoch },
             Ok(Err(refusal)) => Answer::Refused { refusal },
             Err(ProposeError::NotLeader { leader }) => Answer::NotLeader { leader },
@@ -380,8 +387,9 @@ impl Cluster {
             }
             Call::Propose { command } => self.propose_here(command).await,
             Call::Identify => Answer::Identity(self.identify()),
-            Call::Adopt { cluster_id, cluster_name, known, drop_keys } => {
-                match self.adopt(cluster_id, cluster_name, known, drop_keys).await {
+            Call::Adopt { cluster_id, cluster_name, known, drop_keys, failure_timeout } => {
+                match self.adopt(KnownMembership { cluster_id, cluster_name, failure_timeout }, known, drop_keys).await
+                {
                     Ok(()) => Answer::Adopted,
                     Err(error) => Answer::Failed(error),
                 }

@@ -42,7 +42,6 @@ use error::{Failure, Json};
 use futures_util::future::join_all;
 use serde::Deserialize;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Largest request body: a plan that moves 16384 partitions of three copies.
 const BODY_BYTES_MAX: usize = 4 << 20;
@@ -336,7 +335,7 @@ async fn agree(cluster: &Arc<Cluster>, command: Command) -> Result<(), Failure> 
             let mut acting = cluster.watch_metadata();
             let caught_up = acting.wait_for(|metadata| metadata.epoch >= epoch);
             // Past this the change is agreed all the same, and this node will follow.
-            let _ = tokio::time::timeout(Duration::from_secs(2), caught_up).await;
+            let _ = tokio::time::timeout(cluster.shared.failure_timeout().apply(), caught_up).await;
             Ok(())
         }
         Err(ChangeRefused::NoChange) => Ok(()),
@@ -378,7 +377,7 @@ async fn locate(State(cluster): ClusterState, Query(query): Query<LocateQuery>) 
 
 /// 200 while every thread of the node turns; restarting it is the only help otherwise.
 async fn healthy(State(cluster): ClusterState) -> Response {
-    match cluster.shared.turns.standing(process::monotonic()) {
+    match cluster.shared.turns.standing(process::monotonic(), cluster.shared.failure_timeout()) {
         None => "ok\n".into_response(),
         Some((thread, pause)) => {
             let why = format!("unhealthy: thread {thread} has not turned for {} s\n", pause.as_secs());

@@ -176,6 +176,9 @@ fn serve(
         },
         Arc::new(metadata.clone()),
     ));
+    if let Some(cluster) = &identity.state.cluster {
+        core.set_failure_timeout(cluster.failure_timeout);
+    }
     let owner = identity.state.cluster.as_ref().map_or(me.id, |cluster| cluster.cluster_id);
     let store = Store::open(core.clone(), &config.data_dir, owner, &config.persist_keys)
         .context("looking at the keys on disk")?;

@@ -107,6 +107,7 @@ fn status(second: u64) -> ClusterStatus {
         formed: true,
         epoch: Epoch(7),
         level: 1,
+        failure_timeout: dcache_protocol::FailureTimeout::DEFAULT,
         leader: Some("cache-1".into()),
         quorum: true,
         health: Health::Healthy,

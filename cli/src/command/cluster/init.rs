@@ -44,9 +44,11 @@ const COLUMNS: &[Column] = &[
 ];
 
 async fn from_file(app: &App, args: &ClusterInit, path: &Path) -> Result<Exit> {
-    let spec = spec_files::load_cluster(path)?;
-    let timeout = args.wait_timeout.max(app.global.timeout);
+    let mut spec = spec_files::load_cluster(path)?;
+    spec.failure_timeout = args.failure_timeout.unwrap_or(spec.failure_timeout);
+    let timeout = args.wait_timeout(spec.failure_timeout).max(app.global.timeout);
     let (control, target) = find_node(app, &spec, timeout).await?;
+    let control = control.scale_timeout(false);
     let request = InitRequest { spec, dry_run: true, drop_keys: args.drop_keys };
     let planned = control.init(&request).await.map_err(|error| with_hint(error.into(), &request.spec))?;
     let name = clean(&request.spec.name);
@@ -96,6 +98,9 @@ fn show_plan(app: &App, args: &ClusterInit, spec: &ClusterSpec, planned: &InitRe
     }
     let (name, partitions, nodes) = (clean(&spec.name), spec.partitions, spec.nodes.len());
     app.out.say(&format!("Plan for {name}: {partitions} partitions over {nodes} nodes"));
+    if !spec.failure_timeout.is_default() {
+        app.out.say(&format!("failure-timeout: {}", spec.failure_timeout));
+    }
     match args.dry_run {
         true => app.out.table(&table),
         false => {

@@ -162,6 +162,7 @@ fn plan(args: &ClusterInit, count: u16) -> Result<LocalCluster> {
         name,
         partitions,
         copies: args.copies.unwrap_or_else(copies_default),
+        failure_timeout: args.failure_timeout.unwrap_or_default(),
         memory: args.memory.clone().unwrap_or_else(|| MEMORY.into()),
         data_dir,
         keeps_data: args.data_dir.is_some(),
@@ -183,6 +184,9 @@ fn check_same(cluster: &LocalCluster, args: &ClusterInit, count: u16) -> Result<
     }
     if let Some(copies) = args.copies.filter(|copies| *copies != cluster.copies) {
         differences.push(format!("copies: {} -> {copies}", cluster.copies));
+    }
+    if let Some(timeout) = args.failure_timeout.filter(|timeout| *timeout != cluster.failure_timeout) {
+        differences.push(format!("failure-timeout: {} -> {timeout}", cluster.failure_timeout));
     }
     if let Some(memory) = args.memory.as_ref().filter(|memory| **memory != cluster.memory) {
         differences.push(format!("memory: {} -> {memory}", cluster.memory));
@@ -241,7 +245,7 @@ fn announce(app: &App, cluster: &LocalCluster, is_new: bool, missing: &[usize]) 
 
 async fn already_running(app: &App, cluster: &LocalCluster) -> Result<Exit> {
     for node in &cluster.nodes {
-        if let Err(error) = control(app, node, Duration::from_secs(2))?.node().await {
+        if let Err(error) = control(app, node, cluster.failure_timeout.request())?.node().await {
             let pid = node.pid.unwrap_or_default();
             return Err(CliError::from(error)
                 .hint(format!(
@@ -263,7 +267,7 @@ async fn already_running(app: &App, cluster: &LocalCluster) -> Result<Exit> {
 
 /// Whoever has a node's files needs no password to start the cluster again.
 fn control(app: &App, node: &LocalNode, timeout: Duration) -> Result<Control> {
-    let control = app.control_at(&[door(node.ports.control)], timeout)?;
+    let control = app.control_at(&[door(node.ports.control)], timeout)?.scale_timeout(false);
     match secret::token_from_file(&node.data_dir.join("admin.token")) {
         Ok(token) => Ok(control.logged_in(Some(Login::Token(token)))),
         // A node of an earlier release, or one that is starting, has none.
@@ -280,7 +284,7 @@ async fn start(
     children: &mut BTreeMap<usize, Child>,
 ) -> Result<()> {
     let begun = Instant::now();
-    let until = begun + args.wait_timeout;
+    let until = begun + args.wait_timeout(cluster.failure_timeout);
     for &index in missing {
         await_free(&cluster.nodes[index]).await;
         if !cluster.nodes[index].ports.are_free() {
@@ -298,9 +302,17 @@ async fn start(
         }
     }
     // A node that lost its data joins the others by itself.
-    let is_formed = identities.iter().any(|identity| !identity.cluster_id.is_empty());
-    if !is_formed {
-        form(app, cluster, until).await?;
+    let member = identities.iter().find(|identity| !identity.cluster_id.is_empty());
+    let is_formed = member.is_some();
+    match member {
+        None => form(app, cluster, until).await?,
+        // The nodes started from an earlier cluster's `--data-dir`, whose failure timeout still applies.
+        Some(member) if member.failure_timeout != cluster.failure_timeout => {
+            cluster.failure_timeout = member.failure_timeout;
+            cluster.save()?;
+            check_same(cluster, args, cluster.nodes.len() as u16)?;
+        }
+        Some(_) => {}
     }
     // Copies of an empty cluster are made in a moment; those of one that comes back may be much.
     let in_sync = await_ready(app, cluster, until, !is_formed).await?;
@@ -431,7 +443,7 @@ async fn form(app: &App, cluster: &LocalCluster, until: Instant) -> Result<()> {
 async fn await_ready(app: &App, cluster: &LocalCluster, until: Instant, waits_for_copies: bool) -> Result<u16> {
     let copies_until = if waits_for_copies { until.min(Instant::now() + COPIES_WITHIN) } else { Instant::now() };
     let spinner = WorkProgress::start(&app.out, "waiting until every partition is served", 0);
-    let first = control(app, &cluster.nodes[0], Duration::from_secs(2))?;
+    let first = control(app, &cluster.nodes[0], cluster.failure_timeout.request())?;
     loop {
         let mut is_ready = true;
         for node in &cluster.nodes {

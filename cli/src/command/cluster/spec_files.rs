@@ -8,7 +8,7 @@ use dcache_protocol::control::{
 };
 use dcache_protocol::namespace::{Reads, StrongRead};
 use dcache_protocol::size::{parse_duration_ms, parse_size};
-use dcache_protocol::{Consistency, Eviction, Match, NamespaceSpec, Persist, Placement};
+use dcache_protocol::{Consistency, Eviction, FailureTimeout, Match, NamespaceSpec, Persist, Placement};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -31,6 +31,10 @@ struct ClusterFile {
     rebuild_after: DurationMs,
     #[serde(default, alias = "rebuildAfterMs")]
     rebuild_after_ms: Milliseconds,
+    #[serde(default, alias = "failureTimeout")]
+    failure_timeout: DurationMs,
+    #[serde(default, alias = "failureTimeoutMs")]
+    failure_timeout_ms: Milliseconds,
     #[serde(default, alias = "autoRebalance")]
     auto_rebalance: bool,
     nodes: Vec<NodeItem>,
@@ -112,11 +116,15 @@ pub fn load_cluster(path: &Path) -> Result<ClusterSpec> {
     let file: ClusterFile = dcache_node::load_yaml(path)?;
     check_header(path, &file.api_version, &file.kind, "Cluster")?;
     let rebuild_after = either(path, "rebuild-after", file.rebuild_after, file.rebuild_after_ms)?;
+    let failure_timeout = either(path, "failure-timeout", file.failure_timeout, file.failure_timeout_ms)?
+        .map_or(Ok(FailureTimeout::DEFAULT), FailureTimeout::try_from)
+        .map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?;
     Ok(ClusterSpec {
         name: file.name,
         partitions: file.partitions,
         copies: file.copies,
         rebuild_after_ms: rebuild_after.unwrap_or_else(rebuild_after_default),
+        failure_timeout,
         auto_rebalance: file.auto_rebalance,
         nodes: file.nodes.into_iter().map(|NodeItem(node)| node).collect(),
         namespaces: file.namespaces.into_iter().map(|namespace| namespace.spec(path)).collect::<Result<_>>()?,
@@ -300,6 +308,7 @@ mod tests {
     #[test]
     fn what_cannot_be_is_refused_by_its_name() {
         for (text, expected) in [
+            ("name: c\nnodes: [a]\nfailure-timeout: 1s\n", "between 1500ms and 1m"),
             ("name: c\nnodes: [a]\nrebuild-after: soon\n", "not a duration"),
             ("name: c\nnodes: [a]\nrebuild-after: 1m\nrebuild-after-ms: 5\n", "`rebuild-after`"),
             ("name:\nnodes: [a]\n", "`name` is empty"),

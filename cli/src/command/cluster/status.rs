@@ -29,6 +29,7 @@ pub async fn status(app: &App, args: &ClusterStatusArgs) -> Result<Exit> {
             "formed",
             "epoch",
             "level",
+            "failureTimeoutMs",
             "leader",
             "quorum",
             "health",
@@ -165,6 +166,9 @@ pub fn print(app: &App, status: &ClusterStatus) -> Result<()> {
     if status.nodes.len() > 1 || status.links.mode != TlsMode::Off {
         out.line(&links_line(&status.links))?;
     }
+    if !status.failure_timeout.is_default() {
+        out.line(&format!("failure-timeout: {}", status.failure_timeout))?;
+    }
     if let Some(disks) = disks_line(status) {
         out.line(&disks)?;
     }
@@ -277,6 +281,7 @@ mod tests {
                 formed: true,
                 epoch: Epoch(1),
                 level: 1,
+                failure_timeout: dcache_protocol::FailureTimeout::DEFAULT,
                 leader: None,
                 quorum: true,
                 health,

@@ -50,7 +50,9 @@ pub async fn top(app: &App, args: &Top) -> Result<Exit> {
     }
     let options = Options {
         // Watching requests would write over the screen, so these are not traced.
-        control: target.control(&target.endpoints, app.global.timeout.min(POLL_TIMEOUT_MAX))?,
+        control: target
+            .control(&target.endpoints, app.global.timeout.min(POLL_TIMEOUT_MAX))?
+            .scale_timeout(app.global.scales_timeout),
         protected: target.protected,
         read_only: args.read_only,
         patience: app.global.timeout,

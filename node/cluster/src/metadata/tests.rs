@@ -30,6 +30,7 @@ fn spec(partitions: u16) -> ClusterSpec {
         partitions,
         copies: 1,
         rebuild_after_ms: 60_000,
+        failure_timeout: FailureTimeout::DEFAULT,
         auto_rebalance: false,
         nodes: Vec::new(),
         namespaces: Vec::new(),
@@ -463,4 +464,28 @@ fn a_namespace_has_a_grace_or_keys_on_disk_once_all_nodes_know_of_it() {
         assert!(refusal.to_string().contains("comes when all nodes run a newer release"), "{refusal}");
         formed().apply(&set, 0).expect("all are of this release");
     }
+}
+
+#[test]
+fn raised_failure_timeout_requires_level_four() {
+    let form_with = |failure_timeout, level| {
+        let mut command = form(16, 3, Vec::new());
+        if let Command::Form { spec, nodes, .. } = &mut command {
+            (spec.failure_timeout, nodes[2].level) = (failure_timeout, level);
+        }
+        command
+    };
+    let mut metadata = Metadata::empty();
+    assert_eq!(metadata.may_say(&form_with(FailureTimeout::DEFAULT, 3)), Ok(()));
+    assert!(matches!(metadata.apply(&form_with(FailureTimeout::MAX, 3), 0), Err(ChangeRefused::TooEarly(_))));
+
+    metadata.apply(&form_with(FailureTimeout::MAX, 4), 0).expect("forms");
+    assert_eq!(metadata.failure_timeout(), FailureTimeout::MAX);
+    let old = Command::Register { node: NodeRecord { level: 3, ..node(4, 1) } };
+    assert!(matches!(metadata.apply(&old, 0), Err(ChangeRefused::Invalid(_))));
+}
+
+#[test]
+fn default_failure_timeout_is_not_serialised() {
+    assert!(!serde_json::to_string(&cluster(3)).expect("serialises").contains("failure-timeout"));
 }

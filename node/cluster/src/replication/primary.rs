@@ -2,7 +2,7 @@
 
 use super::{
     BATCH, Body, DOUBLED_MAX, EffectBytes, Position, REPROPOSE_AFTER, RESEND_AFTER, Replica, ReplicaOutput,
-    SILENT_AFTER, SNAPSHOT_AGAIN_AFTER, WINDOW, broken, log,
+    SNAPSHOT_AGAIN_AFTER, WINDOW, broken, log,
 };
 use crate::failover::{Change, Member};
 use std::time::Duration;
@@ -310,7 +310,7 @@ impl Replica {
             self.peer(*member).is_none_or(|peer| {
                 let awaited = peer.acked.is_none_or(|acked| acked < end);
                 let since = peer.rewound_at.unwrap_or(peer.silent_since).min(peer.silent_since);
-                awaited && now.saturating_sub(since) > SILENT_AFTER
+                awaited && now.saturating_sub(since) > self.failure_timeout.silent_replica()
             })
         };
         let slowest = || {

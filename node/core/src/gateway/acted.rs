@@ -15,9 +15,6 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use std::time::Duration;
 
-/// A node that takes longer is not waited for.
-const ACTS_WITHIN: Duration = Duration::from_secs(2);
-
 /// Pauses before nodes are asked again; they grow from the first to the last.
 const AGAIN_AFTER: Duration = Duration::from_millis(1);
 const AGAIN_AFTER_MAX: Duration = Duration::from_millis(50);
@@ -33,7 +30,7 @@ pub(super) struct Spread {
 impl AnsweredFanout<'_> {
     /// This node acts on the change.
     pub(super) fn spread(&self, reply: Vec<u8>) -> Option<Fanout> {
-        let until = self.node.now() + ACTS_WITHIN;
+        let until = self.node.now() + self.node.failure_timeout().apply();
         self.ask_all(Spread { reply, until, again_after: AGAIN_AFTER }, Duration::ZERO)
     }
 

@@ -4,8 +4,7 @@
 use super::serve::serve;
 use super::split::Split;
 use super::{
-    ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, Fanout, FanoutPlan, ForwardError, Origin, Part, Piece, PieceAnswer, merge,
-    own_request, scripts,
+    ASK_AGAIN_EVERY, Fanout, FanoutPlan, ForwardError, Origin, Part, Piece, PieceAnswer, merge, own_request, scripts,
 };
 use crate::clients::door::Door;
 use crate::command::{self, Merge};
@@ -189,7 +188,7 @@ impl AnsweredFanout<'_> {
 
     /// Whether the client can wait for another try.
     pub(super) fn has_time(&self) -> bool {
-        self.node.now().saturating_sub(self.origin.started) < ASK_AGAIN_WITHIN
+        self.node.now().saturating_sub(self.origin.started) < self.node.failure_timeout().gateway_retry()
     }
 
     /// Whether a write says the same and is answered the same when it runs again, in namespaces that are only eventual: there

@@ -11,9 +11,7 @@
 //! asked wins.
 
 use super::merge::{malformed, read_length};
-use super::{
-    ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, Part, hold_whole,
-};
+use super::{ASK_AGAIN_EVERY, Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, Part, hold_whole};
 use crate::blocking::{Asker, Blocked, WaitEnd, Waited};
 use crate::clients::door::Door;
 use crate::command::{self, Command, Find, Flags, key_indexes};
@@ -371,7 +369,7 @@ impl Trying {
         match self.blocked {
             Some(blocked) if blocked.has_waited => Ok(NextAttempt::Wait(later(node, blocked))),
             blocked => {
-                if node.now().saturating_sub(origin.started) >= ASK_AGAIN_WITHIN {
+                if node.now().saturating_sub(origin.started) >= node.failure_timeout().gateway_retry() {
                     return Err(why);
                 }
                 // Planned anew in a moment: a fan-out of nothing, which is settled then.

@@ -15,7 +15,7 @@ mod scratch;
 use crate::node::ScratchNode;
 
 use super::asked::AnsweredFanout;
-use super::{ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, Fanout, FanoutPlan, ForwardError, Origin, hold_whole, own_request};
+use super::{ASK_AGAIN_EVERY, Fanout, FanoutPlan, ForwardError, Origin, hold_whole, own_request};
 use crate::command::{Command, Marks, keys_of, string};
 use crate::node::Node;
 use crate::replication::hold::Hold;
@@ -194,7 +194,8 @@ impl AnsweredFanout<'_> {
         let failed =
             replies.iter().enumerate().find_map(|(index, reply)| Some((index, reply.as_ref().err().copied()?)));
         if let Some((index, error)) = failed {
-            let is_late = self.node.now().saturating_sub(self.origin.started) >= ASK_AGAIN_WITHIN;
+            let is_late =
+                self.node.now().saturating_sub(self.origin.started) >= self.node.failure_timeout().gateway_retry();
             let is_known = matches!(error, ForwardError::NotOwner | ForwardError::Unreachable);
             return match fetched.made {
                 _ if is_late => Err(self.explain(index, error)),
@@ -286,7 +287,7 @@ impl AnsweredFanout<'_> {
         out: &mut Vec<u8>,
         holds: &mut Vec<Hold>,
     ) -> Result<Option<Fanout>, WireError> {
-        if self.node.now().saturating_sub(self.origin.started) >= ASK_AGAIN_WITHIN {
+        if self.node.now().saturating_sub(self.origin.started) >= self.node.failure_timeout().gateway_retry() {
             return Err(match failed {
                 Some((index, error)) => self.explain(index, error),
                 None => WireError::TryAgain { reason: "Hash slot is changing hands: the request did not run".into() },

@@ -1,6 +1,6 @@
 //! One memcached command: its keys' answers one behind the other, wherever the keys are, and its last line.
 
-use super::{ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, AnsweredFanout, Fanout, FanoutPlan, ForwardError, Origin, own_request};
+use super::{ASK_AGAIN_EVERY, AnsweredFanout, Fanout, FanoutPlan, ForwardError, Origin, own_request};
 use crate::memcached;
 use crate::node::Node;
 use crate::replication::hold::Hold;
@@ -113,7 +113,8 @@ impl AnsweredFanout<'_> {
             holds: held,
             ..Fanout::new(self.retried(), FanoutPlan::Whole)
         };
-        let may_wait = self.node.now().saturating_sub(self.origin.started) < ASK_AGAIN_WITHIN;
+        let may_wait =
+            self.node.now().saturating_sub(self.origin.started) < self.node.failure_timeout().gateway_retry();
         let mut replies: Vec<_> = replies.into_iter().map(Some).collect();
         let mut answers = Vec::new();
         let mut failure = None;

@@ -18,9 +18,6 @@ use dcache_protocol::resp::value::encode_request;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long nodes are waited for: longer than it takes until the cluster has one as down.
-const CONFIRMED_WITHIN: Duration = Duration::from_secs(4);
-
 /// After how long without an answer a node is told by way of another one. A cut link is silent, and takes seconds to be given up.
 const DETOUR_AFTER: Duration = Duration::from_millis(250);
 
@@ -102,7 +99,7 @@ impl Fanout {
             confirmed: BTreeSet::new(),
             asked: Vec::new(),
             via: BTreeMap::new(),
-            until: now + CONFIRMED_WITHIN,
+            until: now + node.failure_timeout().invalidation(),
             again_after: AGAIN_AFTER,
         };
         let others = view.nodes().iter().any(|other| other.id != view.me);

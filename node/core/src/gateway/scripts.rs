@@ -6,8 +6,7 @@
 //! ```
 
 use super::{
-    ASK_AGAIN_EVERY, ASK_AGAIN_WITHIN, AnsweredFanout, Fanout, FanoutPlan, ForwardError, LINE_SHIFT, Origin, SCRIPTS,
-    own_request,
+    ASK_AGAIN_EVERY, AnsweredFanout, Fanout, FanoutPlan, ForwardError, LINE_SHIFT, Origin, SCRIPTS, own_request,
 };
 use crate::clients::door::Door;
 use crate::command::{self, Command, Gateway, Marks};
@@ -98,7 +97,7 @@ impl AnsweredFanout<'_> {
                 Ok(None)
             }
             JobState::Refused(why @ (WireError::NotServing | WireError::NoLease)) => {
-                if self.node.now().saturating_sub(self.origin.started) >= ASK_AGAIN_WITHIN {
+                if self.node.now().saturating_sub(self.origin.started) >= self.node.failure_timeout().gateway_retry() {
                     let reason = "Hash slot is changing hands: the script did not run".into();
                     return Err(if why == WireError::NoLease { why } else { WireError::TryAgain { reason } });
                 }
@@ -114,7 +113,7 @@ impl AnsweredFanout<'_> {
     pub(super) fn knows_function(&self, reply: &[u8]) -> bool {
         let is_not_found = || reply.strip_prefix(b"-").is_some_and(|reply| reply.starts_with(NOT_FOUND.as_bytes()));
         if !self.origin.command.marks.has(Marks::FUNCTION)
-            || self.node.now().saturating_sub(self.origin.started) >= ASK_AGAIN_WITHIN
+            || self.node.now().saturating_sub(self.origin.started) >= self.node.failure_timeout().gateway_retry()
             || !is_not_found()
         {
             return false;

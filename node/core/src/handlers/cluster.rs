@@ -592,7 +592,7 @@ mod tests {
         let elsewhere = dcache_cluster::metadata::Metadata { epoch: Epoch(7), ..(*all_moved()).clone() };
         cluster.publish(&elsewhere);
         assert_eq!(client.call(&["SET", &key, "v"]), "+OK\r\n", "passed on");
-        fixture::pass(crate::gateway::ASK_AGAIN_WITHIN * 2);
+        fixture::pass(client.node.failure_timeout().gateway_retry() * 2);
         cluster.publish(&of_epoch(8, false));
         cluster.publish(&of_epoch(9, true));
         without_lease(&mut client);

@@ -11,7 +11,8 @@ use dcache_cluster::metadata::Metadata;
 use dcache_engine::Limit as Block;
 use dcache_keyspace::events::EventFilter;
 use dcache_protocol::settings::{
-    AUTO_REBALANCE, GIVE_BACK, KEY_NAMES, REBUILD_AFTER, SNAPSHOT_SCHEDULE, Setting, SettingValues, Settings,
+    AUTO_REBALANCE, FAILURE_TIMEOUT, GIVE_BACK, KEY_NAMES, REBUILD_AFTER, SNAPSHOT_SCHEDULE, Setting, SettingValues,
+    Settings,
 };
 use dcache_protocol::size::{format_duration_ms, parse_duration_ms, parse_size};
 use dcache_protocol::snapshot::Schedule;
@@ -367,11 +368,24 @@ impl Node {
             default: row.default_of(&view.metadata),
             about: row.about.into(),
         });
-        Settings { revision: view.metadata.settings.revision(), items: items.collect() }
+        // The failure timeout has no row because it cannot be changed.
+        let failure_timeout = Setting {
+            name: FAILURE_TIMEOUT.into(),
+            aliases: Vec::new(),
+            value: self.failure_timeout().to_string(),
+            default: self.failure_timeout().to_string(),
+            about: "time before an unresponsive node is failed over; fixed at cluster init".into(),
+        };
+        let mut items: Vec<Setting> = items.collect();
+        items.insert(items.partition_point(|setting| setting.name.as_str() < FAILURE_TIMEOUT), failure_timeout);
+        Settings { revision: view.metadata.settings.revision(), items }
     }
 
     /// New values as people typed them, as the cluster keeps them.
     pub fn understood(&self, typed: &SettingValues) -> Result<SettingValues, String> {
+        if typed.keys().any(|name| name.eq_ignore_ascii_case(FAILURE_TIMEOUT)) {
+            return Err(format!("{FAILURE_TIMEOUT} is fixed at cluster init. To change it, create a new cluster"));
+        }
         let understood = typed.iter().map(|(name, value)| {
             let row = find(name).ok_or_else(|| format!("there is no setting {name:?}"))?;
             let failed = |typed: &str, why: String| format!("{} cannot be {typed:?}: {why}", row.name);

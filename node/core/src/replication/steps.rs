@@ -120,6 +120,7 @@ impl Node {
                 };
                 // The lease is looked at by whoever asks this node for something, not by each partition.
                 replica.renew(Duration::MAX);
+                replica.set_failure_timeout(self.failure_timeout());
                 let role = if replica.is_primary() { PRIMARY } else { BACKUP };
                 state.replica = Some(replica);
                 drop(state);

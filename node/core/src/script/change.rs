@@ -19,6 +19,7 @@ use dcache_cluster::metadata::libraries::{
     LIBRARIES_BYTES_MAX, LIBRARIES_MAX, LIBRARY_BYTES_MAX, Libraries, Library, Restore, exists,
 };
 use dcache_protocol::Epoch;
+use dcache_protocol::FailureTimeout;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
@@ -32,9 +33,6 @@ const NOT_TEXT: &str = "the code of a library has to be UTF-8";
 
 /// Changes that may be under way.
 const PROPOSALS_MAX: usize = 64;
-
-/// Past this a change that was agreed on is answered even so; this node will follow.
-const ACTS_WITHIN: Duration = Duration::from_secs(5);
 
 /// Something to be agreed on, and who waits for it.
 #[derive(Debug)]
@@ -126,11 +124,11 @@ impl Scripts {
     }
 
     /// What is acted on at that epoch, or has been waited for too long by now, is answered.
-    pub(crate) fn acts_on(&self, epoch: Epoch, now: Duration) {
+    pub(crate) fn acts_on(&self, epoch: Epoch, now: Duration, timeout: FailureTimeout) {
         if !self.agreements.is_awaited.load(Relaxed) {
             return;
         }
-        let is_due = |one: &mut Proposal| one.epoch <= epoch || now.saturating_sub(one.at) >= ACTS_WITHIN;
+        let is_due = |one: &mut Proposal| one.epoch <= epoch || now.saturating_sub(one.at) >= timeout.client_change();
         let due: Vec<Proposal> = {
             let mut awaited = self.agreements.awaited.lock();
             let due = awaited.extract_if(.., is_due).collect();
@@ -158,7 +156,7 @@ impl Node {
             self.scripts.agreements.is_awaited.store(true, Relaxed);
         }
         // It may be so already.
-        self.scripts.acts_on(self.epoch_in_force(), now);
+        self.scripts.acts_on(self.epoch_in_force(), now, self.failure_timeout());
     }
 }
 

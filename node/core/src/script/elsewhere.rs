@@ -12,7 +12,7 @@ use super::job::{AbortReason, Job};
 use super::machine::{RunningScript, ScriptHost};
 use crate::clients::door::Door;
 use crate::command::Command;
-use crate::gateway::{self, ASK_AGAIN_WITHIN, Fanout, FanoutOutcome, Origin};
+use crate::gateway::{self, Fanout, FanoutOutcome, Origin};
 use crate::part::{ForwardError, Part};
 use crate::route::{self, Route};
 use crate::view::View;
@@ -84,7 +84,8 @@ impl ScriptHost {
                 job.set_written(true);
             }
             // One that has written would lose what it did.
-            let may_wait = job.has_written() || self.node.now().saturating_sub(began) < ASK_AGAIN_WITHIN;
+            let may_wait = job.has_written()
+                || self.node.now().saturating_sub(began) < self.node.failure_timeout().gateway_retry();
             if !has_not_run || !may_wait || job.end() != AbortReason::Not {
                 return asked;
             }

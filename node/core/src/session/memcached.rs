@@ -15,7 +15,7 @@ use super::{Advance, OUTPUT_BYTES_MAX, Session, Step};
 use crate::access::AccessChecks;
 use crate::clients::millis;
 use crate::command::Command;
-use crate::gateway::{ASK_AGAIN_WITHIN, Fanout, Origin};
+use crate::gateway::{Fanout, Origin};
 use crate::memcached::dump::Dump;
 use crate::memcached::{BAD_FORMAT, KEY_BYTES_MAX, error_line, row_of};
 use crate::monitoring::memcached::MemcachedCounter;
@@ -113,7 +113,7 @@ impl Session {
             match self.run_memcached(node, &view, &request, begun, out) {
                 Ran::NotServing(why) => {
                     let since = *self.paused_since.get_or_insert(begun);
-                    if begun.saturating_sub(since) < ASK_AGAIN_WITHIN {
+                    if begun.saturating_sub(since) < self.node.failure_timeout().gateway_retry() {
                         break Step::Pause;
                     }
                     out.extend_from_slice(error_line(&why).as_bytes());

@@ -3,7 +3,7 @@
 use super::Session;
 use super::request::{Executed, Request};
 use crate::command::Gateway;
-use crate::gateway::{self, ASK_AGAIN_WITHIN};
+use crate::gateway::{self};
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use crate::session::batch::Ahead;
@@ -89,7 +89,9 @@ impl Session {
                 _ => request.execute(state, out, holds),
             };
             match executed {
-                Executed::NotServing(why) if started.saturating_sub(since) >= ASK_AGAIN_WITHIN => {
+                Executed::NotServing(why)
+                    if started.saturating_sub(since) >= self.node.failure_timeout().gateway_retry() =>
+                {
                     request.give_up(&why, state, out);
                     self.paused_since = None;
                     Executed::Refused

@@ -10,15 +10,11 @@ use dcache_core::{Fanout, FanoutOutcome, ForwardError, HeldRequest, Part, Sessio
 use futures_util::future::join_all;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 /// Those that run at a time.
 const RUNNING_MAX: usize = 64;
-
-/// How long a reply waits for copies.
-const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
 
 /// Runs for as long as the worker's thread does.
 pub async fn run(worker: Rc<Worker>) {
@@ -94,7 +90,7 @@ async fn confirmed(
     let replication = worker.shared.core.replication();
     let mut held = HeldReplies::new(out, holds, replication, wake).of(requests);
     while !held.settle(replication) {
-        if timeout(CONFIRM_WITHIN, news.notified()).await.is_err() {
+        if timeout(worker.shared.failure_timeout().write_confirmation(), news.notified()).await.is_err() {
             held.give_up();
         }
     }

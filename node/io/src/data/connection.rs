@@ -193,7 +193,7 @@ impl Connection {
                     return self.finish().await;
                 }
                 self.account.set(self.input.capacity() + self.outbox.held_bytes());
-                let (unread, unconfirmed) = (self.patience(), self.outbox.unconfirmed_until());
+                let (unread, unconfirmed) = (self.patience(), self.outbox.unconfirmed_until(&self.shared.core));
                 let waiting = self.outbox.waits_until(&self.shared.core);
                 // Decided once: other threads make room meanwhile, and who was refused some has to look again.
                 let may_read = self.may_read();
@@ -219,7 +219,7 @@ impl Connection {
                             return Ok(());
                         }
                         Err(_) => {
-                            self.outbox.give_up_unconfirmed();
+                            self.outbox.give_up_unconfirmed(&self.shared.core);
                             ConnectionEvent::Nudged
                         }
                     },

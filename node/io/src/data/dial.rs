@@ -10,6 +10,7 @@ use crate::net::tls::encrypted::Encrypted;
 use crate::net::tls::links::{OpenLink, peer_of};
 use crate::state::Shared;
 use crate::sys::sockets;
+use dcache_protocol::FailureTimeout;
 use dcache_protocol::NodeId;
 use dcache_protocol::level::ADDRESSED;
 use dcache_protocol::peer::{Addressee, Hello, LinkKind, WELCOME};
@@ -22,15 +23,6 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-
-/// A node that does not take a connection this long is tried again.
-const CONNECT_WITHIN: Duration = Duration::from_millis(500);
-
-/// How long the handshake of an encrypted link may take.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(2);
-
-/// How long a node may take to say that it is the one that is meant.
-const WELCOME_WITHIN: Duration = Duration::from_secs(1);
 
 /// A resolver asks its next server after 5 s (resolv.conf(5)).
 const LOOK_UP_WITHIN: Duration = Duration::from_secs(15);
@@ -76,12 +68,12 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Connects to whichever address of a name takes it.
-pub async fn connect(address: &str) -> io::Result<TcpStream> {
+pub async fn connect(address: &str, timeout: FailureTimeout) -> io::Result<TcpStream> {
     let mut failed = io::Error::from(io::ErrorKind::NotFound);
     for address in resolve(address).await? {
-        match tokio::time::timeout(CONNECT_WITHIN, TcpStream::connect(address)).await {
+        match tokio::time::timeout(timeout.connect(), TcpStream::connect(address)).await {
             Ok(Ok(stream)) => {
-                sockets::tune_link(&stream)?;
+                sockets::tune_link(&stream, timeout)?;
                 return Ok(stream);
             }
             Ok(Err(error)) => failed = error,
@@ -94,12 +86,13 @@ pub async fn connect(address: &str) -> io::Result<TcpStream> {
 /// Reaches a peers door, encrypted if links are. `to`: this node is meant and no other.
 pub async fn reach(shared: &Shared, to: Option<NodeId>, address: &str) -> io::Result<(Wire, OpenLink)> {
     let link = shared.links.open_link();
-    let stream = connect(address).await?;
+    let timeout = shared.failure_timeout();
+    let stream = connect(address, timeout).await?;
     let Some(config) = &link.config else { return Ok((Wire::Plain(stream), link)) };
     // No name is sent or compared: the certificate has the node's id.
     let nameless = stream.peer_addr()?.ip().into();
     let shaken = TlsConnector::from(Arc::clone(config)).connect(nameless, stream);
-    let (stream, session) = tokio::time::timeout(HANDSHAKE_WITHIN, shaken).await??.into_inner();
+    let (stream, session) = tokio::time::timeout(timeout.handshake(), shaken).await??.into_inner();
     let there = peer_of(&session).filter(|there| shared.is_of_cluster(*there));
     if there.is_none_or(|there| to.is_some_and(|to| to != there)) {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "another node answers there, by its certificate"));
@@ -119,7 +112,7 @@ pub async fn open_link(shared: &Shared, to: NodeId, address: &str, kind: LinkKin
         wire.write_all(&Hello { kind, is_addressed: cluster.is_some() }.encode()).await?;
         if let Some(cluster) = cluster {
             wire.write_all(&Addressee { cluster, node: to }.encode()).await?;
-            let welcome = tokio::time::timeout(WELCOME_WITHIN, wire.read_u8()).await??;
+            let welcome = tokio::time::timeout(shared.failure_timeout().welcome(), wire.read_u8()).await??;
             if welcome != WELCOME {
                 return Err(io::Error::from(io::ErrorKind::InvalidData));
             }

@@ -39,9 +39,6 @@ use std::time::{Duration, Instant};
 use tokio::io::Interest;
 use tokio::sync::Notify;
 
-/// A forwarded request that is not answered this long is given up.
-pub const FORWARD_DEADLINE: Duration = Duration::from_secs(2);
-
 /// After a failed connect, requests fail at once for this long instead of each waiting for another try.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
@@ -197,7 +194,7 @@ impl Links {
         {
             return link.clone();
         }
-        let link = Rc::new(Link::default());
+        let link = Rc::new(Link { forward_timeout: worker.shared.failure_timeout().forward(), ..Link::default() });
         links.insert(to, link.clone());
         tokio::task::spawn_local(run(link.clone(), to, worker.clone()));
         link
@@ -229,6 +226,8 @@ struct Link {
     /// Stream position of what the other node may have.
     written: Cell<u64>,
     failed_at: Cell<Option<Instant>>,
+    /// The time a request waits for its reply.
+    forward_timeout: Duration,
     wake: Notify,
 }
 
@@ -258,7 +257,7 @@ impl Link {
         self.end.set(self.end.get() + (unsent.len() - before) as u64);
         // Large values take time to travel: a second more for every 64 MiB.
         let deadline = Instant::now()
-            + FORWARD_DEADLINE
+            + self.forward_timeout
             + Duration::from_millis((part.request.len() >> 16) as u64)
             + part.patience;
         open.push_back(OpenPart { id, deadline, ends_at: self.end.get(), index, fanout: fanout.clone() });
@@ -462,7 +461,7 @@ mod tests {
 
     #[test]
     fn a_script_that_is_overdue_does_not_cost_the_link() {
-        let link = Link::default();
+        let link = Link { forward_timeout: dcache_protocol::FailureTimeout::DEFAULT.forward(), ..Link::default() };
         let fanout = Rc::new(RefCell::new(OpenFanout {
             fanout: None,
             replies: vec![None, None],

@@ -20,9 +20,6 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 
-/// How long a node that opened a link may take to say who it is.
-const HELLO_WITHIN: Duration = Duration::from_millis(500);
-
 /// Pause before a link is tried again.
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 
@@ -130,10 +127,11 @@ pub async fn serve(mut wire: Wire, worker: Rc<Worker>) {
 }
 
 async fn receive(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()> {
-    sockets::tune_link(wire.stream())?;
+    let timeout = worker.shared.failure_timeout();
+    sockets::tune_link(wire.stream(), timeout)?;
     let peer = wire.node();
     let mut hello = [0; CopiesHello::BYTES];
-    tokio::time::timeout(HELLO_WITHIN, wire.read_exact(&mut hello)).await??;
+    tokio::time::timeout(timeout.replication_hello(), wire.read_exact(&mut hello)).await??;
     let CopiesHello { node, incarnation } = CopiesHello::decode(hello);
     let from = Member { node: NodeId(node.0), incarnation: Incarnation(incarnation.0) };
     let shared = &worker.shared;

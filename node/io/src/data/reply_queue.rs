@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// Forwards one client may have open; the session pauses above it. They are as many once replies were small for a while.
 const OPEN_FANOUTS_MAX: usize = 1024;
@@ -21,9 +21,6 @@ const OPEN_FANOUTS_FIRST: usize = 16;
 
 /// Bytes of replies that the forwards of one client may bring at a time, as far as those before tell.
 const FORWARDED_BYTES: usize = 8 << 20;
-
-/// How long a reply waits to be confirmed by all copies in sync, before the client is told that it is not.
-pub const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
 
 /// Buffers handed to one write.
 pub const SLICES_MAX: usize = 64;
@@ -132,17 +129,17 @@ impl Outbox {
     }
 
     /// When replies that are not confirmed by then are said not to be.
-    pub fn unconfirmed_until(&self) -> Option<Instant> {
+    pub fn unconfirmed_until(&self, core: &Node) -> Option<Instant> {
         self.queue.iter().find_map(|entry| match entry {
-            OutboxEntry::Held(_, since) => Some(*since + CONFIRM_WITHIN),
+            OutboxEntry::Held(_, since) => Some(*since + core.failure_timeout().write_confirmation()),
             _ => None,
         })
     }
 
-    pub fn give_up_unconfirmed(&mut self) {
+    pub fn give_up_unconfirmed(&mut self, core: &Node) {
         for entry in &mut self.queue {
             if let OutboxEntry::Held(held, since) = entry
-                && since.elapsed() >= CONFIRM_WITHIN
+                && since.elapsed() >= core.failure_timeout().write_confirmation()
             {
                 let before = held.bytes.len();
                 held.give_up();

@@ -5,6 +5,7 @@
 use crate::state::Shared;
 use crate::sys::process;
 use crate::sys::timers;
+use dcache_protocol::FailureTimeout;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -12,17 +13,6 @@ use tokio::time::{Instant, sleep_until};
 
 /// How often a thread marks its turns, but for workers, which do so with their upkeep, and the heartbeats' with its tick.
 const MARK_EVERY: Duration = Duration::from_millis(500);
-
-/// A lease is renewed while every worker had a turn within this time. With the lease's own length that makes two seconds from
-/// a worker's last turn to the moment in which others may take over.
-const WORKER_RENEWS_WITHIN: Duration = Duration::from_millis(500);
-
-/// From then on a worker stands still.
-const WORKER_STANDS_AFTER: Duration = Duration::from_secs(2);
-
-/// From then on any other thread does. They weigh less than workers where processors are busy, and no client waits for them
-/// request by request.
-const OTHER_STANDS_AFTER: Duration = Duration::from_secs(5);
 
 /// A thread without which the node is of no use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,18 +73,18 @@ impl Turns {
     }
 
     /// Whether the node may go on serving: it answers its clients and hears what is agreed.
-    pub fn may_renew(&self, now: Duration) -> bool {
+    pub fn may_renew(&self, now: Duration, timeout: FailureTimeout) -> bool {
         self.pauses(now).all(|(thread, pause)| match thread {
-            Thread::Worker(_) => pause <= WORKER_RENEWS_WITHIN,
-            _ => pause <= OTHER_STANDS_AFTER,
+            Thread::Worker(_) => pause <= timeout.worker_stall(),
+            _ => pause <= timeout.thread_hang(),
         })
     }
 
     /// The thread that stands still longest, and for how long.
-    pub fn standing(&self, now: Duration) -> Option<(Thread, Duration)> {
+    pub fn standing(&self, now: Duration, timeout: FailureTimeout) -> Option<(Thread, Duration)> {
         let stands = |(thread, pause): &(Thread, Duration)| match thread {
-            Thread::Worker(_) => *pause > WORKER_STANDS_AFTER,
-            _ => *pause > OTHER_STANDS_AFTER,
+            Thread::Worker(_) => *pause > timeout.worker_hang(),
+            _ => *pause > timeout.thread_hang(),
         };
         self.pauses(now).filter(stands).max_by_key(|(_, pause)| *pause)
     }
@@ -114,19 +104,21 @@ mod tests {
 
     #[test]
     fn a_thread_that_stands_still_costs_the_lease_and_then_the_health() {
-        let ms = Duration::from_millis;
+        let (ms, timeout) = (Duration::from_millis, FailureTimeout::DEFAULT);
         let turns = Turns::new(2, ms(0));
         let all = [Thread::Acceptor, Thread::Control, Thread::Heartbeat, Thread::Worker(0), Thread::Worker(1)];
         let mark = |but: Thread, now| all.iter().filter(|t| **t != but).for_each(|t| turns.mark(*t, now));
-        assert!(turns.may_renew(ms(500)) && !turns.may_renew(ms(501)), "a worker's pause");
+        assert!(turns.may_renew(ms(500), timeout) && !turns.may_renew(ms(501), timeout), "a worker's pause");
         mark(Thread::Worker(1), ms(2001));
-        assert!(!turns.may_renew(ms(2001)));
-        assert_eq!(turns.standing(ms(2000)), None);
-        assert_eq!(turns.standing(ms(2001)), Some((Thread::Worker(1), ms(2001))));
+        assert!(!turns.may_renew(ms(2001), timeout));
+        assert_eq!(turns.standing(ms(2000), timeout), None);
+        assert_eq!(turns.standing(ms(2001), timeout), Some((Thread::Worker(1), ms(2001))));
         turns.mark(Thread::Worker(1), ms(2001));
-        assert!(turns.may_renew(ms(2001)), "it turns again");
+        assert!(turns.may_renew(ms(2001), timeout), "it turns again");
         mark(Thread::Control, ms(7002));
-        assert!(!turns.may_renew(ms(7002)), "it would not hear of what is agreed");
-        assert_eq!(turns.standing(ms(7002)), Some((Thread::Control, ms(5001))));
+        assert!(!turns.may_renew(ms(7002), timeout), "it would not hear of what is agreed");
+        assert_eq!(turns.standing(ms(7002), timeout), Some((Thread::Control, ms(5001))));
+        assert!(turns.may_renew(ms(7002), FailureTimeout::MAX));
+        assert_eq!(turns.standing(ms(7002), FailureTimeout::MAX), None);
     }
 }

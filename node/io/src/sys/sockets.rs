@@ -1,13 +1,11 @@
 //! Binding and tuning of sockets: no delay, keep-alive, and a bound on how long a dead peer's socket lingers.
 
 use crate::error::ConfigError;
+use dcache_protocol::FailureTimeout;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
-
-/// Unacknowledged bytes to another node end the link after this long (`TCP_USER_TIMEOUT`).
-const LINK_USER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Clients that vanished without a word are noticed after this long and [`KEEPALIVE_PROBES`] questions more.
 const CLIENT_KEEPALIVE: Duration = Duration::from_secs(60);
@@ -115,12 +113,13 @@ pub fn tune_client(stream: &TcpStream) -> io::Result<()> {
 }
 
 /// For a link between nodes.
-pub fn tune_link(stream: &TcpStream) -> io::Result<()> {
+pub fn tune_link(stream: &TcpStream, timeout: FailureTimeout) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = socket2::SockRef::from(stream);
     #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(LINK_USER_TIMEOUT))?;
-    let keepalive = socket2::TcpKeepalive::new().with_time(LINK_USER_TIMEOUT).with_interval(Duration::from_secs(1));
+    socket.set_tcp_user_timeout(Some(timeout.tcp_user_timeout()))?;
+    let keepalive =
+        socket2::TcpKeepalive::new().with_time(timeout.tcp_user_timeout()).with_interval(Duration::from_secs(1));
     socket.set_tcp_keepalive(&keepalive)
 }
 

@@ -16,6 +16,9 @@ pub struct ClusterSpec {
     /// How long a node may be down before its copies are built on other nodes, in milliseconds; 1 s to 7 days.
     #[serde(default = "rebuild_after_default")]
     pub rebuild_after_ms: u64,
+    /// The time a node may be unresponsive before it loses its partitions. Fixed for the cluster's life.
+    #[serde(default, rename = "failure-timeout-ms", skip_serializing_if = "FailureTimeout::is_default")]
+    pub failure_timeout: FailureTimeout,
     /// Whether nodes that join get their share by themselves.
     #[serde(default, skip_serializing_if = "is_false")]
     pub auto_rebalance: bool,

@@ -15,22 +15,17 @@ use dcache_cluster::repair::voters_of;
 use dcache_node_io::data::dial;
 use dcache_node_io::sys::process::random_u64;
 use dcache_protocol::control::{ApiError, ClusterSpec, ErrorCode, InitOutcome, InitRequest, InitResult, InitShare};
+use dcache_protocol::level::FAILURE_TIMEOUT;
 use dcache_protocol::namespace::{COPIES_MAX, is_name};
-use dcache_protocol::{Addresses, NodeId, NodeRecord, NodeState, SLOTS, Share, VERSION};
+use dcache_protocol::{Addresses, FailureTimeout, NodeId, NodeRecord, NodeState, SLOTS, Share, VERSION};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const IDENTIFY_DEADLINE: Duration = Duration::from_secs(2);
-const ADOPT_DEADLINE: Duration = Duration::from_secs(5);
-
 /// How long a node waits before it asks the doors it was given again.
 const JOIN_AGAIN_AFTER: Duration = Duration::from_millis(500);
-
-/// How long all nodes may take to act on the new cluster.
-const FORM_DEADLINE: Duration = Duration::from_secs(15);
 
 /// Nodes a cluster may begin with.
 const NODES_MAX: usize = 1000;
@@ -82,7 +77,7 @@ impl Cluster {
 
     /// Every node of the spec, in its order, fit to be taken in.
     async fn identify_all(&self, spec: &ClusterSpec, drop_keys: bool) -> Result<Vec<PeerIdentity>, ApiError> {
-        let asked = join_all(spec.nodes.iter().map(|node| self.identify_at(&node.peers))).await;
+        let asked = join_all(spec.nodes.iter().map(|node| self.identify_at(&node.peers, spec.failure_timeout))).await;
         let silent: Vec<String> = asked.iter().filter_map(|answer| answer.as_ref().err().cloned()).collect();
         if !silent.is_empty() {
             return Err(ApiError {
@@ -97,8 +92,8 @@ impl Cluster {
         Ok(nodes)
     }
 
-    async fn identify_at(&self, address: &str) -> Result<PeerIdentity, String> {
-        match self.peers.call(address, &Call::Identify, IDENTIFY_DEADLINE).await {
+    async fn identify_at(&self, address: &str, timeout: FailureTimeout) -> Result<PeerIdentity, String> {
+        match self.peers.call(address, &Call::Identify, timeout.handshake()).await {
             Ok(Answer::Identity(identity)) => Ok(identity),
             Ok(_) => Err(format!("{address} does not say who it is")),
             Err(error) => Err(error.to_string()),
@@ -121,9 +116,12 @@ impl Cluster {
         known: &BTreeMap<NodeId, Addresses>,
         drop_keys: bool,
     ) -> Result<(), ApiError> {
-        let call = Call::Adopt { cluster_id, cluster_name: spec.name.clone(), known: known.clone(), drop_keys };
+        let (cluster_name, failure_timeout) = (spec.name.clone(), spec.failure_timeout);
+        let membership = KnownMembership { cluster_id, cluster_name: cluster_name.clone(), failure_timeout };
+        let call = Call::Adopt { cluster_id, cluster_name, known: known.clone(), drop_keys, failure_timeout };
         let others = known.iter().filter(|(id, _)| **id != self.shared.id);
-        let asked = others.map(|(id, addresses)| self.peers.call_node(*id, &addresses.peers, &call, ADOPT_DEADLINE));
+        let asked = others
+            .map(|(id, addresses)| self.peers.call_node(*id, &addresses.peers, &call, failure_timeout.disk_request()));
         for answer in join_all(asked).await {
             match answer {
                 Ok(Answer::Adopted) => {}
@@ -132,19 +130,27 @@ impl Cluster {
                 Err(error) => return Err(error.to_api()),
             }
         }
-        self.adopt(cluster_id, spec.name.clone(), known.clone(), drop_keys).await
+        self.adopt(membership, known.clone(), drop_keys).await
     }
 
     /// Takes this node into a cluster that is being formed: from here on it serves nothing until the first entry commits.
     pub async fn adopt(
         self: &Arc<Cluster>,
-        cluster_id: NodeId,
-        cluster_name: String,
+        membership: KnownMembership,
         known: BTreeMap<NodeId, Addresses>,
         drop_keys: bool,
     ) -> Result<(), ApiError> {
         let mine = self.identity.lock().state.cluster.clone();
+        let KnownMembership { cluster_id, failure_timeout, .. } = membership;
         match mine {
+            // The log is already open with the earlier value.
+            Some(cluster) if cluster.cluster_id == cluster_id && cluster.failure_timeout != failure_timeout => {
+                return Err(conflict(format!(
+                    "an interrupted cluster init set failure-timeout {} on node {}. Repeat it with that value",
+                    cluster.failure_timeout,
+                    self.me.read().name
+                )));
+            }
             Some(cluster) if cluster.cluster_id == cluster_id => return Ok(()),
             Some(cluster) => {
                 return Err(conflict(format!(
@@ -161,10 +167,15 @@ impl Cluster {
         }
         {
             let mut identity = self.identity.lock();
-            identity.state.cluster = Some(KnownMembership { cluster_id, cluster_name });
+            identity.state.cluster = Some(membership);
+            if !failure_timeout.is_default() {
+                // An older build would ignore the value and assume a shorter lease. The level stops it from starting.
+                identity.state.level = identity.state.level.max(FAILURE_TIMEOUT);
+            }
             identity.state.known = known.clone();
             identity.save().map_err(|e| internal(format!("cannot write node.json: {e}")))?;
         }
+        self.shared.core.set_failure_timeout(failure_timeout);
         for (id, addresses) in known.iter().filter(|(id, _)| **id != self.shared.id) {
             self.shared.book.learn(*id, addresses);
         }
@@ -190,9 +201,10 @@ impl Cluster {
 
     /// Waits until every node acts on the cluster.
     async fn await_formed(&self, spec: &ClusterSpec) -> Result<(), ApiError> {
-        let until = Instant::now() + FORM_DEADLINE;
+        let until = Instant::now() + spec.failure_timeout.bootstrap();
         loop {
-            let asked = join_all(spec.nodes.iter().map(|node| self.identify_at(&node.peers))).await;
+            let asked =
+                join_all(spec.nodes.iter().map(|node| self.identify_at(&node.peers, spec.failure_timeout))).await;
             let late: Vec<&str> = asked
                 .iter()
                 .zip(&spec.nodes)
@@ -254,7 +266,8 @@ impl Cluster {
     }
 
     async fn try_join(self: &Arc<Cluster>, door: &str) -> Result<Contact, String> {
-        let identity = self.identify_at(door).await?;
+        let timeout = self.shared.failure_timeout();
+        let identity = self.identify_at(door, timeout).await?;
         if identity.node.id == self.shared.id {
             return Ok(Contact::Myself);
         }
@@ -276,9 +289,10 @@ impl Cluster {
         let node = self.me.read().clone();
         let mut ask = door.to_string();
         for _ in 0..5 {
-            match self.peers.call(&ask, &Call::Join { node: node.clone() }, ADOPT_DEADLINE).await {
-                Ok(Answer::Joined { cluster_id, cluster_name, known }) => {
-                    let adopted = self.adopt(cluster_id, cluster_name, known, false).await;
+            match self.peers.call(&ask, &Call::Join { node: node.clone() }, timeout.proposal()).await {
+                Ok(Answer::Joined { cluster_id, cluster_name, known, failure_timeout }) => {
+                    let membership = KnownMembership { cluster_id, cluster_name, failure_timeout };
+                    let adopted = self.adopt(membership, known, false).await;
                     return adopted.map(|()| Contact::Other).map_err(|error| error.message);
                 }
                 Ok(Answer::NotLeader { leader: Some(leader) }) => {
@@ -307,9 +321,12 @@ impl Cluster {
         // It holds nothing before it is added.
         let node = NodeRecord { share: Share::Joined, ..node };
         match self.propose(Command::Register { node }).await {
-            Ok(Ok(_) | Err(ChangeRefused::NoChange)) => {
-                Answer::Joined { cluster_id, cluster_name: metadata.name.clone(), known: self.known() }
-            }
+            Ok(Ok(_) | Err(ChangeRefused::NoChange)) => Answer::Joined {
+                cluster_id,
+                cluster_name: metadata.name.clone(),
+                known: self.known(),
+                failure_timeout: metadata.failure_timeout(),
+            },
             Ok(Err(refusal)) => Answer::Failed(conflict(refusal.to_string())),
             Err(error) => Answer::Failed(error),
         }
@@ -390,6 +407,9 @@ fn differences(before: &ClusterSpec, after: &ClusterSpec) -> Vec<String> {
     if before.partitions != after.partitions {
         found.push(format!("partitions: {} -> {}", before.partitions, after.partitions));
     }
+    if before.failure_timeout != after.failure_timeout {
+        found.push(format!("failure-timeout: {} -> {}", before.failure_timeout, after.failure_timeout));
+    }
     if before.nodes != after.nodes {
         let list = |spec: &ClusterSpec| spec.nodes.iter().map(|n| n.peers.clone()).collect::<Vec<_>>().join(", ");
         let (old, new) = (list(before), list(after));
@@ -425,6 +445,12 @@ fn check_nodes(spec: &ClusterSpec, nodes: &[PeerIdentity], me: NodeId, drop_keys
         }
         if wanted.name.as_ref().is_some_and(|expected| expected != name) {
             return Err(conflict(format!("{} calls itself {name}, not {:?}", wanted.peers, wanted.name)));
+        }
+        if !spec.failure_timeout.is_default() && node.node.level < FAILURE_TIMEOUT {
+            return Err(conflict(format!(
+                "failure-timeout needs level {FAILURE_TIMEOUT}, but {name} runs {} at level {}. Upgrade that node first",
+                node.node.version, node.node.level
+            )));
         }
         if node.node.version != VERSION {
             return Err(conflict(format!("{name} runs version {}, this node {VERSION}", node.node.version)));
@@ -493,6 +519,7 @@ mod tests {
             partitions: 16,
             copies: 1,
             rebuild_after_ms: dcache_protocol::control::rebuild_after_default(),
+            failure_timeout: FailureTimeout::DEFAULT,
             auto_rebalance: false,
             nodes: nodes
                 .iter()

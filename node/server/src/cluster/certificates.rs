@@ -18,9 +18,6 @@ use std::time::Duration;
 /// How often it is looked whether the certificate is to be renewed.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 
-/// How long a node may take to make itself a certificate.
-const CERTIFY_WITHIN: Duration = Duration::from_secs(2);
-
 impl Cluster {
     /// Follows what is agreed on links, and renews the certificate in time, for as long as the node runs.
     pub async fn tend_certificate(self: Arc<Cluster>) {
@@ -95,7 +92,7 @@ impl Cluster {
             let answer = match node.id == self.shared.id {
                 true => self.renew_certificate(),
                 false => self
-                    .call(node.id, &Call::Renew, CERTIFY_WITHIN)
+                    .call(node.id, &Call::Renew, self.shared.failure_timeout().request())
                     .await
                     .unwrap_or_else(|error| Answer::Failed(error.to_api())),
             };

@@ -18,8 +18,6 @@ use tokio::time::Instant;
 /// How often it asks; a lease must not run out over it.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-const ANSWER_WITHIN: Duration = Duration::from_millis(300);
-
 /// How often it is tried whether the disk takes the log again.
 const REOPEN_EVERY: Duration = Duration::from_secs(2);
 
@@ -48,7 +46,7 @@ impl Cluster {
             turn += 1;
             let call = Call::Metadata { epoch: metadata.epoch };
             let answer = match asked {
-                Some(node) => self.call(node, &call, ANSWER_WITHIN).await.ok(),
+                Some(node) => self.call(node, &call, self.shared.failure_timeout().metadata_poll()).await.ok(),
                 None => None,
             };
             let (leader, newer) = match answer {

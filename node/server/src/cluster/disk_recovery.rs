@@ -12,10 +12,6 @@ use dcache_protocol::level::PERSIST;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// How long a node may take to say what it has.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// On the leader, about once a second.
 pub async fn decide(cluster: &Arc<Cluster>, log: &MetadataLog, waiting: &mut LostSince) {
@@ -30,14 +26,14 @@ pub async fn decide(cluster: &Arc<Cluster>, log: &MetadataLog, waiting: &mut Los
         if node.id == cluster.shared.id {
             return Some((member, cluster.shared.store.stored()));
         }
-        match cluster.call(node.id, &Call::Stored, ANSWER_WITHIN).await {
+        match cluster.call(node.id, &Call::Stored, cluster.shared.failure_timeout().quick_request()).await {
             Ok(Answer::Stored { incarnation, files }) if incarnation == node.incarnation => Some((member, files)),
             _ => None,
         }
     });
     let files: BTreeMap<Member, Vec<StoredPartition>> = join_all(asked).await.into_iter().flatten().collect();
     if let Some(command) = waiting.step(process::monotonic(), &metadata, &files)
-        && let Err(error) = log.propose(command, ANSWER_WITHIN).await
+        && let Err(error) = log.propose(command, cluster.shared.failure_timeout().quick_request()).await
     {
         tracing::debug!("where lost partitions go on is not agreed yet: {error}");
     }

@@ -20,6 +20,7 @@ use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls::token::Admission;
 use dcache_node_io::net::tls::token::{JoinSecret, hash_of};
 use dcache_node_io::net::tls::trust::newcomer;
+use dcache_protocol::FailureTimeout;
 use dcache_protocol::NodeId;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::peer::{Hello, LinkKind};
@@ -79,7 +80,8 @@ pub fn enter(doors: &[String], token: &JoinSecret, node: NodeId) -> Result<Admis
 
 async fn ask(door: &str, config: &Arc<ClientConfig>, token: &JoinSecret, node: NodeId) -> Result<Admission, Failed> {
     let later = |error: io::Error| Failed::NotYet(error.to_string());
-    let stream = dial::connect(door).await.map_err(later)?;
+    // A node learns the cluster's failure timeout only when it joins.
+    let stream = dial::connect(door, FailureTimeout::DEFAULT).await.map_err(later)?;
     let nameless = stream.peer_addr().map_err(later)?.ip().into();
     let mut stream = TlsConnector::from(config.clone()).connect(nameless, stream).await.map_err(|error| match error
         .get_ref()

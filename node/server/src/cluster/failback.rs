@@ -27,8 +27,6 @@ const LOOK_AT_REST: Duration = Duration::from_secs(10);
 /// Partitions that one node gives back at once; each is without a primary for a moment.
 const AT_ONCE: usize = 16;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-
 impl Cluster {
     /// After each start, and after each maintenance: until all that this node is to serve is served by it.
     pub async fn take_back(self: Arc<Cluster>) {
@@ -66,7 +64,7 @@ impl Cluster {
             let others = metadata.nodes.keys().filter(|node| served.contains(node));
             // Who does not answer is asked again.
             let ask = Call::GiveBack { to: me };
-            join_all(others.map(|node| self.call(*node, &ask, ANSWER_WITHIN))).await;
+            join_all(others.map(|node| self.call(*node, &ask, self.shared.failure_timeout().quick_request()))).await;
         }
     }
 

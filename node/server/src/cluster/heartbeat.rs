@@ -11,18 +11,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
-
-/// How long a heartbeat waits for its answer, connecting included.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-
-/// How long a leader may take to find out whether it still leads.
-const CONFIRM_WITHIN: Duration = Duration::from_secs(1);
-
-/// How long the log may take to agree on a change before the machine asks for it anew.
-const PROPOSE_WITHIN: Duration = Duration::from_millis(500);
 
 /// What other threads have for the heartbeat thread.
 pub enum HeartbeatInput {
@@ -51,7 +41,7 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
                 if cluster.is_leaving.load(Ordering::Acquire) {
                     continue;
                 }
-                Input::Tick { is_fit: cluster.shared.turns.may_renew(process::monotonic()) }
+                Input::Tick { is_fit: cluster.shared.turns.may_renew(process::monotonic(), cluster.shared.failure_timeout()) }
             }
             // Its sender lives as long as `cluster`.
             _ = acting.changed() => Input::Committed(acting.borrow_and_update().clone()),
@@ -82,7 +72,9 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
                     tokio::spawn(async move {
                         // Never through another leader: what this one judged is not for another to say, who granted leases since.
                         let Some(log) = cluster.log() else { return };
-                        if let Err(error) = log.propose(command, PROPOSE_WITHIN).await {
+                        if let Err(error) =
+                            log.propose(command, cluster.shared.failure_timeout().membership_proposal()).await
+                        {
                             tracing::debug!("a membership change was not agreed: {error}");
                         }
                     });
@@ -112,7 +104,7 @@ async fn send(cluster: Arc<Cluster>, peers: Arc<Peers>, to: NodeId) {
     let sent = process::monotonic();
     let clock = Some(cluster.shared.core.clock_reading());
     let call = Call::Heartbeat { cluster_id, node: cluster.me.read().clone(), clock };
-    let answer = peers.call_node(to, &address, &call, ANSWER_WITHIN).await;
+    let answer = peers.call_node(to, &address, &call, cluster.shared.failure_timeout().heartbeat_reply()).await;
     if let Ok(Answer::Heartbeat { leader, known, lease, clock }) = answer
         && known.contains_key(&to)
     {
@@ -133,7 +125,11 @@ async fn send(cluster: Arc<Cluster>, peers: Arc<Peers>, to: NodeId) {
 
 async fn confirm(cluster: Arc<Cluster>, round: u64) {
     let upon = match cluster.log() {
-        Some(log) => tokio::time::timeout(CONFIRM_WITHIN, log.as_confirmed_leader()).await.unwrap_or(None),
+        Some(log) => {
+            tokio::time::timeout(cluster.shared.failure_timeout().leader_confirmation(), log.as_confirmed_leader())
+                .await
+                .unwrap_or(None)
+        }
         None => None,
     };
     cluster.beat(Input::Confirmed { round, upon });

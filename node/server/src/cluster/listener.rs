@@ -37,14 +37,8 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-/// How long a new connection may take to say what it is.
-const HELLO_DEADLINE: Duration = Duration::from_secs(2);
-
 /// Connections that have not said yet what they are.
 const ARRIVING_MAX: usize = 256;
-
-/// How long a node may take to be let in by a token, the agreement in the log included.
-const ENTER_WITHIN: Duration = Duration::from_secs(15);
 
 /// Nodes without a certificate that are answered at once.
 static ENTERING: Semaphore = Semaphore::const_new(64);
@@ -142,6 +136,7 @@ enum Greeted {
 
 async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) -> io::Result<Greeted> {
     let links = cluster.shared.links.clone();
+    let timeout = cluster.shared.failure_timeout().handshake();
     let (kind, incoming) = match is_encrypted(&stream).await? {
         Some(true) => {
             let config = links.server().ok_or_else(|| io::Error::other("this node has no certificate yet"))?;
@@ -151,7 +146,7 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
             shaking.spawn_on(
                 async move {
                     let shaken = TlsAcceptor::from(config).accept(TcpStream::from_std(stream)?);
-                    tokio::time::timeout(HELLO_DEADLINE, shaken).await.unwrap_or_else(|late| Err(late.into()))
+                    tokio::time::timeout(timeout, shaken).await.unwrap_or_else(|late| Err(late.into()))
                 },
                 handshakes,
             );
@@ -178,7 +173,7 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
             };
             if let Some(why) = why {
                 links.note_refused();
-                let told = tokio::time::timeout(HELLO_DEADLINE, refuse(&mut stream, why)).await;
+                let told = tokio::time::timeout(timeout, refuse(&mut stream, why)).await;
                 return Err(io::Error::other(format!("it came unencrypted, and was told so: {told:?}")));
             }
             (hear_hello(&mut stream, cluster).await?, Incoming::plain(stream.into_std()?))
@@ -202,7 +197,7 @@ async fn serve(
                 hear_hello(&mut encrypted, &cluster).await?;
                 enroll::answer(&mut encrypted, &cluster).await
             };
-            return tokio::time::timeout(ENTER_WITHIN, entered).await?;
+            return tokio::time::timeout(cluster.shared.failure_timeout().bootstrap(), entered).await?;
         }
     };
     match kind {
@@ -235,12 +230,13 @@ async fn refuse(stream: &mut TcpStream, why: &str) -> io::Result<()> {
 
 /// What the link is for. Whoever looks for another node is let go.
 async fn hear_hello(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), cluster: &Cluster) -> io::Result<LinkKind> {
+    let timeout = cluster.shared.failure_timeout().handshake();
     let mut hello = [0; Hello::BYTES];
-    tokio::time::timeout(HELLO_DEADLINE, stream.read_exact(&mut hello)).await??;
+    tokio::time::timeout(timeout, stream.read_exact(&mut hello)).await??;
     let Hello { kind, is_addressed } = Hello::decode(hello).map_err(io::Error::other)?;
     if is_addressed {
         let mut addressee = [0; Addressee::BYTES];
-        tokio::time::timeout(HELLO_DEADLINE, stream.read_exact(&mut addressee)).await??;
+        tokio::time::timeout(timeout, stream.read_exact(&mut addressee)).await??;
         let Addressee { cluster: meant, node } = Addressee::decode(addressee);
         if node != cluster.shared.id || cluster.cluster_id() != Some(meant) {
             return Err(io::Error::other("it looks for a node that was here before"));
@@ -256,7 +252,7 @@ async fn answer_calls(
     mut stop: watch::Receiver<dcache_node_io::state::StopPhase>,
 ) -> io::Result<()> {
     let wire = Wire::new(incoming)?;
-    sockets::tune_link(wire.stream())?;
+    sockets::tune_link(wire.stream(), cluster.shared.failure_timeout())?;
     let peer = wire.node();
     let (mut reader, mut writer) = tokio::io::split(wire);
     let (answers, mut ready) = mpsc::channel::<(u64, Vec<u8>)>(CALLS_MAX);

@@ -37,12 +37,8 @@ const FEEL_EVERY: Duration = Duration::from_secs(1);
 /// Requests of the last ten seconds below which a node's p99 says nothing.
 const REQUESTS_LEAST: u64 = 1000;
 
-const PROPOSE_WITHIN: Duration = Duration::from_secs(2);
-
 /// How long a node that joined is watched before it is added by itself.
 const JOINED_FOR: Duration = Duration::from_secs(2);
-
-const FIGURES_DEADLINE: Duration = Duration::from_millis(500);
 
 /// Drives the operation under way for as long as the node runs, while it leads.
 pub async fn drive(cluster: Arc<Cluster>) {
@@ -67,7 +63,10 @@ pub async fn drive(cluster: Arc<Cluster>) {
             let pressure = *pressure.borrow();
             for command in operations.step(process::monotonic(), &metadata, pressure) {
                 let agreed = match cluster.log() {
-                    Some(log) => log.propose(command, PROPOSE_WITHIN).await.map_err(|error| error.to_string()),
+                    Some(log) => log
+                        .propose(command, cluster.shared.failure_timeout().request())
+                        .await
+                        .map_err(|error| error.to_string()),
                     None => cluster.propose(command).await.map_err(|error| error.message),
                 };
                 // Whatever became of it, what is to be done is looked at again from what is agreed then.
@@ -307,7 +306,7 @@ impl Cluster {
         let mut acting = self.watch_metadata();
         let caught_up = acting.wait_for(|metadata| metadata.epoch >= epoch);
         // Past this it is agreed all the same, and this node will follow.
-        let _ = tokio::time::timeout(PROPOSE_WITHIN, caught_up).await;
+        let _ = tokio::time::timeout(self.shared.failure_timeout().apply(), caught_up).await;
         self.metadata()
     }
 
@@ -399,10 +398,12 @@ impl Cluster {
     /// What only the leader knows.
     async fn rise(self: &Arc<Cluster>) -> i64 {
         match self.lead().leader {
-            Some(leader) if leader != self.shared.id => match self.call(leader, &Call::Rise, FIGURES_DEADLINE).await {
-                Ok(Answer::Rise { p99_us }) => p99_us,
-                _ => 0,
-            },
+            Some(leader) if leader != self.shared.id => {
+                match self.call(leader, &Call::Rise, self.shared.failure_timeout().operation_stats()).await {
+                    Ok(Answer::Rise { p99_us }) => p99_us,
+                    _ => 0,
+                }
+            }
             _ => *self.p99_rise_us.lock(),
         }
     }

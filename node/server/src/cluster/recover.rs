@@ -11,11 +11,6 @@ use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-
-/// How long the node may take to lead.
-const LEAD_WITHIN: Duration = Duration::from_secs(10);
-
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 impl Cluster {
@@ -67,7 +62,7 @@ impl Cluster {
         // Whatever became of it, the node takes part again with what is on disk.
         self.open_log().await?;
         rewritten.map_err(|why| internal(format!("the metadata log cannot be rewritten: {why}")))?;
-        let until = Instant::now() + LEAD_WITHIN;
+        let until = Instant::now() + self.shared.failure_timeout().recovery();
         while !self.lead().quorum {
             if Instant::now() >= until {
                 return Err(unavailable("this node does not lead yet; see: dcache cluster status".into()));
@@ -81,7 +76,7 @@ impl Cluster {
     async fn who_is_there(&self, metadata: &Metadata) -> Vec<(NodeId, Epoch)> {
         let before = &Call::Metadata { epoch: metadata.epoch };
         let asked = metadata.peers_besides(self.shared.id).map(|(node, _)| async move {
-            match self.call(node, before, ANSWER_WITHIN).await {
+            match self.call(node, before, self.shared.failure_timeout().quick_request()).await {
                 Ok(Answer::Metadata { metadata: newer, .. }) => {
                     Some((node, newer.map_or(metadata.epoch, |newer| newer.epoch)))
                 }

@@ -24,7 +24,7 @@ use dcache_protocol::peer::{Hello, LinkKind};
 use dcache_protocol::tls::NodeCertificate;
 use dcache_protocol::trace::{TraceFilter, TracedRequests};
 use dcache_protocol::usage::{LargestKeys, SampledKeys, SampledUsage, SlowRequests, StoodOut, UsageBy};
-use dcache_protocol::{Addresses, Epoch, Incarnation, NodeId, NodeRecord};
+use dcache_protocol::{Addresses, Epoch, FailureTimeout, Incarnation, NodeId, NodeRecord};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
@@ -63,6 +63,8 @@ pub enum Call {
         cluster_name: String,
         known: BTreeMap<NodeId, Addresses>,
         drop_keys: bool,
+        #[serde(default, rename = "failure_timeout_ms", skip_serializing_if = "FailureTimeout::is_default")]
+        failure_timeout: FailureTimeout,
     },
     /// A fresh node asks the leader to take it into a formed cluster.
     Join {
@@ -169,6 +171,8 @@ pub enum Answer {
         cluster_id: NodeId,
         cluster_name: String,
         known: BTreeMap<NodeId, Addresses>,
+        #[serde(default, rename = "failure_timeout_ms", skip_serializing_if = "FailureTimeout::is_default")]
+        failure_timeout: FailureTimeout,
     },
     Report(Box<NodeReport>),
     Partitions(PartitionColumns),
@@ -277,9 +281,6 @@ pub const CONTROL_FRAME_BYTES_MAX: usize = 16 << 20;
 
 /// Memory for the body of a frame before any of it has come.
 const BODY_BYTES_FIRST: usize = 4 << 10;
-
-/// How long a node may take to say who it is once it is connected.
-const IDENTIFY_WITHIN: Duration = Duration::from_secs(2);
 
 /// How often it is looked whether a link that ends has its last answer.
 const ANSWERED_EVERY: Duration = Duration::from_millis(5);
@@ -397,17 +398,18 @@ async fn carry(
     let (mut wire, opened) = dial::reach(shared, None, address).await?;
     wire.write_all(&Hello { kind, is_addressed: false }.encode()).await?;
     let (mut reader, mut writer) = tokio::io::split(wire);
-    let there = match tokio::time::timeout(IDENTIFY_WITHIN, identify(&mut reader, &mut writer)).await?? {
-        Ok(there) => there,
-        Err(why) => {
-            outgoing.close();
-            while let Some(OutgoingCall { answer, .. }) = outgoing.recv().await {
-                // A caller past its deadline is gone.
-                let _ = answer.send(Err(CallError::Refused { address: address.into(), why: why.clone() }));
+    let there =
+        match tokio::time::timeout(shared.failure_timeout().handshake(), identify(&mut reader, &mut writer)).await?? {
+            Ok(there) => there,
+            Err(why) => {
+                outgoing.close();
+                while let Some(OutgoingCall { answer, .. }) = outgoing.recv().await {
+                    // A caller past its deadline is gone.
+                    let _ = answer.send(Err(CallError::Refused { address: address.into(), why: why.clone() }));
+                }
+                return Err(io::Error::other(why));
             }
-            return Err(io::Error::other(why));
-        }
-    };
+        };
     let pending: PendingCalls = Arc::new(Mutex::new(Some(HashMap::new())));
     let reading = read_answers(reader, pending.clone());
     let writing = async {

@@ -6,14 +6,11 @@ use crate::cluster::{Cluster, unavailable};
 use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_protocol::control::{ApiError, ErrorCode, FailoverResult};
-use dcache_protocol::{Epoch, NodeId, NodeRecord, NodeState, PartitionId};
+use dcache_protocol::{Epoch, FailureTimeout, NodeId, NodeRecord, NodeState, PartitionId};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-
-/// How long handing over may take.
-const HAND_OVER_WITHIN: Duration = Duration::from_secs(20);
 
 /// How long a node that is down is waited for: it may only be starting again, as when nodes are restarted in a row.
 const RETURN_WITHIN: Duration = Duration::from_secs(3);
@@ -42,7 +39,7 @@ impl Cluster {
         if node.id == self.shared.id {
             return Ok(self.hand_over().await);
         }
-        match self.call(node.id, &Call::HandOver, HAND_OVER_WITHIN * 2).await {
+        match self.call(node.id, &Call::HandOver, self.shared.failure_timeout().switchover() * 2).await {
             Ok(Answer::HandedOver(result)) => Ok(result),
             Ok(Answer::Failed(error)) => Err(error),
             Ok(_) => Err(unavailable(format!("{name} gave no answer to the request"))),
@@ -54,7 +51,7 @@ impl Cluster {
     pub async fn hand_over(self: &Arc<Cluster>) -> FailoverResult {
         // A node that has only just started would ask for it back.
         self.takes_back.store(false, Ordering::Release);
-        self.hand_over_within(HAND_OVER_WITHIN).await
+        self.hand_over_within(self.shared.failure_timeout().switchover()).await
     }
 
     /// Before the process ends: hands over what it serves, then says that it is gone, so that nobody waits for its copies.
@@ -64,8 +61,10 @@ impl Cluster {
             return;
         }
         let stopping = Command::SetStopping { node: me.node, incarnation: me.incarnation };
+        // A shutdown does not wait longer on a cluster with a raised failure timeout: the quorum may have stopped too.
+        let propose = |command| self.propose_with_timeout(command, FailureTimeout::DEFAULT.proposal());
         let leaving = async {
-            self.propose(stopping).await.map_err(|error| error.message)?.map_err(|refusal| refusal.to_string())?;
+            propose(stopping).await.map_err(|error| error.message)?.map_err(|refusal| refusal.to_string())?;
             let FailoverResult { moved, kept, took_ms, .. } = self.hand_over_within(within).await;
             tracing::info!(
                 "handed over {moved} partitions in {took_ms} ms, {kept} have no other copy to take them over"
@@ -76,7 +75,7 @@ impl Cluster {
             // From here on it neither serves nor asks for a lease.
             self.is_leaving.store(true, Ordering::Release);
             let expire = Command::Expire { node: me.node, incarnation: me.incarnation };
-            if let Ok(epoch) = self.propose(expire).await.map_err(|error| error.message)? {
+            if let Ok(epoch) = propose(expire).await.map_err(|error| error.message)? {
                 self.until_others_act_on(epoch).await;
             }
             Ok::<(), String>(())

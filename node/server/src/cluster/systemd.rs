@@ -45,7 +45,8 @@ pub async fn report(cluster: &Arc<Cluster>) -> Infallible {
         if !is_started {
             lines.push(extended_by(EXTENDED_BY));
         }
-        if is_started && cluster.shared.turns.standing(process::monotonic()).is_none() {
+        if is_started && cluster.shared.turns.standing(process::monotonic(), cluster.shared.failure_timeout()).is_none()
+        {
             lines.push("WATCHDOG=1".into());
         }
         let status = unready.map_or_else(|| "ready".into(), |why| format!("not ready: {why}"));

@@ -9,7 +9,7 @@ use dcache_node_io::error::ConfigError;
 use dcache_node_io::sys::process::random_u64;
 use dcache_protocol::level::level_first;
 use dcache_protocol::user::DEFAULT_USER;
-use dcache_protocol::{Addresses, Epoch, Incarnation, LEVEL, NodeId, NodeRecord, VERSION};
+use dcache_protocol::{Addresses, Epoch, FailureTimeout, Incarnation, LEVEL, NodeId, NodeRecord, VERSION};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions, TryLockError};
@@ -63,6 +63,9 @@ pub struct IdentityFile {
 pub struct KnownMembership {
     pub cluster_id: NodeId,
     pub cluster_name: String,
+    /// The cluster's failure timeout, which is needed to open the log.
+    #[serde(default, rename = "failureTimeoutMs", skip_serializing_if = "FailureTimeout::is_default")]
+    pub failure_timeout: FailureTimeout,
 }
 
 const FORMAT: u32 = 1;

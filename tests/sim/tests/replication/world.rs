@@ -11,7 +11,7 @@ use dcache_cluster::failover::{Change, Configuration, Member, Registry};
 use dcache_cluster::lease::{Leases, lease_end};
 use dcache_cluster::membership;
 use dcache_cluster::replication::{EffectBytes, Message, Position, Replica, ReplicaOutput};
-use dcache_protocol::{Incarnation, NodeId};
+use dcache_protocol::{FailureTimeout, Incarnation, NodeId};
 use dcache_sim::linearizable::{Kind, Operation};
 use dcache_sim::random::Random;
 use std::cmp::Reverse;
@@ -697,10 +697,15 @@ impl World {
         }
         self.leader.lost_since = None;
         // Broken: as if almost all of the lease had passed already.
-        let ahead =
-            if self.is_broken(Broken::FailoverWithoutLease) { membership::LEASE * 4 / 5 } else { Duration::ZERO };
+        let ahead = if self.is_broken(Broken::FailoverWithoutLease) {
+            FailureTimeout::DEFAULT.lease() * 4 / 5
+        } else {
+            Duration::ZERO
+        };
         let clock = self.nodes[self.leader.node].clock(self.now) + ahead;
-        let silent = |member: &Member| self.leader.leases.is_over((member.node, member.incarnation), clock);
+        let silent = |member: &Member| {
+            self.leader.leases.is_over((member.node, member.incarnation), clock, FailureTimeout::DEFAULT)
+        };
         let known = (0..NODES as u64).filter_map(|node| self.registry.alive(NodeId(node)));
         for member in known.filter(silent).collect::<Vec<Member>>() {
             self.expire(member);
@@ -757,7 +762,9 @@ impl World {
         }
         let known = self.registry.member(member.node);
         let clock = self.nodes[to].clock(self.now);
-        let is_over = |process: Member| self.leader.leases.is_over((process.node, process.incarnation), clock);
+        let is_over = |process: Member| {
+            self.leader.leases.is_over((process.node, process.incarnation), clock, FailureTimeout::DEFAULT)
+        };
         match known {
             Some(known) if known == member => {}
             Some(known) if self.registry.is_alive(known) && !is_over(known) => return,
@@ -776,7 +783,7 @@ impl World {
     }
 
     fn grant(&mut self, by: usize, to: usize, member: Member, sent: Duration) {
-        let end = lease_end(sent);
+        let end = lease_end(sent, FailureTimeout::DEFAULT);
         let node = &self.nodes[to];
         if node.member == member && !self.is_broken(Broken::DeposedLeaderGrants) {
             let until = micros(end).saturating_sub(node.offset);

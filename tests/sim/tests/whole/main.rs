@@ -83,6 +83,20 @@ fn seeds_that_once_showed_a_fault_show_none() {
     }
 }
 
+/// The timeout is raised only a little, so that the simulated faults still outlast a lease.
+#[test]
+fn raised_failure_timeout_stays_linearizable() {
+    let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40).div_ceil(8));
+    let setting = Setting { failure_timeout: "2200ms".parse().expect("in range"), ..Setting::default() };
+    let mut terms = 0;
+    for seed in first..first + seeds {
+        let outcome = world::run(seed, setting);
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        terms += outcome.terms;
+    }
+    assert!(terms > seeds * 10, "only {terms} changes of primary");
+}
+
 #[test]
 fn partitions_move_and_nobody_notices() {
     let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40).div_ceil(8));

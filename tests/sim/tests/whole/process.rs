@@ -28,9 +28,6 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-const FORWARD_DEADLINE: Duration = Duration::from_secs(2);
-const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
-
 pub struct Process {
     pub index: usize,
     pub record: NodeRecord,
@@ -104,6 +101,7 @@ impl Process {
             process_id: 1,
         };
         let core = Arc::new(Node::new(config, metadata.clone()));
+        core.set_failure_timeout(world.setting.failure_timeout);
         let (rpcs, mut outgoing) = mpsc::unbounded_channel::<Rpc>();
         let options = LogOptions {
             id: record.id,
@@ -111,6 +109,7 @@ impl Process {
             transport: Arc::new(Wire(rpcs)),
             unix_ms: net::unix_ms,
             is_doubtful: false,
+            failure_timeout: world.setting.failure_timeout,
         };
         let log = MetadataLog::open(options).await.expect("the disk keeps what it acknowledged");
         let process = Rc::new(Process {
@@ -305,7 +304,7 @@ impl Process {
         loop {
             sleep(fanout.delay).await;
             let parts: Vec<Part> = fanout.parts.clone();
-            let within = fanout.early_timeout().unwrap_or(FORWARD_DEADLINE);
+            let within = fanout.early_timeout().unwrap_or(world.setting.failure_timeout.forward());
             let replies = join_all(parts.into_iter().map(|part| self.forward(world, part, within))).await;
             world.net.awake(self.index).await;
             let outcome = self.with(|core| fanout.finish(core, replies, &mut out));
@@ -384,7 +383,7 @@ impl Process {
         };
         let replication = self.core.replication();
         let mut held = HeldReplies::new(out, holds, replication, &wake);
-        let until = now() + CONFIRM_WITHIN;
+        let until = now() + world.setting.failure_timeout.write_confirmation();
         while !held.settle(replication) {
             if timeout(until.saturating_sub(now()), news.notified()).await.is_err() {
                 held.give_up();
@@ -403,7 +402,7 @@ async fn tell_others(process: Rc<Process>, world: Rc<World>) {
         for part in process.with(|core| core.interest_parts()) {
             process.task(|process, world| async move {
                 let to = part.to;
-                let reply = process.forward(&world, part, FORWARD_DEADLINE).await;
+                let reply = process.forward(&world, part, world.setting.failure_timeout.forward()).await;
                 process.with(|core| core.interests_answered(to, &reply));
             });
         }

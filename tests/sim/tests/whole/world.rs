@@ -14,7 +14,7 @@ use dcache_protocol::control::{ClusterSpec, ClusterSpecNode};
 use dcache_protocol::namespace::{Reads, StrongRead};
 use dcache_protocol::operation::OperationState;
 use dcache_protocol::{
-    Addresses, Consistency, Incarnation, Match, NamespaceSpec, NodeId, NodeRecord, PartitionId, slot_of,
+    Addresses, Consistency, FailureTimeout, Incarnation, Match, NamespaceSpec, NodeId, NodeRecord, PartitionId, slot_of,
 };
 use dcache_sim::linearizable::{self, Operation};
 use dcache_sim::random::Random;
@@ -43,6 +43,7 @@ pub const MAX_STALENESS: Duration = Duration::from_millis(200);
 /// What a run is made of besides its seed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Setting {
+    pub failure_timeout: FailureTimeout,
     pub is_traced: bool,
     /// Breaks a rule: a process that starts again says that it is the one before.
     pub keeps_incarnation: bool,
@@ -347,6 +348,7 @@ impl World {
             partitions: PARTITIONS,
             copies: 1,
             rebuild_after_ms: 3000,
+            failure_timeout: self.setting.failure_timeout,
             auto_rebalance: false,
             nodes: nodes.iter().map(at).collect(),
             namespaces: namespaces.clone(),

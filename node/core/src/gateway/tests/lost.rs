@@ -160,7 +160,7 @@ fn a_request_that_did_not_run_is_asked_again_for_as_long_as_a_failover_takes() {
     cluster.publish(&moved(2));
     let fanout = again(fanout, ForwardError::NotOwner, &mut out).expect("once more");
     assert_eq!((fanout.delay, fanout.parts[0].to), (std::time::Duration::ZERO, id(2)), "there is news");
-    fixture::pass(ASK_AGAIN_WITHIN);
+    fixture::pass(dcache_protocol::FailureTimeout::DEFAULT.gateway_retry());
     assert!(again(fanout, ForwardError::NotOwner, &mut out).is_none());
     assert_eq!(text(&out), "-TRYAGAIN Hash slot is changing hands: node n3 did not run the request\r\n");
 }

@@ -4,7 +4,6 @@
 
 use super::OPEN_MAX;
 use super::frames::{Frames, consume, malformed};
-use crate::data::reply_queue::CONFIRM_WITHIN;
 use crate::data::worker::Worker;
 use crate::net::stream::Wire;
 use crate::state::BufferAccount;
@@ -37,7 +36,7 @@ pub async fn serve(mut wire: Wire, worker: Rc<Worker>) {
 }
 
 async fn answer_requests(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()> {
-    crate::sys::sockets::tune_link(wire.stream())?;
+    crate::sys::sockets::tune_link(wire.stream(), worker.shared.failure_timeout())?;
     let peer = wire.node();
     let mut input = Frames::default();
     let settled = Arc::new(Notify::new());
@@ -68,7 +67,7 @@ async fn answer_requests(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()>
             Some(first) => tokio::select! {
                 ready = wire.ready(interest), if has_replies || !is_full => ready?,
                 () = settled.notified() => continue,
-                () = tokio::time::sleep_until((first.since + CONFIRM_WITHIN).into()) => continue,
+                () = tokio::time::sleep_until((first.since + worker.shared.failure_timeout().write_confirmation()).into()) => continue,
             },
         };
         if ready.is_readable() && !is_full {
@@ -165,7 +164,7 @@ impl Responder<'_> {
             self.serve_one(header, &request, &mut RequestTimer::new(core));
         }
         self.held.retain_mut(|reply| {
-            if reply.since.elapsed() >= CONFIRM_WITHIN {
+            if reply.since.elapsed() >= core.failure_timeout().write_confirmation() {
                 reply.held.give_up();
             }
             let waits = !reply.held.settle(core.replication());

@@ -32,10 +32,6 @@ use dcache_protocol::tls::{LinkFigures, NEW_ROOT, TlsMode};
 use dcache_protocol::{NodeId, NodeRecord, NodeState};
 use futures_util::future::join_all;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// How long a node may take to have the key and a certificate.
-const CERTIFY_WITHIN: Duration = Duration::from_secs(2);
 
 impl Cluster {
     /// All nodes; none once every link is encrypted, unless another root is wanted.
@@ -175,11 +171,12 @@ async fn hand_over_key(
 }
 
 async fn hand_over_to(cluster: &Cluster, node: NodeId, key: &ClusterKey, id: NodeId) -> bool {
-    let Ok(Answer::Receiver { public }) = cluster.call(node, &Call::Receiver, CERTIFY_WITHIN).await else {
+    let timeout = cluster.shared.failure_timeout().request();
+    let Ok(Answer::Receiver { public }) = cluster.call(node, &Call::Receiver, timeout).await else {
         return false;
     };
     let Ok(sealed) = seal_for(&public, key, id) else { return false };
-    matches!(cluster.call(node, &Call::TakeKey { sealed }, CERTIFY_WITHIN).await, Ok(Answer::HoldsKey))
+    matches!(cluster.call(node, &Call::TakeKey { sealed }, timeout).await, Ok(Answer::HoldsKey))
 }
 
 /// What keeps a node from taking encrypted links only.

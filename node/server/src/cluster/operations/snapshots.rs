@@ -20,12 +20,6 @@ use tokio::time::{Instant, timeout_at};
 /// Bytes a second that a node writes, where nothing else is asked for.
 const RATE: u64 = 64 << 20;
 
-/// How long a node may take to look whether it can write into a folder.
-const TRY_WITHIN: Duration = Duration::from_secs(5);
-
-/// How long a snapshot is asked for again while partitions change hands.
-const BEGIN_WITHIN: Duration = Duration::from_secs(2);
-
 /// When the schedule is tried again after a snapshot could not begin.
 const AGAIN_AFTER: Duration = Duration::from_secs(300);
 
@@ -82,7 +76,7 @@ impl Cluster {
         start: Start,
         before: u64,
     ) -> Result<OperationStatus, ApiError> {
-        let (mut changes, until) = (self.watch_metadata(), Instant::now() + BEGIN_WITHIN);
+        let (mut changes, until) = (self.watch_metadata(), Instant::now() + self.shared.failure_timeout().request());
         loop {
             let topology = changes.borrow_and_update().topology;
             match self.begin(Start { topology, ..start.clone() }, before).await {
@@ -100,7 +94,10 @@ impl Cluster {
     async fn try_folder(self: &Arc<Cluster>, node: &NodeRecord, dir: &str) -> Result<(), ApiError> {
         let tried = match node.id == self.shared.id {
             true => self.shared.store.try_folder(dir, node.id),
-            false => match self.call(node.id, &Call::TryFolder { dir: dir.into() }, TRY_WITHIN).await {
+            false => match self
+                .call(node.id, &Call::TryFolder { dir: dir.into() }, self.shared.failure_timeout().disk_request())
+                .await
+            {
                 Ok(Answer::Failed(error)) => Err(error),
                 Ok(_) => Ok(()),
                 Err(error) => Err(error.to_api()),

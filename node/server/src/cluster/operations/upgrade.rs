@@ -14,9 +14,6 @@ use dcache_protocol::operation::{
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{NodeId, NodeRecord, NodeState};
 use std::sync::Arc;
-use std::time::Duration;
-
-const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 /// Equal plans have equal ids (FNV-1a, folded).
 pub(crate) fn plan_id(text: &str) -> String {
@@ -134,8 +131,13 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
                 if node.id == cluster.shared.id {
                     cluster.start_again(node.incarnation);
                 } else if node.state == NodeState::Up
-                    && let Err(error) =
-                        cluster.call(node.id, &Call::Restart { process: node.incarnation }, ANSWERS_WITHIN).await
+                    && let Err(error) = cluster
+                        .call(
+                            node.id,
+                            &Call::Restart { process: node.incarnation },
+                            cluster.shared.failure_timeout().quick_request(),
+                        )
+                        .await
                 {
                     tracing::debug!("the node whose turn it is does not hear that it is to start again: {error}");
                 }

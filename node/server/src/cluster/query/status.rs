@@ -18,14 +18,13 @@ use dcache_protocol::operation::{MoveState, Operation};
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::tls::{LinkStatus, TlsMode};
 use dcache_protocol::usage::UsageBy;
-use dcache_protocol::{Incarnation, NodeId, NodeRecord, NodeState, PartitionId, Slot, SlotRange, slot_in};
+use dcache_protocol::{
+    FailureTimeout, Incarnation, NodeId, NodeRecord, NodeState, PartitionId, Slot, SlotRange, slot_in,
+};
 use futures_util::future::{join_all, join5};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-/// How long collecting from all nodes may take.
-const COLLECT_DEADLINE: Duration = Duration::from_millis(800);
 
 /// Keys that a checkup looks at, of the hottest and of the largest.
 const KEYS_LOOKED_AT: usize = 100;
@@ -56,6 +55,7 @@ impl Cluster {
             pid: std::process::id(),
             cluster_id: identity.cluster_id.map(|id| id.to_string()).unwrap_or_default(),
             cluster_name: identity.cluster_name,
+            failure_timeout: self.shared.failure_timeout(),
             data_dir: self.identity.lock().dir.display().to_string(),
             items: identity.items,
             tls: self.shared.tls.as_ref().map(|tls| tls.settings.doors).unwrap_or_default(),
@@ -93,6 +93,7 @@ impl Cluster {
             formed: metadata.is_formed(),
             epoch: metadata.epoch,
             level: metadata.level,
+            failure_timeout: self.shared.failure_timeout(),
             leader: lead.leader.and_then(|id| metadata.nodes.get(&id)).map(|node| node.name.clone()),
             quorum: lead.quorum,
             health,
@@ -112,11 +113,19 @@ impl Cluster {
         }
     }
 
+    /// Returns how long to wait for a node's status. A node that is already down must not delay every request.
+    fn status_timeout(&self, node: &NodeRecord) -> Duration {
+        match node.state {
+            NodeState::Up => self.shared.failure_timeout().status(),
+            NodeState::Down => FailureTimeout::DEFAULT.status(),
+        }
+    }
+
     pub(crate) async fn report_of(self: &Arc<Cluster>, node: &NodeRecord) -> Result<NodeReport, String> {
         if node.id == self.shared.id {
             return Ok(self.report());
         }
-        match self.call(node.id, &Call::Report, COLLECT_DEADLINE).await {
+        match self.call(node.id, &Call::Report, self.status_timeout(node)).await {
             // Whoever took over that address meanwhile is not the node that was asked for.
             Ok(Answer::Report(report)) if report.id == node.id => Ok(*report),
             Ok(_) => Err("another node answers at its address".into()),
@@ -132,7 +141,7 @@ impl Cluster {
             if node.id == self.shared.id {
                 return Some(self.own_partitions());
             }
-            match self.call(node.id, &Call::Partitions, COLLECT_DEADLINE).await {
+            match self.call(node.id, &Call::Partitions, self.status_timeout(node)).await {
                 Ok(Answer::Partitions(columns)) => Some(columns),
                 // Shown as not served.
                 _ => None,

@@ -20,10 +20,7 @@ use futures_util::future::{join, join_all};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a node may take: it may have to look at many entries.
-const DEADLINE: Duration = Duration::from_secs(3);
-
-/// The same for a node that the cluster has as down: one that hangs would hold up every answer.
+/// The query timeout for a node that the cluster has as down: one that hangs would hold up every answer.
 const DEADLINE_WHEN_DOWN: Duration = Duration::from_millis(250);
 
 /// Answers by node, and the names of those that gave none.
@@ -100,7 +97,8 @@ impl Cluster {
         if node.level < USAGE {
             return None;
         }
-        let deadline = if node.state == NodeState::Up { DEADLINE } else { DEADLINE_WHEN_DOWN };
+        let deadline =
+            if node.state == NodeState::Up { self.shared.failure_timeout().usage_query() } else { DEADLINE_WHEN_DOWN };
         self.call(node.id, call, deadline).await.ok()
     }
 
