@@ -30,7 +30,9 @@ fn the_data_directory_of_every_format_opens_whole() {
         let dir = home.path().join("kept");
         copy(&format, &dir);
         let dir = dir.to_string_lossy();
-        let key = if format.ends_with("format-1-disk-sealed") { &["--persist-key", KEY][..] } else { &[] };
+        // The directory of a release uses every feature.
+        let has = |feature: &str| format.ends_with(format!("format-1-{feature}")) || format.ends_with("release-0.1.0");
+        let key = if has("disk-sealed") { &["--persist-key", KEY][..] } else { &[] };
         let node = Node::start(&home, "n1", &[&["--data-dir", &*dir], key].concat());
         let status = wait_until("it serves what it served", || {
             let status = node.run(&home, &["cluster", "status", "-o", "json"]);
@@ -48,7 +50,7 @@ fn the_data_directory_of_every_format_opens_whole() {
             assert_eq!(wire.ask(&["GET", "orders:1"]), "$-1\r\n");
             assert!(wire.ask(&["GET", "others:1"]).starts_with("-NOPERM"));
         }
-        if format.to_string_lossy().contains("format-1-disk") {
+        if has("disk") || has("disk-sealed") {
             let mut wire = Wire::connect(&node.gateway);
             for key in ["disk:1", "s:1"] {
                 assert_eq!(wire.ask(&["GET", key]), "$4\r\nkept\r\n", "{key}");
@@ -58,11 +60,13 @@ fn the_data_directory_of_every_format_opens_whole() {
             assert_eq!(wire.ask(&["GET", "disk:tagged"]), "$5\r\nalive\r\n");
             assert_eq!(wire.ask(&["EXISTS", "disk:gone"]), ":0\r\n", "it was invalidated");
         }
-        if format.ends_with("format-1-settings") {
+        let failure_timeout_ms = if format.ends_with("format-1-failure-timeout") { 15_000 } else { 1500 };
+        assert_eq!(status["failureTimeoutMs"], failure_timeout_ms, "{format:?}");
+        if has("settings") {
             assert_eq!(node.ok(&home, &["config", "get", "timeout"]).text(), "300\n");
             assert_eq!(node.ok(&home, &["config", "get", "rebuild-after"]).text(), "30m\n");
         }
-        if format.ends_with("format-1-links") {
+        if has("links") {
             assert_eq!(status["links"]["mode"], "required");
             assert!(node.ok(&home, &["cluster", "token", "create"]).text().starts_with("dcj1-"));
             // Its key opens the authority.
