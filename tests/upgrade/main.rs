@@ -1,49 +1,81 @@
-//! This release and the next one together: a cluster under load whose nodes get the next build one after the other, as
-//! `cluster upgrade` says, with one of them going back on the way.
+//! The previous release and this build in one cluster: a rolling upgrade under load with a rollback on the way, and
+//! the features that must wait until every node is upgraded.
 //!
-//! `DCACHE_NEXT` is the path of the next build (`cargo build -p dcache --features next`); without it the test fails. `cargo test
-//! --workspace` leaves it out: `cargo test -p dcache --test upgrade`, as `.ci/run` does.
+//! The previous release is a real binary, so a renamed peer message or Raft command fails these tests. `cargo test
+//! --workspace` skips them; run them with:
+//!
+//! ```sh
+//! DCACHE_PREVIOUS=$(tests/upgrade/build-previous) cargo test --workspace --test upgrade
+//! ```
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
-use dcache_harness::history::{History, formed};
+use dcache_harness::history::{History, wait_until_healthy};
 use dcache_harness::*;
 use dcache_protocol::LEVEL;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::sync::atomic::Ordering::SeqCst;
 
-const OLD: &str = env!("CARGO_PKG_VERSION");
-const NEW: &str = "0.2.0";
+const OLD: &str = "0.1.0";
+const OLD_LEVEL: u16 = 3;
+const NEW: &str = dcache_protocol::VERSION;
 
-/// The binary of the next release.
-fn next_build() -> PathBuf {
-    let path = std::env::var_os("DCACHE_NEXT").map(PathBuf::from);
-    let how = "DCACHE_NEXT must be the whole path of a copy of target/debug/dcache after: cargo build -p dcache --features next";
-    let path = path.expect(how);
+/// Returns the binary of the previous release.
+fn old_build() -> PathBuf {
+    let how =
+        "set DCACHE_PREVIOUS to the absolute path of a 7b34f2c binary: DCACHE_PREVIOUS=$(tests/upgrade/build-previous)";
+    let path = std::env::var_os("DCACHE_PREVIOUS").map(PathBuf::from).expect(how);
     assert!(path.is_absolute() && path.is_file(), "{how}; it is {path:?}");
-    let says = run(std::process::Command::new(&path).arg("--version"));
-    assert!(says.text().contains(NEW), "DCACHE_NEXT is not a build of the next release: {says:?}");
+    let version = run(Command::new(&path).arg("--version"));
+    assert!(version.text().contains(OLD), "DCACHE_PREVIOUS is not version {OLD}: {version:?}");
     path
 }
 
-/// Status and body of one request.
-fn post(node: &Node, path: &str, body: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(&node.control).unwrap();
-    stream.set_read_timeout(Some(DEADLINE)).unwrap();
-    let (door, length) = (&node.control, body.len());
-    let request = format!(
-        "POST {path} HTTP/1.1\r\nHost: {door}\r\nConnection: close\r\nContent-Type: text/plain\r\nContent-Length: {length}\r\n\r\n{body}"
+/// Returns the binary under test.
+fn new_build(home: &Home) -> PathBuf {
+    home.dcache().get_program().into()
+}
+
+/// Returns a command that runs the previous release.
+fn old_dcache(home: &Home) -> Command {
+    home.program(&old_build().to_string_lossy())
+}
+
+/// Starts a node of the previous release.
+fn start_old(home: &Home, name: &str, args: &[&str]) -> Node {
+    Node::start_at(home, name, old_dcache(home), ["127.0.0.1"; 4], args)
+}
+
+/// Writes a cluster file for `nodes` and returns its path.
+fn cluster_file(home: &Home, nodes: &[Node]) -> String {
+    let peers: Vec<&str> = nodes.iter().map(|node| node.peers.as_str()).collect();
+    let strong = "{name: strong, match: {prefix: \"s:\"}, consistency: strong}";
+    let spec = format!(
+        "name: trio
+nodes: [{}]
+namespaces: [{strong}]
+",
+        peers.join(", ")
     );
-    stream.write_all(request.as_bytes()).unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_string())
+    home.file("cluster.yaml", spec).to_string_lossy().into_owned()
+}
+
+/// Forms a cluster of three nodes with the previous release alone.
+fn old_cluster(home: &Home) -> Vec<Node> {
+    let nodes: Vec<Node> = (1..=3).map(|n| start_old(home, &format!("n{n}"), &[])).collect();
+    let file = cluster_file(home, &nodes);
+    let init = run(old_dcache(home).args(["cluster", "init", "--yes", "-f", &file, "--endpoint", &nodes[0].control]));
+    assert_eq!(init.code, 0, "{init:?}");
+    wait_until_healthy(home, &nodes[0]);
+    nodes
+}
+
+/// Asks `node` to form a cluster of `nodes` with a failure timeout of 15 s.
+fn init_with_failure_timeout(home: &Home, node: &Node, nodes: &[Node]) -> Outcome {
+    node.run(home, &["cluster", "init", "--yes", "-f", &cluster_file(home, nodes), "--failure-timeout", "15s"])
 }
 
 fn version_of(status: &Value, name: &str) -> String {
@@ -51,10 +83,10 @@ fn version_of(status: &Value, name: &str) -> String {
     node.map(|node| node["version"].as_str().unwrap().to_string()).unwrap_or_default()
 }
 
-/// A walk in progress: the nodes, who loads them, and the next build.
+/// A walk in progress: the nodes, the clients that load them, and the new build.
 struct Walk<'a> {
     home: &'a Home,
-    next: &'a Path,
+    new: &'a Path,
     nodes: Vec<Node>,
     loads: [&'a History; 2],
     stages: usize,
@@ -98,8 +130,8 @@ impl Walk<'_> {
         }
     }
 
-    /// What holds while any node is an old one: all agree, namespaces can be changed through any of them, and what only the
-    /// next release knows is refused with a reason.
+    /// Checks a cluster that still has an old node: it stays at the old level, any node can change a namespace, both
+    /// CLIs work with both servers, and a failure timeout is rejected with a reason.
     fn is_mixed(&mut self) {
         self.stages += 1;
         let name = format!("stage{}", self.stages);
@@ -110,18 +142,16 @@ impl Walk<'_> {
                 (node.run(self.home, &["namespace", "show", &name, "-q"]).code == 0).then_some(())
             });
             let status = status(self.home, node);
-            assert_eq!(status["level"], LEVEL, "{} at stage {}: {status}", node.name, self.stages);
-            let (code, body) = post(node, "/v1/annotations", "too early");
-            match version_of(&status, &node.name).as_str() {
-                NEW => {
-                    assert_eq!(code, 409, "{} at stage {}: {body}", node.name, self.stages);
-                    assert!(
-                        body.contains(&format!("level {LEVEL}")) && body.contains(&format!("runs {OLD}")),
-                        "{body}"
-                    );
-                }
-                _ => assert_eq!(code, 404, "{}: {body}", node.name),
-            }
+            assert_eq!(status["level"], OLD_LEVEL, "{} at stage {}: {status}", node.name, self.stages);
+            let by_old_cli =
+                run(old_dcache(self.home).args(["cluster", "status", "-o", "json", "--endpoint", &node.control]));
+            assert_eq!(by_old_cli.json()["id"], status["id"], "{by_old_cli:?}");
+            let refused = init_with_failure_timeout(self.home, node, &self.nodes);
+            let why = match version_of(&status, &node.name).as_str() {
+                NEW => "failure-timeout: 1500ms -> 15s",
+                _ => "unknown field `failure-timeout-ms`",
+            };
+            assert!(refused.code != 0 && refused.stderr.contains(why), "{}: {refused:?}", node.name);
         }
         let versions: BTreeSet<String> = {
             let status = status(self.home, &self.nodes[0]);
@@ -148,7 +178,7 @@ impl Walk<'_> {
         let shown = self.nodes[0].ok(self.home, &["cluster", "upgrade", "status"]);
         let now = format!("now: start {name} again with {NEW}; it has handed over what it serves");
         assert!(shown.text().contains(&now), "{shown:?}");
-        self.restart(self.place(name), self.next);
+        self.restart(self.place(name), self.new);
         wait_until("its turn is over", || {
             let standing = self.standing();
             let is_its = |node: &&Value| node["name"] == name && node["turn"] == "done" && node["version"] == NEW;
@@ -162,15 +192,14 @@ impl Walk<'_> {
         self.turn(&first);
         self.is_mixed();
 
-        let joined = Node::start(self.home, "n4", &["--join", &self.nodes[0].peers.clone()]);
+        let joined = start_old(self.home, "n4", &["--join", &self.nodes[0].peers.clone()]);
         self.nodes.push(joined);
         self.wait_until_whole();
         self.is_mixed();
 
         let pause = self.nodes[1].ok(self.home, &["cluster", "upgrade", "pause"]);
         assert!(pause.stderr.contains("nodes may go back to the build before"), "{pause:?}");
-        let old = PathBuf::from(env!("CARGO_BIN_EXE_dcache"));
-        self.restart(self.place(&first), &old);
+        self.restart(self.place(&first), &old_build());
         assert_eq!(version_of(&status(self.home, &self.nodes[0]), &first), OLD);
         self.is_mixed();
         let paused = self.nodes[0].ok(self.home, &["cluster", "upgrade", "status"]);
@@ -194,9 +223,8 @@ impl Walk<'_> {
 
 #[test]
 fn a_cluster_under_load_gets_the_next_release_node_by_node() {
-    let (home, next) = (Home::new(), next_build());
-    let nodes = (1..=3).map(|n| Node::start(&home, &format!("n{n}"), &[])).collect();
-    let nodes = formed(&home, nodes, 1);
+    let home = Home::of_busy_cluster();
+    let (nodes, new) = (old_cluster(&home), new_build(&home));
     let (strong, eventual) = (History::new("s:", &nodes), History::new("e:", &nodes));
     let plan = nodes[0].run(&home, &["cluster", "upgrade", "plan", "--to", NEW, "--exit-code", "-o", "json"]);
     assert_eq!((plan.code, plan.json()["nodes"].as_array().unwrap().len()), (10, 3), "{plan:?}");
@@ -207,7 +235,7 @@ fn a_cluster_under_load_gets_the_next_release_node_by_node() {
     watcher.args(["cluster", "upgrade", "watch"]).stderr(std::fs::File::create(&log).unwrap());
     let mut watcher = Process(watcher.spawn().unwrap());
 
-    let mut walk = Walk { home: &home, next: &next, nodes, loads: [&strong, &eventual], stages: 0 };
+    let mut walk = Walk { home: &home, new: &new, nodes, loads: [&strong, &eventual], stages: 0 };
     strong.run(|| eventual.run(|| walk.go()));
     let Walk { mut nodes, .. } = walk;
     for (what, history) in [("strong", &strong), ("eventual", &eventual)] {
@@ -230,18 +258,17 @@ fn a_cluster_under_load_gets_the_next_release_node_by_node() {
     old_builds_are_refused(&home, &mut nodes);
 }
 
-/// The level rose, and what came with it works through every node.
+/// Checks that the level rose and that every node keeps the default failure timeout.
 fn the_next_release_is_everywhere(home: &Home, nodes: &[Node]) {
     for node in nodes {
-        wait_until("the level is known", || (status(home, node)["level"] == LEVEL + 1).then_some(()));
-        let (code, body) = post(node, "/v1/annotations", &format!("by {}", node.name));
-        assert_eq!(code, 200, "{body}");
-    }
-    for node in nodes {
-        wait_until("every node tells it", || {
-            let events = node.ok(home, &["events", "-o", "json"]).text().to_string();
-            nodes.iter().all(|other| events.contains(&format!("by {}", other.name))).then_some(())
-        });
+        wait_until("the level is known", || (status(home, node)["level"] == LEVEL).then_some(()));
+        assert_eq!(
+            node.ok(home, &["config", "get", "failure-timeout"]).text(),
+            "1500ms
+",
+            "{}",
+            node.name
+        );
     }
     let again = nodes[0].ok(home, &["cluster", "upgrade", "start", "--to", NEW]);
     assert!(again.stderr.contains(&format!("all 4 nodes run {NEW} already")), "{again:?}");
@@ -251,9 +278,9 @@ fn the_next_release_is_everywhere(home: &Home, nodes: &[Node]) {
 
 /// One that is new to the cluster, and one of its own that was started with the build before.
 fn old_builds_are_refused(home: &Home, nodes: &mut Vec<Node>) {
-    let stranger = Node::start(home, "n5", &["--join", &nodes[0].peers]);
+    let stranger = start_old(home, "n5", &["--join", &nodes[0].peers]);
     let why =
-        format!("node n5 runs {OLD}, which speaks level {LEVEL}; the cluster is at {}: start a newer build", LEVEL + 1);
+        format!("node n5 runs {OLD}, which speaks level {OLD_LEVEL}; the cluster is at {LEVEL}: start a newer build");
     wait_until("it says why it is in no cluster", || stranger.log().contains(&why).then_some(()));
     assert!(status(home, &nodes[0])["nodes"].as_array().unwrap().iter().all(|node| node["name"] != "n5"));
     drop(stranger);
@@ -261,7 +288,7 @@ fn old_builds_are_refused(home: &Home, nodes: &mut Vec<Node>) {
     let mut gone = nodes.pop().unwrap();
     send("TERM", gone.process.id());
     assert_eq!(gone.process.wait(), 0);
-    let mut command = home.dcache();
+    let mut command = old_dcache(home);
     command.args(["node", "start", "--name", &gone.name, "--gateway", &gone.gateway, "--listen", &gone.cluster]);
     command.args(["--control", &gone.control, "--peers", &gone.peers, "--memory", "256MiB"]);
     let mut back = Process(command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap());
@@ -269,19 +296,40 @@ fn old_builds_are_refused(home: &Home, nodes: &mut Vec<Node>) {
     assert_ne!(back.wait(), 0);
     let said = read_all(said);
     assert!(
-        said.contains(&format!("is of a cluster at level {}", LEVEL + 1)) && said.contains("there is no way back"),
+        said.contains(&format!("is of a cluster at level {LEVEL}")) && said.contains("there is no way back"),
         "{said}"
     );
 }
 
 #[test]
+fn failure_timeout_requires_every_node_upgraded() {
+    let home = Home::new();
+    let mut nodes = vec![Node::start(&home, "n1", &[]), Node::start(&home, "n2", &[]), start_old(&home, "n3", &[])];
+    let refused = init_with_failure_timeout(&home, &nodes[0], &nodes);
+    let why = format!("failure-timeout needs level {LEVEL}, but n3 runs {OLD} at level {OLD_LEVEL}");
+    assert!(refused.code != 0 && refused.stderr.contains(&why), "{refused:?}");
+    for node in &nodes {
+        assert_eq!(status(&home, node)["formed"], false, "{}", node.name);
+    }
+
+    send("TERM", nodes[2].process.id());
+    assert_eq!(nodes[2].process.wait(), 0);
+    nodes[2] = nodes[2].again(&home, &new_build(&home));
+    let formed = init_with_failure_timeout(&home, &nodes[0], &nodes);
+    assert_eq!(formed.code, 0, "{formed:?}");
+    for node in &nodes {
+        assert_eq!(status(&home, node)["failureTimeoutMs"], 15_000, "{}", node.name);
+    }
+    old_builds_are_refused(&home, &mut nodes);
+}
+
+#[test]
 fn links_are_encrypted_while_nodes_of_two_releases_serve() {
-    let next = next_build();
     let home = Home::of_busy_cluster();
-    let mut nodes = formed(&home, (1..=3).map(|n| Node::start(&home, &format!("n{n}"), &[])).collect(), 1);
+    let mut nodes = old_cluster(&home);
     send("TERM", nodes[1].process.id());
     assert_eq!(nodes[1].process.wait(), 0);
-    nodes[1] = nodes[1].again(&home, &next);
+    nodes[1] = nodes[1].again(&home, &new_build(&home));
     wait_until("two releases serve", || {
         let status = status(&home, &nodes[0]);
         let is_whole = status["partitionsInSync"] == status["partitions"];
