@@ -20,6 +20,7 @@ mod schedule;
 mod tally;
 mod worker;
 
+use crate::CommandFuture;
 use args::{Bench, Workload};
 use dcache_app::confirm::Danger;
 use dcache_app::error::{CliError, Result};
@@ -61,7 +62,12 @@ pub struct BenchPlan {
     data: Arc<Dataset>,
 }
 
-pub async fn run(app: &App, args: &Bench) -> Result<Exit> {
+/// Runs `dcache bench`.
+pub fn run<'a>(app: &'a App, args: &'a Bench) -> CommandFuture<'a> {
+    Box::pin(run_bench(app, args))
+}
+
+async fn run_bench(app: &App, args: &Bench) -> Result<Exit> {
     if is_describing(app) {
         app.out.describe(report::COLUMNS, report::KIND, report::FIELDS)?;
         return Ok(Exit::Ok);

@@ -3,6 +3,7 @@
 
 mod rows;
 
+use crate::CommandFuture;
 use crate::args::ExportArgs as Args;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
@@ -36,7 +37,12 @@ struct ExportReport<'a> {
     partly: BTreeMap<&'a str, u64>,
 }
 
-pub async fn export(app: &App, args: &Args) -> Result<Exit> {
+/// Runs `dcache export`.
+pub fn export<'a>(app: &'a App, args: &'a Args) -> CommandFuture<'a> {
+    Box::pin(run_export(app, args))
+}
+
+async fn run_export(app: &App, args: &Args) -> Result<Exit> {
     if is_describing(app) {
         app.out.describe(&[], "ExportReport", &["file", "keys", "bytes", "partly (by what was left out)"])?;
         return Ok(Exit::Ok);

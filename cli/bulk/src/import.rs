@@ -17,6 +17,7 @@ pub mod text;
 pub use requests::ImportFilter;
 pub use snapshot::SnapshotSource;
 
+use crate::CommandFuture;
 use crate::args::{Import, OnConflict};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
@@ -58,7 +59,12 @@ pub fn describe(app: &App) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-pub async fn import(app: &App, args: &Import) -> Result<Exit> {
+/// Runs `dcache import`.
+pub fn import<'a>(app: &'a App, args: &'a Import) -> CommandFuture<'a> {
+    Box::pin(run_import(app, args))
+}
+
+async fn run_import(app: &App, args: &Import) -> Result<Exit> {
     if is_describing(app) {
         return describe(app);
     }
@@ -80,7 +86,17 @@ pub async fn import(app: &App, args: &Import) -> Result<Exit> {
 }
 
 /// Brings what is in the source into the cluster. `is_dry`: it is only told; `words`: what was done with it, and what would be.
-pub async fn run(
+pub fn run<'a>(
+    app: &'a App,
+    source: ImportSource,
+    wanted: ImportFilter,
+    modes: (bool, bool),
+    words: [&'a str; 2],
+) -> CommandFuture<'a> {
+    Box::pin(load(app, source, wanted, modes, words))
+}
+
+async fn load(
     app: &App,
     source: ImportSource,
     wanted: ImportFilter,

@@ -8,3 +8,13 @@ pub mod encoding;
 pub mod export;
 pub mod import;
 mod rows;
+
+use dcache_app::error::Result;
+use dcache_app::exit::Exit;
+use std::pin::Pin;
+
+/// A running command.
+///
+/// The entry points return boxed futures because the body of an `async fn` is compiled in the crate that polls it, and
+/// the CLI crate is not optimised.
+pub type CommandFuture<'a> = Pin<Box<dyn Future<Output = Result<Exit>> + 'a>>;

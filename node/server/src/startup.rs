@@ -51,7 +51,6 @@ use dcache_node_io::telemetry::audit::Audit;
 use dcache_node_io::{persist, telemetry};
 use dcache_protocol::peer::LinkKind;
 use dcache_protocol::{Addresses, LEVEL, NodeId, NodeRecord, VERSION};
-use futures_util::future::join_all;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -313,13 +312,7 @@ fn start_acceptor(
         runtime.block_on(async {
             tokio::spawn(watchdog::keep(Thread::Acceptor, shared.clone()));
             cluster.until_in_place().await;
-            let listeners = doors.into_iter().flat_map(|(listener, door)| {
-                sockets::with_beside(listener).into_iter().map(move |listener| (listener, door))
-            });
-            join_all(listeners.map(|(listener, door)| {
-                worker::accept(listener, door, hands.clone(), entrance.clone(), shared.clone())
-            }))
-            .await;
+            worker::accept_all(doors, hands, entrance, shared).await;
         });
     })?)
 }

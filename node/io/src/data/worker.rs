@@ -19,10 +19,13 @@ use dcache_core::Door;
 use dcache_core::clients::Wake;
 use dcache_core::script::{Job, Machine};
 use dcache_protocol::tls::TlsMode;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpListener;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -357,14 +360,24 @@ fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>
     });
 }
 
-/// Accepts on one client door until the stop signal. With an `entrance` the door may take TLS.
-pub async fn accept(
-    listener: TcpListener,
-    door: Door,
+/// Accepts clients on all `listeners` until the node stops.
+///
+/// The future is boxed so that it is compiled, and optimised, in this crate instead of the caller's.
+pub fn accept_all(
+    listeners: Vec<(TcpListener, Door)>,
     hands: Hands,
     entrance: Option<Arc<Entrance>>,
     shared: Arc<Shared>,
-) {
+) -> Pin<Box<dyn Future<Output = ()>>> {
+    let listeners = listeners
+        .into_iter()
+        .flat_map(|(listener, door)| sockets::with_beside(listener).into_iter().map(move |listener| (listener, door)));
+    let accept = |(listener, door)| accept(listener, door, hands.clone(), entrance.clone(), shared.clone());
+    Box::pin(join_all(listeners.map(accept)).map(drop))
+}
+
+/// Accepts on one client door until the stop signal. With an `entrance` the door may take TLS.
+async fn accept(listener: TcpListener, door: Door, hands: Hands, entrance: Option<Arc<Entrance>>, shared: Arc<Shared>) {
     let entrance = entrance.filter(|entrance| entrance.mode(door) != TlsMode::Off);
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
