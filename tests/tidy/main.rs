@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod layering;
+mod profiles;
 mod serialized;
 
 use std::collections::BTreeMap;
