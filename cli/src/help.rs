@@ -253,13 +253,14 @@ mod tests {
         leaves(&tree(), "", &mut found);
         let examples: Vec<&str> = EXAMPLES.iter().map(|(path, _)| *path).collect();
         assert_eq!(found.iter().map(String::as_str).collect::<Vec<_>>(), examples);
+        let mut tree = dcache_app::flags::without_environment(tree());
         for (path, examples) in EXAMPLES {
             assert!((2..=4).contains(&examples.len()), "{path}");
             for (line, _) in *examples {
                 let begins = line.find("dcache").unwrap();
                 let command = line[begins..].split(['|', '>', '<', '&', ')']).next().unwrap();
                 let words = command.split_whitespace().map(|word| word.trim_matches('\''));
-                tree().try_get_matches_from(words).unwrap_or_else(|error| panic!("{line}: {error}"));
+                tree.try_get_matches_from_mut(words).unwrap_or_else(|error| panic!("{line}: {error}"));
             }
         }
     }

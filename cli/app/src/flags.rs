@@ -5,7 +5,7 @@ pub mod value;
 
 use crate::candidates;
 use clap::builder::FalseyValueParser;
-use clap::{Args, ValueEnum, ValueHint};
+use clap::{Args, Command, ValueEnum, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -109,9 +109,14 @@ pub enum Colour {
 }
 
 impl Global {
-    /// Parses the global flags alone, from `args` and the environment.
+    /// Parses the global flags alone, from `args` and not from the environment.
     pub fn parse_from(args: &[&str]) -> Option<Global> {
-        let command = Global::augment_args(clap::Command::new("dcache").no_binary_name(true));
+        let command = without_environment(Global::augment_args(Command::new("dcache").no_binary_name(true)));
         clap::FromArgMatches::from_arg_matches(&command.try_get_matches_from(args).ok()?).ok()
     }
+}
+
+/// Returns `command` with no flag, at any depth, reading an environment variable.
+pub fn without_environment(command: Command) -> Command {
+    command.mut_args(|arg| arg.env(None)).mut_subcommands(without_environment)
 }

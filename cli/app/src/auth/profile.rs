@@ -255,7 +255,6 @@ pub fn state_dir() -> Result<PathBuf> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use clap::Parser;
     use std::os::unix::fs::PermissionsExt;
 
     fn profiles(dir: &Path) -> Profiles {

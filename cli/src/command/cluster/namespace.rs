@@ -437,11 +437,13 @@ async fn delete(app: &App, control: &Control, name: &str, is_dry_run: bool) -> R
 mod tests {
     use super::*;
     use crate::args::{Cli, Verb};
-    use clap::Parser;
+    use clap::{CommandFactory, FromArgMatches};
     use dcache_protocol::Eviction;
 
     fn args(words: &[&str]) -> NamespaceSet {
-        let cli = Cli::try_parse_from([&["dcache", "namespace", "set"], words].concat()).expect("valid");
+        let command = dcache_app::flags::without_environment(Cli::command());
+        let matches = command.try_get_matches_from([&["dcache", "namespace", "set"], words].concat()).expect("valid");
+        let cli = Cli::from_arg_matches(&matches).expect("valid");
         match cli.verb {
             Some(Verb::Namespace(NamespaceVerb::Set(args))) => *args,
             other => panic!("{other:?}"),
