@@ -6,12 +6,12 @@ use std::process::Stdio;
 
 #[test]
 fn watching_commands_end_at_a_signal_as_the_only_process_of_a_container() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let _local = Local::start(&home, "first", 1);
     for watching in [&["events", "--follow"][..], &["cluster", "status", "--watch"], &["stats", "--watch", "1s"]] {
         for (signal, code) in [("INT", 130), ("TERM", 143)] {
             let mut command = home.program("unshare");
-            command.args(["--pid", "--fork", "--kill-child", env!("CARGO_BIN_EXE_dcache")]).args(watching);
+            command.args(["--pid", "--fork", "--kill-child", dcache_harness::binary()]).args(watching);
             let mut shell = Process(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
             // It has said something, so it watches.
             let mut line = String::new();

@@ -30,7 +30,7 @@ impl Lab {
         let turn = TURN.lock().unwrap_or_else(|failed| failed.into_inner());
         let seed = seed();
         let lab = Lab {
-            home: Home::new(),
+            home: Home::for_failover(),
             nets: (0..nodes).map(|_| Net::new()).collect(),
             proxy: Proxy::start(seed),
             seed,
@@ -61,7 +61,7 @@ impl Lab {
     pub fn start_on(&self, place: usize, path: Path, higher: u16, words: &[&str], args: &[&str]) -> Node {
         let net = &self.nets[place];
         let mut command = self.home.program("ip");
-        command.args(["netns", "exec", &net.name]).args(words).arg(env!("CARGO_BIN_EXE_dcache"));
+        command.args(["netns", "exec", &net.name]).args(words).arg(dcache_harness::binary());
         let [clients, peers] = [With::Clients, With::Peers].map(|with| net.host(with));
         let hosts = [(&clients, 6379), (&clients, 7400), (&clients, 7401), (&peers, 7402)];
         let doors = hosts.map(|(host, port)| format!("{host}:{}", port + higher));

@@ -31,7 +31,7 @@ fn a_node_joins_by_a_name_whose_first_address_is_its_own_while_names_take_long()
     let start = |number: usize, args: &[&str]| {
         let mut command = home.program("unshare");
         command.args(["--mount", "sh", "-c", r#"mount --bind "$0" /etc/hosts && exec "$@""#]).arg(&hosts);
-        command.arg(env!("CARGO_BIN_EXE_dcache")).env("LD_PRELOAD", &resolver).env("RESOLV_HOST_CONF", &all_addresses);
+        command.arg(dcache_harness::binary()).env("LD_PRELOAD", &resolver).env("RESOLV_HOST_CONF", &all_addresses);
         let doors = [16379, 17400, 17401, 17402].map(|port| format!("127.0.7.{number}:{port}"));
         let name = format!("n{number}");
         let announced = format!("{name}.test");

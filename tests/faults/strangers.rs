@@ -7,17 +7,17 @@ use std::io::{Read, Write};
 
 #[test]
 fn other_machines_are_served_once_there_is_a_password() {
-    let (home, net) = (Home::new(), Net::new());
+    let (home, net) = (Home::for_failover(), Net::new());
     let host = net.host(With::Clients);
     let mut command = home.program("ip");
-    command.args(["netns", "exec", &net.name, env!("CARGO_BIN_EXE_dcache")]);
+    command.args(["netns", "exec", &net.name, dcache_harness::binary()]);
     let doors = [format!("{host}:6379"), format!("{host}:7400"), format!("{host}:7401"), "127.0.0.1:7402".into()];
     let [gateway, cluster, control, peers] = &doors;
     let mut node = Node::start_at(&home, "n1", command, [gateway, cluster, control, peers], &["--announce", &host]);
     (node.gateway, node.cluster, node.control) = (gateway.clone(), cluster.clone(), control.clone());
     let from_there = |args: &[&str], input: &str| {
         let mut inside = home.program("ip");
-        inside.args(["netns", "exec", &net.name, env!("CARGO_BIN_EXE_dcache"), "--endpoint", control]).args(args);
+        inside.args(["netns", "exec", &net.name, dcache_harness::binary(), "--endpoint", control]).args(args);
         let outcome = run_with_input(&mut inside, input.as_bytes());
         assert_eq!(outcome.code, 0, "{outcome:?}");
     };
@@ -51,10 +51,10 @@ fn other_machines_are_served_once_there_is_a_password() {
 
 #[test]
 fn nodes_of_other_machines_join_by_a_token_without_a_word_of_trust() {
-    let (home, nets) = (Home::new(), [Net::new(), Net::new()]);
+    let (home, nets) = (Home::for_failover(), [Net::new(), Net::new()]);
     let inside = |place: usize| {
         let mut command = home.program("ip");
-        command.args(["netns", "exec", &nets[place].name, env!("CARGO_BIN_EXE_dcache")]);
+        command.args(["netns", "exec", &nets[place].name, dcache_harness::binary()]);
         command
     };
     let start = |place: usize, args: &[&str]| {

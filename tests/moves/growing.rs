@@ -44,7 +44,7 @@ fn a_cluster_without_further_copies_grows_and_shrinks_and_no_client_notices() {
 
 /// 3, 4, 6, 5 and 3 nodes again.
 fn grow_and_shrink(copies: usize) {
-    let home = Home::new();
+    let home = Home::for_failover();
     let partitions = number("DCACHE_MOVE_PARTITIONS", 128);
     let spec = format!("copies: {copies}\npartitions: {partitions}\n{NAMESPACES}");
     let memory = std::env::var("DCACHE_MOVE_MEMORY").unwrap_or("256MiB".into());
@@ -154,7 +154,7 @@ fn is_least(plan: &Plan, copies: usize) {
 
 #[test]
 fn a_long_value_and_a_full_slot_move_and_other_keys_are_served_meanwhile() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let memory = format!("{}MiB", 256 + 4 * number("DCACHE_MOVE_LONG_MIB", 32));
     let args = ["--memory", &*memory];
     let spec = format!("partitions: 128\n{NAMESPACES}");

@@ -223,7 +223,7 @@ impl Walk<'_> {
 
 #[test]
 fn a_cluster_under_load_gets_the_next_release_node_by_node() {
-    let home = Home::of_busy_cluster();
+    let home = Home::for_busy_failover();
     let (nodes, new) = (old_cluster(&home), new_build(&home));
     let (strong, eventual) = (History::new("s:", &nodes), History::new("e:", &nodes));
     let plan = nodes[0].run(&home, &["cluster", "upgrade", "plan", "--to", NEW, "--exit-code", "-o", "json"]);
@@ -303,7 +303,7 @@ fn old_builds_are_refused(home: &Home, nodes: &mut Vec<Node>) {
 
 #[test]
 fn failure_timeout_requires_every_node_upgraded() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = vec![Node::start(&home, "n1", &[]), Node::start(&home, "n2", &[]), start_old(&home, "n3", &[])];
     let refused = init_with_failure_timeout(&home, &nodes[0], &nodes);
     let why = format!("failure-timeout needs level {LEVEL}, but n3 runs {OLD} at level {OLD_LEVEL}");
@@ -325,7 +325,7 @@ fn failure_timeout_requires_every_node_upgraded() {
 
 #[test]
 fn links_are_encrypted_while_nodes_of_two_releases_serve() {
-    let home = Home::of_busy_cluster();
+    let home = Home::for_busy_failover();
     let mut nodes = old_cluster(&home);
     send("TERM", nodes[1].process.id());
     assert_eq!(nodes[1].process.wait(), 0);

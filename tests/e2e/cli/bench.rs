@@ -59,7 +59,7 @@ fn an_interrupted_measurement_tells_what_it_has() {
 #[test]
 fn bounds_are_told_before_anything_is_sent() {
     let home = Home::new();
-    let closed = fake::closed();
+    let closed = fake::closed(&home);
     let large = ["--clients", "1000", "--pipeline", "1000", "--size", "64MiB"];
     for wrong in [&["--clients", "0"][..], &["--duration", "25h"], &["--size", "0"], &["--zipf", "-1"], &large] {
         let outcome = home.run(&[&["bench", "--endpoint", &closed], wrong].concat());

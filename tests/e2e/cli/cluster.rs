@@ -39,7 +39,7 @@ fn a_local_cluster_from_init_to_destroy() {
 
 #[test]
 fn a_node_that_died_comes_back_by_init_even_when_its_doors_are_taken() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut local = Local::start(&home, "mended", 3);
     let lost = local.nodes[2].clone();
     send("KILL", lost.pid);
@@ -59,7 +59,7 @@ fn a_node_that_died_comes_back_by_init_even_when_its_doors_are_taken() {
 
 #[test]
 fn a_node_that_lost_its_data_comes_back_to_its_cluster() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut local = Local::start(&home, "robbed", 3);
     send("KILL", local.nodes[2].pid);
     std::fs::remove_dir_all(home.path().join("data/dcache/local/robbed/n3")).unwrap();
@@ -78,7 +78,7 @@ fn a_node_that_lost_its_data_comes_back_to_its_cluster() {
 
 #[test]
 fn a_node_that_hangs_does_not_hide_the_cluster() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let local = Local::start(&home, "hanging", 3);
     send("STOP", local.nodes[0].pid);
     let status = wait_until("another node answers", || {
@@ -113,7 +113,7 @@ fn whoever_has_the_usual_port_is_named() {
 
 #[test]
 fn in_the_foreground_logs_are_relayed_and_ctrl_c_leaves_nothing() {
-    let home = Home::new();
+    let home = Home::for_failover();
     home.ok(&["context", "add", "before", "x:1"]);
     let mut command = home.dcache();
     command.args(["cluster", "init", "--local", "2", "--name", "front", "--memory", "64MiB", "-o", "json"]);

@@ -34,7 +34,7 @@ fn complete(home: &Home, registration: &str, line: &str) -> Outcome {
          COMP_WORDS=({words}); COMP_CWORD={index}; COMP_LINE='{line}'; COMP_POINT=${{#COMP_LINE}}; COMP_TYPE=9\n\
          _dcache_complete_dcache dcache {last} {before}\n\
          printf '%s\\n' \"${{COMPREPLY[@]}}\"",
-        program = env!("CARGO_BIN_EXE_dcache"),
+        program = dcache_harness::binary(),
         words = quoted.join(" "),
         index = quoted.len() - 1,
     );
@@ -101,7 +101,7 @@ fn verbs_flags_contexts_nodes_and_namespaces_complete() {
 #[test]
 fn nobody_there_is_silence() {
     let home = Home::new();
-    home.ok(&["context", "add", "gone", &dcache_harness::fake::closed(), "--complete-keys"]);
+    home.ok(&["context", "add", "gone", &dcache_harness::fake::closed(&home), "--complete-keys"]);
     assert!(!offers(&home, "dcache node show ").iter().any(|word| word.starts_with('n')));
     assert!(!offers(&home, "dcache get us").iter().any(|word| word.starts_with("us")));
 }

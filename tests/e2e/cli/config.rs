@@ -17,7 +17,7 @@ fn revision(home: &Home, node: &Node) -> u64 {
 
 #[test]
 fn a_setting_holds_on_all_nodes_whoever_changes_it_and_can_be_taken_back() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = cluster(&home);
     let set = nodes[0].ok(&home, &["config", "set", "timeout=5m", "slowlog-log-slower-than=5ms"]);
     assert!(set.stderr.contains("timeout  0 -> 300") && set.stderr.contains("as revision 1"), "{set:?}");
@@ -45,7 +45,7 @@ fn a_setting_holds_on_all_nodes_whoever_changes_it_and_can_be_taken_back() {
 
     nodes.iter().for_each(|node| send("KILL", node.process.id()));
     nodes.iter_mut().for_each(|node| _ = node.process.wait());
-    nodes.iter_mut().for_each(|node| *node = node.again(&home, env!("CARGO_BIN_EXE_dcache").as_ref()));
+    nodes.iter_mut().for_each(|node| *node = node.again(&home, dcache_harness::binary().as_ref()));
     wait_until_healthy(&home, &nodes[0]);
     for node in &nodes {
         wait_until("it is so after a start", || (read(node, "timeout") == "300").then_some(()));
@@ -100,7 +100,7 @@ fn settings_and_namespaces_are_changed_in_an_editor() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let edit = |words: &str, script: &str| {
-        let line = format!("'{}' {words} --endpoint {}", env!("CARGO_BIN_EXE_dcache"), node.control);
+        let line = format!("'{}' {words} --endpoint {}", dcache_harness::binary(), node.control);
         let mut command = home.program("script");
         command
             .args(["--quiet", "--return", "--command", &line, "/dev/null"])

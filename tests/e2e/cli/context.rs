@@ -62,7 +62,7 @@ fn a_file_that_is_wrong_shows_where() {
 fn endpoints_are_tried() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    let closed = fake::closed();
+    let closed = fake::closed(&home);
     home.ok(&["context", "add", "both", &closed, &node.control]);
     let tested = home.run(&["context", "test", "-o", "json"]);
     assert_eq!(tested.code, 9, "{tested:?}");

@@ -190,7 +190,7 @@ fn a_terminal_is_spared() {
     node.ok(&home, &["set", "text", "hello"]);
     run_with_input(node.dcache(&home).args(["set", "binary", "-"]), b"\x1b[2J");
     let get = |key: &str| {
-        let line = format!("{} get {key}", env!("CARGO_BIN_EXE_dcache"));
+        let line = format!("{} get {key}", dcache_harness::binary());
         run(home.program("script").args(["-qec", &line, "/dev/null"]).env("DCACHE_ENDPOINTS", &node.control))
     };
     assert_eq!(get("text").text(), "hello\r\n");

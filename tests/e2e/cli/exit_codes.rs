@@ -88,7 +88,7 @@ fn a_question_nobody_can_answer_names_the_flag() {
 #[test]
 fn unreachable() {
     let home = Home::new();
-    let closed = fake::closed();
+    let closed = fake::closed(&home);
     let outcome = home.run(&["get", "k", "--endpoint", &closed]);
     assert_eq!(outcome.code, 4, "{outcome:?}");
     assert!(outcome.stderr.contains(&closed) && outcome.stderr.contains("connection refused"), "{outcome:?}");
@@ -166,7 +166,7 @@ fn a_recovery_is_asked_of_the_node_that_was_named_and_of_no_other() {
 fn bytes_that_are_no_text_on_a_command_line_are_no_bug() {
     let home = Home::new();
     let odd = OsStr::from_bytes(b"x\xe4/dcache");
-    let closed = run(home.dcache().arg0(odd).args(["get", "k", "--endpoint", &fake::closed()]));
+    let closed = run(home.dcache().arg0(odd).args(["get", "k", "--endpoint", &fake::closed(&home)]));
     assert!(closed.code == 4 && closed.stderr.contains("dcache node start"), "{closed:?}");
     let mut completing = home.dcache();
     completing.envs([("COMPLETE", "bash"), ("_CLAP_COMPLETE_INDEX", "2")]);
@@ -193,7 +193,7 @@ fn auth() {
 
 #[test]
 fn unhealthy_names_the_node_and_its_slots_and_mends() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut local = Local::start_with(&home, "exit-unhealthy", 3, &["--copies", "0"]);
     let well = home.ok(&["cluster", "status", "--check", "-q"]);
     assert!(well.stdout.is_empty() && well.stderr.is_empty(), "{well:?}");
@@ -248,7 +248,7 @@ fn declined_at_a_terminal() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["namespace", "set", "s", "--prefix", "s:"]);
-    let delete = format!("{} namespace delete s", env!("CARGO_BIN_EXE_dcache"));
+    let delete = format!("{} namespace delete s", dcache_harness::binary());
     let answer = |text: &[u8]| {
         let mut command = home.program("script");
         command.args(["-qec", &delete, "/dev/null"]).env("DCACHE_ENDPOINTS", &node.control);
@@ -337,7 +337,7 @@ fn a_closed_pipe_is_quiet() {
         assert_eq!((code, stderr.as_str()), (141, ""), "{args:?}");
     }
     // As people write it: head leaves after one line, and nobody complains.
-    let line = format!("{} scan | head -1", env!("CARGO_BIN_EXE_dcache"));
+    let line = format!("{} scan | head -1", dcache_harness::binary());
     let mut command = home.program("sh");
     let outcome = run(command.args(["-c", &line]).env("DCACHE_ENDPOINTS", &node.control));
     assert!(outcome.code == 0 && outcome.stderr.is_empty() && outcome.text().lines().count() == 1, "{outcome:?}");

@@ -62,7 +62,7 @@ fn count(node: &Node) -> String {
 
 /// On a terminal, which `script` gives it, with these words typed.
 fn at_a_terminal(home: &Home, node: &Node, args: &str, typed: &str) -> Outcome {
-    let line = format!("{} {args}", env!("CARGO_BIN_EXE_dcache"));
+    let line = format!("{} {args}", dcache_harness::binary());
     let mut command = home.program("script");
     command.args(["-qec", &line, "/dev/null"]).env("DCACHE_ENDPOINTS", &node.control);
     run_with_input(&mut command, typed.as_bytes())
@@ -267,7 +267,7 @@ fn who_watches_may_leave_and_the_work_goes_on_until_it_is_stopped() {
     send("INT", watcher.id());
     assert_eq!(watcher.wait(), 130);
     let farewell = read_all(said);
-    let dcache = env!("CARGO_BIN_EXE_dcache");
+    let dcache = dcache_harness::binary();
     let hint =
         format!("still running as 0001; watch again with: {dcache} op watch 0001   stop it: {dcache} op cancel 0001");
     assert!(farewell.contains(&hint), "{farewell}");
@@ -317,7 +317,7 @@ fn who_watches_may_leave_and_the_work_goes_on_until_it_is_stopped() {
 /// The one that was asked dies, and it led: another one leads, and another one answers.
 #[test]
 fn a_watcher_outlives_the_node_it_asks() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = three(&home, "");
     fill(&nodes[0], 400, 20_000);
     let slow = ["--rate", "16KiB/s", "--moves-at-once", "1", "--guard-p99", "off", "--no-wait"];
@@ -343,7 +343,7 @@ fn a_watcher_outlives_the_node_it_asks() {
 
 #[test]
 fn a_check_is_never_green_with_a_node_or_a_copy_missing_and_the_dead_are_forgotten() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = three(&home, "");
     fill(&nodes[0], 50, 100);
     nodes.push(join(&home, &nodes, "n4"));
@@ -385,7 +385,7 @@ fn a_check_is_never_green_with_a_node_or_a_copy_missing_and_the_dead_are_forgott
 
 #[test]
 fn last_copies_are_given_up_by_their_name_alone() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = three(&home, "copies: 0\n");
     fill(&nodes[0], 50, 100);
     nodes.pop();

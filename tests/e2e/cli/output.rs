@@ -18,7 +18,7 @@ fn colour_only_where_it_is_wanted() {
     assert!(coloured(&["--color", "always"], &[("NO_COLOR", "1")]), "the flag beats the environment");
     assert!(!coloured(&["--color", "never"], &[("CLICOLOR_FORCE", "1")]));
     let at_terminal = |variables: &[(&str, &str)]| {
-        let line = format!("{} cluster status", env!("CARGO_BIN_EXE_dcache"));
+        let line = format!("{} cluster status", dcache_harness::binary());
         let mut command = home.program("script");
         command.args(["-qec", &line, "/dev/null"]).env("DCACHE_ENDPOINTS", &node.control);
         run(command.envs(variables.iter().copied())).text().contains('\x1b')
@@ -31,7 +31,7 @@ fn colour_only_where_it_is_wanted() {
 #[test]
 fn errors_for_programs_are_json_on_stderr() {
     let home = Home::new();
-    let closed = fake::closed();
+    let closed = fake::closed(&home);
     for (args, code, word) in [
         (&["cluster", "status", "--endpoint", &closed][..], 4, "UNREACHABLE"),
         (&["nosuch"][..], 2, "USAGE"),
@@ -76,7 +76,7 @@ fn one_answer_in_every_format() {
 #[test]
 fn every_verb_that_answers_describes_its_answer_without_asking_a_node() {
     let home = Home::new();
-    let closed = fake::closed();
+    let closed = fake::closed(&home);
     for verb in [
         "get k",
         "mget k",

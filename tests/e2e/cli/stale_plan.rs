@@ -63,7 +63,7 @@ fn an_operation_whose_plan_is_old_is_planned_again() {
     assert!(drained.stderr.contains("drain 0002 of n3"), "{drained:?}");
 
     // Whoever is asked sees the new plan too, and may decline it.
-    let line = format!("{} cluster drain n2", env!("CARGO_BIN_EXE_dcache"));
+    let line = format!("{} cluster drain n2", dcache_harness::binary());
     let declined = with_change_before_start(&first.control, undrain("n3"), |door| {
         let mut command = home.program("script");
         command.args(["-qec", &line, "/dev/null"]).env("DCACHE_ENDPOINTS", door);

@@ -17,8 +17,7 @@ impl Screen {
         let shown = home.path().join("screen");
         // What one before it showed would be taken for this one's.
         let _ = std::fs::remove_file(&shown);
-        let line =
-            format!("stty cols 120 rows 40; '{}' top {args}; echo left $?; stty -a", env!("CARGO_BIN_EXE_dcache"));
+        let line = format!("stty cols 120 rows 40; '{}' top {args}; echo left $?; stty -a", dcache_harness::binary());
         let mut command = home.program("script");
         command.args(["--quiet", "--flush", "--return", "--command", &line]).arg(&shown);
         // With its input open, so that the terminal stays.

@@ -164,7 +164,7 @@ fn a_node_that_stops_ends_who_waits_there_and_one_that_starts_again_serves() {
 
 #[test]
 fn clients_wait_on_when_the_node_that_has_the_key_is_killed() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = cluster(&home);
     for (turn, prefix) in ["e:", "s:"].iter().enumerate() {
         let status = status(&home, &nodes[0]);

@@ -65,7 +65,7 @@ fn fill(door: &str, bytes: u64, seed: u64, words: impl Fn(&mut Dice) -> (Vec<Str
 #[test]
 fn nodes_with_copies_stay_near_their_limit_under_writes_of_any_size() {
     const LIMIT_MIB: u64 = 64;
-    let home = Home::of_busy_cluster();
+    let home = Home::busy();
     let memory = format!("{LIMIT_MIB}MiB");
     let start = |number| Node::start(&home, &format!("n{number}"), &["--memory", &memory]);
     let nodes = formed(&home, (1..=3).map(start).collect(), 1);
@@ -88,7 +88,7 @@ fn nodes_with_copies_stay_near_their_limit_under_writes_of_any_size() {
 #[test]
 fn memory_of_collections_is_there_for_strings_once_they_are_gone() {
     const LIMIT_MIB: u64 = 96;
-    let home = Home::of_busy_cluster();
+    let home = Home::busy();
     let node = Node::start(&home, "n1", &["--memory", &format!("{LIMIT_MIB}MiB")]);
     let mut wire = Wire::connect(&node.gateway);
     for round in 0..3u64 {
@@ -121,7 +121,7 @@ fn a_process_has_no_huge_pages() {
 #[test]
 fn a_value_above_the_share_for_buffers_is_written_and_read_on_one_node_and_through_another() {
     const LENGTH: usize = 80 << 20;
-    let home = Home::of_busy_cluster();
+    let home = Home::busy();
     let memory = ["--memory", "256MiB"];
     let nodes = formed(&home, (1..=2).map(|number| Node::start(&home, &format!("n{number}"), &memory)).collect(), 0);
     let value = "x".repeat(LENGTH);
@@ -136,7 +136,7 @@ fn a_value_above_the_share_for_buffers_is_written_and_read_on_one_node_and_throu
 
 #[test]
 fn what_large_requests_took_goes_back_to_the_system() {
-    let home = Home::of_busy_cluster();
+    let home = Home::busy();
     let node = Node::start(&home, "n1", &["--memory", "256MiB"]);
     let mut wire = Wire::connect(&node.gateway);
     let (before, word) = (resident_mib(&node), "x".repeat(20 << 20));
@@ -147,7 +147,7 @@ fn what_large_requests_took_goes_back_to_the_system() {
 #[test]
 fn many_who_fetch_much_at_the_same_moment_are_all_served() {
     const READERS: usize = 40;
-    let home = Home::of_busy_cluster();
+    let home = Home::busy();
     let node = Node::start(&home, "n1", &[]);
     let mut wire = Wire::connect(&node.gateway);
     let keys: Vec<String> = (0..50).map(|number| format!("page:{number}")).collect();
@@ -176,7 +176,7 @@ fn many_who_fetch_much_at_the_same_moment_are_all_served() {
 #[test]
 fn replies_of_other_nodes_wait_for_a_client_that_reads_late() {
     const PAGES: usize = 1000;
-    let home = Home::of_busy_cluster();
+    let home = Home::busy();
     let memory = ["--memory", "256MiB"];
     let nodes = formed(&home, (1..=3).map(|number| Node::start(&home, &format!("n{number}"), &memory)).collect(), 0);
     let (mut wire, mut other) = (Wire::connect(&nodes[0].gateway), Wire::connect(&nodes[0].gateway));
@@ -192,7 +192,7 @@ fn replies_of_other_nodes_wait_for_a_client_that_reads_late() {
 
 #[test]
 fn a_line_added_to_a_long_log_costs_the_line() {
-    let home = Home::of_busy_cluster();
+    let home = Home::busy();
     let node = Node::start(&home, "n1", &[]);
     let mut wire = Wire::connect(&node.gateway);
     assert_eq!(wire.ask(&["SET", "log", &"l".repeat(20 << 20)]), "+OK\r\n");

@@ -159,7 +159,7 @@ fn what_happens_to_keys_is_told_at_every_node() {
 
 #[test]
 fn a_client_that_keeps_copies_hears_of_changes_at_other_nodes() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = three(&home, &[]);
     let mut reader = Wire::to(&nodes[0].gateway);
     let mut writer = Wire::to(&nodes[1].gateway);

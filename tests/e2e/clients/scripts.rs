@@ -128,7 +128,7 @@ fn a_library_loaded_on_one_node_is_every_nodes_and_stays_after_a_restart() {
     assert_eq!(second.ask(&["FUNCTION", "LOAD", &library(1)]), exists);
 
     stop(&mut nodes[2]);
-    let restarted = nodes[2].again(&home, Path::new(env!("CARGO_BIN_EXE_dcache")));
+    let restarted = nodes[2].again(&home, Path::new(dcache_harness::binary()));
     nodes[2] = restarted;
     let mut third = Wire::connect(&nodes[2].gateway);
     wait_until("the third node to serve", || {
@@ -154,7 +154,7 @@ fn a_node_alone_keeps_its_libraries_and_kills_endless_functions() {
 redis.register_function('one', function() return 1 end)";
     assert_eq!(client.ask(&["FUNCTION", "LOAD", library]), "$3\r\nlib\r\n");
     stop(&mut node);
-    let node = node.again(&home, Path::new(env!("CARGO_BIN_EXE_dcache")));
+    let node = node.again(&home, Path::new(dcache_harness::binary()));
     let mut client = Wire::connect(&node.gateway);
     assert_eq!(client.ask(&["FCALL", "one", "0"]), ":1\r\n");
     assert_eq!(client.ask(&["SET", "held", "1"]), "+OK\r\n");

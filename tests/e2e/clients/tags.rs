@@ -117,7 +117,7 @@ fn events_from_outside_invalidate_once() {
 /// A node that is killed is waited for no longer than its lease, and what it wrote last is not forgotten.
 #[test]
 fn nothing_old_is_read_when_nodes_come_and_go() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = cluster(&home);
     let keys: Vec<String> = (0..60).map(|number| format!("k{number}")).collect();
     let fill = |clients: &mut [Wire]| {
@@ -132,7 +132,7 @@ fn nothing_old_is_read_when_nodes_come_and_go() {
     wait_until("it is invalidated without the third", || (two[0].ask(&["INVALIDATE", "TAG", "t"]) == OK).then_some(()));
     assert_eq!(there(&mut two, &keys), [":0"; 2]);
 
-    nodes[2] = nodes[2].again(&home, env!("CARGO_BIN_EXE_dcache").as_ref());
+    nodes[2] = nodes[2].again(&home, dcache_harness::binary().as_ref());
     wait_until_healthy(&home, &nodes[0]);
     let mut all = clients(&nodes);
     assert_eq!(there(&mut all, &keys), [":0"; 3]);
@@ -195,7 +195,7 @@ fn values_that_were_written_after_their_invalidation_outlive_restarts() {
         }
         send("TERM", nodes[restarted].process.id());
         nodes[restarted].process.wait();
-        nodes[restarted] = nodes[restarted].again(&home, env!("CARGO_BIN_EXE_dcache").as_ref());
+        nodes[restarted] = nodes[restarted].again(&home, dcache_harness::binary().as_ref());
         nodes[restarted].wait_until_ready();
         wait_until("it serves most of its share again", || {
             (status(&home, &nodes[0])["nodes"][restarted]["partitions"].as_u64()? > 250).then_some(())

@@ -14,7 +14,7 @@ fn kill(node: Node) {
 
 #[test]
 fn a_node_of_another_cluster_at_a_lost_ones_address_is_left_alone() {
-    let (home, other) = (Home::new(), Home::new());
+    let (home, other) = (Home::for_failover(), Home::for_failover());
     let mut nodes = cluster(&home);
     let before = status(&home, &nodes[0]);
     let keys: Vec<String> = (0..50).map(|n| key_of(&before, "n3", &format!("s:{n}:"))).collect();
@@ -48,7 +48,7 @@ fn a_node_of_another_cluster_at_a_lost_ones_address_is_left_alone() {
 
 #[test]
 fn a_cluster_that_moved_whole_finds_itself_whoever_starts_first_and_whomever_they_were_told_of() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = cluster(&home);
     nodes.push(Node::start(&home, "n4", &["--join", &nodes[0].peers]));
     wait_until("it has joined", || (status(&home, &nodes[0])["nodes"].as_array().unwrap().len() == 4).then_some(()));
@@ -57,13 +57,13 @@ fn a_cluster_that_moved_whole_finds_itself_whoever_starts_first_and_whomever_the
     // All are told of one that has no vote; then each of all, itself included, and the last of the list starts first.
     for round in 0..2 {
         nodes.drain(..).for_each(kill);
-        let doors: Vec<String> = names.iter().map(|_| format!("127.0.0.1:{}", free_port())).collect();
+        let doors: Vec<String> = names.iter().map(|_| home.free_address()).collect();
         let told: Vec<&str> = match round {
             0 => vec!["--join", &doors[3]],
             _ => doors.iter().flat_map(|door| ["--join", door.as_str()]).collect(),
         };
         for place in (0..names.len()).rev() {
-            let hosts = ["127.0.0.1", "127.0.0.1", "127.0.0.1", &doors[place]];
+            let hosts = [home.host(), home.host(), home.host(), &doors[place]];
             nodes.insert(0, Node::start_at(&home, &names[place], home.dcache(), hosts, &told));
         }
         nodes.iter().for_each(|node| wait_until_healthy(&home, node));
@@ -105,7 +105,7 @@ fn data_dir(home: &Home, name: &str) -> std::path::PathBuf {
 
 #[test]
 fn what_is_left_goes_on_after_most_voters_are_gone_for_good() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = cluster(&home);
     let mut wire = Wire::connect(&nodes[0].gateway);
     let key = key_of(&status(&home, &nodes[0]), "n1", "s:");

@@ -18,7 +18,7 @@ fn health(node: &Node) -> String {
 #[test]
 fn a_node_that_joins_under_large_writes_stops_nobody() {
     const WRITERS: usize = 4;
-    let home = Home::of_busy_cluster();
+    let home = Home::busy();
     let start = |number| Node::start(&home, &format!("n{number}"), &["--memory", "64MiB", "--workers", "2"]);
     let mut nodes = formed(&home, (1..=3).map(start).collect(), 1);
     let dir = home.path().join("first");

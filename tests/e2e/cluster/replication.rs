@@ -34,7 +34,7 @@ fn nothing_acknowledged_under_strong_is_lost_when_nodes_stand_still() {
 
 #[test]
 fn an_eventual_namespace_loses_no_more_than_was_shown_when_nodes_are_killed() {
-    let home = Home::of_busy_cluster();
+    let home = Home::for_busy_failover();
     let nodes = cluster(&home);
     lose_no_more_than_was_shown(
         "eventual, killed",
@@ -50,7 +50,7 @@ fn an_eventual_namespace_loses_no_more_than_was_shown_when_nodes_are_killed() {
 
 #[test]
 fn an_eventual_namespace_loses_no_more_than_was_shown_when_nodes_stand_still() {
-    let home = Home::of_busy_cluster();
+    let home = Home::for_busy_failover();
     let nodes = cluster(&home);
     lose_no_more_than_was_shown(
         "eventual, stopped",
@@ -66,7 +66,7 @@ fn an_eventual_namespace_loses_no_more_than_was_shown_when_nodes_stand_still() {
 
 #[test]
 fn a_planned_failover_loses_nothing_in_either_mode_and_no_client_sees_an_error() {
-    let home = Home::of_busy_cluster();
+    let home = Home::busy();
     let nodes = cluster(&home);
     // One after the other, in both modes: who has just handed everything over has nothing left.
     let mut turns = (0..3).cycle();
@@ -98,7 +98,7 @@ fn a_planned_failover_loses_nothing_in_either_mode_and_no_client_sees_an_error()
 
 #[test]
 fn all_nodes_started_again_at_other_addresses_are_one_cluster_again() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let nodes = cluster(&home);
     nodes[0].ok(&home, &["namespace", "set", "kept", "--prefix", "kept:"]);
     let before = status(&home, &nodes[0]);
@@ -122,7 +122,7 @@ fn all_nodes_started_again_at_other_addresses_are_one_cluster_again() {
 
 #[test]
 fn a_node_that_lost_its_data_directory_takes_its_place_again_under_its_name() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = cluster(&home);
     let mut wire = Wire::connect(&nodes[0].gateway);
     for n in 0..200 {
@@ -160,7 +160,7 @@ fn a_node_that_lost_its_data_directory_takes_its_place_again_under_its_name() {
 
 #[test]
 fn what_a_failover_could_lose_is_shown_before_it() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let nodes = cluster(&home);
     let stats = || nodes[0].ok(&home, &["stats", "replication", "--node", "n1", "-o", "json"]).json();
     let links = || stats()["links"].clone();
@@ -193,7 +193,7 @@ fn what_a_failover_could_lose_is_shown_before_it() {
 
 #[test]
 fn the_cluster_tells_what_happened_to_it_in_order_and_every_node_the_same() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let nodes = cluster(&home);
     let mut follower = nodes[1].dcache(&home);
     let log = home.path().join("followed");
@@ -221,7 +221,7 @@ fn the_cluster_tells_what_happened_to_it_in_order_and_every_node_the_same() {
 
 #[test]
 fn a_namespace_refuses_writes_while_fewer_copies_are_in_sync_than_it_asks_for() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = cluster(&home);
     nodes[0]
         .ok(&home, &["namespace", "set", "two", "--prefix", "two:", "--consistency", "strong", "--min-in-sync", "2"]);
@@ -267,7 +267,7 @@ fn in_a_minority(nodes: &[Node], home: &Home) {
 
 #[test]
 fn in_a_minority_writes_stop_with_the_lease_unless_the_namespace_says_otherwise() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let nodes = cluster(&home);
     nodes[0].ok(&home, &["namespace", "set", "go-on", "--prefix", "g:", "--minority-writes", "true"]);
     let before = status(&home, &nodes[0]);
@@ -298,7 +298,7 @@ fn wire_set(node: &Node, key: &str) -> String {
 
 #[test]
 fn reads_that_are_confirmed_answer_the_newest_and_wait_for_copies_that_do_not() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let nodes = cluster(&home);
     nodes[0].ok(
         &home,
@@ -334,7 +334,7 @@ fn reads_that_are_confirmed_answer_the_newest_and_wait_for_copies_that_do_not() 
 
 #[test]
 fn copies_answer_reads_while_they_are_new_enough_and_pass_on_the_others() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let nodes = cluster(&home);
     nodes[0].ok(&home, &["namespace", "set", "any", "--prefix", "a:", "--reads", "any", "--max-staleness", "500ms"]);
     let copy_reads = |node: &Node| -> u64 {
@@ -383,7 +383,7 @@ fn copies_answer_reads_while_they_are_new_enough_and_pass_on_the_others() {
 
 #[test]
 fn wait_tells_how_many_copies_have_what_this_client_wrote() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let nodes = cluster(&home);
     let mut wire = Wire::connect(&nodes[0].gateway);
     assert_eq!(wire.ask(&["WAIT", "1", "1000"]), ":1\r\n", "of nothing, every copy has all");

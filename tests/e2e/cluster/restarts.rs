@@ -32,12 +32,12 @@ fn kept(door: &str, prefix: &str) -> usize {
 fn restart(home: &Home, node: &mut Node) {
     send("TERM", node.process.id());
     assert_eq!(node.process.wait(), 0, "{}", node.log());
-    *node = node.again(home, std::path::Path::new(env!("CARGO_BIN_EXE_dcache")));
+    *node = node.again(home, std::path::Path::new(dcache_harness::binary()));
 }
 
 #[test]
 fn a_round_of_restarts_that_waits_for_readiness_loses_nothing_and_ends_as_it_began() {
-    let home = Home::of_busy_cluster();
+    let home = Home::busy();
     let mut nodes = cluster(&home);
     let served = |nodes: &[Node]| -> Vec<serde_json::Value> {
         let status = status(&home, &nodes[0]);
@@ -59,7 +59,7 @@ fn a_round_of_restarts_that_waits_for_readiness_loses_nothing_and_ends_as_it_beg
 
 #[test]
 fn nodes_that_are_restarted_in_a_row_wait_for_the_copies_of_what_only_they_have() {
-    let home = Home::of_busy_cluster();
+    let home = Home::busy();
     let mut nodes = cluster(&home);
     fill(&nodes[0].gateway, "s:");
     wait_until_healthy(&home, &nodes[0]);
@@ -79,7 +79,7 @@ fn uptime(node: &Node) -> u64 {
 
 #[test]
 fn what_a_node_was_asked_to_hand_over_stays_away_until_it_starts_again() {
-    let home = Home::of_busy_cluster();
+    let home = Home::busy();
     let mut nodes = cluster(&home);
     let served = |nodes: &[Node]| {
         let status = status(&home, &nodes[0]);
@@ -127,7 +127,7 @@ fn one_command_starts_all_nodes_again_and_loses_nothing() {
 
 #[test]
 fn clients_that_come_with_the_node_itself_hear_of_no_slot_that_is_not_served() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = cluster(&home);
     for _ in 0..4 {
         let node = &mut nodes[2];
@@ -144,7 +144,7 @@ fn clients_that_come_with_the_node_itself_hear_of_no_slot_that_is_not_served() {
             let keys: Vec<String> = (0..300).map(|n| format!("none:{n}")).collect();
             keys.iter().map(|key| wire.ask(&["GET", key])).find(|reply| reply != "$-1\r\n")
         });
-        let again = old.again(&home, std::path::Path::new(env!("CARGO_BIN_EXE_dcache")));
+        let again = old.again(&home, std::path::Path::new(dcache_harness::binary()));
         nodes[2] = again;
         assert_eq!(client.join().unwrap(), None);
         nodes[2].wait_until_ready();
@@ -153,7 +153,7 @@ fn clients_that_come_with_the_node_itself_hear_of_no_slot_that_is_not_served() {
 
 #[test]
 fn a_node_that_is_left_alone_or_comes_back_alone_is_not_ready() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = cluster(&home);
     let listed = status(&home, &nodes[0]);
     let place = nodes.iter().position(|node| listed["leader"] == *node.name).unwrap_or_else(|| panic!("{listed}"));
@@ -162,7 +162,7 @@ fn a_node_that_is_left_alone_or_comes_back_alone_is_not_ready() {
     wait_until("it is not ready", || (leader.readiness().0 == 503).then_some(()));
     send("KILL", leader.process.id());
     leader.process.wait();
-    let leader = leader.again(&home, std::path::Path::new(env!("CARGO_BIN_EXE_dcache")));
+    let leader = leader.again(&home, std::path::Path::new(dcache_harness::binary()));
     assert!(Wire::connect(&leader.gateway).ask(&["SET", "s:k", "v"]).starts_with('-'));
     assert_eq!(leader.readiness().0, 503);
 }

@@ -81,7 +81,7 @@ fn the_cluster_door_redirects_and_says_the_same_on_every_node() {
 
 #[test]
 fn a_lost_node_is_named_and_its_slots_come_back_with_it_on_other_addresses() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = three_without_copies(&home);
     let before = status(&home, &nodes[0]);
     let (here, there) = (key_of(&before, "n1", "key:"), key_of(&before, "n3", "key:"));

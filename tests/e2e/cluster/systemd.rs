@@ -30,7 +30,7 @@ fn start(home: &Home, name: &str, args: &[&str]) -> (Node, Manager) {
     let manager = Manager::new(&socket);
     let mut command = home.dcache();
     command.env("NOTIFY_SOCKET", &socket);
-    (Node::start_at(home, name, command, ["127.0.0.1"; 4], args), manager)
+    (Node::start_at(home, name, command, [home.host(); 4], args), manager)
 }
 
 #[test]

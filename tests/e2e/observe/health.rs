@@ -37,7 +37,7 @@ fn watched<T>(node: &Node, causes: impl FnOnce() -> T) -> T {
 
 #[test]
 fn not_while_a_copy_is_missing() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = cluster(&home);
     let admin = Admin::of(&nodes[..1]);
     let first = nodes.remove(0);
@@ -81,7 +81,7 @@ fn not_while_an_operation_runs_or_is_paused() {
 
 #[test]
 fn not_while_a_node_cannot_be_reached() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let nodes = cluster(&home);
     let admin = Admin::of(&nodes[..1]);
     watched(&nodes[0], || {

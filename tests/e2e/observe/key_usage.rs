@@ -15,7 +15,7 @@ fn near(value: &Value, expected: f64) -> bool {
 
 #[test]
 fn any_node_tells_what_all_clients_ask_for() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let nodes = cluster(&home);
     let mut clients: Vec<Wire> = nodes.iter().map(|node| Wire::connect(&node.gateway)).collect();
     for (client, name) in clients.iter_mut().zip(["web", "web", "job"]) {
@@ -155,7 +155,7 @@ fn errors_are_told_apart_by_command_and_client() {
 
 #[test]
 fn the_doctor_finds_a_node_that_is_gone() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let nodes = cluster(&home);
     let well = wait_until("all is well", || Some(nodes[0].run(&home, &["doctor"])).filter(|said| said.code == 0));
     assert!(well.text().contains("found nothing"), "{well:?}");

@@ -24,7 +24,7 @@ fn figure(text: &str, beginning: &str) -> f64 {
 #[test]
 fn a_write_that_waited_for_copies_is_as_slow_as_its_client_found_it() {
     const STOOD_STILL: Duration = Duration::from_millis(300);
-    let home = Home::new();
+    let home = Home::for_failover();
     let nodes = cluster(&home);
     let key = key_of(&status(&home, &nodes[0]), "n1", "s:own");
     let mut client = Wire::connect(&nodes[0].gateway);

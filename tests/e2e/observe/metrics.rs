@@ -45,7 +45,7 @@ fn rules_and_dashboard_ask_for_metrics_that_there_are() {
 
 #[test]
 fn the_leader_tells_of_a_node_that_is_gone() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let nodes = cluster(&home);
     let tells = |line: &str| {
         let said =

@@ -10,7 +10,7 @@ use std::path::Path;
 const KEYS: usize = 2_000;
 
 fn binary() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_dcache"))
+    Path::new(dcache_harness::binary())
 }
 
 fn fill(door: &str, prefix: &str, value: &str) {
@@ -84,7 +84,7 @@ fn keys_in(file: &Path, prefix: &str, value: &str) -> usize {
 
 #[test]
 fn one_node_comes_back_warm_and_has_only_what_was_asked_for_on_disk() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["namespace", "set", "carts", "--prefix", "cart:", "--persist", "stop"]);
     node.ok(&home, &["namespace", "set", "strong", "--prefix", "s:", "--consistency", "strong", "--persist", "stop"]);
@@ -133,7 +133,7 @@ fn one_node_comes_back_warm_and_has_only_what_was_asked_for_on_disk() {
 fn keys_are_written_while_clients_are_served() {
     // Long enough not to be in a checksum by chance.
     const NOT_KEPT: &str = "not-kept:";
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["namespace", "set", "default", "--persist", "1s"]);
     node.ok(&home, &["namespace", "set", "private", "--prefix", NOT_KEPT, "--persist", "off"]);
@@ -161,7 +161,7 @@ fn keys_are_written_while_clients_are_served() {
 /// was there before.
 #[test]
 fn a_file_has_its_partition_as_it_stood_at_one_moment() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["namespace", "set", "default", "--persist", "1s"]);
     let (mut round, mut now, mut before) = (0, vec![0; KEYS], BTreeMap::new());
@@ -247,7 +247,7 @@ fn trio(home: &Home) -> Vec<Node> {
 
 #[test]
 fn all_nodes_stopped_in_order_have_every_key_when_they_are_back() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = trio(&home);
     for prefix in ["e:", "s:"] {
         fill(&nodes[0].gateway, prefix, "v");
@@ -264,7 +264,7 @@ fn all_nodes_stopped_in_order_have_every_key_when_they_are_back() {
 
 #[test]
 fn a_node_that_restarts_goes_on_from_its_own_files() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = trio(&home);
     for prefix in ["e:", "s:"] {
         fill(&nodes[0].gateway, prefix, "v");
@@ -304,7 +304,7 @@ fn a_node_that_restarts_goes_on_from_its_own_files() {
 
 #[test]
 fn a_node_that_is_older_than_the_log_gets_only_what_differs() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = trio(&home);
     nodes[0].ok(&home, &["namespace", "set", "private", "--prefix", "p:", "--persist", "off"]);
     fill(&nodes[0].gateway, "p:", "v");
@@ -362,7 +362,7 @@ fn a_node_that_is_older_than_the_log_gets_only_what_differs() {
 #[test]
 fn all_nodes_killed_at_once_go_on_from_their_files_and_strong_namespaces_begin_empty() {
     const VALUE: &str = "of-a-client";
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = trio(&home);
     fill(&nodes[0].gateway, "s:", "v");
     fill(&nodes[0].gateway, "e:", VALUE);
@@ -391,7 +391,7 @@ fn all_nodes_killed_at_once_go_on_from_their_files_and_strong_namespaces_begin_e
 
 #[test]
 fn what_was_invalidated_stays_so_after_all_nodes_were_killed() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = trio(&home);
     let mut wire = Wire::connect(&nodes[0].gateway);
     let keys: Vec<String> = (0..200).map(|n| format!("t:{n}")).collect();

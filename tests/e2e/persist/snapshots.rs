@@ -132,12 +132,12 @@ fn three_nodes_go_into_one_with_other_partitions() {
 #[test]
 fn a_node_that_is_killed_meanwhile_leaves_nothing_out() {
     const KEYS: usize = 240;
-    let home = Home::new();
+    let home = Home::for_failover();
     let own = |name: &str| folder(&home, &format!("disk-{name}"));
     let nodes = trio(&home, |name| {
         let mut command = home.dcache();
         command.current_dir(own(name));
-        Node::start_at(&home, name, command, ["127.0.0.1"; 4], &[])
+        Node::start_at(&home, name, command, [home.host(); 4], &[])
     });
     fill(&nodes[0].gateway, "k:", KEYS, &"v".repeat(64 << 10));
     begin_slowly(&home, &nodes[0], "/proc/self/cwd");

@@ -74,7 +74,7 @@ fn a_token_lets_in_as_many_nodes_as_it_was_made_for() {
     std::fs::remove_file(good).unwrap();
     send("TERM", nodes[0].process.id());
     assert_eq!(nodes[0].process.wait(), 0);
-    nodes[0] = nodes[0].again(&home, Path::new(env!("CARGO_BIN_EXE_dcache")));
+    nodes[0] = nodes[0].again(&home, Path::new(dcache_harness::binary()));
     wait_until("all three serve", || {
         let told = status(&home, &nodes[0]);
         let nodes = told["nodes"].as_array().unwrap();

@@ -8,7 +8,7 @@ const KEYS: usize = 200;
 
 #[test]
 fn what_a_user_flushes_is_gone_from_all_copies_and_other_namespaces_keep_theirs() {
-    let home = Home::of_busy_cluster();
+    let home = Home::for_busy_failover();
     let mut nodes = cluster(&home);
     let mut admin = Wire::connect(&nodes[0].gateway);
     for number in 0..KEYS {

@@ -110,7 +110,7 @@ fn only_an_admin_may_give_keys_up() {
 
 #[test]
 fn a_local_cluster_starts_again_whatever_its_password() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut local = Local::start(&home, "locked", 2);
     let passwd = run_with_input(home.dcache().args(["user", "passwd", "default"]), b"the password of default");
     assert_eq!(passwd.code, 0, "{passwd:?}");

@@ -49,7 +49,7 @@ fn certificates_due(home: &Home, nodes: &[Node]) -> Vec<Value> {
 }
 
 fn restart(home: &Home, node: &mut Node) {
-    *node = node.again(home, Path::new(env!("CARGO_BIN_EXE_dcache")));
+    *node = node.again(home, Path::new(dcache_harness::binary()));
 }
 
 fn files_in(dir: &Path) -> Vec<std::path::PathBuf> {
@@ -59,7 +59,7 @@ fn files_in(dir: &Path) -> Vec<std::path::PathBuf> {
 
 #[test]
 fn a_running_cluster_goes_over_to_encrypted_links_without_an_error() {
-    let home = Home::of_busy_cluster();
+    let home = Home::for_busy_failover();
     let mut nodes = cluster(&home);
     let before = status(&home, &nodes[0]);
     assert_eq!((&before["links"]["mode"], &before["links"]["encrypted"]), (&"off".into(), &0.into()));
@@ -132,7 +132,7 @@ fn a_running_cluster_goes_over_to_encrypted_links_without_an_error() {
 
 #[test]
 fn links_go_over_when_the_leader_dies_half_way() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = cluster(&home);
     let of = |status: &Value| {
         let leads = |node: &Node| {
@@ -162,7 +162,7 @@ fn links_go_over_when_the_leader_dies_half_way() {
 
 #[test]
 fn going_over_can_be_taken_back_and_begun_again() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let nodes = cluster(&home);
     let of = |status: &Value| status["nodes"].as_array().unwrap().iter().position(|node| node["leader"] == true);
     let leader = wait_until("somebody leads", || of(&status(&home, &nodes[0])));
@@ -182,7 +182,7 @@ fn going_over_can_be_taken_back_and_begun_again() {
 
 #[test]
 fn nothing_acknowledged_under_strong_is_lost_when_nodes_with_encrypted_links_are_killed() {
-    let home = Home::of_busy_cluster();
+    let home = Home::for_busy_failover();
     let nodes = cluster(&home);
     nodes[0].ok(&home, &["cluster", "secure", "--yes"]);
     survive_with("killed, with encrypted links", &home, nodes, |home, victim, time| {

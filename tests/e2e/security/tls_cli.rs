@@ -19,7 +19,7 @@ fn trusting(home: &Home, node: &Node, authority: &Authority, args: &[&str]) -> O
 fn every_verb_works_by_tls() {
     let home = Home::new();
     let authority = Authority::new(&home, "ca");
-    let node = start(&home, &authority, &["127.0.0.1"], &[]);
+    let node = start(&home, &authority, &[home.host()], &[]);
     let ok = |args: &[&str]| {
         let outcome = trusting(&home, &node, &authority, args);
         assert_eq!(outcome.code, 0, "{args:?}: {outcome:?}");
@@ -72,7 +72,7 @@ fn it_shows_a_certificate_to_nodes_that_want_one() {
     let home = Home::new();
     let authority = Authority::new(&home, "ca");
     let ca = authority.file.display().to_string();
-    let node = start(&home, &authority, &["127.0.0.1"], &["--tls-ca", &ca, "--tls-client-certificates", "required"]);
+    let node = start(&home, &authority, &[home.host()], &["--tls-ca", &ca, "--tls-client-certificates", "required"]);
     let refused = trusting(&home, &node, &authority, &["cluster", "status"]);
     assert!(refused.code == 4 && refused.stderr.contains("--cert FILE --cert-key FILE"), "{refused:?}");
     let Pair { cert, key } = authority.sign(&home, "ana", &["ana"], About { common_name: "ana", ..About::default() });

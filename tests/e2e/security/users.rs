@@ -83,7 +83,7 @@ fn a_password_is_asked_for_at_every_node_and_after_all_were_restarted() {
     }
     for node in &mut nodes {
         node.process.wait();
-        *node = node.again(&home, Path::new(env!("CARGO_BIN_EXE_dcache")));
+        *node = node.again(&home, Path::new(dcache_harness::binary()));
         // Also in the moment in which it does not know its cluster's users yet.
         let mut early = Wire::connect(&node.gateway);
         let refused = early.ask(&["CONFIG", "GET", "timeout"]);
@@ -95,7 +95,7 @@ fn a_password_is_asked_for_at_every_node_and_after_all_were_restarted() {
 
 #[test]
 fn rules_set_at_one_node_hold_at_another_and_when_the_leader_is_gone() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = cluster(&home);
     let mut admin = Wire::connect(&nodes[0].gateway);
     let set = ["ACL", "SETUSER", "app", "on", ">pw of app", "~app:*", "+@all", "-@dangerous"];
@@ -167,7 +167,7 @@ fn whoever_may_not_listen_any_more_is_disconnected_wherever_it_is() {
 fn memcached_clients_log_in_with_their_first_set() {
     let home = Home::new();
     let password = home.file("password", "first of all\n");
-    let port = format!("127.0.0.1:{}", free_port());
+    let port = home.free_address();
     let args = ["--memcached", &port, "--password-file", password.to_str().unwrap()];
     let node = Node::start(&home, "n1", &args);
     let mut admin = login(&node, "default", "first of all");

@@ -61,6 +61,6 @@ pub fn silent() -> String {
 }
 
 /// An address where nobody listens.
-pub fn closed() -> String {
-    format!("127.0.0.1:{}", super::free_port())
+pub fn closed(home: &super::Home) -> String {
+    home.free_address()
 }

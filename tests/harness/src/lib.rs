@@ -7,10 +7,14 @@ pub mod admin;
 pub mod contend;
 pub mod fake;
 pub mod history;
+mod home;
+mod limit;
 pub mod load;
 pub mod loss;
 pub mod resp;
 pub mod tls;
+
+pub use home::{Home, binary};
 
 use dcache_protocol::slot_of;
 use std::ffi::OsStr;
@@ -18,98 +22,13 @@ use std::io::{Read, Write};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use tempfile::TempDir;
 
 /// How long anything may take in a test before it counts as hung; generous, as machines that test are busy.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
 /// What a node says once its doors are open; ready then or a moment later, as its cluster or its disk lets it.
 pub const HAS_STARTED: [&str; 2] = ["node started", "node ready"];
-
-/// Returns the path of the `dcache` binary under test, which Cargo puts one directory above the test executable.
-pub fn binary() -> &'static str {
-    static PATH: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| {
-        let test = std::env::current_exe().unwrap();
-        test.parent().unwrap().with_file_name("dcache").into_os_string().into_string().unwrap()
-    });
-    &PATH
-}
-
-/// A user's folders, empty at first. Processes of two homes know nothing of each other.
-pub struct Home {
-    dir: TempDir,
-    _alone: Option<MutexGuard<'static, ()>>,
-}
-
-/// Held by a test that keeps a cluster busy all the time.
-static ALONE: Mutex<()> = Mutex::new(());
-
-impl Home {
-    pub fn new() -> Home {
-        Home { dir: tempfile::tempdir().unwrap(), _alone: None }
-    }
-
-    /// For a test that keeps a cluster busy: no other such one runs meanwhile in this process. Two of them on two cores would show
-    /// how the machine shares its time.
-    pub fn of_busy_cluster() -> Home {
-        let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-        Home { _alone: Some(alone), ..Home::new() }
-    }
-
-    pub fn path(&self) -> &Path {
-        self.dir.path()
-    }
-
-    /// Writes a file and tells its path.
-    pub fn file(&self, name: &str, content: impl AsRef<[u8]>) -> PathBuf {
-        let path = self.path().join(name);
-        std::fs::write(&path, content).unwrap();
-        path
-    }
-
-    /// Any program, with this home and nothing of the tester's own settings.
-    pub fn program(&self, program: &str) -> Command {
-        let mut command = Command::new(program);
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("DCACHE_") {
-                command.env_remove(name);
-            }
-        }
-        for (name, dir) in [
-            ("HOME", "home"),
-            ("XDG_CONFIG_HOME", "config"),
-            ("XDG_STATE_HOME", "state"),
-            ("XDG_DATA_HOME", "data"),
-            ("XDG_CACHE_HOME", "cache"),
-        ] {
-            command.env(name, self.path().join(dir));
-        }
-        for name in ["NO_COLOR", "CLICOLOR_FORCE", "RUST_BACKTRACE"] {
-            command.env_remove(name);
-        }
-        command.env("TERM", "xterm").stdin(Stdio::null());
-        command
-    }
-
-    /// The binary under test.
-    pub fn dcache(&self) -> Command {
-        self.program(binary())
-    }
-
-    /// Runs the binary to its end.
-    pub fn run<S: AsRef<OsStr>>(&self, args: &[S]) -> Outcome {
-        run(self.dcache().args(args))
-    }
-
-    /// Runs it, and it must end with 0.
-    pub fn ok<S: AsRef<OsStr>>(&self, args: &[S]) -> Outcome {
-        let outcome = self.run(args);
-        assert_eq!(outcome.code, 0, "{outcome:?}");
-        outcome
-    }
-}
 
 /// How a process ended and what it wrote.
 pub struct Outcome {
@@ -172,13 +91,15 @@ pub fn run_with_input(command: &mut Command, input: &[u8]) -> Outcome {
 
 /// Asks until there is an answer; panics with `what` when the deadline passes.
 pub fn wait_until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + DEADLINE;
+    let start = Instant::now();
+    let until = start + DEADLINE;
     loop {
         if let Some(answer) = ask() {
             return answer;
         }
         assert!(Instant::now() < until, "waited in vain: {what}");
-        std::thread::sleep(Duration::from_millis(10));
+        // Many checks start a process. Backing off leaves the CPU to the nodes that the test is waiting for.
+        std::thread::sleep((start.elapsed() / 4).clamp(Duration::from_millis(10), Duration::from_millis(200)));
     }
 }
 
@@ -233,19 +154,6 @@ impl Drop for Process {
     }
 }
 
-/// A port at which nothing listens. It is below those that the system gives out by itself, and this process takes it once: so it is
-/// still free when a node starts there later, or again.
-pub fn free_port() -> u16 {
-    const PORTS: std::ops::Range<u32> = 21_000..32_000;
-    static TAKEN: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
-    // Suites that run side by side begin far apart. Ports are not in a row, in which one door could be guessed from another.
-    let (count, first) = (PORTS.len() as u32, std::process::id() % 1000 * 4099);
-    let next = |_| PORTS.start + (first + TAKEN.fetch_add(7, std::sync::atomic::Ordering::Relaxed)) % count;
-    // A listener made for the check would live on for a moment in any process that another test starts meanwhile.
-    let is_free = |port: &u16| std::net::TcpStream::connect(("127.0.0.1", *port)).is_err();
-    (0..count).map(next).map(|port| port as u16).find(is_free).expect("a free port")
-}
-
 /// One node on free ports.
 pub struct Node {
     pub process: Process,
@@ -259,7 +167,7 @@ pub struct Node {
 
 impl Node {
     pub fn start(home: &Home, name: &str, args: &[&str]) -> Node {
-        Node::start_at(home, name, home.dcache(), ["127.0.0.1"; 4], args)
+        Node::start_at(home, name, home.dcache(), [home.host(); 4], args)
     }
 
     /// The same node from another build: its name, its doors and, by its name, its data directory.
@@ -275,7 +183,7 @@ impl Node {
         let stderr = std::fs::File::create(&log).unwrap();
         command.args(["node", "start", "--name", name, "--log-format", "text"]);
         for (door, host) in ["--gateway", "--listen", "--control", "--peers"].iter().zip(hosts) {
-            let address = if host.contains(':') { host.to_string() } else { format!("{host}:{}", free_port()) };
+            let address = if host.contains(':') { host.to_string() } else { format!("{host}:{}", home.free_port()) };
             command.args([door, &&*address]);
         }
         if !args.contains(&"--memory") {
@@ -339,7 +247,7 @@ impl Node {
     }
 }
 
-/// Of a test that fails, the end of what each node said, and whether it runs: the home is gone afterwards.
+/// Prints the node's state and the end of its log if the test fails.
 impl Drop for Node {
     fn drop(&mut self) {
         if std::thread::panicking() {

@@ -58,7 +58,7 @@ impl Authority {
 
     /// For a node of this machine.
     pub fn sign_node(&self, home: &Home, file: &str) -> Pair {
-        self.sign(home, file, &["localhost", "127.0.0.1"], About::default())
+        self.sign(home, file, &["localhost", "127.0.0.1", home.host()], About::default())
     }
 
     /// A client that trusts this authority, and shows a certificate if it has one.
