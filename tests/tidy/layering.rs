@@ -4,15 +4,16 @@ use crate::{root, rust_files};
 use std::collections::BTreeSet;
 
 /// The workspace crates that each crate may depend on, without the `dcache-` prefix.
-const CRATES: [(&str, &str); 14] = [
+const CRATES: [(&str, &str); 15] = [
     (".", "app bulk client node protocol tui"),
     ("cli/bulk", "app client node protocol rdb"),
     ("cli/app", "client node protocol"),
     ("tui", "client protocol"),
     ("node/client", "protocol"),
     ("node/server", "node-io node-raft core cluster protocol"),
-    ("node/raft", "node-io cluster protocol"),
-    ("node/io", "core cluster rdb protocol"),
+    ("node/raft", "timers cluster protocol"),
+    ("node/io", "timers core cluster rdb protocol"),
+    ("node/timers", ""),
     ("node/core", "keyspace engine cluster rdb protocol"),
     ("node/keyspace", "engine rdb protocol"),
     ("node/cluster", "protocol"),

@@ -5,5 +5,6 @@ pub mod paths;
 pub mod process;
 pub mod sockets;
 pub mod threads;
-pub mod timers;
 pub mod waker;
+
+pub use dcache_timers as timers;

@@ -35,8 +35,8 @@ pub use wal::StoreError;
 
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_cluster::repair::Members;
-use dcache_node_io::sys::timers;
 use dcache_protocol::{Epoch, FailureTimeout, NodeId};
+use dcache_timers as timers;
 use election::{Election, LeaderDetector};
 use openraft::error::{ClientWriteError, Fatal, InitializeError, RaftError};
 use openraft::{Config, Raft, SnapshotPolicy};

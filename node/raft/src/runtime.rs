@@ -1,7 +1,7 @@
 //! openraft on tokio, with dice that can be told where to start: election times are the one thing it leaves to chance, and a
 //! simulated run must come out the same twice.
 
-use dcache_node_io::sys::timers;
+use dcache_timers as timers;
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 use std::cell::Cell;
 use std::time::Duration;

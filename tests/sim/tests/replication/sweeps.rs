@@ -1,0 +1,107 @@
+//! The long tests of replication: a sweep over many seeds, and mutants that the checks must catch.
+//!
+//! The sweep runs `DCACHE_SIM_SEEDS` seeds (default 200), starting at `DCACHE_SIM_FIRST` (default 1). To replay one seed
+//! with a trace, set `DCACHE_SIM_SEEDS=1 DCACHE_SIM_FIRST=… DCACHE_SIM_TRACE=1`.
+
+use crate::world::{Outcome, Setting, World};
+use crate::{judged, setting};
+
+fn number(name: &str, otherwise: u64) -> u64 {
+    std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(otherwise)
+}
+
+#[test]
+fn under_faults_nothing_acknowledged_is_lost_and_every_key_is_linearizable() {
+    let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 200));
+    // Two at a time: each is a world of its own.
+    let judge = |from: u64| -> Vec<(u64, Option<String>, Outcome)> {
+        let run = |seed| {
+            let outcome = World::run(seed, setting(seed));
+            (seed, judged(&outcome), Outcome { histories: Default::default(), ..outcome })
+        };
+        (from..first + seeds).step_by(2).map(run).collect()
+    };
+    let all = std::thread::scope(|scope| {
+        let other = scope.spawn(|| judge(first + 1));
+        let mut all = judge(first);
+        all.extend(other.join().expect("no check panics"));
+        all
+    });
+    let mut sum = Outcome::default();
+    let mut wrong = Vec::new();
+    for (seed, what, outcome) in all {
+        wrong.extend(what.map(|what| format!("seed {seed}: {what}")));
+        sum.events += outcome.events;
+        sum.answered += outcome.answered;
+        sum.terms += outcome.terms;
+        sum.generations += outcome.generations;
+        sum.syncs += outcome.syncs;
+        sum.synced += outcome.synced;
+        sum.lossy += outcome.lossy;
+        sum.returned += outcome.returned;
+        sum.moves += outcome.moves;
+        sum.settled += outcome.settled;
+    }
+    eprintln!("{} moves begun, {} settled; {} copies read from disk", sum.moves, sum.settled, sum.returned);
+    eprintln!(
+        "{} events, {} operations answered, {} terms, {} generations, {} full syncs of which {} ended, {} entries lost",
+        sum.events, sum.answered, sum.terms, sum.generations, sum.syncs, sum.synced, sum.lossy
+    );
+    assert!(wrong.is_empty(), "{} of {seeds} seeds:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(sum.settled > seeds / 2, "too little moved to say anything");
+    assert!(
+        sum.answered > seeds * 500 && sum.terms > seeds * 2 && sum.synced > seeds * 5,
+        "too little happened to say anything"
+    );
+}
+
+#[cfg(debug_assertions)]
+mod mutants {
+    use super::*;
+    use crate::world::Broken;
+    use dcache_cluster::replication::Mutant;
+
+    /// The first of so many seeds that shows it.
+    fn caught(setting_of: impl Fn(u64) -> Setting) -> Option<u64> {
+        let seeds = number("DCACHE_SIM_SEEDS", 60);
+        (1..=seeds).find(|seed| judged(&World::run(*seed, setting_of(*seed))).is_some())
+    }
+
+    #[test]
+    fn every_broken_rule_is_seen() {
+        let mut unseen = Vec::new();
+        for mutant in [
+            Mutant::ReadsWithoutLease,
+            Mutant::CommitIgnoresPending,
+            Mutant::AckBeforeAll,
+            Mutant::ReadsUncommitted,
+            Mutant::TransferWithoutParking,
+            Mutant::KeepsConflictingTail,
+            Mutant::CutsBeyondResend,
+            Mutant::TakesInWhoIsLate,
+            Mutant::AcceptsOldAttempt,
+            Mutant::LoadsOldChunk,
+            Mutant::WholeBeforeEnd,
+            Mutant::ExpandsBeforeEnd,
+            Mutant::ServesHalfInNewTerm,
+            Mutant::KeepsNoLogForSync,
+            Mutant::LossyServesAtOnce,
+            Mutant::LossyGoesOnByLog,
+        ] {
+            let seed = caught(|seed| Setting { mutant: Some(mutant), ..setting(seed) });
+            eprintln!("{mutant:?}: seed {seed:?}");
+            unseen.extend(seed.is_none().then(|| format!("{mutant:?}")));
+        }
+        for rule in [
+            Broken::FailoverWithoutLease,
+            Broken::RestartKeepsIncarnation,
+            Broken::DeposedLeaderGrants,
+            Broken::EvictionNotLogged,
+        ] {
+            let seed = caught(|seed| Setting { broken: Some(rule), ..setting(seed) });
+            eprintln!("{rule:?}: seed {seed:?}");
+            unseen.extend(seed.is_none().then(|| format!("{rule:?}")));
+        }
+        assert!(unseen.is_empty(), "not noticed: {unseen:?}");
+    }
+}
