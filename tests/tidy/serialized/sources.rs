@@ -39,7 +39,7 @@ pub fn read_text(text: &str) -> Sources {
 
 /// Returns `false` if `attributes` restrict an item to test builds.
 pub fn is_released(attributes: &[Attribute]) -> bool {
-    !arguments(attributes, "cfg").any(|condition| ["test", "feature = \"next\""].contains(&&*condition.to_string()))
+    !arguments(attributes, "cfg").any(|condition| condition.to_string() == "test")
 }
 
 /// Returns `serialize` and `deserialize` if `attributes` derive the trait of that name.
