@@ -51,7 +51,7 @@ pub struct Global {
     #[arg(long, global = true, value_name = "A,B", value_delimiter = ',')]
     pub columns: Vec<String>,
 
-    /// How long to wait for an answer, as 500ms, 10s or 2m; the default grows with the cluster's failure-timeout
+    /// Wait this long for a response, as 500ms, 10s or 2m; the default grows with the cluster's failure-timeout
     #[arg(long, global = true, env = "DCACHE_TIMEOUT", value_name = "DUR", default_value = "10s", value_parser = duration)]
     pub timeout: Duration,
 

@@ -115,7 +115,7 @@ pub struct ClusterInit {
     #[arg(long, requires = "dry_run")]
     pub exit_code: bool,
 
-    /// How long nodes may take to start and to agree [default: 30s, or 20 times the failure timeout]
+    /// Wait this long for the cluster to start and form [default: 20 times the failure timeout, 30s]
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub wait_timeout: Option<Duration>,
 }
