@@ -50,16 +50,12 @@ fn start_old(home: &Home, name: &str, args: &[&str]) -> Node {
 }
 
 /// Writes a cluster file for `nodes` and returns its path.
+///
+/// The previous release cannot raise its failure timeout, so few partitions keep unoptimised nodes within the default.
 fn cluster_file(home: &Home, nodes: &[Node]) -> String {
     let peers: Vec<&str> = nodes.iter().map(|node| node.peers.as_str()).collect();
     let strong = "{name: strong, match: {prefix: \"s:\"}, consistency: strong}";
-    let spec = format!(
-        "name: trio
-nodes: [{}]
-namespaces: [{strong}]
-",
-        peers.join(", ")
-    );
+    let spec = format!("name: trio\npartitions: 64\nnodes: [{}]\nnamespaces: [{strong}]\n", peers.join(", "));
     home.file("cluster.yaml", spec).to_string_lossy().into_owned()
 }
 
@@ -262,13 +258,7 @@ fn a_cluster_under_load_gets_the_next_release_node_by_node() {
 fn the_next_release_is_everywhere(home: &Home, nodes: &[Node]) {
     for node in nodes {
         wait_until("the level is known", || (status(home, node)["level"] == LEVEL).then_some(()));
-        assert_eq!(
-            node.ok(home, &["config", "get", "failure-timeout"]).text(),
-            "1500ms
-",
-            "{}",
-            node.name
-        );
+        assert_eq!(node.ok(home, &["config", "get", "failure-timeout"]).text(), "1500ms\n", "{}", node.name);
     }
     let again = nodes[0].ok(home, &["cluster", "upgrade", "start", "--to", NEW]);
     assert!(again.stderr.contains(&format!("all 4 nodes run {NEW} already")), "{again:?}");
