@@ -3,7 +3,7 @@
 
 use crate::net::{Net, Way, With};
 use crate::proxy::Proxy;
-use dcache_harness::history::{formed, seed};
+use dcache_harness::history::{STRONG_NAMESPACE, formed_of, seed};
 use dcache_harness::*;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -45,7 +45,8 @@ impl Lab {
 
     /// A cluster of all its nodes, with so many further copies.
     pub fn cluster(&self, path: Path, copies: usize) -> Vec<Node> {
-        formed(&self.home, (0..self.nets.len()).map(|place| self.start(place, path)).collect(), copies)
+        let nodes = (0..self.nets.len()).map(|place| self.start(place, path)).collect();
+        formed_of(&self.home, nodes, &format!("partitions: 1024\ncopies: {copies}\n{STRONG_NAMESPACE}"))
     }
 
     pub fn start(&self, place: usize, path: Path) -> Node {

@@ -58,7 +58,7 @@ fn data_plane_modules_import_downwards() {
 #[test]
 fn cli_modules_import_downwards() {
     // Arguments of `help` and `man` complete help topics.
-    assert_eq!(upward_imports("cli/src", "command help args local bug"), BTreeSet::from([("args", "help")]));
+    assert_eq!(upward_imports("cli/src", "command help args local edit bug"), BTreeSet::from([("args", "help")]));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::process::Stdio;
 #[test]
 fn a_local_cluster_from_init_to_destroy() {
     let home = Home::new();
-    let local = Local::start(&home, "whole", 3);
+    let local = Local::start_with(&home, "whole", 3, &[]);
     assert_eq!(home.ok(&["context", "show", "-o", "name"]).text(), "whole\n");
     home.ok(&["set", "hello", "world"]);
     assert_eq!(home.ok(&["get", "hello"]).stdout, b"world");

@@ -59,7 +59,7 @@ fn offers_by(home: &Home, registration: &str, line: &str) -> Vec<String> {
 
 #[test]
 fn keys_with_a_colon_complete_in_bash() {
-    let home = Home::new();
+    let home = Home::exclusive();
     let node = Node::start(&home, "n1", &[]);
     home.ok(&["context", "add", "dev", &node.control, "--complete-keys"]);
     for key in ["user:1", "user:2", "user:admin:1", "other"] {
@@ -77,7 +77,7 @@ fn keys_with_a_colon_complete_in_bash() {
 
 #[test]
 fn keys_are_not_looked_for_unless_the_context_allows() {
-    let home = Home::new();
+    let home = Home::exclusive();
     let node = Node::start(&home, "n1", &[]);
     home.ok(&["context", "add", "dev", &node.control]);
     home.ok(&["set", "user:1", "v"]);
@@ -86,7 +86,7 @@ fn keys_are_not_looked_for_unless_the_context_allows() {
 
 #[test]
 fn verbs_flags_contexts_nodes_and_namespaces_complete() {
-    let home = Home::new();
+    let home = Home::exclusive();
     let node = Node::start(&home, "n1", &[]);
     home.ok(&["context", "add", "dev", &node.control]);
     assert_eq!(offers(&home, "dcache clu"), ["cluster"]);
@@ -100,7 +100,7 @@ fn verbs_flags_contexts_nodes_and_namespaces_complete() {
 
 #[test]
 fn nobody_there_is_silence() {
-    let home = Home::new();
+    let home = Home::exclusive();
     home.ok(&["context", "add", "gone", &dcache_harness::fake::closed(&home), "--complete-keys"]);
     assert!(!offers(&home, "dcache node show ").iter().any(|word| word.starts_with('n')));
     assert!(!offers(&home, "dcache get us").iter().any(|word| word.starts_with("us")));

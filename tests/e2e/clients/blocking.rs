@@ -2,6 +2,7 @@
 //! ended, or the node that has the key is gone.
 
 use crate::clients::pubsub::wire::Wire;
+use dcache_harness::PARTITIONS;
 use dcache_harness::history::{cluster, wait_until_healthy};
 use dcache_harness::{Home, Node, key_of, send, status, wait_until};
 use std::time::{Duration, Instant};
@@ -9,7 +10,7 @@ use std::time::{Duration, Instant};
 fn trio(home: &Home) -> Vec<Node> {
     let nodes: Vec<Node> = (1..=3).map(|n| Node::start(home, &format!("n{n}"), &["--workers", "2"])).collect();
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
-    let file = home.file("cluster.yaml", format!("name: trio\nnodes:\n{list}"));
+    let file = home.file("cluster.yaml", format!("name: trio\npartitions: {PARTITIONS}\nnodes:\n{list}"));
     nodes[0].ok(home, &["cluster", "init", "-f", &file.to_string_lossy(), "--yes"]);
     nodes
 }

@@ -1,5 +1,6 @@
 //! Connections of real nodes talking: pub/sub, events, tracking, transactions and memcached's protocol, in bytes on the wire.
 
+use dcache_harness::PARTITIONS;
 use dcache_harness::{Home, Node, key_of, status, wait_until};
 use wire::Wire;
 
@@ -80,7 +81,7 @@ pub mod wire {
 fn three(home: &Home, args: &[&str]) -> Vec<Node> {
     let nodes: Vec<Node> = (1..=3).map(|n| Node::start(home, &format!("n{n}"), args)).collect();
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
-    let file = home.file("cluster.yaml", format!("name: trio\nnodes:\n{list}"));
+    let file = home.file("cluster.yaml", format!("name: trio\npartitions: {PARTITIONS}\nnodes:\n{list}"));
     nodes[0].ok(home, &["cluster", "init", "-f", &file.to_string_lossy(), "--yes"]);
     nodes
 }

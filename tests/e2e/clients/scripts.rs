@@ -1,6 +1,7 @@
 //! Scripts on real nodes: an endless one beside others' requests, killing it, the time limit, sums through any node;
 //! functions that all nodes have, after a restart too.
 
+use dcache_harness::PARTITIONS;
 use dcache_harness::history::formed;
 use dcache_harness::resp::{Wire, request};
 use dcache_harness::{Home, Node, key_of, send, status, wait_until};
@@ -56,7 +57,7 @@ fn scripts_run_where_their_keys_are_and_are_known_to_all() {
     let home = Home::new();
     let nodes = ["n1", "n2", "n3"].map(|name| Node::start(&home, name, &[]));
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
-    let file = home.file("cluster.yaml", format!("name: sums\nnodes:\n{list}"));
+    let file = home.file("cluster.yaml", format!("name: sums\npartitions: {PARTITIONS}\nnodes:\n{list}"));
     nodes[0].ok(&home, &["cluster", "init", "-f", &file.to_string_lossy(), "--yes"]);
     let status = status(&home, &nodes[0]);
     let mut clients: Vec<Wire> = nodes.iter().map(|node| Wire::connect(&node.gateway)).collect();
@@ -106,7 +107,7 @@ fn a_library_loaded_on_one_node_is_every_nodes_and_stays_after_a_restart() {
     let home = Home::new();
     let mut nodes = ["n1", "n2", "n3"].map(|name| Node::start(&home, name, &[]));
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
-    let file = home.file("cluster.yaml", format!("name: functions\nnodes:\n{list}"));
+    let file = home.file("cluster.yaml", format!("name: functions\npartitions: {PARTITIONS}\nnodes:\n{list}"));
     nodes[0].ok(&home, &["cluster", "init", "-f", &file.to_string_lossy(), "--yes"]);
     let status = status(&home, &nodes[0]);
     let keys = ["n1", "n2", "n3"].map(|name| key_of(&status, name, "counted"));

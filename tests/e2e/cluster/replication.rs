@@ -165,7 +165,7 @@ fn what_a_failover_could_lose_is_shown_before_it() {
     let stats = || nodes[0].ok(&home, &["stats", "replication", "--node", "n1", "-o", "json"]).json();
     let links = || stats()["links"].clone();
     let all_in_sync: u64 = links().as_array().unwrap().iter().map(|link| link["inSync"].as_u64().unwrap()).sum();
-    assert!(all_in_sync > 300, "{}", links());
+    assert!(all_in_sync >= u64::from(PARTITIONS / 3), "{}", links());
     let before = status(&home, &nodes[0]);
     let mut wire = Wire::connect(&nodes[0].gateway);
     send("STOP", nodes[1].process.id());

@@ -15,6 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
+/// The lines of cluster.yaml that make keys with the prefix `s:` strongly consistent.
+pub const STRONG_NAMESPACE: &str = "namespaces:\n  - {name: strong, match: {prefix: \"s:\"}, consistency: strong}\n";
+
 pub const WRITERS: usize = 3;
 pub const KEYS_A_WRITER: usize = 40;
 
@@ -295,14 +298,14 @@ pub fn cluster(home: &Home) -> Vec<Node> {
 
 /// Makes a cluster of running nodes, with so many further copies and a strong namespace.
 pub fn formed(home: &Home, nodes: Vec<Node>, copies: usize) -> Vec<Node> {
-    let namespaces = "namespaces:\n  - {name: strong, match: {prefix: \"s:\"}, consistency: strong}\n";
-    formed_of(home, nodes, &format!("copies: {copies}\n{namespaces}"))
+    formed_of(home, nodes, &format!("copies: {copies}\n{STRONG_NAMESPACE}"))
 }
 
 /// Makes a cluster of running nodes; `spec` are the further lines of cluster.yaml.
 pub fn formed_of(home: &Home, nodes: Vec<Node>, spec: &str) -> Vec<Node> {
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
-    let file = home.file("cluster.yaml", format!("name: trio\nnodes:\n{list}{spec}"));
+    let partitions = if spec.contains("partitions:") { String::new() } else { format!("partitions: {PARTITIONS}\n") };
+    let file = home.file("cluster.yaml", format!("name: trio\n{partitions}nodes:\n{list}{spec}"));
     nodes[0].ok(home, &["cluster", "init", "-f", &file.to_string_lossy(), "--yes"]);
     wait_until_healthy(home, &nodes[0]);
     nodes

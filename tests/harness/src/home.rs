@@ -65,6 +65,11 @@ impl Home {
         Home::with(8, None)
     }
 
+    /// Like [`Home::new`], for a test that depends on a short wall-clock limit. It runs alone.
+    pub fn exclusive() -> Home {
+        Home::with(usize::MAX, Some(RELAXED_FAILURE_TIMEOUT))
+    }
+
     fn with(load: usize, failure_timeout: Option<&'static str>) -> Home {
         static RESET: Once = Once::new();
         RESET.call_once(reset_inherited_state);

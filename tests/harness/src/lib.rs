@@ -27,6 +27,10 @@ use std::time::{Duration, Instant};
 /// How long anything may take in a test before it counts as hung; generous, as machines that test are busy.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
+/// The partition count of test clusters. Forming a cluster with the default of 1024 takes seconds of CPU time in an
+/// unoptimised build, so only a few end-to-end tests and the suites that run on the release binary use it.
+pub const PARTITIONS: u16 = 128;
+
 /// What a node says once its doors are open; ready then or a moment later, as its cluster or its disk lets it.
 pub const HAS_STARTED: [&str; 2] = ["node started", "node ready"];
 
@@ -280,7 +284,7 @@ pub struct LocalNode {
 
 impl<'a> Local<'a> {
     pub fn start(home: &'a Home, name: &str, count: usize) -> Local<'a> {
-        Local::start_with(home, name, count, &[])
+        Local::start_with(home, name, count, &["--partitions", &PARTITIONS.to_string()])
     }
 
     pub fn start_with(home: &'a Home, name: &str, count: usize, args: &[&str]) -> Local<'a> {
