@@ -21,10 +21,13 @@
 //!
 //! A run may also be begun with nothing but addresses and grow into them, for what comes piece by piece.
 //!
-//! All `unsafe` code of the store is in this file; every other file works on the slices a run hands out. What is in the
+//! All `unsafe` code of the store is in this module; every other file works on the slices a run hands out. What is in the
 //! pages is their owners' business.
 
 #![allow(unsafe_code)]
+
+#[cfg(not(miri))]
+mod os;
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,7 +79,7 @@ unsafe impl Sync for Mapping {}
 impl Mapping {
     /// Addresses that cannot be used before they are opened.
     fn reserve(bytes: usize, page_bytes: usize) -> Option<Mapping> {
-        use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous};
+        use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous};
         // What is aligned to the kernel's pages is not aligned to larger ones.
         let extra = if page_bytes > system_page_bytes() { page_bytes } else { 0 };
         let whole_bytes = bytes.checked_add(extra)?;
@@ -84,8 +87,8 @@ impl Mapping {
         // SAFETY: a fresh anonymous mapping at an address of the kernel's choice touches no existing memory.
         let start = unsafe { mmap_anonymous(std::ptr::null_mut(), whole_bytes, ProtFlags::empty(), flags) };
         let start = NonNull::new(start.ok()?.cast::<u8>())?;
-        // SAFETY: the range is the mapping made above; the advice changes no content. A kernel without huge pages refuses it.
-        let _ = unsafe { madvise(start.as_ptr().cast(), whole_bytes, Advice::LinuxNoHugepage) };
+        // SAFETY: the range is the mapping made above.
+        unsafe { os::forbid_huge_pages(start.as_ptr().cast(), whole_bytes) };
         let gap = start.as_ptr().addr().next_multiple_of(page_bytes) - start.as_ptr().addr();
         // SAFETY: the gap is below `extra`, so `bytes` from there on are within the mapping.
         let base = unsafe { start.add(gap) };
@@ -104,7 +107,6 @@ impl Mapping {
     ///
     /// SAFETY: no reference into the range may exist.
     unsafe fn purge(&self, first: u32, pages: u32) {
-        use rustix::mm::{Advice, madvise};
         let (start, bytes) = (self.address(first), bytes_of(pages));
         assert!(
             start.as_ptr().addr().is_multiple_of(self.page_bytes),
@@ -113,9 +115,7 @@ impl Mapping {
         // The kernel rounds the length up. Where its pages are emulated, that is done here.
         let bytes = bytes.next_multiple_of(self.page_bytes);
         // SAFETY: the range lies within the mapping, as every run and hole does, and nobody refers to it.
-        let result = unsafe { madvise(start.as_ptr().cast(), bytes, Advice::LinuxDontNeed) };
-        // The only failures are of addresses that are not mapped or are locked in memory; these are neither.
-        debug_assert!(result.is_ok());
+        unsafe { os::discard(start.as_ptr().cast(), bytes) };
     }
 }
 
