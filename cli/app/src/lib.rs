@@ -10,6 +10,7 @@ pub mod error;
 pub mod exit;
 pub mod flags;
 pub mod gateway;
+pub mod os;
 pub mod output;
 pub mod signals;
 pub mod verbs;

@@ -2,6 +2,7 @@
 
 use crate::error::Result;
 use crate::exit::Exit;
+use crate::os::is_signal_ignored;
 use anyhow::Context as _;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -26,7 +27,7 @@ impl CliSignals {
     fn new() -> Result<CliSignals> {
         let interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
         let terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
-        let hangup = match is_ignored(SignalKind::hangup()) {
+        let hangup = match is_signal_ignored(SignalKind::hangup().as_raw_value()) {
             true => None,
             false => Some(signal(SignalKind::hangup()).context("cannot listen for SIGHUP")?),
         };
@@ -47,14 +48,6 @@ impl CliSignals {
             _ = hangup => Exit::Terminated,
         }
     }
-}
-
-/// Whether whoever started this process had it ignore a signal; where the system does not tell: no.
-fn is_ignored(kind: SignalKind) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default();
-    mask >> (kind.as_raw_value() - 1) & 1 == 1
 }
 
 /// The command that runs listens to signals in its own way.

@@ -8,7 +8,6 @@
 //! Each thread (`worker`) has a share of the clients and of the schedule, and nothing that it would have to wait for. The command itself only
 //! listens: to what they counted, and to Ctrl-C.
 
-mod alarm;
 pub mod args;
 mod client;
 mod fill;

@@ -1,5 +1,6 @@
 //! Other processes of this machine: is that id still the node we started, and how to end it.
 
+use dcache_app::os::command_line;
 use rustix::process::{Pid, Signal, kill_process};
 use std::path::Path;
 
@@ -9,21 +10,6 @@ pub fn is_node(pid: u32, data_dir: &Path) -> bool {
     let Some(words) = command_line(pid) else { return false };
     let dir = data_dir.to_string_lossy();
     words.iter().any(|word| word == "start") && words.iter().any(|word| *word == dir)
-}
-
-/// Words of a process's command line; `None` when there is no such process.
-fn command_line(pid: u32) -> Option<Vec<String>> {
-    if Path::new("/proc/self").exists() {
-        let bytes = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-        let words = bytes.split(|&byte| byte == 0).map(|word| String::from_utf8_lossy(word).into_owned());
-        return Some(words.collect());
-    }
-    // Elsewhere `ps` tells; folders with spaces in their names are not recognised then, and their nodes count as gone.
-    let output = std::process::Command::new("ps").args(["-o", "command=", "-p", &pid.to_string()]).output().ok()?;
-    output
-        .status
-        .success()
-        .then(|| String::from_utf8_lossy(&output.stdout).split_whitespace().map(ToString::to_string).collect())
 }
 
 /// Asks a process to end in order.

@@ -11,7 +11,6 @@ use dcache_protocol::control::{ClusterSpec, ClusterSpecNode, copies_default, reb
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 /// First ports: a node takes its cluster door here and every ten above, control and peers beside it.
@@ -76,7 +75,7 @@ impl Ports {
 }
 
 pub fn is_free(port: u16) -> bool {
-    TcpListener::bind(("127.0.0.1", port)).is_ok()
+    dcache_node::is_address_free(([127, 0, 0, 1], port).into())
 }
 
 pub fn door(port: u16) -> String {

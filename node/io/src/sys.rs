@@ -1,10 +1,11 @@
 //! The operating system: process facts and clocks, threads, timers, sockets and paths.
 
-pub mod memory_limit;
+pub mod os;
 pub mod paths;
 pub mod process;
 pub mod sockets;
 pub mod threads;
 pub mod waker;
+pub mod xdg;
 
 pub use dcache_timers as timers;

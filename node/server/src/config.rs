@@ -17,6 +17,7 @@ use dcache_node_io::net::tls::TlsSettings;
 use dcache_node_io::net::tls::links::are_required;
 use dcache_node_io::persist::KeySource;
 use dcache_node_io::sys::paths::folder;
+use dcache_node_io::sys::{os, xdg};
 use dcache_node_io::telemetry::options::{AuditTo, LogFormat};
 use dcache_protocol::address::{parse_address, parse_host};
 use dcache_protocol::namespace::is_name;
@@ -209,7 +210,7 @@ impl Config {
         }
         let data_dir = match options.data_dir.clone().or(file.data_dir) {
             Some(dir) => folder(dir)?,
-            None => dirs::data_dir()
+            None => xdg::data_dir()
                 .ok_or_else(|| ConfigError::usage("no home for data").hint("give a folder: --data-dir DIR"))?
                 .join("dcache")
                 .join(&name),
@@ -297,7 +298,7 @@ fn check_header(file: &NodeFile, path: Option<&Path>) -> Result<(), ConfigError>
 }
 
 fn memory(text: Option<&str>, warnings: &mut Vec<String>) -> Result<(u64, bool), ConfigError> {
-    let machine = dcache_node_io::sys::memory_limit::memory_bytes();
+    let machine = os::memory_bytes();
     let Some(text) = text else {
         // A machine that does not say gets what a small one would.
         let bytes = machine.map_or(1 << 30, |all| all / 4).max(MEMORY_BYTES_MIN);
@@ -335,10 +336,7 @@ fn memory(text: Option<&str>, warnings: &mut Vec<String>) -> Result<(u64, bool),
 }
 
 fn default_name() -> String {
-    let text = std::fs::read_to_string("/proc/sys/kernel/hostname")
-        .ok()
-        .or_else(|| std::env::var("HOSTNAME").ok())
-        .unwrap_or_default();
+    let text = os::host_name().or_else(|| std::env::var("HOSTNAME").ok()).unwrap_or_default();
     let name: String =
         text.trim().chars().take(64).map(|c| if c.is_ascii_alphanumeric() || c == '-' { c } else { '-' }).collect();
     if is_name(&name) { name } else { "node".into() }

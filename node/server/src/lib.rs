@@ -23,8 +23,10 @@ pub use config::yaml::load_yaml;
 pub use config::{CheckReport, Config, StartOptions, TlsOptions, check};
 pub use dcache_node_io::error::ConfigError;
 pub use dcache_node_io::persist::{KeySource, snapshot};
+pub use dcache_node_io::sys::os::holder_of;
 pub use dcache_node_io::sys::paths::folder;
-pub use dcache_node_io::sys::sockets::holder_of;
+pub use dcache_node_io::sys::sockets::is_address_free;
+pub use dcache_node_io::sys::xdg;
 pub use http::{HttpRoute, control_routes};
 pub use startup::run;
 

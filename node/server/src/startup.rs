@@ -45,7 +45,7 @@ use dcache_node_io::state::replica_links::CopyLinks;
 use dcache_node_io::state::watchdog::{Thread, Turns};
 use dcache_node_io::state::{AddressBook, Buffers, Connections, CutCounters, Shared, StopPhase};
 use dcache_node_io::state::{host, memory, watchdog};
-use dcache_node_io::sys::{memory_limit, process, sockets, threads, timers};
+use dcache_node_io::sys::{os, process, sockets, threads, timers};
 use dcache_node_io::telemetry::audit;
 use dcache_node_io::telemetry::audit::Audit;
 use dcache_node_io::{persist, telemetry};
@@ -214,7 +214,7 @@ fn serve(
         shared.audit.tell(audit::AuditEvent { event: "insecure".into(), result: "ok", ..audit::AuditEvent::default() });
     }
     script_threads::start(&shared).context("starting the threads for scripts")?;
-    shared.core.set_system_memory(memory_limit::memory_bytes().unwrap_or(0));
+    shared.core.set_system_memory(os::memory_bytes().unwrap_or(0));
     let (hands, workers) = worker::start(&shared, config.workers, clients_max).context("starting the workers")?;
     let runtime = timers::Runtime::new;
     let control_runtime = runtime().context("making the control runtime")?;

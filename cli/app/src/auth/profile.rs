@@ -121,7 +121,7 @@ impl Target {
 impl Profiles {
     /// Reads the file; without one there are no contexts.
     pub fn load() -> Result<Profiles> {
-        let dir = dirs::config_dir().ok_or_else(|| {
+        let dir = dcache_node::xdg::config_dir().ok_or_else(|| {
             CliError::failed("no config folder").why("neither XDG_CONFIG_HOME nor HOME is set").hint("set HOME")
         })?;
         Profiles::load_from(dir.join("dcache").join("config.yaml"))
@@ -246,8 +246,7 @@ pub fn check_name(name: &str) -> Result<()> {
 
 /// Folder for what this program remembers: local clusters and reports of bugs.
 pub fn state_dir() -> Result<PathBuf> {
-    // Only Linux has a state folder of its own.
-    let dir = dirs::state_dir().or_else(dirs::data_local_dir);
+    let dir = dcache_node::xdg::state_dir();
     dir.map(|dir| dir.join("dcache")).ok_or_else(|| CliError::failed("no folder for state").hint("set HOME"))
 }
 

@@ -3,9 +3,9 @@
 //! A request of a schedule goes to the client that has been free for longest, as with a pool of connections. When none is free it waits, and
 //! that is part of its latency: else a cluster that stands still would be asked less, and look good (coordinated omission).
 
-use super::alarm::Alarm;
 use super::schedule::RequestSchedule;
 use super::tally::Tally;
+use dcache_app::os::Alarm;
 use std::cell::Cell;
 use std::io;
 use std::time::{Duration, Instant};

@@ -141,8 +141,8 @@ pub struct BenchReport {
     bytes_sent: u64,
     bytes_received: u64,
     generator_busy: f64,
-    /// Share of the time in which it had work and no processor.
-    generator_delayed: f64,
+    /// Share of the time spent waiting for a CPU, if the system reports it.
+    generator_delayed: Option<f64>,
 }
 
 impl BenchReport {
@@ -168,7 +168,7 @@ impl BenchReport {
             bytes_sent: tally.bytes_sent,
             bytes_received: tally.bytes_received,
             generator_busy: round(measured.load.ran, 1000.0),
-            generator_delayed: round(measured.load.delayed, 1000.0),
+            generator_delayed: measured.load.delayed.map(|share| round(share, 1000.0)),
         }
     }
 
@@ -248,7 +248,7 @@ impl BenchReport {
             figure("sent", Some(self.bytes_sent as f64), |bytes| format_size(bytes as u64)),
             figure("received", Some(self.bytes_received as f64), |bytes| format_size(bytes as u64)),
             figure("generator busy", Some(self.generator_busy), |busy| format!("{:.0}%", busy * 100.0)),
-            figure("generator delayed", Some(self.generator_delayed), |share| format!("{:.0}%", share * 100.0)),
+            figure("generator delayed", self.generator_delayed, |share| format!("{:.0}%", share * 100.0)),
             figure("errors", Some(self.errors.values().sum::<u64>() as f64), |errors| format!("{errors:.0}")),
         ]
     }
@@ -256,7 +256,7 @@ impl BenchReport {
     /// What has to be known to read the figures rightly.
     fn notes(&self, before: Option<&BenchReport>) -> Vec<String> {
         let mut notes = Vec::new();
-        let is_busy = self.generator_busy + self.generator_delayed >= BUSY;
+        let is_busy = self.generator_busy + self.generator_delayed.unwrap_or(0.0) >= BUSY;
         let asked = self.settings.rate.map(f64::from);
         let is_behind = asked.is_some_and(|asked| self.rate < asked * REACHED);
         if is_busy {
@@ -267,11 +267,11 @@ impl BenchReport {
         } else if is_behind {
             notes.push("the cluster did not keep up with the rate that was asked for".into());
         }
-        if self.generator_delayed >= DELAYED {
+        if let Some(delayed) = self.generator_delayed.filter(|share| *share >= DELAYED) {
             notes.push(format!(
                 "this program had work and no processor for {:.0} % of the time, and latencies include that: other programs \
                  want the same processors",
-                self.generator_delayed * 100.0
+                delayed * 100.0
             ));
         }
         if self.unsent > 0 {
@@ -340,7 +340,7 @@ mod tests {
             bytes_sent: 2_048,
             bytes_received: 4_096,
             generator_busy: 0.25,
-            generator_delayed: 0.0,
+            generator_delayed: Some(0.0),
         }
     }
 
@@ -372,7 +372,7 @@ mod tests {
         let behind = BenchReport { rate: 900.0, unsent: 7, ..report() };
         let text = notes(behind.clone(), None);
         assert!(text.contains("did not keep up") && text.contains("7 requests were due"), "{text}");
-        let busy = notes(BenchReport { generator_busy: 0.75, generator_delayed: 0.2, ..behind }, None);
+        let busy = notes(BenchReport { generator_busy: 0.75, generator_delayed: Some(0.2), ..behind }, None);
         assert!(busy.contains("was the bound") && busy.contains("20 % of the time"), "{busy}");
         assert!(!busy.contains("did not keep up"), "{busy}");
         let settings = BenchSettings { clients: 1, ..report().settings };

@@ -143,7 +143,7 @@ fn plan(args: &ClusterInit, count: u16) -> Result<LocalCluster> {
     }
     let data_dir = match &args.data_dir {
         Some(dir) => std::path::absolute(folder(dir.clone())?).context("cannot find the data folder")?,
-        None => dirs::data_dir()
+        None => dcache_node::xdg::data_dir()
             .ok_or_else(|| CliError::failed("no folder for data").hint("give one: --data-dir DIR"))?
             .join("dcache")
             .join("local")

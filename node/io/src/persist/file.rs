@@ -11,6 +11,7 @@
 //! are looked at when it is read.
 
 use super::seal::{SealedFrames, SecretKey};
+use crate::sys::os;
 use dcache_cluster::replication::Position;
 use dcache_protocol::{Incarnation, NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
@@ -137,8 +138,8 @@ impl PartitionWriter {
             self.file.flush()?;
             let file = &self.file.get_ref().file;
             file.sync_data()?;
-            // What is written is not read soon, and would count as this process's memory. A file system that cannot forget it keeps it.
-            let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+            // The file will not be read soon, and its cached pages would count against the memory limit.
+            os::drop_cached_pages(file);
         }
         Ok(())
     }

@@ -11,9 +11,8 @@
 //!
 //! How much the heap keeps is set here too ([`bound_heap`]). Left out: the bounds of logs, queues and buffers, which are where those are.
 
-#![allow(unsafe_code)]
-
 use crate::state::Buffers;
+use crate::sys::os;
 use crate::sys::process;
 use dcache_core::Node;
 use std::ops::RangeInclusive;
@@ -64,7 +63,7 @@ pub fn watch(core: &Node, buffers: &Buffers) {
         let before = excess.told.max(burst);
         is_full = engine + before > limit / 4 * 3;
         if taken > engine + HEAP_KEEPS_BYTES + limit / 32 && trimmed_at.elapsed() >= every {
-            trim_heap();
+            os::trim_heap();
             let after = process::anonymous_bytes();
             // What is not given back is in use: it costs time to find that out again.
             every = if taken.saturating_sub(after) > HEAP_KEEPS_BYTES / 4 {
@@ -125,27 +124,10 @@ impl Excess {
 }
 
 /// Left to itself, glibc keeps freed blocks of up to 32 MiB once it has seen one, and twice that at the end of each thread's heap, where
-/// [`trim_heap`] does not reach. After a burst of large writes that is up to a quarter of a node of 256 MiB. A lower bound has its price:
+/// [`os::trim_heap`] does not reach. After a burst of large writes that is up to a quarter of a node of 256 MiB. A lower bound has its price:
 /// a value above it takes twice the CPU, for fresh pages.
 fn bound_heap(limit: u64) {
-    let mapped_from = (limit / MAPPED_PART).clamp(*MAPPED_BYTES.start(), *MAPPED_BYTES.end()) as libc::c_int;
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    // SAFETY: it sets two numbers under the heap's own lock; blocks that exist are freed in the way they were made.
-    unsafe {
-        libc::mallopt(libc::M_MMAP_THRESHOLD, mapped_from);
-        libc::mallopt(libc::M_TRIM_THRESHOLD, mapped_from * 2);
-    }
-    // Other allocators have no such settings.
-    let _ = mapped_from;
-}
-
-/// Has the heap give back pages that nothing is in.
-fn trim_heap() {
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    // SAFETY: it takes the heap's own locks, and touches nothing that is allocated.
-    unsafe {
-        libc::malloc_trim(0);
-    }
+    os::set_mmap_threshold((limit / MAPPED_PART).clamp(*MAPPED_BYTES.start(), *MAPPED_BYTES.end()) as i32);
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Binding and tuning of sockets: no delay, keep-alive, and a bound on how long a dead peer's socket lingers.
 
 use crate::error::ConfigError;
+use crate::sys::os;
 use dcache_protocol::FailureTimeout;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
@@ -20,7 +21,7 @@ pub fn bind(door: &str, flag: &str, address: SocketAddr) -> Result<TcpListener, 
             return failed.hint(format!("choose another address: --{flag} 127.0.0.1:0 takes any free port"));
         }
         let holder =
-            holder_of(address.port()).map_or("another process holds it".into(), |who| format!("held by {who}"));
+            os::holder_of(address.port()).map_or("another process holds it".into(), |who| format!("held by {who}"));
         failed.why(holder).hint("talk to what runs there: dcache stats").hint(
             "or start another beside it, on free ports; add to what you typed: --name NAME --gateway 127.0.0.1:0 \
                  --listen 127.0.0.1:0 --control 127.0.0.1:0 --peers 127.0.0.1:0",
@@ -36,7 +37,15 @@ pub fn with_beside(listener: TcpListener) -> Vec<TcpListener> {
     [listener].into_iter().chain(beside).collect()
 }
 
+/// Returns whether a node could listen on `address` right now.
+pub fn is_address_free(address: SocketAddr) -> bool {
+    listen(address).is_ok()
+}
+
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    if os::would_shadow_listener(address) {
+        return Err(io::ErrorKind::AddrInUse.into());
+    }
     let socket = socket2::Socket::new(socket2::Domain::for_address(address), socket2::Type::STREAM, None)?;
     // A restart must not wait for old connections to time out; two listeners on one port stay impossible.
     socket.set_reuse_address(true)?;
@@ -53,29 +62,6 @@ fn plain(error: &io::Error) -> String {
         io::ErrorKind::AddrNotAvailable => "this machine has no such address".into(),
         _ => error.to_string(),
     }
-}
-
-/// Name and id of the process listening on a TCP port, from `/proc`; `None` where that cannot be read.
-pub fn holder_of(port: u16) -> Option<String> {
-    let wanted = format!(":{port:04X}");
-    let inode = ["/proc/net/tcp", "/proc/net/tcp6"].iter().find_map(|path| {
-        let table = std::fs::read_to_string(path).ok()?;
-        table.lines().skip(1).find_map(|line| {
-            let fields: Vec<&str> = line.split_whitespace().collect();
-            let is_listener = fields.get(3) == Some(&"0A") && fields.get(1).is_some_and(|a| a.ends_with(&wanted));
-            is_listener.then(|| fields.get(9).map(ToString::to_string)).flatten()
-        })
-    })?;
-    let socket = format!("socket:[{inode}]");
-    std::fs::read_dir("/proc").ok()?.flatten().find_map(|entry| {
-        let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
-        let holds = std::fs::read_dir(entry.path().join("fd"))
-            .ok()?
-            .flatten()
-            .any(|fd| std::fs::read_link(fd.path()).is_ok_and(|target| target.as_os_str() == socket.as_str()));
-        let name = std::fs::read_to_string(entry.path().join("comm")).unwrap_or_default();
-        holds.then(|| format!("process {pid} ({})", name.trim()))
-    })
 }
 
 /// Connections that a door cannot accept, as when the process is out of files: the first is logged, and then how many there were, once
@@ -116,8 +102,7 @@ pub fn tune_client(stream: &TcpStream) -> io::Result<()> {
 pub fn tune_link(stream: &TcpStream, timeout: FailureTimeout) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = socket2::SockRef::from(stream);
-    #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(timeout.tcp_user_timeout()))?;
+    os::set_unacknowledged_timeout(&socket, timeout.tcp_user_timeout())?;
     let keepalive =
         socket2::TcpKeepalive::new().with_time(timeout.tcp_user_timeout()).with_interval(Duration::from_secs(1));
     socket.set_tcp_keepalive(&keepalive)

@@ -13,9 +13,11 @@
 
 use crate::cluster::Cluster;
 use crate::cluster::readiness::LOOK_EVERY;
+use dcache_node_io::sys::os;
 use dcache_node_io::sys::process;
 use std::convert::Infallible;
 use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -104,15 +106,9 @@ fn send_to(socket: &OsStr, message: &[u8]) -> std::io::Result<()> {
     let sender = UnixDatagram::unbound()?;
     // The main thread never waits for a reader that is slow.
     sender.set_nonblocking(true)?;
-    #[cfg(target_os = "linux")]
-    {
-        use std::os::linux::net::SocketAddrExt as _;
-        use std::os::unix::ffi::OsStrExt as _;
-        // Sockets without a file have a name that begins with '@' here, and with a NUL for the kernel.
-        if let Some(name) = socket.as_bytes().strip_prefix(b"@") {
-            let address = std::os::unix::net::SocketAddr::from_abstract_name(name)?;
-            return sender.send_to_addr(message, &address).map(drop);
-        }
+    // systemd writes an abstract socket address with a leading '@'.
+    if let Some(name) = socket.as_bytes().strip_prefix(b"@") {
+        return sender.send_to_addr(message, &os::abstract_address(name)?).map(drop);
     }
     sender.send_to(message, socket).map(drop)
 }
@@ -137,9 +133,8 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn a_socket_may_have_a_name_and_no_file() {
-        use std::os::linux::net::SocketAddrExt as _;
         let name = format!("dcache-test-{}", std::process::id());
-        let address = std::os::unix::net::SocketAddr::from_abstract_name(&name).expect("a name");
+        let address = os::abstract_address(name.as_bytes()).expect("a name");
         let socket = UnixDatagram::bind_addr(&address).expect("bound");
         send(OsStr::new(&format!("@{name}")), &["STOPPING=1".into()]);
         let mut bytes = [0; 256];
