@@ -7,9 +7,10 @@ use std::os::unix::ffi::OsStringExt;
 /// A thousand values of 0 bytes to 8 MiB, as many of each order of magnitude.
 #[test]
 fn random_binary_values_come_back_as_they_went() {
-    const VALUES: u64 = 1000;
     const BYTES_MAX: f64 = (8 << 20) as f64;
     const THREADS: u64 = 2;
+    // Each value takes two processes. `.ci/run` sweeps 1,000 with the release binary.
+    let values = dcache_harness::history::number("DCACHE_RANDOM_VALUES", 100);
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     std::thread::scope(|scope| {
@@ -17,7 +18,7 @@ fn random_binary_values_come_back_as_they_went() {
             let (home, node) = (&home, &node);
             scope.spawn(move || {
                 let mut dice = Dice(0x00dc_ac4e + thread);
-                for number in (thread..VALUES).step_by(THREADS as usize) {
+                for number in (thread..values).step_by(THREADS as usize) {
                     let length = (BYTES_MAX + 1.0).powf(dice.fraction()) as usize - usize::from(number % 100 < 2);
                     let value = dice.bytes(length);
                     let key = format!("value:{number}");
