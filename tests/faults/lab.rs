@@ -37,8 +37,8 @@ impl Lab {
             _turn: turn,
         };
         for net in &lab.nets {
-            let door = |host: String| format!("{host}:7402");
-            lab.proxy.open(net.number, &door(net.gate(With::Peers)), &door(net.host(With::Peers)));
+            let address = |host: String| format!("{host}:7402");
+            lab.proxy.open(net.number, &address(net.gate(With::Peers)), &address(net.host(With::Peers)));
         }
         lab
     }
@@ -65,14 +65,14 @@ impl Lab {
         command.args(["netns", "exec", &net.name]).args(words).arg(dcache_harness::binary());
         let [clients, peers] = [With::Clients, With::Peers].map(|with| net.host(with));
         let hosts = [(&clients, 6379), (&clients, 7400), (&clients, 7401), (&peers, 7402)];
-        let doors = hosts.map(|(host, port)| format!("{host}:{}", port + higher));
+        let addresses = hosts.map(|(host, port)| format!("{host}:{}", port + higher));
         let announced = net.gate(With::Peers);
         let mut all = vec!["--insecure"];
         if path == Path::Proxy {
             all.extend(["--announce", &announced]);
         }
         all.extend(args);
-        let [gateway, cluster, control, peers] = &doors;
+        let [gateway, cluster, control, peers] = &addresses;
         let mut node =
             Node::start_at(&self.home, &format!("n{}", place + 1), command, [gateway, cluster, control, peers], &all);
         // The proxy is for nodes only.

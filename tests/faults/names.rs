@@ -32,13 +32,13 @@ fn a_node_joins_by_a_name_whose_first_address_is_its_own_while_names_take_long()
         let mut command = home.program("unshare");
         command.args(["--mount", "sh", "-c", r#"mount --bind "$0" /etc/hosts && exec "$@""#]).arg(&hosts);
         command.arg(dcache_harness::binary()).env("LD_PRELOAD", &resolver).env("RESOLV_HOST_CONF", &all_addresses);
-        let doors = [16379, 17400, 17401, 17402].map(|port| format!("127.0.7.{number}:{port}"));
+        let addresses = [16379, 17400, 17401, 17402].map(|port| format!("127.0.7.{number}:{port}"));
         let name = format!("n{number}");
         let announced = format!("{name}.test");
         let args = [&["--insecure", "--announce", &announced], args].concat();
-        let mut node = Node::start_at(home, &name, command, doors.each_ref().map(String::as_str), &args);
+        let mut node = Node::start_at(home, &name, command, addresses.each_ref().map(String::as_str), &args);
         // The test itself does not know the names.
-        [node.gateway, node.cluster, node.control, node.peers] = doors;
+        [node.gateway, node.cluster, node.control, node.peers] = addresses;
         node
     };
     let members = formed(home, vec![start(2, &[]), start(3, &[])], 1);

@@ -59,8 +59,8 @@ impl Proxy {
     }
 
     /// Opens a door for node `to` and passes on what comes there. `number_of` tells a caller's number by its address.
-    pub fn open(&self, to: u8, door: &str, target: &str) {
-        let listener = std::net::TcpListener::bind(door).unwrap_or_else(|error| panic!("{door}: {error}"));
+    pub fn open(&self, to: u8, address: &str, target: &str) {
+        let listener = std::net::TcpListener::bind(address).unwrap_or_else(|error| panic!("{address}: {error}"));
         listener.set_nonblocking(true).unwrap();
         let (target, faults, dice) = (target.to_string(), self.faults.subscribe(), self.dice.clone());
         self.runtime.spawn(async move {

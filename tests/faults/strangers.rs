@@ -11,8 +11,8 @@ fn other_machines_are_served_once_there_is_a_password() {
     let host = net.host(With::Clients);
     let mut command = home.program("ip");
     command.args(["netns", "exec", &net.name, dcache_harness::binary()]);
-    let doors = [format!("{host}:6379"), format!("{host}:7400"), format!("{host}:7401"), "127.0.0.1:7402".into()];
-    let [gateway, cluster, control, peers] = &doors;
+    let addresses = [format!("{host}:6379"), format!("{host}:7400"), format!("{host}:7401"), "127.0.0.1:7402".into()];
+    let [gateway, cluster, control, peers] = &addresses;
     let mut node = Node::start_at(&home, "n1", command, [gateway, cluster, control, peers], &["--announce", &host]);
     (node.gateway, node.cluster, node.control) = (gateway.clone(), cluster.clone(), control.clone());
     let from_there = |args: &[&str], input: &str| {
@@ -22,9 +22,9 @@ fn other_machines_are_served_once_there_is_a_password() {
         assert_eq!(outcome.code, 0, "{outcome:?}");
     };
     from_there(&["set", "a", "1"], "");
-    for door in [gateway, cluster] {
+    for address in [gateway, cluster] {
         let mut said = String::new();
-        std::net::TcpStream::connect(door).unwrap().read_to_string(&mut said).unwrap();
+        std::net::TcpStream::connect(address).unwrap().read_to_string(&mut said).unwrap();
         assert!(
             said.starts_with("-DENIED dcache has no password yet") && said.contains("dcache user passwd default"),
             "{said}"

@@ -175,9 +175,9 @@ fn a_long_value_and_a_full_slot_move_and_other_keys_are_served_meanwhile() {
         .flat_map(|name| ["s:", "e:", "n:"].map(|prefix| key_of(&status, name, &format!("{prefix}probe:"))))
         .filter(|key| slot_of(key.as_bytes()) != slot_of(long_key.as_bytes()))
         .collect();
-    let doors: Vec<String> = nodes[1..].iter().map(|node| node.gateway.clone()).collect();
+    let addresses: Vec<String> = nodes[1..].iter().map(|node| node.gateway.clone()).collect();
     for (what, pace) in [("as fast as it can", unbounded(16)), ("at the usual pace", Pace::default())] {
-        let ((longest, count), took) = probe(&others, &doors, || {
+        let ((longest, count), took) = probe(&others, &addresses, || {
             let began = Instant::now();
             if what == "as fast as it can" {
                 let (_, add) = admin.begin(OperationKind::Add, &["n4"], pace);
@@ -245,13 +245,13 @@ fn count_of(wire: &mut Wire, slot: &str, keys: usize) -> usize {
 }
 
 /// The longest of requests for these keys while `moves` are made, and how many there were: each is written and read.
-fn probe<T>(keys: &[String], doors: &[String], moves: impl FnOnce() -> T) -> ((Duration, usize), T) {
+fn probe<T>(keys: &[String], addresses: &[String], moves: impl FnOnce() -> T) -> ((Duration, usize), T) {
     let (is_over, longest) = (AtomicBool::new(false), Mutex::new((Duration::ZERO, 0)));
     let result = std::thread::scope(|scope| {
-        for (number, door) in doors.iter().enumerate() {
+        for (number, address) in addresses.iter().enumerate() {
             let (is_over, longest) = (&is_over, &longest);
             scope.spawn(move || {
-                let mut wire = Wire::connect(door);
+                let mut wire = Wire::connect(address);
                 let mut turn = 0u64;
                 while !is_over.load(SeqCst) {
                     for key in keys {

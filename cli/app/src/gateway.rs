@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 pub const BATCH: usize = 1000;
 
 /// A connection to a gateway door, and what was asked to find it.
-pub struct DataDoor {
+pub struct GatewayClient {
     data: Data,
     pub control: Control,
     tls: Option<Tls>,
@@ -28,8 +28,8 @@ pub struct DataDoor {
     database: u16,
 }
 
-impl DataDoor {
-    pub async fn open(app: &App, namespace: Option<&str>) -> Result<DataDoor> {
+impl GatewayClient {
+    pub async fn open(app: &App, namespace: Option<&str>) -> Result<GatewayClient> {
         let control = app.control()?;
         let login = app.target()?.logins.find_for_data()?;
         let (mut data, tls) = connect(app, &control).await?;
@@ -38,11 +38,11 @@ impl DataDoor {
             None => None,
         };
         log_in(&mut data, login.as_ref()).await?;
-        let mut door = DataDoor { data, control, tls, login, app: app.clone(), namespace: None, database: 0 };
+        let mut gateway = GatewayClient { data, control, tls, login, app: app.clone(), namespace: None, database: 0 };
         if let Some(name) = namespace {
-            door.enter(name).await?;
+            gateway.enter(name).await?;
         }
-        Ok(door)
+        Ok(gateway)
     }
 
     async fn enter(&mut self, name: &str) -> Result<()> {
@@ -207,8 +207,8 @@ async fn connect(app: &App, control: &Control) -> Result<(Data, Option<Tls>)> {
     let data = match Data::connect_by(std::slice::from_ref(&first), timeout, tls.as_ref()).await {
         Err(ClientError::Unreachable { tried }) => {
             let nodes = control.cluster().await?.nodes;
-            let doors = nodes.into_iter().filter(|node| node.reachable).map(|node| node.addresses.gateway);
-            let others: Vec<String> = doors.filter(|door| *door != first).collect();
+            let addresses = nodes.into_iter().filter(|node| node.reachable).map(|node| node.addresses.gateway);
+            let others: Vec<String> = addresses.filter(|gateway| *gateway != first).collect();
             match Data::connect_by(&others, timeout, tls.as_ref()).await {
                 Err(ClientError::Unreachable { tried: more }) => {
                     let all = tried.into_iter().chain(more).collect();

@@ -24,7 +24,7 @@ use args::{Bench, Workload};
 use dcache_app::confirm::Danger;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
-use dcache_app::gateway::{DataDoor, Gateways};
+use dcache_app::gateway::{GatewayClient, Gateways};
 use dcache_app::output::LiveLine;
 use dcache_app::output::format_us;
 use dcache_app::signals::CliSignals;
@@ -81,12 +81,12 @@ async fn run_bench(app: &App, args: &Bench) -> Result<Exit> {
     if let Some(path) = args.save.as_deref().filter(|path| path.is_dir()) {
         return Err(CliError::usage(format!("{} is a folder", path.display())).hint("name a file: --save before.json"));
     }
-    let mut door = DataDoor::open(app, args.namespace.as_deref()).await?;
-    let data = Dataset::new(door.prefix().unwrap_or_default(), args.keys, args.size, args.duration);
-    door.check_inside(&data.name(0))?;
-    ask(app, &mut door, &data).await?;
+    let mut gateway = GatewayClient::open(app, args.namespace.as_deref()).await?;
+    let data = Dataset::new(gateway.prefix().unwrap_or_default(), args.keys, args.size, args.duration);
+    gateway.check_inside(&data.name(0))?;
+    ask(app, &mut gateway, &data).await?;
     let mut signals = CliSignals::listen()?;
-    let gateways = Arc::new(door.gateways().await);
+    let gateways = Arc::new(gateway.gateways().await);
     let plan = Arc::new(BenchPlan {
         workload: args.workload,
         threads: threads(args.clients),
@@ -148,14 +148,14 @@ fn threads(clients: u16) -> u32 {
 }
 
 /// Asks before keys are written where others are, which may have to go for them.
-async fn ask(app: &App, door: &mut DataDoor, data: &Dataset) -> Result<()> {
+async fn ask(app: &App, gateway: &mut GatewayClient, data: &Dataset) -> Result<()> {
     let mut requests = Vec::new();
     for database in 0..DATABASES {
         requests.push(vec![b"SELECT".to_vec(), database.to_string().into_bytes()]);
         requests.push(vec![b"DBSIZE".to_vec()]);
     }
-    requests.push(vec![b"SELECT".to_vec(), door.database().to_string().into_bytes()]);
-    let replies = door.pipeline(&requests).await?;
+    requests.push(vec![b"SELECT".to_vec(), gateway.database().to_string().into_bytes()]);
+    let replies = gateway.pipeline(&requests).await?;
     // Where SELECT is refused, the size is another database's.
     let sizes = replies.chunks_exact(2).map(|pair| match pair {
         [Value::Error(_), _] => None,

@@ -7,7 +7,7 @@ use crate::CommandFuture;
 use crate::args::ExportArgs as Args;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
-use dcache_app::gateway::DataDoor;
+use dcache_app::gateway::GatewayClient;
 use dcache_app::gateway::glob_of_prefix;
 use dcache_app::output::{Style, TransferProgress, paint};
 use dcache_app::signals::CliSignals;
@@ -84,12 +84,12 @@ async fn write(app: &App, args: &Args) -> Result<Exit> {
 }
 
 async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
-    let mut door = DataDoor::open(app, args.namespace.as_deref()).await?;
+    let mut gateway = GatewayClient::open(app, args.namespace.as_deref()).await?;
     for _ in 0..TRIES {
-        let before = owners(&door.control).await?;
+        let before = owners(&gateway.control).await?;
         let mut file = NewFile::create(path).map_err(|error| unwritable(path, &error))?;
-        let report = fill(app, args, &mut door, &mut file).await?;
-        if owners(&door.control).await? != before {
+        let report = fill(app, args, &mut gateway, &mut file).await?;
+        if owners(&gateway.control).await? != before {
             app.out.say("partitions went to other nodes meanwhile, so keys may be missing: the file is begun anew");
             continue;
         }
@@ -111,13 +111,13 @@ async fn owners(control: &Control) -> Result<Vec<Option<String>>> {
     Ok(table.primary.iter().map(name).collect())
 }
 
-async fn fill<'a>(app: &App, args: &Args, door: &mut DataDoor, file: &mut NewFile) -> Result<ExportReport<'a>> {
+async fn fill<'a>(app: &App, args: &Args, gateway: &mut GatewayClient, file: &mut NewFile) -> Result<ExportReport<'a>> {
     let (path, format) = target(args);
     let mut rows = format.map(RowWriter::new);
     let own_pattern = args.pattern.as_ref().map(|pattern| pattern.as_bytes().to_vec());
     let mut export = Export::new(ExportFilter {
-        databases: door.databases(),
-        pattern: own_pattern.or_else(|| door.prefix().map(|prefix| glob_of_prefix(prefix.as_bytes()))),
+        databases: gateway.databases(),
+        pattern: own_pattern.or_else(|| gateway.prefix().map(|prefix| glob_of_prefix(prefix.as_bytes()))),
         // Redis 5 and 6 have none, and end where a file has one.
         has_libraries: format.is_none()
             && args.namespace.is_none()
@@ -129,12 +129,12 @@ async fn fill<'a>(app: &App, args: &Args, door: &mut DataDoor, file: &mut NewFil
     let mut selected = None;
     while let Some(ask) = export.next_ask() {
         if selected != Some(ask.database) {
-            door.call(&[&b"SELECT"[..], ask.database.to_string().as_bytes()]).await?;
+            gateway.call(&[&b"SELECT"[..], ask.database.to_string().as_bytes()]).await?;
             selected = Some(ask.database);
         }
-        let replies = door.pipeline(&ask.requests).await?;
+        let replies = gateway.pipeline(&ask.requests).await?;
         export.take_replies(replies).map_err(|text| CliError::from_reply(&text))?;
-        export.keep(|database, key| door.is_inside_of(database, key));
+        export.keep(|database, key| gateway.is_inside_of(database, key));
         let bytes = export.take_bytes();
         let written = match &mut rows {
             Some(rows) => rows.take(&bytes).and_then(|text| file.write(&text)),

@@ -21,7 +21,7 @@ use crate::CommandFuture;
 use crate::args::{Import, OnConflict};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
-use dcache_app::gateway::DataDoor;
+use dcache_app::gateway::GatewayClient;
 use dcache_app::output::{TransferProgress, show_bytes};
 use dcache_app::signals::CliSignals;
 use dcache_app::{App, is_describing};
@@ -112,10 +112,10 @@ async fn load(
     }
     let shown = TransferProgress::start(&app.out, source.bytes);
     let progress = begun.unwrap_or_default();
-    let door = if is_dry { None } else { Some(DataDoor::open(app, None).await?) };
+    let gateway = if is_dry { None } else { Some(GatewayClient::open(app, None).await?) };
     let report = progress.report.clone();
     let mut run =
-        ImportRun { app, source, wanted, kept, door, progress, report, shown, errors: 0, saved: Instant::now() };
+        ImportRun { app, source, wanted, kept, gateway, progress, report, shown, errors: 0, saved: Instant::now() };
     let mut signals = CliSignals::listen()?;
     let ended = tokio::select! {
         ended = run.finish() => ended,
@@ -148,7 +148,7 @@ struct ImportRun<'a> {
     wanted: ImportFilter,
     kept: ProgressFile,
     /// None: nothing is changed.
-    door: Option<DataDoor>,
+    gateway: Option<GatewayClient>,
     /// Where reading can go on, and what was done up to there.
     progress: ImportProgress,
     /// What was done up to the last answer.
@@ -160,7 +160,7 @@ struct ImportRun<'a> {
 
 impl ImportRun<'_> {
     fn interrupted(&self, signal: Exit) -> Result<Exit> {
-        if self.door.is_some() && self.source.can_resume() {
+        if self.gateway.is_some() && self.source.can_resume() {
             self.kept.save(&self.progress)?;
             self.app.out.say(&format!("stopped at byte {}; the same command goes on there", self.progress.at));
         } else if let Some((_, key)) = &self.progress.begun {
@@ -187,7 +187,7 @@ impl ImportRun<'_> {
                 if error.exit == Exit::Partial {
                     // Of a damaged file nothing more will come.
                     self.kept.forget();
-                } else if self.door.is_some() && self.progress.at > 0 && self.source.can_resume() {
+                } else if self.gateway.is_some() && self.progress.at > 0 && self.source.can_resume() {
                     self.kept.save(&self.progress)?;
                 }
                 return Err(error);
@@ -197,8 +197,8 @@ impl ImportRun<'_> {
             }
             gone_since = Some(since);
             tokio::time::sleep(LOOK_EVERY).await;
-            if let Ok(door) = DataDoor::open(self.app, None).await {
-                self.door = Some(door);
+            if let Ok(gateway) = GatewayClient::open(self.app, None).await {
+                self.gateway = Some(gateway);
             }
         }
     }
@@ -219,7 +219,7 @@ impl ImportRun<'_> {
             }
             let is_begun = self.progress.begun != large.begun;
             self.progress.begun.clone_from(&large.begun);
-            if self.door.is_some() && (is_begun || self.saved.elapsed() >= SAVE_EVERY) {
+            if self.gateway.is_some() && (is_begun || self.saved.elapsed() >= SAVE_EVERY) {
                 self.kept.save(&self.progress)?;
                 self.saved = Instant::now();
             }
@@ -228,7 +228,7 @@ impl ImportRun<'_> {
     }
 
     async fn send(&mut self, mut requests: Vec<ImportRequest>, large: &mut LargeImport) -> Result<()> {
-        let Some(door) = &mut self.door else {
+        let Some(gateway) = &mut self.gateway else {
             for request in &requests {
                 match request.purpose {
                     Purpose::Whole(kind) | Purpose::Last(kind, _) => self.report.imported(kind.name()),
@@ -243,7 +243,7 @@ impl ImportRun<'_> {
         requests.retain(|request| !large.is_refused || !is_part(request.purpose));
         let (words, purposes): (Vec<_>, Vec<_>) =
             requests.into_iter().map(|request| (request.words, request.purpose)).unzip();
-        let replies = door.pipeline(&words).await?;
+        let replies = gateway.pipeline(&words).await?;
         let mut broken = Vec::new();
         for ((words, purpose), reply) in words.iter().zip(purposes).zip(replies) {
             let key = words.get(1).map_or(&[][..], Vec::as_slice);
@@ -306,7 +306,7 @@ impl ImportRun<'_> {
             }
         }
         if !broken.is_empty() {
-            door.pipeline(&broken).await?;
+            gateway.pipeline(&broken).await?;
         }
         Ok(())
     }

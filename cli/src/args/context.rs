@@ -44,8 +44,8 @@ pub struct ContextAdd {
     pub name: String,
 
     /// Control doors of its nodes, one or more
-    #[arg(value_name = "HOST:PORT", required = true, value_hint = ValueHint::Hostname)]
-    pub doors: Vec<String>,
+    #[arg(id = "doors", value_name = "HOST:PORT", required = true, value_hint = ValueHint::Hostname)]
+    pub endpoints: Vec<String>,
 
     /// Ask for its name before anything dangerous
     #[arg(long)]

@@ -78,7 +78,7 @@ pub fn is_free(port: u16) -> bool {
     dcache_node::is_address_free(([127, 0, 0, 1], port).into())
 }
 
-pub fn door(port: u16) -> String {
+pub fn local_address(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
@@ -151,7 +151,7 @@ impl LocalCluster {
 
     pub fn spec(&self) -> ClusterSpec {
         let node = |node: &LocalNode| ClusterSpecNode {
-            peers: door(node.ports.peers),
+            peers: local_address(node.ports.peers),
             name: Some(node.name.clone()),
             weight: None,
             zone: None,
@@ -197,7 +197,7 @@ impl LocalCluster {
 
     pub fn save_context(&self) -> Result<()> {
         let mut profiles = Profiles::load()?;
-        let endpoints = self.nodes.iter().map(|node| door(node.ports.control)).collect();
+        let endpoints = self.nodes.iter().map(|node| local_address(node.ports.control)).collect();
         let context = profiles.contexts.entry(self.name.clone()).or_default();
         *context = Context { endpoints, ..context.clone() };
         profiles.current = Some(self.name.clone());

@@ -184,21 +184,21 @@ impl Control {
     }
 
     /// The control door of another node, `host:port`, as an endpoint that is spoken to as the one that answered last.
-    pub fn beside(&self, door: &str) -> String {
+    pub fn beside(&self, address: &str) -> String {
         match is_https(&self.endpoint()) {
-            true => format!("https://{door}"),
-            false => door.to_string(),
+            true => format!("https://{address}"),
+            false => address.to_string(),
         }
     }
 
     /// The cluster as the answering node sees it. Remembers every node's control door to fall back on.
     pub async fn cluster(&self) -> Result<ClusterStatus, Error> {
         let status: ClusterStatus = self.read("/v1/cluster").await?;
-        let doors: Vec<String> = status.nodes.iter().map(|node| self.beside(&node.addresses.control)).collect();
+        let addresses: Vec<String> = status.nodes.iter().map(|node| self.beside(&node.addresses.control)).collect();
         let mut known = self.known();
         known.failure_timeout = status.formed.then_some(status.failure_timeout);
-        for door in doors {
-            if let Ok(url) = base_url(&door)
+        for address in addresses {
+            if let Ok(url) = base_url(&address)
                 && !known.endpoints.contains(&url)
                 && known.endpoints.len() < known.given + LEARNED_MAX
             {
@@ -782,7 +782,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     /// A door that gives each connection the next of `answers`, and the address it listens on.
-    async fn door(answers: Vec<(u16, &'static str)>) -> String {
+    async fn mock_listener(answers: Vec<(u16, &'static str)>) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         tokio::spawn(async move {
@@ -798,7 +798,7 @@ mod tests {
         address
     }
 
-    async fn closed_door() -> String {
+    async fn closed_port() -> String {
         TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string()
     }
 
@@ -810,7 +810,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_next_endpoint_answers_for_one_that_is_gone_and_is_asked_first_from_then_on() {
-        let (gone, alive) = (closed_door().await, door(vec![(200, EMPTY_LIST), (200, EMPTY_LIST)]).await);
+        let (gone, alive) = (closed_port().await, mock_listener(vec![(200, EMPTY_LIST), (200, EMPTY_LIST)]).await);
         let control = control(&[gone.clone(), alive.clone()]);
         assert_eq!(control.namespaces().await, Ok(vec![]));
         assert_eq!(control.endpoint(), format!("http://{alive}"));
@@ -820,7 +820,7 @@ mod tests {
 
     #[tokio::test]
     async fn nobody_there_names_everybody_tried() {
-        let (a, b) = (closed_door().await, closed_door().await);
+        let (a, b) = (closed_port().await, closed_port().await);
         let Err(Error::Unreachable { tried }) = control(&[a.clone(), b.clone()]).node().await else {
             panic!("reached")
         };
@@ -837,7 +837,7 @@ mod tests {
             (500, "oops"),
             (404, r#"{"error":{"code":"NOT_FOUND","message":"no namespace named \"x\""}}"#),
         ];
-        let control = control(&[door(answers).await]);
+        let control = control(&[mock_listener(answers).await]);
         assert!(matches!(control.node().await, Err(Error::Version { theirs, .. }) if theirs == "dcache/v9"));
         for _ in 0..3 {
             assert!(matches!(control.node().await, Err(Error::Malformed { .. })));
@@ -856,7 +856,7 @@ mod tests {
     }
 
     /// Takes connections and never says a word, as the doors of a stopped process do.
-    async fn silent_door() -> (TcpListener, String) {
+    async fn silent_listener() -> (TcpListener, String) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         (listener, address)
@@ -864,8 +864,8 @@ mod tests {
 
     #[tokio::test]
     async fn others_answer_for_endpoints_that_hang_and_the_one_that_did_is_asked_first_from_then_on() {
-        let ((_first, first), (_second, second)) = (silent_door().await, silent_door().await);
-        let alive = door(vec![(200, EMPTY_LIST), (200, EMPTY_LIST)]).await;
+        let ((_first, first), (_second, second)) = (silent_listener().await, silent_listener().await);
+        let alive = mock_listener(vec![(200, EMPTY_LIST), (200, EMPTY_LIST)]).await;
         let control = control(&[first, second, alive.clone()]);
         assert_eq!(control.namespaces().await, Ok(vec![]));
         assert_eq!(control.order()[0], format!("http://{alive}"));
@@ -874,16 +874,16 @@ mod tests {
 
     #[tokio::test]
     async fn a_change_goes_to_an_endpoint_that_answers() {
-        let (_hangs, silent) = silent_door().await;
+        let (_hangs, silent) = silent_listener().await;
         const GONE: &str = r#"{"error":{"code":"NOT_FOUND","message":"no namespace named \"x\""}}"#;
-        let alive = door(vec![(200, "ok"), (404, GONE)]).await;
+        let alive = mock_listener(vec![(200, "ok"), (404, GONE)]).await;
         let changed = control(&[silent, alive]).delete_namespace("x").await;
         assert!(matches!(changed, Err(Error::Api(ApiError { code: ErrorCode::NotFound, .. }))), "{changed:?}");
     }
 
     #[tokio::test]
     async fn a_change_that_finds_nobody_was_not_made() {
-        let ((_first, first), (_second, second)) = (silent_door().await, silent_door().await);
+        let ((_first, first), (_second, second)) = (silent_listener().await, silent_listener().await);
         let control = Control::new(&[first, second], Duration::from_millis(100)).unwrap();
         let change = control.delete_namespace("x").await;
         assert!(matches!(change, Err(Error::Timeout { outcome_unknown: false, .. })), "{change:?}");

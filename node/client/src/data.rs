@@ -3,7 +3,7 @@
 //! Requests are written while replies are read, so a pipeline of any depth cannot lock both sides up. A connection that failed
 //! in the middle of a call is not used again: what would come next on it belongs to the call before.
 
-use crate::tls::{Distrust, DoorStream, Tls};
+use crate::tls::{DataStream, Distrust, Tls};
 use crate::{Error, root};
 pub use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::parse::ProtocolError;
@@ -19,7 +19,7 @@ const READ_BYTES: usize = 64 << 10;
 /// One connection.
 #[derive(Debug)]
 pub struct Data {
-    stream: DoorStream,
+    stream: DataStream,
     address: String,
     timeout: Duration,
     limits: Limits,
@@ -194,12 +194,12 @@ impl Data {
     }
 }
 
-async fn open(address: &str, tls: Option<&Tls>) -> std::io::Result<DoorStream> {
+async fn open(address: &str, tls: Option<&Tls>) -> std::io::Result<DataStream> {
     let stream = TcpStream::connect(address).await?;
     // Without it small requests wait for an acknowledgement; with an error here the call still works.
     let _ = stream.set_nodelay(true);
     match tls {
-        None => Ok(DoorStream::Plain(stream)),
+        None => Ok(DataStream::Plain(stream)),
         Some(tls) => tls.connect(address, stream).await,
     }
 }

@@ -73,11 +73,11 @@ impl Tls {
     }
 
     /// Makes this side's part of a handshake with the node at `address`, whose certificate has to be for the host in it.
-    pub(crate) async fn connect(&self, address: &str, stream: TcpStream) -> io::Result<DoorStream> {
+    pub(crate) async fn connect(&self, address: &str, stream: TcpStream) -> io::Result<DataStream> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_string()).map_err(io::Error::other)?;
         let stream = TlsConnector::from(self.0.clone()).connect(name, stream).await?;
-        Ok(DoorStream::Tls(Box::new(stream)))
+        Ok(DataStream::Tls(Box::new(stream)))
     }
 }
 
@@ -161,43 +161,43 @@ impl Distrust {
 
 /// A connection to a data door.
 #[derive(Debug)]
-pub(crate) enum DoorStream {
+pub(crate) enum DataStream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-impl AsyncRead for DoorStream {
+impl AsyncRead for DataStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match &mut *self {
-            DoorStream::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            DoorStream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
+            DataStream::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
+            DataStream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
         }
     }
 }
 
-impl AsyncWrite for DoorStream {
+impl AsyncWrite for DataStream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match &mut *self {
-            DoorStream::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-            DoorStream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
+            DataStream::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
+            DataStream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
         }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
-            DoorStream::Plain(stream) => Pin::new(stream).poll_flush(context),
-            DoorStream::Tls(stream) => Pin::new(stream).poll_flush(context),
+            DataStream::Plain(stream) => Pin::new(stream).poll_flush(context),
+            DataStream::Tls(stream) => Pin::new(stream).poll_flush(context),
         }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
-            DoorStream::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            DoorStream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
+            DataStream::Plain(stream) => Pin::new(stream).poll_shutdown(context),
+            DataStream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
         }
     }
 }

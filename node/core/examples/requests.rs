@@ -2,7 +2,7 @@
 //! hardly vary where times do. `tests/bench/instructions` calls it.
 
 use dcache_cluster::metadata::Metadata;
-use dcache_core::{Clock, Config, Door, Node, Session};
+use dcache_core::{Clock, Config, ListenerKind, Node, Session};
 use dcache_protocol::{Addresses, Incarnation, NodeId, NodeRecord};
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +58,7 @@ fn main() {
     let node = Arc::new(Node::new(config, Arc::new(Metadata::standalone(record()))));
     node.renew_lease(Duration::from_secs(1000));
     let mut session =
-        Session::new(&node, Door::Gateway, 0, "127.0.0.1:5".into(), "127.0.0.1:1".into(), Arc::new(|| {}));
+        Session::new(&node, ListenerKind::Gateway, 0, "127.0.0.1:5".into(), "127.0.0.1:1".into(), Arc::new(|| {}));
     let value = "v".repeat(64);
     let sets = batches(|key| request(&["SET", &format!("key:{key:012}"), &value]));
     run(&node, &mut session, KEYS, &sets);

@@ -25,7 +25,7 @@ mod tests;
 use crate::access::acl_log::DenialContext;
 use crate::access::denied_text;
 use crate::access::rights::Scope;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::clients::traced::TracedRequest;
 use crate::clients::{Client, Wake};
 use crate::command::Command;
@@ -68,7 +68,7 @@ pub(crate) struct Waiter {
     pub token: u64,
     me: NodeId,
     client: Arc<Client>,
-    door: Door,
+    listener_kind: ListenerKind,
     database: u16,
     version: Version,
     /// All keys of the request.
@@ -287,7 +287,7 @@ impl Waiters {
             token: self.next.fetch_add(1, Relaxed),
             me: asked.me,
             client: Arc::clone(asked.client),
-            door: asked.door,
+            listener_kind: asked.listener_kind,
             database: origin.database,
             version: origin.version,
             keys,
@@ -386,7 +386,7 @@ impl Waiter {
 
     /// Keys of it are, or may be, elsewhere.
     fn moved(&self, view: &View) {
-        if self.door != Door::Cluster {
+        if self.listener_kind != ListenerKind::Cluster {
             return self.ask_again();
         }
         let Some(slot) = self.slots().next() else { return };
@@ -406,7 +406,7 @@ impl Waiter {
 pub(crate) struct WaitRequest<'a> {
     pub me: NodeId,
     pub client: &'a Arc<Client>,
-    pub door: Door,
+    pub listener_kind: ListenerKind,
     pub keys: Vec<Box<[u8]>>,
     pub request: Vec<u8>,
 }
@@ -455,8 +455,8 @@ impl Blocked {
         request.waits(&self.waiter.client);
     }
 
-    pub(crate) fn door(&self) -> Door {
-        self.waiter.door
+    pub(crate) fn listener_kind(&self) -> ListenerKind {
+        self.waiter.listener_kind
     }
 
     pub(crate) fn request(&self) -> Arc<[u8]> {

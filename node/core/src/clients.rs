@@ -4,7 +4,7 @@
 //! batch is a relaxed store to the client's own memory; names sit behind a lock because they change once in a connection's
 //! life. The registry is locked only when a client comes, goes, is listed or is killed.
 
-pub(crate) mod door;
+pub(crate) mod listener_kind;
 pub(crate) mod order;
 pub(crate) mod push;
 pub(crate) mod subscribed;
@@ -12,7 +12,7 @@ pub(crate) mod tls;
 pub(crate) mod traced;
 
 use crate::access::rights::Rights;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::clients::push::PushQueue;
 use crate::clients::subscribed::{Subscribed, SubscriptionKind};
 use dcache_protocol::usage::name_text;
@@ -47,7 +47,7 @@ pub struct Client {
     pub remote: Arc<str>,
     /// The `host:port` it reached us at.
     pub local: String,
-    pub door: Door,
+    pub listener_kind: ListenerKind,
     pub since: Duration,
     wake: Wake,
     killed: AtomicBool,
@@ -255,12 +255,19 @@ impl Clients {
         }
     }
 
-    pub(crate) fn register(&self, remote: String, local: String, door: Door, now: Duration, wake: Wake) -> Arc<Client> {
+    pub(crate) fn register(
+        &self,
+        remote: String,
+        local: String,
+        listener_kind: ListenerKind,
+        now: Duration,
+        wake: Wake,
+    ) -> Arc<Client> {
         let client = Arc::new(Client {
             id: self.next_id.fetch_add(1, Relaxed),
             remote: remote.into(),
             local,
-            door,
+            listener_kind,
             since: now,
             wake,
             killed: AtomicBool::new(false),
@@ -367,7 +374,7 @@ mod tests {
             clients.register(
                 remote.into(),
                 "10.0.0.1:6379".into(),
-                Door::Gateway,
+                ListenerKind::Gateway,
                 Duration::from_secs(5),
                 Arc::clone(&wake),
             )
@@ -385,8 +392,13 @@ mod tests {
     #[test]
     fn the_line_is_redis_s() {
         let (clients, wake, _) = clients_of(1);
-        let client =
-            clients.register("1.2.3.4:5".into(), "6.7.8.9:10".into(), Door::Gateway, Duration::from_secs(5), wake);
+        let client = clients.register(
+            "1.2.3.4:5".into(),
+            "6.7.8.9:10".into(),
+            ListenerKind::Gateway,
+            Duration::from_secs(5),
+            wake,
+        );
         client.names.lock().name = "worker".into();
         client.no_evict.store(true, Relaxed);
         client.command.store(3, Relaxed);
@@ -402,7 +414,7 @@ mod tests {
     #[test]
     fn killing_wakes_the_connection() {
         let (clients, wake, woken) = clients_of(1);
-        let client = clients.register(String::new(), String::new(), Door::Cluster, Duration::ZERO, wake);
+        let client = clients.register(String::new(), String::new(), ListenerKind::Cluster, Duration::ZERO, wake);
         assert!(!client.is_killed());
         client.kill();
         assert!(client.is_killed());

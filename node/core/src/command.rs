@@ -604,7 +604,7 @@ pub fn written_keys<'a>(command: &'static Command, args: Args<'a>) -> impl Itera
 mod tests {
     use super::transcript::play;
     use super::*;
-    use crate::clients::door::Door;
+    use crate::clients::listener_kind::ListenerKind;
     use crate::tests::fixture::Cluster;
 
     #[test]
@@ -613,7 +613,7 @@ mod tests {
         let long = "x".repeat(300);
         let shown = &long[..128];
         play(
-            &mut cluster.client(0, Door::Gateway),
+            &mut cluster.client(0, ListenerKind::Gateway),
             &format!(
                 "FOO => -ERR unknown command 'FOO', with args beginning with:
                  foo a \"b c\" => -ERR unknown command 'foo', with args beginning with: 'a' 'b c'

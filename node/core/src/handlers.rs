@@ -24,7 +24,7 @@ pub(crate) mod transaction;
 
 pub use state::{ClientState, Replies};
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::node::Node;
 use crate::view::View;
 use dcache_keyspace::KeyPlace;
@@ -36,7 +36,7 @@ pub struct Context<'a> {
     pub node: &'a Node,
     pub view: &'a View,
     pub client: &'a mut ClientState,
-    pub door: Door,
+    pub listener_kind: ListenerKind,
     pub database: u16,
     /// Entry time (`time.rs`), Unix milliseconds that never jump; one reading for the whole command.
     pub now_ms: u64,
@@ -71,7 +71,7 @@ impl<'a> Context<'a> {
             host: self.client.host,
             no_touch: self.client.no_touch,
             only_reads: self.only_reads,
-            is_cluster_door: self.door == Door::Cluster,
+            is_cluster_port: self.listener_kind == ListenerKind::Cluster,
             args: self.args,
             first_key: self.first_key,
             promised: &self.client.promised,

@@ -37,7 +37,7 @@ pub mod view;
 mod tests;
 
 pub use blocking::{Blocked, Waited};
-pub use clients::door::Door;
+pub use clients::listener_kind::ListenerKind;
 pub use clients::traced::TraceParent;
 pub use gateway::scripts::Settled;
 pub use gateway::{Fanout, FanoutOutcome, Served};

@@ -7,7 +7,7 @@
 //! ([`Gateway`]); what is elsewhere goes there. *Peer*: what another node sent us is ours, or it is told so and nothing runs.
 //! What becomes of a request that goes elsewhere is in [`crate::gateway`].
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::{Command, Flags, Gateway, Gather, Marks, Merge, keys_of, sort, written_keys};
 use crate::view::{Owner, View, ViewNode};
 use dcache_protocol::error::WireError;
@@ -37,16 +37,16 @@ pub enum Route<'a> {
 #[inline]
 pub fn route<'a>(
     view: &'a View,
-    door: Door,
+    listener_kind: ListenerKind,
     command: &'static Command,
     args: Args<'_>,
     (database, first): (u16, Option<Slot>),
     now: Duration,
 ) -> Result<Route<'a>, WireError> {
-    match door {
-        Door::Cluster => route_cluster(view, command, args, first, now),
-        Door::Gateway | Door::Memcached => route_gateway(view, command, args, database, first),
-        Door::Peer => Ok(Route::Here),
+    match listener_kind {
+        ListenerKind::Cluster => route_cluster(view, command, args, first, now),
+        ListenerKind::Gateway | ListenerKind::Memcached => route_gateway(view, command, args, database, first),
+        ListenerKind::Peer => Ok(Route::Here),
     }
 }
 

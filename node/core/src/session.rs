@@ -36,7 +36,7 @@ mod turn;
 
 use crate::access::Access;
 use crate::blocking::Blocked;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::clients::{Client, Wake, millis};
 use crate::command::{self};
 use crate::gateway::Fanout;
@@ -62,7 +62,7 @@ pub const OUTPUT_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug)]
 pub struct Session {
     node: Arc<Node>,
-    door: Door,
+    listener_kind: ListenerKind,
     worker: usize,
     batch: Batch,
     state: ClientState,
@@ -125,17 +125,24 @@ pub const PAUSE: Duration = Duration::from_millis(3);
 impl Session {
     /// Registers a client. `worker` is the thread that will call [`Session::advance`]; `wake` is called when another client
     /// kills this one.
-    pub fn new(node: &Arc<Node>, door: Door, worker: usize, remote: String, local: String, wake: Wake) -> Session {
+    pub fn new(
+        node: &Arc<Node>,
+        listener_kind: ListenerKind,
+        worker: usize,
+        remote: String,
+        local: String,
+        wake: Wake,
+    ) -> Session {
         let host = remote.rsplit_once(':').map_or(&*remote, |(host, _port)| host);
         let host = u64::from(TagHash::of(host.as_bytes()).0);
-        let client = node.clients().register(remote, local, door, node.now(), wake);
+        let client = node.clients().register(remote, local, listener_kind, node.now(), wake);
         let mut state = ClientState::of_peer(0, Version::Resp2);
         (state.id, state.client, state.may_wait) = (client.id, Some(Arc::clone(&client)), true);
         (state.host, state.order) = (host, Some(Arc::default()));
         state.log_out(&node.view());
         Session {
             node: Arc::clone(node),
-            door,
+            listener_kind,
             worker,
             batch: Batch::new(),
             state,
@@ -150,7 +157,8 @@ impl Session {
 
     /// One for requests of the node itself, as a client of the gateway door that may do everything.
     pub fn of_node(node: &Arc<Node>, worker: usize, wake: Wake) -> Session {
-        let mut session = Session::new(node, Door::Gateway, worker, "control:0".into(), "control:0".into(), wake);
+        let mut session =
+            Session::new(node, ListenerKind::Gateway, worker, "control:0".into(), "control:0".into(), wake);
         (session.state.access, session.is_own) = (Access::default(), true);
         session
     }
@@ -159,7 +167,7 @@ impl Session {
     /// what [`dcache_engine::Engine::prefetch`] takes for it.
     #[inline]
     pub fn read_early(&mut self, node: &Node, input: &[u8]) -> Option<(u16, u64)> {
-        if self.door == Door::Memcached {
+        if self.listener_kind == ListenerKind::Memcached {
             return None;
         }
         self.batch.read_early(node, self.state.database, input)
@@ -168,7 +176,7 @@ impl Session {
     /// Runs at most what `input` holds; consumes whole requests; stops at a forward. `input` begins at the first byte not
     /// consumed yet.
     pub fn advance(&mut self, node: &Node, input: &[u8], out: &mut Vec<u8>) -> Advance {
-        if self.door == Door::Memcached {
+        if self.listener_kind == ListenerKind::Memcached {
             return self.advance_memcached(node, input, out);
         }
         node.stir();
@@ -240,7 +248,7 @@ impl Session {
                 node,
                 view: &view,
                 stats,
-                door: self.door,
+                listener_kind: self.listener_kind,
                 worker: self.worker,
                 args,
                 ahead,
@@ -286,8 +294,8 @@ impl Session {
                 }
                 Executed::NotServing(why) => {
                     let since = *self.paused_since.get_or_insert(span.since);
-                    let patience = match self.door {
-                        Door::Cluster => self.node.failure_timeout().lease(),
+                    let patience = match self.listener_kind {
+                        ListenerKind::Cluster => self.node.failure_timeout().lease(),
                         _ => self.node.failure_timeout().gateway_retry(),
                     };
                     if span.since.saturating_sub(since) < patience {

@@ -224,7 +224,7 @@ impl Time {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clients::door::Door;
+    use crate::clients::listener_kind::ListenerKind;
     use crate::tests::fixture::{self, Caller, Cluster, UNIX_MS, pass, set_clock_ahead};
     use dcache_cluster::lease::lease_end;
 
@@ -246,7 +246,7 @@ mod tests {
     fn a_minute_to_live_is_a_minute_whatever_happens_to_the_wall_clock() {
         for ahead_ms in [HOUR_MS, -HOUR_MS, HOUR_MS * 24 * 365, 30] {
             let cluster = Cluster::new(1);
-            let mut client = cluster.client(0, Door::Gateway);
+            let mut client = cluster.client(0, ListenerKind::Gateway);
             client.say("SET lock v EX 60");
             client.say("HSET hash f v");
             client.say("HEXPIRE hash 60 FIELDS 1 f");
@@ -275,7 +275,7 @@ mod tests {
     #[test]
     fn moments_are_those_of_the_clock_as_it_is_now() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         let start = UNIX_MS as i64;
         client.say("SET a v PX 60000");
         assert_eq!(number(&mut client, "PEXPIRETIME a"), start + 60_000);
@@ -305,7 +305,7 @@ mod tests {
     #[test]
     fn no_two_requests_are_told_the_same_time() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         let replies = client.send("TIME\r\n".repeat(2000).as_bytes());
         let replies = String::from_utf8(replies).expect("numbers");
         let parts: Vec<u64> = replies.lines().filter_map(|line| line.parse().ok()).collect();

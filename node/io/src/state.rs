@@ -9,14 +9,14 @@ pub mod protected_mode;
 pub mod replica_links;
 pub mod watchdog;
 
-use crate::net::tls::DoorTls;
+use crate::net::tls::ListenerTls;
 use crate::net::tls::links::LinkTls;
 use crate::persist::Store;
 use crate::telemetry::SpanCounts;
 use crate::telemetry::audit::Audit;
 use admin_token::AdminToken;
 use api_queue::ApiRequests;
-use dcache_core::Door;
+use dcache_core::ListenerKind;
 use dcache_protocol::{Addresses, FailureTimeout, NodeId};
 use parking_lot::RwLock;
 use replica_links::CopyLinks;
@@ -37,7 +37,7 @@ pub struct Shared {
     pub host: crate::state::host::Host,
     pub connections: Connections,
     /// None: no door takes encrypted connections.
-    pub tls: Option<Arc<DoorTls>>,
+    pub tls: Option<Arc<ListenerTls>>,
     /// Of links to other nodes.
     pub links: Arc<LinkTls>,
     pub copies: CopyLinks,
@@ -66,7 +66,7 @@ impl Shared {
         let view = self.core.view();
         match view.metadata.is_formed() {
             true => view.metadata.admits(node),
-            false => self.book.peers_door(node).is_some(),
+            false => self.book.peer_address(node).is_some(),
         }
     }
 
@@ -119,7 +119,7 @@ impl AddressEntry {
 }
 
 impl AddressBook {
-    pub fn peers_door(&self, node: NodeId) -> Option<String> {
+    pub fn peer_address(&self, node: NodeId) -> Option<String> {
         self.entries.read().get(&node)?.first().map(|addresses| addresses.peers.clone())
     }
 
@@ -166,16 +166,17 @@ impl AddressBook {
     }
 
     /// The node was not reached there.
-    pub fn missed(&self, node: NodeId, peers_door: &str) {
+    pub fn missed(&self, node: NodeId, peer_address: &str) {
         let was_there = |entry: &AddressEntry| {
-            entry.is_own_word && entry.said.as_ref().is_some_and(|said| said.peers == peers_door)
+            entry.is_own_word && entry.said.as_ref().is_some_and(|said| said.peers == peer_address)
         };
         if self.entries.read().get(&node).is_some_and(was_there)
             && let Some(entry) = self.entries.write().get_mut(&node).filter(|entry| was_there(entry))
         {
             entry.is_own_word = false;
         }
-        let is_there = |addresses: &Option<Addresses>| addresses.as_ref().is_none_or(|known| known.peers == peers_door);
+        let is_there =
+            |addresses: &Option<Addresses>| addresses.as_ref().is_none_or(|known| known.peers == peer_address);
         let may_turn = |entry: &AddressEntry| {
             let (first, other) = match entry.is_agreed_first {
                 true => (&entry.agreed, &entry.said),
@@ -334,12 +335,12 @@ pub struct ConnectionCounts {
 }
 
 impl Connections {
-    pub fn of(&self, door: Door) -> &ConnectionCounts {
-        match door {
-            Door::Gateway => &self.gateway,
+    pub fn of(&self, listener_kind: ListenerKind) -> &ConnectionCounts {
+        match listener_kind {
+            ListenerKind::Gateway => &self.gateway,
             // Other nodes have a port of their own, and are no clients.
-            Door::Cluster | Door::Peer => &self.cluster,
-            Door::Memcached => &self.memcached,
+            ListenerKind::Cluster | ListenerKind::Peer => &self.cluster,
+            ListenerKind::Memcached => &self.memcached,
         }
     }
 
@@ -371,8 +372,8 @@ mod tests {
         Addresses { peers: format!("10.0.0.1:{port}"), ..Addresses::default() }
     }
 
-    fn door(book: &AddressBook) -> Option<String> {
-        book.peers_door(OTHER)
+    fn peer_address(book: &AddressBook) -> Option<String> {
+        book.peer_address(OTHER)
     }
 
     fn agree(book: &AddressBook, port: u16) {
@@ -383,17 +384,17 @@ mod tests {
     fn what_nodes_say_of_themselves_outlives_what_was_agreed_on_before() {
         let book = AddressBook::default();
         agree(&book, 2);
-        assert_eq!(door(&book), Some(at(2).peers), "the only hint there is");
+        assert_eq!(peer_address(&book), Some(at(2).peers), "the only hint there is");
         book.learn(OTHER, &at(3));
         agree(&book, 2);
-        assert_eq!(door(&book), Some(at(3).peers), "nothing new is agreed on about where it is");
+        assert_eq!(peer_address(&book), Some(at(3).peers), "nothing new is agreed on about where it is");
         agree(&book, 4);
-        assert_eq!(door(&book), Some(at(4).peers));
+        assert_eq!(peer_address(&book), Some(at(4).peers));
         book.follow(std::iter::empty());
-        assert_eq!(door(&book), None, "it is a node of this cluster no more");
+        assert_eq!(peer_address(&book), None, "it is a node of this cluster no more");
         book.learn(OTHER, &at(5));
         book.follow(std::iter::empty());
-        assert_eq!(door(&book), Some(at(5).peers), "it never was one: it may become one");
+        assert_eq!(peer_address(&book), Some(at(5).peers), "it never was one: it may become one");
     }
 
     #[test]
@@ -402,17 +403,17 @@ mod tests {
         // From its last life.
         book.learn(OTHER, &at(1));
         book.missed(OTHER, &at(1).peers);
-        assert_eq!(door(&book), Some(at(1).peers), "there is nothing else");
+        assert_eq!(peer_address(&book), Some(at(1).peers), "there is nothing else");
         agree(&book, 2);
-        assert_eq!(door(&book), Some(at(2).peers), "it moved meanwhile");
+        assert_eq!(peer_address(&book), Some(at(2).peers), "it moved meanwhile");
         // Who remembers too says so.
         book.learn(OTHER, &at(9));
         book.missed(OTHER, &at(2).peers);
-        assert_eq!(door(&book), Some(at(9).peers), "that was not the place that is tried");
+        assert_eq!(peer_address(&book), Some(at(9).peers), "that was not the place that is tried");
         book.missed(OTHER, &at(9).peers);
-        assert_eq!(door(&book), Some(at(2).peers));
+        assert_eq!(peer_address(&book), Some(at(2).peers));
         book.missed(OTHER, &at(2).peers);
-        assert_eq!(door(&book), Some(at(9).peers), "in turn");
+        assert_eq!(peer_address(&book), Some(at(9).peers), "in turn");
         assert_eq!(book.all(), BTreeMap::from([(OTHER, at(9))]));
     }
 
@@ -423,11 +424,11 @@ mod tests {
         assert_eq!(book.met(), BTreeMap::new());
         book.meet(OTHER, &at(2));
         book.learn(OTHER, &at(1));
-        assert_eq!(door(&book), Some(at(2).peers), "another node knows only where it was");
+        assert_eq!(peer_address(&book), Some(at(2).peers), "another node knows only where it was");
         assert_eq!(book.met(), BTreeMap::from([(OTHER, at(2))]));
         book.missed(OTHER, &at(2).peers);
         assert_eq!(book.met(), BTreeMap::new());
         book.learn(OTHER, &at(3));
-        assert_eq!(door(&book), Some(at(3).peers), "it moved on, and another one met it there");
+        assert_eq!(peer_address(&book), Some(at(3).peers), "it moved on, and another one met it there");
     }
 }

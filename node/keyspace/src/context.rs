@@ -61,7 +61,7 @@ pub struct Context<'a> {
     /// The command changes nothing: in a namespace with a grace it may answer from a value whose time is over.
     pub only_reads: bool,
     /// The request came by the door where this node answers for itself.
-    pub is_cluster_door: bool,
+    pub is_cluster_port: bool,
     /// The whole request, the command's name first.
     pub args: Args<'a>,
     /// The request's first key and where it is.

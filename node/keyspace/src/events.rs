@@ -62,7 +62,7 @@ const LETTERS: [(u8, u32); 11] = [
     (b'd', MODULE),
     (b'n', NEW),
 ];
-const DOORS: [(u8, u32); 3] = [(b'K', KEYSPACE), (b'E', KEYEVENT), (b'm', MISS)];
+const DELIVERY_FLAGS: [(u8, u32); 3] = [(b'K', KEYSPACE), (b'E', KEYEVENT), (b'm', MISS)];
 
 /// Which events are published, and on which channels.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,7 +73,7 @@ impl EventFilter {
     pub fn parse(letters: &[u8]) -> Option<EventFilter> {
         let of = |letter: &u8| match letter {
             b'A' => Some(ALL),
-            letter => LETTERS.iter().chain(&DOORS).find(|(known, _)| known == letter).map(|(_, bits)| *bits),
+            letter => LETTERS.iter().chain(&DELIVERY_FLAGS).find(|(known, _)| known == letter).map(|(_, bits)| *bits),
         };
         letters.iter().map(of).try_fold(0, |all, bits| Some(all | bits?)).map(EventFilter)
     }
@@ -82,7 +82,7 @@ impl EventFilter {
     pub fn letters(self) -> String {
         let classes: &[(u8, u32)] = if self.0 & ALL == ALL { &[(b'A', ALL)] } else { &LETTERS };
         let set = |(_, bits): &&(u8, u32)| self.0 & bits == *bits;
-        classes.iter().chain(&DOORS).filter(set).map(|(letter, _)| char::from(*letter)).collect()
+        classes.iter().chain(&DELIVERY_FLAGS).filter(set).map(|(letter, _)| char::from(*letter)).collect()
     }
 
     pub fn has(self, class: EventClass) -> bool {

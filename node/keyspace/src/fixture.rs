@@ -80,7 +80,7 @@ impl Keys {
             client: 1,
             no_touch: false,
             only_reads: false,
-            is_cluster_door: false,
+            is_cluster_port: false,
             args,
             first_key: None,
             promised: &[],

@@ -454,7 +454,7 @@ pub fn copy(context: &mut Context<'_>) -> Result<(), WireError> {
         let number = u16::try_from(number).ok().filter(|n| *n < DATABASES).ok_or(WireError::InvalidDatabase)?;
         database = context.namespaces.database(number);
     }
-    if context.is_cluster_door && database != 0 {
+    if context.is_cluster_port && database != 0 {
         return Err(other("Copying to another database is not allowed in cluster mode"));
     }
     if source == target && database == context.database {
@@ -509,7 +509,7 @@ fn check_other_database(context: &Context<'_>, database: u16, target: &[u8]) -> 
 /// MOVE: to another database, where the key must not be yet.
 pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
-    if context.is_cluster_door {
+    if context.is_cluster_port {
         return Err(other("MOVE is not allowed in cluster mode"));
     }
     let number = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;

@@ -73,7 +73,7 @@ fn parse<'a>(context: &Context<'a>, may_store: bool) -> Result<SortOptions<'a>, 
 }
 
 fn check_pattern(context: &Context<'_>, pattern: &[u8], option: &str) -> Result<(), WireError> {
-    if !context.is_cluster_door && context.slots.are_all_mine() {
+    if !context.is_cluster_port && context.slots.are_all_mine() {
         return Ok(());
     }
     if stays_with(pattern, context.arg(1), |key| context.slot_of(key)) {

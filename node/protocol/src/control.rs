@@ -17,7 +17,7 @@ pub use users::*;
 use crate::failure_timeout::FailureTimeout;
 use crate::level::level_first;
 use crate::operation::{MoveProgress, OperationId, OperationKind, OperationState, UpgradeStatus};
-use crate::tls::{DoorModes, LinkFigures, LinkStatus};
+use crate::tls::{LinkFigures, LinkStatus, ListenerModes};
 use crate::{Addresses, Epoch, Eviction, Incarnation, NamespaceSpec, NodeId, NodeState, Share, SlotRange};
 use serde::{Deserialize, Serialize};
 
@@ -504,7 +504,7 @@ pub struct NodeIdentity {
     pub items: u64,
     /// Which of its doors take TLS. Nodes of earlier releases take none.
     #[serde(default)]
-    pub tls: DoorModes,
+    pub tls: ListenerModes,
 }
 
 /// `GET /v1/locate?key=...` (or `keyBase64`). Kind `Location`.

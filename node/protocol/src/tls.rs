@@ -42,16 +42,16 @@ impl fmt::Display for TlsMode {
 /// The mode of each door that clients and operators use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct DoorModes {
+pub struct ListenerModes {
     pub gateway: TlsMode,
     pub cluster: TlsMode,
     pub control: TlsMode,
     pub memcached: TlsMode,
 }
 
-impl fmt::Display for DoorModes {
+impl fmt::Display for ListenerModes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let DoorModes { gateway, cluster, control, memcached } = self;
+        let ListenerModes { gateway, cluster, control, memcached } = self;
         write!(f, "gateway {gateway}, cluster {cluster}, control {control}, memcached {memcached}")
     }
 }

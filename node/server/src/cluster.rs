@@ -220,8 +220,11 @@ impl Cluster {
     /// Opens the log, maybe after a write to it failed, and takes part in it.
     pub(crate) async fn make_log(self: &Arc<Cluster>, is_doubtful: bool) -> Result<MetadataLog, ApiError> {
         let dir = self.identity.lock().raft_dir();
-        let transport =
-            Arc::new(RaftTransport { shared: self.shared.clone(), peers: self.peers.clone(), doors: Arc::default() });
+        let transport = Arc::new(RaftTransport {
+            shared: self.shared.clone(),
+            peers: self.peers.clone(),
+            addresses: Arc::default(),
+        });
         let failed = |error: &dyn std::fmt::Display| {
             internal(format!("cannot open the metadata log in {}: {error}", dir.display()))
         };
@@ -361,7 +364,7 @@ impl Cluster {
 
     /// Asks a node by its id.
     pub async fn call(&self, node: NodeId, call: &Call, deadline: Duration) -> Result<Answer, CallError> {
-        let address = self.shared.book.peers_door(node).ok_or(CallError::NoAddress)?;
+        let address = self.shared.book.peer_address(node).ok_or(CallError::NoAddress)?;
         let answer = self.peers.call_node(node, &address, call, deadline).await;
         if answer.is_err() {
             self.shared.book.missed(node, &address);
@@ -535,23 +538,23 @@ struct RaftTransport {
     shared: Arc<Shared>,
     peers: Arc<Peers>,
     /// Where each was called last: a node that is removed is to hear of that, and is in the address book no more.
-    doors: Arc<Mutex<BTreeMap<NodeId, String>>>,
+    addresses: Arc<Mutex<BTreeMap<NodeId, String>>>,
 }
 
 /// Doors that are remembered; more are of nodes that are long gone.
-const DOORS_MAX: usize = 1000;
+const ADDRESSES_MAX: usize = 1000;
 
 impl RaftTransport {
-    fn door_of(&self, node: NodeId) -> Option<String> {
-        let mut doors = self.doors.lock();
-        let Some(door) = self.shared.book.peers_door(node) else { return doors.get(&node).cloned() };
-        if doors.get(&node) != Some(&door) {
-            if doors.len() >= DOORS_MAX {
-                doors.clear();
+    fn address_of(&self, node: NodeId) -> Option<String> {
+        let mut addresses = self.addresses.lock();
+        let Some(address) = self.shared.book.peer_address(node) else { return addresses.get(&node).cloned() };
+        if addresses.get(&node) != Some(&address) {
+            if addresses.len() >= ADDRESSES_MAX {
+                addresses.clear();
             }
-            doors.insert(node, door.clone());
+            addresses.insert(node, address.clone());
         }
-        Some(door)
+        Some(address)
     }
 }
 
@@ -562,10 +565,10 @@ impl Transport for RaftTransport {
         rpc: Vec<u8>,
         deadline: Duration,
     ) -> Pin<Box<dyn Future<Output = Result<Vec<u8>, TransportError>> + Send>> {
-        let (shared, peers, door) = (self.shared.clone(), self.peers.clone(), self.door_of(to));
+        let (shared, peers, endpoint) = (self.shared.clone(), self.peers.clone(), self.address_of(to));
         Box::pin(async move {
             let failed = |why: String| TransportError { why };
-            let address = door.ok_or_else(|| failed("no address is known".into()))?;
+            let address = endpoint.ok_or_else(|| failed("no address is known".into()))?;
             let rpc = String::from_utf8(rpc).map_err(|error| failed(error.to_string()))?;
             let why = match peers.call_node(to, &address, &Call::Raft { rpc }, deadline).await {
                 Ok(Answer::Raft { rpc }) => return Ok(rpc.into_bytes()),

@@ -193,13 +193,13 @@ impl Config {
                 .hint("leave it out for one worker a core"));
         }
         let insecure = options.insecure || file.insecure;
-        let door = |flag: &str, given: Option<&String>, in_file: Option<&String>, default: &str| {
+        let resolve = |flag: &str, given: Option<&String>, in_file: Option<&String>, default: &str| {
             let text = given.or(in_file).map_or(default, String::as_str);
-            resolve_door(flag, text, default, insecure)
+            resolve_listen_address(flag, text, default, insecure)
         };
-        let gateway = door("gateway", options.gateway.as_ref(), file.gateway.as_ref(), "127.0.0.1:6379")?;
-        let cluster = door("listen", options.listen.as_ref(), file.listen.as_ref(), "127.0.0.1:7400")?;
-        let control = door("control", options.control.as_ref(), file.control.as_ref(), "127.0.0.1:7401")?;
+        let gateway = resolve("gateway", options.gateway.as_ref(), file.gateway.as_ref(), "127.0.0.1:6379")?;
+        let cluster = resolve("listen", options.listen.as_ref(), file.listen.as_ref(), "127.0.0.1:7400")?;
+        let control = resolve("control", options.control.as_ref(), file.control.as_ref(), "127.0.0.1:7401")?;
         let join = if options.join.is_empty() { &file.join } else { &options.join };
         let join: Vec<String> =
             join.iter().map(|text| address("join", text, "127.0.0.1:7402")).collect::<Result<_, _>>()?;
@@ -217,9 +217,9 @@ impl Config {
         };
         let is_guarded = insecure || refuses_strangers(&data_dir, token_file.is_some() || join.is_empty());
         let text = options.peers.as_ref().or(file.peers.as_ref()).map_or("127.0.0.1:7402", String::as_str);
-        let peers = resolve_door("peers", text, "127.0.0.1:7402", is_guarded)?;
+        let peers = resolve_listen_address("peers", text, "127.0.0.1:7402", is_guarded)?;
         let memcached = match options.memcached.as_ref().or(file.memcached.as_ref()) {
-            Some(address) => Some(door("memcached", Some(address), None, "127.0.0.1:11211")?),
+            Some(address) => Some(resolve("memcached", Some(address), None, "127.0.0.1:11211")?),
             None => None,
         };
         let announce = options.announce.as_ref().or(file.announce.as_ref()).map(|host| announced(host)).transpose()?;
@@ -280,7 +280,7 @@ impl Config {
 /// Validates as [`Config::load`] does, reads the certificate, and tells the warnings.
 pub fn check(options: &StartOptions) -> Result<CheckReport, ConfigError> {
     let mut config = Config::load(options)?;
-    let tls = config.tls.map(dcache_node_io::net::tls::DoorTls::open).transpose()?;
+    let tls = config.tls.map(dcache_node_io::net::tls::ListenerTls::open).transpose()?;
     config.warnings.extend(tls.and_then(|tls| tls.warning()));
     Ok(CheckReport { file: options.file.clone(), warnings: config.warnings })
 }
@@ -354,7 +354,7 @@ fn refuses_strangers(data_dir: &Path, is_new_one_guarded: bool) -> bool {
 }
 
 /// Resolves an address to listen on. `default` has the host and the port of one that lacks a part.
-fn resolve_door(flag: &str, text: &str, default: &str, is_guarded: bool) -> Result<SocketAddr, ConfigError> {
+fn resolve_listen_address(flag: &str, text: &str, default: &str, is_guarded: bool) -> Result<SocketAddr, ConfigError> {
     let text = address(flag, text, default)?;
     let address = text
         .to_socket_addrs()

@@ -3,7 +3,7 @@
 use crate::cluster::systemd;
 use crate::cluster::{Cluster, Parted};
 use anyhow::Context as _;
-use dcache_node_io::net::tls::DoorTls;
+use dcache_node_io::net::tls::ListenerTls;
 use dcache_node_io::state::StopPhase;
 use dcache_node_io::telemetry;
 use std::io::IsTerminal;
@@ -28,11 +28,11 @@ pub struct StopSignals {
     /// Whoever closes the terminal wants the node to go.
     is_on_terminal: bool,
     /// Looks at its files at SIGHUP.
-    tls: Option<Arc<DoorTls>>,
+    tls: Option<Arc<ListenerTls>>,
 }
 
 impl StopSignals {
-    pub fn listen(tls: Option<Arc<DoorTls>>) -> anyhow::Result<StopSignals> {
+    pub fn listen(tls: Option<Arc<ListenerTls>>) -> anyhow::Result<StopSignals> {
         let listen = |kind, name| signal(kind).with_context(|| format!("listening for {name}"));
         Ok(StopSignals {
             stop: [listen(SignalKind::terminate(), "SIGTERM")?, listen(SignalKind::interrupt(), "SIGINT")?],

@@ -29,12 +29,12 @@ use anyhow::Context as _;
 use banner::banner;
 use dcache_cluster::control::ControlInput;
 use dcache_cluster::metadata::{Command, Metadata};
-use dcache_core::{Clock, Door};
+use dcache_core::{Clock, ListenerKind};
 use dcache_node_io::data::tls_acceptor::Entrance;
 use dcache_node_io::data::{script_threads, worker};
 use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls;
-use dcache_node_io::net::tls::DoorTls;
+use dcache_node_io::net::tls::ListenerTls;
 use dcache_node_io::net::tls::links::LinkTls;
 use dcache_node_io::net::tls::token::Admission;
 use dcache_node_io::net::tls::token::JoinSecret;
@@ -67,12 +67,12 @@ const CLIENTS_MAX: u64 = 100_000;
 pub fn run(options: StartOptions) -> Result<NodeEnd, StartError> {
     let begun = Instant::now();
     let config = Config::load(&options)?;
-    let tls = config.tls.clone().map(DoorTls::open).transpose()?.map(Arc::new);
+    let tls = config.tls.clone().map(ListenerTls::open).transpose()?.map(Arc::new);
     process::monotonic();
     process::decline_huge_pages();
     process::keep_files_private();
     telemetry::start(config.log);
-    let doors = Doors::bind(&config)?;
+    let bound = Listeners::bind(&config)?;
     let newcomer = newcomer(&config)?;
     let mut identity = Identity::open(&config.data_dir, newcomer.as_ref().map(|(node, _)| *node))?;
     identity.begin_with(config.password.as_deref())?;
@@ -80,13 +80,13 @@ pub fn run(options: StartOptions) -> Result<NodeEnd, StartError> {
     if let Some((_, admission)) = newcomer {
         let failed =
             |why: String| ConfigError::failed("the certificate for links to other nodes cannot be kept").why(why);
-        let addresses = doors.addresses(config.announce.as_deref()).map_err(|error| failed(error.to_string()))?;
+        let addresses = bound.addresses(config.announce.as_deref()).map_err(|error| failed(error.to_string()))?;
         links.enter_with(&admission, &certificates::hosts_of(&addresses)).map_err(failed)?;
         identity.state.known = admission.known;
         identity.save().map_err(|error| failed(error.to_string()))?;
     }
     let admin_token = AdminToken::make(&config.data_dir)?;
-    let served = serve(config, tls, links, doors, identity, admin_token, begun);
+    let served = serve(config, tls, links, bound, identity, admin_token, begun);
     telemetry::finish();
     served.map_err(StartError::Failed)
 }
@@ -105,7 +105,7 @@ fn newcomer(config: &Config) -> Result<Option<(NodeId, Admission)>, StartError> 
 }
 
 /// The listeners, bound before anything else is done.
-struct Doors {
+struct Listeners {
     gateway: TcpListener,
     cluster: TcpListener,
     control: TcpListener,
@@ -113,9 +113,9 @@ struct Doors {
     memcached: Option<TcpListener>,
 }
 
-impl Doors {
-    fn bind(config: &Config) -> Result<Doors, ConfigError> {
-        Ok(Doors {
+impl Listeners {
+    fn bind(config: &Config) -> Result<Listeners, ConfigError> {
+        Ok(Listeners {
             gateway: sockets::bind("gateway", "gateway", config.gateway)?,
             cluster: sockets::bind("cluster", "listen", config.cluster)?,
             control: sockets::bind("control", "control", config.control)?,
@@ -143,9 +143,9 @@ impl Doors {
 
 fn serve(
     config: Config,
-    tls: Option<Arc<DoorTls>>,
+    tls: Option<Arc<ListenerTls>>,
     links: LinkTls,
-    doors: Doors,
+    bound: Listeners,
     identity: Identity,
     admin_token: AdminToken,
     begun: Instant,
@@ -153,7 +153,7 @@ fn serve(
     let me = NodeRecord {
         zone: config.zone.clone(),
         weight: config.weight,
-        addresses: doors.addresses(config.announce.as_deref()).context("reading the bound addresses")?,
+        addresses: bound.addresses(config.announce.as_deref()).context("reading the bound addresses")?,
         memory_bytes: config.memory_bytes,
         ..NodeRecord::new(identity.state.id, identity.incarnation, &config.name)
     };
@@ -223,19 +223,19 @@ fn serve(
     let (beats, heartbeat_messages) = mpsc::unbounded_channel();
     let handles = [&control_runtime, &heartbeat_runtime].map(|runtime| runtime.handle().clone());
     let cluster = Cluster::new(shared.clone(), identity, me.clone(), metadata, inputs, beats, handles);
-    let memcached = doors.memcached.as_ref().and_then(|door| door.local_addr().ok());
+    let memcached = bound.memcached.as_ref().and_then(|listener| listener.local_addr().ok());
     banner(&config, &me, &cluster, memcached);
 
-    let Doors { gateway, cluster: cluster_door, control: control_door, peers, memcached } = doors;
+    let Listeners { gateway, cluster: cluster_listener, control: control_listener, peers, memcached } = bound;
     if config.debug_commands {
         shared.core.allow_debug();
     }
     start_control(control_runtime, &cluster, hands.clone(), peers, control_inputs, config.join.clone())?;
     start_heartbeat(heartbeat_runtime, &cluster, heartbeat_messages)?;
-    let http = start_http(&cluster, control_door)?;
-    let doors = [(gateway, Door::Gateway), (cluster_door, Door::Cluster)];
-    let doors = doors.into_iter().chain(memcached.map(|door| (door, Door::Memcached))).collect();
-    let acceptor = start_acceptor(&cluster, doors, hands)?;
+    let http = start_http(&cluster, control_listener)?;
+    let bound = [(gateway, ListenerKind::Gateway), (cluster_listener, ListenerKind::Cluster)];
+    let bound = bound.into_iter().chain(memcached.map(|listener| (listener, ListenerKind::Memcached))).collect();
+    let acceptor = start_acceptor(&cluster, bound, hands)?;
     let export = otlp::OtlpExporter::start(config.otlp, &cluster).context("starting the export to OpenTelemetry")?;
     start_memory(&shared)?;
     start_disk(&cluster)?;
@@ -302,7 +302,7 @@ fn start_http(cluster: &Arc<Cluster>, listener: TcpListener) -> anyhow::Result<J
 /// Starts the thread that accepts clients and passes them to the workers.
 fn start_acceptor(
     cluster: &Arc<Cluster>,
-    doors: Vec<(TcpListener, Door)>,
+    bound: Vec<(TcpListener, ListenerKind)>,
     hands: worker::Hands,
 ) -> anyhow::Result<JoinHandle<()>> {
     let (cluster, shared) = (cluster.clone(), cluster.shared.clone());
@@ -312,7 +312,7 @@ fn start_acceptor(
         runtime.block_on(async {
             tokio::spawn(watchdog::keep(Thread::Acceptor, shared.clone()));
             cluster.until_in_place().await;
-            worker::accept_all(doors, hands, entrance, shared).await;
+            worker::accept_all(bound, hands, entrance, shared).await;
         });
     })?)
 }
@@ -341,7 +341,7 @@ impl persist::MetadataAccess for BlockingCluster {
 }
 
 /// Starts the thread that makes TLS handshakes and looks at the certificate's files. It ends with the process.
-fn open_entrance(tls: &Arc<DoorTls>, shared: &Arc<Shared>) -> anyhow::Result<Arc<Entrance>> {
+fn open_entrance(tls: &Arc<ListenerTls>, shared: &Arc<Shared>) -> anyhow::Result<Arc<Entrance>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("making the runtime for TLS")?;
     let entrance = Arc::new(Entrance::new(tls.clone(), runtime.handle().clone()));

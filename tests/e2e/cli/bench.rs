@@ -93,7 +93,7 @@ fn answer(mut stream: TcpStream, answered: &Mutex<u32>) {
 fn a_cluster_that_stands_still_has_long_latencies_at_a_fixed_rate() {
     let home = Home::new();
     let answered = Arc::new(Mutex::new(0));
-    let gateway = fake::door(move |stream| {
+    let gateway = fake::listen(move |stream| {
         let answered = answered.clone();
         std::thread::spawn(move || answer(stream, &answered));
     });

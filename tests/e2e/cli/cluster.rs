@@ -53,8 +53,8 @@ fn a_node_that_died_comes_back_by_init_even_when_its_doors_are_taken() {
         home.ok(&["set", &format!("key:{number}"), "v"]);
     }
     let status = home.ok(&["cluster", "status", "-o", "json"]).json();
-    let door = status["nodes"][2]["addresses"]["gateway"].as_str().unwrap().to_string();
-    assert!(door.ends_with(&format!(":{}", local.nodes[2].gateway)), "the cluster knows the new door: {door}");
+    let address = status["nodes"][2]["addresses"]["gateway"].as_str().unwrap().to_string();
+    assert!(address.ends_with(&format!(":{}", local.nodes[2].gateway)), "the cluster knows the new door: {address}");
 }
 
 #[test]
@@ -65,8 +65,8 @@ fn a_node_that_lost_its_data_comes_back_to_its_cluster() {
     std::fs::remove_dir_all(home.path().join("data/dcache/local/robbed/n3")).unwrap();
     local.init_again();
     let cluster_of = |node: &LocalNode| {
-        let door = format!("127.0.0.1:{}", node.control);
-        home.ok(&["cluster", "status", "--endpoint", &door, "-o", "json"]).json()["id"].clone()
+        let address = format!("127.0.0.1:{}", node.control);
+        home.ok(&["cluster", "status", "--endpoint", &address, "-o", "json"]).json()["id"].clone()
     };
     let ids: Vec<serde_json::Value> = local.nodes.iter().map(cluster_of).collect();
     assert!(ids[0].as_str().is_some_and(|id| !id.is_empty()) && ids.iter().all(|id| *id == ids[0]), "{ids:?}");
@@ -270,8 +270,8 @@ fn namespaces_are_set_listed_and_deleted_on_all_nodes() {
     assert!(said.stderr.contains("eviction fifo"), "{said:?}");
     assert!(home.ok(&set).stderr.contains("nothing to do"));
     for node in &local.nodes {
-        let door = format!("127.0.0.1:{}", node.control);
-        let seen = home.ok(&["namespace", "show", "sess", "--endpoint", &door, "-o", "json"]).json();
+        let address = format!("127.0.0.1:{}", node.control);
+        let seen = home.ok(&["namespace", "show", "sess", "--endpoint", &address, "-o", "json"]).json();
         assert_eq!((&seen["spec"]["eviction"], &seen["spec"]["defaultTtlMs"]), (&"fifo".into(), &1_800_000.into()));
     }
     home.ok(&["set", "sess:1", "v"]);

@@ -101,8 +101,8 @@ fn timeout_says_whether_the_outcome_is_known() {
     assert_eq!(read.code, 5, "{read:?}");
     assert!(read.stderr.contains("nothing was changed"), "{read:?}");
 
-    let door = fake::control_of(&fake::silent(), "0.1.0");
-    let write = home.run(&["set", "k", "v", "--timeout", "200ms", "--endpoint", &door]);
+    let address = fake::control_of(&fake::silent(), "0.1.0");
+    let write = home.run(&["set", "k", "v", "--timeout", "200ms", "--endpoint", &address]);
     assert_eq!(write.code, 5, "{write:?}");
     assert!(write.stderr.contains("the outcome is unknown"), "{write:?}");
 }
@@ -111,7 +111,7 @@ fn timeout_says_whether_the_outcome_is_known() {
 fn a_change_that_may_have_happened_is_a_timeout_however_that_is_told() {
     let home = Home::new();
     let unconfirmed = fake::gateway(b"-TIMEOUT the write is not confirmed: node n2 did not answer in time\r\n");
-    let closed = fake::door(|stream| {
+    let closed = fake::listen(|stream| {
         // It came, and nobody knows what became of it.
         let _ = (&stream).read(&mut [0; 4096]);
         let _ = stream.shutdown(std::net::Shutdown::Both);
@@ -142,7 +142,7 @@ fn a_recovery_is_asked_of_the_node_that_was_named_and_of_no_other() {
     });
     let is_asked = Arc::new(AtomicBool::new(false));
     let noted = is_asked.clone();
-    let other = fake::door(move |_| noted.store(true, Relaxed));
+    let other = fake::listen(move |_| noted.store(true, Relaxed));
     let outcome = home.run(&[
         "cluster",
         "recover",
@@ -186,8 +186,8 @@ fn words_of_other_tools_lead_to_what_does_their_job() {
 #[test]
 fn auth() {
     let home = Home::new();
-    let door = fake::control_of(&fake::gateway(b"-NOAUTH Authentication required.\r\n"), "0.1.0");
-    let outcome = home.run(&["get", "k", "--endpoint", &door]);
+    let address = fake::control_of(&fake::gateway(b"-NOAUTH Authentication required.\r\n"), "0.1.0");
+    let outcome = home.run(&["get", "k", "--endpoint", &address]);
     assert_eq!(outcome.code, 6, "{outcome:?}");
 }
 

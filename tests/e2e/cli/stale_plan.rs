@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread;
 
 /// Has `ask` talk to a control door, and `change` happen just before the first operation starts.
-fn with_change_before_start<T>(door: &str, change: impl FnOnce() + Send, ask: impl FnOnce(&str) -> T) -> T {
+fn with_change_before_start<T>(endpoint: &str, change: impl FnOnce() + Send, ask: impl FnOnce(&str) -> T) -> T {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (change, is_over) = (Mutex::new(Some(change)), AtomicBool::new(false));
@@ -16,7 +16,7 @@ fn with_change_before_start<T>(door: &str, change: impl FnOnce() + Send, ask: im
         scope.spawn(|| {
             for client in listener.incoming().map(Result::unwrap).take_while(|_| !is_over.load(SeqCst)) {
                 let (mut requests, mut client, change) = (client.try_clone().unwrap(), client, &change);
-                let mut node = TcpStream::connect(door).unwrap();
+                let mut node = TcpStream::connect(endpoint).unwrap();
                 let mut answers = node.try_clone().unwrap();
                 scope.spawn(move || {
                     let mut bytes = vec![0; 1 << 16];
@@ -56,17 +56,17 @@ fn an_operation_whose_plan_is_old_is_planned_again() {
         let home = &home;
         move || drop(first.ok(home, &["cluster", "undrain", name]))
     };
-    let drained = with_change_before_start(&first.control, undrain("n2"), |door| {
-        run(home.dcache().env("DCACHE_ENDPOINTS", door).args(["cluster", "drain", "n3", "--yes"]))
+    let drained = with_change_before_start(&first.control, undrain("n2"), |address| {
+        run(home.dcache().env("DCACHE_ENDPOINTS", address).args(["cluster", "drain", "n3", "--yes"]))
     });
     assert_eq!(drained.code, 0, "{drained:?}");
     assert!(drained.stderr.contains("drain 0002 of n3"), "{drained:?}");
 
     // Whoever is asked sees the new plan too, and may decline it.
     let line = format!("{} cluster drain n2", dcache_harness::binary());
-    let declined = with_change_before_start(&first.control, undrain("n3"), |door| {
+    let declined = with_change_before_start(&first.control, undrain("n3"), |address| {
         let mut command = home.program("script");
-        command.args(["-qec", &line, "/dev/null"]).env("DCACHE_ENDPOINTS", door);
+        command.args(["-qec", &line, "/dev/null"]).env("DCACHE_ENDPOINTS", address);
         run_with_input(&mut command, b"y\nn\n")
     });
     assert_eq!(declined.code, 11, "{declined:?}");

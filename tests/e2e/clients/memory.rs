@@ -44,9 +44,9 @@ fn allowed_mib(limit_mib: u64) -> u64 {
 }
 
 /// Writes so many bytes of values in requests that `words` makes, some at a time.
-fn fill(door: &str, bytes: u64, seed: u64, words: impl Fn(&mut Dice) -> (Vec<String>, usize)) {
+fn fill(address: &str, bytes: u64, seed: u64, words: impl Fn(&mut Dice) -> (Vec<String>, usize)) {
     const AT_ONCE: usize = 32;
-    let (mut wire, mut dice, mut written) = (Wire::connect(door), Dice(seed), 0);
+    let (mut wire, mut dice, mut written) = (Wire::connect(address), Dice(seed), 0);
     while written < bytes {
         let mut requests = Vec::new();
         for _ in 0..AT_ONCE {

@@ -216,13 +216,13 @@ fn transactions_run_whole_wherever_their_keys_are() {
 fn memcached_s_clients_use_the_same_keys_through_any_node() {
     let home = Home::new();
     let nodes = three(&home, &["--memcached", "127.0.0.1:0"]);
-    let door = |node: &Node| {
+    let address = |node: &Node| {
         let log = node.log();
         let mut words = log.split_whitespace().skip_while(|word| *word != "memcached");
         words.nth(1).unwrap().to_string()
     };
-    let mut one = Wire::to(&door(&nodes[0]));
-    let mut two = Wire::to(&door(&nodes[1]));
+    let mut one = Wire::to(&address(&nodes[0]));
+    let mut two = Wire::to(&address(&nodes[1]));
     let mut redis = Wire::to(&nodes[2].gateway);
     for n in 0..20 {
         one.say(&format!("set key{n} 7 0 5|va{n:03}|"));

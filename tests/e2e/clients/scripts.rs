@@ -213,8 +213,8 @@ fn clients_whose_short_scripts_meet_on_a_few_keys_get_all_their_replies() {
     assert_eq!(Wire::connect(&node.gateway).ask(&["GET", "k0"]), format!("$4\r\n{}\r\n", CLIENTS * PIPELINES * 2));
 }
 
-fn answers_in_order(door: &str, keys: &[String; 3]) {
-    let mut client = Wire::connect(door);
+fn answers_in_order(address: &str, keys: &[String; 3]) {
+    let mut client = Wire::connect(address);
     let up = "return redis.call('incrby', KEYS[1], ARGV[1])";
     let shown = "return {KEYS[1], ARGV[1]}";
     for key in keys {

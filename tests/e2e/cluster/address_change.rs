@@ -21,9 +21,9 @@ fn a_node_of_another_cluster_at_a_lost_ones_address_is_left_alone() {
     let mut here = Wire::connect(&nodes[0].gateway);
     assert_eq!(here.ask(&["SET", &keys[0], "ours"]), OK);
     let lost = nodes.remove(2);
-    let doors = [&lost.gateway, &lost.cluster, &lost.control, &lost.peers].map(String::clone);
+    let addresses = [&lost.gateway, &lost.cluster, &lost.control, &lost.peers].map(String::clone);
     kill(lost);
-    let stranger = Node::start_at(&other, "alone", other.dcache(), doors.each_ref().map(String::as_str), &[]);
+    let stranger = Node::start_at(&other, "alone", other.dcache(), addresses.each_ref().map(String::as_str), &[]);
     let mut there = Wire::connect(&stranger.gateway);
     for key in &keys {
         assert_eq!(there.ask(&["SET", key, "theirs"]), OK);
@@ -57,13 +57,13 @@ fn a_cluster_that_moved_whole_finds_itself_whoever_starts_first_and_whomever_the
     // All are told of one that has no vote; then each of all, itself included, and the last of the list starts first.
     for round in 0..2 {
         nodes.drain(..).for_each(kill);
-        let doors: Vec<String> = names.iter().map(|_| home.free_address()).collect();
+        let addresses: Vec<String> = names.iter().map(|_| home.free_address()).collect();
         let told: Vec<&str> = match round {
-            0 => vec!["--join", &doors[3]],
-            _ => doors.iter().flat_map(|door| ["--join", door.as_str()]).collect(),
+            0 => vec!["--join", &addresses[3]],
+            _ => addresses.iter().flat_map(|address| ["--join", address.as_str()]).collect(),
         };
         for place in (0..names.len()).rev() {
-            let hosts = [home.host(), home.host(), home.host(), &doors[place]];
+            let hosts = [home.host(), home.host(), home.host(), &addresses[place]];
             nodes.insert(0, Node::start_at(&home, &names[place], home.dcache(), hosts, &told));
         }
         nodes.iter().for_each(|node| wait_until_healthy(&home, node));

@@ -7,14 +7,14 @@ use std::net::TcpListener;
 /// Two nodes that look for a cluster at a door where nobody answers.
 fn waiting(home: &Home, args: &[&str]) -> ([Node; 2], TcpListener) {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let door = silent.local_addr().unwrap().to_string();
-    let start = |name| Node::start(home, name, &[&["--join", &*door], args].concat());
+    let address = silent.local_addr().unwrap().to_string();
+    let start = |name| Node::start(home, name, &[&["--join", &*address], args].concat());
     ([start("n1"), start("n2")], silent)
 }
 
 fn spec(home: &Home, nodes: &[Node]) -> String {
-    let doors: Vec<String> = nodes.iter().map(|node| format!("'{}'", node.peers)).collect();
-    home.file("cluster.yaml", format!("name: c\nnodes: [{}]\n", doors.join(", "))).to_string_lossy().into_owned()
+    let addresses: Vec<String> = nodes.iter().map(|node| format!("'{}'", node.peers)).collect();
+    home.file("cluster.yaml", format!("name: c\nnodes: [{}]\n", addresses.join(", "))).to_string_lossy().into_owned()
 }
 
 #[test]

@@ -27,9 +27,9 @@ fn a_node_that_joins_under_large_writes_stops_nobody() {
     let value = "v".repeat(10_000);
     std::thread::scope(|scope| {
         for writer in 0..WRITERS {
-            let (door, value) = (nodes[writer % 3].gateway.clone(), &value);
+            let (address, value) = (nodes[writer % 3].gateway.clone(), &value);
             scope.spawn(move || {
-                let mut wire = Wire::connect(&door);
+                let mut wire = Wire::connect(&address);
                 for batch in 0..400 {
                     for number in 0..16 {
                         wire.send(&request(&["SET", &format!("{writer}:{batch}:{number}"), value]));

@@ -9,8 +9,8 @@ const KEYS: usize = 12_000;
 const VALUE_BYTES: usize = 4_000;
 
 /// Writes all keys through one gateway.
-fn fill(door: &str, prefix: &str) {
-    let (mut wire, value) = (Wire::connect(door), "v".repeat(VALUE_BYTES));
+fn fill(address: &str, prefix: &str) {
+    let (mut wire, value) = (Wire::connect(address), "v".repeat(VALUE_BYTES));
     for batch in (0..KEYS).collect::<Vec<_>>().chunks(500) {
         let asked: Vec<u8> = batch.iter().flat_map(|n| request(&["SET", &format!("{prefix}{n}"), &value])).collect();
         wire.send(&asked);
@@ -18,8 +18,8 @@ fn fill(door: &str, prefix: &str) {
     }
 }
 
-fn kept(door: &str, prefix: &str) -> usize {
-    let mut wire = Wire::connect(door);
+fn kept(address: &str, prefix: &str) -> usize {
+    let mut wire = Wire::connect(address);
     let keys: Vec<String> = (0..KEYS).map(|n| format!("{prefix}{n}")).collect();
     let count = |keys: &[String]| {
         let words: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
@@ -104,8 +104,8 @@ fn one_command_starts_all_nodes_again_and_loses_nothing() {
         let nodes = home.ok(&["node", "list", "-o", "json"]).json();
         nodes["items"].as_array().unwrap().iter().map(|node| node["report"]["incarnation"].clone()).collect()
     };
-    let doors: Vec<String> = local.nodes.iter().map(|node| format!("127.0.0.1:{}", node.gateway)).collect();
-    let mut wire = Wire::connect(&doors[0]);
+    let addresses: Vec<String> = local.nodes.iter().map(|node| format!("127.0.0.1:{}", node.gateway)).collect();
+    let mut wire = Wire::connect(&addresses[0]);
     (0..500).for_each(|n| assert_eq!(wire.ask(&["SET", &format!("k{n}"), "v"]), "+OK\r\n"));
     let before = processes();
     let planned = home.ok(&["cluster", "restart", "--dry-run"]);
@@ -119,7 +119,7 @@ fn one_command_starts_all_nodes_again_and_loses_nothing() {
         after.iter().zip(&before).all(|(after, before)| after.is_string() && after != before),
         "{before:?} {after:?}"
     );
-    let mut wire = Wire::connect(&doors[1]);
+    let mut wire = Wire::connect(&addresses[1]);
     let keys: Vec<String> = (0..500).map(|n| format!("k{n}")).collect();
     let words: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
     assert_eq!(wire.ask(&words), ":500\r\n");
@@ -137,10 +137,10 @@ fn clients_that_come_with_the_node_itself_hear_of_no_slot_that_is_not_served() {
             let status = status(&home, &nodes[0]);
             (status["nodes"][2]["partitions"] == 0 && status["partitionsServed"] == status["partitions"]).then_some(())
         });
-        let (door, old) = (nodes[2].gateway.clone(), &nodes[2]);
+        let (address, old) = (nodes[2].gateway.clone(), &nodes[2]);
         let client = std::thread::spawn(move || {
             let mut wire =
-                wait_until("the door is open", || Wire::try_connect(&door, std::time::Duration::from_secs(10)));
+                wait_until("the door is open", || Wire::try_connect(&address, std::time::Duration::from_secs(10)));
             let keys: Vec<String> = (0..300).map(|n| format!("none:{n}")).collect();
             keys.iter().map(|key| wire.ask(&["GET", key])).find(|reply| reply != "$-1\r\n")
         });

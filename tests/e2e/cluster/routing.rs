@@ -69,14 +69,14 @@ fn a_client_that_will_ask_nothing_more_still_gets_every_reply() {
 fn the_cluster_door_redirects_and_says_the_same_on_every_node() {
     let home = Home::new();
     let nodes = three(&home);
-    let mut doors: Vec<Wire> = nodes.iter().map(|node| Wire::connect(&node.cluster)).collect();
-    let slots: Vec<String> = doors.iter_mut().map(|door| door.ask(&["CLUSTER", "SLOTS"])).collect();
+    let mut clients: Vec<Wire> = nodes.iter().map(|node| Wire::connect(&node.cluster)).collect();
+    let slots: Vec<String> = clients.iter_mut().map(|address| address.ask(&["CLUSTER", "SLOTS"])).collect();
     assert!(slots.iter().all(|reply| *reply == slots[0]), "identical bytes");
     let key = key_of(&status(&home, &nodes[0]), "n2", "key:");
     let slot = slot_of(key.as_bytes());
-    assert_eq!(doors[0].ask(&["SET", &key, "v"]), format!("-MOVED {slot} {}\r\n", nodes[1].cluster));
-    assert_eq!(doors[1].ask(&["SET", &key, "v"]), "+OK\r\n");
-    assert!(doors[2].ask(&["CLUSTER", "MEET", "127.0.0.1", "1"]).contains("dcache"), "names the verb to use");
+    assert_eq!(clients[0].ask(&["SET", &key, "v"]), format!("-MOVED {slot} {}\r\n", nodes[1].cluster));
+    assert_eq!(clients[1].ask(&["SET", &key, "v"]), "+OK\r\n");
+    assert!(clients[2].ask(&["CLUSTER", "MEET", "127.0.0.1", "1"]).contains("dcache"), "names the verb to use");
 }
 
 #[test]

@@ -15,8 +15,8 @@ fn a_log_that_nobody_can_write_or_read_costs_the_node_nothing() {
         assert_eq!(nodes[0].process.wait(), 0);
         let mut command = home.dcache();
         command.args(["node", "start", "--name", "n1", "--memory", "256MiB", "--log-format", "text"]);
-        for (flag, door) in ["--gateway", "--listen", "--control", "--peers"].iter().zip(nodes[0].doors()) {
-            command.args([*flag, door.as_str()]);
+        for (flag, address) in ["--gateway", "--listen", "--control", "--peers"].iter().zip(nodes[0].addresses()) {
+            command.args([*flag, address.as_str()]);
         }
         // So much is said that a pipe without a reader is full at once.
         command.env("DCACHE_LOG", "debug,openraft=off");

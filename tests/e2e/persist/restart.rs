@@ -13,23 +13,23 @@ fn binary() -> &'static Path {
     Path::new(dcache_harness::binary())
 }
 
-fn fill(door: &str, prefix: &str, value: &str) {
-    let mut wire = Wire::connect(door);
+fn fill(address: &str, prefix: &str, value: &str) {
+    let mut wire = Wire::connect(address);
     let asked: Vec<u8> = (0..KEYS).flat_map(|n| request(&["SET", &format!("{prefix}{n}"), value])).collect();
     wire.send(&asked);
     (0..KEYS).for_each(|_| assert_eq!(wire.reply(), b"+OK\r\n"));
 }
 
 /// How many of the keys are there; none: a part of them is not served.
-fn count(door: &str, prefix: &str) -> Option<usize> {
-    let mut wire = Wire::connect(door);
+fn count(address: &str, prefix: &str) -> Option<usize> {
+    let mut wire = Wire::connect(address);
     let keys: Vec<String> = (0..KEYS).map(|n| format!("{prefix}{n}")).collect();
     let words: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
     wire.ask(&words).trim().strip_prefix(':')?.parse().ok()
 }
 
-fn served(door: &str, prefix: &str) -> usize {
-    wait_until("all keys are served", || count(door, prefix))
+fn served(address: &str, prefix: &str) -> usize {
+    wait_until("all keys are served", || count(address, prefix))
 }
 
 fn stop(node: &mut Node) {
@@ -291,9 +291,9 @@ fn a_node_that_restarts_goes_on_from_its_own_files() {
     for killed in 0..3 {
         send("KILL", nodes[killed].process.id());
         nodes[killed].process.wait();
-        let door = nodes[(killed + 1) % 3].gateway.clone();
-        assert_eq!([served(&door, "e:"), served(&door, "s:")], [KEYS - 3; 2]);
-        let mut wire = Wire::connect(&door);
+        let address = nodes[(killed + 1) % 3].gateway.clone();
+        assert_eq!([served(&address, "e:"), served(&address, "s:")], [KEYS - 3; 2]);
+        let mut wire = Wire::connect(&address);
         for key in ["e:0", "e:1", "e:2", "s:0", "s:1", "s:2"] {
             assert_eq!(wire.ask(&["GET", key]), "$5\r\nnewer\r\n", "{key}");
         }

@@ -13,8 +13,8 @@ const KEY: &str = "command:printf %064d 0";
 const NAMESPACES: &str = "namespaces:\n  - {name: carts, match: {prefix: \"cart:\"}, defaultTtl: 1h}\n  \
                           - {name: strong, match: {prefix: \"s:\"}, consistency: strong}\n";
 
-fn fill(door: &str, prefix: &str, keys: usize, value: &str) {
-    let mut wire = Wire::connect(door);
+fn fill(address: &str, prefix: &str, keys: usize, value: &str) {
+    let mut wire = Wire::connect(address);
     wire.send(&(0..keys).flat_map(|n| request(&["SET", &format!("{prefix}{n}"), value])).collect::<Vec<u8>>());
     (0..keys).for_each(|_| assert_eq!(wire.reply(), b"+OK\r\n"));
 }

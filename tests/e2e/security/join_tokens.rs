@@ -22,12 +22,13 @@ fn token(home: &Home, node: &Node, name: &str, args: &[&str]) -> PathBuf {
 }
 
 /// A node that is not let in, which must have written nothing.
-fn refused(home: &Home, door: &str, token: &Path) -> Outcome {
+fn refused(home: &Home, address: &str, token: &Path) -> Outcome {
     let dir = home.path().join("refused");
     let (token, dir_text) = (token.to_string_lossy(), dir.to_string_lossy());
-    let doors = ["--gateway", "--listen", "--control", "--peers"].map(|door| [door, "127.0.0.1:0"]).concat();
-    let args = ["node", "start", "--name", "refused", "--join", door, "--token-file", &token, "--data-dir", &dir_text];
-    let outcome = home.run(&[&args[..], &doors].concat());
+    let addresses = ["--gateway", "--listen", "--control", "--peers"].map(|address| [address, "127.0.0.1:0"]).concat();
+    let args =
+        ["node", "start", "--name", "refused", "--join", address, "--token-file", &token, "--data-dir", &dir_text];
+    let outcome = home.run(&[&args[..], &addresses].concat());
     assert!(!dir.exists(), "{outcome:?}");
     outcome
 }
@@ -85,8 +86,8 @@ fn a_token_lets_in_as_many_nodes_as_it_was_made_for() {
 
     // Whoever reaches its door needs a certificate: no need to trust the network for that.
     let check = |name: &str, args: &[&str]| {
-        let door = ["node", "start", "--check", "--name", name, "--peers", "0.0.0.0:0", "--announce", "localhost"];
-        home.run(&[&door, args].concat()).code
+        let address = ["node", "start", "--check", "--name", name, "--peers", "0.0.0.0:0", "--announce", "localhost"];
+        home.run(&[&address, args].concat()).code
     };
     assert_eq!((check("n1", &[]), check("fresh", &["--join", "localhost:7402"])), (0, 2));
 

@@ -219,10 +219,10 @@ fn a_token_is_one_credential_for_operators_and_keys() {
     assert!(refused.code == 6 && refused.stderr.contains("only an admin"), "{refused:?}");
 
     // A context may have a program that prints it.
-    let (door, command) = (node.control.as_str(), format!("cat '{path}'"));
-    home.ok(&["context", "add", "shop", door, "--token-command", &command]);
+    let (address, command) = (node.control.as_str(), format!("cat '{path}'"));
+    home.ok(&["context", "add", "shop", address, "--token-command", &command]);
     assert_eq!(home.ok(&["-c", "shop", "get", "a"]).text(), "1");
-    home.ok(&["context", "add", "broken", door, "--token-command", "echo nonsense"]);
+    home.ok(&["context", "add", "broken", address, "--token-command", "echo nonsense"]);
     let refused = home.run(&["-c", "broken", "get", "a"]);
     assert!(refused.code == 2 && refused.stderr.contains("token-command"), "{refused:?}");
 

@@ -30,9 +30,9 @@ fn one_port_serves_plain_and_encrypted_clients() {
     let home = Home::new();
     let (authority, _, node) = start(&home, &[]);
     let config = authority.client(None);
-    for door in [&node.gateway, &node.cluster] {
-        let mut plain = Wire::connect(door);
-        let mut encrypted = Wire::connect_tls(door, &config);
+    for address in [&node.gateway, &node.cluster] {
+        let mut plain = Wire::connect(address);
+        let mut encrypted = Wire::connect_tls(address, &config);
         assert_eq!(encrypted.ask(&["SET", "a", "1"]), "+OK\r\n");
         assert_eq!(plain.ask(&["GET", "a"]), "$1\r\n1\r\n");
         assert_eq!(plain.ask(&["CLUSTER", "SLOTS"]), encrypted.ask(&["CLUSTER", "SLOTS"]), "one port, one answer");
@@ -46,12 +46,12 @@ fn one_port_serves_plain_and_encrypted_clients() {
         encrypted.send(&request(&["QUIT"]));
         assert_eq!(encrypted.rest().unwrap(), b"+OK\r\n");
         drop(plain);
-        let mut other = Wire::connect(door);
+        let mut other = Wire::connect(address);
         wait_until("both are gone", || other.ask(&["INFO", "clients"]).contains("connected_clients:1").then_some(()));
     }
     let metrics = node.ok(&home, &["stats", "--prometheus"]);
-    for door in ["gateway", "cluster"] {
-        let line = format!("dcache_door_connections_total{{door=\"{door}\",tls=\"yes\"}} 1");
+    for address in ["gateway", "cluster"] {
+        let line = format!("dcache_door_connections_total{{door=\"{address}\",tls=\"yes\"}} 1");
         assert!(metrics.text().contains(&line), "{line} is missing in {metrics:?}");
     }
 }
@@ -107,8 +107,8 @@ fn a_slow_reader_by_tls_is_bounded_and_closed_as_a_plain_one() {
 fn a_plain_client_hears_that_a_door_takes_tls_only() {
     let home = Home::new();
     let (authority, _, node) = start(&home, &["--tls-mode", "required", "--memcached", "127.0.0.1:0"]);
-    for door in [&node.gateway, &node.cluster] {
-        let said = say_plain(door, "PING\r\n");
+    for address in [&node.gateway, &node.cluster] {
+        let said = say_plain(address, "PING\r\n");
         assert_eq!(said, "-ERR this port takes TLS only: use rediss:// or --tls\r\n");
     }
     let log = node.log();

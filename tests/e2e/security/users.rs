@@ -68,9 +68,9 @@ fn a_password_is_asked_for_at_every_node_and_after_all_were_restarted() {
     passwd(&home, &nodes[0], "default", "correct horse battery");
     let is_asked_for = |nodes: &[Node]| {
         for node in nodes {
-            for door in [&node.gateway, &node.cluster] {
-                let mut wire = Wire::connect(door);
-                assert_eq!(wire.ask(&["PING"]), NO_LOGIN, "{door}");
+            for address in [&node.gateway, &node.cluster] {
+                let mut wire = Wire::connect(address);
+                assert_eq!(wire.ask(&["PING"]), NO_LOGIN, "{address}");
                 assert_eq!(wire.ask(&["AUTH", "correct horse battery"]), "+OK\r\n");
                 assert_eq!(wire.ask(&["PING"]), "+PONG\r\n");
             }

@@ -7,7 +7,7 @@ mod node;
 
 use dcache_core::command::{Arg, COMMANDS, Command};
 use dcache_core::script::{Machine, Outside};
-use dcache_core::{Door, Session, Step};
+use dcache_core::{ListenerKind, Session, Step};
 use dcache_protocol::resp::value::skip_value;
 use libfuzzer_sys::fuzz_target;
 use node::{check_memory, node};
@@ -180,8 +180,8 @@ fuzz_target!(|input: &[u8]| {
     let node = node();
     let mut choices = Choices(input);
     let kind = choices.byte();
-    let door = if kind & 1 == 0 { Door::Gateway } else { Door::Cluster };
-    let mut session = Session::new(node, door, 0, "127.0.0.1:1".into(), "127.0.0.1:2".into(), Arc::new(|| {}));
+    let listener_kind = if kind & 1 == 0 { ListenerKind::Gateway } else { ListenerKind::Cluster };
+    let mut session = Session::new(node, listener_kind, 0, "127.0.0.1:1".into(), "127.0.0.1:2".into(), Arc::new(|| {}));
     let mut bytes = Vec::new();
     if kind & 2 != 0 {
         bytes.extend_from_slice(b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n");

@@ -4,7 +4,7 @@
 
 mod node;
 
-use dcache_core::{Door, Session, Step};
+use dcache_core::{ListenerKind, Session, Step};
 use libfuzzer_sys::fuzz_target;
 use node::{check_memory, node};
 use std::sync::Arc;
@@ -48,7 +48,7 @@ fuzz_target!(|input: (bool, &[u8])| {
     let (raw, bytes) = input;
     let node = node();
     let mut session =
-        Session::new(node, Door::Memcached, 0, "127.0.0.1:1".into(), "127.0.0.1:2".into(), Arc::new(|| {}));
+        Session::new(node, ListenerKind::Memcached, 0, "127.0.0.1:1".into(), "127.0.0.1:2".into(), Arc::new(|| {}));
     let bytes = if raw { bytes.to_vec() } else { lines(bytes) };
     let mut out = Vec::new();
     let mut at = 0;

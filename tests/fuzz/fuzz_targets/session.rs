@@ -4,7 +4,7 @@
 
 mod node;
 
-use dcache_core::{Door, FanoutOutcome, Session, Step};
+use dcache_core::{FanoutOutcome, ListenerKind, Session, Step};
 use dcache_protocol::resp::value::skip_value;
 use libfuzzer_sys::fuzz_target;
 use node::{check_memory, node};
@@ -32,10 +32,10 @@ fn requests(input: &[u8]) -> Vec<u8> {
 }
 
 fuzz_target!(|input: (bool, bool, &[u8])| {
-    let (door, raw, bytes) = input;
+    let (listener_kind, raw, bytes) = input;
     let node = node();
-    let door = if door { Door::Gateway } else { Door::Cluster };
-    let mut session = Session::new(node, door, 0, "127.0.0.1:1".into(), "127.0.0.1:2".into(), Arc::new(|| {}));
+    let listener_kind = if listener_kind { ListenerKind::Gateway } else { ListenerKind::Cluster };
+    let mut session = Session::new(node, listener_kind, 0, "127.0.0.1:1".into(), "127.0.0.1:2".into(), Arc::new(|| {}));
     let bytes = if raw { bytes.to_vec() } else { requests(bytes) };
     let mut out = Vec::new();
     let mut at = 0;

@@ -23,9 +23,9 @@ pub struct Admin {
 impl Admin {
     /// Asks the first of these that answers.
     pub fn of<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Admin {
-        let doors: Vec<String> = nodes.into_iter().map(|node| node.control.clone()).collect();
+        let addresses: Vec<String> = nodes.into_iter().map(|node| node.control.clone()).collect();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        Admin { runtime, control: Control::new(&doors, Duration::from_secs(10)).unwrap() }
+        Admin { runtime, control: Control::new(&addresses, Duration::from_secs(10)).unwrap() }
     }
 
     pub fn ask<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {

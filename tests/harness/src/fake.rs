@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 /// A door that hands every connection to `serve`, on a thread that ends with the test's process.
-pub fn door(serve: impl Fn(TcpStream) + Send + Sync + 'static) -> String {
+pub fn listen(serve: impl Fn(TcpStream) + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
@@ -20,7 +20,7 @@ pub fn door(serve: impl Fn(TcpStream) + Send + Sync + 'static) -> String {
 
 /// A control door that answers every request with this body.
 pub fn control(status: u16, body: String) -> String {
-    door(move |mut stream| {
+    listen(move |mut stream| {
         let mut reader = BufReader::new(stream.try_clone().unwrap());
         let mut line = String::new();
         while reader.read_line(&mut line).is_ok_and(|read| read > 2) {
@@ -47,7 +47,7 @@ pub fn control_of(gateway: &str, version: &str) -> String {
 
 /// A gateway that answers whatever comes with these bytes.
 pub fn gateway(reply: &'static [u8]) -> String {
-    door(move |mut stream| {
+    listen(move |mut stream| {
         let mut request = [0; 4096];
         if stream.read(&mut request).is_ok() {
             let _ = stream.write_all(reply);
@@ -57,7 +57,7 @@ pub fn gateway(reply: &'static [u8]) -> String {
 
 /// A door that takes connections and says nothing.
 pub fn silent() -> String {
-    door(|_| {})
+    listen(|_| {})
 }
 
 /// An address where nobody listens.

@@ -43,14 +43,14 @@ pub struct Key {
 /// What clients do and see. All fields are shared by the client threads.
 pub struct History {
     pub keys: Vec<Key>,
-    pub doors: Mutex<Vec<String>>,
+    pub addresses: Mutex<Vec<String>>,
     pub is_over: AtomicBool,
     pub written: AtomicU64,
     pub read: AtomicU64,
     pub unknown: AtomicU64,
     /// Reads of a value whose write had no answer and came after a newer one.
     pub late: AtomicU64,
-    /// What doors said that are still in `doors`.
+    /// What doors said that are still in `addresses`.
     pub errors: Mutex<Vec<String>>,
     /// What others said, whose nodes are stopping.
     pub farewells: Mutex<Vec<String>>,
@@ -74,7 +74,7 @@ impl History {
         };
         History {
             keys: (0..WRITERS * KEYS_A_WRITER).map(key).collect(),
-            doors: Mutex::new(nodes.iter().map(|node| node.gateway.clone()).collect()),
+            addresses: Mutex::new(nodes.iter().map(|node| node.gateway.clone()).collect()),
             is_over: AtomicBool::new(false),
             written: AtomicU64::new(0),
             read: AtomicU64::new(0),
@@ -91,14 +91,14 @@ impl History {
 
     /// A connection to some node; which one changes from call to call.
     pub fn connect(&self, dice: &mut Dice) -> Option<Wire> {
-        let doors = self.doors.lock().unwrap();
-        let door = doors[dice.next() as usize % doors.len()].clone();
-        drop(doors);
-        Wire::try_connect(&door, PATIENCE)
+        let addresses = self.addresses.lock().unwrap();
+        let address = addresses[dice.next() as usize % addresses.len()].clone();
+        drop(addresses);
+        Wire::try_connect(&address, PATIENCE)
     }
 
     fn told(&self, by: &Wire, error: String) {
-        let is_there = self.doors.lock().unwrap().contains(&by.address);
+        let is_there = self.addresses.lock().unwrap().contains(&by.address);
         let of = if is_there { &self.errors } else { &self.farewells };
         of.lock().unwrap().push(error);
     }
@@ -200,9 +200,9 @@ impl History {
     }
 
     /// An eventual namespace promises only where it ends: the old primary answers reads until it hears that another node took over.
-    pub fn converge(&self, door: &str) {
+    pub fn converge(&self, address: &str) {
         self.violations.lock().unwrap().clear();
-        let mut wire = Wire::connect(door);
+        let mut wire = Wire::connect(address);
         for key in &self.keys {
             let is_newest = |reply: String| value_of(&reply) >= key.acknowledged.load(SeqCst);
             let what = format!("{} has its last acknowledged value", key.name);
@@ -210,8 +210,8 @@ impl History {
         }
     }
 
-    pub fn check_end(&self, door: &str) {
-        let mut wire = Wire::connect(door);
+    pub fn check_end(&self, address: &str) {
+        let mut wire = Wire::connect(address);
         for key in &self.keys {
             let reply = wait_until("an answer at the end", || {
                 let reply = wire.ask(&["GET", &key.name]);
@@ -325,8 +325,8 @@ pub fn wait_until_healthy(home: &Home, node: &Node) {
 }
 
 /// Writes a key until that succeeds.
-pub fn time_to_write(door: &str, key: &str) -> Duration {
-    let mut wire = Wire::connect(door);
+pub fn time_to_write(address: &str, key: &str) -> Duration {
+    let mut wire = Wire::connect(address);
     let began = Instant::now();
     loop {
         let reply = wire.ask(&["SET", key, "v"]);
@@ -356,9 +356,9 @@ pub fn survive_with(what: &str, home: &Home, mut nodes: Vec<Node>, fault: impl F
         let victim = busiest(&before, nodes, |_| true);
         let witness = (victim + 1) % nodes.len();
         let key = key_of(&before, &nodes[victim].name, "s:probe:");
-        let door = nodes[witness].gateway.clone();
+        let address = nodes[witness].gateway.clone();
         let took = Cell::new(Duration::ZERO);
-        fault(home, &mut nodes[victim], &|| took.set(time_to_write(&door, &key)));
+        fault(home, &mut nodes[victim], &|| took.set(time_to_write(&address, &key)));
         took.get()
     });
     print_times(&format!("{what}, to the next write of its keys"), times);
@@ -379,7 +379,7 @@ pub fn survive_rounds<T>(
         contended.run(&history, || {
             let round = |number: usize| {
                 let given = round(number, nodes);
-                *history.doors.lock().unwrap() = nodes.iter().map(|node| node.gateway.clone()).collect();
+                *history.addresses.lock().unwrap() = nodes.iter().map(|node| node.gateway.clone()).collect();
                 // Who was cut off may not know yet what it missed.
                 nodes.iter().for_each(|node| wait_until_healthy(home, node));
                 given

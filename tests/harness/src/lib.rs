@@ -176,8 +176,8 @@ impl Node {
 
     /// The same node from another build: its name, its doors and, by its name, its data directory.
     pub fn again(&self, home: &Home, binary: &Path) -> Node {
-        let doors = [&self.gateway, &self.cluster, &self.control, &self.peers].map(String::as_str);
-        Node::start_at(home, &self.name, home.program(&binary.to_string_lossy()), doors, &[])
+        let addresses = [&self.gateway, &self.cluster, &self.control, &self.peers].map(String::as_str);
+        Node::start_at(home, &self.name, home.program(&binary.to_string_lossy()), addresses, &[])
     }
 
     /// At these addresses, or on free ports of these hosts: of the gateway, cluster, control and peers door. `command` begins
@@ -186,9 +186,9 @@ impl Node {
         let log = home.path().join(format!("{name}.log"));
         let stderr = std::fs::File::create(&log).unwrap();
         command.args(["node", "start", "--name", name, "--log-format", "text"]);
-        for (door, host) in ["--gateway", "--listen", "--control", "--peers"].iter().zip(hosts) {
+        for (endpoint, host) in ["--gateway", "--listen", "--control", "--peers"].iter().zip(hosts) {
             let address = if host.contains(':') { host.to_string() } else { format!("{host}:{}", home.free_port()) };
-            command.args([door, &&*address]);
+            command.args([endpoint, &&*address]);
         }
         if !args.contains(&"--memory") {
             command.args(["--memory", "256MiB"]);
@@ -200,18 +200,19 @@ impl Node {
             assert!(process.0.try_wait().unwrap().is_none(), "node {name} ended:\n{text}");
             HAS_STARTED.iter().any(|line| text.contains(line)).then_some(text)
         });
-        let door = |word: &str| {
+        let endpoint = |word: &str| {
             let mut lines = text.lines().map(|line| line.split_whitespace().skip_while(|w| *w != word));
             let has_port = |text: &&str| text.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
             let address = lines.find_map(|mut words| words.nth(1)?.rsplit('/').next().filter(has_port));
             address.unwrap_or_else(|| panic!("no {word} door in\n{text}")).to_string()
         };
-        let (gateway, cluster, control, peers) = (door("gateway"), door("cluster"), door("control"), door("peers"));
+        let (gateway, cluster, control, peers) =
+            (endpoint("gateway"), endpoint("cluster"), endpoint("control"), endpoint("peers"));
         Node { process, name: name.into(), gateway, cluster, control, peers, log }
     }
 
     /// Gateway, cluster, control and peers door.
-    pub fn doors(&self) -> [String; 4] {
+    pub fn addresses(&self) -> [String; 4] {
         [&self.gateway, &self.cluster, &self.control, &self.peers].map(String::clone)
     }
 

@@ -41,14 +41,14 @@ const REDIRECTS_MAX: usize = 16;
 const AGAIN: &str = "redirected again and again";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Door {
+pub enum ClientKind {
     Gateway,
     Cluster,
 }
 
 /// Where clients may go. Those that ask hold it; so who takes a gateway out of it knows that nobody asks there any more.
 #[derive(Default)]
-struct Doors {
+struct Endpoints {
     gateways: Vec<String>,
     clusters: Vec<String>,
     /// Cluster doors of nodes that are about to leave: asked only when sent there, and some day gone.
@@ -56,7 +56,7 @@ struct Doors {
 }
 
 pub struct Load {
-    doors: RwLock<Doors>,
+    endpoints: RwLock<Endpoints>,
     began: Instant,
     text: String,
     clients: Vec<Mutex<Client>>,
@@ -64,7 +64,7 @@ pub struct Load {
 }
 
 struct Client {
-    door: Door,
+    client_kind: ClientKind,
     keys: Vec<Key>,
     dice: Dice,
     wires: HashMap<String, Wire>,
@@ -101,18 +101,20 @@ impl Load {
     pub fn new(keys: usize, nodes: &[Node]) -> Load {
         let mut dice = Dice(99);
         let text = (0..TEXT_BYTES / 8).map(|_| format!("{:08x}", dice.next() as u32)).collect();
-        let kinds: Vec<(Door, &str)> =
-            [Door::Gateway, Door::Cluster].into_iter().flat_map(|door| PREFIXES.map(|prefix| (door, prefix))).collect();
+        let kinds: Vec<(ClientKind, &str)> = [ClientKind::Gateway, ClientKind::Cluster]
+            .into_iter()
+            .flat_map(|client_kind| PREFIXES.map(|prefix| (client_kind, prefix)))
+            .collect();
         let each = keys.div_ceil(kinds.len());
-        let client = |(number, (door, prefix)): (usize, &(Door, &str))| {
+        let client = |(number, (client_kind, prefix)): (usize, &(ClientKind, &str))| {
             let key = |n: usize| Key {
-                name: format!("{prefix}{door:?}:{n}"),
+                name: format!("{prefix}{client_kind:?}:{n}"),
                 is_counter: n.is_multiple_of(8),
                 version: 0,
                 is_there: false,
             };
             Mutex::new(Client {
-                door: *door,
+                client_kind: *client_kind,
                 keys: (0..each).map(key).collect(),
                 dice: Dice(number as u64 + 1),
                 wires: HashMap::new(),
@@ -121,7 +123,7 @@ impl Load {
             })
         };
         let load = Load {
-            doors: RwLock::default(),
+            endpoints: RwLock::default(),
             began: Instant::now(),
             text,
             clients: kinds.iter().enumerate().map(client).collect(),
@@ -132,17 +134,17 @@ impl Load {
     }
 
     pub fn use_node(&self, node: &Node) {
-        let mut doors = self.doors.write().unwrap();
-        doors.gateways.push(node.gateway.clone());
-        doors.clusters.push(node.cluster.clone());
+        let mut endpoints = self.endpoints.write().unwrap();
+        endpoints.gateways.push(node.gateway.clone());
+        endpoints.clusters.push(node.cluster.clone());
     }
 
     /// Nobody asks its gateway from here on, nor its cluster door without being sent there.
     pub fn leave_node(&self, node: &Node) {
-        let mut doors = self.doors.write().unwrap();
-        doors.gateways.retain(|door| *door != node.gateway);
-        doors.clusters.retain(|door| *door != node.cluster);
-        doors.leaving.insert(node.cluster.clone());
+        let mut endpoints = self.endpoints.write().unwrap();
+        endpoints.gateways.retain(|client_kind| *client_kind != node.gateway);
+        endpoints.clusters.retain(|client_kind| *client_kind != node.cluster);
+        endpoints.leaving.insert(node.cluster.clone());
     }
 
     /// Writes every key once, then has all clients go on while `moves` are made.
@@ -194,25 +196,37 @@ impl Load {
     }
 
     /// 99th percentile, and the longest, of requests for values of usual sizes that ended in between; of each door.
-    pub fn say_latency(&self, what: &str, from: Instant, to: Instant, times: &[(Door, Vec<(Instant, Duration)>)]) {
-        for (door, times) in times {
+    pub fn say_latency(
+        &self,
+        what: &str,
+        from: Instant,
+        to: Instant,
+        times: &[(ClientKind, Vec<(Instant, Duration)>)],
+    ) {
+        for (client_kind, times) in times {
             let mut times: Vec<Duration> =
                 times.iter().filter(|(at, _)| (from..to).contains(at)).map(|(_, took)| *took).collect();
             times.sort();
             if let Some(longest) = times.last() {
                 let (count, p50, p99) = (times.len(), times[times.len() / 2], times[times.len() * 99 / 100]);
-                println!("  {what}, {door:?}: {count} requests, p50 {p50:?}, p99 {p99:?}, longest {longest:?}");
+                println!("  {what}, {client_kind:?}: {count} requests, p50 {p50:?}, p99 {p99:?}, longest {longest:?}");
             }
         }
     }
 
     /// Of all clients at their end.
-    pub fn times(&self) -> Vec<(Door, Vec<(Instant, Duration)>)> {
-        let of = |door: Door| {
+    pub fn times(&self) -> Vec<(ClientKind, Vec<(Instant, Duration)>)> {
+        let of = |client_kind: ClientKind| {
             let clients = self.clients.iter().map(|client| client.lock().unwrap());
-            (door, clients.filter(|client| client.door == door).flat_map(|client| client.seen.times.clone()).collect())
+            (
+                client_kind,
+                clients
+                    .filter(|client| client.client_kind == client_kind)
+                    .flat_map(|client| client.seen.times.clone())
+                    .collect(),
+            )
         };
-        vec![of(Door::Gateway), of(Door::Cluster)]
+        vec![of(ClientKind::Gateway), of(ClientKind::Cluster)]
     }
 
     fn value(&self, key: &Key, version: u64) -> String {
@@ -282,10 +296,10 @@ impl Client {
     fn expect(&mut self, load: &Load, words: &[&str], right: &str) -> bool {
         let began = Instant::now();
         let reply = {
-            let doors = load.doors.read().unwrap();
-            match self.door {
-                Door::Gateway => self.ask_gateway(&doors, words),
-                Door::Cluster => self.ask_cluster(&doors, words),
+            let endpoints = load.endpoints.read().unwrap();
+            match self.client_kind {
+                ClientKind::Gateway => self.ask_gateway(&endpoints, words),
+                ClientKind::Cluster => self.ask_cluster(&endpoints, words),
             }
         };
         self.seen.asked += 1;
@@ -295,7 +309,7 @@ impl Client {
         }
         let shown = |text: &str| format!("{} B {:?}", text.len(), text.chars().take(60).collect::<String>());
         let (at, took) = (began.duration_since(load.began), began.elapsed());
-        let asked = format!("at {at:?} for {took:?} {:?} {} {}", self.door, words[0], words[1]);
+        let asked = format!("at {at:?} for {took:?} {:?} {} {}", self.client_kind, words[0], words[1]);
         let is_refused = reply.as_ref().map_or_else(|error| error.to_string() == AGAIN, |reply| reply.starts_with('-'));
         match reply {
             Ok(reply) if reply == right => {}
@@ -306,21 +320,21 @@ impl Client {
         !is_refused
     }
 
-    fn ask_gateway(&mut self, doors: &Doors, words: &[&str]) -> std::io::Result<String> {
-        let door = doors.gateways[self.dice.next() as usize % doors.gateways.len()].clone();
-        self.ask_at(&door, words)
+    fn ask_gateway(&mut self, endpoints: &Endpoints, words: &[&str]) -> std::io::Result<String> {
+        let client_kind = endpoints.gateways[self.dice.next() as usize % endpoints.gateways.len()].clone();
+        self.ask_at(&client_kind, words)
     }
 
     /// As a cluster-aware client does: to the node that served the slot last, and to where that one sends it. A node that is
     /// gone held nothing at its end, so nothing can have been done there, and any other knows who does.
-    fn ask_cluster(&mut self, doors: &Doors, words: &[&str]) -> std::io::Result<String> {
+    fn ask_cluster(&mut self, endpoints: &Endpoints, words: &[&str]) -> std::io::Result<String> {
         let slot = slot_of(words[1].as_bytes()).number();
         for chain in 0..REDIRECTS_MAX {
-            let any = &doors.clusters[self.dice.next() as usize % doors.clusters.len()];
-            let door = self.owners.get(&slot).unwrap_or(any).clone();
-            let reply = match self.ask_at(&door, words) {
-                Err(_) if doors.leaving.contains(&door) => {
-                    self.owners.retain(|_, owner| *owner != door);
+            let any = &endpoints.clusters[self.dice.next() as usize % endpoints.clusters.len()];
+            let client_kind = self.owners.get(&slot).unwrap_or(any).clone();
+            let reply = match self.ask_at(&client_kind, words) {
+                Err(_) if endpoints.leaving.contains(&client_kind) => {
+                    self.owners.retain(|_, owner| *owner != client_kind);
                     continue;
                 }
                 reply => reply?,
@@ -330,7 +344,7 @@ impl Client {
                 continue;
             }
             let Some(moved) = reply.strip_prefix("-MOVED ") else {
-                self.owners.insert(slot, door);
+                self.owners.insert(slot, client_kind);
                 return Ok(reply);
             };
             let (_, owner) = moved.trim_end().split_once(' ').unwrap();
@@ -341,14 +355,15 @@ impl Client {
         Err(std::io::Error::other(AGAIN))
     }
 
-    fn ask_at(&mut self, door: &str, words: &[&str]) -> std::io::Result<String> {
-        if !self.wires.contains_key(door) {
-            let wire = Wire::try_connect(door, PATIENCE).ok_or_else(|| std::io::Error::other("cannot be reached"))?;
-            self.wires.insert(door.to_string(), wire);
+    fn ask_at(&mut self, address: &str, words: &[&str]) -> std::io::Result<String> {
+        if !self.wires.contains_key(address) {
+            let wire =
+                Wire::try_connect(address, PATIENCE).ok_or_else(|| std::io::Error::other("cannot be reached"))?;
+            self.wires.insert(address.to_string(), wire);
         }
-        let reply = self.wires.get_mut(door).unwrap().try_ask(words);
+        let reply = self.wires.get_mut(address).unwrap().try_ask(words);
         if reply.is_err() {
-            self.wires.remove(door);
+            self.wires.remove(address);
         }
         reply
     }

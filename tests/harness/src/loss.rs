@@ -46,8 +46,8 @@ impl Watch<'_> {
 }
 
 /// Writes keys through the node that serves them until it no longer answers well: a client has one write under way.
-fn write(history: &History, door: &str, keys: &[usize]) {
-    let mut wire = Wire::connect(door);
+fn write(history: &History, address: &str, keys: &[usize]) {
+    let mut wire = Wire::connect(address);
     wire.be_patient_for(PATIENCE);
     for key in keys.iter().cycle().map(|key| &history.keys[*key]) {
         let value = key.tried.fetch_add(1, SeqCst) + 1;
@@ -96,9 +96,9 @@ pub fn lose_no_more_than_was_shown(
         let probe = key_of(&before, name, "e:probe:");
         let writers: Vec<_> = nodes.iter().map(|node| (node.gateway.clone(), keys_of(&node.name))).collect();
         let acknowledged = std::thread::scope(|scope| {
-            for (door, keys) in &writers {
+            for (address, keys) in &writers {
                 let history = &history;
-                scope.spawn(move || write(history, door, keys));
+                scope.spawn(move || write(history, address, keys));
             }
             let _over = Over(&history.is_over);
             wait_until("enough is written", || {
@@ -141,8 +141,8 @@ fn lost_of(key: &super::history::Key, value: u64) -> usize {
     key.confirmed.lock().unwrap().range(value + 1..).count()
 }
 
-fn values(history: &History, door: &str) -> Vec<u64> {
-    let mut wire = Wire::connect(door);
+fn values(history: &History, address: &str) -> Vec<u64> {
+    let mut wire = Wire::connect(address);
     let value = |reply: String| reply.split("\r\n").nth(1).and_then(|text| text.parse().ok()).unwrap_or(0);
     let read = |key: &super::history::Key| {
         wait_until("a key is read", || {

@@ -25,7 +25,7 @@ pub use address::SourceServer;
 use commands::{BATCH_BYTES, CommandReader, CommandTranslator, SourceWrite};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
-use dcache_app::gateway::DataDoor;
+use dcache_app::gateway::GatewayClient;
 use dcache_app::output::{LiveLine, TransferProgress, show_bytes};
 use dcache_app::signals::CliSignals;
 use dcache_client::Value;
@@ -49,14 +49,14 @@ pub async fn import(app: &App, args: &Import, server: SourceServer) -> Result<Ex
     let mut signals = CliSignals::listen()?;
     let wanted = ImportFilter { databases: args.database.clone(), replaces: true, ..ImportFilter::default() };
     // Before the source is put to work for nothing.
-    let door = DataDoor::open(app, None).await?;
+    let gateway = GatewayClient::open(app, None).await?;
     let spool = Spool::new(args.spool.as_deref())?;
     let link = SourceLink::start(server.clone(), &spool, app.global.timeout);
     let mut live = Live {
         app,
         server,
         wanted,
-        door: Some(door),
+        gateway: Some(gateway),
         selected: None,
         reader: CommandReader::default(),
         commands: spool.reader(),
@@ -82,7 +82,7 @@ struct Live<'a> {
     server: SourceServer,
     wanted: ImportFilter,
     /// None: it is to be opened anew.
-    door: Option<DataDoor>,
+    gateway: Option<GatewayClient>,
     /// The database that its requests are of.
     selected: Option<u16>,
     reader: CommandReader,
@@ -151,7 +151,7 @@ impl Live<'_> {
             app: self.app,
             wanted: self.wanted.clone(),
             kept: ProgressFile::none(),
-            door: self.door.take(),
+            gateway: self.gateway.take(),
             progress: ImportProgress::default(),
             report: ImportReport::default(),
             shown: TransferProgress::start(&self.app.out, source.bytes),
@@ -161,7 +161,7 @@ impl Live<'_> {
         };
         let ended = run.finish().await;
         run.shown.finish();
-        (self.report, self.door) = (run.report, run.door);
+        (self.report, self.gateway) = (run.report, run.gateway);
         ended?;
         // Its room is for the commands.
         std::fs::remove_file(spool.file()).map_err(|error| spool::unwritable(&spool.file(), &error))?;
@@ -208,17 +208,17 @@ impl Live<'_> {
     /// Sends commands. Those come back of which nobody knows whether they were done.
     async fn send(&mut self, commands: &[SourceWrite]) -> Result<std::result::Result<(), Vec<SourceWrite>>> {
         let selected = self.selected;
-        let Some(door) = &mut self.door else { return Ok(Err(commands.to_vec())) };
+        let Some(gateway) = &mut self.gateway else { return Ok(Err(commands.to_vec())) };
         let mut requests = CommandTranslator::new(&self.wanted, selected);
         for (index, command) in commands.iter().enumerate() {
             if let Err(why) = requests.add(index, command) {
                 self.report.skipped(&why, command.words.get(1).map_or(&[][..], Vec::as_slice));
             }
         }
-        let replies = match door.pipeline(&requests.words).await {
+        let replies = match gateway.pipeline(&requests.words).await {
             Ok(replies) => replies,
             Err(error) if matches!(error.exit, Exit::Unreachable | Exit::Timeout) => {
-                self.door = None;
+                self.gateway = None;
                 self.app.out.say(&format!("{}; trying again for {} s", error.message, GONE_MAX.as_secs()));
                 return Ok(Err(commands.to_vec()));
             }
@@ -251,15 +251,15 @@ impl Live<'_> {
     }
 
     /// The door, which may have been lost.
-    async fn door(&mut self) -> Result<&mut DataDoor> {
+    async fn gateway(&mut self) -> Result<&mut GatewayClient> {
         let since = Instant::now();
-        while self.door.is_none() {
-            match DataDoor::open(self.app, None).await {
-                Ok(door) => (self.door, self.selected) = (Some(door), None),
+        while self.gateway.is_none() {
+            match GatewayClient::open(self.app, None).await {
+                Ok(gateway) => (self.gateway, self.selected) = (Some(gateway), None),
                 Err(error) if since.elapsed() > GONE_MAX => return Err(error),
                 Err(_) => tokio::time::sleep(LOOK_EVERY).await,
             }
         }
-        self.door.as_mut().ok_or_else(|| CliError::new(Exit::Bug, "a door that is open is gone"))
+        self.gateway.as_mut().ok_or_else(|| CliError::new(Exit::Bug, "a door that is open is gone"))
     }
 }

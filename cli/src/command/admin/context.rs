@@ -135,7 +135,7 @@ fn add(app: &App, profiles: &mut Profiles, args: ContextAdd) -> Result<Exit> {
         path.map_err(|error| CliError::usage(format!("no such {what} file")).why(error))
     };
     let context = Context {
-        endpoints: args.doors,
+        endpoints: args.endpoints,
         protected: args.protected,
         complete_keys: args.complete_keys,
         cacert,

@@ -252,8 +252,8 @@ async fn log(app: &App, control: &Control, of: Option<&str>) -> Result<Exit> {
     let nodes = control.cluster().await?.nodes;
     let (mut entries, mut missing): (Vec<UserRefusal>, Vec<String>) = (Vec::new(), Vec::new());
     for node in &nodes {
-        let door = std::slice::from_ref(&node.addresses.control);
-        match app.control_at(door, app.global.timeout)?.user_log().await {
+        let address = std::slice::from_ref(&node.addresses.control);
+        match app.control_at(address, app.global.timeout)?.user_log().await {
             Ok(of_node) => entries.extend(of_node),
             Err(_) => missing.push(node.name.clone()),
         }

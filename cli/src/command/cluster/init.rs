@@ -121,8 +121,8 @@ async fn find_node(app: &App, spec: &ClusterSpec, timeout: Duration) -> Result<(
         let (host, port) = node.peers.rsplit_once(':')?;
         Some(format!("{host}:{}", port.parse::<u16>().ok()?.checked_sub(1)?))
     };
-    let doors: Vec<String> = spec.nodes.iter().filter_map(beside).take(NODES_ASKED).collect();
-    for endpoint in doors.iter().chain(&target.endpoints) {
+    let addresses: Vec<String> = spec.nodes.iter().filter_map(beside).take(NODES_ASKED).collect();
+    for endpoint in addresses.iter().chain(&target.endpoints) {
         let quick = app.control_at(std::slice::from_ref(endpoint), Duration::from_secs(2).min(timeout))?;
         if let Ok(found) = quick.node().await
             && is_listed(spec, &found.addresses.peers).await
@@ -133,7 +133,7 @@ async fn find_node(app: &App, spec: &ClusterSpec, timeout: Duration) -> Result<(
         }
     }
     Err(CliError::new(Exit::Unreachable, format!("no node of {} was found", clean(&spec.name)))
-        .why(format!("none of them answers at {}", doors.join(", ")))
+        .why(format!("none of them answers at {}", addresses.join(", ")))
         .hint("start them first: dcache node start")
         .hint("or name the control door of one of them: --endpoint HOST:PORT"))
 }
@@ -192,9 +192,10 @@ async fn remember(app: &App, name: &str, control: &Control) -> Result<()> {
     let shown = clean(name);
     let is_other = |known: &Context| !known.endpoints.iter().any(|endpoint| endpoints.contains(endpoint));
     if let Some(known) = profiles.contexts.get(name).filter(|known| is_other(known)) {
-        let (sign, doors) = (paint(Style::Yellow, "▲"), clean(&known.endpoints.join(", ")));
-        app.out
-            .say(&format!("  {sign} context {shown} is another cluster's ({doors}), and stays so; this one has none"));
+        let (sign, addresses) = (paint(Style::Yellow, "▲"), clean(&known.endpoints.join(", ")));
+        app.out.say(&format!(
+            "  {sign} context {shown} is another cluster's ({addresses}), and stays so; this one has none"
+        ));
         app.out.say(&format!("    name it yourself: dcache context add NAME {}", endpoints.join(" ")));
         return Ok(());
     }

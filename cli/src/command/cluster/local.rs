@@ -10,7 +10,9 @@ mod stay;
 
 use crate::args::cluster::{ClusterDestroy, ClusterInit};
 use crate::local::record::names;
-use crate::local::record::{FORMAT, GATEWAY_PORT, LocalCluster, LocalNode, Ports, choose_ports, door, is_free, lock};
+use crate::local::record::{
+    FORMAT, GATEWAY_PORT, LocalCluster, LocalNode, Ports, choose_ports, is_free, local_address, lock,
+};
 use anyhow::Context as _;
 use dcache_app::App;
 use dcache_app::auth::profile::{Profiles, Target};
@@ -220,7 +222,7 @@ fn tell_plan(app: &App, args: &ClusterInit, cluster: &LocalCluster, missing: &[u
 
 fn describe(node: &LocalNode) -> String {
     let Ports { gateway, cluster, control, .. } = node.ports;
-    format!("{}  {}  gateway {gateway}  control {control}", node.name, door(cluster))
+    format!("{}  {}  gateway {gateway}  control {control}", node.name, local_address(cluster))
 }
 
 fn announce(app: &App, cluster: &LocalCluster, is_new: bool, missing: &[usize]) {
@@ -267,7 +269,7 @@ async fn already_running(app: &App, cluster: &LocalCluster) -> Result<Exit> {
 
 /// Whoever has a node's files needs no password to start the cluster again.
 fn control(app: &App, node: &LocalNode, timeout: Duration) -> Result<Control> {
-    let control = app.control_at(&[door(node.ports.control)], timeout)?.scale_timeout(false);
+    let control = app.control_at(&[local_address(node.ports.control)], timeout)?.scale_timeout(false);
     match secret::token_from_file(&node.data_dir.join("admin.token")) {
         Ok(token) => Ok(control.logged_in(Some(Login::Token(token)))),
         // A node of an earlier release, or one that is starting, has none.
@@ -355,7 +357,7 @@ fn lost_a_port(log: &str) -> bool {
 fn spawn(cluster: &mut LocalCluster, index: usize) -> Result<Child> {
     let memory = cluster.memory.clone();
     let others = cluster.nodes.iter().enumerate().filter(|(other, _)| cluster.is_known && *other != index);
-    let others: Vec<String> = others.map(|(_, node)| door(node.ports.peers)).collect();
+    let others: Vec<String> = others.map(|(_, node)| local_address(node.ports.peers)).collect();
     let node = &mut cluster.nodes[index];
     let program = std::env::current_exe().context("cannot find this program's own file")?;
     let open_log = || -> std::io::Result<File> {
@@ -368,10 +370,10 @@ fn spawn(cluster: &mut LocalCluster, index: usize) -> Result<Child> {
     command.arg("--data-dir").arg(&node.data_dir);
     let Ports { gateway, cluster, control, peers } = node.ports;
     for (flag, port) in [("--gateway", gateway), ("--listen", cluster), ("--control", control), ("--peers", peers)] {
-        command.args([flag, &door(port)]);
+        command.args([flag, &local_address(port)]);
     }
-    others.iter().for_each(|door| {
-        command.args(["--join", door]);
+    others.iter().for_each(|address| {
+        command.args(["--join", address]);
     });
     // What is set for this command must not become the nodes' configuration.
     for (variable, _) in std::env::vars_os() {

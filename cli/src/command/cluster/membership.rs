@@ -49,7 +49,7 @@ pub async fn add(app: &App, args: &ClusterAdd) -> Result<Exit> {
     let control = app.control()?;
     let status = control.cluster().await?;
     let named: Vec<&NodeStatus> =
-        args.nodes.iter().map(|name| by_name_or_door(&status, name)).collect::<Result<_>>()?;
+        args.nodes.iter().map(|name| by_name_or_address(&status, name)).collect::<Result<_>>()?;
     let running = operation::under_way(&control).await?;
     if let Some(running) = running.as_ref().filter(|running| running.kind == OperationKind::Add) {
         let names: Vec<String> = named.iter().map(|node| node.name.clone()).collect();
@@ -86,12 +86,14 @@ fn list(names: &[String]) -> String {
 }
 
 /// A node by its name, or by any of its doors.
-fn by_name_or_door<'a>(status: &'a ClusterStatus, text: &str) -> Result<&'a NodeStatus> {
-    let is_door = |node: &&NodeStatus| {
-        let doors = &node.addresses;
-        [&doors.gateway, &doors.cluster, &doors.control, &doors.peers].into_iter().any(|door| door == text)
+fn by_name_or_address<'a>(status: &'a ClusterStatus, text: &str) -> Result<&'a NodeStatus> {
+    let has_address = |node: &&NodeStatus| {
+        let addresses = &node.addresses;
+        [&addresses.gateway, &addresses.cluster, &addresses.control, &addresses.peers]
+            .into_iter()
+            .any(|address| address == text)
     };
-    match status.nodes.iter().find(is_door) {
+    match status.nodes.iter().find(has_address) {
         Some(node) => Ok(node),
         None if text.contains(':') => {
             Err(CliError::new(Exit::NotFound, format!("no node of the cluster is at {text}"))

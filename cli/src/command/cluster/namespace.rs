@@ -6,7 +6,7 @@ use dcache_app::confirm::Danger;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::flags::Format;
-use dcache_app::gateway::DataDoor;
+use dcache_app::gateway::GatewayClient;
 use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_client::{Control, Value};
@@ -285,9 +285,9 @@ async fn lost_keys(app: &App, before: Option<&NamespaceSpec>, after: Option<&Nam
     let (before, after) = (pinned(before), pinned(after));
     let mut lost = Vec::new();
     for number in before.into_iter().chain(after).filter(|_| before != after) {
-        let mut door = DataDoor::open(app, None).await?;
-        door.call(&[&b"SELECT"[..], number.to_string().as_bytes()]).await?;
-        if let Value::Integer(keys @ 1..) = door.call(&[b"DBSIZE"]).await? {
+        let mut gateway = GatewayClient::open(app, None).await?;
+        gateway.call(&[&b"SELECT"[..], number.to_string().as_bytes()]).await?;
+        if let Value::Integer(keys @ 1..) = gateway.call(&[b"DBSIZE"]).await? {
             lost.push(format!(
                 "{keys} keys of database {number} would be LOST: those of a pinned database live elsewhere."
             ));

@@ -4,7 +4,7 @@ use super::key_value::keys_of;
 use crate::args::data::Invalidate;
 use dcache_app::error::Result;
 use dcache_app::exit::Exit;
-use dcache_app::gateway::DataDoor;
+use dcache_app::gateway::GatewayClient;
 use dcache_app::output::{Style, paint};
 use dcache_app::{App, is_describing};
 use dcache_protocol::control::Invalidation;
@@ -22,8 +22,8 @@ pub async fn invalidate(app: &App, args: &Invalidate) -> Result<Exit> {
     let keys = keys_of(&args.options, &args.keys)?;
     let prefixes = keys_of(&args.options, &args.prefixes)?;
     let tags: Vec<Vec<u8>> = args.tags.iter().map(|tag| tag.as_bytes().to_vec()).collect();
-    let mut door = DataDoor::open(app, args.options.namespace.as_deref()).await?;
-    keys.iter().chain(&prefixes).try_for_each(|key| door.check_inside(key))?;
+    let mut gateway = GatewayClient::open(app, args.options.namespace.as_deref()).await?;
+    keys.iter().chain(&prefixes).try_for_each(|key| gateway.check_inside(key))?;
     let begun = Instant::now();
     for (kind, names) in [("KEY", &keys), ("PREFIX", &prefixes), ("TAG", &tags)] {
         for names in names.chunks(NAMES_MAX) {
@@ -31,7 +31,7 @@ pub async fn invalidate(app: &App, args: &Invalidate) -> Result<Exit> {
             request.extend(args.soft.then_some(&b"SOFT"[..]));
             request.push(kind.as_bytes());
             request.extend(names.iter().map(Vec::as_slice));
-            door.call(&request).await?;
+            gateway.call(&request).await?;
         }
     }
     let done = Invalidation { tags: tags.len(), prefixes: prefixes.len(), keys: keys.len(), was_done: false };

@@ -1,12 +1,12 @@
 //! The data verbs for single keys: get, mget, set, del, exists, ttl, incr. Bytes in are bytes out.
 //!
-//! The connection is in `door.rs`, scanning in `scan.rs`.
+//! The connection is in `listener_kind.rs`, scanning in `scan.rs`.
 
 use crate::args::data::{Del, Exists, Get, Incr, KeyOptions, Mget, Set, Ttl};
 use dcache_app::confirm::Danger;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
-use dcache_app::gateway::{BATCH, DataDoor, checked};
+use dcache_app::gateway::{BATCH, GatewayClient, checked};
 use dcache_app::output::{Column, Style, Table, WorkProgress, paint, show_bytes};
 use dcache_app::{App, is_describing};
 use dcache_bulk::encoding::Encoded;
@@ -76,8 +76,8 @@ pub async fn get(app: &App, args: &Get) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
     let key = key_of(&args.options, &args.key)?;
-    let mut door = DataDoor::open(app, args.options.namespace.as_deref()).await?;
-    door.check_inside(&key)?;
+    let mut gateway = GatewayClient::open(app, args.options.namespace.as_deref()).await?;
+    gateway.check_inside(&key)?;
     let mut request: Vec<Vec<u8>> = match args.touch {
         Some(_) => vec![b"GETEX".to_vec(), key.clone()],
         None => vec![b"GET".to_vec(), key.clone()],
@@ -86,7 +86,7 @@ pub async fn get(app: &App, args: &Get) -> Result<Exit> {
         request.extend([b"PX".to_vec(), ttl.as_millis().to_string().into_bytes()]);
     }
     if !app.out.is_machine() {
-        return match door.call(&request).await? {
+        return match gateway.call(&request).await? {
             Value::Bulk(value) => print_value(app, &key, &value, args.raw).map(|()| Exit::Ok),
             Value::Null => match &args.default {
                 Some(default) => print_value(app, &key, default.as_bytes(), args.raw).map(|()| Exit::Ok),
@@ -95,12 +95,12 @@ pub async fn get(app: &App, args: &Get) -> Result<Exit> {
             other => Err(unexpected(&other)),
         };
     }
-    let mut replies = door.pipeline(&[request, vec![b"PTTL".to_vec(), key.clone()]]).await?.into_iter();
+    let mut replies = gateway.pipeline(&[request, vec![b"PTTL".to_vec(), key.clone()]]).await?.into_iter();
     let (value, ttl) = (checked(replies.next().unwrap_or(Value::Null))?, replies.next());
     let entry = match (&value, &args.default) {
         (Value::Bulk(value), _) => KeyWithValue {
             ttl_ms: ttl.and_then(|ttl| ttl.as_integer()).and_then(|ms| u64::try_from(ms).ok()),
-            node: door.control.locate(door.database(), &key).await?.node,
+            node: gateway.control.locate(gateway.database(), &key).await?.node,
             ..KeyWithValue::new(&key, Some(value))
         },
         (Value::Null, Some(default)) => KeyWithValue::new(&key, Some(default.as_bytes())),
@@ -139,10 +139,10 @@ pub async fn mget(app: &App, args: &Mget) -> Result<Exit> {
             .hint("use -o json, -o ndjson, or --null for NUL-separated values"));
     }
     let keys = keys_of(&args.options, &args.keys)?;
-    let mut door = DataDoor::open(app, args.options.namespace.as_deref()).await?;
-    keys.iter().try_for_each(|key| door.check_inside(key))?;
+    let mut gateway = GatewayClient::open(app, args.options.namespace.as_deref()).await?;
+    keys.iter().try_for_each(|key| gateway.check_inside(key))?;
     let requests: Vec<Vec<Vec<u8>>> = keys.iter().map(|key| vec![b"GET".to_vec(), key.clone()]).collect();
-    let replies = door.pipeline(&requests).await?;
+    let replies = gateway.pipeline(&requests).await?;
     let mut found = KeyCounts::default();
     let (mut entries, mut bytes) = (Vec::new(), Vec::new());
     for (key, reply) in keys.iter().zip(&replies) {
@@ -224,8 +224,8 @@ pub async fn set(app: &App, args: &Set) -> Result<Exit> {
         (Some(value), None) => value.as_bytes().to_vec(),
         (None, None) => return Err(CliError::usage("no value was given")),
     };
-    let mut door = DataDoor::open(app, args.options.namespace.as_deref()).await?;
-    door.check_inside(&key)?;
+    let mut gateway = GatewayClient::open(app, args.options.namespace.as_deref()).await?;
+    gateway.check_inside(&key)?;
     let mut request = vec![b"SET".to_vec(), key.clone(), value];
     if let Some(ttl) = args.ttl {
         request.extend([b"PX".to_vec(), ttl.as_millis().to_string().into_bytes()]);
@@ -236,7 +236,7 @@ pub async fn set(app: &App, args: &Set) -> Result<Exit> {
         request.extend([b"TAGS".to_vec(), args.tags.len().to_string().into_bytes()]);
         request.extend(args.tags.iter().map(|tag| tag.as_bytes().to_vec()));
     }
-    let reply = door.call(&request).await?;
+    let reply = gateway.call(&request).await?;
     let previous = match &reply {
         Value::Bulk(previous) => Some(previous.as_slice()),
         _ => None,
@@ -317,14 +317,14 @@ pub async fn del(app: &App, args: &Del) -> Result<Exit> {
         app.out.describe(&[], "Deleted", &["deleted", "missing", "failed"])?;
         return Ok(Exit::Ok);
     }
-    let mut door = DataDoor::open(app, args.options.namespace.as_deref()).await?;
+    let mut gateway = GatewayClient::open(app, args.options.namespace.as_deref()).await?;
     if let Some(pattern) = &args.pattern {
-        return del_pattern(app, &mut door, pattern.as_bytes(), args).await;
+        return del_pattern(app, &mut gateway, pattern.as_bytes(), args).await;
     }
     let keys = keys_of(&args.options, &args.keys)?;
-    keys.iter().try_for_each(|key| door.check_inside(key))?;
+    keys.iter().try_for_each(|key| gateway.check_inside(key))?;
     let mut found = KeyCounts::default();
-    unlink(app, &mut door, &keys, &mut found, keys.len() == 1).await?;
+    unlink(app, &mut gateway, &keys, &mut found, keys.len() == 1).await?;
     if app.out.is_machine() {
         let count = |n: usize| n as u64;
         let deleted =
@@ -337,21 +337,27 @@ pub async fn del(app: &App, args: &Del) -> Result<Exit> {
     KeyCounts { missing: 0, there: found.there + found.missing, ..found }.exit()
 }
 
-async fn unlink(app: &App, door: &mut DataDoor, keys: &[Vec<u8>], found: &mut KeyCounts, is_told: bool) -> Result<()> {
+async fn unlink(
+    app: &App,
+    gateway: &mut GatewayClient,
+    keys: &[Vec<u8>],
+    found: &mut KeyCounts,
+    is_told: bool,
+) -> Result<()> {
     let requests: Vec<Vec<Vec<u8>>> = keys.iter().map(|key| vec![b"UNLINK".to_vec(), key.clone()]).collect();
-    for (key, reply) in keys.iter().zip(door.pipeline(&requests).await?) {
+    for (key, reply) in keys.iter().zip(gateway.pipeline(&requests).await?) {
         let is_failure = matches!(reply, Value::Error(_));
         found.count(app, key, &reply, reply == Value::Integer(1), !is_told && !is_failure);
     }
     Ok(())
 }
 
-async fn del_pattern(app: &App, door: &mut DataDoor, pattern: &[u8], args: &Del) -> Result<Exit> {
+async fn del_pattern(app: &App, gateway: &mut GatewayClient, pattern: &[u8], args: &Del) -> Result<Exit> {
     let limit = args.limit.unwrap_or(u64::MAX);
     let shown_pattern = show_bytes(pattern);
     let (mut matched, mut first) = (0u64, Vec::new());
-    let mut walk = super::scan::ScanWalk::new(door, Some(pattern), 0, BATCH as u64);
-    while let Some(keys) = walk.next(door).await? {
+    let mut walk = super::scan::ScanWalk::new(gateway, Some(pattern), 0, BATCH as u64);
+    while let Some(keys) = walk.next(gateway).await? {
         first.extend(keys.iter().take(3 - first.len().min(3)).map(|key| show_bytes(key)));
         matched = matched.saturating_add(keys.len() as u64).min(limit);
         if matched == limit {
@@ -378,14 +384,14 @@ async fn del_pattern(app: &App, door: &mut DataDoor, pattern: &[u8], args: &Del)
     let begun = Instant::now();
     let mut progress = WorkProgress::start(&app.out, "deleting", matched);
     let mut found = KeyCounts::default();
-    let mut walk = super::scan::ScanWalk::new(door, Some(pattern), 0, BATCH as u64);
+    let mut walk = super::scan::ScanWalk::new(gateway, Some(pattern), 0, BATCH as u64);
     let mut left = limit;
     while left > 0
-        && let Some(mut keys) = walk.next(door).await?
+        && let Some(mut keys) = walk.next(gateway).await?
     {
         keys.truncate(usize::try_from(left).unwrap_or(usize::MAX));
         left -= keys.len() as u64;
-        unlink(app, door, &keys, &mut found, false).await?;
+        unlink(app, gateway, &keys, &mut found, false).await?;
         progress.advance(keys.len() as u64);
     }
     progress.finish();
@@ -419,10 +425,10 @@ pub async fn exists(app: &App, args: &Exists) -> Result<Exit> {
         error: Option<String>,
     }
     let keys = keys_of(&args.options, &args.keys)?;
-    let mut door = DataDoor::open(app, args.options.namespace.as_deref()).await?;
-    keys.iter().try_for_each(|key| door.check_inside(key))?;
+    let mut gateway = GatewayClient::open(app, args.options.namespace.as_deref()).await?;
+    keys.iter().try_for_each(|key| gateway.check_inside(key))?;
     let requests: Vec<Vec<Vec<u8>>> = keys.iter().map(|key| vec![b"EXISTS".to_vec(), key.clone()]).collect();
-    let replies = door.pipeline(&requests).await?;
+    let replies = gateway.pipeline(&requests).await?;
     let (mut found, mut table, mut rows) = (KeyCounts::default(), Table::new(EXISTS_COLUMNS), Vec::new());
     for (key, reply) in keys.iter().zip(&replies) {
         let is_there = reply.as_integer() == Some(1);
@@ -446,25 +452,25 @@ pub async fn ttl(app: &App, args: &Ttl) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
     let key = key_of(&args.options, &args.key)?;
-    let mut door = DataDoor::open(app, args.options.namespace.as_deref()).await?;
-    door.check_inside(&key)?;
+    let mut gateway = GatewayClient::open(app, args.options.namespace.as_deref()).await?;
+    gateway.check_inside(&key)?;
     if let Some(ttl) = args.set {
         let ms = ttl.as_millis().to_string().into_bytes();
-        return match door.call(&[b"PEXPIRE".to_vec(), key.clone(), ms]).await? {
+        return match gateway.call(&[b"PEXPIRE".to_vec(), key.clone(), ms]).await? {
             Value::Integer(1) => Ok(Exit::Ok),
             _ => Err(no_such_key(&key)),
         };
     }
     if args.persist {
         let requests = [vec![b"PERSIST".to_vec(), key.clone()], vec![b"EXISTS".to_vec(), key.clone()]];
-        for reply in door.pipeline(&requests).await? {
+        for reply in gateway.pipeline(&requests).await? {
             if checked(reply)? == Value::Integer(1) {
                 return Ok(Exit::Ok);
             }
         }
         return Err(no_such_key(&key));
     }
-    let ttl_ms = match door.call(&[b"PTTL".to_vec(), key.clone()]).await? {
+    let ttl_ms = match gateway.call(&[b"PTTL".to_vec(), key.clone()]).await? {
         Value::Integer(-2) => return Err(no_such_key(&key)),
         Value::Integer(-1) => None,
         Value::Integer(ms) => Some(u64::try_from(ms).unwrap_or(0)),
@@ -494,8 +500,8 @@ pub async fn incr(app: &App, args: &Incr) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
     let key = key_of(&args.options, &args.key)?;
-    let mut door = DataDoor::open(app, args.options.namespace.as_deref()).await?;
-    door.check_inside(&key)?;
+    let mut gateway = GatewayClient::open(app, args.options.namespace.as_deref()).await?;
+    gateway.check_inside(&key)?;
     let mut requests = vec![vec![b"INCRBY".to_vec(), key.clone(), args.by.to_string().into_bytes()]];
     if let Some(ttl) = args.ttl {
         // Only when there is none yet: a counter of a time span keeps the span it began with.
@@ -503,7 +509,7 @@ pub async fn incr(app: &App, args: &Incr) -> Result<Exit> {
         requests.push(vec![b"PEXPIRE".to_vec(), key.clone(), ms, b"NX".to_vec()]);
     }
     let mut value = None;
-    for reply in door.pipeline(&requests).await? {
+    for reply in gateway.pipeline(&requests).await? {
         let reply = checked(reply)?;
         value = value.or(reply.as_integer());
     }

@@ -5,7 +5,7 @@ use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::flags::Format;
 use dcache_app::gateway::glob_of_prefix;
-use dcache_app::gateway::{BATCH, DataDoor};
+use dcache_app::gateway::{BATCH, GatewayClient};
 use dcache_app::output::{Column, Output, Table, show_bytes};
 use dcache_app::{App, is_describing};
 use dcache_bulk::encoding::Encoded;
@@ -26,9 +26,9 @@ pub struct ScanWalk {
 
 impl ScanWalk {
     /// `count` is how much work one step asks for. In a namespace with a prefix only keys with that prefix are asked for.
-    pub fn new(door: &DataDoor, pattern: Option<&[u8]>, cursor: u64, count: u64) -> ScanWalk {
+    pub fn new(gateway: &GatewayClient, pattern: Option<&[u8]>, cursor: u64, count: u64) -> ScanWalk {
         let pattern =
-            pattern.map(<[u8]>::to_vec).or_else(|| door.prefix().map(|prefix| glob_of_prefix(prefix.as_bytes())));
+            pattern.map(<[u8]>::to_vec).or_else(|| gateway.prefix().map(|prefix| glob_of_prefix(prefix.as_bytes())));
         ScanWalk { pattern, cursor, count: count.clamp(1, BATCH as u64), is_over: false }
     }
 
@@ -38,7 +38,7 @@ impl ScanWalk {
     }
 
     /// The next keys that fit, perhaps none; `None` at the end.
-    pub async fn next(&mut self, door: &mut DataDoor) -> Result<Option<Vec<Vec<u8>>>> {
+    pub async fn next(&mut self, gateway: &mut GatewayClient) -> Result<Option<Vec<Vec<u8>>>> {
         if self.is_over {
             return Ok(None);
         }
@@ -48,7 +48,7 @@ impl ScanWalk {
             request.extend([b"MATCH", pattern.as_slice()]);
         }
         request.extend([b"COUNT", count.as_bytes()]);
-        let reply = door.call(&request).await?;
+        let reply = gateway.call(&request).await?;
         let wrong = || CliError::failed("the node gave an answer to SCAN that does not fit");
         let [next, found] = reply.as_slice().ok_or_else(wrong)? else { return Err(wrong()) };
         let next = next.as_bytes().and_then(|text| std::str::from_utf8(text).ok()).and_then(|text| text.parse().ok());
@@ -59,7 +59,7 @@ impl ScanWalk {
             .ok_or_else(wrong)?
             .iter()
             .filter_map(|key| key.as_bytes().map(<[u8]>::to_vec))
-            .filter(|key| door.is_inside(key))
+            .filter(|key| gateway.is_inside(key))
             .collect();
         if keys.is_empty() {
             // Few keys fit: look at more of them each time.
@@ -101,22 +101,22 @@ pub async fn scan(app: &App, args: &Scan) -> Result<Exit> {
     let cursor: u64 = args.cursor.parse().map_err(|_| {
         CliError::usage(format!("{:?} is no cursor", args.cursor)).hint("take it from the line `more:`")
     })?;
-    let mut door = DataDoor::open(app, args.namespace.as_deref()).await?;
+    let mut gateway = GatewayClient::open(app, args.namespace.as_deref()).await?;
     let partitions = match args.with.contains(&With::Node) {
-        true => Some(door.control.partitions().await?),
+        true => Some(gateway.control.partitions().await?),
         false => None,
     };
     let limit = args.limit.unwrap_or(u64::MAX);
-    let mut walk = ScanWalk::new(&door, args.pattern.as_ref().map(|p| p.as_bytes()), cursor, limit);
+    let mut walk = ScanWalk::new(&gateway, args.pattern.as_ref().map(|p| p.as_bytes()), cursor, limit);
     let mut printer = Printer::new(app, args);
     let mut seen = 0;
     while seen < limit
-        && let Some(keys) = walk.next(&mut door).await?
+        && let Some(keys) = walk.next(&mut gateway).await?
     {
         seen += keys.len() as u64;
         walk.ask(limit.saturating_sub(seen));
         if !keys.is_empty() {
-            let rows = describe_keys(&mut door, &keys, &args.with, partitions.as_ref()).await?;
+            let rows = describe_keys(&mut gateway, &keys, &args.with, partitions.as_ref()).await?;
             printer.print(&keys, rows)?;
         }
     }
@@ -129,18 +129,18 @@ pub async fn scan(app: &App, args: &Scan) -> Result<Exit> {
 
 /// What `--with` asks for beside each key.
 async fn describe_keys(
-    door: &mut DataDoor,
+    gateway: &mut GatewayClient,
     keys: &[Vec<u8>],
     with: &[With],
     partitions: Option<&PartitionTable>,
 ) -> Result<Vec<ScanRow>> {
     let ask = |command: &str| keys.iter().map(|key| vec![command.as_bytes().to_vec(), key.clone()]).collect::<Vec<_>>();
     let sizes = match with.contains(&With::Size) {
-        true => door.pipeline(&ask("STRLEN")).await?,
+        true => gateway.pipeline(&ask("STRLEN")).await?,
         false => Vec::new(),
     };
     let ttls = match with.contains(&With::Ttl) {
-        true => door.pipeline(&ask("PTTL")).await?,
+        true => gateway.pipeline(&ask("PTTL")).await?,
         false => Vec::new(),
     };
     let rows = keys.iter().enumerate().map(|(position, key)| {

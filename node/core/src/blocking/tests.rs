@@ -1,13 +1,13 @@
 //! Clients that wait on one node: order, kinds, transactions, moves that wait for each other, and how waiting ends.
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Caller, Cluster};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// A client that waits for what it said.
 fn waiting<'a>(cluster: &'a Cluster, line: &str) -> Caller<'a> {
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.ask(line), "", "{line}");
     assert!(client.blocked.is_some(), "{line}");
     client
@@ -22,7 +22,7 @@ fn field(client: &mut Caller<'_>, name: &str) -> String {
 #[test]
 fn who_came_first_is_served_first() {
     let cluster = Cluster::new(1);
-    let mut pusher = cluster.client(0, Door::Gateway);
+    let mut pusher = cluster.client(0, ListenerKind::Gateway);
     let mut clients: Vec<Caller<'_>> = (0..4).map(|_| waiting(&cluster, "BLPOP k 0")).collect();
     assert_eq!(
         (field(&mut pusher, "blocked_clients"), field(&mut pusher, "total_blocking_keys")),
@@ -50,12 +50,12 @@ fn who_came_first_is_served_first() {
 #[test]
 fn what_is_said_behind_a_request_that_waits_is_answered_behind_it() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.ask("PING\r\nBLPOP k 0\r\nPING\r\nBLPOP k 0\r\nPING"), "+PONG|");
-    cluster.client(0, Door::Gateway).say("RPUSH k a");
+    cluster.client(0, ListenerKind::Gateway).say("RPUSH k a");
     assert_eq!(client.heard(), "*2|$1|k|$1|a|+PONG|");
     assert!(client.blocked.is_some());
-    cluster.client(0, Door::Gateway).say("RPUSH k b");
+    cluster.client(0, ListenerKind::Gateway).say("RPUSH k b");
     assert_eq!(client.heard(), "*2|$1|k|$1|b|+PONG|");
 }
 
@@ -72,10 +72,10 @@ fn each_command_answers_as_its_like_and_in_both_protocols() {
         (2, "BZPOPMIN k 0", "GEOADD k 13 38 a", "*3|$1|k|$1|a|$16|3479065152021743|"),
     ] {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         client.say(&format!("HELLO {version}"));
         assert_eq!(client.ask(line), "");
-        cluster.client(0, Door::Gateway).say(push);
+        cluster.client(0, ListenerKind::Gateway).say(push);
         assert_eq!(client.heard(), heard, "{line}");
     }
 }
@@ -85,7 +85,7 @@ fn a_client_waits_until_its_time_is_over() {
     for (version, null) in [(2, "*-1|"), (3, "_|")] {
         for line in ["BLPOP a b 1.5", "BLMOVE a b LEFT LEFT 1.5", "BZPOPMIN a 1.5", "BLMPOP 1.5 1 a LEFT"] {
             let cluster = Cluster::new(1);
-            let mut client = cluster.client(0, Door::Gateway);
+            let mut client = cluster.client(0, ListenerKind::Gateway);
             client.say(&format!("HELLO {version}"));
             client.say(line);
             fixture::pass(Duration::from_millis(1499));
@@ -100,7 +100,7 @@ fn a_client_waits_until_its_time_is_over() {
 #[test]
 fn arguments_are_looked_at_before_anybody_waits() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("SET s x");
     for (line, answer) in [
         ("BLPOP k", "-ERR wrong number of arguments for 'blpop' command|"),
@@ -126,7 +126,7 @@ fn arguments_are_looked_at_before_anybody_waits() {
 #[test]
 fn values_of_another_kind_serve_nobody() {
     let cluster = Cluster::new(1);
-    let mut pusher = cluster.client(0, Door::Gateway);
+    let mut pusher = cluster.client(0, ListenerKind::Gateway);
     let mut list = waiting(&cluster, "BLPOP k 0");
     let mut sorted = waiting(&cluster, "BZPOPMIN k 0");
     for line in ["SET k x", "DEL k", "SADD k x", "DEL k", "HSET k f v", "DEL k"] {
@@ -156,10 +156,10 @@ fn every_way_a_list_comes_to_be_serves() {
     ] {
         let cluster = Cluster::new(1);
         let mut client = waiting(&cluster, "BRPOP none k 0");
-        let mut other = cluster.client(0, Door::Gateway);
+        let mut other = cluster.client(0, ListenerKind::Gateway);
         other.say("SELECT 5");
         assert_eq!(other.ask("BRPOP k 0"), "", "another database");
-        let mut pusher = cluster.client(0, Door::Gateway);
+        let mut pusher = cluster.client(0, ListenerKind::Gateway);
         script.split('|').for_each(|line| drop(pusher.say(line)));
         assert_eq!(client.heard(), "*2|$1|k|$1|a|", "{script}");
         assert_eq!(other.heard(), "");
@@ -167,12 +167,12 @@ fn every_way_a_list_comes_to_be_serves() {
     for script in ["ZADD o 1 a|ZUNIONSTORE k 1 o", "ZADD o 1 a|ZRANGESTORE k o 0 -1", "ZINCRBY k 1 a"] {
         let cluster = Cluster::new(1);
         let mut client = waiting(&cluster, "BZPOPMAX k 0");
-        let mut pusher = cluster.client(0, Door::Gateway);
+        let mut pusher = cluster.client(0, ListenerKind::Gateway);
         script.split('|').for_each(|line| drop(pusher.say(line)));
         assert_eq!(client.heard(), "*3|$1|k|$1|a|$1|1|", "{script}");
     }
     let cluster = Cluster::new(1);
-    let mut pusher = cluster.client(0, Door::Gateway);
+    let mut pusher = cluster.client(0, ListenerKind::Gateway);
     pusher.say("RPUSH o a");
     let dumped = {
         let mut out = Vec::new();
@@ -191,7 +191,7 @@ fn every_way_a_list_comes_to_be_serves() {
 fn a_transaction_serves_when_it_is_over() {
     let cluster = Cluster::new(1);
     let mut client = waiting(&cluster, "BLPOP k 0");
-    let mut pusher = cluster.client(0, Door::Gateway);
+    let mut pusher = cluster.client(0, ListenerKind::Gateway);
     for line in ["MULTI", "LPUSH k a", "DEL k"] {
         pusher.say(line);
     }
@@ -213,7 +213,7 @@ fn a_transaction_serves_when_it_is_over() {
 #[test]
 fn nobody_waits_in_a_transaction() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("RPUSH x a b");
     let lines = [
         "MULTI",
@@ -235,7 +235,7 @@ fn nobody_waits_in_a_transaction() {
 fn the_first_of_a_client_s_keys_wins() {
     let cluster = Cluster::new(1);
     let mut client = waiting(&cluster, "BLPOP a b c 0");
-    let mut pusher = cluster.client(0, Door::Gateway);
+    let mut pusher = cluster.client(0, ListenerKind::Gateway);
     for line in ["MULTI", "RPUSH c 3", "RPUSH b 2", "EXEC"] {
         pusher.say(line);
     }
@@ -249,7 +249,7 @@ fn the_first_of_a_client_s_keys_wins() {
 #[test]
 fn several_clients_of_several_keys_share_what_comes() {
     let cluster = Cluster::new(1);
-    let mut pusher = cluster.client(0, Door::Gateway);
+    let mut pusher = cluster.client(0, ListenerKind::Gateway);
     let mut clients: Vec<Caller<'_>> = [
         "BLMPOP 0 2 a b LEFT COUNT 1",
         "BLMPOP 0 2 a b RIGHT COUNT 10",
@@ -271,7 +271,7 @@ fn several_clients_of_several_keys_share_what_comes() {
 #[test]
 fn moves_that_wait_for_each_other_follow() {
     let cluster = Cluster::new(1);
-    let mut pusher = cluster.client(0, Door::Gateway);
+    let mut pusher = cluster.client(0, ListenerKind::Gateway);
     let mut one = waiting(&cluster, "BLMOVE l1 l2 RIGHT LEFT 0");
     let mut two = waiting(&cluster, "BLMOVE l2 l3 LEFT RIGHT 0");
     pusher.say("RPUSH l1 foo");
@@ -294,7 +294,7 @@ fn moves_that_wait_for_each_other_follow() {
 #[test]
 fn a_move_to_a_value_of_another_kind_fails_and_leaves_what_is_there() {
     let cluster = Cluster::new(1);
-    let mut pusher = cluster.client(0, Door::Gateway);
+    let mut pusher = cluster.client(0, ListenerKind::Gateway);
     pusher.say("SET target nolist");
     let mut one = waiting(&cluster, "BRPOPLPUSH k target 0");
     let mut two = waiting(&cluster, "BRPOPLPUSH k other 0");
@@ -307,7 +307,7 @@ fn a_move_to_a_value_of_another_kind_fails_and_leaves_what_is_there() {
 #[test]
 fn clients_are_unblocked_by_others() {
     let cluster = Cluster::new(1);
-    let mut other = cluster.client(0, Door::Gateway);
+    let mut other = cluster.client(0, ListenerKind::Gateway);
     let mut client = waiting(&cluster, "BLPOP k 0");
     let id = client.session.id();
     assert_eq!(other.ask(&format!("CLIENT UNBLOCK {id}")), ":1|");
@@ -330,8 +330,8 @@ fn clients_are_unblocked_by_others() {
 #[test]
 fn watched_keys_change_when_a_waiter_is_served_and_not_before() {
     let cluster = Cluster::new(1);
-    let mut pusher = cluster.client(0, Door::Gateway);
-    let mut watcher = cluster.client(0, Door::Gateway);
+    let mut pusher = cluster.client(0, ListenerKind::Gateway);
+    let mut watcher = cluster.client(0, ListenerKind::Gateway);
     for (pushes, answer) in [(false, "*1|$1|v|"), (true, "*-1|")] {
         let client = waiting(&cluster, "BRPOPLPUSH src dst 0");
         for line in ["SET s v", "WATCH dst", "MULTI", "GET s"] {
@@ -348,11 +348,11 @@ fn watched_keys_change_when_a_waiter_is_served_and_not_before() {
 #[test]
 fn silent_clients_wait_too_and_hear_nothing() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("CLIENT REPLY OFF");
     assert_eq!(client.ask("BLPOP k 0\r\nCLIENT REPLY ON"), "");
     assert!(client.blocked.is_some());
-    cluster.client(0, Door::Gateway).say("RPUSH k a");
+    cluster.client(0, ListenerKind::Gateway).say("RPUSH k a");
     assert_eq!(client.heard(), "+OK|");
     assert_eq!(client.ask("LLEN k"), ":0|");
 }
@@ -360,7 +360,7 @@ fn silent_clients_wait_too_and_hear_nothing() {
 #[test]
 fn a_request_that_waited_is_counted_once() {
     let cluster = Cluster::new(1);
-    let mut pusher = cluster.client(0, Door::Gateway);
+    let mut pusher = cluster.client(0, ListenerKind::Gateway);
     let mut client = waiting(&cluster, "BLPOP k 0");
     pusher.say("RPUSH k a");
     client.heard();
@@ -372,7 +372,7 @@ fn a_request_that_waited_is_counted_once() {
 fn what_expired_serves_nobody() {
     let cluster = Cluster::new(1);
     let mut client = waiting(&cluster, "BLPOP k 0");
-    let mut pusher = cluster.client(0, Door::Gateway);
+    let mut pusher = cluster.client(0, ListenerKind::Gateway);
     for line in ["MULTI", "RPUSH k a", "PEXPIRE k -1", "EXEC"] {
         pusher.say(line);
     }
@@ -387,7 +387,7 @@ fn what_nobody_told_is_found_by_the_background() {
     let mut client = waiting(&cluster, "BLPOP k 0");
     // As if the push had not looked: the registry forgets for a moment that anybody waits.
     let places = node.blocking.places.swap(0, std::sync::atomic::Ordering::Relaxed);
-    cluster.client(0, Door::Gateway).say("RPUSH k a");
+    cluster.client(0, ListenerKind::Gateway).say("RPUSH k a");
     node.blocking.places.store(places, std::sync::atomic::Ordering::Relaxed);
     assert_eq!(client.heard(), "");
     fixture::pass(Duration::from_millis(600));

@@ -6,7 +6,7 @@ use super::split::Split;
 use super::{
     ASK_AGAIN_EVERY, Fanout, FanoutPlan, ForwardError, Origin, Part, Piece, PieceAnswer, merge, own_request, scripts,
 };
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Merge};
 use crate::node::Node;
 use crate::replication::hold::Hold;
@@ -61,7 +61,7 @@ impl AnsweredFanout<'_> {
         let origin = self.retried();
         let Origin { command, worker, database, .. } = origin;
         let among = (database, command.first_key(args).map(|key| slot_in(database, key)));
-        match route::route(self.view, Door::Gateway, command, args, among, self.node.now())? {
+        match route::route(self.view, ListenerKind::Gateway, command, args, among, self.node.now())? {
             Route::There(to) => {
                 let takes_long = !self.parts[0].patience.is_zero();
                 Ok(Some(Fanout::whole(origin, to, args).may_take_long(takes_long).with_barrier(self.delay())))

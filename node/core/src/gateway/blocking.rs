@@ -13,7 +13,7 @@
 use super::merge::{malformed, read_length};
 use super::{ASK_AGAIN_EVERY, Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, Part, hold_whole};
 use crate::blocking::{Asker, Blocked, WaitEnd, Waited};
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command, Find, Flags, key_indexes};
 use crate::handlers::ClientState;
 use crate::monitoring::stages::Stages;
@@ -100,10 +100,11 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
     let view = node.view_of_worker(origin.worker);
     let request = blocked.request();
     let planned = with_request(&request, |command, args| {
-        let routed = match blocked.door() {
-            Door::Cluster => {
+        let routed = match blocked.listener_kind() {
+            ListenerKind::Cluster => {
                 let first = command.first_key(args).map(|key| slot_in(origin.database, key));
-                route::route(&view, Door::Cluster, command, args, (origin.database, first), origin.started).map(|_| ())
+                route::route(&view, ListenerKind::Cluster, command, args, (origin.database, first), origin.started)
+                    .map(|_| ())
             }
             _ => Ok(()),
         };
@@ -112,7 +113,7 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
     let (mut out, mut holds) = (Vec::new(), Vec::new());
     let pieces = match planned.unwrap_or(Err(WireError::Syntax)) {
         Ok(pieces) => pieces,
-        Err(WireError::ClusterDown { .. }) if blocked.door() != Door::Cluster => {
+        Err(WireError::ClusterDown { .. }) if blocked.listener_kind() != ListenerKind::Cluster => {
             return Waited::Still(later(node, blocked));
         }
         Err(error) => return blocked.over(node, WaitEnd::Failed(error)),

@@ -8,7 +8,7 @@
 use super::{
     ASK_AGAIN_EVERY, AnsweredFanout, Fanout, FanoutPlan, ForwardError, LINE_SHIFT, Origin, SCRIPTS, own_request,
 };
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command, Gateway, Marks};
 use crate::memcached;
 use crate::node::Node;
@@ -136,7 +136,7 @@ impl AnsweredFanout<'_> {
             _ => command::find(args).ok_or(WireError::NotServing)?,
         };
         let among = (database, command.first_key(args).map(|key| slot_in(database, key)));
-        match route::route(self.view, Door::Gateway, command, args, among, self.node.now())? {
+        match route::route(self.view, ListenerKind::Gateway, command, args, among, self.node.now())? {
             Route::There(to) => Ok(Fanout::whole(origin, to, args).may_take_long(true).with_barrier(ASK_AGAIN_EVERY)),
             _ => {
                 let again = job_of(self.node, request.clone(), command, args);

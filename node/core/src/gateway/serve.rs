@@ -3,7 +3,7 @@
 use super::scripts::RunOrder;
 use super::{acted, blocking, copies, own_request, scripts, watched};
 use crate::access::Access;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command};
 use crate::handlers::ClientState;
 use crate::handlers::run::Invocation;
@@ -231,7 +231,8 @@ pub(crate) fn run_served(
     if let Some(place) = &place {
         node.stats().worker(worker).record_partition(view.partition_of(place.slot).index());
     }
-    let (now, is_told_later, door) = (node.now(), false, Door::Peer);
+    let (now, is_told_later, listener_kind) = (node.now(), false, ListenerKind::Peer);
     let now_ms = node.time.entry_ms(now);
-    Invocation { node, view, door, command, args, database, place, now, now_ms, is_told_later }.run(state, out, holds)
+    Invocation { node, view, listener_kind, command, args, database, place, now, now_ms, is_told_later }
+        .run(state, out, holds)
 }

@@ -7,7 +7,7 @@ pub(crate) mod pinned;
 
 use super::scan::CURSOR_BITS;
 use super::*;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::gateway::Served;
 use crate::session::Step;
 use crate::tests::fixture::{self, Caller, Cluster, id, key_of};
@@ -34,7 +34,7 @@ fn page_of(reply: &str) -> (u64, Vec<String>) {
 }
 
 fn gateway(cluster: &Cluster) -> Caller<'_> {
-    cluster.client(0, Door::Gateway)
+    cluster.client(0, ListenerKind::Gateway)
 }
 
 /// Takes a node down for all others, as the metadata does.
@@ -71,10 +71,10 @@ fn any_node_answers_for_any_key() {
     let cluster = Cluster::new(3);
     for n in 0..300 {
         let (key, value) = (format!("k{n}"), format!("v{n}"));
-        assert_eq!(cluster.client(n % 3, Door::Gateway).call(&["SET", &key, &value]), "+OK\r\n");
+        assert_eq!(cluster.client(n % 3, ListenerKind::Gateway).call(&["SET", &key, &value]), "+OK\r\n");
         let expected = format!("${}\r\n{value}\r\n", value.len());
         for number in 0..3 {
-            assert_eq!(cluster.client(number, Door::Gateway).call(&["GET", &key]), expected);
+            assert_eq!(cluster.client(number, ListenerKind::Gateway).call(&["GET", &key]), expected);
         }
     }
     let items: Vec<u64> = cluster.nodes.iter().map(|node| node.items()).collect();
@@ -226,7 +226,7 @@ fn a_scan_walks_every_node_and_its_cursors_fit_every_client() {
         client.call(&["SET", key, "v"]);
     }
     for number in 0..3 {
-        let mut client = cluster.client(number, Door::Gateway);
+        let mut client = cluster.client(number, ListenerKind::Gateway);
         let (mut seen, mut cursor, mut pages) = (BTreeSet::new(), 0, 0);
         loop {
             let (next, found) = page_of(&client.call(&["SCAN", &cursor.to_string(), "COUNT", "7"]));
@@ -250,7 +250,7 @@ fn a_few_keys_of_all_nodes_come_in_one_page() {
     let keys: BTreeSet<String> = (0..3).map(|node| key_of(node, 3, 0)).collect();
     keys.iter().for_each(|key| drop(client.call(&["SET", key, "v"])));
     for number in 0..3 {
-        let (next, found) = page_of(&cluster.client(number, Door::Gateway).call(&["SCAN", "0"]));
+        let (next, found) = page_of(&cluster.client(number, ListenerKind::Gateway).call(&["SCAN", "0"]));
         assert_eq!((next, found.into_iter().collect()), (0, keys.clone()));
     }
     take_down(&cluster, 2);
@@ -286,7 +286,7 @@ fn what_writes_one_key_runs_on_values_of_several_nodes() {
     let cluster = Cluster::new(3);
     let [a, b, c, d, e] = [(0, 0), (1, 0), (2, 0), (0, 1), (1, 1)].map(|(node, salt)| key_of(node, 3, salt));
     for at in 0..3 {
-        let mut client = cluster.client(at, Door::Gateway);
+        let mut client = cluster.client(at, ListenerKind::Gateway);
         client.say("FLUSHALL");
         client.say(&format!("SADD {a} 1 2 3"));
         client.say(&format!("SADD {b} 2 3 4"));
@@ -336,7 +336,7 @@ fn what_writes_one_key_runs_on_values_of_several_nodes() {
 fn sort_looks_at_keys_of_all_nodes() {
     let cluster = Cluster::new(3);
     for at in 0..3 {
-        let mut client = cluster.client(at, Door::Gateway);
+        let mut client = cluster.client(at, ListenerKind::Gateway);
         client.say("FLUSHALL");
         client.say("RPUSH list 3 1 2");
         for (element, weight) in [(1, 30), (2, 10), (3, 20)] {

@@ -6,7 +6,7 @@
 use super::Context;
 use super::pubsub::tell;
 use crate::clients::Client;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::clients::traced::TraceParent;
 use crate::command::name_of;
 use crate::node::pause::Pause;
@@ -461,7 +461,7 @@ pub fn client_help(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// How this node shows itself at a door: clients of the cluster door see a cluster.
 pub(super) fn is_cluster(context: &Context<'_>) -> bool {
-    context.door != Door::Gateway
+    context.listener_kind != ListenerKind::Gateway
 }
 
 #[cfg(test)]

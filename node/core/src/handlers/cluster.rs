@@ -10,7 +10,7 @@
 //! is an operator's business and names its `dcache` verb. The gateway door presents one standalone node and has none of this.
 
 use super::Context;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::view::{Owner, ViewNode};
 use dcache_keyspace::{help, number};
 use dcache_protocol::error::WireError;
@@ -106,11 +106,11 @@ fn is_hostname(host: &str) -> bool {
 
 /// Refuses on the gateway door, which presents one standalone node.
 fn require_cluster(context: &Context<'_>) -> Result<(), WireError> {
-    match context.door {
-        Door::Gateway | Door::Memcached => {
+    match context.listener_kind {
+        ListenerKind::Gateway | ListenerKind::Memcached => {
             Err(WireError::Other("ERR This instance has cluster support disabled".into()))
         }
-        Door::Cluster | Door::Peer => Ok(()),
+        ListenerKind::Cluster | ListenerKind::Peer => Ok(()),
     }
 }
 
@@ -353,7 +353,7 @@ mod tests {
     #[test]
     fn slots_are_told_as_redis_does() {
         let cluster = Cluster::new(2);
-        let mut client = cluster.client(0, Door::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Cluster);
         let node = |number: usize, map: &str| {
             format!("*4\r\n$8\r\n10.0.0.{}\r\n:7400\r\n$40\r\n{}\r\n{map}\r\n", number + 1, id(number).redis_id())
         };
@@ -367,7 +367,7 @@ mod tests {
     #[test]
     fn shards_are_told_as_redis_does() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Cluster);
         let expected = |outer: &str, inner: &str| {
             format!(
                 "*1\r\n{outer}\r\n$5\r\nslots\r\n*2\r\n:0\r\n:16383\r\n$5\r\nnodes\r\n*1\r\n{inner}\r\n\
@@ -390,7 +390,7 @@ mod tests {
                 for hello in ["HELLO 2", "HELLO 3"] {
                     let told: Vec<String> = (0..3)
                         .map(|number| {
-                            let mut client = cluster.client(number, Door::Cluster);
+                            let mut client = cluster.client(number, ListenerKind::Cluster);
                             client.say(hello);
                             client.say(line)
                         })
@@ -398,7 +398,7 @@ mod tests {
                     assert!(told.iter().all(|reply| *reply == told[0]), "{line} {hello}");
                 }
             }
-            let slots = value_of(&cluster.client(1, Door::Cluster).say("CLUSTER SLOTS"));
+            let slots = value_of(&cluster.client(1, ListenerKind::Cluster).say("CLUSTER SLOTS"));
             let mut next = 0;
             for entry in array_of(&slots) {
                 let entry = array_of(entry);
@@ -419,7 +419,7 @@ mod tests {
         metadata.nodes.insert(idle.id, idle);
         cluster.publish(&metadata);
         let lines = |number: usize| {
-            let reply = cluster.client(number, Door::Cluster).say("CLUSTER NODES");
+            let reply = cluster.client(number, ListenerKind::Cluster).say("CLUSTER NODES");
             let text = value_of(&reply).as_bytes().expect("text").to_vec();
             String::from_utf8(text).expect("text").lines().map(String::from).collect::<Vec<String>>()
         };
@@ -438,8 +438,8 @@ mod tests {
         };
         assert_eq!(lines(0), expected(0));
         assert_eq!(lines(2), expected(2));
-        let slots = cluster.client(0, Door::Cluster).say("CLUSTER SLOTS");
-        let shards = cluster.client(0, Door::Cluster).say("CLUSTER SHARDS");
+        let slots = cluster.client(0, ListenerKind::Cluster).say("CLUSTER SLOTS");
+        let shards = cluster.client(0, ListenerKind::Cluster).say("CLUSTER SHARDS");
         assert!(!slots.contains("cache-4") && !shards.contains("cache-4"), "nodes without slots are in NODES only");
         assert!(shards.contains("$6\r\nhealth\r\n$4\r\nfail\r\n"));
     }
@@ -447,7 +447,7 @@ mod tests {
     #[test]
     fn info_says_what_is_served() {
         let cluster = Cluster::new(3);
-        let mut client = cluster.client(0, Door::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Cluster);
         let head = |reply: String| reply.lines().skip(1).take(9).map(String::from).collect::<Vec<String>>();
         let expected = |served: u32| {
             [
@@ -473,7 +473,7 @@ mod tests {
     fn a_node_that_does_not_know_its_cluster_yet_shows_no_empty_one() {
         let cluster = Cluster::new(2);
         cluster.nodes[0].publish(Arc::new(dcache_cluster::metadata::Metadata::empty()), None);
-        let mut client = cluster.client(0, Door::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Cluster);
         for line in ["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES"] {
             assert_eq!(client.say(line), "-LOADING dcache does not know its cluster yet\r\n");
         }
@@ -482,7 +482,7 @@ mod tests {
     #[test]
     fn keys_elsewhere_are_redirected() {
         let cluster = Cluster::new(2);
-        let mut client = cluster.client(0, Door::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Cluster);
         let [mine, other] = [0, 1].map(|number| key_of(number, 2, 0));
         assert_eq!(client.call(&["SET", &mine, "v"]), "+OK\r\n");
         let slot = slot_of(other.as_bytes());
@@ -510,7 +510,7 @@ mod tests {
     fn what_was_handed_over_is_passed_on_until_its_new_owner_has_heard_of_it() {
         let cluster = Cluster::new(2);
         let key = key_of(0, 2, 0);
-        let mut client = cluster.client(0, Door::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Cluster);
         client.node.renew_lease(client.node.now() + HANDING_OVER * 3);
         fixture::pass(HANDING_OVER);
         client.node.publish(all_moved(), None);
@@ -535,7 +535,7 @@ mod tests {
     fn what_is_handed_over_soon_after_the_start_is_passed_on_too() {
         let cluster = Cluster::new(2);
         let key = key_of(0, 2, 0);
-        let mut client = cluster.client(0, Door::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Cluster);
         client.node.renew_lease(client.node.now() + HANDING_OVER);
         client.node.publish(all_moved(), None);
         let mut request = Vec::new();
@@ -549,7 +549,7 @@ mod tests {
     fn what_was_taken_over_while_this_node_stood_still_is_not_passed_on() {
         let cluster = Cluster::new(2);
         let key = key_of(0, 2, 0);
-        let mut client = cluster.client(0, Door::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Cluster);
         client.node.renew_lease(client.node.now() + HANDING_OVER);
         fixture::pass(HANDING_OVER * 3);
         client.node.renew_lease(client.node.now() + HANDING_OVER);
@@ -582,7 +582,7 @@ mod tests {
     fn a_request_that_waits_gets_all_of_its_time() {
         let cluster = Cluster::new(2);
         let key = key_of(0, 2, 0);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         let without_lease = |client: &mut fixture::Caller<'_>| {
             let step = step_of(client, &["SET", &key, "v"]);
             assert!(matches!(step, Step::Pause), "{step:?}");
@@ -603,7 +603,7 @@ mod tests {
     fn nothing_is_read_where_another_node_has_become_primary() {
         let cluster = Cluster::new(2);
         let key = key_of(0, 2, 0);
-        let mut client = cluster.client(0, Door::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Cluster);
         client.node.renew_lease(client.node.now() + HANDING_OVER);
         cluster.publish(&of_epoch(6, true));
         assert_eq!(client.call(&["GET", &key]), "$-1\r\n");
@@ -612,14 +612,14 @@ mod tests {
         let step = step_of(&mut client, &["GET", &key]);
         assert!(matches!(step, Step::Pause), "{step:?}");
         cluster.publish(&dcache_cluster::metadata::Metadata { epoch: Epoch(7), ..(*all_moved()).clone() });
-        assert_eq!(cluster.client(1, Door::Cluster).call(&["SET", &key, "v"]), "+OK\r\n");
+        assert_eq!(cluster.client(1, ListenerKind::Cluster).call(&["SET", &key, "v"]), "+OK\r\n");
         assert_eq!(client.call(&["GET", &key]), "$1\r\nv\r\n", "by whoever is primary now");
     }
 
     #[test]
     fn slots_keys_are_counted_and_listed() {
         let cluster = Cluster::new(2);
-        let mut client = cluster.client(0, Door::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Cluster);
         let key = key_of(0, 2, 0);
         let slot = slot_of(key.as_bytes());
         client.call(&["SET", &key, "v"]);
@@ -637,7 +637,7 @@ mod tests {
     #[test]
     fn ids_are_forty_digits() {
         let cluster = Cluster::new(2);
-        let mut client = cluster.client(1, Door::Cluster);
+        let mut client = cluster.client(1, ListenerKind::Cluster);
         assert_eq!(client.say("CLUSTER MYID"), format!("$40\r\n{}\r\n", id(1).redis_id()));
         assert_eq!(client.say("CLUSTER MYSHARDID"), format!("$40\r\n{}\r\n", id(1).redis_id()));
         assert_eq!(client.say(&format!("CLUSTER REPLICAS {}", id(0).redis_id())), "*0\r\n");
@@ -649,7 +649,7 @@ mod tests {
     #[test]
     fn what_operators_do_names_their_verb() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Cluster);
         assert_eq!(
             client.say("CLUSTER MEET 10.0.0.9 7400"),
             "-ERR CLUSTER MEET is not a client's business in dcache; use: dcache cluster init -f cluster.yaml\r\n"
@@ -682,7 +682,7 @@ mod tests {
     #[test]
     fn the_gateway_door_has_no_cluster() {
         let cluster = Cluster::new(2);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         for line in [
             "CLUSTER SLOTS",
             "CLUSTER SHARDS",
@@ -699,7 +699,7 @@ mod tests {
         ] {
             assert_eq!(client.say(line), "-ERR This instance has cluster support disabled\r\n", "{line}");
         }
-        let mut client = cluster.client(0, Door::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Cluster);
         for line in ["READONLY", "READWRITE", "ASKING"] {
             assert_eq!(client.say(line), "+OK\r\n");
         }

@@ -344,16 +344,16 @@ pub fn config_help(context: &mut Context<'_>) -> Result<(), WireError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::clients::door::Door;
+    use crate::clients::listener_kind::ListenerKind;
     use crate::tests::fixture::{self, Cluster};
     use std::time::Duration;
 
     #[test]
     fn idle_clients_are_ended_after_the_time_that_is_set_and_subscribers_are_not() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
-        let mut idle = cluster.client(0, Door::Gateway);
-        let mut subscriber = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
+        let mut idle = cluster.client(0, ListenerKind::Gateway);
+        let mut subscriber = cluster.client(0, ListenerKind::Gateway);
         subscriber.say("SUBSCRIBE a");
         idle.say("PING");
         assert_eq!(client.ask("CONFIG SET timeout 10 slowlog-max-len 5"), "+OK|");
@@ -367,7 +367,7 @@ mod tests {
     #[test]
     fn settings_change_together_or_not_at_all() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         for (line, reply) in [
             ("CONFIG SET timeout 10 nosuch 1", "-ERR Unknown option or number of arguments for CONFIG SET - 'nosuch'|"),
             (
@@ -400,7 +400,7 @@ mod tests {
     #[test]
     fn settings_are_read_by_pattern() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         assert_eq!(client.say("CONFIG GET databases"), "*2\r\n$9\r\ndatabases\r\n$2\r\n16\r\n");
         assert_eq!(client.say("CONFIG GET timeout"), "*2\r\n$7\r\ntimeout\r\n$1\r\n0\r\n");
         assert_eq!(client.say("CONFIG GET Slave-Read-Only"), "*2\r\n$15\r\nslave-read-only\r\n$3\r\nyes\r\n");
@@ -414,7 +414,7 @@ mod tests {
         assert!(client.say("CONFIG GET *").starts_with("%5"));
         assert_eq!(client.ask("CONFIG GET *max-*-entries* maxmem*y").matches("-entries|").count(), 6);
         assert_eq!(client.ask("CONFIG GET hash-max-listpack-entries"), "%1|$25|hash-max-listpack-entries|$3|128|");
-        let mut client = cluster.client(0, Door::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Cluster);
         assert_eq!(client.say("CONFIG GET port"), "*2\r\n$4\r\nport\r\n$4\r\n7400\r\n");
         assert_eq!(client.say("CONFIG GET bind"), "*2\r\n$4\r\nbind\r\n$8\r\n10.0.0.1\r\n");
         assert_eq!(client.say("CONFIG GET cluster-e*"), "*2\r\n$15\r\ncluster-enabled\r\n$3\r\nyes\r\n");
@@ -423,7 +423,7 @@ mod tests {
     #[test]
     fn what_is_one_block_follows_the_settings_that_clients_of_redis_know() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         let long = "x".repeat(12);
         for (setting, write, small, large) in [
             ("hash-max-listpack-entries 2", "HSET k a 1 b 2 c 3", "listpack", "hashtable"),
@@ -462,9 +462,9 @@ mod tests {
     #[test]
     fn memory_and_policy_are_those_of_the_namespace() {
         let cluster = Cluster::new(2);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         assert_eq!(client.ask("CONFIG SET maxmemory 1mb maxmemory-policy noeviction"), "+OK|");
-        let mut other = cluster.client(1, Door::Gateway);
+        let mut other = cluster.client(1, ListenerKind::Gateway);
         assert_eq!(other.ask("CONFIG GET maxmemory"), "*2|$9|maxmemory|$7|1048576|");
         assert_eq!(other.ask("CONFIG GET maxmemory-policy"), "*2|$16|maxmemory-policy|$10|noeviction|");
         assert_eq!(client.ask("CONFIG SET maxmemory 0"), "+OK|");
@@ -498,7 +498,7 @@ mod tests {
     #[test]
     fn settings_change_only_to_what_they_are() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         for (line, reply) in [
             ("CONFIG SET maxmemory 64mib", "+OK"),
             ("CONFIG SET appendonly NO timeout 0", "+OK"),

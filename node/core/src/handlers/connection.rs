@@ -6,7 +6,7 @@
 
 use super::{Context, acl, pubsub};
 use crate::access::AccessChecks;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::handlers::Replies;
 use dcache_keyspace::number;
 use dcache_protocol::REDIS_VERSION;
@@ -66,7 +66,7 @@ pub fn hello(context: &mut Context<'_>) -> Result<(), WireError> {
     }
     context.client.set_version(version);
     context.reply.set_version(version);
-    let mode = if context.door == Door::Gateway { "standalone" } else { "cluster" };
+    let mode = if context.listener_kind == ListenerKind::Gateway { "standalone" } else { "cluster" };
     let id = i64::try_from(context.client.id).unwrap_or(i64::MAX);
     let reply = &mut context.reply;
     reply.map(7);
@@ -159,7 +159,7 @@ pub fn reset(context: &mut Context<'_>) -> Result<(), WireError> {
 
 pub fn select(context: &mut Context<'_>) -> Result<(), WireError> {
     let index = number::parse_integer(context.arg(1)).ok_or(WireError::NotInteger)?;
-    if context.door != Door::Gateway && index != 0 {
+    if context.listener_kind != ListenerKind::Gateway && index != 0 {
         return Err(other("ERR SELECT is not allowed in cluster mode"));
     }
     context.client.set_database(context.view.database_at(index).ok_or(WireError::InvalidDatabase)?);
@@ -254,7 +254,7 @@ pub fn client_no_touch(context: &mut Context<'_>) -> Result<(), WireError> {
 /// `CLIENT MAINT_NOTIFICATIONS ON|OFF [option value ...]`: whether to be told [`crate::notifications::news`]. Options say in which form a client
 /// would like addresses; it gets those of `CLUSTER SLOTS`. A gateway has no such news, and as little of the subcommand.
 pub fn client_maint_notifications(context: &mut Context<'_>) -> Result<(), WireError> {
-    if context.door == Door::Gateway {
+    if context.listener_kind == ListenerKind::Gateway {
         let name = String::from_utf8_lossy(context.arg(1));
         return Err(other(format!("ERR unknown subcommand '{name}'. Try CLIENT HELP.")));
     }
@@ -311,13 +311,13 @@ mod tests {
     #[test]
     fn hello_greets_in_the_version_it_agrees_on() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         assert_eq!(client.say("HELLO"), hello_of("*14", 2, 1, "standalone"));
         assert_eq!(client.say("HELLO 3"), hello_of("%7", 3, 1, "standalone"));
         assert_eq!(client.say("HELLO"), hello_of("%7", 3, 1, "standalone"));
         assert_eq!(client.say("GET none"), "_\r\n");
         assert_eq!(client.say("HELLO 2"), hello_of("*14", 2, 1, "standalone"));
-        let mut client = cluster.client(0, Door::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Cluster);
         assert_eq!(client.say("hello 3 auth default any SetName me"), hello_of("%7", 3, 2, "cluster"));
         assert_eq!(client.say("CLIENT GETNAME"), "$2\r\nme\r\n");
     }
@@ -325,7 +325,7 @@ mod tests {
     #[test]
     fn a_wrong_hello_changes_nothing() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         for (line, error) in [
             ("HELLO 4", "NOPROTO unsupported protocol version"),
             ("HELLO 1", "NOPROTO unsupported protocol version"),
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn there_is_one_user_without_a_password() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         assert_eq!(
             client.say("AUTH secret"),
             "-ERR AUTH <password> called without any password configured for the default user. \
@@ -360,7 +360,7 @@ mod tests {
     #[test]
     fn ping_and_echo() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         assert_eq!(client.say("PING"), "+PONG\r\n");
         assert_eq!(client.say("PING hi"), "$2\r\nhi\r\n");
         assert_eq!(client.say("PING a b"), "-ERR wrong number of arguments for 'ping' command\r\n");
@@ -370,7 +370,7 @@ mod tests {
     #[test]
     fn databases_are_sixteen_on_the_gateway_and_one_on_the_cluster_door() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         for (index, reply) in [
             ("0", "+OK"),
             ("15", "+OK"),
@@ -381,7 +381,7 @@ mod tests {
         ] {
             assert_eq!(client.call(&["SELECT", index]), format!("{reply}\r\n"));
         }
-        let mut client = cluster.client(0, Door::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Cluster);
         assert_eq!(client.say("SELECT 0"), "+OK\r\n");
         assert_eq!(client.say("SELECT 1"), "-ERR SELECT is not allowed in cluster mode\r\n");
     }
@@ -389,7 +389,7 @@ mod tests {
     #[test]
     fn reset_starts_anew() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         client.say("HELLO 3 SETNAME me");
         client.say("SELECT 3");
         client.say("SET k v");
@@ -403,7 +403,7 @@ mod tests {
     #[test]
     fn a_client_is_listed_as_redis_does() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         assert_eq!(client.say("CLIENT ID"), ":1\r\n");
         assert_eq!(client.say("CLIENT SETNAME me"), "+OK\r\n");
         assert_eq!(client.say("CLIENT SETINFO LIB-NAME redis-py"), "+OK\r\n");
@@ -415,7 +415,7 @@ mod tests {
                     multi=-1 watch=0 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r \
                     cmd=client|info user=default redir=-1 resp=2 lib-name=redis-py lib-ver=5.0.1\n";
         assert_eq!(client.say("CLIENT INFO"), format!("${}\r\n{line}\r\n", line.len()));
-        let mut second = cluster.client(0, Door::Cluster);
+        let mut second = cluster.client(0, ListenerKind::Cluster);
         let list = second.say("CLIENT LIST");
         let ids: Vec<&str> = list.lines().skip(1).filter_map(|line| line.split(' ').next()).collect();
         assert_eq!(ids, ["id=1", "id=2", ""]);
@@ -432,7 +432,7 @@ mod tests {
     #[test]
     fn names_are_printable_and_bounded() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         let spaces = "cannot contain spaces, newlines or special characters.";
         assert_eq!(client.call(&["CLIENT", "SETNAME", "a b"]), format!("-ERR Client names {spaces}\r\n"));
         assert_eq!(client.call(&["CLIENT", "SETINFO", "lib-name", "a\nb"]), format!("-ERR lib-name {spaces}\r\n"));
@@ -450,7 +450,7 @@ mod tests {
     #[test]
     fn switches_are_on_or_off() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         for name in ["NO-EVICT", "NO-TOUCH"] {
             assert_eq!(client.call(&["CLIENT", name, "on"]), "+OK\r\n");
             assert_eq!(client.call(&["CLIENT", name, "OFF"]), "+OK\r\n");

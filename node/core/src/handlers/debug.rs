@@ -88,14 +88,14 @@ pub fn debug_help(context: &mut Context<'_>) -> Result<(), WireError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::clients::door::Door;
+    use crate::clients::listener_kind::ListenerKind;
     use crate::tests::fixture::{self, Cluster};
     use std::time::Duration;
 
     #[test]
     fn debug_is_for_nodes_that_allow_it() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         let refused = "-ERR DEBUG command not allowed: start the node with --debug-commands to allow it|";
         for line in ["DEBUG SLEEP 1", "DEBUG OBJECT k", "DEBUG SET-ACTIVE-EXPIRE 0", "DEBUG JMAP"] {
             assert_eq!(client.ask(line), refused);

@@ -9,7 +9,7 @@ pub(crate) mod joined;
 use super::server::served_keys;
 use super::{Context, function};
 use crate::access::acl_log::DenialReason;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::clients::subscribed::SubscriptionKind;
 use crate::command::COMMANDS;
 use crate::monitoring::history::InfoBase;
@@ -75,9 +75,9 @@ fn my_record<'a>(context: &Context<'a>) -> Option<&'a NodeRecord> {
 
 /// Host and port of the door the client came through.
 pub(super) fn my_address<'a>(context: &Context<'a>) -> (&'a str, &'a str) {
-    let address = my_record(context).map_or("", |record| match context.door {
-        Door::Gateway | Door::Memcached => record.addresses.gateway.as_str(),
-        Door::Cluster | Door::Peer => record.addresses.cluster.as_str(),
+    let address = my_record(context).map_or("", |record| match context.listener_kind {
+        ListenerKind::Gateway | ListenerKind::Memcached => record.addresses.gateway.as_str(),
+        ListenerKind::Cluster | ListenerKind::Peer => record.addresses.cluster.as_str(),
     });
     address.rsplit_once(':').unwrap_or((address, "0"))
 }
@@ -89,7 +89,7 @@ fn server_section(context: &Context<'_>, lines: &mut InfoLines) {
         record.map_or(context.view.me.redis_id(), |record| dcache_protocol::NodeId(record.incarnation.0).redis_id());
     lines.add("redis_version", REDIS_VERSION);
     lines.add("dcache_version", VERSION);
-    lines.add("redis_mode", if context.door == Door::Gateway { "standalone" } else { "cluster" });
+    lines.add("redis_mode", if context.listener_kind == ListenerKind::Gateway { "standalone" } else { "cluster" });
     lines.add("os", std::env::consts::OS);
     lines.add("arch_bits", usize::BITS);
     lines.add("multiplexing_api", "epoll");
@@ -388,7 +388,7 @@ fn errorstats_section(context: &Context<'_>, lines: &mut InfoLines) {
 }
 
 fn cluster_section(context: &Context<'_>, lines: &mut InfoLines) {
-    lines.add("cluster_enabled", u8::from(context.door != Door::Gateway));
+    lines.add("cluster_enabled", u8::from(context.listener_kind != ListenerKind::Gateway));
 }
 
 /// Entries looked at for a mean time to live, at once and in all.
@@ -481,7 +481,7 @@ pub(super) mod tests {
     #[test]
     fn info_has_the_sections_that_are_asked_for() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         let default = [
             "Server",
             "Clients",
@@ -512,8 +512,8 @@ pub(super) mod tests {
     #[test]
     fn info_has_what_clients_read() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
-        let other = cluster.client(0, Door::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
+        let other = cluster.client(0, ListenerKind::Cluster);
         client.node.set_process_memory(9 << 20, 77);
         client.say("SET k v");
         client.say("SET t v EX 100000");
@@ -570,7 +570,7 @@ pub(super) mod tests {
     #[test]
     fn commands_are_counted_and_resetstat_starts_anew() {
         let cluster = Cluster::new(2);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         let mine = key_of(0, 2, 0);
         client.call(&["SET", &mine, "x"]);
         client.call(&["INCR", &mine]);
@@ -611,7 +611,7 @@ pub(super) mod tests {
         };
         metadata.namespaces.insert(spec.name.clone(), spec);
         cluster.publish(&metadata);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         client.say("SET session:1 v");
         client.say("GET session:1");
         client.say("GET session:2");
@@ -641,7 +641,7 @@ pub(super) mod tests {
         };
         metadata.namespaces.insert(spec.name.clone(), spec);
         cluster.publish(&metadata);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         client.say("SELECT 3");
         let info = info_of(&mut client, "memory");
         assert_eq!((&*info["maxmemory_policy"], &*info["maxmemory"]), ("noeviction", "1048576"));

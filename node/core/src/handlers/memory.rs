@@ -132,13 +132,13 @@ pub fn memory_help(context: &mut Context<'_>) -> Result<(), WireError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::clients::door::Door;
+    use crate::clients::listener_kind::ListenerKind;
     use crate::tests::fixture::Cluster;
 
     #[test]
     fn databases_with_keys_have_their_overhead() {
         let cluster = Cluster::new(1);
-        let client = &mut cluster.client(0, Door::Gateway);
+        let client = &mut cluster.client(0, ListenerKind::Gateway);
         client.say("MSET a 1 b 2");
         let stats = client.ask("MEMORY STATS");
         assert!(stats.contains("$4|db.0|*4|$23|overhead.hashtable.main|:34|"), "{stats}");
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn memory_usage_is_what_the_key_is_charged() {
         let cluster = Cluster::new(1);
-        let client = &mut cluster.client(0, Door::Gateway);
+        let client = &mut cluster.client(0, ListenerKind::Gateway);
         // A header of 7 bytes, one more for a length above 255, and 10 of a table.
         client.say("SET a 1");
         assert_eq!(client.say("MEMORY USAGE a"), ":19\r\n");

@@ -5,7 +5,7 @@
 //! slot's owner or at any gateway. `PUBSUB` tells at the gateway of the subscribers of all nodes, and at the cluster door of this node's own.
 
 use super::Context;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::clients::subscribed::SubscriptionKind;
 use crate::command::Command;
 use crate::notifications::pubsub::{SubscriptionChange, confirmation};
@@ -108,7 +108,7 @@ fn spread(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireE
     let (channel, message) = (context.arg(1), context.arg(2));
     let (count, requests) = context.node.publish_message(context.view, kind, channel, message);
     context.reply.integer(count as i64);
-    let answers = if context.door == Door::Gateway { Answers::Added } else { Answers::Ignored };
+    let answers = if context.listener_kind == ListenerKind::Gateway { Answers::Added } else { Answers::Ignored };
     tell(context, Tell { requests, answers });
     Ok(())
 }
@@ -181,7 +181,7 @@ fn requests_for_all<'a>(
     more: impl IntoIterator<Item = &'a [u8]>,
 ) -> PartRequests {
     // Within a transaction or a script nobody asks others.
-    match context.door == Door::Gateway && context.client.client.is_some() {
+    match context.listener_kind == ListenerKind::Gateway && context.client.client.is_some() {
         true => context.node.ask_of_subscribers(context.view, question, more),
         false => PartRequests::new(),
     }

@@ -5,7 +5,7 @@
 //! ```
 
 use super::Context;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::{Command, Run};
 use crate::handlers::ClientState;
 use crate::node::Node;
@@ -23,7 +23,7 @@ use std::time::Duration;
 pub(crate) struct Invocation<'a> {
     pub node: &'a Node,
     pub view: &'a View,
-    pub door: Door,
+    pub listener_kind: ListenerKind,
     pub command: &'static Command,
     pub args: Args<'a>,
     pub database: u16,
@@ -84,7 +84,7 @@ impl Invocation<'_> {
             node: self.node,
             view: self.view,
             client,
-            door: self.door,
+            listener_kind: self.listener_kind,
             database: self.database,
             now_ms: self.now_ms,
             only_reads: self.command.is_read(),

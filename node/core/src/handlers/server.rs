@@ -205,7 +205,7 @@ pub fn swapdb(context: &mut Context<'_>) -> Result<(), WireError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::clients::door::Door;
+    use crate::clients::listener_kind::ListenerKind;
     use crate::handlers::info::tests::info_of;
     use crate::tests::fixture::{self, Cluster, UNIX_MS, key_of};
     use std::time::Duration;
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn databases_are_key_spaces_of_their_own() {
         let cluster = Cluster::new(3);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         let keys: Vec<String> = (0..3).map(|node| key_of(node, 3, 0)).collect();
         for key in &keys {
             client.say(&format!("SET {key} zero"));
@@ -227,14 +227,14 @@ mod tests {
         assert_eq!(client.ask("DBSIZE"), ":0|");
         assert_eq!(client.ask("SWAPDB 0 0"), "+OK|");
         assert!(client.ask("SWAPDB 0 1").starts_with("-ERR SWAPDB is not there: "));
-        let mut cluster_aware = cluster.client(0, Door::Cluster);
+        let mut cluster_aware = cluster.client(0, ListenerKind::Cluster);
         assert_eq!(cluster_aware.ask(&format!("MOVE {} 1", keys[0])), "-ERR MOVE is not allowed in cluster mode|");
     }
 
     #[test]
     fn databases_are_counted_and_flushed_each() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         client.say("SET a v");
         client.say("SELECT 1");
         client.say("MSET b v c v");
@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn small_answers() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         fixture::pass(Duration::from_millis(5));
         let (seconds, micros) = ((UNIX_MS / 1000).to_string(), "5000");
         assert_eq!(client.say("TIME"), format!("*2\r\n${}\r\n{seconds}\r\n$4\r\n{micros}\r\n", seconds.len()));

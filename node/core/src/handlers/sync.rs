@@ -5,7 +5,7 @@
 //! and again.
 
 use super::Context;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use dcache_protocol::error::WireError;
 
 fn is(arg: &[u8], word: &str) -> bool {
@@ -55,7 +55,7 @@ pub fn sync(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.client.file.is_server {
         return Err(no_replica());
     }
-    if context.door != Door::Gateway || context.client.client.is_none() {
+    if context.listener_kind != ListenerKind::Gateway || context.client.client.is_none() {
         return Err(WireError::Other("ERR only the gateway door has the keys of all nodes: ask there".into()));
     }
     if !context.client.file.reads_to_mark {

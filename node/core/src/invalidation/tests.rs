@@ -3,7 +3,7 @@
 mod fills;
 mod parts;
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::part::ForwardError;
 use crate::tests::fixture::{self, Cluster, id, pass};
 use dcache_protocol::NodeState;
@@ -27,7 +27,7 @@ fn renew(cluster: &Cluster, nodes: std::ops::Range<usize>) {
 #[test]
 fn what_is_invalidated_at_one_node_is_gone_at_all() {
     let cluster = leased(3);
-    let mut clients: Vec<_> = (0..3).map(|number| cluster.client(number, Door::Gateway)).collect();
+    let mut clients: Vec<_> = (0..3).map(|number| cluster.client(number, ListenerKind::Gateway)).collect();
     for key in ["a", "b", "c", "d", "e", "f"] {
         assert_eq!(clients[0].say(&format!("SET {key} 1 TAGS 2 all {key}")), "+OK\r\n");
     }
@@ -47,7 +47,7 @@ fn what_is_invalidated_at_one_node_is_gone_at_all() {
 #[test]
 fn a_primary_that_is_ahead_has_the_marks_put_again() {
     let cluster = leased(3);
-    let mut clients: Vec<_> = (0..3).map(|number| cluster.client(number, Door::Gateway)).collect();
+    let mut clients: Vec<_> = (0..3).map(|number| cluster.client(number, ListenerKind::Gateway)).collect();
     let keys: Vec<String> = (0..40).map(|number| format!("k{number}")).collect();
     cluster.nodes.iter().enumerate().for_each(|(number, node)| node.engine().marks().raise(100 * number as u64));
     keys.iter().for_each(|key| _ = clients[0].say(&format!("SET {key} 1 TAGS 1 t")));
@@ -60,7 +60,7 @@ fn a_primary_that_is_ahead_has_the_marks_put_again() {
 #[test]
 fn a_node_that_does_not_answer_is_waited_for_until_it_is_down() {
     let cluster = leased(3);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     cluster.broken.borrow_mut().insert(id(2), ForwardError::TimedOut);
     let late = "-TIMEOUT the invalidation is not confirmed by n3; say it again\r\n";
     assert_eq!(client.say("INVALIDATE TAG t"), late);
@@ -75,7 +75,7 @@ fn a_node_that_does_not_answer_is_waited_for_until_it_is_down() {
 #[test]
 fn a_node_without_a_lease_invalidates_nothing_and_shows_nothing_that_has_tags() {
     let cluster = leased(2);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let mine = (0..100).map(|n| format!("k{n}")).find(|key| {
         let slot = dcache_protocol::slot_of(key.as_bytes());
         cluster.nodes[0].view().is_mine(slot)
@@ -97,8 +97,8 @@ fn a_node_without_a_lease_invalidates_nothing_and_shows_nothing_that_has_tags() 
 #[test]
 fn a_node_that_was_away_gets_the_marks_before_its_lease_counts() {
     let cluster = leased(3);
-    let mut client = cluster.client(0, Door::Gateway);
-    let mut other = cluster.client(2, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let mut other = cluster.client(2, ListenerKind::Gateway);
     let keys: Vec<String> = (0..40).map(|number| format!("k{number}")).collect();
     keys.iter().for_each(|key| _ = client.say(&format!("SET {key} 1 TAGS 1 t")));
     let mut metadata = fixture::metadata(3);
@@ -121,7 +121,7 @@ fn a_node_that_was_away_gets_the_marks_before_its_lease_counts() {
 #[test]
 fn what_cannot_be_invalidated_is_said() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.say("INVALIDATE TAG t"), "+OK\r\n");
     assert_eq!(client.say("INVALIDATE THING t"), "-ERR syntax error\r\n");
     assert_eq!(client.say("INVALIDATE TAG"), "-ERR wrong number of arguments for 'invalidate' command\r\n");
@@ -138,7 +138,7 @@ fn a_cluster_with_a_node_of_an_earlier_release_has_no_tags() {
     let mut metadata = fixture::metadata(3);
     (metadata.level, metadata.epoch.0) = (2, metadata.epoch.0 + 1);
     cluster.publish(&metadata);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let refused = "-ERR keys can have tags once all nodes of the cluster run this release\r\n";
     assert_eq!(client.say("SET a 1 TAGS 1 t"), refused);
     assert_eq!(client.say("SET a 1"), "+OK\r\n");
@@ -156,7 +156,7 @@ fn a_cluster_with_a_node_of_an_earlier_release_has_no_tags() {
 #[test]
 fn an_event_that_has_an_id_is_done_once() {
     let cluster = leased(3);
-    let mut clients: Vec<_> = (0..2).map(|number| cluster.client(number, Door::Gateway)).collect();
+    let mut clients: Vec<_> = (0..2).map(|number| cluster.client(number, ListenerKind::Gateway)).collect();
     clients[0].say("SET a 1 TAGS 1 t");
     assert_eq!(clients[0].say("INVALIDATE ID e1 TAG t"), "+OK\r\n");
     clients[0].say("SET a 2 TAGS 1 t");
@@ -172,10 +172,10 @@ fn an_event_that_has_an_id_is_done_once() {
 #[test]
 fn who_may_invalidate_what() {
     let cluster = leased(1);
-    let mut admin = cluster.client(0, Door::Gateway);
+    let mut admin = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(admin.say("ACL SETUSER ana on nopass +@all ~carts:*"), "+OK\r\n");
     cluster.agree();
-    let mut ana = cluster.client(0, Door::Gateway);
+    let mut ana = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(ana.say("AUTH ana x"), "+OK\r\n");
     for (request, may) in [
         ("INVALIDATE KEY carts:1", true),
@@ -197,7 +197,7 @@ fn who_may_invalidate_what() {
 #[test]
 fn a_value_is_as_old_as_the_lease_that_it_was_made_for() {
     let cluster = leased(1);
-    let mut clients: Vec<_> = (0..2).map(|_| cluster.client(0, Door::Gateway)).collect();
+    let mut clients: Vec<_> = (0..2).map(|_| cluster.client(0, ListenerKind::Gateway)).collect();
     let token =
         |reply: String| reply.split("\r\n:").nth(1).expect("a token").split('\r').next().expect("a number").to_owned();
     for (request, is_stored) in
@@ -224,13 +224,13 @@ fn a_node_whose_others_are_all_down_has_a_lease() {
     node.renew_lease(node.monotonic() + Duration::from_secs(60));
     node.maintain(0, 1);
     assert!(node.has_lease(node.monotonic()));
-    assert_eq!(cluster.client(0, Door::Gateway).say("INVALIDATE TAG t"), "+OK\r\n");
+    assert_eq!(cluster.client(0, ListenerKind::Gateway).say("INVALIDATE TAG t"), "+OK\r\n");
 }
 
 #[test]
 fn the_last_node_of_a_cluster_drops_what_it_cannot_vouch_for_and_shows_new_values() {
     let cluster = leased(2);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let old = fixture::key_of(0, 2, 0);
     client.say(&format!("SET {old} 1 TAGS 1 t"));
     cluster.nodes[0].drop_lease();
@@ -245,7 +245,7 @@ fn the_last_node_of_a_cluster_drops_what_it_cannot_vouch_for_and_shows_new_value
 #[test]
 fn a_cluster_that_shrinks_to_one_node_in_order_keeps_its_tagged_values() {
     let cluster = leased(2);
-    let (mut client, key) = (cluster.client(0, Door::Gateway), fixture::key_of(0, 2, 0));
+    let (mut client, key) = (cluster.client(0, ListenerKind::Gateway), fixture::key_of(0, 2, 0));
     client.say(&format!("SET {key} 1 TAGS 1 t"));
     let mut alone = fixture::metadata(1);
     alone.epoch.0 += 1;
@@ -257,7 +257,7 @@ fn a_cluster_that_shrinks_to_one_node_in_order_keeps_its_tagged_values() {
 fn an_invalidation_is_answered_when_the_last_other_node_goes_between_its_rounds() {
     let cluster = leased(2);
     cluster.nodes[1].engine().marks().raise(100);
-    let (mut client, mut out) = (cluster.client(0, Door::Gateway), Vec::new());
+    let (mut client, mut out) = (cluster.client(0, ListenerKind::Gateway), Vec::new());
     let advance = client.session.advance(&client.node, b"INVALIDATE ID e TAG t\r\n", &mut out);
     let crate::session::Step::Forward(fanout) = advance.step else { panic!("the other node is asked") };
     let mut metadata = fixture::metadata(2);

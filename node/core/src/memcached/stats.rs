@@ -2,7 +2,7 @@
 //! whoever asked for them; those of commands, of what memcached's clients did to them.
 
 use super::VALUE_BYTES_MAX;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::monitoring::memcached::{MemcachedCounter, NodeTotals};
 use crate::node::Node;
 use crate::view::View;
@@ -137,10 +137,10 @@ pub(crate) fn general(node: &Node, view: &View) -> String {
     lines.end()
 }
 
-/// `stats settings`; `door` is the address that the client reached.
-pub(crate) fn settings(node: &Node, view: &View, door: &str) -> String {
+/// `stats settings`; `listener` is the address that the client reached.
+pub(crate) fn settings(node: &Node, view: &View, listener: &str) -> String {
     let yes = |is| if is { "yes" } else { "no" };
-    let (host, port) = door.rsplit_once(':').unwrap_or((door, "0"));
+    let (host, port) = listener.rsplit_once(':').unwrap_or((listener, "0"));
     let mut lines = StatLines::default();
     lines.add("maxbytes", memory_limit(node, view));
     lines.add("maxconns", node.clients().limit());
@@ -231,7 +231,7 @@ pub(crate) fn sizes() -> String {
 pub(crate) fn connections(node: &Node) -> String {
     let now_ms = crate::clients::millis(node.now());
     let mut lines = StatLines::default();
-    for client in node.clients().list().iter().filter(|client| client.door == Door::Memcached) {
+    for client in node.clients().list().iter().filter(|client| client.listener_kind == ListenerKind::Memcached) {
         let id = client.id;
         let state = if client.waiting_bytes.load(Relaxed) > 0 { "conn_nread" } else { "conn_read" };
         let idle_ms = now_ms.saturating_sub(client.active_ms.load(Relaxed));

@@ -1,6 +1,6 @@
 //! memcached's protocol in lines as they are said.
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::session::Step;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 use std::time::Duration;
@@ -15,7 +15,7 @@ fn play(client: &mut Caller<'_>, script: &[(&str, &str)]) {
 #[test]
 fn classic_commands_answer_as_memcached_does() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     play(
         &mut client,
         &[
@@ -74,7 +74,7 @@ fn classic_commands_answer_as_memcached_does() {
 #[test]
 fn ids_let_only_one_of_two_writers_through() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     for flags in [0, 7] {
         client.memcached(&format!("set a {flags} 0 3|abc|"));
         let shown = client.memcached("gets a|");
@@ -93,8 +93,8 @@ fn ids_let_only_one_of_two_writers_through() {
 #[test]
 fn keys_are_those_of_redis_s_clients() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Memcached);
-    let mut redis = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
+    let mut redis = cluster.client(0, ListenerKind::Gateway);
     redis.say("SET a hello EX 100");
     assert_eq!(client.memcached("get a|"), "VALUE a 0 5|hello|END|");
     client.memcached("set b 9 100 2|hi|");
@@ -116,7 +116,7 @@ fn keys_are_those_of_redis_s_clients() {
 #[test]
 fn meta_commands_show_what_is_asked() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     play(
         &mut client,
         &[
@@ -168,7 +168,7 @@ fn meta_commands_show_what_is_asked() {
 #[test]
 fn meta_replies_tell_which_request_they_are_of() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     play(
         &mut client,
         &[
@@ -199,7 +199,7 @@ fn meta_replies_tell_which_request_they_are_of() {
 #[test]
 fn a_client_that_wants_no_reply_gets_none() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     for line in [
         "flush_all noreply",
         "flush_all 0 noreply",
@@ -228,7 +228,7 @@ fn a_client_that_wants_no_reply_gets_none() {
 fn a_get_has_as_many_keys_as_its_client_wants() {
     for nodes in [1, 3] {
         let cluster = Cluster::new(nodes);
-        let mut client = cluster.client(0, Door::Memcached);
+        let mut client = cluster.client(0, ListenerKind::Memcached);
         let keys: Vec<String> = (0..6000).map(|n| format!("fragment/views/products/{n:0>40}")).collect();
         for key in &keys {
             assert_eq!(client.memcached(&format!("set {key} 0 0 1|x|")), "STORED|");
@@ -250,7 +250,7 @@ fn a_value_that_does_not_fit_takes_the_one_before_it_along() {
     let default = metadata.namespaces.values_mut().next().expect("there is a default namespace");
     (default.eviction, default.memory_max_bytes) = (dcache_protocol::Eviction::None, Some(2 << 20));
     cluster.publish(&metadata);
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     let long = "x".repeat(4 << 20);
     let refused = "SERVER_ERROR out of memory storing object|";
     for (verb, left) in
@@ -266,7 +266,7 @@ fn a_value_that_does_not_fit_takes_the_one_before_it_along() {
     // Longer than any value: it is not even read.
     client.memcached("set a 0 0 3|old|");
     assert_eq!(client.memcached("set a 0 0 600000000|"), "SERVER_ERROR object too large for cache|");
-    assert_eq!(cluster.client(0, Door::Memcached).memcached("get a|"), "END|");
+    assert_eq!(cluster.client(0, ListenerKind::Memcached).memcached("get a|"), "END|");
 }
 
 #[test]
@@ -274,7 +274,7 @@ fn other_protocols_are_told_that_this_is_not_theirs() {
     let cluster = Cluster::new(1);
     // GET of `Hello` in memcached's binary protocol, with the client's mark `mark`.
     let header = [&[0x80, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, 5][..], b"mark", &[0; 8]].concat();
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     assert_eq!(client.send(&header[..23]), b"");
     let response = client.send(&[&header[23..], b"Hello"].concat());
     let (header, body) = response.split_at(24);
@@ -284,17 +284,17 @@ fn other_protocols_are_told_that_this_is_not_theirs() {
     assert!(String::from_utf8_lossy(body).contains("text protocol"));
     assert!(client.closed);
     for line in ["GET / HTTP/1.1", "PUT /some/page HTTP/1.0", "DELETE HTTP/1.1"] {
-        let mut client = cluster.client(0, Door::Memcached);
+        let mut client = cluster.client(0, ListenerKind::Memcached);
         assert_eq!(client.memcached(&format!("{line}|set a 0 0 1|x|")), "", "{line}");
         assert!(client.closed);
     }
-    assert_eq!(cluster.client(0, Door::Memcached).memcached("get a|"), "END|");
+    assert_eq!(cluster.client(0, ListenerKind::Memcached).memcached("get a|"), "END|");
 }
 
 #[test]
 fn a_flush_can_come_later() {
     let cluster = Cluster::new(3);
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     let keys: Vec<String> = (0..3).map(|node| key_of(node, 3, 0)).collect();
     let set_all = |client: &mut Caller<'_>| {
         keys.iter().for_each(|key| assert_eq!(client.memcached(&format!("set {key} 0 0 1|x|")), "STORED|"));
@@ -332,7 +332,7 @@ fn stats_of(client: &mut Caller<'_>, kind: &str) -> std::collections::BTreeMap<S
 #[test]
 fn stats_count_what_was_done() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     let script = "set a 0 0 1|1|get a none|incr a 2|decr a 1|incr none 1|decr none 1|touch a 9|touch none 9|gat 9 a|\
                   cas a 0 0 1 5|x|cas none 0 0 1 5|x|delete none|set e 0 1 1|x|";
     client.memcached(script);
@@ -376,7 +376,7 @@ fn stats_count_what_was_done() {
 #[test]
 fn stats_have_the_kinds_that_tools_ask_for() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     assert_eq!(stats_of(&mut client, " slabs")["active_slabs"], "0");
     client.memcached("set user:1 0 100 3|abc|set plain 0 0 1|x|");
     assert_eq!(stats_of(&mut client, " items")["items:1:number"], "2");
@@ -405,8 +405,8 @@ fn stats_have_the_kinds_that_tools_ask_for() {
 #[test]
 fn keys_can_be_listed() {
     let cluster = Cluster::new(3);
-    let mut client = cluster.client(0, Door::Memcached);
-    let mut redis = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
+    let mut redis = cluster.client(0, ListenerKind::Gateway);
     redis.say("HSET hash f v");
     let keys: Vec<String> = (0..3000).map(|number| format!("key {number}%")).collect();
     for key in &keys {
@@ -414,7 +414,7 @@ fn keys_can_be_listed() {
     }
     let mut listed: Vec<String> = Vec::new();
     for node in 0..3 {
-        let list = cluster.client(node, Door::Memcached).memcached("lru_crawler metadump all|mn|");
+        let list = cluster.client(node, ListenerKind::Memcached).memcached("lru_crawler metadump all|mn|");
         let list = list.strip_suffix("END|MN|").expect("the list ends before the next answer");
         listed.extend(list.lines().map(|line| {
             let (key, rest) = line.strip_prefix("key=").and_then(|line| line.split_once(' ')).expect("a key");
@@ -436,10 +436,10 @@ fn keys_can_be_listed() {
 #[test]
 fn the_memory_limit_can_be_changed() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     assert_eq!(client.memcached("cache_memlimit 16|"), "OK|");
     assert_eq!(stats_of(&mut client, "")["limit_maxbytes"], (16 << 20).to_string());
-    assert_eq!(cluster.client(0, Door::Gateway).ask("CONFIG GET maxmemory"), "*2|$9|maxmemory|$8|16777216|");
+    assert_eq!(cluster.client(0, ListenerKind::Gateway).ask("CONFIG GET maxmemory"), "*2|$9|maxmemory|$8|16777216|");
     assert_eq!(client.memcached("cache_memlimit 4|"), "MEMLIMIT_TOO_SMALL cannot set maxbytes to less than 8m|");
     let answer = client.memcached("cache_memlimit 100000|");
     assert!(answer.starts_with("MEMLIMIT_ADJUST_FAILED this node has 67108864 bytes"), "{answer}");
@@ -449,7 +449,7 @@ fn the_memory_limit_can_be_changed() {
 #[test]
 fn one_client_wins_the_right_to_make_a_value_anew() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     play(
         &mut client,
         &[
@@ -491,12 +491,12 @@ fn one_client_wins_the_right_to_make_a_value_anew() {
 fn any_node_answers_for_any_key() {
     let cluster = Cluster::new(3);
     let keys: Vec<String> = (0..3).map(|node| key_of(node, 3, 0)).collect();
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     for key in &keys {
         assert_eq!(client.memcached(&format!("set {key} 3 0 1|x|")), "STORED|");
         assert_eq!(client.memcached(&format!("set {key} 3 0 1 noreply|x|mn|")), "MN|");
     }
-    let mut other = cluster.client(1, Door::Memcached);
+    let mut other = cluster.client(1, ListenerKind::Memcached);
     let values: String = keys.iter().map(|key| format!("VALUE {key} 3 1|x|")).collect();
     assert_eq!(other.memcached(&format!("get {} none {} {}|", keys[0], keys[1], keys[2])), format!("{values}END|"));
     assert_eq!(other.memcached(&format!("mg {} v q|mn|", keys[2])), "VA 1|x|MN|");
@@ -522,20 +522,20 @@ fn requests_may_be_cut_anywhere_and_be_anything() {
     let expected =
         "STORED|VALUE a 1 5|ab|c|END|VA 5|ab|c|CLIENT_ERROR cannot increment or decrement non-numeric value|";
     for cut in 0..script.len() {
-        let mut client = cluster.client(0, Door::Memcached);
+        let mut client = cluster.client(0, ListenerKind::Memcached);
         let replies = [client.send(&script[..cut]), client.send(&script[cut..])].concat();
         assert_eq!(String::from_utf8_lossy(&replies).replace("\r\n", "|"), expected, "cut at {cut}");
         drop(client);
     }
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     assert_eq!(client.memcached("set a 0 0 600000000|xyz|"), "SERVER_ERROR object too large for cache|");
     assert_eq!(client.memcached("get a|"), "", "it is passed over");
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     assert_eq!(client.memcached(&format!("{}|", "x".repeat(70_000))), "CLIENT_ERROR line too long|");
     assert!(client.closed);
     let mut state = 7_u64;
     for _ in 0..2000 {
-        let mut client = cluster.client(0, Door::Memcached);
+        let mut client = cluster.client(0, ListenerKind::Memcached);
         let words = [
             "get", "set", "ms", "mg", "md", "ma", "cas", "a", " ", "0", "1", "\r\n", "x", "T", "N5", "I", "b", "\0",
             "-1", "noreply",
@@ -554,7 +554,7 @@ fn requests_may_be_cut_anywhere_and_be_anything() {
 fn who_sends_much_and_no_line_is_no_client() {
     let cluster = Cluster::new(1);
     for (begin, is_client) in [("incr", false), ("", false), ("get", true), ("  gets", true)] {
-        let mut client = cluster.client(0, Door::Memcached);
+        let mut client = cluster.client(0, ListenerKind::Memcached);
         let (input, mut out) = (format!("{begin}{}", " ".repeat(3000)), Vec::new());
         let advance = client.session.advance(&client.node, input.as_bytes(), &mut out);
         assert_eq!(matches!(advance.step, Step::NeedInput { .. }), is_client, "{begin}: {:?}", advance.step);
@@ -566,7 +566,7 @@ fn who_sends_much_and_no_line_is_no_client() {
 fn operators_see_requests_and_errors_of_its_clients_too() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     let filter = dcache_protocol::trace::TraceFilter::default();
     assert!(node.traced(1, filter.clone()).items.is_empty());
     client.memcached("set k 0 0 6|secret|get k|get k other|incr k 1|delete k|nonsense|");

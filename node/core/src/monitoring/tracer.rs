@@ -134,7 +134,7 @@ impl TraceSession {
 
 #[cfg(test)]
 mod tests {
-    use crate::clients::door::Door;
+    use crate::clients::listener_kind::ListenerKind;
     use crate::tests::fixture::{Cluster, key_of, pass};
     use dcache_protocol::trace::{A_SECOND, TraceFilter};
     use std::time::Duration;
@@ -143,7 +143,8 @@ mod tests {
     fn a_trace_has_what_fits_wherever_it_ran_and_ends_by_itself() {
         let cluster = Cluster::new(2);
         let node = &cluster.nodes[0];
-        let (mut client, mut other) = (cluster.client(0, Door::Gateway), cluster.client(0, Door::Gateway));
+        let (mut client, mut other) =
+            (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
         client.say("CLIENT SETNAME job");
         let there = key_of(1, 2, 0);
         let by_client = TraceFilter { client: Some("job".into()), ..TraceFilter::default() };

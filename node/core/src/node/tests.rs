@@ -1,7 +1,7 @@
 //! A node over time: views that come and go, background work, figures.
 
 use super::*;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::session::{Session, Step};
 use crate::tests::fixture::{self, Cluster, id, key_of, pass};
 use dcache_protocol::{Epoch, Eviction, Match, NamespaceSpec, NodeState, slot_of};
@@ -28,7 +28,7 @@ fn namespace(name: &str, matches: Match) -> NamespaceSpec {
 fn a_node_drops_what_it_lost_and_keeps_what_it_has() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     for n in 0..300 {
         client.call(&["SET", &format!("k{n}"), "v"]);
     }
@@ -51,7 +51,7 @@ fn a_slot_that_comes_back_begins_empty() {
     let cluster = Cluster::new(2);
     let node = &cluster.nodes[0];
     let key = key_of(0, 2, 0);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.call(&["SET", &key, "stale"]);
     let mut given_away = fixture::metadata(2);
     given_away.table.iter_mut().for_each(|partition| *partition = crate::tests::fixture::held_by(1));
@@ -85,7 +85,7 @@ fn strays_in_lost_slots_are_found() {
 fn keys_move_to_the_namespaces_they_belong_to() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     for n in 0..40 {
         client.call(&["SET", &format!("session:{n}"), "v"]);
         client.call(&["SET", &format!("user:{n}"), "v"]);
@@ -115,7 +115,7 @@ fn keys_move_to_the_namespaces_they_belong_to() {
 fn a_lowered_maximum_is_reached_without_a_write() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     for n in 0..100 {
         client.call(&["SET", &format!("k{n}"), &"x".repeat(10_000)]);
     }
@@ -142,7 +142,7 @@ fn what_auto_does_in_a_namespace_is_told_with_the_reason() {
     assert_eq!((&*first.node, first.policy, first.since_ms), ("n1", Eviction::Lru, None));
     assert!(first.candidates.is_empty() && first.reason.contains("too few"), "{first:?}");
     // Small values are asked for as often as large ones, and eight of them fit in the room of one.
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let (small, large) = ("x".repeat(1_000), "x".repeat(8_000));
     let mut state = 1u64;
     for _ in 0..60_000 {
@@ -172,7 +172,7 @@ fn namespaces_may_limit_how_long_keys_live() {
     };
     metadata.namespaces.insert(short.name.clone(), short);
     cluster.publish(&metadata);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("SELECT 2");
     client.say("SET a v");
     client.say("SET b v EX 10");
@@ -189,7 +189,7 @@ fn namespaces_may_limit_how_long_keys_live() {
 fn expired_entries_go_without_being_asked_for() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     for n in 0..500 {
         client.call(&["SET", &format!("k{n}"), "v", "PX", "100"]);
     }
@@ -211,7 +211,7 @@ fn a_node_rests_once_nobody_asks_and_looks_at_its_clocks_before_it_answers_again
     let woken = Arc::new(AtomicU64::new(0));
     let counter = woken.clone();
     node.wake_from_rest_by(Arc::new(move || _ = counter.fetch_add(1, Relaxed)));
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let turns = |count: usize| {
         for _ in 0..count {
             pass(Duration::from_millis(10));
@@ -234,7 +234,7 @@ fn a_node_rests_once_nobody_asks_and_looks_at_its_clocks_before_it_answers_again
     assert_eq!(woken.load(Relaxed), 1);
     // Somebody waits for what upkeep does in time.
     fixture::lease(node);
-    let mut waiting = cluster.client(0, Door::Gateway);
+    let mut waiting = cluster.client(0, ListenerKind::Gateway);
     waiting.send(b"BLPOP list 0\r\n");
     turns(500);
     assert!(!node.is_resting());
@@ -244,7 +244,7 @@ fn a_node_rests_once_nobody_asks_and_looks_at_its_clocks_before_it_answers_again
 fn a_report_tells_what_happened() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     for second in 0..8 {
         client.call(&["SET", "k", "v"]);
         client.call(&["GET", "k"]);
@@ -273,7 +273,7 @@ fn a_report_tells_what_happened() {
 fn latency_is_the_clock_s() {
     let cluster = Cluster::new(3);
     let node = &cluster.nodes[0];
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.call(&["SET", &key_of(1, 3, 0), "v"]);
     node.sample();
     assert_eq!(node.report(0, 0).latency.max_us, 0.004, "a clock that stands still: the first bucket's middle");
@@ -297,7 +297,7 @@ fn latency_is_the_clock_s() {
 fn partitions_count_anew_when_their_numbers_mean_other_slots() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
-    cluster.client(0, Door::Gateway).call(&["SET", "k", "v"]);
+    cluster.client(0, ListenerKind::Gateway).call(&["SET", "k", "v"]);
     let figures = node.partition_figures();
     assert_eq!((figures.ops.len(), figures.ops.iter().sum::<u64>(), figures.items.iter().sum::<u64>()), (16, 1, 1));
     assert!(figures.memory_bytes.iter().sum::<u64>() > 0);
@@ -313,23 +313,24 @@ fn a_node_taken_for_down_still_serves_its_own_slots() {
     metadata.nodes.get_mut(&id(0)).expect("a member").state = NodeState::Down;
     cluster.publish(&metadata);
     let key = key_of(0, 2, 0);
-    assert_eq!(cluster.client(0, Door::Gateway).call(&["SET", &key, "v"]), "+OK\r\n");
-    assert!(cluster.client(1, Door::Gateway).call(&["GET", &key]).starts_with("-CLUSTERDOWN"));
-    assert_eq!(cluster.client(0, Door::Gateway).call(&["DBSIZE"]), ":1\r\n");
+    assert_eq!(cluster.client(0, ListenerKind::Gateway).call(&["SET", &key, "v"]), "+OK\r\n");
+    assert!(cluster.client(1, ListenerKind::Gateway).call(&["GET", &key]).starts_with("-CLUSTERDOWN"));
+    assert_eq!(cluster.client(0, ListenerKind::Gateway).call(&["DBSIZE"]), ":1\r\n");
 }
 
 #[test]
 fn clients_beyond_the_limit_are_not_admitted() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
-    let open =
-        |n: usize| Session::new(node, Door::Gateway, 0, format!("192.0.2.1:{n}"), String::new(), Arc::new(|| {}));
+    let open = |n: usize| {
+        Session::new(node, ListenerKind::Gateway, 0, format!("192.0.2.1:{n}"), String::new(), Arc::new(|| {}))
+    };
     let sessions: Vec<Session> = (0..100).take_while(|_| node.clients().admits()).map(open).collect();
     assert_eq!(sessions.len(), 100);
     assert!(!node.clients().admits());
     assert_eq!(node.report(0, 0).connections_rejected, 1);
     drop(sessions);
-    assert!(cluster.client(0, Door::Gateway).ask("INFO stats").contains("|rejected_connections:1|"));
+    assert!(cluster.client(0, ListenerKind::Gateway).ask("INFO stats").contains("|rejected_connections:1|"));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! `MONITOR`: clients that look on at what others run get a line for each request before it runs.
 
 use crate::clients::Client;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::clients::push::Push;
 use crate::node::Node;
 use crate::node::slow::shown_args;
@@ -14,8 +14,8 @@ impl Node {
     /// Shows a request to clients that look on, before it runs. With `is_last` its own client looks on no more.
     #[cold]
     pub(crate) fn show_request(&self, client: &Client, database: u16, args: Args<'_>, is_last: bool) {
-        let door = if client.door == Door::Gateway { "" } else { "cluster:" };
-        self.show_line(database, &format!("{door}{}", client.remote), args, is_last.then_some(client.id));
+        let port_label = if client.listener_kind == ListenerKind::Gateway { "" } else { "cluster:" };
+        self.show_line(database, &format!("{port_label}{}", client.remote), args, is_last.then_some(client.id));
     }
 
     /// The same for what a script asks for.

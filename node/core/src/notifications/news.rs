@@ -96,7 +96,7 @@ pub(crate) fn between(before: &View, next: &View) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clients::door::Door;
+    use crate::clients::listener_kind::ListenerKind;
     use crate::node::Node;
     use crate::tests::fixture::{self, Caller, Cluster, id};
     use dcache_cluster::metadata::Metadata;
@@ -127,8 +127,8 @@ mod tests {
     fn who_asked_is_told_once_where_the_slots_of_a_lost_node_went() {
         let cluster = Cluster::new(3);
         let node = cluster.nodes[0].clone();
-        let mut asked = cluster.client(0, Door::Cluster);
-        let mut silent = cluster.client(0, Door::Cluster);
+        let mut asked = cluster.client(0, ListenerKind::Cluster);
+        let mut silent = cluster.client(0, ListenerKind::Cluster);
         asked.say("HELLO 3");
         silent.say("HELLO 3");
         assert_eq!(asked.say(ON), "+OK\r\n");
@@ -141,7 +141,7 @@ mod tests {
         assert_eq!(told(&mut asked, &node), push);
         assert_eq!(told(&mut asked, &node), "", "once");
         assert_eq!(told(&mut silent, &node), "");
-        let mut late = cluster.client(0, Door::Cluster);
+        let mut late = cluster.client(0, ListenerKind::Cluster);
         late.say("HELLO 3");
         late.say(ON);
         assert_eq!(told(&mut late, &node), "", "it has seen the topology since");
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn what_a_living_node_hands_over_is_no_news() {
         let cluster = Cluster::new(3);
-        let mut client = cluster.client(0, Door::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Cluster);
         client.say("HELLO 3");
         client.say(ON);
         cluster.publish(&after_node_1(NodeState::Up));
@@ -166,11 +166,11 @@ mod tests {
     #[test]
     fn news_are_for_resp3_at_the_cluster_door() {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Cluster);
         assert_eq!(client.say(ON), "-ERR CLIENT MAINT_NOTIFICATIONS needs RESP3: HELLO 3 first\r\n");
         client.say("HELLO 3");
         assert_eq!(client.say("CLIENT MAINT_NOTIFICATIONS perhaps"), "-ERR syntax error\r\n");
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         client.say("HELLO 3");
         assert_eq!(client.say(ON), "-ERR unknown subcommand 'MAINT_NOTIFICATIONS'. Try CLIENT HELP.\r\n");
     }

@@ -6,7 +6,7 @@
 //! LOCK: a client's list, then the tables, then a client's pushes.
 
 use crate::clients::Client;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::clients::push::Push;
 use crate::clients::subscribed::SubscriptionKind;
 use dcache_keyspace::glob::{self, Case};
@@ -133,7 +133,7 @@ impl Subscriptions {
     pub fn shards_where(&self, goes: &dyn Fn(&[u8]) -> bool) -> Vec<(Arc<Client>, Box<[u8]>)> {
         let tables = self.tables.read();
         let lost = tables.by_name[SubscriptionKind::Shard as usize].iter().filter(|(name, _)| goes(name));
-        let of_cluster = |client: &&Arc<Client>| client.door == Door::Cluster;
+        let of_cluster = |client: &&Arc<Client>| client.listener_kind == ListenerKind::Cluster;
         lost.flat_map(|(name, receivers)| {
             receivers.values().filter(of_cluster).map(|client| (Arc::clone(client), name.clone()))
         })

@@ -10,7 +10,7 @@
 
 use super::job::{AbortReason, Job};
 use super::machine::{RunningScript, ScriptHost};
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::Command;
 use crate::gateway::{self, Fanout, FanoutOutcome, Origin};
 use crate::part::{ForwardError, Part};
@@ -52,7 +52,7 @@ impl ScriptHost {
     ) -> Result<Option<Route<'v>>, WireError> {
         let database = running.state.database;
         let first = command.first_key(args).map(|key| slot_in(database, key));
-        let route = route::route(view, Door::Gateway, command, args, (database, first), self.node.now())?;
+        let route = route::route(view, ListenerKind::Gateway, command, args, (database, first), self.node.now())?;
         Ok((route != Route::Here).then_some(route))
     }
 

@@ -17,7 +17,7 @@ use super::library::{self, reply_error};
 use super::lualib::{bits, json, msgpack, strings, structs};
 use super::queue::UNDECLARED;
 use crate::blocking::WaitedKey;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{self, Command, Flags, Gateway, Marks};
 use crate::handlers::ClientState;
@@ -371,7 +371,7 @@ impl ScriptHost {
         let invocation = Invocation {
             node,
             view: &view,
-            door: if running.is_one_slot { Door::Cluster } else { Door::Gateway },
+            listener_kind: if running.is_one_slot { ListenerKind::Cluster } else { ListenerKind::Gateway },
             command,
             args,
             database,

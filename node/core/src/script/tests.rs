@@ -5,7 +5,7 @@ mod here;
 mod turns;
 
 use super::{Machine, Outside};
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::session::Step;
 use crate::tests::fixture::{self, Caller, Cluster, key_of, pass};
 use dcache_protocol::resp::value::encode_request;
@@ -21,7 +21,7 @@ fn eval(client: &mut Caller<'_>, script: &str, words: &[&str]) -> String {
 #[test]
 fn values_go_in_and_out_as_redis_has_them() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     for (script, reply) in [
         ("return 3.99", ":3|"),
         ("return 'a'", "$1|a|"),
@@ -57,7 +57,7 @@ fn values_go_in_and_out_as_redis_has_them() {
 #[test]
 fn errors_tell_where_they_come_from() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let place = |script: &str| {
         let sum = String::from_utf8(super::cache::sum_of(script.as_bytes()).to_vec()).expect("hexadecimal");
         format!(" script: {sum}, on @user_script:1.|")
@@ -102,7 +102,7 @@ fn errors_tell_where_they_come_from() {
 #[test]
 fn what_a_library_makes_of_little_has_a_bound() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let nested = "local t = string.rep('x', 2^20) for i = 1, 12 do t = {t, t} end ";
     for (call, why) in [
         ("return cjson.encode(t)", "Cannot serialise, the text is too long"),
@@ -127,7 +127,7 @@ fn what_a_library_makes_of_little_has_a_bound() {
 fn a_table_that_is_in_itself_is_written_as_deep_as_replies_go() {
     let run = || {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         let reply = eval(&mut client, "local t = {} for i = 2, 40 do t[i] = i end t[1] = t return t", &[]);
         assert!(reply.starts_with("*40|*40|") && reply.ends_with("|:38|:39|:40|"), "all items, those not kept too");
         assert_eq!(reply.matches("*40|").count(), 1001);
@@ -149,7 +149,7 @@ fn a_script_runs_when_those_that_were_loaded_leave_no_room() {
         let rest = vec![b' '; (1 << 20) - 20_000];
         cache.add(super::cache::sum_of(b"rest"), &rest, true);
     }
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let long = format!("return 1 {}", " ".repeat(100_000));
     assert_eq!(eval(&mut client, &long, &[]), ":1|");
     assert!(client.call(&["SCRIPT", "LOAD", &long]).starts_with("-OOM"));
@@ -158,7 +158,7 @@ fn a_script_runs_when_those_that_were_loaded_leave_no_room() {
 #[test]
 fn nothing_of_one_script_is_left_for_the_next() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     eval(&mut client, "table.insert(redis, 1) cjson.encode_max_depth(1) collectgarbage('stop') return 1", &[]);
     assert_eq!(eval(&mut client, "return {redis[1] == nil, cjson.encode_max_depth()}", &[]), "*2|:1|:1000|");
     assert!(eval(&mut client, "return getmetatable('').__index.rep ~= nil", &[]).starts_with(":1"));
@@ -169,8 +169,8 @@ fn nothing_of_one_script_is_left_for_the_next() {
 #[test]
 fn a_sum_is_known_to_every_node() {
     let cluster = Cluster::new(3);
-    let mut first = cluster.client(0, Door::Gateway);
-    let mut other = cluster.client(1, Door::Gateway);
+    let mut first = cluster.client(0, ListenerKind::Gateway);
+    let mut other = cluster.client(1, ListenerKind::Gateway);
     let (here, there) = (key_of(0, 3, 0), key_of(2, 3, 0));
     let script = "return {KEYS[1], redis.call('incr', KEYS[1])}";
     assert_eq!(eval(&mut first, script, &[&here]), format!("*2|${}|{here}|:1|", here.len()));
@@ -187,14 +187,14 @@ fn a_sum_is_known_to_every_node() {
 fn keys_of_several_slots_run_where_one_node_has_all() {
     let alone = Cluster::new(1);
     let script = "redis.call('set', KEYS[1], 1) return redis.call('get', 'x' .. KEYS[2])";
-    assert_eq!(eval(&mut alone.client(0, Door::Gateway), script, &["a", "b"]), "$-1|");
+    assert_eq!(eval(&mut alone.client(0, ListenerKind::Gateway), script, &["a", "b"]), "$-1|");
     let cluster = Cluster::new(3);
     let crosses = "-CROSSSLOT Keys in request don't hash to the same slot|";
-    assert_eq!(eval(&mut cluster.client(0, Door::Gateway), script, &["a", "b"]), crosses);
-    assert_eq!(eval(&mut cluster.client(0, Door::Cluster), script, &["a", "b"]), crosses);
+    assert_eq!(eval(&mut cluster.client(0, ListenerKind::Gateway), script, &["a", "b"]), crosses);
+    assert_eq!(eval(&mut cluster.client(0, ListenerKind::Cluster), script, &["a", "b"]), crosses);
     let there = format!("return redis.call('get', '{}')", key_of(1, 3, 0));
     assert_eq!(
-        eval(&mut cluster.client(0, Door::Gateway), &there, &[]),
+        eval(&mut cluster.client(0, ListenerKind::Gateway), &there, &[]),
         "$-1|",
         "what it does not declare may be anywhere"
     );
@@ -203,7 +203,7 @@ fn keys_of_several_slots_run_where_one_node_has_all() {
 #[test]
 fn transactions_may_have_scripts() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("MULTI");
     client.say("SET {a} 1");
     client.call(&["EVAL", "return redis.call('incrby', KEYS[1], ARGV[1])", "1", "{a}", "5"]);
@@ -224,7 +224,7 @@ fn begin(client: &mut Caller<'_>, words: &[&str]) -> (Vec<u8>, Step, Vec<u8>) {
 fn what_meets_a_scripts_slot_waits_its_turn_and_is_told_busy_in_the_end() {
     let cluster = Cluster::new(1);
     let node = Arc::clone(&cluster.nodes[0]);
-    let (mut one, mut two) = (cluster.client(0, Door::Gateway), cluster.client(0, Door::Gateway));
+    let (mut one, mut two) = (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
     let (_, step, _) = begin(&mut one, &["EVAL", "return redis.call('set', KEYS[1], 'by a script')", "1", "k"]);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
     let job = fanout.job().expect("a job").clone();
@@ -235,7 +235,7 @@ fn what_meets_a_scripts_slot_waits_its_turn_and_is_told_busy_in_the_end() {
     assert_eq!(two.woken.load(std::sync::atomic::Ordering::Relaxed), 0);
     let (behind, step, _) = begin(&mut one, &["GET", "of another slot"]);
     assert!(matches!(step, Step::BlockedByScript), "behind its own script: {step:?}");
-    let (_, other, out) = begin(&mut cluster.client(0, Door::Gateway), &["GET", "of another slot"]);
+    let (_, other, out) = begin(&mut cluster.client(0, ListenerKind::Gateway), &["GET", "of another slot"]);
     assert!(matches!(other, Step::NeedInput { .. }) && out == b"$-1\r\n", "{other:?}");
 
     let mut machine = Machine::new(&node, 0, Outside { pause: |_| (), log: |_, _| () });
@@ -274,7 +274,7 @@ fn what_meets_a_scripts_slot_waits_its_turn_and_is_told_busy_in_the_end() {
 fn an_endless_script_ends_at_the_time_limit_whatever_it_catches() {
     let cluster = Cluster::new(1);
     let node = Arc::clone(&cluster.nodes[0]);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let script = "redis.call('set', KEYS[1], 1) while true do pcall(function() while true do end end) end";
     let (_, step, _) = begin(&mut client, &["EVAL", script, "1", "k"]);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
@@ -295,7 +295,7 @@ fn an_endless_script_ends_at_the_time_limit_whatever_it_catches() {
 #[test]
 fn behind_a_gateway_a_script_may_use_keys_of_other_nodes() {
     let cluster = Cluster::new(3);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let schedule = key_of(1, 3, 0);
     let queues: Vec<String> = (0..9).map(|n| key_of(n % 3, 3, n)).collect();
     let script = "local q = redis.call('ZPOPMIN', KEYS[1])[1] return redis.call('LPUSH', q, 'job')";
@@ -322,10 +322,10 @@ fn behind_a_gateway_a_script_may_use_keys_of_other_nodes() {
     ] {
         assert_eq!(eval(&mut client, &call, &[]), reply, "{call}");
     }
-    let refused = eval(&mut cluster.client(1, Door::Cluster), script, &[&schedule]);
+    let refused = eval(&mut cluster.client(1, ListenerKind::Cluster), script, &[&schedule]);
     assert!(refused.starts_with("-ERR Lua redis lib command arguments"), "nothing is left to schedule: {refused}");
     client.say(&format!("ZADD {schedule} 1 {}", queues[2]));
-    let refused = eval(&mut cluster.client(1, Door::Cluster), script, &[&schedule]);
+    let refused = eval(&mut cluster.client(1, ListenerKind::Cluster), script, &[&schedule]);
     assert!(refused.contains("non local key"), "as in Redis Cluster: {refused}");
 }
 
@@ -333,7 +333,7 @@ fn behind_a_gateway_a_script_may_use_keys_of_other_nodes() {
 fn memory_is_asked_for_where_a_script_writes() {
     let cluster = Cluster::new(2);
     let (here, there) = (key_of(0, 2, 0), key_of(1, 2, 0));
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("CONFIG SET maxmemory-policy noeviction");
     let value = "x".repeat(60_000);
     // The first node alone is full then.
@@ -358,7 +358,7 @@ fn memory_is_asked_for_where_a_script_writes() {
 #[test]
 fn patterns_match_as_lua_has_them() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     for (expression, value) in [
         ("('hello world'):find('o w')", "5 7"),
         ("('hello'):find('l')", "3 3"),
@@ -431,7 +431,7 @@ fn a_search_that_would_take_years_is_ended() {
         "string.gmatch(string.rep('a', 3000), '.-.-.-.-b')()",
         "string.find(string.rep('a', 100000), string.rep('a?', 200) .. 'b')",
     ] {
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         let script = format!("redis.log(redis.LOG_WARNING, 'begun') return {call}");
         let (_, step, _) = begin(&mut client, &["EVAL", &script, "0"]);
         let Step::Forward(fanout) = step else { panic!("{step:?}") };

@@ -2,7 +2,7 @@
 
 use super::{Executed, Request};
 use crate::blocking::{Blocked, WaitRequest, keys_of};
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::{Command, Flags, Gateway};
 use crate::gateway::Fanout;
 use crate::gateway::blocking::{NextAttempt, begin};
@@ -83,7 +83,8 @@ impl Request<'_> {
             Route::There(node) => Some(node),
             _ => None,
         };
-        if let (Door::Cluster, Some(node), Some(place)) = (self.door, node, self.place(command, state)) {
+        if let (ListenerKind::Cluster, Some(node), Some(place)) = (self.listener_kind, node, self.place(command, state))
+        {
             // What was handed over a moment ago: nobody waits there for a client of this door.
             return Err(WireError::Moved { slot: place.slot, address: format!("{}:{}", node.host, node.port) });
         }
@@ -147,7 +148,8 @@ impl Request<'_> {
         let Some(client) = &state.client else { return Ok(None) };
         let request = self.args.encoded();
         let me = self.node.config().id;
-        let asked = WaitRequest { me, client, door: self.door, keys: keys_of(command, self.args), request };
+        let asked =
+            WaitRequest { me, client, listener_kind: self.listener_kind, keys: keys_of(command, self.args), request };
         self.node.blocking.begin(self.origin(command, state), asked).map(Some)
     }
 }

@@ -3,7 +3,7 @@
 
 use super::request::{Executed, Request};
 use crate::clients::Client;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::clients::traced::{TraceParent, TracedRequest};
 use crate::command::{Command, Gateway, Marks, keys_of};
 use crate::handlers::ClientState;
@@ -97,8 +97,8 @@ impl Request<'_> {
     fn queue(&self, command: &'static Command, state: &mut ClientState, out: &mut Vec<u8>) -> Executed {
         let first = self.place(command, state).map(|place| place.slot);
         let among = (state.database, first);
-        let routed = match route::route(self.view, self.door, command, self.args, among, self.started) {
-            Ok(Route::There(node)) if self.door == Door::Cluster => match first {
+        let routed = match route::route(self.view, self.listener_kind, command, self.args, among, self.started) {
+            Ok(Route::There(node)) if self.listener_kind == ListenerKind::Cluster => match first {
                 Some(slot) => Err(WireError::Moved { slot, address: format!("{}:{}", node.host, node.port) }),
                 None => Ok(()),
             },

@@ -34,7 +34,7 @@ impl Request<'_> {
 
     fn bound_for(&self, command: &'static Command, state: &ClientState) -> OrderedTarget {
         if let Some(transaction) = state.transaction.as_ref().filter(|_| command.marks.has(Marks::EXEC)) {
-            return match transaction::place_of(self.view, self.door, state.database, transaction) {
+            return match transaction::place_of(self.view, self.listener_kind, state.database, transaction) {
                 Ok(transaction::TransactionPlace::There(there)) => OrderedTarget::Node(there.node),
                 _ => OrderedTarget::Several,
             };

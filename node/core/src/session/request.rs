@@ -5,7 +5,7 @@ use super::access::WRONG_PASSWORD_TAKES;
 use super::blocking;
 use crate::access::AccessChecks;
 use crate::blocking::Blocked;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::clients::traced::TracedRequest;
 use crate::command::{self, Command, Gateway, Marks};
 use crate::gateway::copies;
@@ -35,7 +35,7 @@ pub(super) struct Request<'a> {
     pub(super) node: &'a Node,
     pub(super) view: &'a View,
     pub(super) stats: &'a WorkerStats,
-    pub(super) door: Door,
+    pub(super) listener_kind: ListenerKind,
     pub(super) worker: usize,
     pub(super) args: Args<'a>,
     pub(super) ahead: &'a Ahead,
@@ -134,7 +134,7 @@ impl Request<'_> {
         }
         let first = self.place(command, state).map(|place| place.slot);
         let among = (state.database, first);
-        let route = match route::route(self.view, self.door, command, self.args, among, self.started) {
+        let route = match route::route(self.view, self.listener_kind, command, self.args, among, self.started) {
             Ok(route @ Route::There(_)) => match self.copy_read(command, state) {
                 Some(partition) if self.read_copy(command, state, partition, out) => {
                     return Executed::Answered { command, outcome: CommandOutcome::Answered };
@@ -252,7 +252,7 @@ impl Request<'_> {
         if command.marks.has(Marks::EXEC) && state.transaction.as_ref().is_some_and(|transaction| transaction.is_open) {
             return self.run_transaction(command, state, out, holds);
         }
-        if self.door == Door::Cluster
+        if self.listener_kind == ListenerKind::Cluster
             && let Some(slot) = self.place(command, state).map(|place| place.slot)
             && let Owner::Other(node) = self.view.owner(slot)
         {
@@ -283,7 +283,7 @@ impl Request<'_> {
 
     /// Asks all other nodes the same, if the client is to be answered for the whole cluster.
     fn ask_for_figures(&self) -> Option<Box<Tell>> {
-        if self.door != Door::Gateway || self.view.level() < FIGURES {
+        if self.listener_kind != ListenerKind::Gateway || self.view.level() < FIGURES {
             return None;
         }
         let request = self.args.encoded();
@@ -342,7 +342,7 @@ impl Request<'_> {
         Invocation {
             node: self.node,
             view: self.view,
-            door: self.door,
+            listener_kind: self.listener_kind,
             command,
             args: self.args,
             database: state.database,

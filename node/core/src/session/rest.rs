@@ -60,7 +60,7 @@ impl Session {
         holds: &mut Vec<Hold>,
     ) -> Executed {
         let stats = node.stats().worker(self.worker);
-        let (door, worker, database) = (self.door, self.worker, self.state.database);
+        let (listener_kind, worker, database) = (self.listener_kind, self.worker, self.state.database);
         let state = &mut self.state;
         // It is one of a transaction.
         state.may_wait = false;
@@ -70,8 +70,19 @@ impl Session {
             let (started, now_ms) = (node.now(), node.unix_ms());
             let (queue, is_told_later) = (Duration::ZERO, false);
             let ahead = &ahead;
-            let request =
-                Request { node, view, stats, door, worker, args, ahead, started, queue, now_ms, is_told_later };
+            let request = Request {
+                node,
+                view,
+                stats,
+                listener_kind,
+                worker,
+                args,
+                ahead,
+                started,
+                queue,
+                now_ms,
+                is_told_later,
+            };
             if state.has_open_requests() && request.is_out_of_order(state) {
                 return Executed::BlockedByScript;
             }

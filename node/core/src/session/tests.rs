@@ -33,7 +33,7 @@ fn replies_do_not_depend_on_where_the_bytes_were_cut() {
     let expected = "+OK\r\n$2\r\nv1\r\n$-1\r\n:6\r\n$6\r\nv1\r\n*1\r\n:1\r\n";
     let cluster = Cluster::new(1);
     for (cut, is_read_early) in (0..=pipeline.len()).flat_map(|cut| [(cut, false), (cut, true)]) {
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         if is_read_early {
             client.session.read_early(&client.node, &pipeline[..cut]);
         }
@@ -41,7 +41,7 @@ fn replies_do_not_depend_on_where_the_bytes_were_cut() {
         replies.extend(client.send(&pipeline[cut..]));
         assert_eq!(String::from_utf8_lossy(&replies), expected, "cut at {cut}, read early: {is_read_early}");
     }
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let replies: Vec<u8> = pipeline.iter().flat_map(|byte| client.send(&[*byte])).collect();
     assert_eq!(String::from_utf8_lossy(&replies), expected, "byte by byte");
 }
@@ -49,7 +49,7 @@ fn replies_do_not_depend_on_where_the_bytes_were_cut() {
 #[test]
 fn only_whole_requests_are_consumed() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let bytes = [request(&["PING"]), request(&["ECHO", "hello"])].concat();
     let mut out = Vec::new();
     let advance = client.session.advance(&client.node, &bytes[..bytes.len() - 3], &mut out);
@@ -64,7 +64,7 @@ fn only_whole_requests_are_consumed() {
 #[test]
 fn a_full_output_stops_the_session_until_it_is_written() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let value = "x".repeat(40_000);
     client.call(&["SET", "big", &value]);
     let pipeline = request(&["GET", "big"]).repeat(10);
@@ -88,7 +88,7 @@ fn a_full_output_stops_the_session_until_it_is_written() {
 #[test]
 fn what_was_read_ahead_runs_in_the_state_of_its_turn() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let lines =
         ["SELECT 1", "SET k one", "SELECT 0", "GET k", "SET k zero", "SELECT 1", "GET k", "HELLO 3", "GET none"];
     let replies = client.send((lines.join("\r\n") + "\r\n").as_bytes());
@@ -100,7 +100,7 @@ fn what_was_read_ahead_runs_in_the_state_of_its_turn() {
 #[test]
 fn long_pipelines_are_answered_whole_and_counted_each() {
     let cluster = Cluster::new(3);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let (here, there) = (fixture::key_of(0, 3, 0), fixture::key_of(1, 3, 0));
     client.say(&format!("SET {here} word"));
     let mut pipeline = Vec::new();
@@ -166,7 +166,7 @@ fn broken_protocol_is_answered_once_and_closed() {
         (b"*1\r\n$-5\r\n", "-ERR Protocol error: invalid bulk length\r\n"),
         (b"set \"a\r\n", "-ERR Protocol error: unbalanced quotes in request\r\n"),
     ] {
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         assert_eq!(String::from_utf8_lossy(&client.send(bytes)), reply);
         assert!(client.closed);
     }
@@ -175,7 +175,7 @@ fn broken_protocol_is_answered_once_and_closed() {
 #[test]
 fn what_fits_no_row_is_refused_in_redis_s_words() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.say("nosuch"), "-ERR unknown command 'nosuch', with args beginning with: \r\n");
     assert_eq!(
         client.call(&["FOO", "a b", "c\r\nd"]),
@@ -198,7 +198,7 @@ fn what_fits_no_row_is_refused_in_redis_s_words() {
 fn a_browser_is_hung_up_on() {
     let cluster = Cluster::new(1);
     for line in ["POST / HTTP/1.1", "host: 127.0.0.1:6379"] {
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         let reply = client.send(format!("{line}\r\nSET pwned 1\r\n").as_bytes());
         assert!(reply.starts_with(b"-ERR unknown command"));
         assert!(client.closed);
@@ -209,7 +209,7 @@ fn a_browser_is_hung_up_on() {
 #[test]
 fn replies_can_be_switched_off() {
     let cluster = Cluster::new(3);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.say("CLIENT REPLY SKIP"), "");
     assert_eq!(client.say("PING"), "");
     assert_eq!(client.say("PING"), "+PONG\r\n");
@@ -233,7 +233,7 @@ fn replies_can_be_switched_off() {
 #[test]
 fn quit_answers_and_closes() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.say("QUIT\r\nPING"), "+OK\r\n");
     assert!(client.closed);
 }
@@ -241,7 +241,7 @@ fn quit_answers_and_closes() {
 #[test]
 fn a_dropped_session_is_off_the_list() {
     let cluster = Cluster::new(1);
-    let client = cluster.client(0, Door::Gateway);
+    let client = cluster.client(0, ListenerKind::Gateway);
     let node = Arc::clone(&client.node);
     assert_eq!(node.clients().count(), 1);
     drop(client);
@@ -251,7 +251,7 @@ fn a_dropped_session_is_off_the_list() {
 #[test]
 fn what_passes_is_counted() {
     let cluster = Cluster::new(3);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let here = fixture::key_of(0, 3, 0);
     let there = fixture::key_of(1, 3, 0);
     let mut sent = 0;
@@ -285,7 +285,7 @@ fn what_passes_is_counted() {
 #[test]
 fn what_takes_long_and_fails_is_in_the_slow_log_and_no_secret_is() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("CONFIG SET slowlog-log-slower-than 0");
     client.say("CONFIG SET commandlog-request-larger-than 0");
     client.say("SET text words");

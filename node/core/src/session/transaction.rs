@@ -30,7 +30,7 @@ impl Request<'_> {
             state.end_transaction();
             return Err(WireError::Other("EXECABORT Transaction discarded because of previous errors.".into()));
         }
-        let place = match transaction::place_of(self.view, self.door, state.database, &transaction) {
+        let place = match transaction::place_of(self.view, self.listener_kind, state.database, &transaction) {
             Ok(place) => place,
             Err(error) => {
                 state.end_transaction();
@@ -98,7 +98,8 @@ impl Request<'_> {
         transaction: &Transaction,
     ) -> Vec<RequestPlace> {
         let requests = &transaction.requests;
-        let mut shares = transaction::shares_of(self.view, self.door, place, is_with_client, state.database, requests);
+        let mut shares =
+            transaction::shares_of(self.view, self.listener_kind, place, is_with_client, state.database, requests);
         let mut database = state.database;
         for (share, request) in shares.iter_mut().zip(requests) {
             // It is refused where it stands.

@@ -3,7 +3,7 @@
 //! Until the node runs its first script nothing here is asked.
 
 use super::{ClientState, Executed, Request};
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::{Command, Gateway, Marks};
 use crate::gateway::scripts::is_mine;
 use crate::gateway::{Fanout, Origin};
@@ -125,7 +125,7 @@ impl Request<'_> {
             database: state.database,
             version: state.version,
             is_of_peer: false,
-            is_one_slot: self.door == Door::Cluster,
+            is_one_slot: self.listener_kind == ListenerKind::Cluster,
             client: state.id,
             host: state.host,
             writer: state.writer,

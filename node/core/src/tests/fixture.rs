@@ -3,7 +3,7 @@
 
 use crate::Settled;
 use crate::blocking::{Blocked, Waited};
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::gateway::Served;
 use crate::gateway::{Fanout, FanoutOutcome, LINE_SHIFT, SCRIPTS};
 use crate::node::Config;
@@ -212,12 +212,12 @@ impl Cluster {
     }
 
     /// A client of one node.
-    pub fn client(&self, number: usize, door: Door) -> Caller<'_> {
-        self.client_of_host("192.0.2.1", number, door)
+    pub fn client(&self, number: usize, listener_kind: ListenerKind) -> Caller<'_> {
+        self.client_of_host("192.0.2.1", number, listener_kind)
     }
 
-    pub fn client_of_host(&self, host: &str, number: usize, door: Door) -> Caller<'_> {
-        Caller::new(self, host, number, door)
+    pub fn client_of_host(&self, host: &str, number: usize, listener_kind: ListenerKind) -> Caller<'_> {
+        Caller::new(self, host, number, listener_kind)
     }
 
     /// Has one part answered by the node it is for.
@@ -319,7 +319,7 @@ pub struct Caller<'a> {
 }
 
 impl<'a> Caller<'a> {
-    fn new(cluster: &'a Cluster, host: &str, number: usize, door: Door) -> Caller<'a> {
+    fn new(cluster: &'a Cluster, host: &str, number: usize, listener_kind: ListenerKind) -> Caller<'a> {
         let node = Arc::clone(&cluster.nodes[number]);
         let woken = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&woken);
@@ -327,8 +327,8 @@ impl<'a> Caller<'a> {
             counter.fetch_add(1, Relaxed);
         });
         let port = 40_000 + node.clients().total();
-        let local = if door == Door::Gateway { "10.0.0.1:6379" } else { "10.0.0.1:7400" };
-        let session = Session::new(&node, door, 0, format!("{host}:{port}"), local.into(), wake);
+        let local = if listener_kind == ListenerKind::Gateway { "10.0.0.1:6379" } else { "10.0.0.1:7400" };
+        let session = Session::new(&node, listener_kind, 0, format!("{host}:{port}"), local.into(), wake);
         Caller { cluster, node, session, closed: false, woken, blocked: None, waiting: Vec::new() }
     }
 

@@ -1,7 +1,7 @@
 //! What clients hear of keys whose time is over, in a namespace that keeps them for a while.
 
 use super::fixture::{self, Cluster, pass};
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::transcript::play;
 use dcache_protocol::{Match, NamespaceSpec};
 use std::time::Duration;
@@ -26,7 +26,7 @@ fn cluster(count: usize) -> Cluster {
 #[test]
 fn one_client_misses_and_the_others_read_the_old_value() {
     let cluster = cluster(2);
-    let [mut one, mut other] = [0, 1].map(|node| cluster.client(node, Door::Gateway));
+    let [mut one, mut other] = [0, 1].map(|node| cluster.client(node, ListenerKind::Gateway));
     play(
         &mut one,
         "SET p:k old PX 1000 => +OK
@@ -53,7 +53,7 @@ fn one_client_misses_and_the_others_read_the_old_value() {
 fn for_all_that_does_not_read_values_the_key_is_gone() {
     let cluster = cluster(1);
     play(
-        &mut cluster.client(0, Door::Gateway),
+        &mut cluster.client(0, ListenerKind::Gateway),
         "MSET p:a 7 p:b 7 p:c 7 p:d 7 p:e 7 p:f 7 p:g 7 => +OK
          RPUSH p:list 1 2 => :2
          PEXPIRE p:list 1000 => :1
@@ -98,7 +98,7 @@ fn for_all_that_does_not_read_values_the_key_is_gone() {
 #[test]
 fn transactions_and_scripts_read_as_others_do() {
     let cluster = cluster(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     play(&mut client, "SET p:k old PX 1000 => +OK\n ~ 1000\n GET p:k => $-1\n MULTI => +OK\n GET p:k => +QUEUED");
     assert_eq!(client.ask("EXEC"), "*1|$3|old|");
     assert_eq!(client.call(&["EVAL", "return redis.call('GET', KEYS[1])", "1", "p:k"]), "$3\r\nold\r\n");
@@ -108,7 +108,7 @@ fn transactions_and_scripts_read_as_others_do() {
 #[test]
 fn clients_that_keep_copies_ask_again_once_a_value_is_old() {
     let cluster = cluster(1);
-    let [mut reader, mut refresher, mut subscriber] = [(); 3].map(|()| cluster.client(0, Door::Gateway));
+    let [mut reader, mut refresher, mut subscriber] = [(); 3].map(|()| cluster.client(0, ListenerKind::Gateway));
     refresher.say("CONFIG SET notify-keyspace-events Ex");
     subscriber.say("SUBSCRIBE __keyevent@0__:expired");
     reader.say("HELLO 3");
@@ -135,7 +135,7 @@ fn clients_that_keep_copies_ask_again_once_a_value_is_old() {
 #[test]
 fn memcached_s_clients_are_told_whose_turn_it_is() {
     let cluster = cluster(1);
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     let mut play = |script: &[(&str, &str)]| {
         for (said, answer) in script {
             assert_eq!(client.memcached(said), *answer, "{said}");

@@ -1,7 +1,7 @@
 //! LEASE GET and SET with a token, at one node and through a gateway, and clients that wait for what another one makes.
 
 use super::fixture::{Caller, Cluster, key_of, pass};
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::transcript::play;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ fn token_of(reply: &str) -> u64 {
 }
 
 fn pair(cluster: &Cluster) -> [Caller<'_>; 2] {
-    [0, 1].map(|node| cluster.client(node, Door::Gateway))
+    [0, 1].map(|node| cluster.client(node, ListenerKind::Gateway))
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn what_was_read_before_a_deletion_is_not_written_after_it() {
 #[test]
 fn a_lease_that_is_over_holds_until_another_client_has_the_next() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let first = token_of(&client.ask("LEASE GET k"));
     pass(Duration::from_secs(11));
     assert_eq!(client.ask(&format!("SET k late LEASE {first}")), "+OK|");
@@ -95,7 +95,7 @@ fn who_waits_hears_of_the_new_value() {
 fn wrong_requests_say_what_is_wrong() {
     let cluster = Cluster::new(1);
     play(
-        &mut cluster.client(0, Door::Gateway),
+        &mut cluster.client(0, ListenerKind::Gateway),
         "LEASE GET => -ERR wrong number of arguments for 'lease|get' command
          LEASE GET k WAIT => -ERR syntax error
          LEASE GET k SOON 5 => -ERR syntax error

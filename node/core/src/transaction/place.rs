@@ -9,7 +9,7 @@
 //! So requests without a key cost no transaction its atomicity, and none of them has run when EXEC answers that a watched key changed.
 
 use super::{Transaction, selected_by, with_request};
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command, Gateway, Gather, Marks};
 use crate::route;
 use crate::view::{Owner, View};
@@ -51,7 +51,7 @@ pub(crate) enum RequestPlace {
 /// Where these requests can run together, as things are.
 pub(crate) fn place_of(
     view: &View,
-    door: Door,
+    listener_kind: ListenerKind,
     database: u16,
     transaction: &Transaction,
 ) -> Result<TransactionPlace, WireError> {
@@ -75,12 +75,12 @@ pub(crate) fn place_of(
     }
     let slots = || keys.iter().map(|(database, key)| slot_in(*database, key));
     let first = slots().next();
-    if door == Door::Cluster && slots().any(|slot| Some(slot) != first) {
+    if listener_kind == ListenerKind::Cluster && slots().any(|slot| Some(slot) != first) {
         return Err(WireError::CrossSlot);
     }
     // A key that nobody serves refuses all of it, before any of it ran.
     slots().try_for_each(|slot| route::to_owner(view, slot).map(drop))?;
-    if door == Door::Cluster {
+    if listener_kind == ListenerKind::Cluster {
         return match first.map(|slot| (slot, view.owner(slot))) {
             Some((slot, Owner::Other(node))) => {
                 Err(WireError::Moved { slot, address: format!("{}:{}", node.host, node.port) })
@@ -109,7 +109,7 @@ pub(crate) fn place_of(
 /// Where each request runs; `is_with_client`: the others run in the client's own session.
 pub(crate) fn shares_of(
     view: &View,
-    door: Door,
+    listener_kind: ListenerKind,
     place: &TransactionPlace,
     is_with_client: bool,
     database: u16,
@@ -120,7 +120,9 @@ pub(crate) fn shares_of(
         let of = among;
         among = selected_by(view, command, args).unwrap_or(among);
         match command.gateway {
-            Gateway::Everywhere(gather) if door != Door::Cluster && route::is_everywhere(view, command, of) => {
+            Gateway::Everywhere(gather)
+                if listener_kind != ListenerKind::Cluster && route::is_everywhere(view, command, of) =>
+            {
                 match gather {
                     Gather::Sum | Gather::Ok | Gather::Concat => RequestPlace::Everywhere,
                     Gather::Cursor | Gather::Any | Gather::Most | Gather::AnyOk => RequestPlace::Apart,

@@ -2,7 +2,7 @@
 
 mod together;
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 
 fn play(client: &mut Caller<'_>, script: &[(&str, &str)]) {
@@ -14,9 +14,9 @@ fn play(client: &mut Caller<'_>, script: &[(&str, &str)]) {
 #[test]
 fn requests_are_kept_and_run_together() {
     let cluster = Cluster::new(1);
-    for door in [Door::Gateway, Door::Cluster] {
-        let mut client = cluster.client(0, door);
-        let mut other = cluster.client(0, door);
+    for listener_kind in [ListenerKind::Gateway, ListenerKind::Cluster] {
+        let mut client = cluster.client(0, listener_kind);
+        let mut other = cluster.client(0, listener_kind);
         play(
             &mut client,
             &[
@@ -65,8 +65,8 @@ fn requests_are_kept_and_run_together() {
 #[test]
 fn watched_keys_that_changed_keep_everything_from_running() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
-    let mut other = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let mut other = cluster.client(0, ListenerKind::Gateway);
     for (touch, changed) in [
         ("SET k 2", true),
         ("DEL k", true),
@@ -101,7 +101,7 @@ fn watched_keys_that_changed_keep_everything_from_running() {
 #[test]
 fn what_a_transaction_publishes_is_told_behind_its_reply() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("HELLO 3");
     client.say("SUBSCRIBE c");
     client.say("MULTI");
@@ -115,7 +115,7 @@ fn what_a_transaction_publishes_is_told_behind_its_reply() {
 fn the_cluster_door_takes_keys_of_one_slot_of_its_own() {
     let cluster = Cluster::new(2);
     let (one, two, elsewhere) = (key_of(0, 2, 0), key_of(0, 2, 1), key_of(1, 2, 0));
-    let mut client = cluster.client(0, Door::Cluster);
+    let mut client = cluster.client(0, ListenerKind::Cluster);
     client.say("MULTI");
     assert!(client.ask(&format!("GET {elsewhere}")).starts_with("-MOVED "));
     assert_eq!(client.ask("EXEC"), "-EXECABORT Transaction discarded because of previous errors.|");
@@ -132,7 +132,7 @@ fn a_gateway_runs_it_where_the_keys_are() {
     let cluster = Cluster::new(3);
     cluster.talk();
     let (here, there, third) = (key_of(0, 3, 0), key_of(1, 3, 0), key_of(2, 3, 0));
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let before = cluster.carried.get();
     client.say("MULTI");
     client.say(&format!("SET {there} 1"));
@@ -160,7 +160,7 @@ fn a_gateway_runs_it_where_the_keys_are() {
     client.say(&format!("INCR {there}"));
     assert_eq!(client.ask("EXEC"), "*1|:3|");
     client.say(&format!("WATCH {there}"));
-    cluster.client(2, Door::Gateway).say(&format!("SET {there} 9"));
+    cluster.client(2, ListenerKind::Gateway).say(&format!("SET {there} 9"));
     client.say("MULTI");
     client.say(&format!("INCR {there}"));
     assert_eq!(client.ask("EXEC"), "*-1|");
@@ -168,7 +168,7 @@ fn a_gateway_runs_it_where_the_keys_are() {
     client.say("MULTI");
     client.say(&format!("SET {here} 5"));
     assert!(client.ask("EXEC").starts_with("-EXECABORT Transaction discarded because of: watched keys"));
-    let mut subscriber = cluster.client(2, Door::Gateway);
+    let mut subscriber = cluster.client(2, ListenerKind::Gateway);
     subscriber.say("SUBSCRIBE done");
     client.say("MULTI");
     client.say(&format!("SET {here} 7"));
@@ -181,7 +181,7 @@ fn a_gateway_runs_it_where_the_keys_are() {
 fn a_transaction_is_whole_while_its_slot_moves() {
     let cluster = Cluster::new(2);
     let key = key_of(1, 2, 0);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("MULTI");
     client.say(&format!("SET {key} 1"));
     client.say(&format!("INCR {key}"));
@@ -212,8 +212,8 @@ fn filled(command: &str) -> String {
 #[test]
 fn changes_of_collections_are_noticed_large_or_small() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
-    let mut other = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let mut other = cluster.client(0, ListenerKind::Gateway);
     for (fill, touch, changed) in [
         ("SADD", "SADD big more", true),
         ("SADD", "SADD big member:7", false),
@@ -254,9 +254,9 @@ fn changes_of_collections_are_noticed_large_or_small() {
 #[test]
 fn requests_on_collections_run_together() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
-    let mut other = cluster.client(0, Door::Gateway);
-    let mut listener = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let mut other = cluster.client(0, ListenerKind::Gateway);
+    let mut listener = cluster.client(0, ListenerKind::Gateway);
     client.say("CONFIG SET notify-keyspace-events KA slowlog-log-slower-than 0");
     listener.say("PSUBSCRIBE __keyspace@*");
     client.say("MULTI");
@@ -288,7 +288,8 @@ fn requests_on_collections_run_together() {
 #[test]
 fn without_memory_left_writes_are_refused_before_anything_runs() {
     let cluster = Cluster::new(1);
-    let (mut client, mut operator) = (cluster.client(0, Door::Gateway), cluster.client(0, Door::Gateway));
+    let (mut client, mut operator) =
+        (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
     let full = "CONFIG SET maxmemory 1 maxmemory-policy noeviction";
     let oom = "OOM command not allowed when used memory > 'maxmemory'.";
     client.say("SET k v");

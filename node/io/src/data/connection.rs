@@ -28,7 +28,7 @@ use crate::state::{BufferAccount, LARGE_BYTES, Shared};
 use crate::sys::waker::Nudge;
 use dcache_core::clients::Wake;
 use dcache_core::session::PAUSE;
-use dcache_core::{Door, Fanout, FanoutOutcome, Session, Step};
+use dcache_core::{Fanout, FanoutOutcome, ListenerKind, Session, Step};
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -70,7 +70,7 @@ const GATHER_FOR: Duration = Duration::from_millis(5);
 const GATHER_BYTES_MAX: usize = 16 << 10;
 
 /// Serves one client until it leaves, is killed, or passes a bound.
-pub async fn serve(wire: Wire, door: Door, worker: Rc<Worker>) {
+pub async fn serve(wire: Wire, listener_kind: ListenerKind, worker: Rc<Worker>) {
     let remote = wire.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
     let local = wire.stream().local_addr().map(|a| a.to_string()).unwrap_or_default();
     let nudge = Arc::new(Nudge::default());
@@ -79,7 +79,7 @@ pub async fn serve(wire: Wire, door: Door, worker: Rc<Worker>) {
         Arc::new(move || nudge.nudge())
     };
     let shared = worker.shared.clone();
-    let mut session = Session::new(&shared.core, door, worker.index, remote, local, wake.clone());
+    let mut session = Session::new(&shared.core, listener_kind, worker.index, remote, local, wake.clone());
     if wire.is_encrypted() {
         session.came_by_tls(wire.common_name());
     }

@@ -326,7 +326,7 @@ fn expire_in(open: &mut VecDeque<OpenPart>, written: u64, now: Instant) -> bool 
 /// Carries one link until it breaks.
 async fn run(link: Rc<Link>, to: NodeId, worker: Rc<Worker>) {
     let error = loop {
-        let carried = match worker.shared.book.peers_door(to) {
+        let carried = match worker.shared.book.peer_address(to) {
             Some(address) => carry(&link, to, &address, &worker).await,
             None => Err(io::Error::new(io::ErrorKind::NotFound, "no address is known")),
         };

@@ -74,7 +74,7 @@ enum StreamEnd {
 
 async fn carry_once(node: NodeId, link: &CopyLink, worker: &Worker) -> io::Result<StreamEnd> {
     let shared = &worker.shared;
-    let address = shared.book.peers_door(node).ok_or_else(|| io::Error::other("no address is known"))?;
+    let address = shared.book.peer_address(node).ok_or_else(|| io::Error::other("no address is known"))?;
     let me = shared.core.config().member();
     let process = || shared.core.view().process_of(node);
     let known = process();

@@ -6,10 +6,10 @@
 
 use crate::data::worker::{ArrivalPermit, admit};
 use crate::net::stream::Incoming;
-use crate::net::tls::DoorTls;
+use crate::net::tls::ListenerTls;
 use crate::state::{ConnectionCounts, Shared};
 use crate::sys::sockets::Refusals;
-use dcache_core::Door;
+use dcache_core::ListenerKind;
 use dcache_protocol::tls::TlsMode;
 use parking_lot::Mutex;
 use std::io;
@@ -40,7 +40,7 @@ pub const TLS_ONLY: &str = "this port takes TLS only";
 
 /// Where new clients of doors that take TLS wait until a worker can serve them.
 pub struct Entrance {
-    tls: Arc<DoorTls>,
+    tls: Arc<ListenerTls>,
     /// Of the thread that makes handshakes.
     handshakes: Handle,
     under_way: Semaphore,
@@ -48,33 +48,39 @@ pub struct Entrance {
 }
 
 impl Entrance {
-    pub fn new(tls: Arc<DoorTls>, handshakes: Handle) -> Entrance {
+    pub fn new(tls: Arc<ListenerTls>, handshakes: Handle) -> Entrance {
         let failures = Mutex::new(Refusals::of("a door that takes TLS"));
         Entrance { tls, handshakes, under_way: Semaphore::new(HANDSHAKES_MAX), failures }
     }
 
-    pub fn mode(&self, door: Door) -> TlsMode {
-        crate::net::tls::mode_of(&self.tls.settings.doors, door)
+    pub fn mode(&self, listener_kind: ListenerKind) -> TlsMode {
+        crate::net::tls::mode_of(&self.tls.settings.listeners, listener_kind)
     }
 
     /// Brings a new client to a worker, or tells it why not.
-    pub async fn receive(self: Arc<Self>, stream: TcpStream, door: Door, arriving: ArrivalPermit, shared: Arc<Shared>) {
-        let counts = shared.connections.of(door);
-        match (is_encrypted(&stream).await, self.mode(door)) {
+    pub async fn receive(
+        self: Arc<Self>,
+        stream: TcpStream,
+        listener_kind: ListenerKind,
+        arriving: ArrivalPermit,
+        shared: Arc<Shared>,
+    ) {
+        let counts = shared.connections.of(listener_kind);
+        match (is_encrypted(&stream).await, self.mode(listener_kind)) {
             (Ok(Some(true)), _) => {
                 let Ok(stream) = stream.into_std() else { return };
                 let handshakes = self.handshakes.clone();
-                handshakes.spawn(async move { self.shake_hands(stream, door, arriving, shared).await });
+                handshakes.spawn(async move { self.shake_hands(stream, listener_kind, arriving, shared).await });
             }
             // A client that is silent this long is no encrypted one.
             (Ok(Some(false) | None), TlsMode::Off | TlsMode::Optional) => {
                 let Ok(stream) = stream.into_std() else { return };
-                admit(Incoming::plain(stream), door, arriving.hands(), &shared);
+                admit(Incoming::plain(stream), listener_kind, arriving.hands(), &shared);
             }
             (Ok(Some(false)), TlsMode::Required) => {
                 counts.refused.fetch_add(1, Relaxed);
-                let words = match door {
-                    Door::Memcached => format!("SERVER_ERROR {TLS_ONLY}\r\n"),
+                let words = match listener_kind {
+                    ListenerKind::Memcached => format!("SERVER_ERROR {TLS_ONLY}\r\n"),
                     _ => format!("-ERR {TLS_ONLY}: use rediss:// or --tls\r\n"),
                 };
                 // A client that does not listen is closed without.
@@ -85,7 +91,13 @@ impl Entrance {
         }
     }
 
-    async fn shake_hands(&self, stream: std::net::TcpStream, door: Door, arriving: ArrivalPermit, shared: Arc<Shared>) {
+    async fn shake_hands(
+        &self,
+        stream: std::net::TcpStream,
+        listener_kind: ListenerKind,
+        arriving: ArrivalPermit,
+        shared: Arc<Shared>,
+    ) {
         let client = stream.peer_addr().map(|address| address.to_string()).unwrap_or_default();
         let shaken = async {
             // The semaphore is never closed.
@@ -98,8 +110,8 @@ impl Entrance {
             Ok(Incoming { stream: stream.into_std()?, session: Some(Box::new(session.into())) })
         });
         match incoming {
-            Ok(incoming) => admit(incoming, door, arriving.hands(), &shared),
-            Err(error) => self.note_failure(shared.connections.of(door), &client, &error),
+            Ok(incoming) => admit(incoming, listener_kind, arriving.hands(), &shared),
+            Err(error) => self.note_failure(shared.connections.of(listener_kind), &client, &error),
         }
     }
 
@@ -109,7 +121,7 @@ impl Entrance {
     }
 }
 
-impl DoorTls {
+impl ListenerTls {
     /// Makes the node's part of one handshake.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         TlsAcceptor::from(self.config()).accept(stream).await

@@ -15,7 +15,7 @@ use crate::state::watchdog::Thread;
 use crate::state::{Shared, StopPhase};
 use crate::sys::waker::{Bell, Nudge};
 use crate::sys::{process, sockets, threads, timers};
-use dcache_core::Door;
+use dcache_core::ListenerKind;
 use dcache_core::clients::Wake;
 use dcache_core::script::{Job, Machine};
 use dcache_protocol::tls::TlsMode;
@@ -160,7 +160,7 @@ impl Drop for WorkerListing {
 
 /// A socket for a worker to serve.
 pub enum Arrival {
-    Client(Incoming, Door),
+    Client(Incoming, ListenerKind),
     Peer(Incoming),
     Copies(Incoming),
 }
@@ -347,7 +347,9 @@ fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>
     let served = async move {
         let _counted = counted;
         match arrival {
-            Arrival::Client(incoming, door) => connection::serve(Wire::new(incoming)?, door, worker).await,
+            Arrival::Client(incoming, listener_kind) => {
+                connection::serve(Wire::new(incoming)?, listener_kind, worker).await
+            }
             Arrival::Peer(incoming) => forward::serve(Wire::new(incoming)?, worker).await,
             Arrival::Copies(incoming) => replication_link::serve(Wire::new(incoming)?, worker).await,
         }
@@ -364,21 +366,28 @@ fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>
 ///
 /// The future is boxed so that it is compiled, and optimised, in this crate instead of the caller's.
 pub fn accept_all(
-    listeners: Vec<(TcpListener, Door)>,
+    listeners: Vec<(TcpListener, ListenerKind)>,
     hands: Hands,
     entrance: Option<Arc<Entrance>>,
     shared: Arc<Shared>,
 ) -> Pin<Box<dyn Future<Output = ()>>> {
-    let listeners = listeners
-        .into_iter()
-        .flat_map(|(listener, door)| sockets::with_beside(listener).into_iter().map(move |listener| (listener, door)));
-    let accept = |(listener, door)| accept(listener, door, hands.clone(), entrance.clone(), shared.clone());
+    let listeners = listeners.into_iter().flat_map(|(listener, listener_kind)| {
+        sockets::with_beside(listener).into_iter().map(move |listener| (listener, listener_kind))
+    });
+    let accept =
+        |(listener, listener_kind)| accept(listener, listener_kind, hands.clone(), entrance.clone(), shared.clone());
     Box::pin(join_all(listeners.map(accept)).map(drop))
 }
 
 /// Accepts on one client door until the stop signal. With an `entrance` the door may take TLS.
-async fn accept(listener: TcpListener, door: Door, hands: Hands, entrance: Option<Arc<Entrance>>, shared: Arc<Shared>) {
-    let entrance = entrance.filter(|entrance| entrance.mode(door) != TlsMode::Off);
+async fn accept(
+    listener: TcpListener,
+    listener_kind: ListenerKind,
+    hands: Hands,
+    entrance: Option<Arc<Entrance>>,
+    shared: Arc<Shared>,
+) {
+    let entrance = entrance.filter(|entrance| entrance.mode(listener_kind) != TlsMode::Off);
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => {
@@ -387,11 +396,11 @@ async fn accept(listener: TcpListener, door: Door, hands: Hands, entrance: Optio
         }
     };
     let mut stop = shared.stop.clone();
-    let mut refusals = sockets::Refusals::of(match door {
-        Door::Gateway => "the gateway",
-        Door::Cluster => "the cluster door",
-        Door::Memcached => "memcached's door",
-        Door::Peer => "the peers door",
+    let mut refusals = sockets::Refusals::of(match listener_kind {
+        ListenerKind::Gateway => "the gateway",
+        ListenerKind::Cluster => "the cluster door",
+        ListenerKind::Memcached => "memcached's door",
+        ListenerKind::Peer => "the peers door",
     });
     loop {
         let accepted = tokio::select! {
@@ -406,12 +415,12 @@ async fn accept(listener: TcpListener, door: Door, hands: Hands, entrance: Optio
                 }
                 let Some(entrance) = &entrance else {
                     let Ok(stream) = stream.into_std() else { continue };
-                    admit(Incoming::plain(stream), door, &hands, &shared);
+                    admit(Incoming::plain(stream), listener_kind, &hands, &shared);
                     continue;
                 };
                 match hands.arrive() {
                     Some(arriving) => {
-                        tokio::spawn(entrance.clone().receive(stream, door, arriving, shared.clone()));
+                        tokio::spawn(entrance.clone().receive(stream, listener_kind, arriving, shared.clone()));
                     }
                     None => shared.core.clients().refuse(),
                 }
@@ -426,20 +435,21 @@ async fn accept(listener: TcpListener, door: Door, hands: Hands, entrance: Optio
 }
 
 /// Has a worker serve a client, or tells it that there are too many.
-pub fn admit(incoming: Incoming, door: Door, hands: &Hands, shared: &Shared) {
-    shared.connections.of(door).accept(incoming.session.is_some());
+pub fn admit(incoming: Incoming, listener_kind: ListenerKind, hands: &Hands, shared: &Shared) {
+    shared.connections.of(listener_kind).accept(incoming.session.is_some());
     let ends = (incoming.stream.peer_addr(), incoming.stream.local_addr());
     let is_elsewhere = matches!(ends, (Ok(remote), Ok(local)) if protected_mode::is_elsewhere(remote, local));
-    if let Some(refusal) = protected_mode::refusal(shared, door).filter(|_| is_elsewhere) {
+    if let Some(refusal) = protected_mode::refusal(shared, listener_kind).filter(|_| is_elsewhere) {
         shared.core.clients().refuse();
         return incoming.refuse(refusal.as_bytes());
     }
     // A node that stops says nothing: clients try a connection that closed again, elsewhere, and not one that was refused.
-    if let Err(SocketRefused::Full(Arrival::Client(incoming, _))) = hands.give(Arrival::Client(incoming, door)) {
+    if let Err(SocketRefused::Full(Arrival::Client(incoming, _))) = hands.give(Arrival::Client(incoming, listener_kind))
+    {
         shared.core.clients().refuse();
         // The words of the client's protocol.
-        incoming.refuse(match door {
-            Door::Memcached => b"ERROR Too many open connections\r\n",
+        incoming.refuse(match listener_kind {
+            ListenerKind::Memcached => b"ERROR Too many open connections\r\n",
             _ => b"-ERR max number of clients reached\r\n",
         });
     }

@@ -26,8 +26,8 @@ pub use files::common_name;
 pub use files::is_good_for;
 
 use crate::error::ConfigError;
-use dcache_core::Door;
-use dcache_protocol::tls::{DoorModes, TlsMode};
+use dcache_core::ListenerKind;
+use dcache_protocol::tls::{ListenerModes, TlsMode};
 use std::path::PathBuf;
 
 use crate::sys::process;
@@ -48,7 +48,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(60);
 /// An operator is warned this long before the certificate runs out.
 const RUNS_OUT_SOON_S: i64 = 14 * 24 * 3600;
 
-pub struct DoorTls {
+pub struct ListenerTls {
     pub settings: TlsSettings,
     serving: RwLock<Serving>,
     seen: Mutex<LastFiles>,
@@ -81,12 +81,12 @@ enum FileCheck {
     Refused(ConfigError),
 }
 
-impl DoorTls {
-    pub fn open(settings: TlsSettings) -> Result<DoorTls, ConfigError> {
+impl ListenerTls {
+    pub fn open(settings: TlsSettings) -> Result<ListenerTls, ConfigError> {
         let files = TlsFileContents::read(&settings)?;
         let serving = Serving::new(&files, &settings, None)?;
         let seen = Mutex::new(LastFiles { digest: files.digest(), refused: None });
-        Ok(DoorTls { settings, serving: RwLock::new(serving), seen, hangup: Notify::new() })
+        Ok(ListenerTls { settings, serving: RwLock::new(serving), seen, hangup: Notify::new() })
     }
 
     /// For one new connection.
@@ -157,7 +157,7 @@ impl Serving {
 }
 
 /// Looks at the files for as long as the node runs.
-pub async fn watch(tls: Arc<DoorTls>, core: Arc<dcache_core::Node>) {
+pub async fn watch(tls: Arc<ListenerTls>, core: Arc<dcache_core::Node>) {
     let mut timer = tokio::time::interval_at((std::time::Instant::now() + LOOK_EVERY).into(), LOOK_EVERY);
     timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut warned = tls.warning();
@@ -198,15 +198,15 @@ pub struct TlsSettings {
     /// Names that clients use for every node; the certificate has to be good for each.
     pub names: Vec<String>,
     pub client_certificates: TlsMode,
-    pub doors: DoorModes,
+    pub listeners: ListenerModes,
 }
 
 /// How a client door takes connections. Links of other nodes have a port of their own.
-pub fn mode_of(doors: &DoorModes, door: Door) -> TlsMode {
-    match door {
-        Door::Gateway => doors.gateway,
-        Door::Cluster => doors.cluster,
-        Door::Memcached => doors.memcached,
-        Door::Peer => TlsMode::Off,
+pub fn mode_of(listeners: &ListenerModes, listener: ListenerKind) -> TlsMode {
+    match listener {
+        ListenerKind::Gateway => listeners.gateway,
+        ListenerKind::Cluster => listeners.cluster,
+        ListenerKind::Memcached => listeners.memcached,
+        ListenerKind::Peer => TlsMode::Off,
     }
 }

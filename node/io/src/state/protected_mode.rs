@@ -2,7 +2,7 @@
 //! else before the user `default` has a password. `--insecure` opens it.
 
 use crate::state::Shared;
-use dcache_core::Door;
+use dcache_core::ListenerKind;
 use std::net::SocketAddr;
 
 /// Sent to such a client before its connection ends.
@@ -19,7 +19,7 @@ pub fn is_elsewhere(remote: SocketAddr, local: SocketAddr) -> bool {
 }
 
 /// What a client of another machine is told instead of being served.
-pub fn refusal(shared: &Shared, door: Door) -> Option<String> {
+pub fn refusal(shared: &Shared, listener_kind: ListenerKind) -> Option<String> {
     let view = shared.core.view();
     let (word, why) = match view.users() {
         _ if shared.is_insecure => return None,
@@ -27,8 +27,8 @@ pub fn refusal(shared: &Shared, door: Door) -> Option<String> {
         users if users.have_no_password() => ("DENIED", NO_PASSWORD),
         _ => return None,
     };
-    Some(match door {
-        Door::Memcached => format!("SERVER_ERROR {why}\r\n"),
+    Some(match listener_kind {
+        ListenerKind::Memcached => format!("SERVER_ERROR {why}\r\n"),
         _ => format!("-{word} {why}\r\n"),
     })
 }

@@ -14,9 +14,9 @@ const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
 
 /// Binds one door. A port in use is an error that says who holds it where the system tells.
-pub fn bind(door: &str, flag: &str, address: SocketAddr) -> Result<TcpListener, ConfigError> {
+pub fn bind(listener: &str, flag: &str, address: SocketAddr) -> Result<TcpListener, ConfigError> {
     listen(address).map_err(|error| {
-        let failed = ConfigError::failed(format!("cannot listen on {address} ({door} door): {}", plain(&error)));
+        let failed = ConfigError::failed(format!("cannot listen on {address} ({listener} door): {}", plain(&error)));
         if error.kind() != io::ErrorKind::AddrInUse {
             return failed.hint(format!("choose another address: --{flag} 127.0.0.1:0 takes any free port"));
         }
@@ -67,7 +67,7 @@ fn plain(error: &io::Error) -> String {
 /// Connections that a door cannot accept, as when the process is out of files: the first is logged, and then how many there were, once
 /// a minute.
 pub struct Refusals {
-    door: &'static str,
+    listener: &'static str,
     said_at: Option<Instant>,
     unsaid: u64,
 }
@@ -75,14 +75,14 @@ pub struct Refusals {
 impl Refusals {
     const SAY_EVERY: Duration = Duration::from_secs(60);
 
-    pub fn of(door: &'static str) -> Refusals {
-        Refusals { door, said_at: None, unsaid: 0 }
+    pub fn of(listener: &'static str) -> Refusals {
+        Refusals { listener, said_at: None, unsaid: 0 }
     }
 
     pub fn note(&mut self, error: &io::Error) {
         self.unsaid += 1;
         if self.said_at.is_none_or(|at| at.elapsed() >= Refusals::SAY_EVERY) {
-            tracing::warn!(times = self.unsaid, "{} cannot accept a connection: {error}", self.door);
+            tracing::warn!(times = self.unsaid, "{} cannot accept a connection: {error}", self.listener);
             (self.said_at, self.unsaid) = (Some(Instant::now()), 0);
         }
     }
@@ -114,8 +114,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_that_vanished_is_given_up_within_two_minutes() {
-        let door = std::net::TcpListener::bind("127.0.0.1:0").expect("free port");
-        let stream = TcpStream::connect(door.local_addr().expect("bound")).await.expect("it listens");
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("free port");
+        let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("it listens");
         tune_client(&stream).expect("a socket");
         let socket = socket2::SockRef::from(&stream);
         let probes = socket.tcp_keepalive_interval().expect("set") * socket.tcp_keepalive_retries().expect("set");

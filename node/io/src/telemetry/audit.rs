@@ -151,7 +151,7 @@ pub fn listen(core: &dcache_core::Node, audit: Arc<Audit>) {
             event: audited.event.into(),
             user: text(audited.user),
             from: audited.client.map(|client| client.remote.to_string()),
-            via: audited.client.map(|client| client.door.name()),
+            via: audited.client.map(|client| client.listener_kind.name()),
             tls: audited.client.map(Client::is_encrypted),
             target: text(audited.target),
             result: audited.result,

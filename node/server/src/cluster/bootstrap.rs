@@ -228,20 +228,20 @@ impl Cluster {
 
     /// At start with `--join`: asks the given doors until one takes this node in. A member asks on until it hears a leader: when
     /// all nodes have moved, the first door that answers knows only where the others were.
-    pub async fn find_cluster(self: &Arc<Cluster>, doors: Vec<String>) {
+    pub async fn find_cluster(self: &Arc<Cluster>, endpoints: Vec<String>) {
         let mut said = String::new();
         loop {
-            for door in &doors {
-                let asked = match dial::resolve(door).await {
+            for address in &endpoints {
+                let asked = match dial::resolve(address).await {
                     // A name may stand for all nodes, this one included.
                     Ok(addresses) => self.try_each(&addresses).await,
-                    Err(error) => Err(format!("{door} cannot be looked up: {error}")),
+                    Err(error) => Err(format!("{address} cannot be looked up: {error}")),
                 };
                 match asked {
                     Ok(()) if self.is_member() && self.lead().leader.is_some() => return,
                     Ok(()) => {}
                     Err(error) if error != said => {
-                        tracing::info!(door, "not in a cluster yet: {error}");
+                        tracing::info!(door = address, "not in a cluster yet: {error}");
                         said = error;
                     }
                     Err(_) => {}
@@ -265,9 +265,9 @@ impl Cluster {
         result
     }
 
-    async fn try_join(self: &Arc<Cluster>, door: &str) -> Result<Contact, String> {
+    async fn try_join(self: &Arc<Cluster>, address: &str) -> Result<Contact, String> {
         let timeout = self.shared.failure_timeout();
-        let identity = self.identify_at(door, timeout).await?;
+        let identity = self.identify_at(address, timeout).await?;
         if identity.node.id == self.shared.id {
             return Ok(Contact::Myself);
         }
@@ -275,7 +275,7 @@ impl Cluster {
         if let Some(mine) = mine {
             // A member that was moved: the door only tells where the others are now.
             if identity.cluster_id != Some(mine.cluster_id) {
-                return Err(format!("{door} belongs to another cluster than this node"));
+                return Err(format!("{address} belongs to another cluster than this node"));
             }
             for (id, addresses) in identity.known.iter().filter(|(id, _)| **id != self.shared.id) {
                 self.shared.book.learn(*id, addresses);
@@ -284,10 +284,10 @@ impl Cluster {
             return Ok(Contact::Other);
         }
         if !identity.formed {
-            return Err(format!("{} at {door} is in no cluster yet; run: dcache cluster init", identity.node.name));
+            return Err(format!("{} at {address} is in no cluster yet; run: dcache cluster init", identity.node.name));
         }
         let node = self.me.read().clone();
-        let mut ask = door.to_string();
+        let mut ask = address.to_string();
         for _ in 0..5 {
             match self.peers.call(&ask, &Call::Join { node: node.clone() }, timeout.proposal()).await {
                 Ok(Answer::Joined { cluster_id, cluster_name, known, failure_timeout }) => {

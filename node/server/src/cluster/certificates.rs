@@ -142,8 +142,9 @@ fn sorted(mut all: Vec<CertificateStatus>) -> Vec<CertificateStatus> {
 
 /// By which clients and nodes may call this one.
 pub fn hosts_of(addresses: &Addresses) -> Vec<String> {
-    let host =
-        |door: &String| door.rsplit_once(':').map_or(&**door, |(host, _)| host).trim_matches(['[', ']']).to_string();
+    let host = |address: &String| {
+        address.rsplit_once(':').map_or(&**address, |(host, _)| host).trim_matches(['[', ']']).to_string()
+    };
     let told = [&addresses.gateway, &addresses.cluster, &addresses.control, &addresses.peers].map(host);
     let mut hosts: Vec<String> = told.into_iter().chain(["localhost", "127.0.0.1", "::1"].map(Into::into)).collect();
     hosts.cold_sort();

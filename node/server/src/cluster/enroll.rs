@@ -54,20 +54,20 @@ enum Failed {
 }
 
 /// Asks the given doors until one answers. The error is for whoever started the node: the cluster does not let it in.
-pub fn enter(doors: &[String], token: &JoinSecret, node: NodeId) -> Result<Admission, ConfigError> {
+pub fn enter(addresses: &[String], token: &JoinSecret, node: NodeId) -> Result<Admission, ConfigError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| ConfigError::failed("cannot ask the cluster").why(error.to_string()))?;
     let config = newcomer(&token.fingerprint).map_err(|error| ConfigError::failed(error.to_string()))?;
     runtime.block_on(async {
         let mut said = String::new();
         loop {
-            for door in doors {
-                let asked = tokio::time::timeout(ANSWER_WITHIN, ask(door, &config, token, node)).await;
+            for address in addresses {
+                let asked = tokio::time::timeout(ANSWER_WITHIN, ask(address, &config, token, node)).await;
                 match asked.unwrap_or_else(|_| Err(Failed::NotYet("no answer in time".into()))) {
                     Ok(admission) => return Ok(admission),
                     Err(Failed::Refused(error)) => return Err(error),
                     Err(Failed::NotYet(why)) if why != said => {
-                        tracing::info!(door, "not let into the cluster yet: {why}");
+                        tracing::info!(door = address, "not let into the cluster yet: {why}");
                         said = why;
                     }
                     Err(Failed::NotYet(_)) => {}
@@ -78,17 +78,17 @@ pub fn enter(doors: &[String], token: &JoinSecret, node: NodeId) -> Result<Admis
     })
 }
 
-async fn ask(door: &str, config: &Arc<ClientConfig>, token: &JoinSecret, node: NodeId) -> Result<Admission, Failed> {
+async fn ask(address: &str, config: &Arc<ClientConfig>, token: &JoinSecret, node: NodeId) -> Result<Admission, Failed> {
     let later = |error: io::Error| Failed::NotYet(error.to_string());
     // A node learns the cluster's failure timeout only when it joins.
-    let stream = dial::connect(door, FailureTimeout::DEFAULT).await.map_err(later)?;
+    let stream = dial::connect(address, FailureTimeout::DEFAULT).await.map_err(later)?;
     let nameless = stream.peer_addr().map_err(later)?.ip().into();
     let mut stream = TlsConnector::from(config.clone()).connect(nameless, stream).await.map_err(|error| match error
         .get_ref()
         .and_then(|error| error.downcast_ref::<rustls::Error>())
     {
         Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => Failed::Refused(
-            ConfigError::failed(format!("the token is not for the cluster at {door}"))
+            ConfigError::failed(format!("the token is not for the cluster at {address}"))
                 .why("another authority answers there than the one that the token names")
                 .hint("look at --join; or make a token at a node of that cluster: dcache cluster token create"),
         ),

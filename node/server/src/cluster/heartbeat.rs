@@ -99,7 +99,7 @@ pub async fn follow_leadership(cluster: Arc<Cluster>, mut leadership: watch::Rec
 
 async fn send(cluster: Arc<Cluster>, peers: Arc<Peers>, to: NodeId) {
     let Some(cluster_id) = cluster.cluster_id() else { return };
-    let Some(address) = cluster.shared.book.peers_door(to) else { return };
+    let Some(address) = cluster.shared.book.peer_address(to) else { return };
     // The lease counts from before the heartbeat is on its way.
     let sent = process::monotonic();
     let clock = Some(cluster.shared.core.clock_reading());

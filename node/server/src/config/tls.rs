@@ -7,7 +7,7 @@ use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls::TlsSettings;
 use dcache_node_io::sys::paths::folder;
 use dcache_protocol::address::parse_host;
-use dcache_protocol::tls::{DoorModes, TlsMode};
+use dcache_protocol::tls::{ListenerModes, TlsMode};
 use serde::Deserialize;
 use std::path::PathBuf;
 
@@ -44,11 +44,11 @@ pub fn resolve(flags: &TlsOptions, file: TlsOptions) -> Result<Option<TlsSetting
     };
     let path = |flag: &Option<PathBuf>, in_file: Option<PathBuf>| flag.clone().or(in_file).map(folder).transpose();
     let all = mode("mode", &flags.mode, &file.mode)?;
-    let door = |name, flag, in_file| Ok(mode(name, flag, in_file)?.or(all));
-    let gateway = door("gateway", &flags.gateway, &file.gateway)?;
-    let cluster = door("listen", &flags.listen, &file.listen)?;
-    let control = door("control", &flags.control, &file.control)?;
-    let memcached = door("memcached", &flags.memcached, &file.memcached)?;
+    let listener = |name, flag, in_file| Ok(mode(name, flag, in_file)?.or(all));
+    let gateway = listener("gateway", &flags.gateway, &file.gateway)?;
+    let cluster = listener("listen", &flags.listen, &file.listen)?;
+    let control = listener("control", &flags.control, &file.control)?;
+    let memcached = listener("memcached", &flags.memcached, &file.memcached)?;
     let client_certificates =
         mode("client-certificates", &flags.client_certificates, &file.client_certificates)?.unwrap_or_default();
     let (cert, key) = (path(&flags.cert, file.cert)?, path(&flags.key, file.key)?);
@@ -84,13 +84,13 @@ pub fn resolve(flags: &TlsOptions, file: TlsOptions) -> Result<Option<TlsSetting
     let names = names.iter().map(|name| host(name)).collect::<Result<_, _>>()?;
     // Who has a certificate offers it, and keeps out nobody who did not ask for that.
     let or_usual = |mode: Option<TlsMode>| mode.unwrap_or(TlsMode::Optional);
-    let doors = DoorModes {
+    let listeners = ListenerModes {
         gateway: or_usual(gateway),
         cluster: or_usual(cluster),
         control: or_usual(control),
         memcached: or_usual(memcached),
     };
-    Ok(Some(TlsSettings { cert, key, ca, names, client_certificates, doors }))
+    Ok(Some(TlsSettings { cert, key, ca, names, client_certificates, listeners }))
 }
 
 fn host(name: &str) -> Result<String, ConfigError> {
@@ -110,16 +110,19 @@ mod tests {
     fn a_certificate_alone_is_offered_at_every_door_and_flags_beat_the_file() {
         let file = "{cert: a.crt, key: a.key, gateway: required, memcached: off, names: cache.internal}";
         let settings = resolve(&TlsOptions::default(), file).expect("valid").expect("is on");
-        let doors = DoorModes {
+        let listeners = ListenerModes {
             gateway: TlsMode::Required,
             cluster: TlsMode::Optional,
             control: TlsMode::Optional,
             memcached: TlsMode::Off,
         };
-        assert_eq!((settings.doors, settings.names), (doors, vec!["cache.internal".to_string()]));
+        assert_eq!((settings.listeners, settings.names), (listeners, vec!["cache.internal".to_string()]));
         let flags = TlsOptions { mode: Some("off".into()), gateway: Some("optional".into()), ..TlsOptions::default() };
-        let doors = resolve(&flags, file).expect("valid").expect("is on").doors;
-        assert_eq!((doors.gateway, doors.cluster, doors.memcached), (TlsMode::Optional, TlsMode::Off, TlsMode::Off));
+        let listeners = resolve(&flags, file).expect("valid").expect("is on").listeners;
+        assert_eq!(
+            (listeners.gateway, listeners.cluster, listeners.memcached),
+            (TlsMode::Optional, TlsMode::Off, TlsMode::Off)
+        );
         assert_eq!(resolve(&TlsOptions::default(), "{}"), Ok(None));
         assert_eq!(resolve(&TlsOptions::default(), "{mode: off}"), Ok(None));
     }

@@ -126,9 +126,9 @@ fn door_figures(metrics: &mut Metrics, cluster: &Cluster) {
         Counter,
         "Connections accepted, by door and by whether they are encrypted.",
     );
-    for (door, counts) in shared.connections.all() {
-        metric.add(&[("door", door), ("tls", "no")], counts.plain.load(Relaxed));
-        metric.add(&[("door", door), ("tls", "yes")], counts.encrypted.load(Relaxed));
+    for (listener, counts) in shared.connections.all() {
+        metric.add(&[("door", listener), ("tls", "no")], counts.plain.load(Relaxed));
+        metric.add(&[("door", listener), ("tls", "yes")], counts.encrypted.load(Relaxed));
     }
     let Some(tls) = &shared.tls else { return };
     type Figure = fn(&ConnectionCounts) -> &AtomicU64;
@@ -140,8 +140,8 @@ fn door_figures(metrics: &mut Metrics, cluster: &Cluster) {
     ];
     for (name, help, figure) in counters {
         let metric = metrics.begin(name, Counter, help);
-        for (door, counts) in shared.connections.all() {
-            metric.add(&[("door", door)], figure(counts).load(Relaxed));
+        for (listener, counts) in shared.connections.all() {
+            metric.add(&[("door", listener)], figure(counts).load(Relaxed));
         }
     }
     metrics.one(

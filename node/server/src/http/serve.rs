@@ -85,7 +85,7 @@ async fn carry(stream: TcpStream, router: Router, caller: Caller, uses: Connecti
         return;
     }
     let counts = &shared.connections.control;
-    let Some((tls, mode)) = shared.tls.as_ref().map(|tls| (tls, tls.settings.doors.control)) else {
+    let Some((tls, mode)) = shared.tls.as_ref().map(|tls| (tls, tls.settings.listeners.control)) else {
         counts.accept(false);
         return converse(stream, router, caller, uses).await;
     };

@@ -19,7 +19,7 @@ pub fn banner(config: &Config, me: &NodeRecord, cluster: &Cluster, memcached: Op
         None => "single node".into(),
     };
     let share = if config.memory_is_default { " (25 % of this machine)" } else { "" };
-    let takes_tls_only = config.tls.as_ref().is_some_and(|tls| tls.doors.control == TlsMode::Required);
+    let takes_tls_only = config.tls.as_ref().is_some_and(|tls| tls.listeners.control == TlsMode::Required);
     let scheme = if takes_tls_only { "https" } else { "http" };
     let banner = format!(
         "dcache {VERSION}  {role}  {:?}  memory {}{share}  {} workers\n  gateway   {}   any Redis client\n  cluster   {}   cluster-aware Redis clients\n  control   {scheme}://{}   {API_VERSION}\n  peers     {}\n  data      {}",
@@ -34,7 +34,7 @@ pub fn banner(config: &Config, me: &NodeRecord, cluster: &Cluster, memcached: Op
     );
     let memcached = memcached.map(|address| format!("\n  memcached {address}   clients of memcached's text protocol"));
     let tls =
-        config.tls.as_ref().map(|tls| format!("\n  tls       {}   certificate {}", tls.doors, tls.cert.display()));
+        config.tls.as_ref().map(|tls| format!("\n  tls       {}   certificate {}", tls.listeners, tls.cert.display()));
     let banner = banner + &memcached.unwrap_or_default() + &tls.unwrap_or_default();
     for line in banner.lines() {
         tracing::info!("{line}");

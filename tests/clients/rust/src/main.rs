@@ -9,7 +9,7 @@ const KEYS: usize = 10_000;
 
 fn main() -> Result<()> {
     let mut args = std::env::args().skip(1);
-    let cluster_door = args.next().context("cluster door")?;
+    let cluster_address = args.next().context("cluster door")?;
     let gateway = args.next().context("gateway")?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     if rustls::crypto::ring::default_provider().install_default().is_err() {
@@ -18,13 +18,14 @@ fn main() -> Result<()> {
     let authority = std::env::var_os("TLS_CA").map(std::fs::read).transpose()?;
     runtime.block_on(async {
         for protocol in ["resp2", "resp3"] {
-            let certificates = authority.clone().map(|root| TlsCertificates { client_tls: None, root_cert: Some(root) });
-            let done = redis_rs(&cluster_door, &gateway, protocol, certificates).await;
+            let certificates =
+                authority.clone().map(|root| TlsCertificates { client_tls: None, root_cert: Some(root) });
+            let done = redis_rs(&cluster_address, &gateway, protocol, certificates).await;
             done.with_context(|| format!("redis-rs {protocol}"))?;
             if authority.is_some() {
                 continue;
             }
-            with_fred(&cluster_door, &gateway, protocol).await.with_context(|| format!("fred {protocol}"))?;
+            with_fred(&cluster_address, &gateway, protocol).await.with_context(|| format!("fred {protocol}"))?;
         }
         Ok(())
     })
@@ -46,14 +47,14 @@ fn value(n: usize) -> Vec<u8> {
 }
 
 async fn redis_rs(
-    cluster_door: &str,
+    cluster_address: &str,
     gateway: &str,
     protocol: &str,
     certificates: Option<TlsCertificates>,
 ) -> Result<()> {
     let query = if protocol == "resp3" { "?protocol=resp3" } else { "" };
     let scheme = if certificates.is_some() { "rediss" } else { "redis" };
-    let mut builder = redis::cluster::ClusterClient::builder(vec![format!("{scheme}://{cluster_door}/{query}")]);
+    let mut builder = redis::cluster::ClusterClient::builder(vec![format!("{scheme}://{cluster_address}/{query}")]);
     if let Some(certificates) = &certificates {
         builder = builder.certs(certificates.clone());
     }
@@ -118,22 +119,23 @@ async fn redis_rs_work<C: redis::aio::ConnectionLike>(connection: &mut C, label:
     Ok(())
 }
 
-async fn with_fred(cluster_door: &str, gateway: &str, protocol: &str) -> Result<()> {
+async fn with_fred(cluster_address: &str, gateway: &str, protocol: &str) -> Result<()> {
     use fred::prelude::*;
-    let (cluster_host, cluster_port) = cluster_door.rsplit_once(':').context("host:port")?;
+    let (cluster_host, cluster_port) = cluster_address.rsplit_once(':').context("host:port")?;
     let (gateway_host, gateway_port) = gateway.rsplit_once(':').context("host:port")?;
     let servers = [
         ("cluster", ServerConfig::new_clustered(vec![(cluster_host, cluster_port.parse()?)])),
         ("gateway", ServerConfig::new_centralized(gateway_host, gateway_port.parse()?)),
     ];
-    for (door, server) in servers {
-        let label = format!("fred-{door}-{protocol}");
-        let version = if protocol == "resp3" { fred::types::RespVersion::RESP3 } else { fred::types::RespVersion::RESP2 };
+    for (listener, server) in servers {
+        let label = format!("fred-{listener}-{protocol}");
+        let version =
+            if protocol == "resp3" { fred::types::RespVersion::RESP3 } else { fred::types::RespVersion::RESP2 };
         let config = Config { server, version, fail_fast: true, ..Config::default() };
         let client = Builder::from_config(config).build()?;
         client.init().await?;
         fred_work(&client, &label).await?;
-        fred_scan(&client, &label, door == "cluster").await?;
+        fred_scan(&client, &label, listener == "cluster").await?;
         client.quit().await?;
         println!("ok {label}: {KEYS} keys");
     }

@@ -3,7 +3,7 @@
 use crate::net::{MS, now};
 use crate::process::Process;
 use crate::world::{CALM_FROM, END, MAX_STALENESS, World};
-use dcache_core::{Door, Session};
+use dcache_core::{ListenerKind, Session};
 use dcache_protocol::resp::value::encode_request;
 use dcache_sim::linearizable::{Kind, Operation};
 use std::rc::Rc;
@@ -40,8 +40,9 @@ pub struct Connection {
 
 impl Connection {
     pub fn open(process: Rc<Process>) -> Connection {
-        let session = process
-            .with(|core| Session::new(core, Door::Gateway, 0, "client:1".into(), "node:1".into(), Arc::new(|| ())));
+        let session = process.with(|core| {
+            Session::new(core, ListenerKind::Gateway, 0, "client:1".into(), "node:1".into(), Arc::new(|| ()))
+        });
         Connection { process, session }
     }
 

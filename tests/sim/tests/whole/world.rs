@@ -249,10 +249,10 @@ impl World {
 
     fn record_of(&self, index: usize) -> NodeRecord {
         self.incarnations.set(self.incarnations.get() + 1);
-        let door = |kind: u16| format!("10.0.0.{}:{kind}", index + 1);
+        let address = |kind: u16| format!("10.0.0.{}:{kind}", index + 1);
         let incarnation = 1000 + if self.setting.keeps_incarnation { index as u64 } else { self.incarnations.get() };
         NodeRecord {
-            addresses: Addresses { gateway: door(1), cluster: door(2), control: door(3), peers: door(4) },
+            addresses: Addresses { gateway: address(1), cluster: address(2), control: address(3), peers: address(4) },
             memory_bytes: 64 << 20,
             ..NodeRecord::new(self.id_of(index), Incarnation(incarnation), format!("n{}", index + 1))
         }

@@ -31,12 +31,13 @@ impl SourceServer {
             _ => return Err(CliError::usage(format!("{scheme}:// is no server that can be imported from")).hint(FORM)),
         };
         let (login, place) = rest.rsplit_once('@').map_or((None, rest), |(login, place)| (Some(login), place));
-        let (door, path) = place.split_once('/').unwrap_or((place, ""));
+        let (address, path) = place.split_once('/').unwrap_or((place, ""));
         if !path.is_empty() {
             let error = CliError::usage(format!("/{path} says nothing here: all databases come along"));
             return Err(error.hint("only some of them: --database 3"));
         }
-        let name = with_port(door).ok_or_else(|| CliError::usage(format!("{door:?} is no HOST:PORT")).hint(FORM))?;
+        let name =
+            with_port(address).ok_or_else(|| CliError::usage(format!("{address:?} is no HOST:PORT")).hint(FORM))?;
         let mut login = match login {
             None | Some("") => None,
             Some(login) => {
@@ -95,10 +96,10 @@ impl SourceServer {
 const FORM: &str = "a server is named as redis://HOST:PORT, or rediss://HOST:PORT by TLS";
 
 /// `HOST:PORT` of `HOST`, `HOST:PORT`, `[IPV6]` or `[IPV6]:PORT`.
-fn with_port(door: &str) -> Option<String> {
-    let (host, port) = match door.rfind(':') {
-        Some(at) if !door.ends_with(']') => (&door[..at], door[at + 1..].parse().ok()?),
-        _ => (door, PORT),
+fn with_port(address: &str) -> Option<String> {
+    let (host, port) = match address.rfind(':') {
+        Some(at) if !address.ends_with(']') => (&address[..at], address[at + 1..].parse().ok()?),
+        _ => (address, PORT),
     };
     let is_host = !host.is_empty() && !host.contains(['/', ' ']) && (!host.contains(':') || host.starts_with('['));
     (is_host && port > 0).then(|| format!("{host}:{port}"))

@@ -30,7 +30,7 @@ pub async fn settle(live: &mut Live<'_>, commands: Vec<SourceWrite>) -> Result<(
     let flushes: Vec<SourceWrite> = commands.iter().filter(|command| command.is_flush()).cloned().collect();
     let mut doubtful: BTreeSet<SourceKey> = keys(live, &commands).await?.into_iter().flatten().collect();
     while !flushes.is_empty() {
-        live.door().await?;
+        live.gateway().await?;
         if live.send(&flushes).await?.is_ok() {
             break;
         }
@@ -80,7 +80,7 @@ async fn keys(live: &mut Live<'_>, commands: &[SourceWrite]) -> Result<Vec<Vec<S
 /// Sends what can be done twice until it is answered.
 async fn again(live: &mut Live<'_>, requests: &[Vec<Vec<u8>>]) -> Result<Vec<Value>> {
     loop {
-        let error = match live.door().await?.pipeline(requests).await {
+        let error = match live.gateway().await?.pipeline(requests).await {
             Ok(replies) => {
                 let is_away = |reply: &Value| match reply {
                     Value::Error(text) => matches!(CliError::from_reply(text).exit, Exit::Unreachable | Exit::Timeout),
@@ -97,7 +97,7 @@ async fn again(live: &mut Live<'_>, requests: &[Vec<Vec<u8>>]) -> Result<Vec<Val
         if !matches!(error.exit, Exit::Unreachable | Exit::Timeout) {
             return Err(error);
         }
-        live.door = None;
+        live.gateway = None;
     }
 }
 

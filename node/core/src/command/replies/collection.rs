@@ -1,20 +1,20 @@
 //! Commands on collections as a client hears them: the replies of a Redis server in both versions of the protocol, then what that
 //! server, a 7.0, does not have, and what only dcache does.
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::transcript::play;
 use crate::tests::fixture::{self, Cluster};
 
 #[test]
 fn replies_are_those_of_redis() {
     let cluster = Cluster::new(1);
-    play(&mut cluster.client(0, Door::Gateway), include_str!("collection.txt"));
+    play(&mut cluster.client(0, ListenerKind::Gateway), include_str!("collection.txt"));
 }
 
 #[test]
 fn replies_in_resp3_are_those_of_redis() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("HELLO 3");
     play(&mut client, include_str!("collection3.txt"));
 }
@@ -24,7 +24,7 @@ fn replies_in_resp3_are_those_of_redis() {
 fn numbers_and_counts_are_read_as_redis_reads_them() {
     let cluster = Cluster::new(1);
     play(
-        &mut cluster.client(0, Door::Gateway),
+        &mut cluster.client(0, ListenerKind::Gateway),
         "ZADD z 0x0p+0 none 0x1.8p+1 three -0X10 less => :3
          ZRANGE z 0 -1 WITHSCORES => *6 $4 less $3 -16 $4 none $1 0 $5 three $1 3
          HGETDEL h FIELDS 0 a => -ERR Number of fields must be a positive integer
@@ -38,7 +38,7 @@ fn numbers_and_counts_are_read_as_redis_reads_them() {
 fn fields_expire_one_by_one() {
     let cluster = Cluster::new(1);
     play(
-        &mut cluster.client(0, Door::Gateway),
+        &mut cluster.client(0, ListenerKind::Gateway),
         "HSET h a 1 b 2 c 3 => :3
          HEXPIRE h 10 FIELDS 2 a none => *2 :1 :-2
          HEXPIRE none 10 FIELDS 1 a => *1 :-2
@@ -93,7 +93,7 @@ fn a_new_collection_has_its_namespaces_expiry_and_keeps_it() {
     metadata.namespaces.insert("ns".into(), spec);
     cluster.publish(&metadata);
     play(
-        &mut cluster.client(0, Door::Gateway),
+        &mut cluster.client(0, ListenerKind::Gateway),
         "SADD ns:s a => :1
          ~ 4000
          SADD ns:s b => :1
@@ -109,7 +109,7 @@ fn a_new_collection_has_its_namespaces_expiry_and_keeps_it() {
 #[test]
 fn collections_grow_large_and_say_so() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let long = "x".repeat(65);
     play(
         &mut client,
@@ -179,7 +179,7 @@ fn collections_wait_for_the_last_node_of_the_release_before() {
     cluster.publish(&metadata);
     let late = "-ERR collections can be written once all nodes of the cluster run this release";
     play(
-        &mut cluster.client(0, Door::Gateway),
+        &mut cluster.client(0, ListenerKind::Gateway),
         &format!("SADD s a => {late}\n SET s a => +OK\n SUNIONSTORE t none => :0\n HGETALL h => *0\n HDEL h a => :0"),
     );
 }
@@ -189,7 +189,7 @@ fn keys_of_several_nodes_are_refused_where_several_may_change() {
     let cluster = Cluster::new(2);
     let (here, there) = (fixture::key_of(0, 2, 0), fixture::key_of(1, 2, 0));
     let cross = "-CROSSSLOT Keys in request don't hash to the same slot";
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     play(
         &mut client,
         &format!(
@@ -208,7 +208,7 @@ fn keys_of_several_nodes_are_refused_where_several_may_change() {
 #[test]
 fn many_arguments_may_come_in_pieces() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let members: Vec<String> = (0..3000).map(|number| format!("member:{number}")).collect();
     let args: Vec<&str> = ["SADD", "s"].into_iter().chain(members.iter().map(String::as_str)).collect();
     let mut request = Vec::new();

@@ -1,14 +1,14 @@
 //! Events of keys as subscribers hear them, on this node and on others.
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Cluster, key_of};
 use std::time::Duration;
 
 #[test]
 fn commands_tell_what_they_did_to_a_key() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
-    let mut listener = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let mut listener = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.ask("CONFIG SET notify-keyspace-events KEAmn"), "+OK|");
     assert_eq!(
         client.ask("CONFIG GET notify-keyspace-events"),
@@ -53,8 +53,8 @@ fn commands_tell_what_they_did_to_a_key() {
 #[test]
 fn changes_of_collections_tell_what_redis_tells() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
-    let mut listener = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let mut listener = cluster.client(0, ListenerKind::Gateway);
     client.say("CONFIG SET notify-keyspace-events KAmn");
     listener.say("PSUBSCRIBE __keyspace@*");
     let (mut expected, mut heard) = (String::new(), String::new());
@@ -88,10 +88,10 @@ fn changes_of_collections_tell_what_redis_tells() {
 fn a_client_that_asks_every_node_hears_an_event_once() {
     let cluster = Cluster::new(3);
     cluster.talk();
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("CONFIG SET notify-keyspace-events E$");
     cluster.talk();
-    let mut listeners: Vec<_> = (0..3).map(|node| cluster.client(node, Door::Cluster)).collect();
+    let mut listeners: Vec<_> = (0..3).map(|node| cluster.client(node, ListenerKind::Cluster)).collect();
     for listener in &mut listeners {
         listener.say("PSUBSCRIBE __keyevent@0__:* news");
     }
@@ -116,8 +116,8 @@ fn a_client_that_asks_every_node_hears_an_event_once() {
 fn events_of_every_node_are_told_at_every_node() {
     let cluster = Cluster::new(3);
     cluster.talk();
-    let mut client = cluster.client(0, Door::Gateway);
-    let mut listener = cluster.client(1, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let mut listener = cluster.client(1, ListenerKind::Gateway);
     client.say("CONFIG SET notify-keyspace-events Ex$");
     cluster.talk();
     assert_eq!(listener.ask("CONFIG GET notify-keyspace-events"), "*2|$22|notify-keyspace-events|$3|$xE|");

@@ -1,6 +1,6 @@
 //! Key commands as a client hears them: the replies of a Redis server, then what only dcache does.
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::transcript::play;
 use crate::tests::fixture::{self, Caller, Cluster};
 use dcache_protocol::resp::parse::Limits;
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 #[test]
 fn replies_are_those_of_redis() {
     let cluster = Cluster::new(1);
-    play(&mut cluster.client(0, Door::Gateway), include_str!("key.txt"));
+    play(&mut cluster.client(0, ListenerKind::Gateway), include_str!("key.txt"));
 }
 
 /// All keys a whole SCAN answers, and how many steps it took.
@@ -40,7 +40,7 @@ fn scan(client: &mut Caller<'_>, options: &str) -> (Vec<String>, usize) {
 #[test]
 fn a_scan_visits_every_key_of_its_database() {
     let cluster = Cluster::new(1);
-    let client = &mut cluster.client(0, Door::Gateway);
+    let client = &mut cluster.client(0, ListenerKind::Gateway);
     let names: BTreeSet<String> = (0..500).map(|n| format!("key:{n}")).collect();
     for name in &names {
         client.say(&format!("SET {name} 1"));
@@ -65,7 +65,7 @@ fn a_scan_visits_every_key_of_its_database() {
 #[test]
 fn cursors_of_strangers_end_somewhere() {
     let cluster = Cluster::new(1);
-    let client = &mut cluster.client(0, Door::Cluster);
+    let client = &mut cluster.client(0, ListenerKind::Cluster);
     client.say("SET a 1");
     for cursor in ["1", "12345", "1099511627775", "1099511627776", "4503599627370495", "18446744073709551615"] {
         let reply = client.say(&format!("SCAN {cursor}"));
@@ -76,7 +76,7 @@ fn cursors_of_strangers_end_somewhere() {
 #[test]
 fn keys_are_those_that_are_left() {
     let cluster = Cluster::new(1);
-    let client = &mut cluster.client(0, Door::Gateway);
+    let client = &mut cluster.client(0, ListenerKind::Gateway);
     play(
         client,
         "MSET b 2 a 1 => +OK
@@ -98,7 +98,7 @@ fn keys_are_those_that_are_left() {
 fn walks_pass_over_slots_that_went_to_another_node() {
     let cluster = Cluster::new(2);
     let key = fixture::key_of(0, 2, 0);
-    let client = &mut cluster.client(0, Door::Cluster);
+    let client = &mut cluster.client(0, ListenerKind::Cluster);
     play(client, &format!("SET {key} 1 => +OK\nKEYS * => *1 ${} {key}", key.len()));
     let mut metadata = fixture::metadata(2);
     metadata.epoch.0 += 1;
@@ -112,7 +112,7 @@ fn walks_pass_over_slots_that_went_to_another_node() {
 fn expired_keys_are_gone_for_every_command() {
     let cluster = Cluster::new(1);
     play(
-        &mut cluster.client(0, Door::Gateway),
+        &mut cluster.client(0, ListenerKind::Gateway),
         "SET a 1 PX 100 => +OK
          PTTL a => :100
          ~ 60
@@ -146,7 +146,7 @@ fn how_a_value_is_kept_depends_on_the_policy_of_its_namespace() {
     };
     metadata.namespaces.insert(spec.name.clone(), spec);
     cluster.publish(&metadata);
-    let client = &mut cluster.client(0, Door::Gateway);
+    let client = &mut cluster.client(0, ListenerKind::Gateway);
     play(
         client,
         "SET lfu:a 1 => +OK
@@ -192,7 +192,7 @@ fn how_a_value_is_kept_depends_on_the_policy_of_its_namespace() {
 #[test]
 fn renames_keep_the_value_or_refuse() {
     let cluster = Cluster::new(1);
-    let client = &mut cluster.client(0, Door::Gateway);
+    let client = &mut cluster.client(0, ListenerKind::Gateway);
     let value = "x".repeat(20 << 20);
     client.call(&["SET", "a", &value]);
     play(
@@ -205,7 +205,7 @@ fn renames_keep_the_value_or_refuse() {
 #[test]
 fn help_lists_the_subcommands() {
     let cluster = Cluster::new(1);
-    let client = &mut cluster.client(0, Door::Gateway);
+    let client = &mut cluster.client(0, ListenerKind::Gateway);
     for container in ["OBJECT", "MEMORY", "COMMAND", "ACL"] {
         let help = client.say(&format!("{container} HELP"));
         assert!(
@@ -236,7 +236,7 @@ fn large_collections_change_their_name_and_database_and_stay_where_there_is_no_r
         metadata.namespaces.insert(spec.name.clone(), spec);
     }
     cluster.publish(&metadata);
-    let client = &mut cluster.client(0, Door::Gateway);
+    let client = &mut cluster.client(0, ListenerKind::Gateway);
     client.say("CONFIG SET notify-keyspace-events KA");
     let members: Vec<String> = (0..40_000).map(|number| format!("member:{number}")).collect();
     let request: Vec<&str> = ["SADD", "{k}"].into_iter().chain(members.iter().map(String::as_str)).collect();

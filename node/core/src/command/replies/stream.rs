@@ -1,6 +1,6 @@
 //! Commands on streams as a client hears them: replies of a Redis server, what is told of changes, and who waits.
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::transcript::play;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 fn entries_are_added_read_and_deleted() {
     let cluster = Cluster::new(1);
     play(
-        &mut cluster.client(0, Door::Gateway),
+        &mut cluster.client(0, ListenerKind::Gateway),
         "XADD s 1-1 a 1 => $3 1-1
          XADD s 1-1 a 1 => -ERR The ID specified in XADD is equal or smaller than the target stream top item
          XADD s 1-* b 2 => $3 1-2
@@ -36,7 +36,7 @@ fn entries_are_added_read_and_deleted() {
 fn groups_give_each_entry_to_one_consumer() {
     let cluster = Cluster::new(1);
     play(
-        &mut cluster.client(0, Door::Gateway),
+        &mut cluster.client(0, ListenerKind::Gateway),
         "XGROUP CREATE s g $ => -ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically.
          XREADGROUP GROUP g a STREAMS s > => -NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option
          XGROUP CREATE s g $ MKSTREAM => +OK
@@ -70,7 +70,7 @@ fn groups_give_each_entry_to_one_consumer() {
 #[test]
 fn what_is_pending_is_looked_at_as_far_as_redis_looks() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("XGROUP CREATE s g $ MKSTREAM");
     for number in 1..=40 {
         client.say(&format!("XADD s {number}-0 f v"));
@@ -100,7 +100,7 @@ fn what_is_pending_is_looked_at_as_far_as_redis_looks() {
 #[test]
 fn a_dump_brings_a_stream_back_whole() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     for line in
         ["XADD s 1-1 f 1", "XADD s 1-2 f 2", "XDEL s 1-2", "XGROUP CREATE s g 0", "XREADGROUP GROUP g a STREAMS s >"]
     {
@@ -119,7 +119,7 @@ fn a_dump_brings_a_stream_back_whole() {
 
 /// A client that waits for what it said.
 fn waiting<'a>(cluster: &'a Cluster, line: &str) -> Caller<'a> {
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.ask(line), "", "{line}");
     assert!(client.blocked.is_some(), "{line}");
     client
@@ -128,7 +128,7 @@ fn waiting<'a>(cluster: &'a Cluster, line: &str) -> Caller<'a> {
 #[test]
 fn who_waits_for_a_stream_hears_what_is_new() {
     let cluster = Cluster::new(1);
-    let mut writer = cluster.client(0, Door::Gateway);
+    let mut writer = cluster.client(0, ListenerKind::Gateway);
     writer.say("XADD s 1-1 f 1");
     writer.say("XGROUP CREATE s g $");
     let mut readers =
@@ -176,8 +176,8 @@ fn who_waits_for_a_stream_hears_what_is_new() {
 #[test]
 fn what_a_command_did_to_a_stream_is_told() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
-    let mut listener = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let mut listener = cluster.client(0, ListenerKind::Gateway);
     client.say("CONFIG SET notify-keyspace-events KEA");
     listener.say("PSUBSCRIBE __keyspace@0__:s");
     let mut heard = Vec::new();
@@ -222,7 +222,7 @@ fn streams_of_several_nodes_make_one_reply() {
     let cluster = Cluster::new(3);
     cluster.talk();
     let keys: Vec<String> = (0..3).map(|node| key_of(node, 3, 0)).collect();
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let names = keys.join(" ");
     assert_eq!(client.ask(&format!("XREAD STREAMS {names} 0 0 0")), "*-1|");
     for key in [&keys[2], &keys[0]] {
@@ -241,7 +241,7 @@ fn streams_of_several_nodes_make_one_reply() {
     client.say("HELLO 3");
     assert_eq!(client.ask(&format!("XREAD STREAMS {names} 0 0 0")), format!("%2|{first}{last}"));
     // Behind the ones that were the last when the client began to wait.
-    let mut waiting = cluster.client(1, Door::Gateway);
+    let mut waiting = cluster.client(1, ListenerKind::Gateway);
     assert_eq!(waiting.ask(&format!("XREAD BLOCK 0 STREAMS {names} $ $ $")), "");
     cluster.talk();
     client.say(&format!("XADD {} 1-1 f v", keys[1]));

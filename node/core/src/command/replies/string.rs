@@ -1,6 +1,6 @@
 //! String commands as a client hears them: the replies of a Redis server, then what only dcache does.
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::transcript::play;
 use crate::tests::fixture::{self, Cluster};
 use dcache_protocol::{Eviction, Match, NamespaceSpec};
@@ -27,20 +27,20 @@ fn namespace(default_ttl_ms: Option<u64>, max_ttl_ms: Option<u64>) -> NamespaceS
 #[test]
 fn replies_are_those_of_redis() {
     let cluster = Cluster::new(1);
-    play(&mut cluster.client(0, Door::Gateway), include_str!("string.txt"));
+    play(&mut cluster.client(0, ListenerKind::Gateway), include_str!("string.txt"));
 }
 
 #[test]
 fn the_cluster_door_replies_the_same() {
     let cluster = Cluster::new(1);
-    play(&mut cluster.client(0, Door::Cluster), include_str!("string.txt"));
+    play(&mut cluster.client(0, ListenerKind::Cluster), include_str!("string.txt"));
 }
 
 #[test]
 fn values_are_compared_before_they_are_changed() {
     let cluster = Cluster::new(1);
     play(
-        &mut cluster.client(0, Door::Gateway),
+        &mut cluster.client(0, ListenerKind::Gateway),
         "SET a 2 IFEQ 1 => $-1
          EXISTS a => :0
          SET a 1 => +OK
@@ -66,7 +66,7 @@ fn values_are_compared_before_they_are_changed() {
 fn values_expire() {
     let cluster = Cluster::new(1);
     play(
-        &mut cluster.client(0, Door::Gateway),
+        &mut cluster.client(0, ListenerKind::Gateway),
         "SET a 1 PX 1000 => +OK
          ~ 999
          GET a => $1 1
@@ -92,7 +92,7 @@ fn values_expire() {
 fn a_namespace_gives_its_default_ttl_to_writes_without_one() {
     let cluster = with_namespace(namespace(Some(60_000), None));
     play(
-        &mut cluster.client(0, Door::Gateway),
+        &mut cluster.client(0, ListenerKind::Gateway),
         "SET ns:a 1 => +OK
          TTL ns:a => :60
          SET other 1 => +OK
@@ -137,7 +137,7 @@ fn a_namespace_gives_its_default_ttl_to_writes_without_one() {
 fn a_jitter_shortens_times_to_live_by_up_to_its_share_and_not_all_alike() {
     let spec = NamespaceSpec { ttl_jitter_percent: Some(20), ..namespace(Some(100_000), None) };
     let cluster = with_namespace(spec);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut ttls = std::collections::BTreeSet::new();
     for number in 0..100 {
         client.say(&format!("SET ns:{number} v"));
@@ -160,7 +160,7 @@ fn a_jitter_shortens_times_to_live_by_up_to_its_share_and_not_all_alike() {
 fn a_namespace_cuts_what_would_last_longer_than_its_maximum() {
     let cluster = with_namespace(namespace(None, Some(60_000)));
     play(
-        &mut cluster.client(0, Door::Gateway),
+        &mut cluster.client(0, ListenerKind::Gateway),
         "SET ns:a 1 => +OK
          TTL ns:a => :60
          SET ns:a 1 EX 1000 => +OK
@@ -199,7 +199,7 @@ fn a_namespace_cuts_what_would_last_longer_than_its_maximum() {
 fn what_does_not_fit_is_refused_and_changes_nothing() {
     let spec = NamespaceSpec { eviction: Eviction::None, memory_max_bytes: Some(32 << 10), ..namespace(None, None) };
     let cluster = with_namespace(spec);
-    let client = &mut cluster.client(0, Door::Gateway);
+    let client = &mut cluster.client(0, ListenerKind::Gateway);
     let oom = "-OOM command not allowed when used memory > 'maxmemory'.";
     let big = "x".repeat(40_000);
     play(client, &format!("SET ns:a 1 EX 100 => +OK\nSET ns:a {big} => {oom}\nGET ns:a => $1 1\nTTL ns:a => :100"));
@@ -216,7 +216,7 @@ fn what_does_not_fit_is_refused_and_changes_nothing() {
 #[test]
 fn numbers_longer_than_usual_fit_too() {
     let cluster = Cluster::new(1);
-    let client = &mut cluster.client(0, Door::Gateway);
+    let client = &mut cluster.client(0, ListenerKind::Gateway);
     let reply = client.say("INCRBYFLOAT f 1e4000");
     assert!(reply.starts_with("$4000\r\n"), "{reply:.20}");
     play(client, "STRLEN f => :4000\nINCRBYFLOAT f -1e4000 => $1 0");
@@ -225,7 +225,7 @@ fn numbers_longer_than_usual_fit_too() {
 #[test]
 fn any_bytes_are_values_and_keys() {
     let cluster = Cluster::new(1);
-    let client = &mut cluster.client(0, Door::Gateway);
+    let client = &mut cluster.client(0, ListenerKind::Gateway);
     let bytes: Vec<u8> = (0..=255).collect();
     let mut request = b"*3\r\n$3\r\nSET\r\n$256\r\n".to_vec();
     request.extend(&bytes);
@@ -242,7 +242,7 @@ fn any_bytes_are_values_and_keys() {
 fn keys_of_several_slots_run_on_a_node_that_has_them_all() {
     let cluster = Cluster::new(1);
     play(
-        &mut cluster.client(0, Door::Gateway),
+        &mut cluster.client(0, ListenerKind::Gateway),
         "MSET a 1 b 2 c 3 => +OK
          MGET a b c d => *4 $1 1 $1 2 $1 3 $-1
          MSETNX d 1 e 1 => :1
@@ -251,7 +251,7 @@ fn keys_of_several_slots_run_on_a_node_that_has_them_all() {
          DEL a b c d e f => :5",
     );
     play(
-        &mut cluster.client(0, Door::Cluster),
+        &mut cluster.client(0, ListenerKind::Cluster),
         "MSET a 1 b 2 => -CROSSSLOT Keys in request don't hash to the same slot
          MSETNX a 1 b 1 => -CROSSSLOT Keys in request don't hash to the same slot
          RENAME a b => -CROSSSLOT Keys in request don't hash to the same slot",

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 /// A client of a node that waits for what it said.
 fn waiting<'a>(cluster: &'a Cluster, number: usize, line: &str) -> Caller<'a> {
-    let mut client = cluster.client(number, Door::Gateway);
+    let mut client = cluster.client(number, ListenerKind::Gateway);
     assert_eq!(client.ask(line), "", "{line}");
     assert!(client.blocked.is_some(), "{line}");
     client
@@ -44,19 +44,19 @@ fn a_client_waits_at_any_node_for_keys_of_any() {
             let key = key_of(1, 3, 0);
             let mut client = waiting(&cluster, at, &format!("BLPOP {key} 0"));
             assert!(cluster.nodes[1].blocking.has_waiters(), "its owner knows");
-            assert_eq!(cluster.client(pusher, Door::Gateway).ask(&format!("RPUSH {key} a")), ":1|");
+            assert_eq!(cluster.client(pusher, ListenerKind::Gateway).ask(&format!("RPUSH {key} a")), ":1|");
             cluster.talk();
             assert_eq!(client.heard(), popped(&key, "a"), "waits at {at}, pushed at {pusher}");
         }
     }
     let key = key_of(1, 3, 1);
     let mut client = waiting(&cluster, 0, &format!("BZPOPMIN {key} 0"));
-    cluster.client(1, Door::Cluster).say(&format!("ZADD {key} 1 a"));
+    cluster.client(1, ListenerKind::Cluster).say(&format!("ZADD {key} 1 a"));
     cluster.talk();
     assert_eq!(client.heard(), format!("*3|${}|{key}|$1|a|$1|1|", key.len()));
     let mut client = waiting(&cluster, 0, &format!("BLMOVE {key} {{{key}}}t LEFT LEFT 0"));
     let mut linked = waiting(&cluster, 2, &format!("BLMOVE {{{key}}}t {{{key}}}u LEFT LEFT 0"));
-    cluster.client(2, Door::Gateway).say(&format!("RPUSH {key} a"));
+    cluster.client(2, ListenerKind::Gateway).say(&format!("RPUSH {key} a"));
     cluster.talk();
     assert_eq!(client.heard(), "$1|a|");
     cluster.talk();
@@ -70,7 +70,7 @@ fn streams_of_other_nodes_are_waited_for_from_what_is_there_now() {
     let cluster = Cluster::new(3);
     cluster.talk();
     let key = key_of(1, 3, 0);
-    let mut writer = cluster.client(2, Door::Gateway);
+    let mut writer = cluster.client(2, ListenerKind::Gateway);
     writer.say(&format!("XADD {key} 1-1 f old"));
     writer.say(&format!("XGROUP CREATE {key} g $"));
     let mut reader = waiting(&cluster, 0, &format!("XREAD BLOCK 0 STREAMS {key} $"));
@@ -97,10 +97,10 @@ fn clients_wait_for_keys_of_a_pinned_database_as_on_one_server() {
     // Of three nodes, if the database were not pinned.
     let [a, b, c] = [0, 1, 2].map(|number| key_of(number, 3, 0));
     for at in 0..3 {
-        let mut client = cluster.client(at, Door::Gateway);
+        let mut client = cluster.client(at, ListenerKind::Gateway);
         client.say("SELECT 3");
         assert_eq!(client.ask(&format!("BRPOP {a} {b} {c} 0")), "");
-        let mut other = cluster.client((at + 1) % 3, Door::Gateway);
+        let mut other = cluster.client((at + 1) % 3, ListenerKind::Gateway);
         other.say(&format!("RPUSH {b} of-database-0"));
         other.say("SELECT 3");
         other.say("MULTI");
@@ -122,7 +122,7 @@ fn who_came_first_has_the_first_turn_wherever_it_waits() {
     let key = key_of(1, 3, 0);
     let line = format!("BLPOP {key} 0");
     let mut clients = [0, 1, 2, 1].map(|at| waiting(&cluster, at, &line));
-    let mut pusher = cluster.client(1, Door::Gateway);
+    let mut pusher = cluster.client(1, ListenerKind::Gateway);
     pusher.say(&format!("RPUSH {key} a"));
     assert_eq!(clients[1].heard(), "", "the element is kept for the first");
     cluster.talk();
@@ -142,7 +142,7 @@ fn who_comes_later_takes_nothing_of_those_on_their_way() {
     cluster.talk();
     let key = key_of(1, 3, 0);
     let target = format!("{{{key}}}target");
-    let mut pusher = cluster.client(1, Door::Gateway);
+    let mut pusher = cluster.client(1, ListenerKind::Gateway);
     for (line, push, answer) in [
         (format!("BLPOP {key} 0"), "RPUSH K a b c", ["*2|K|$1|a|", "*2|K|$1|b|", "*2|K|$1|c|"]),
         (format!("BRPOP {key} 0"), "LPUSH K a b c", ["*2|K|$1|a|", "*2|K|$1|b|", "*2|K|$1|c|"]),
@@ -174,7 +174,7 @@ fn what_the_first_cannot_take_is_the_next_one_s() {
     cluster.talk();
     let key = key_of(1, 3, 0);
     let target = format!("{{{key}}}target");
-    let mut pusher = cluster.client(1, Door::Gateway);
+    let mut pusher = cluster.client(1, ListenerKind::Gateway);
     pusher.say(&format!("SET {target} no-list"));
     let mut first = waiting(&cluster, 0, &format!("BRPOPLPUSH {key} {target} 0"));
     let mut second = waiting(&cluster, 2, &format!("BRPOP {key} 0"));
@@ -191,7 +191,7 @@ fn readers_of_a_stream_without_news_are_left_alone() {
     let cluster = Cluster::new(2);
     cluster.talk();
     let key = key_of(1, 2, 0);
-    let mut writer = cluster.client(1, Door::Gateway);
+    let mut writer = cluster.client(1, ListenerKind::Gateway);
     writer.say(&format!("XADD {key} 1-1 f old"));
     let mut readers = [0, 1, 0].map(|at| waiting(&cluster, at, &format!("XREAD BLOCK 0 STREAMS {key} $")));
     assert!(cluster.nodes[1].interest_parts().is_empty(), "nobody is told to ask again");
@@ -210,7 +210,7 @@ fn nothing_is_taken_for_a_client_that_is_gone() {
     let line = format!("BLPOP {key} 0");
     let first = waiting(&cluster, 0, &line);
     let mut second = waiting(&cluster, 2, &line);
-    let mut pusher = cluster.client(1, Door::Gateway);
+    let mut pusher = cluster.client(1, ListenerKind::Gateway);
     pusher.say(&format!("RPUSH {key} a"));
     drop(first);
     cluster.talk();
@@ -234,14 +234,14 @@ fn one_that_is_told_and_does_not_come_keeps_nobody_waiting() {
     let line = format!("BLPOP {key} 0");
     let mut slow = waiting(&cluster, 0, &line);
     let mut next = waiting(&cluster, 1, &line);
-    cluster.client(1, Door::Gateway).say(&format!("RPUSH {key} a"));
+    cluster.client(1, ListenerKind::Gateway).say(&format!("RPUSH {key} a"));
     assert_eq!(next.heard(), "");
     fixture::pass(Duration::from_millis(1000));
     cluster.nodes[1].maintain(0, 1);
     assert_eq!(next.heard(), popped(&key, "a"));
     cluster.talk();
     assert_eq!(slow.heard(), "", "there is nothing left for it");
-    cluster.client(1, Door::Gateway).say(&format!("RPUSH {key} b"));
+    cluster.client(1, ListenerKind::Gateway).say(&format!("RPUSH {key} b"));
     cluster.talk();
     assert_eq!(slow.heard(), popped(&key, "b"), "it has kept its place");
 }
@@ -251,7 +251,7 @@ fn keys_of_several_nodes_are_tried_in_their_order() {
     let cluster = Cluster::new(3);
     cluster.talk();
     let keys: Vec<String> = [2, 0, 1, 2].iter().zip(0..).map(|(node, salt)| key_of(*node, 3, salt)).collect();
-    let mut pusher = cluster.client(2, Door::Gateway);
+    let mut pusher = cluster.client(2, ListenerKind::Gateway);
     for at in 0..3 {
         for (command, behind) in [("BLPOP", " 0"), ("BLMPOP 0 4", " LEFT")] {
             let line = format!("{command} {}{behind}", keys.join(" "));
@@ -271,14 +271,14 @@ fn keys_of_several_nodes_are_tried_in_their_order() {
             pusher.say(&format!("RPUSH {} a", keys[1]));
             // That the client before is gone.
             cluster.talk();
-            let mut client = cluster.client(at, Door::Gateway);
+            let mut client = cluster.client(at, ListenerKind::Gateway);
             assert_eq!(client.ask(&line), answer(&keys[1]), "what is there is answered at once, the first key's first");
             assert_eq!(client.ask(&line), answer(&keys[3]));
             assert_eq!(client.ask(&format!("LLEN {}", keys[3])), ":0|");
         }
     }
     assert!(nobody_waits(&cluster));
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let (one, other) = (&keys[1], &keys[2]);
     let crossed = "-CROSSSLOT Keys in request don't hash to the same slot|";
     assert_eq!(client.ask(&format!("BRPOPLPUSH {one} {other} 0")), crossed, "an element cannot move between nodes");
@@ -297,7 +297,7 @@ fn waiting_elsewhere_ends_as_it_does_here() {
     let cluster = Cluster::new(2);
     cluster.talk();
     let key = key_of(1, 2, 0);
-    let mut other = cluster.client(0, Door::Gateway);
+    let mut other = cluster.client(0, ListenerKind::Gateway);
     let mut client = waiting(&cluster, 0, &format!("BLPOP {key} 2.5"));
     fixture::pass(Duration::from_millis(2499));
     assert_eq!(client.heard(), "");
@@ -325,7 +325,7 @@ fn a_lost_message_is_made_good() {
     let mut client = waiting(&cluster, 0, &line);
     // That it is its turn does not arrive.
     cluster.broken.borrow_mut().insert(id(0), ForwardError::LinkLost);
-    cluster.client(1, Door::Gateway).say(&format!("RPUSH {key} a"));
+    cluster.client(1, ListenerKind::Gateway).say(&format!("RPUSH {key} a"));
     cluster.talk();
     assert_eq!(client.heard(), "");
     cluster.broken.borrow_mut().clear();
@@ -338,7 +338,7 @@ fn a_lost_message_is_made_good() {
     let lost = cluster.nodes[0].blocking.listing(id(1), cluster.nodes[0].now()).expect("it waits there");
     let token = u64::from_le_bytes(lost.try_into().expect("one"));
     cluster.nodes[1].blocking.withdraw(id(0), token);
-    cluster.client(1, Door::Gateway).say(&format!("RPUSH {key} b"));
+    cluster.client(1, ListenerKind::Gateway).say(&format!("RPUSH {key} b"));
     cluster.talk();
     assert_eq!(client.heard(), "");
     fixture::pass(Duration::from_millis(1000));
@@ -362,14 +362,14 @@ fn a_client_waits_on_where_its_slot_goes() {
     let key = key_of(1, 3, 0);
     let line = format!("BLPOP {key} 0");
     let mut clients = [0, 1, 2].map(|at| waiting(&cluster, at, &line));
-    let mut direct = cluster.client(1, Door::Cluster);
+    let mut direct = cluster.client(1, ListenerKind::Cluster);
     assert_eq!(direct.ask(&line), "");
     hand_over(&cluster, 1, 2);
     let moved = direct.heard();
     assert!(moved.starts_with("-MOVED ") && moved.ends_with(" 10.0.0.3:7400|"), "{moved}");
     assert!(clients.iter_mut().all(|client| client.heard().is_empty()));
     assert!(!cluster.nodes[1].blocking.has_waiters(), "nobody waits where the key is not");
-    let mut pusher = cluster.client(0, Door::Gateway);
+    let mut pusher = cluster.client(0, ListenerKind::Gateway);
     pusher.say(&format!("RPUSH {key} a b c"));
     let mut heard = Vec::new();
     // Each in its turn, which is told when the one before has come.
@@ -382,7 +382,7 @@ fn a_client_waits_on_where_its_slot_goes() {
     // Something came there before anybody said that the slot had moved.
     let mut client = waiting(&cluster, 0, &line);
     hand_over(&cluster, 1, 1);
-    cluster.client(1, Door::Gateway).say(&format!("RPUSH {key} d"));
+    cluster.client(1, ListenerKind::Gateway).say(&format!("RPUSH {key} d"));
     cluster.talk();
     assert_eq!(client.heard(), popped(&key, "d"));
 }
@@ -400,10 +400,10 @@ fn a_client_waits_on_while_nobody_serves_its_key() {
     cluster.nodes[0].publish(Arc::new(metadata), None);
     assert_eq!(client.heard(), "");
     assert!(client.blocked.is_some());
-    let mut other = cluster.client(0, Door::Gateway);
+    let mut other = cluster.client(0, ListenerKind::Gateway);
     assert!(other.ask(&line).starts_with("-CLUSTERDOWN "), "who comes now is told");
     hand_over(&cluster, 1, 0);
-    cluster.client(2, Door::Gateway).say(&format!("RPUSH {key} a"));
+    cluster.client(2, ListenerKind::Gateway).say(&format!("RPUSH {key} a"));
     fixture::pass(RETRY_AFTER);
     assert_eq!(client.heard(), popped(&key, "a"));
     // A node that does not answer: it is asked again later.
@@ -414,7 +414,7 @@ fn a_client_waits_on_while_nobody_serves_its_key() {
     cluster.nodes[0].blocking.may_have_turns(id(2));
     assert_eq!(client.heard(), "");
     cluster.broken.borrow_mut().clear();
-    cluster.client(2, Door::Gateway).say(&format!("RPUSH {key} b"));
+    cluster.client(2, ListenerKind::Gateway).say(&format!("RPUSH {key} b"));
     fixture::pass(RETRY_AFTER);
     assert_eq!(client.heard(), popped(&key, "b"));
 }
@@ -424,7 +424,7 @@ fn a_client_whose_answer_is_lost_is_hung_up_on() {
     let cluster = Cluster::new(2);
     cluster.talk();
     let key = key_of(1, 2, 0);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     cluster.broken.borrow_mut().insert(id(1), ForwardError::LinkLost);
     assert_eq!(client.ask(&format!("BLPOP {key} 0")), "");
     assert!(client.blocked.is_none());
@@ -435,7 +435,7 @@ fn a_client_whose_answer_is_lost_is_hung_up_on() {
 #[test]
 fn what_nodes_say_of_waiters_is_no_client_s_to_say() {
     let cluster = Cluster::new(2);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     assert!(client.ask("dcache.block 1 2 3 BLPOP k 0").starts_with("-ERR unknown command"));
     let key = key_of(1, 2, 0);
     let node = cluster.nodes[1].config();
@@ -474,7 +474,7 @@ fn a_request_is_cut_into_pieces_of_the_same_kind() {
 fn what_a_group_was_given_is_answered_though_another_stream_has_to_wait() {
     let cluster = Cluster::new(2);
     let (here, there) = (key_of(0, 2, 0), key_of(1, 2, 0));
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     for key in [&here, &there] {
         client.say(&format!("XADD {key} 1-1 f v"));
         client.say(&format!("XGROUP CREATE {key} g 0"));

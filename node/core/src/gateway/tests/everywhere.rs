@@ -65,7 +65,7 @@ fn what_a_node_has_yet_to_read_is_not_left_out_in_silence() {
 #[test]
 fn memcached_s_clients_hear_that_all_is_flushed_when_it_is() {
     let cluster = Cluster::new(3);
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     cluster.nodes[0].publish(Arc::new(moved(2)), None);
     assert!(client.memcached("flush_all|").starts_with("SERVER_ERROR TRYAGAIN Hash slot is changing hands"));
     cluster.publish(&moved(2));

@@ -33,7 +33,7 @@ fn a_node_that_is_down_is_named_at_once() {
     assert_eq!(client.call(&["DEL", &mine, &lost]), down);
     assert_eq!(cluster.carried.get(), 0, "nobody was asked");
     assert_eq!(client.call(&["MGET", &mine, &served]), "*2\r\n$1\r\n1\r\n$1\r\n3\r\n", "and nothing was changed");
-    assert_eq!(cluster.client(2, Door::Cluster).call(&["GET", &lost]), down);
+    assert_eq!(cluster.client(2, ListenerKind::Cluster).call(&["GET", &lost]), down);
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn a_request_that_did_not_run_is_asked_again_for_as_long_as_a_failover_takes() {
         FanoutOutcome::Again(again) => Some(again),
         FanoutOutcome::Done(..) | FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => None,
     };
-    let fanout = open(&mut cluster.client(0, Door::Gateway), &["SET", &key, "v"]);
+    let fanout = open(&mut cluster.client(0, ListenerKind::Gateway), &["SET", &key, "v"]);
     let fanout = again(fanout, ForwardError::NotOwner, &mut out).expect("it certainly did not run");
     assert_eq!((fanout.delay, fanout.barrier), (ASK_AGAIN_EVERY, true));
     cluster.publish(&moved(2));
@@ -189,7 +189,7 @@ fn a_request_that_comes_back_to_a_node_that_does_not_serve_its_slot_yet_waits_fo
         let cluster = Cluster::new(3);
         let client = gateway(&cluster);
         let mut out = Vec::new();
-        let mut fanout = open(&mut cluster.client(0, Door::Gateway), &line);
+        let mut fanout = open(&mut cluster.client(0, ListenerKind::Gateway), &line);
         promised_to_me(&cluster);
         for attempt in 0..3 {
             let replies: Vec<_> = fanout.parts.iter().map(|part| cluster.carry(part)).collect();
@@ -219,7 +219,7 @@ fn memcached_clients_wait_for_that_too() {
         // Whether it is planned before or after it is this node's.
         for is_before in [true, false] {
             let cluster = Cluster::new(3);
-            let mut client = cluster.client(0, Door::Memcached);
+            let mut client = cluster.client(0, ListenerKind::Memcached);
             if !is_before {
                 promised_to_me(&cluster);
             }
@@ -282,7 +282,7 @@ fn what_another_node_may_take_over_is_waited_for_unless_a_write_may_have_run_and
         let strong = format!("s:{{{key}}}");
         let asks_again = |args: &str, error: ForwardError| {
             let args: Vec<&str> = args.split(' ').collect();
-            let fanout = open(&mut cluster.client(0, Door::Gateway), &args);
+            let fanout = open(&mut cluster.client(0, ListenerKind::Gateway), &args);
             matches!(fanout.finish(&client.node, vec![Err(error)], &mut Vec::new()), FanoutOutcome::Again(_))
         };
         for (request, may_run_twice) in [
@@ -428,7 +428,7 @@ fn a_slot_nobody_has_yet_is_said_to_be_so() {
     node.publish(Arc::new(dcache_cluster::metadata::Metadata::empty()), None);
     let nobody = "-CLUSTERDOWN Hash slot not served: it has no owner yet\r\n";
     assert_eq!(gateway(&cluster).call(&["GET", "k"]), nobody);
-    assert_eq!(cluster.client(0, Door::Cluster).call(&["GET", "k"]), nobody);
+    assert_eq!(cluster.client(0, ListenerKind::Cluster).call(&["GET", "k"]), nobody);
     assert_eq!(gateway(&cluster).call(&["DBSIZE"]), ":0\r\n");
     assert_eq!(gateway(&cluster).call(&["SCAN", "0"]), "*2\r\n$1\r\n0\r\n*0\r\n");
     assert!(!node.is_serving());

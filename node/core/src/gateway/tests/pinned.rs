@@ -29,7 +29,7 @@ fn a_pinned_database_is_as_one_server_behind_every_gateway() {
     let mut holders = BTreeSet::new();
     for database in ["3", "9"] {
         for number in 0..3 {
-            let mut client = cluster.client(number, Door::Gateway);
+            let mut client = cluster.client(number, ListenerKind::Gateway);
             // In one batch with what follows: read ahead under the other database.
             let select = format!("*2\r\n$6\r\nSELECT\r\n$1\r\n{database}\r\n");
             let set = format!("*3\r\n$3\r\nSET\r\n${}\r\n{a}\r\n$1\r\n1\r\n", a.len());
@@ -67,7 +67,7 @@ fn a_transaction_that_selects_a_pinned_database_reaches_it_wherever_it_is() {
     cluster.publish(&pinning());
     for database in ["3", "9"] {
         for number in 0..3 {
-            let mut client = cluster.client(number, Door::Gateway);
+            let mut client = cluster.client(number, ListenerKind::Gateway);
             // Before SELECT all is this node's.
             let key = key_of(number, 3, 0);
             client.call(&["MULTI"]);
@@ -90,7 +90,7 @@ fn what_is_not_known_of_a_pinned_database_ends_the_connection() {
     let cluster = Cluster::new(3);
     cluster.publish(&pinning());
     let owner = holder(&cluster, "3");
-    let mut client = cluster.client((owner + 1) % 3, Door::Gateway);
+    let mut client = cluster.client((owner + 1) % 3, ListenerKind::Gateway);
     client.call(&["SELECT", "3"]);
     for lost in [ForwardError::LinkLost, ForwardError::TimedOut] {
         cluster.broken.borrow_mut().insert(id(owner), lost);
@@ -105,7 +105,7 @@ fn what_is_not_known_of_a_pinned_database_ends_the_connection() {
 
 /// The node that has a pinned database's keys.
 fn holder(cluster: &Cluster, database: &str) -> usize {
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.call(&["SELECT", database]);
     client.call(&["SET", "held", "v"]);
     let inside = database.parse::<u16>().expect("a number") | PINNED;
@@ -155,7 +155,7 @@ fn of_a_pinned_database_as_a_whole_its_owner_alone_is_asked() {
     cluster.publish(&pinning());
     let owner = holder(&cluster, "3");
     let (asker, other) = ((owner + 1) % 3, (owner + 2) % 3);
-    let mut client = cluster.client(asker, Door::Gateway);
+    let mut client = cluster.client(asker, ListenerKind::Gateway);
     client.call(&["SELECT", "3"]);
     for key in ["a", "b"] {
         client.call(&["SET", key, "v"]);

@@ -2,7 +2,7 @@
 
 mod namespaces;
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ fn set(client: &mut Caller<'_>, user: &str) {
 #[test]
 fn passwords_have_the_bits_that_are_asked_for_and_do_not_repeat() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut password = |request: &str| {
         let reply = client.ask(request);
         let password = reply.split('|').nth(1).unwrap_or(&reply).to_string();
@@ -35,9 +35,9 @@ fn passwords_have_the_bits_that_are_asked_for_and_do_not_repeat() {
 #[test]
 fn a_user_set_at_one_node_logs_in_at_another_and_may_do_what_its_rules_say() {
     let cluster = Cluster::new(2);
-    let mut admin = cluster.client(0, Door::Gateway);
+    let mut admin = cluster.client(0, ListenerKind::Gateway);
     set(&mut admin, "app on >secret ~app:* +@all -@dangerous");
-    let mut app = cluster.client(1, Door::Gateway);
+    let mut app = cluster.client(1, ListenerKind::Gateway);
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.|";
     assert_eq!(app.ask("AUTH app nosuch"), wrong);
     assert_eq!(app.ask("ACL WHOAMI"), "$7|default|", "it stays who it was");
@@ -66,7 +66,7 @@ fn a_user_set_at_one_node_logs_in_at_another_and_may_do_what_its_rules_say() {
 #[test]
 fn requests_pay_for_scripts_only_while_there_are_some() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let queue = &cluster.nodes[0].scripts.queue;
     set(&mut client, "u on nopass +@all ~*");
     assert!(queue.is_used() && !queue.has_held_slots());
@@ -87,7 +87,7 @@ fn requests_pay_for_scripts_only_while_there_are_some() {
 #[test]
 fn users_are_told_in_redis_s_words() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.ask("ACL LIST"), "*1|$51|user default on nopass sanitize-payload ~* &* +@all|");
     let rules = "on >secret ~app:* %R~ro:* &ch* +@all -@admin +config|get (~tmp:* +del)";
     assert_eq!(client.call(&["ACL", "SETUSER", "u"]), "+OK\r\n");
@@ -128,7 +128,7 @@ fn users_are_told_in_redis_s_words() {
 #[test]
 fn a_dry_run_tells_what_would_be_refused() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     set(&mut client, "u +@all -flushall ~a &c");
     for (line, reply) in [
         ("u GET a", "+OK|"),
@@ -153,7 +153,7 @@ fn a_dry_run_tells_what_would_be_refused() {
 #[test]
 fn who_may_not_debug_is_told_that_whatever_follows() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     assert!(client.ask("DEBUG NOSUCH").starts_with("-ERR unknown subcommand"));
     set(&mut client, "u on >secret +@all -debug ~*");
     client.say("AUTH u secret");
@@ -165,14 +165,14 @@ fn who_may_not_debug_is_told_that_whatever_follows() {
 #[test]
 fn with_a_password_nobody_is_served_before_it_is_given() {
     let cluster = Cluster::new(2);
-    let mut admin = cluster.client(0, Door::Gateway);
-    let mut before = cluster.client(1, Door::Gateway);
+    let mut admin = cluster.client(0, ListenerKind::Gateway);
+    let mut before = cluster.client(1, ListenerKind::Gateway);
     assert_eq!(admin.ask("CONFIG GET requirepass"), "*2|$11|requirepass|$0||");
     assert_eq!(admin.ask("CONFIG SET requirepass secret"), "+OK|");
     assert_eq!(admin.ask("CONFIG GET requirepass"), "*2|$11|requirepass|$5|(set)|");
     assert_eq!(before.ask("PING"), "+PONG|", "who was there stays logged in");
-    for door in [Door::Gateway, Door::Cluster] {
-        let mut client = cluster.client(1, door);
+    for listener_kind in [ListenerKind::Gateway, ListenerKind::Cluster] {
+        let mut client = cluster.client(1, listener_kind);
         let no_login = "-NOAUTH Authentication required.|";
         for line in ["PING", "GET a", "MULTI", "ACL WHOAMI", "CONFIG SET timeout 1"] {
             assert_eq!(client.ask(line), no_login, "{line}");
@@ -189,18 +189,18 @@ fn with_a_password_nobody_is_served_before_it_is_given() {
         assert_eq!(client.ask("PING"), "+PONG|");
     }
     assert_eq!(admin.ask("CONFIG SET requirepass \"\""), "+OK|");
-    assert_eq!(cluster.client(1, Door::Gateway).ask("PING"), "+PONG|");
+    assert_eq!(cluster.client(1, ListenerKind::Gateway).ask("PING"), "+PONG|");
     assert!(admin.ask("AUTH x").contains("without any password configured for the default user"));
 }
 
 #[test]
 fn exec_runs_what_is_still_allowed_and_says_why_not_the_rest() {
     let cluster = Cluster::new(2);
-    let mut admin = cluster.client(0, Door::Gateway);
+    let mut admin = cluster.client(0, ListenerKind::Gateway);
     set(&mut admin, "u on nopass ~* +@all");
     for number in [0, 1] {
         let key = key_of(number, 2, 0);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         client.say("AUTH u x");
         client.say("MULTI");
         assert!(client.ask("PUBLISH c x").starts_with("-NOPERM"));
@@ -226,11 +226,11 @@ fn exec_runs_what_is_still_allowed_and_says_why_not_the_rest() {
 #[test]
 fn scripts_have_the_rights_of_their_caller_wherever_they_run() {
     let cluster = Cluster::new(2);
-    let mut admin = cluster.client(0, Door::Gateway);
+    let mut admin = cluster.client(0, ListenerKind::Gateway);
     set(&mut admin, "u on nopass ~key:* +@all");
     for number in [0, 1] {
         let key = key_of(number, 2, 0);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         client.say("AUTH u x");
         let refused = client.call(&["EVAL", "return redis.call('get','x')", "1", &key]);
         assert!(
@@ -243,7 +243,7 @@ fn scripts_have_the_rights_of_their_caller_wherever_they_run() {
         client.say("MULTI");
         client.call(&["EVAL", "return redis.call('get','x')", "1", &key]);
         assert!(client.ask("EXEC").contains("ACL failure in script"));
-        let log = cluster.client(number, Door::Gateway).ask("ACL LOG 1");
+        let log = cluster.client(number, ListenerKind::Gateway).ask("ACL LOG 1");
         assert!(log.contains("|$3|lua|$6|object|$1|x|$8|username|$1|u|"), "{log}");
     }
 }
@@ -251,10 +251,10 @@ fn scripts_have_the_rights_of_their_caller_wherever_they_run() {
 #[test]
 fn subscribers_that_lose_a_channel_are_ended_and_others_are_not() {
     let cluster = Cluster::new(2);
-    let mut admin = cluster.client(0, Door::Gateway);
+    let mut admin = cluster.client(0, ListenerKind::Gateway);
     set(&mut admin, "u on nopass +@all &news:* &one");
     let subscriber = |line: &str| {
-        let mut client = cluster.client(1, Door::Gateway);
+        let mut client = cluster.client(1, ListenerKind::Gateway);
         client.say("AUTH u x");
         assert!(client.say(line).starts_with("*3"), "{line}");
         client
@@ -272,11 +272,11 @@ fn subscribers_that_lose_a_channel_are_ended_and_others_are_not() {
 #[test]
 fn whoever_waits_for_a_key_that_it_loses_is_told_and_takes_nothing() {
     let cluster = Cluster::new(2);
-    let mut admin = cluster.client(0, Door::Gateway);
+    let mut admin = cluster.client(0, ListenerKind::Gateway);
     for number in [0, 1] {
         set(&mut admin, "u on nopass ~* +@all");
         let key = key_of(number, 2, 0);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         client.say("AUTH u x");
         assert_eq!(client.ask(&format!("BLPOP {key} 0")), "");
         set(&mut admin, "u resetkeys");
@@ -289,9 +289,9 @@ fn whoever_waits_for_a_key_that_it_loses_is_told_and_takes_nothing() {
 #[test]
 fn what_is_refused_is_logged_once_with_its_count() {
     let cluster = Cluster::new(1);
-    let mut admin = cluster.client(0, Door::Gateway);
+    let mut admin = cluster.client(0, ListenerKind::Gateway);
     set(&mut admin, "u on >x ~a +get +multi");
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     for line in ["AUTH u y", "AUTH u x", "GET b", "GET b", "SET a 1", "MULTI", "SET a 1"] {
         client.say(line);
     }
@@ -308,10 +308,10 @@ fn what_is_refused_is_logged_once_with_its_count() {
 #[test]
 fn sort_reads_no_keys_by_patterns_for_who_may_not_read_all() {
     let cluster = Cluster::new(1);
-    let mut admin = cluster.client(0, Door::Gateway);
+    let mut admin = cluster.client(0, ListenerKind::Gateway);
     admin.say("RPUSH l 2 1");
     set(&mut admin, "u on nopass ~l +sort");
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("AUTH u x");
     for option in ["BY", "GET"] {
         let refused = format!("-ERR {option} option of SORT denied due to insufficient ACL permissions.|");
@@ -325,8 +325,8 @@ fn sort_reads_no_keys_by_patterns_for_who_may_not_read_all() {
 #[test]
 fn nobody_is_shown_a_password() {
     let cluster = Cluster::new(1);
-    let mut admin = cluster.client(0, Door::Gateway);
-    let mut monitor = cluster.client(0, Door::Gateway);
+    let mut admin = cluster.client(0, ListenerKind::Gateway);
+    let mut monitor = cluster.client(0, ListenerKind::Gateway);
     admin.say("CONFIG SET slowlog-log-slower-than 0");
     monitor.say("MONITOR");
     for line in [

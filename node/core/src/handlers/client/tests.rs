@@ -1,13 +1,14 @@
 //! Clients listed, ended, paused, looked on at and told what changed.
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Three clients, and which of them are alive after the first one said `line`.
 fn after(line: &str) -> (String, [bool; 3]) {
     let cluster = Cluster::new(1);
-    let mut clients = [Door::Gateway, Door::Gateway, Door::Cluster].map(|door| cluster.client(0, door));
+    let mut clients = [ListenerKind::Gateway, ListenerKind::Gateway, ListenerKind::Cluster]
+        .map(|listener_kind| cluster.client(0, listener_kind));
     let reply = clients[0].say(line);
     let alive = clients.each_mut().map(|client: &mut Caller<'_>| client.send(b"PING\r\n") == b"+PONG\r\n");
     (reply, alive)
@@ -42,8 +43,8 @@ fn clients_are_killed_by_address_id_and_filter() {
 #[test]
 fn a_killed_client_is_woken_and_closes_before_its_next_request() {
     let cluster = Cluster::new(1);
-    let mut killer = cluster.client(0, Door::Gateway);
-    let mut victim = cluster.client(0, Door::Gateway);
+    let mut killer = cluster.client(0, ListenerKind::Gateway);
+    let mut victim = cluster.client(0, ListenerKind::Gateway);
     assert!(!victim.session.is_killed());
     killer.say(&format!("CLIENT KILL ID {}", victim.session.id()));
     assert_eq!(victim.woken.load(Relaxed), 1);
@@ -56,8 +57,8 @@ fn a_killed_client_is_woken_and_closes_before_its_next_request() {
 #[test]
 fn filters_choose_whom_list_shows() {
     let cluster = Cluster::new(1);
-    let mut one = cluster.client(0, Door::Gateway);
-    let mut two = cluster.client(0, Door::Cluster);
+    let mut one = cluster.client(0, ListenerKind::Gateway);
+    let mut two = cluster.client(0, ListenerKind::Cluster);
     two.say("SUBSCRIBE a");
     let mut ids = |line: &str| -> String {
         let reply = one.say(line);
@@ -81,8 +82,8 @@ fn filters_choose_whom_list_shows() {
 #[test]
 fn a_pause_holds_requests_back_until_it_ends() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
-    let mut other = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let mut other = cluster.client(0, ListenerKind::Gateway);
     let begun = client.node.now();
     assert_eq!(client.ask("CLIENT PAUSE 100 WRITE"), "+OK|");
     assert_eq!(other.ask("GET k"), "$-1|");
@@ -123,8 +124,8 @@ fn a_pause_holds_requests_back_until_it_ends() {
 #[test]
 fn a_pause_of_writes_lets_transactions_and_scripts_pass_that_only_read() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
-    let mut other = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let mut other = cluster.client(0, ListenerKind::Gateway);
     let begun = client.node.now();
     client.say("CLIENT PAUSE 5000 WRITE");
     other.say("MULTI");
@@ -141,7 +142,7 @@ fn a_pause_of_writes_lets_transactions_and_scripts_pass_that_only_read() {
 #[test]
 fn waitaof_answers_as_a_server_without_that_file() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.ask("WAITAOF 0 0 0"), "*2|:0|:0|");
     assert!(client.ask("WAITAOF 1 0 0").starts_with("-ERR WAITAOF cannot be used when numlocal is set"));
 }
@@ -149,8 +150,8 @@ fn waitaof_answers_as_a_server_without_that_file() {
 #[test]
 fn a_monitor_is_shown_what_others_run_and_no_secrets() {
     let cluster = Cluster::new(1);
-    let mut monitor = cluster.client(0, Door::Gateway);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut monitor = cluster.client(0, ListenerKind::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(monitor.ask("MONITOR"), "+OK|");
     client.call(&["SET", "k\n", "a\"b\x01"]);
     client.say("AUTH default secret");
@@ -190,8 +191,8 @@ fn a_monitor_is_shown_a_request_once_however_often_it_is_tried() {
     metadata.table.iter_mut().for_each(|partition| *partition = fixture::copied(0, 1));
     // It has no lease yet.
     cluster.publish(&metadata);
-    let mut monitor = cluster.client(0, Door::Gateway);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut monitor = cluster.client(0, ListenerKind::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(monitor.ask("MONITOR"), "+OK|");
     assert!(client.ask("SET k v").starts_with('-'), "its patience ends");
     assert_eq!(monitor.news().matches("\"SET\" \"k\" \"v\"").count(), 1);
@@ -204,8 +205,8 @@ fn invalidated(key: &str) -> String {
 #[test]
 fn who_tracks_is_told_once_of_each_key_it_read() {
     let cluster = Cluster::new(1);
-    let mut reader = cluster.client(0, Door::Gateway);
-    let mut writer = cluster.client(0, Door::Gateway);
+    let mut reader = cluster.client(0, ListenerKind::Gateway);
+    let mut writer = cluster.client(0, ListenerKind::Gateway);
     reader.say("HELLO 3");
     assert_eq!(reader.ask("CLIENT TRACKINGINFO"), "%3|$5|flags|~1|$3|off|$8|redirect|:-1|$8|prefixes|*0|");
     assert_eq!(reader.ask("CLIENT TRACKING ON"), "+OK|");
@@ -253,8 +254,8 @@ fn what_a_transaction_reads_is_tracked_wherever_it_runs() {
     let [here, there] = [0, 1].map(|node| key_of(node, 2, 0));
     for mode in ["", " OPTIN"] {
         for read in [vec![&here], vec![&there], vec![&here, &there]] {
-            let mut reader = cluster.client(0, Door::Gateway);
-            let mut writer = cluster.client(0, Door::Gateway);
+            let mut reader = cluster.client(0, ListenerKind::Gateway);
+            let mut writer = cluster.client(0, ListenerKind::Gateway);
             reader.say("HELLO 3");
             reader.say(&format!("CLIENT TRACKING ON{mode}"));
             if !mode.is_empty() {
@@ -288,8 +289,8 @@ fn what_a_transaction_reads_is_tracked_wherever_it_runs() {
 #[test]
 fn modes_of_tracking_are_redis_s() {
     let cluster = Cluster::new(1);
-    let mut reader = cluster.client(0, Door::Gateway);
-    let mut writer = cluster.client(0, Door::Gateway);
+    let mut reader = cluster.client(0, ListenerKind::Gateway);
+    let mut writer = cluster.client(0, ListenerKind::Gateway);
     reader.say("HELLO 3");
     reader.say("CLIENT TRACKING ON OPTIN NOLOOP");
     reader.say("GET a");
@@ -351,8 +352,8 @@ fn modes_of_tracking_are_redis_s() {
 #[test]
 fn changes_are_told_to_another_connection_that_speaks_resp2() {
     let cluster = Cluster::new(1);
-    let mut listener = cluster.client(0, Door::Gateway);
-    let mut reader = cluster.client(0, Door::Gateway);
+    let mut listener = cluster.client(0, ListenerKind::Gateway);
+    let mut reader = cluster.client(0, ListenerKind::Gateway);
     let id = listener.session.id();
     listener.say("SUBSCRIBE __redis__:invalidate");
     assert_eq!(reader.ask(&format!("CLIENT TRACKING ON REDIRECT {id}")), "+OK|");
@@ -375,8 +376,8 @@ fn keys_of_other_nodes_are_tracked_through_any_gateway() {
     use crate::tests::fixture::{self, key_of};
     let cluster = Cluster::new(3);
     cluster.talk();
-    let mut reader = cluster.client(0, Door::Gateway);
-    let mut writer = cluster.client(2, Door::Gateway);
+    let mut reader = cluster.client(0, ListenerKind::Gateway);
+    let mut writer = cluster.client(2, ListenerKind::Gateway);
     reader.say("HELLO 3");
     reader.say("CLIENT TRACKING ON");
     let key = key_of(1, 3, 0);
@@ -396,7 +397,7 @@ fn keys_of_other_nodes_are_tracked_through_any_gateway() {
     cluster.publish(&moved);
     assert_eq!(reader.news(), invalidated(&key), "its slot has moved");
     cluster.broken.borrow_mut().insert(fixture::id(1), crate::part::ForwardError::TimedOut);
-    let mut late = cluster.client(2, Door::Gateway);
+    let mut late = cluster.client(2, ListenerKind::Gateway);
     assert_eq!(late.ask("CLIENT TRACKING ON"), "-TRYAGAIN not all nodes of the cluster were told in time|");
 }
 
@@ -405,7 +406,7 @@ fn what_this_node_had_others_write_is_told_before_they_tell_it() {
     use crate::tests::fixture::key_of;
     let cluster = Cluster::new(3);
     cluster.talk();
-    let mut reader = cluster.client(0, Door::Gateway);
+    let mut reader = cluster.client(0, ListenerKind::Gateway);
     reader.say("HELLO 3");
     reader.say("CLIENT TRACKING ON");
     let (one, other) = (key_of(1, 3, 0), key_of(2, 3, 0));
@@ -413,7 +414,7 @@ fn what_this_node_had_others_write_is_told_before_they_tell_it() {
     reader.say(&format!("SET {one} v"));
     assert_eq!(reader.news(), invalidated(&one), "by its own write");
     reader.say(&format!("MGET {one} {other}"));
-    cluster.client(0, Door::Gateway).say(&format!("MSET {one} v {other} v"));
+    cluster.client(0, ListenerKind::Gateway).say(&format!("MSET {one} v {other} v"));
     let told = reader.news();
     assert!(told.contains(&invalidated(&one)) && told.contains(&invalidated(&other)), "{told}");
     // The keys' nodes have yet to tell of these writes.
@@ -431,12 +432,12 @@ fn noloop_holds_for_keys_of_other_nodes_and_hides_no_write_of_others() {
     use crate::tests::fixture::key_of;
     let cluster = Cluster::new(3);
     cluster.talk();
-    let mut other = cluster.client(2, Door::Gateway);
+    let mut other = cluster.client(2, ListenerKind::Gateway);
     other.say("HELLO 3");
     other.say("CLIENT TRACKING ON NOLOOP");
     for (mode, node) in [("", 0), ("", 1), ("BCAST", 0), ("BCAST", 1)] {
         let key = key_of(node, 3, 0);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         client.say("HELLO 3");
         client.say(&format!("CLIENT TRACKING ON NOLOOP {mode}"));
         for write in ["SET KEY v", "MSET KEY v elsewhere v", "DEL KEY"] {
@@ -458,13 +459,13 @@ fn a_node_that_could_not_be_told_of_a_change_forgets_everything() {
     use crate::tests::fixture::{self, key_of};
     let cluster = Cluster::new(2);
     cluster.talk();
-    let mut reader = cluster.client(0, Door::Gateway);
+    let mut reader = cluster.client(0, ListenerKind::Gateway);
     reader.say("HELLO 3");
     reader.say("CLIENT TRACKING ON");
     let key = key_of(1, 2, 0);
     reader.say(&format!("GET {key}"));
     cluster.broken.borrow_mut().insert(fixture::id(0), crate::part::ForwardError::LinkLost);
-    let mut writer = cluster.client(1, Door::Gateway);
+    let mut writer = cluster.client(1, ListenerKind::Gateway);
     writer.say(&format!("SET {key} v"));
     cluster.talk();
     assert_eq!(reader.news(), "");
@@ -477,8 +478,8 @@ fn a_node_that_could_not_be_told_of_a_change_forgets_everything() {
 #[test]
 fn only_what_changed_of_collections_is_told() {
     let cluster = Cluster::new(1);
-    let mut reader = cluster.client(0, Door::Gateway);
-    let mut writer = cluster.client(0, Door::Gateway);
+    let mut reader = cluster.client(0, ListenerKind::Gateway);
+    let mut writer = cluster.client(0, ListenerKind::Gateway);
     reader.say("HELLO 3");
     reader.say("CLIENT TRACKING ON");
     writer.say("SADD s a b");

@@ -1,6 +1,6 @@
 //! COMMAND as a client hears it: the replies of a Redis server, and that all rows can be told.
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::{COMMANDS, Command, transcript::play};
 use crate::tests::fixture::Cluster;
 use dcache_protocol::resp::parse::Limits;
@@ -9,7 +9,7 @@ use dcache_protocol::resp::value::{Value, parse_value};
 #[test]
 fn replies_are_those_of_redis() {
     let cluster = Cluster::new(1);
-    let client = &mut cluster.client(0, Door::Gateway);
+    let client = &mut cluster.client(0, ListenerKind::Gateway);
     play(client, include_str!("replies.txt"));
     client.say("HELLO 3");
     play(client, include_str!("resp3.txt"));
@@ -49,7 +49,7 @@ fn top_level() -> Vec<&'static Command> {
 #[test]
 fn command_tells_every_row() {
     let cluster = Cluster::new(1);
-    let client = &mut cluster.client(0, Door::Gateway);
+    let client = &mut cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.say("COMMAND COUNT"), format!(":{}\r\n", top_level().len()));
     for request in ["COMMAND", "COMMAND INFO"] {
         let reply = value(&client.say(request));
@@ -72,7 +72,7 @@ fn command_tells_every_row() {
 #[test]
 fn command_docs_tell_every_row() {
     let cluster = Cluster::new(1);
-    let client = &mut cluster.client(0, Door::Gateway);
+    let client = &mut cluster.client(0, ListenerKind::Gateway);
     client.say("HELLO 3");
     let reply = value(&client.say("COMMAND DOCS"));
     let docs = map(&reply);
@@ -111,7 +111,7 @@ fn check_docs(fields: &Value, command: &Command) {
 #[test]
 fn categories_hold_the_commands_of_redis() {
     let cluster = Cluster::new(1);
-    let client = &mut cluster.client(0, Door::Gateway);
+    let client = &mut cluster.client(0, ListenerKind::Gateway);
     let names = |reply: String| array(&value(&reply)).iter().map(|name| text(name).to_string()).collect::<Vec<_>>();
     let categories = names(client.say("ACL CAT"));
     assert!(categories.contains(&"string".into()) && categories.contains(&"dangerous".into()));

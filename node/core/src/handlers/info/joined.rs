@@ -192,7 +192,7 @@ fn parts(values: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clients::door::Door;
+    use crate::clients::listener_kind::ListenerKind;
     use crate::handlers::info::tests::info_of;
     use crate::tests::fixture::{Cluster, key_of};
 
@@ -219,7 +219,7 @@ mod tests {
     #[test]
     fn each_gateway_answers_for_the_cluster_and_each_cluster_door_for_its_node() {
         let cluster = Cluster::new(2);
-        let mut clients = [0, 1].map(|node| cluster.client(node, Door::Gateway));
+        let mut clients = [0, 1].map(|node| cluster.client(node, ListenerKind::Gateway));
         for node in 0..2 {
             clients[0].call(&["SET", &key_of(node, 2, 0), "v"]);
             clients[1].call(&["GET", &key_of(node, 2, 0)]);
@@ -233,7 +233,7 @@ mod tests {
                 "{info:?}"
             );
         }
-        let of_node = info_of(&mut cluster.client(1, Door::Cluster), "keyspace");
+        let of_node = info_of(&mut cluster.client(1, ListenerKind::Cluster), "keyspace");
         assert_eq!(of_node["db0"], "keys=1,expires=0,avg_ttl=0");
         assert_eq!(clients[0].say("CONFIG RESETSTAT"), "+OK\r\n");
         assert_eq!(info_of(&mut clients[1], "stats")["keyspace_hits"], "0");

@@ -1,12 +1,12 @@
 //! The logs of requests that stood out.
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::Cluster;
 
 #[test]
 fn slow_requests_are_kept_newest_first() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("CLIENT SETNAME me");
     assert_eq!(client.ask("SLOWLOG GET"), "*0|");
     client.say("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 3");
@@ -37,8 +37,9 @@ fn slow_requests_are_kept_newest_first() {
 #[test]
 fn what_ran_in_a_transaction_or_after_it_waited_is_kept_by_itself() {
     let cluster = Cluster::new(1);
-    let (mut client, mut waiting) = (cluster.client(0, Door::Gateway), cluster.client(0, Door::Gateway));
-    let mut operator = cluster.client(0, Door::Gateway);
+    let (mut client, mut waiting) =
+        (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
+    let mut operator = cluster.client(0, ListenerKind::Gateway);
     waiting.say("BLPOP l 0");
     ["MULTI", "RPUSH l a", "GET k"].iter().for_each(|line| drop(client.say(line)));
     operator.say("CONFIG SET slowlog-log-slower-than 0");
@@ -58,7 +59,7 @@ fn what_ran_in_a_transaction_or_after_it_waited_is_kept_by_itself() {
 #[test]
 fn large_requests_and_replies_are_kept() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("CONFIG SET commandlog-request-larger-than 1000 commandlog-reply-larger-than 1000");
     let long = "x".repeat(2000);
     client.call(&["SET", "k", &long]);
@@ -77,7 +78,7 @@ fn large_requests_and_replies_are_kept() {
 #[test]
 fn latencies_are_told() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.ask("LATENCY LATEST"), "*0|");
     assert_eq!(client.ask("LATENCY HISTORY command"), "*0|");
     assert_eq!(client.ask("LATENCY RESET"), ":0|");

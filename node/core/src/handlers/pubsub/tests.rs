@@ -1,6 +1,6 @@
 //! Pub/sub in words on the wire, over one node and several.
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::part::ForwardError;
 use crate::tests::fixture::{self, Cluster, key_of};
 use dcache_cluster::metadata::Metadata;
@@ -9,8 +9,8 @@ use dcache_protocol::Epoch;
 #[test]
 fn confirmations_and_messages_are_redis_s_in_both_versions() {
     let cluster = Cluster::new(1);
-    let mut one = cluster.client(0, Door::Gateway);
-    let mut two = cluster.client(0, Door::Cluster);
+    let mut one = cluster.client(0, ListenerKind::Gateway);
+    let mut two = cluster.client(0, ListenerKind::Cluster);
     assert_eq!(one.ask("SUBSCRIBE a b"), "*3|$9|subscribe|$1|a|:1|*3|$9|subscribe|$1|b|:2|");
     assert_eq!(one.ask("SUBSCRIBE a"), "*3|$9|subscribe|$1|a|:2|", "again is no error and no more");
     assert_eq!(one.ask("PSUBSCRIBE a*"), "*3|$10|psubscribe|$2|a*|:3|");
@@ -34,7 +34,7 @@ fn confirmations_and_messages_are_redis_s_in_both_versions() {
 #[test]
 fn a_subscriber_of_resp2_may_do_little_else() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.ask("PING"), "+PONG|");
     client.say("SUBSCRIBE a");
     assert_eq!(client.ask("PING"), "*2|$4|pong|$0||");
@@ -47,7 +47,7 @@ fn a_subscriber_of_resp2_may_do_little_else() {
     }
     assert_eq!(client.ask("RESET"), "+RESET|");
     assert_eq!(client.ask("GET k"), "$-1|");
-    let mut other = cluster.client(0, Door::Gateway);
+    let mut other = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(other.ask("PUBLISH a x"), ":0|");
     client.say("SUBSCRIBE a");
     client.say("UNSUBSCRIBE");
@@ -62,9 +62,9 @@ fn a_subscriber_of_resp2_may_do_little_else() {
 fn messages_reach_subscribers_of_every_node_through_any_node_and_no_other_node() {
     let cluster = Cluster::new(3);
     cluster.talk();
-    let mut one = cluster.client(0, Door::Gateway);
-    let mut two = cluster.client(1, Door::Cluster);
-    let mut publisher = cluster.client(2, Door::Gateway);
+    let mut one = cluster.client(0, ListenerKind::Gateway);
+    let mut two = cluster.client(1, ListenerKind::Cluster);
+    let mut publisher = cluster.client(2, ListenerKind::Gateway);
     one.say("SUBSCRIBE news");
     two.say("PSUBSCRIBE new*");
     let before = cluster.carried.get();
@@ -74,7 +74,7 @@ fn messages_reach_subscribers_of_every_node_through_any_node_and_no_other_node()
     assert_eq!(cluster.carried.get() - before, 2, "nobody is interested");
     assert_eq!(one.news(), "*3|$7|message|$4|news|$1|x|");
     assert_eq!(two.news(), "*4|$8|pmessage|$4|new*|$4|news|$1|x|");
-    let mut publisher = cluster.client(2, Door::Cluster);
+    let mut publisher = cluster.client(2, ListenerKind::Cluster);
     assert_eq!(publisher.ask("PUBLISH news y"), ":0|", "the cluster door counts its own");
     assert_eq!((one.news().is_empty(), two.news().is_empty()), (false, false));
     one.say("UNSUBSCRIBE");
@@ -90,11 +90,11 @@ fn a_node_that_was_not_told_hears_of_it_later() {
     let cluster = Cluster::new(2);
     cluster.talk();
     cluster.broken.borrow_mut().insert(fixture::id(1), ForwardError::TimedOut);
-    let mut subscriber = cluster.client(0, Door::Gateway);
+    let mut subscriber = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(subscriber.ask("SUBSCRIBE a"), "*3|$9|subscribe|$1|a|:1|", "it does not wait for ever");
     cluster.broken.borrow_mut().clear();
     cluster.talk();
-    let mut publisher = cluster.client(1, Door::Gateway);
+    let mut publisher = cluster.client(1, ListenerKind::Gateway);
     assert_eq!(publisher.ask("PUBLISH a x"), ":1|");
     assert_eq!(subscriber.news(), "*3|$7|message|$1|a|$1|x|");
 }
@@ -104,23 +104,23 @@ fn shard_channels_are_where_their_slot_is() {
     let cluster = Cluster::new(2);
     cluster.talk();
     let channel = key_of(1, 2, 0);
-    let mut wrong = cluster.client(0, Door::Cluster);
+    let mut wrong = cluster.client(0, ListenerKind::Cluster);
     assert!(wrong.say(&format!("SSUBSCRIBE {channel}")).starts_with("-MOVED "));
     assert!(wrong.say(&format!("SPUBLISH {channel} x")).starts_with("-MOVED "));
-    let mut owner = cluster.client(1, Door::Cluster);
+    let mut owner = cluster.client(1, ListenerKind::Cluster);
     let length = channel.len();
     assert_eq!(owner.ask(&format!("SSUBSCRIBE {channel}")), format!("*3|$10|ssubscribe|${length}|{channel}|:1|"));
     assert_eq!(
         owner.ask(&format!("SSUBSCRIBE {} {}", key_of(1, 2, 1), key_of(1, 2, 2))),
         "-CROSSSLOT Keys in request don't hash to the same slot|"
     );
-    let mut gateway = cluster.client(0, Door::Gateway);
+    let mut gateway = cluster.client(0, ListenerKind::Gateway);
     gateway.say(&format!("SSUBSCRIBE {channel}"));
-    let mut publisher = cluster.client(1, Door::Cluster);
+    let mut publisher = cluster.client(1, ListenerKind::Cluster);
     assert_eq!(publisher.ask(&format!("SPUBLISH {channel} x")), ":1|");
     let message = format!("*3|$8|smessage|${length}|{channel}|$1|x|");
     assert_eq!((owner.news(), gateway.news()), (message.clone(), message.clone()));
-    let mut plain = cluster.client(0, Door::Gateway);
+    let mut plain = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(plain.ask(&format!("SPUBLISH {channel} x")), ":2|");
     assert_eq!(plain.ask(&format!("PUBLISH {channel} x")), ":0|", "another kind");
     assert_eq!((owner.news(), gateway.news()), (message.clone(), message));
@@ -141,8 +141,8 @@ fn shard_channels_are_where_their_slot_is() {
 #[test]
 fn pubsub_tells_of_this_node() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
-    let mut other = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let mut other = cluster.client(0, ListenerKind::Gateway);
     other.say("SUBSCRIBE ab ac b");
     client.say("HELLO 3");
     client.say("PSUBSCRIBE x* y*");
@@ -160,8 +160,8 @@ fn pubsub_tells_of_this_node() {
 #[test]
 fn a_subscriber_that_does_not_read_is_ended() {
     let cluster = Cluster::new(1);
-    let mut slow = cluster.client(0, Door::Gateway);
-    let mut publisher = cluster.client(0, Door::Gateway);
+    let mut slow = cluster.client(0, ListenerKind::Gateway);
+    let mut publisher = cluster.client(0, ListenerKind::Gateway);
     slow.say("SUBSCRIBE a");
     let message = "x".repeat(1 << 20);
     for _ in 0..40 {
@@ -176,8 +176,8 @@ fn a_subscriber_that_does_not_read_is_ended() {
 #[test]
 fn subscribers_of_all_nodes_are_told_at_the_gateway() {
     let cluster = Cluster::new(3);
-    let mut one = cluster.client(1, Door::Gateway);
-    let mut two = cluster.client(2, Door::Gateway);
+    let mut one = cluster.client(1, ListenerKind::Gateway);
+    let mut two = cluster.client(2, ListenerKind::Gateway);
     one.say("SUBSCRIBE a b");
     one.say("PSUBSCRIBE a* x*");
     two.say("SUBSCRIBE a c");
@@ -185,7 +185,7 @@ fn subscribers_of_all_nodes_are_told_at_the_gateway() {
     two.say("SSUBSCRIBE s");
     cluster.talk();
     for node in 0..3 {
-        let mut asker = cluster.client(node, Door::Gateway);
+        let mut asker = cluster.client(node, ListenerKind::Gateway);
         assert_eq!(asker.ask("PUBSUB NUMSUB a none c a"), "*8|$1|a|:2|$4|none|:0|$1|c|:1|$1|a|:2|");
         assert_eq!(asker.ask("PUBSUB CHANNELS"), "*3|$1|a|$1|b|$1|c|");
         assert_eq!(asker.ask("PUBSUB CHANNELS [bc]"), "*2|$1|b|$1|c|");
@@ -194,5 +194,9 @@ fn subscribers_of_all_nodes_are_told_at_the_gateway() {
         assert_eq!(asker.ask("PUBSUB SHARDNUMSUB s"), "*2|$1|s|:1|");
         assert_eq!(asker.ask("PUBLISH a m"), ":4|");
     }
-    assert_eq!(cluster.client(1, Door::Cluster).ask("PUBSUB NUMSUB a c"), "*4|$1|a|:1|$1|c|:0|", "as Redis Cluster");
+    assert_eq!(
+        cluster.client(1, ListenerKind::Cluster).ask("PUBSUB NUMSUB a c"),
+        "*4|$1|a|:1|$1|c|:0|",
+        "as Redis Cluster"
+    );
 }

@@ -1,7 +1,7 @@
 //! Values that were computed before an invalidation and are written after it.
 
 use super::leased;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::transcript::play;
 use crate::tests::fixture::{self, Cluster, held_by, key_of, pass};
 use dcache_cluster::metadata::Metadata;
@@ -30,7 +30,7 @@ fn a_value_is_as_old_as_its_miss() {
         for (owner, end) in (0..3).flat_map(|owner| ends.map(|end| (owner, end))) {
             let (cluster, key) = (cluster(fills_ms, None), key_of(owner, 3, 0));
             // Connections of a pool, each at another node.
-            let [mut reader, mut other, mut writer] = [0, 1, 2].map(|node| cluster.client(node, Door::Gateway));
+            let [mut reader, mut other, mut writer] = [0, 1, 2].map(|node| cluster.client(node, ListenerKind::Gateway));
             assert_eq!(reader.ask(&format!("GET {key}")), "$-1|");
             assert!(!other.ask(&end.replace('$', &key)).starts_with('-'));
             assert_eq!(writer.ask(&format!("SET {key} old TAGS 1 t")), "+OK|");
@@ -48,14 +48,14 @@ fn every_way_to_write_a_string_is_judged() {
     let writes =
         ["SET k v", "SET k v NX", "SETEX k 9 v", "SETNX k v", "MSET k v a b c d", "MSETNX k v", script, transaction];
     for node in 0..3 {
-        let mut client = cluster.client(node, Door::Gateway);
+        let mut client = cluster.client(node, ListenerKind::Gateway);
         for write in writes {
             client.ask("MGET k x y z");
             client.ask("UNLINK k");
             assert!(!client.ask(write).contains('-'), "{write}");
             assert_eq!(client.ask("EXISTS k"), ":0|", "{write} at {node}");
         }
-        let mut memcached = cluster.client(node, Door::Memcached);
+        let mut memcached = cluster.client(node, ListenerKind::Memcached);
         assert_eq!(memcached.memcached("get k|delete k|set k 5 0 1|v|"), "END|NOT_FOUND|STORED|");
         assert_eq!(memcached.memcached("mg k v|md k|ms k 1|v|"), "EN|NF|HD|");
         assert_eq!(client.ask("EXISTS k"), ":0|");
@@ -65,7 +65,8 @@ fn every_way_to_write_a_string_is_judged() {
 #[test]
 fn hosts_are_told_apart_and_what_is_in_doubt_lives_two_seconds() {
     let cluster = cluster(Some(30_000), None);
-    let [mut slow, mut quick] = ["192.0.2.1", "192.0.2.2"].map(|host| cluster.client_of_host(host, 0, Door::Gateway));
+    let [mut slow, mut quick] =
+        ["192.0.2.1", "192.0.2.2"].map(|host| cluster.client_of_host(host, 0, ListenerKind::Gateway));
     for key in (0..3).map(|owner| key_of(owner, 3, 0)) {
         play(&mut slow, &format!("GET {key} => $-1\nDEL {key} => :0"));
         play(&mut quick, &format!("GET {key} => $-1\nSET {key} new => +OK\nPTTL {key} => :-1"));
@@ -98,7 +99,7 @@ fn hosts_are_told_apart_and_what_is_in_doubt_lives_two_seconds() {
 fn a_collection_is_never_cut_short_and_may_be_deleted_before_it_is_written() {
     let cluster = cluster(Some(30_000), None);
     play(
-        &mut cluster.client(0, Door::Gateway),
+        &mut cluster.client(0, ListenerKind::Gateway),
         "LRANGE key:1 0 -1 => *0
          INVALIDATE TAG named => +OK
          RPUSH key:1 a => :1
@@ -121,7 +122,7 @@ fn a_collection_is_never_cut_short_and_may_be_deleted_before_it_is_written() {
 #[test]
 fn a_new_primary_doubts_writes_whose_miss_it_has_not_seen() {
     let (cluster, key) = (cluster(Some(30_000), None), key_of(1, 3, 0));
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     play(&mut client, &format!("GET {key} => $-1\nDEL {key} => :0"));
     let mut moved = metadata(Some(30_000), None);
     moved.epoch.0 += 1;
@@ -152,7 +153,7 @@ fn what_was_read_from_a_lagging_source_lives_as_long_as_the_lag() {
                  SET k new TAGS 1 t => +OK
                  PTTL k => :-1"
             );
-            play(&mut cluster.client(0, Door::Gateway), &transcript);
+            play(&mut cluster.client(0, ListenerKind::Gateway), &transcript);
         }
     }
 }

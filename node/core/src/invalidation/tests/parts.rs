@@ -1,7 +1,7 @@
 //! Tags that go from one key to another, on one node and between several.
 
 use super::leased;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::transcript::play;
 use crate::tests::fixture::key_of;
 use dcache_engine::{MarkSubject, TagHash};
@@ -33,7 +33,7 @@ fn a_page_ends_with_any_tag_of_any_part() {
              SET {page} html TAGSOF -1 {nav} => -ERR TAGSOF takes 0 to 1024 keys
              SET {page} html TAGDUMP x => -ERR TAGDUMP takes what TAG DUMP answered"
         );
-        let mut client = cluster.client(gateway, Door::Gateway);
+        let mut client = cluster.client(gateway, ListenerKind::Gateway);
         play(&mut client, &transcript);
         // Requests of one shape in a row, and in a transaction.
         let pipeline = format!("SET {page} a TAGS 1 t\r\nSET {page} a TAGSOF 1 {product}\r\nTAG HAS {page} p42");
@@ -45,7 +45,7 @@ fn a_page_ends_with_any_tag_of_any_part() {
 #[test]
 fn parts_are_keys_for_rights_slots_and_bounds() {
     let cluster = leased(1);
-    let mut client = cluster.client(0, Door::Cluster);
+    let mut client = cluster.client(0, ListenerKind::Cluster);
     let tags = |from: usize| (from..from + 100).map(|tag| format!(" t{tag}")).collect::<String>();
     for (part, from) in [("a", 0), ("b", 28), ("c", 29)] {
         assert_eq!(client.ask(&format!("SET {{p}}{part} v TAGS 100{}", tags(from))), "+OK|");
@@ -65,7 +65,7 @@ fn parts_are_keys_for_rights_slots_and_bounds() {
 #[test]
 fn a_dump_is_as_old_as_the_look_at_its_key() {
     let (cluster, part) = (leased(3), key_of(2, 3, 0));
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     cluster.nodes[2].engine().marks().raise(100);
     client.ask(&format!("SET {part} v TAGS 1 t"));
     let dump = client.ask(&format!("TAG DUMP {part}")).split('|').nth(1).expect("a text").to_owned();
@@ -99,5 +99,5 @@ fn a_value_keeps_its_tags_on_its_way_to_another_node() {
          INVALIDATE TAG t => +OK
          EXISTS {a} {b} => :0"
     );
-    play(&mut cluster.client(0, Door::Gateway), &transcript);
+    play(&mut cluster.client(0, ListenerKind::Gateway), &transcript);
 }

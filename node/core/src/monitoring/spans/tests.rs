@@ -1,7 +1,7 @@
 //! Which requests have spans, and that a parent is read as W3C Trace Context defines it.
 
 use super::*;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::node::Node;
 use crate::tests::fixture::{Cluster, key_of};
 use parking_lot::Mutex;
@@ -51,7 +51,7 @@ fn a_parent_is_read_as_it_is_defined() {
 fn the_next_request_has_a_span_wherever_it_runs() {
     let cluster = Cluster::new(2);
     let told = listen(&cluster.nodes[0]);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let (here, there) = (key_of(0, 2, 0), key_of(1, 2, 0));
     let parent = format!("CLIENT TRACEPARENT {PARENT}\r\n");
     client.say(&format!("{parent}SET {here} a\r\nSET {here} b\r\nGET {here}"));
@@ -72,7 +72,7 @@ fn the_next_request_has_a_span_wherever_it_runs() {
 fn a_slow_request_has_a_span_and_not_two() {
     let cluster = Cluster::new(2);
     let told = listen(&cluster.nodes[0]);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let (here, there) = (key_of(0, 2, 0), key_of(1, 2, 0));
     client.say("CONFIG SET slowlog-log-slower-than 0");
     told.lock().clear();

@@ -5,7 +5,7 @@ use super::interest::bucket_of;
 use super::peer::Peer;
 use super::{PartRequests, others};
 use crate::clients::Client;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::clients::push::{Push, PushOutcome};
 use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{Command, keys_of};
@@ -67,7 +67,7 @@ impl Node {
     /// it here too, it would hear everything as many times as there are nodes.
     pub(super) fn deliver_event(&self, channel: &[u8], message: &[u8]) {
         self.interests.subscriptions.deliver(SubscriptionKind::Channel, channel, message, &|client, push| {
-            if client.door != Door::Cluster {
+            if client.listener_kind != ListenerKind::Cluster {
                 self.post(client, push);
             }
         });
@@ -138,7 +138,7 @@ impl Node {
 
     fn publish_event(&self, wanted: EventFilter, event: &KeyEvent) {
         let database = event.database;
-        let channel = |door: &str, subject: &[u8]| [format!("__{door}@{database}__:").as_bytes(), subject].concat();
+        let channel = |prefix: &str, subject: &[u8]| [format!("__{prefix}@{database}__:").as_bytes(), subject].concat();
         if wanted.on_keyspace() {
             self.spread(&channel("keyspace", &event.key), event.name.as_bytes());
         }

@@ -1,7 +1,7 @@
 //! Libraries of functions on one node and over several: what is told of them, errors, limits.
 
 use super::begin;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::gateway::FanoutOutcome;
 use crate::script::job::{AbortReason, Job};
 use crate::script::{BUSY_WITH_FUNCTION, Machine, Outside};
@@ -29,14 +29,14 @@ fn library(name: &str, function: &str) -> String {
 #[test]
 fn what_one_node_loads_all_call() {
     let cluster = Cluster::new(3);
-    let (mut first, mut other) = (cluster.client(0, Door::Gateway), cluster.client(1, Door::Gateway));
+    let (mut first, mut other) = (cluster.client(0, ListenerKind::Gateway), cluster.client(1, ListenerKind::Gateway));
     assert_eq!(load(&mut first, LIBRARY), "$3|lib|");
     for owner in 0..3 {
         let key = key_of(owner, 3, 0);
         assert_eq!(other.call(&["FCALL", "set", "1", &key, "v"]), "+OK\r\n");
         let read = format!("*3|${}|{key}|$1|a|$1|v|", key.len());
         assert_eq!(first.call(&["FCALL_RO", "GET", "1", &key, "a"]).replace("\r\n", "|"), read);
-        let mut there = cluster.client(owner, Door::Cluster);
+        let mut there = cluster.client(owner, ListenerKind::Cluster);
         assert_eq!(there.call(&["FCALL", "get", "1", &key, "a"]).replace("\r\n", "|"), read);
     }
     assert_eq!(other.ask("FUNCTION DELETE lib"), "+OK|");
@@ -47,51 +47,51 @@ fn what_one_node_loads_all_call() {
 #[test]
 fn what_a_cluster_client_says_to_every_node_counts_once() {
     let cluster = Cluster::new(3);
-    let mut doors: Vec<Caller<'_>> = (0..3).map(|node| cluster.client(node, Door::Cluster)).collect();
+    let mut clients: Vec<Caller<'_>> = (0..3).map(|node| cluster.client(node, ListenerKind::Cluster)).collect();
     let one = library("one", "f");
     for _ in 0..2 {
-        for door in &mut doors {
-            assert_eq!(load(door, &one), "$3|one|");
+        for client in &mut clients {
+            assert_eq!(load(client, &one), "$3|one|");
         }
-        for door in &mut doors {
-            assert_eq!(load(door, &one), "-ERR Library 'one' already exists|", "a second time at the same node");
-            assert_eq!(door.ask("FCALL f 0"), "$3|one|");
+        for client in &mut clients {
+            assert_eq!(load(client, &one), "-ERR Library 'one' already exists|", "a second time at the same node");
+            assert_eq!(client.ask("FCALL f 0"), "$3|one|");
         }
-        assert_eq!(load(&mut doors[1], &one.replace("'one'", "'other'")), "-ERR Library 'one' already exists|");
-        for door in &mut doors {
-            assert_eq!(door.ask("FUNCTION DELETE one"), "+OK|");
+        assert_eq!(load(&mut clients[1], &one.replace("'one'", "'other'")), "-ERR Library 'one' already exists|");
+        for client in &mut clients {
+            assert_eq!(client.ask("FUNCTION DELETE one"), "+OK|");
         }
-        for door in &mut doors {
-            assert_eq!(door.ask("FUNCTION DELETE one"), "-ERR Library not found|");
+        for client in &mut clients {
+            assert_eq!(client.ask("FUNCTION DELETE one"), "-ERR Library not found|");
         }
     }
     // Dumped, flushed and restored everywhere.
-    doors.iter_mut().for_each(|door| drop(load(door, &one)));
-    let dump = doors[0].send(b"*2\r\n$8\r\nFUNCTION\r\n$4\r\nDUMP\r\n");
+    clients.iter_mut().for_each(|client| drop(load(client, &one)));
+    let dump = clients[0].send(b"*2\r\n$8\r\nFUNCTION\r\n$4\r\nDUMP\r\n");
     let dump = &dump[dump.iter().position(|byte| *byte == b'\n').expect("a bulk") + 1..dump.len() - 2];
-    for door in &mut doors {
-        assert_eq!(door.ask("FUNCTION FLUSH"), "+OK|");
+    for client in &mut clients {
+        assert_eq!(client.ask("FUNCTION FLUSH"), "+OK|");
     }
-    assert_eq!(doors[2].ask("FUNCTION DELETE one"), "-ERR Library not found|", "they were flushed there, too");
+    assert_eq!(clients[2].ask("FUNCTION DELETE one"), "-ERR Library not found|", "they were flushed there, too");
     let mut restore = b"*3\r\n$8\r\nFUNCTION\r\n$7\r\nRESTORE\r\n$".to_vec();
     restore.extend_from_slice(format!("{}\r\n", dump.len()).as_bytes());
     restore.extend_from_slice(dump);
     restore.extend_from_slice(b"\r\n");
-    for door in &mut doors {
-        assert_eq!(String::from_utf8_lossy(&door.send(&restore)), "+OK\r\n");
+    for client in &mut clients {
+        assert_eq!(String::from_utf8_lossy(&client.send(&restore)), "+OK\r\n");
     }
     assert!(
-        doors[0].send(&restore).starts_with(b"-ERR Library one already exists")
-            || doors[0].send(&restore).starts_with(b"-ERR Library 'one' already exists")
+        clients[0].send(&restore).starts_with(b"-ERR Library one already exists")
+            || clients[0].send(&restore).starts_with(b"-ERR Library 'one' already exists")
     );
-    assert_eq!(doors[1].ask("FCALL f 0"), "$3|one|");
+    assert_eq!(clients[1].ask("FCALL f 0"), "$3|one|");
 }
 
 #[test]
 fn a_node_that_acts_on_a_library_later_than_the_client_s_is_asked_again() {
     let cluster = Cluster::new(2);
     let behind = cluster.nodes[1].view().metadata.clone();
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     load(&mut client, &library("one", "f"));
     let agreed = cluster.nodes[0].view().metadata.clone();
     cluster.nodes[1].publish(behind, None);
@@ -114,7 +114,7 @@ fn a_node_that_acts_on_a_library_later_than_the_client_s_is_asked_again() {
 #[test]
 fn a_library_that_is_replaced_is_another_one_at_once() {
     let cluster = Cluster::new(2);
-    let (mut first, mut other) = (cluster.client(0, Door::Gateway), cluster.client(1, Door::Gateway));
+    let (mut first, mut other) = (cluster.client(0, ListenerKind::Gateway), cluster.client(1, ListenerKind::Gateway));
     load(&mut first, &library("one", "f"));
     assert_eq!(other.ask("FCALL f 0"), "$3|one|");
     assert_eq!(load(&mut other, &library("one", "f")), "-ERR Library 'one' already exists|");
@@ -129,7 +129,7 @@ fn a_library_that_is_replaced_is_another_one_at_once() {
 #[test]
 fn functions_fail_as_those_of_redis() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     load(&mut client, LIBRARY);
     let absent = "-ERR user_function:7: Script attempted to access nonexistent global variable 'KEYS' script: sees, on @user_function:7.|";
     for (line, reply) in [
@@ -157,7 +157,7 @@ fn functions_fail_as_those_of_redis() {
 #[test]
 fn code_that_is_no_library_is_refused_before_anything_is_agreed_on() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let failed = "Error registering functions: ERR ";
     let absent = "user_function:2: Script attempted to access nonexistent global variable";
     for (code, why) in [
@@ -195,7 +195,7 @@ fn code_that_is_no_library_is_refused_before_anything_is_agreed_on() {
 #[test]
 fn what_is_told_of_libraries_and_dumped_is_all_of_them() {
     let cluster = Cluster::new(2);
-    let (mut first, mut other) = (cluster.client(0, Door::Gateway), cluster.client(1, Door::Gateway));
+    let (mut first, mut other) = (cluster.client(0, ListenerKind::Gateway), cluster.client(1, ListenerKind::Gateway));
     load(&mut first, &library("b", "g"));
     let named = "redis.register_function{function_name='f', callback=function() return 1 end, flags={'no-writes'}}";
     load(&mut first, &format!("#!lua name=a\n{named}"));
@@ -233,7 +233,7 @@ fn what_is_told_of_libraries_and_dumped_is_all_of_them() {
 #[test]
 fn transactions_call_functions_and_change_libraries() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     load(&mut client, LIBRARY);
     client.say("MULTI");
     client.say("FCALL set 1 {a} 5");
@@ -268,7 +268,7 @@ fn run_all(client: &Caller<'_>) {
 fn a_function_that_runs_long_is_told_of_and_killed_as_one() {
     let cluster = Cluster::new(1);
     let node = Arc::clone(&cluster.nodes[0]);
-    let (mut one, mut two) = (cluster.client(0, Door::Gateway), cluster.client(0, Door::Gateway));
+    let (mut one, mut two) = (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
     load(&mut one, "#!lua name=a\nredis.register_function('endless', function() while true do end end)");
     job_of(&mut one, &["FCALL", "endless", "1", "k"]);
     let taken = node.scripts().queue.take().expect("it is ready");
@@ -292,7 +292,7 @@ fn a_function_that_runs_long_is_told_of_and_killed_as_one() {
 #[test]
 fn a_function_that_is_killed_says_so() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     load(&mut client, "#!lua name=a\nredis.register_function('endless', function() while true do end end)");
     let job = job_of(&mut client, &["FCALL", "endless", "1", "k"]);
     job.end_by(AbortReason::Killed);
@@ -304,7 +304,7 @@ fn a_function_that_is_killed_says_so() {
 #[test]
 fn what_was_agreed_on_and_is_not_heard_of_is_answered_in_the_end() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let job = job_of(&mut client, &["FUNCTION", "LOAD", LIBRARY]);
     run_all(&client);
     let node = &client.node;

@@ -1,7 +1,7 @@
 //! Scripts that a worker runs: which ones, when, and what becomes of one that turns out not to be for it.
 
 use super::{begin, eval};
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::node::Node;
 use crate::script::job::{Job, Ticket};
 use crate::script::{Machine, Outside};
@@ -15,7 +15,7 @@ const OUTSIDE: Outside = Outside { pause: |_| panic!("a worker does not wait"), 
 
 /// The job that the script is, nowhere yet.
 fn job_of(cluster: &Cluster, words: &[&str]) -> Arc<Job> {
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let (_, step, _) = begin(&mut client, words);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
     Arc::clone(fanout.job().expect("a script"))
@@ -46,7 +46,7 @@ fn run_on_a_thread(cluster: &Cluster, job: &Arc<Job>) -> String {
 
 /// Runs it on threads as often as it takes for a worker to believe that it is short.
 fn make_known(cluster: &Cluster, script: &str, key: &str) {
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     (0..16).for_each(|_| drop(eval(&mut client, script, &[key])));
 }
 
@@ -66,7 +66,7 @@ fn a_worker_runs_what_was_short_and_has_no_loops() {
     make_known(&cluster, looping, "k");
     let job = job_of(&cluster, &["EVAL", looping, "1", "k"]);
     assert_eq!(run_here(&cluster, &job), None, "it might run for ever another time");
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.call(&["GET", "k"]), "$2\r\n34\r\n", "it did nothing");
 }
 
@@ -133,7 +133,7 @@ fn no_time_passes_for_what_a_script_calls() {
     let script = "redis.call('set', KEYS[1], 'v', 'px', 1000) redis.log(redis.LOG_WARNING, 'slow') return redis.call('get', KEYS[1])";
     let job = job_of(&cluster, &["EVAL", script, "1", "k"]);
     assert_eq!(run_on_a_thread(&cluster, &job), "$1\r\nv\r\n");
-    assert_eq!(cluster.client(0, Door::Gateway).ask("GET k"), "$-1|");
+    assert_eq!(cluster.client(0, ListenerKind::Gateway).ask("GET k"), "$-1|");
 }
 
 thread_local! {
@@ -143,7 +143,7 @@ thread_local! {
 #[test]
 fn nothing_that_a_script_uses_expires_while_it_runs() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("RPUSH l first");
     client.say("PEXPIRE l 250");
     let script = "redis.call('rpush', KEYS[1], 'x') redis.log(redis.LOG_NOTICE, '') redis.call('rpush', KEYS[1], 'y') \

@@ -2,7 +2,7 @@
 //! while a script waits or runs.
 
 use super::{begin, eval};
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::gateway::FanoutOutcome;
 use crate::gateway::Served;
 use crate::gateway::tests::pinned::pinning;
@@ -58,7 +58,7 @@ fn a_script_without_keys_follows_its_pinned_database() {
     let slot = slot_in(inside, b"");
     let owner = cluster.nodes.iter().position(|node| node.view().is_mine(slot)).expect("one has it");
     let next = (owner + 1) % 3;
-    let mut client = cluster.client(owner, Door::Gateway);
+    let mut client = cluster.client(owner, ListenerKind::Gateway);
     client.call(&[
         "FUNCTION",
         "LOAD",
@@ -68,7 +68,7 @@ fn a_script_without_keys_follows_its_pinned_database() {
     let after = moved(&cluster.nodes[0].view().metadata, slot, next);
     let (_, step, _) = begin(&mut client, &["EVAL", "return redis.call('incr', 'k')", "0"]);
     let Step::Forward(script) = step else { panic!("{step:?}") };
-    let mut second = cluster.client(owner, Door::Gateway);
+    let mut second = cluster.client(owner, ListenerKind::Gateway);
     second.call(&["SELECT", "3"]);
     let (_, step, _) = begin(&mut second, &["FCALL", "add", "0"]);
     let Step::Forward(function) = step else { panic!("{step:?}") };
@@ -112,8 +112,8 @@ fn a_script_without_keys_follows_its_pinned_database() {
 fn a_flush_waits_for_scripts_wherever_it_comes_from() {
     let cluster = Cluster::new(1);
     let node = Arc::clone(&cluster.nodes[0]);
-    let (mut one, mut two) = (cluster.client(0, Door::Gateway), cluster.client(0, Door::Gateway));
-    let mut three = cluster.client(0, Door::Memcached);
+    let (mut one, mut two) = (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
+    let mut three = cluster.client(0, ListenerKind::Memcached);
     let (_, step, _) = begin(&mut one, &["EVAL", "return redis.call('set', KEYS[1], 'v')", "1", "k"]);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
     let job = fanout.job().expect("a job").clone();
@@ -167,12 +167,12 @@ fn a_piece_that_is_asked_again_here_waits_for_scripts() {
     let cluster = Cluster::new(3);
     let node = Arc::clone(&cluster.nodes[0]);
     let (here, there) = (key_of(0, 3, 0), key_of(1, 3, 0));
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.call(&["SET", &here, "v"]);
     let (_, step, _) = begin(&mut client, &["DEL", &here, &there]);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
     cluster.publish(&moved(&fixture::metadata(3), slot_of(there.as_bytes()), 0));
-    let mut other = cluster.client(0, Door::Gateway);
+    let mut other = cluster.client(0, ListenerKind::Gateway);
     let (_, step, _) = begin(&mut other, &["EVAL", "return redis.call('set', KEYS[1], 'v')", "1", &there]);
     let Step::Forward(script) = step else { panic!("{step:?}") };
     node.scripts().submit(script.job().expect("a job"), Arc::new(|| {}));
@@ -226,7 +226,7 @@ fn a_slot_that_goes_while_a_script_runs_is_not_the_script_s_mistake() {
         let cluster = Cluster::new(3);
         let node = Arc::clone(&cluster.nodes[0]);
         let key = key_of(0, 3, 0);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         let (_, step, _) = begin(&mut client, &["EVAL", script, "1", &key]);
         let Step::Forward(fanout) = step else { panic!("{step:?}") };
         node.scripts().submit(fanout.job().expect("a job"), Arc::new(|| {}));
@@ -237,7 +237,7 @@ fn a_slot_that_goes_while_a_script_runs_is_not_the_script_s_mistake() {
         cluster.finish(&node, fanout, &mut out);
         assert_eq!(String::from_utf8_lossy(&out), reply);
     }
-    assert_eq!(eval(&mut Cluster::new(1).client(0, Door::Gateway), "return 1", &[]), ":1|");
+    assert_eq!(eval(&mut Cluster::new(1).client(0, ListenerKind::Gateway), "return 1", &[]), ":1|");
 }
 
 thread_local! {
@@ -251,7 +251,7 @@ fn a_script_that_begins_anew_keeps_its_place() {
     let node = Arc::clone(&cluster.nodes[0]);
     let other = Ticket::new(&node.scripts, vec![slot_of(b"other").number()], node.now(), Arc::new(|| {}));
     IN_THE_WAY.set(Some(other));
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let script = "redis.call('get', ARGV[1]) return redis.call('incr', KEYS[1])";
     let (_, step, _) = begin(&mut client, &["EVAL", script, "1", "k", "other"]);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
@@ -273,7 +273,7 @@ fn a_script_that_did_not_run_says_so_before_others_have_its_slot() {
     let node = Arc::clone(&cluster.nodes[0]);
     let key = key_of(0, 2, 0);
     let slot = slot_of(key.as_bytes());
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let (_, step, _) = begin(&mut client, &["EVAL", "return redis.call('incr', KEYS[1])", "1", &key]);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
     let job = fanout.job().expect("a job").clone();

@@ -1,6 +1,6 @@
 //! Replies that wait for copies: what takes their place when that is never confirmed stands where they stood.
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::gateway::FanoutOutcome;
 use crate::node::Node;
 use crate::replication::hold::HeldReplies;
@@ -31,7 +31,7 @@ fn serving(mut metadata: Metadata) -> (Arc<Node>, Metadata) {
 /// What the lines are answered when no copy ever confirms anything, `|` for the ends of lines.
 fn unconfirmed(node: &Arc<Node>, lines: &[&str]) -> String {
     let mut session =
-        Session::new(node, Door::Cluster, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
+        Session::new(node, ListenerKind::Cluster, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
     let (input, mut out) = (lines.join("\r\n") + "\r\n", Vec::new());
     let advance = session.advance(node, input.as_bytes(), &mut out);
     assert!(matches!(advance.step, Step::NeedInput { .. }), "{:?}", advance.step);
@@ -80,8 +80,14 @@ fn each_reply_waits_for_what_it_says_however_many_nodes_are_asked() {
         ([format!("SET {other} v"), format!("SINTERSTORE {here} {here} {there}")], &["$-1|", ":-2|"][..]),
         ([format!("XADD {other} * f v"), format!("XREAD STREAMS {other} {there} 0 0")], &["*-1|"]),
     ] {
-        let mut session =
-            Session::new(&node, Door::Gateway, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
+        let mut session = Session::new(
+            &node,
+            ListenerKind::Gateway,
+            0,
+            "192.0.2.1:1".into(),
+            "10.0.0.1:7400".into(),
+            Arc::new(|| {}),
+        );
         let (input, mut out) = (requests.join("\r\n") + "\r\n", Vec::new());
         let advance = session.advance(&node, input.as_bytes(), &mut out);
         let Step::Forward(fanout) = advance.step else { panic!("{:?}", advance.step) };
@@ -104,7 +110,7 @@ fn a_transaction_waits_for_all_that_its_requests_say() {
     let (node, _) = serving(metadata);
     let key = key_of(0, 2, 0);
     let mut session =
-        Session::new(&node, Door::Gateway, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
+        Session::new(&node, ListenerKind::Gateway, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
     let (input, mut out) = (format!("SET {key} v|MULTI|FLUSHALL|EXEC|").replace('|', "\r\n"), Vec::new());
     let advance = session.advance(&node, input.as_bytes(), &mut out);
     let Step::Forward(fanout) = advance.step else { panic!("{:?}", advance.step) };
@@ -120,7 +126,7 @@ fn wait_is_about_transactions_too() {
     let (node, _) = primary();
     let key = key_of(0, 2, 0);
     let mut session =
-        Session::new(&node, Door::Gateway, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
+        Session::new(&node, ListenerKind::Gateway, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
     let (input, mut out) = (format!("MULTI|SET {key} v|EXEC|WAIT 1 1|").replace('|', "\r\n"), Vec::new());
     let advance = session.advance(&node, input.as_bytes(), &mut out);
     let Step::Forward(fanout) = advance.step else { panic!("{:?}", advance.step) };

@@ -1,6 +1,6 @@
 //! In which order the requests of one client take effect when several nodes answer them.
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::gateway::{Fanout, FanoutOutcome};
 use crate::part::ForwardError;
 use crate::session::Step;
@@ -49,7 +49,7 @@ fn who_could_tell_the_order_is_not_given_another_one() {
         (&["EVAL return(1) 1 HERE", "SET ONE 1"], 1),
         (&["EVAL return(1) 1 HERE", "GET ONE"], 1),
     ] {
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         let (fanouts, left) = under_way(&mut client, &lines(requests));
         assert_eq!(requests.len() - left.lines().count(), at_once, "{requests:?}");
         let node = client.node.clone();
@@ -64,7 +64,7 @@ fn who_could_tell_the_order_is_not_given_another_one() {
 #[test]
 fn what_is_asked_again_is_not_overtaken() {
     let cluster = Cluster::new(2);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let key = key_of(1, 2, 0);
     let (mut fanouts, _) = under_way(&mut client, &[format!("SET {key} 1")]);
     let (node, fanout) = (client.node.clone(), fanouts.remove(0));

@@ -37,7 +37,7 @@ fn a_row_of_requests_is_answered_and_counted_as_each_of_them_alone() {
     let requests: Vec<Vec<u8>> = rows.iter().map(|words| request(words)).collect();
     let answers = |pieces: &[Vec<u8>]| {
         let cluster = Cluster::new(1);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         let replies: Vec<u8> = pieces.iter().flat_map(|piece| client.send(piece)).collect();
         (String::from_utf8_lossy(&replies).into_owned(), client.node.stats().totals())
     };
@@ -53,7 +53,7 @@ fn a_row_of_requests_is_answered_and_counted_as_each_of_them_alone() {
 #[test]
 fn each_request_of_a_row_is_held_against_the_rights_of_its_user() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.ask("ACL SETUSER ana on nopass +get +set ~app:* %R~ro:* %W~wo:* (+incr ~n:*)\r\nAUTH ana x");
     let denied = "-NOPERM No permissions to access a key|";
     for (row, replies) in [

@@ -1,7 +1,7 @@
 //! What is left of a request that was answered by an error instead of running: nothing.
 
 use super::held::primary;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::node::Node;
 use crate::session::{PAUSE, Session, Step};
 use crate::tests::fixture::{self, Cluster, key_of, pass};
@@ -24,10 +24,11 @@ fn answers(node: &Node, session: &mut Session, lines: &str) -> String {
 
 #[test]
 fn exec_ends_its_transaction_whatever_it_is_answered() {
-    for door in [Door::Cluster, Door::Gateway] {
+    for listener_kind in [ListenerKind::Cluster, ListenerKind::Gateway] {
         let (node, _) = primary();
         let key = key_of(0, 2, 0);
-        let mut session = Session::new(&node, door, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
+        let mut session =
+            Session::new(&node, listener_kind, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
         pass(Duration::from_secs(1000));
         let refused = answers(&node, &mut session, &format!("MULTI|SET {key} 1|EXEC|"));
         assert!(refused.starts_with("+OK|+QUEUED|-CLUSTERDOWN "), "{refused}");
@@ -42,7 +43,7 @@ fn replies_that_nobody_wants_are_not_sent_for_refusals_either() {
     let (node, _) = primary();
     let key = key_of(0, 2, 0);
     let mut session =
-        Session::new(&node, Door::Gateway, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
+        Session::new(&node, ListenerKind::Gateway, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
     pass(Duration::from_secs(1000));
     assert_eq!(answers(&node, &mut session, &format!("CLIENT REPLY SKIP|SET {key} 1|PING|")), "+PONG|");
 }
@@ -50,7 +51,7 @@ fn replies_that_nobody_wants_are_not_sent_for_refusals_either() {
 #[test]
 fn a_request_that_subscribers_may_not_send_has_the_transaction_fail() {
     let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("MULTI");
     client.say("SUBSCRIBE c");
     client.say("EXEC");
@@ -68,7 +69,7 @@ fn a_transaction_that_has_only_read_begins_anew_when_it_cannot_write() {
     node.tick_copies(0, 1);
     let key = key_of(0, 2, 0);
     let mut session =
-        Session::new(&node, Door::Gateway, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
+        Session::new(&node, ListenerKind::Gateway, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
     let (input, mut out) = (format!("MULTI|GET {key}|SET {key} 1|EXEC|").replace('|', "\r\n"), Vec::new());
     let advance = session.advance(&node, input.as_bytes(), &mut out);
     assert!(matches!(advance.step, Step::Pause), "it has no lease yet: {:?}", advance.step);

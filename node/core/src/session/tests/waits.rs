@@ -2,7 +2,7 @@
 
 use super::fixture::{Cluster, key_of, pass};
 use super::held::primary;
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::node::Node;
 use crate::replication::hold::HeldReplies;
 use crate::session::{Session, Step};
@@ -33,7 +33,7 @@ fn a_reply_that_waits_for_copies_is_timed_when_it_may_go() {
     let (node, _) = primary();
     let key = key_of(0, 2, 0);
     let mut session =
-        Session::new(&node, Door::Cluster, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
+        Session::new(&node, ListenerKind::Cluster, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
     let (input, mut out) = (format!("SET {key} v\r\nSET {key} w\r\nPING\r\n"), Vec::new());
     let advance = session.advance(&node, input.as_bytes(), &mut out);
     let mut held = HeldReplies::new(out, advance.holds, node.replication(), &(Arc::new(|| {}) as _)).of(advance.held);
@@ -57,7 +57,7 @@ fn a_reply_that_waits_for_copies_is_timed_when_it_may_go() {
 fn a_request_that_cannot_run_has_waited_since_it_was_there() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
-    let (mut client, mut other) = (cluster.client(0, Door::Gateway), cluster.client(0, Door::Gateway));
+    let (mut client, mut other) = (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
     other.say("CLIENT PAUSE 50 ALL");
     client.say("GET a\r\nGET b\r\nPING");
     let (gets, time) = waited(node, "get");
@@ -74,7 +74,7 @@ fn what_ran_long_at_another_node_is_told_from_what_only_waited() {
     let cluster = Cluster::new(2);
     let node = &cluster.nodes[0];
     let key = key_of(1, 2, 0);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut ask = |times: Option<ServedTimes>| {
         let mut out = Vec::new();
         let advance = client.session.advance(node, format!("GET {key}\r\n").as_bytes(), &mut out);

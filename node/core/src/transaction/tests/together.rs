@@ -1,6 +1,6 @@
 //! What runs with the keys of a transaction and what beside them, wherever the keys are: answers are those of one server.
 
-use crate::clients::door::Door;
+use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 use dcache_protocol::NodeState;
 
@@ -18,8 +18,8 @@ fn requests_without_keys_take_no_transaction_apart() {
     cluster.talk();
     for owner in 0..3 {
         let key = key_of(owner, 3, 0);
-        let mut client = cluster.client(0, Door::Gateway);
-        let mut other = cluster.client(2, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
+        let mut other = cluster.client(2, ListenerKind::Gateway);
         for (request, answer) in [
             ("PING", "+PONG"),
             ("ECHO x", "$1|x"),
@@ -49,7 +49,7 @@ fn requests_without_keys_take_no_transaction_apart() {
 #[test]
 fn what_is_for_all_nodes_has_its_place_among_the_others() {
     let cluster = Cluster::new(3);
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     for owner in 0..3 {
         let key = key_of(owner, 3, 0);
         (0..3).for_each(|node| drop(client.say(&format!("SET {} old", key_of(node, 3, 1)))));
@@ -64,14 +64,14 @@ fn what_is_for_all_nodes_has_its_place_among_the_others() {
 #[test]
 fn nothing_is_published_by_a_transaction_that_does_not_run() {
     let cluster = Cluster::new(2);
-    let mut subscriber = cluster.client(1, Door::Gateway);
+    let mut subscriber = cluster.client(1, ListenerKind::Gateway);
     subscriber.say("SUBSCRIBE c");
     cluster.talk();
     for owner in 0..2 {
         let key = key_of(owner, 2, 0);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         client.say(&format!("WATCH {key}"));
-        cluster.client(0, Door::Gateway).say(&format!("INCR {key}"));
+        cluster.client(0, ListenerKind::Gateway).say(&format!("INCR {key}"));
         assert_eq!(exec(&mut client, &[&format!("SET {key} 1"), "PUBLISH c m"]), "*-1|");
         assert_eq!(subscriber.news(), "");
         assert_eq!(exec(&mut client, &["PUBLISH c m", &format!("SET {key} 1")]), "*2|:1|+OK|", "all subscribers");
@@ -84,7 +84,7 @@ fn select_holds_from_its_place_on() {
     let cluster = Cluster::new(2);
     for owner in 0..2 {
         let key = key_of(owner, 2, 0);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         client.say(&format!("SET {key} zero"));
         assert_eq!(exec(&mut client, &["SELECT 3", &format!("SET {key} three"), "ECHO x"]), "*3|+OK|+OK|$1|x|");
         assert_eq!(client.ask(&format!("GET {key}")), "$5|three|");
@@ -92,7 +92,7 @@ fn select_holds_from_its_place_on() {
         assert_eq!(reply, "*3|:1|+OK|$4|zero|");
         assert_eq!(client.ask(&format!("GET {key}")), "$4|zero|", "the client is there, too");
     }
-    let (mut client, mut other) = (cluster.client(0, Door::Gateway), cluster.client(0, Door::Gateway));
+    let (mut client, mut other) = (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
     let key = key_of(0, 2, 1);
     client.say(&format!("WATCH {key}"));
     client.say("SELECT 1");
@@ -108,8 +108,8 @@ fn without_memory_left_nothing_runs_wherever_the_keys_are() {
     for owner in 0..2 {
         let key = key_of(owner, 2, 0);
         for script in [false, true] {
-            let mut client = cluster.client(0, Door::Gateway);
-            let mut operator = cluster.client(0, Door::Gateway);
+            let mut client = cluster.client(0, ListenerKind::Gateway);
+            let mut operator = cluster.client(0, ListenerKind::Gateway);
             client.say(&format!("SET {key} v"));
             client.say("MULTI");
             client.say(&format!("DEL {key}"));
@@ -130,7 +130,7 @@ fn without_memory_left_nothing_runs_wherever_the_keys_are() {
 fn multi_asks_the_memory_of_the_node_that_has_the_key() {
     let cluster = Cluster::new(2);
     let (here, there) = (key_of(0, 2, 0), key_of(1, 2, 0));
-    let mut client = cluster.client(0, Door::Gateway);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("CONFIG SET maxmemory-policy noeviction");
     let value = "x".repeat(60_000);
     // The first node alone is full then.
@@ -149,14 +149,14 @@ fn requests_run_together_are_counted_wherever_that_is() {
     let cluster = Cluster::new(2);
     for owner in 0..2 {
         let key = key_of(owner, 2, 0);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         client.say("CONFIG SET slowlog-log-slower-than 0");
-        cluster.client(1, Door::Gateway).say("CONFIG SET slowlog-log-slower-than 0");
+        cluster.client(1, ListenerKind::Gateway).say("CONFIG SET slowlog-log-slower-than 0");
         assert_eq!(exec(&mut client, &[&format!("SADD {key} a"), &format!("EVAL 'return 1' 1 {key}")]), "*2|:1|:1|");
         let figures = cluster.nodes[owner].command_figures();
         let calls = |name| figures.iter().find(|figures| figures.name == name).map(|figures| figures.calls);
         assert_eq!((calls("sadd"), calls("eval")), (Some(1), Some(1)), "node {owner}");
-        let slow = cluster.client(owner, Door::Gateway).say("SLOWLOG GET 10");
+        let slow = cluster.client(owner, ListenerKind::Gateway).say("SLOWLOG GET 10");
         assert!(slow.contains(&format!("SADD\r\n${}\r\n{key}", key.len())), "{slow}");
     }
 }
@@ -166,7 +166,8 @@ fn a_write_that_leaves_the_value_as_it_was_is_a_change() {
     let cluster = Cluster::new(2);
     for owner in 0..2 {
         let key = key_of(owner, 2, 0);
-        let (mut client, mut other) = (cluster.client(0, Door::Gateway), cluster.client(1, Door::Gateway));
+        let (mut client, mut other) =
+            (cluster.client(0, ListenerKind::Gateway), cluster.client(1, ListenerKind::Gateway));
         for touch in
             [vec!["SET K x"], vec!["SET K y", "SET K x"], vec!["DEL K", "SET K x"], vec!["EXPIRE K 9", "PERSIST K"]]
         {
@@ -190,7 +191,7 @@ fn a_slot_that_nobody_serves_refuses_all_of_it() {
     metadata.nodes.get_mut(&fixture::id(1)).expect("a member").state = NodeState::Down;
     for (watched, written) in [(None, &here), (None, &lost), (Some(&lost), &lost)] {
         cluster.publish(&fixture::metadata(3));
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         watched.iter().for_each(|key| drop(client.say(&format!("WATCH {key}"))));
         client.say("MULTI");
         client.say(&format!("SET {written} 1"));
@@ -199,7 +200,7 @@ fn a_slot_that_nobody_serves_refuses_all_of_it() {
         assert_eq!(client.ask("EXEC"), "-CLUSTERDOWN Hash slot not served: node n2 is down|");
         assert_eq!(client.ask("EXEC"), "-ERR EXEC without MULTI|");
     }
-    assert_eq!(cluster.client(0, Door::Gateway).ask(&format!("EXISTS {here}")), ":0|", "nothing ran");
+    assert_eq!(cluster.client(0, ListenerKind::Gateway).ask(&format!("EXISTS {here}")), ":0|", "nothing ran");
 }
 
 #[test]
@@ -207,7 +208,7 @@ fn a_script_without_keys_is_of_its_own_database() {
     let cluster = Cluster::new(2);
     for owner in 0..2 {
         let (key, other) = (key_of(owner, 2, 0), key_of(owner, 2, 1));
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         let script = format!("EVAL \"return redis.call('SET', '{other}', 1)\" 0");
         assert_eq!(exec(&mut client, &[&script, "SELECT 3", &format!("SET {key} 1")]), "*3|+OK|+OK|+OK|");
         assert_eq!(client.ask(&format!("EXISTS {other}")), ":0|");
@@ -222,7 +223,7 @@ fn clients_that_track_hear_of_it_before_it_is_answered() {
     cluster.talk();
     for owner in 0..2 {
         let key = key_of(owner, 2, 0);
-        let mut client = cluster.client(0, Door::Gateway);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
         client.say("HELLO 3");
         client.say("CLIENT TRACKING ON");
         client.say(&format!("GET {key}"));

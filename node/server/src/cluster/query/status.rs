@@ -58,7 +58,7 @@ impl Cluster {
             failure_timeout: self.shared.failure_timeout(),
             data_dir: self.identity.lock().dir.display().to_string(),
             items: identity.items,
-            tls: self.shared.tls.as_ref().map(|tls| tls.settings.doors).unwrap_or_default(),
+            tls: self.shared.tls.as_ref().map(|tls| tls.settings.listeners).unwrap_or_default(),
         }
     }
 

@@ -26,11 +26,11 @@ fn cart_of(node: usize, nodes: usize) -> String {
 #[test]
 fn keys_have_to_be_in_a_namespace_of_the_user() {
     let cluster = cluster(2);
-    let mut admin = cluster.client(0, Door::Gateway);
+    let mut admin = cluster.client(0, ListenerKind::Gateway);
     set(&mut admin, "u on nopass ~* +@all namespace=carts,seven");
     assert!(admin.ask("ACL GETUSER u").ends_with("|$10|namespaces|$11|carts,seven|"), "{}", admin.ask("ACL GETUSER u"));
     for number in [0, 1] {
-        let mut client = cluster.client(number, Door::Gateway);
+        let mut client = cluster.client(number, ListenerKind::Gateway);
         client.say("AUTH u x");
         let cart = cart_of(0, 2);
         for (line, reply) in [
@@ -70,9 +70,9 @@ fn keys_have_to_be_in_a_namespace_of_the_user() {
 
 #[test]
 fn a_whole_database_is_what_the_user_may_use_of_it() {
-    for (nodes, door) in [(1, Door::Gateway), (3, Door::Gateway), (1, Door::Cluster)] {
+    for (nodes, listener_kind) in [(1, ListenerKind::Gateway), (3, ListenerKind::Gateway), (1, ListenerKind::Cluster)] {
         let cluster = cluster(nodes);
-        let mut admin = cluster.client(0, door);
+        let mut admin = cluster.client(0, listener_kind);
         set(&mut admin, "u on nopass ~* +@all namespace=carts");
         // May look at more than it may empty.
         set(&mut admin, "v on nopass ~* +@all -flushall -scan namespace=carts (~* +scan)");
@@ -81,7 +81,7 @@ fn a_whole_database_is_what_the_user_may_use_of_it() {
         for key in carts.iter().chain(&others) {
             assert_eq!(admin.ask(&format!("SET {key} 1")), "+OK|");
         }
-        let mut client = cluster.client(nodes - 1, door);
+        let mut client = cluster.client(nodes - 1, listener_kind);
         client.say("AUTH u x");
         let count = |client: &mut Caller<'_>| client.ask("DBSIZE");
         assert_eq!(count(&mut client), format!(":{nodes}|"));
@@ -126,11 +126,11 @@ fn a_whole_database_is_what_the_user_may_use_of_it() {
 #[test]
 fn memcached_s_flush_is_not_for_users_with_some_namespaces() {
     let cluster = cluster(1);
-    let mut admin = cluster.client(0, Door::Gateway);
+    let mut admin = cluster.client(0, ListenerKind::Gateway);
     set(&mut admin, "default resetpass >x");
     admin.say("AUTH x");
     set(&mut admin, "u on >secret ~* +@all namespace=carts");
-    let mut client = cluster.client(0, Door::Memcached);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
     assert_eq!(client.memcached("set a 0 0 8|u secret|"), "STORED|");
     assert_eq!(client.memcached("set c:1 0 0 1|1|"), "STORED|");
     assert!(client.memcached("get x|").starts_with("CLIENT_ERROR"));

@@ -2,7 +2,7 @@
 
 /// How a request reached this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Door {
+pub enum ListenerKind {
     /// A plain client: this node answers for the whole cluster.
     Gateway,
     /// A cluster-aware client: this node answers for itself.
@@ -13,14 +13,14 @@ pub enum Door {
     Peer,
 }
 
-impl Door {
+impl ListenerKind {
     /// As the node's settings name it.
     pub fn name(self) -> &'static str {
         match self {
-            Door::Gateway => "gateway",
-            Door::Cluster => "cluster",
-            Door::Memcached => "memcached",
-            Door::Peer => "peers",
+            ListenerKind::Gateway => "gateway",
+            ListenerKind::Cluster => "cluster",
+            ListenerKind::Memcached => "memcached",
+            ListenerKind::Peer => "peers",
         }
     }
 }
