@@ -44,9 +44,9 @@ impl Lab {
     }
 
     /// A cluster of all its nodes, with so many further copies.
-    pub fn cluster(&self, path: Path, copies: usize) -> Vec<Node> {
+    pub fn cluster(&self, path: Path, replicas: usize) -> Vec<Node> {
         let nodes = (0..self.nets.len()).map(|place| self.start(place, path)).collect();
-        formed_of(&self.home, nodes, &format!("partitions: 1024\ncopies: {copies}\n{STRONG_NAMESPACE}"))
+        formed_of(&self.home, nodes, &format!("partitions: 1024\ncopies: {replicas}\n{STRONG_NAMESPACE}"))
     }
 
     pub fn start(&self, place: usize, path: Path) -> Node {

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 const NODES: usize = 4;
-const COPIES: usize = 2;
+const REPLICAS: usize = 2;
 
 /// What costs a node its memory or its lease.
 #[derive(Clone, Copy, Debug)]
@@ -196,13 +196,13 @@ fn nothing_acknowledged_under_strong_is_lost_under_all_faults_together() {
     (0..NODES).for_each(|place| clock::jump(&site.lab, place, "+0"));
     let started = (0..NODES).map(|place| site.start(place, false, None)).collect();
     let spec = format!(
-        "partitions: 64\ncopies: {COPIES}\nnamespaces:\n  - {{name: strong, match: {{prefix: \"s:\"}}, consistency: strong}}\n"
+        "partitions: 64\ncopies: {REPLICAS}\nnamespaces:\n  - {{name: strong, match: {{prefix: \"s:\"}}, consistency: strong}}\n"
     );
     let mut nodes = formed_of(&site.lab.home, started, &spec);
     let (mut guest, mut told) = (Guest::default(), BTreeSet::new());
     let times = survive_rounds("storm", &site.lab.home, &mut nodes, |round, nodes| {
         let places = site.places();
-        let (victims, others) = places.split_at(1 + site.chance() as usize % COPIES);
+        let (victims, others) = places.split_at(1 + site.chance() as usize % REPLICAS);
         let (witness, full) = (others[0], others[1]);
         let moves = site.chance() % 3;
         match moves {

@@ -43,10 +43,10 @@ fn a_cluster_without_further_copies_grows_and_shrinks_and_no_client_notices() {
 }
 
 /// 3, 4, 6, 5 and 3 nodes again.
-fn grow_and_shrink(copies: usize) {
+fn grow_and_shrink(replicas: usize) {
     let home = Home::for_failover();
     let partitions = number("DCACHE_MOVE_PARTITIONS", 128);
-    let spec = format!("copies: {copies}\npartitions: {partitions}\n{NAMESPACES}");
+    let spec = format!("copies: {replicas}\npartitions: {partitions}\n{NAMESPACES}");
     let memory = std::env::var("DCACHE_MOVE_MEMORY").unwrap_or("256MiB".into());
     let args = ["--memory", &memory];
     let mut nodes = formed_of(&home, started(&home, &["n1", "n2", "n3"], &args), &spec);
@@ -72,7 +72,7 @@ fn grow_and_shrink(copies: usize) {
                     nodes.iter().filter(leave).for_each(|node| load.leave_node(node));
                 }
                 let began = Instant::now();
-                let plan = operate(&nodes, kind, &names, copies);
+                let plan = operate(&nodes, kind, &names, replicas);
                 spans.push((
                     format!("{kind} {}, {} moves", names.join(" and "), plan.moves.len()),
                     quiet,
@@ -94,19 +94,19 @@ fn grow_and_shrink(copies: usize) {
         load.say_latency("before", quiet, began, &times);
         load.say_latency("during", began, ended, &times);
     }
-    let what = format!("3, 4, 6, 5, 3 nodes with {copies} further copies");
+    let what = format!("3, 4, 6, 5, 3 nodes with {replicas} further copies");
     load.must_be_right(&what);
     contended.must_be_linearizable(&what);
     Admin::of(&nodes).every_slot_is_served(&nodes);
 }
 
 /// Has it done, as the plan says, which does as little as can be done.
-fn operate(nodes: &[Node], kind: OperationKind, names: &[&str], copies: usize) -> Plan {
+fn operate(nodes: &[Node], kind: OperationKind, names: &[&str], replicas: usize) -> Plan {
     let stays = |node: &&Node| kind != OperationKind::Remove || !names.contains(&node.name.as_str());
     let admin = Admin::of(nodes.iter().filter(stays));
     let before = (admin.ask(admin.control.partitions()).unwrap(), admin.held());
     let (plan, operation) = admin.begin(kind, names, unbounded(8));
-    is_least(&plan, copies + 1);
+    is_least(&plan, replicas + 1);
     let done = admin.wait_done(operation.id);
     assert_eq!((done.moves_total, done.moves_done), (plan.moves.len() as u64, plan.moves.len() as u64), "{done:#?}");
     assert_eq!(done.notes, [], "nothing was taken back, nothing was waited for");
@@ -120,19 +120,22 @@ fn operate(nodes: &[Node], kind: OperationKind, names: &[&str], copies: usize) -
         let was = primary(&before.0, number);
         assert_eq!(primary(&after.0, number), **planned.get(&number).unwrap_or(&&was), "partition {number}");
     }
-    let shares = plan.shares.iter().map(|share| (share.node.clone(), (share.primaries_after, share.copies_after)));
-    assert_eq!(after.1, shares.filter(|(_, (_, copies))| *copies > 0).collect());
+    let shares = plan.shares.iter().map(|share| (share.node.clone(), (share.primaries_after, share.replicas_after)));
+    assert_eq!(after.1, shares.filter(|(_, (_, replicas))| *replicas > 0).collect());
     plan
 }
 
 /// Every node has its share to one partition, primaries as copies, and only as many change as must: what nodes gain.
-fn is_least(plan: &Plan, copies: usize) {
-    let holding = plan.shares.iter().filter(|share| share.copies_after > 0).count();
+fn is_least(plan: &Plan, replicas: usize) {
+    let holding = plan.shares.iter().filter(|share| share.replicas_after > 0).count();
     let partitions: usize = plan.shares.iter().map(|share| usize::from(share.primaries_after)).sum();
     let is_share = |have: u16, all: usize| (all / holding..=all.div_ceil(holding)).contains(&usize::from(have));
-    for share in plan.shares.iter().filter(|share| share.copies_after > 0) {
+    for share in plan.shares.iter().filter(|share| share.replicas_after > 0) {
         assert!(is_share(share.primaries_after, partitions), "{share:?} of {partitions}");
-        assert!(is_share(share.copies_after, partitions * copies), "{share:?} of {partitions} and {copies} copies");
+        assert!(
+            is_share(share.replicas_after, partitions * replicas),
+            "{share:?} of {partitions} and {replicas} copies"
+        );
     }
     let gained = |pair: &dyn Fn(&dcache_protocol::operation::PlannedShare) -> (u16, u16)| -> usize {
         plan.shares.iter().map(pair).map(|(before, after)| usize::from(after.saturating_sub(before))).sum()
@@ -149,7 +152,7 @@ fn is_least(plan: &Plan, copies: usize) {
         plan.moves.len()
     );
     assert_eq!(changed, gained(&|share| (share.primaries_before, share.primaries_after)), "primaries that change");
-    assert_eq!(made, gained(&|share| (share.copies_before, share.copies_after)), "copies that are made");
+    assert_eq!(made, gained(&|share| (share.replicas_before, share.replicas_after)), "copies that are made");
 }
 
 #[test]

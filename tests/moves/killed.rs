@@ -55,12 +55,12 @@ fn target(each: &MoveStatus) -> String {
 
 /// The last of so many nodes is added and drained in turn, and while it is, those that `victims` chooses of a move under way are
 /// killed, and started again when that has been noticed or when the operation is over without them, as chance has it.
-fn kill_while_moving(what: &str, count: usize, copies: usize, victims: impl Fn(&Admin, &MoveStatus) -> Vec<String>) {
+fn kill_while_moving(what: &str, count: usize, replicas: usize, victims: impl Fn(&Admin, &MoveStatus) -> Vec<String>) {
     let home = Home::for_failover();
     let names: Vec<String> = (1..=count).map(|n| format!("n{n}")).collect();
     let (newcomer, first) = names.split_last().unwrap();
     let spec = format!(
-        "copies: {copies}\npartitions: {PARTITIONS}\nnamespaces:\n  - {{name: strong, match: {{prefix: \"s:\"}}, consistency: strong}}\n"
+        "copies: {replicas}\npartitions: {PARTITIONS}\nnamespaces:\n  - {{name: strong, match: {{prefix: \"s:\"}}, consistency: strong}}\n"
     );
     let mut nodes = formed_of(&home, first.iter().map(|name| Node::start(&home, name, &[])).collect(), &spec);
     nodes.push(Node::start(&home, newcomer, &["--join", &nodes[0].peers]));

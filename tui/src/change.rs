@@ -88,7 +88,7 @@ pub fn told_of_failover(status: &ClusterStatus, node: &NodeStatus) -> Notice {
         ),
         (Meaning::Plain, "after   it keeps its copies and stays in the cluster".into()),
     ];
-    if status.copies == 0 {
+    if status.replicas == 0 {
         told.push((Meaning::Look, "this cluster keeps no further copies: nothing can be taken over".into()));
     } else if status.partitions_in_sync < status.partitions {
         let late = status.partitions - status.partitions_in_sync;

@@ -92,8 +92,9 @@ pub struct ClusterInit {
     pub partitions: Option<u16>,
 
     /// Further copies of each partition on other nodes, 0 to 4, as far as there are nodes [default: 1]
-    #[arg(long, value_name = "N", conflicts_with = "file", value_parser = clap::value_parser!(u8).range(0..=4))]
-    pub copies: Option<u8>,
+    #[arg(id = "copies", long = "copies", value_name = "N", conflicts_with = "file")]
+    #[arg(value_parser = clap::value_parser!(u8).range(0..=4))]
+    pub replicas: Option<u8>,
 
     /// Fail over a node that is unresponsive for this long, 1500ms to 1m; fixed for the cluster's life [default: 1500ms]
     #[arg(long, env = "DCACHE_FAILURE_TIMEOUT", value_name = "DUR")]

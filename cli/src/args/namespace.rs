@@ -4,7 +4,7 @@ use clap::{Args, Subcommand, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
 use dcache_app::candidates;
 use dcache_app::flags::value::{
-    Maybe, PersistOr, maybe_copies, maybe_duration, maybe_percent, maybe_size, persist, tag_rule, words,
+    Maybe, PersistOr, maybe_duration, maybe_percent, maybe_replicas, maybe_size, persist, tag_rule, words,
 };
 use dcache_protocol::namespace::{Reads, StrongRead};
 use dcache_protocol::{Consistency, Eviction, Placement};
@@ -99,11 +99,11 @@ pub struct NamespaceSet {
     pub consistency: Option<Consistency>,
 
     /// Further copies of its entries, 0 to 4; `none` for as many as the cluster keeps
-    #[arg(long, value_name = "N", value_parser = maybe_copies)]
+    #[arg(long, value_name = "N", value_parser = maybe_replicas)]
     pub replicas: Option<Maybe>,
 
     /// Copies that must be in sync for a write to be taken, the first included; `none` for 1
-    #[arg(long, value_name = "N", value_parser = maybe_copies)]
+    #[arg(long, value_name = "N", value_parser = maybe_replicas)]
     pub min_in_sync: Option<Maybe>,
 
     /// Reads of a strong namespace: by the primary's `lease`, or `confirm`ed by all copies in sync, which trusts no clock

@@ -7,7 +7,7 @@ use dcache_app::auth::profile::{self, Context, Profiles};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_protocol::FailureTimeout;
-use dcache_protocol::control::{ClusterSpec, ClusterSpecNode, copies_default, rebuild_after_default};
+use dcache_protocol::control::{ClusterSpec, ClusterSpecNode, default_replicas, rebuild_after_default};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -28,8 +28,8 @@ pub struct LocalCluster {
     pub format: u32,
     pub name: String,
     pub partitions: u16,
-    #[serde(default = "copies_default")]
-    pub copies: u8,
+    #[serde(rename = "copies", default = "default_replicas")]
+    pub replicas: u8,
     #[serde(default, rename = "failureTimeoutMs", skip_serializing_if = "FailureTimeout::is_default")]
     pub failure_timeout: FailureTimeout,
     pub memory: String,
@@ -159,7 +159,7 @@ impl LocalCluster {
         ClusterSpec {
             name: self.name.clone(),
             partitions: self.partitions,
-            copies: self.copies,
+            replicas: self.replicas,
             rebuild_after_ms: rebuild_after_default(),
             failure_timeout: self.failure_timeout,
             auto_rebalance: false,

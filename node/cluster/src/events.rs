@@ -16,7 +16,7 @@ pub const JOINED_WITHIN_MS: u64 = 10_000;
 
 /// Whether such events near each other are one.
 pub fn is_counted(kind: EventKind) -> bool {
-    matches!(kind, EventKind::CopiesInSync | EventKind::CopiesLate | EventKind::HandedOver)
+    matches!(kind, EventKind::ReplicasInSync | EventKind::ReplicasLate | EventKind::HandedOver)
 }
 
 /// The newest events.
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     fn in_sync(name: &str, count: u64) -> NewEvent {
-        NewEvent { count, ..NewEvent::of_node(EventKind::CopiesInSync, name) }
+        NewEvent { count, ..NewEvent::of_node(EventKind::ReplicasInSync, name) }
     }
 
     #[test]

@@ -89,8 +89,9 @@ pub struct Configuration {
     /// Hold every acknowledged entry, in the order they would take over. Never empty once there was a primary.
     pub in_sync: Vec<Member>,
     /// Nodes that should hold copies, the primary's included, in the order they would take over.
-    pub copies: Vec<NodeId>,
-    /// It is on its way to other nodes; `copies` has the old and the new ones until it is there.
+    #[serde(rename = "copies")]
+    pub replicas: Vec<NodeId>,
+    /// It is on its way to other nodes; `replicas` has the old and the new ones until it is there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving: Option<Moving>,
     /// All copies are gone, and one of their nodes reads the partition from its disk.
@@ -139,14 +140,14 @@ pub struct StaleProposal;
 
 impl Configuration {
     /// Nobody holds anything yet.
-    pub fn new(copies: Vec<NodeId>) -> Configuration {
+    pub fn new(replicas: Vec<NodeId>) -> Configuration {
         Configuration {
             generation: 0,
             term: 0,
             version: 0,
             primary: None,
             in_sync: Vec::new(),
-            copies,
+            replicas,
             moving: None,
             reviving: None,
             files_from: None,
@@ -176,7 +177,7 @@ impl Configuration {
                 return Ok(());
             }
             Change::Expand(member) => {
-                let is_wanted = self.copies.contains(&member.node) && !self.in_sync.contains(&member);
+                let is_wanted = self.replicas.contains(&member.node) && !self.in_sync.contains(&member);
                 if !is_wanted || !registry.is_alive(member) {
                     return Err(StaleProposal);
                 }
@@ -204,9 +205,9 @@ impl Configuration {
     }
 
     /// Only these hold copies from now on.
-    fn hold(&mut self, copies: Vec<NodeId>) {
-        self.in_sync.retain(|member| copies.contains(&member.node));
-        self.copies = copies;
+    fn hold(&mut self, replicas: Vec<NodeId>) {
+        self.in_sync.retain(|member| replicas.contains(&member.node));
+        self.replicas = replicas;
         self.order();
     }
 
@@ -220,9 +221,9 @@ impl Configuration {
             return Err(StaleProposal);
         }
         let mut from = vec![primary.node];
-        from.extend(self.copies.iter().filter(|node| **node != primary.node));
-        let new = to.iter().filter(|node| !self.copies.contains(node)).copied();
-        self.copies.extend(new.collect::<Vec<_>>());
+        from.extend(self.replicas.iter().filter(|node| **node != primary.node));
+        let new = to.iter().filter(|node| !self.replicas.contains(node)).copied();
+        self.replicas.extend(new.collect::<Vec<_>>());
         self.moving = Some(Moving { from, to: to.to_vec() });
         self.version += 1;
         Ok(())
@@ -233,28 +234,28 @@ impl Configuration {
     pub fn end_move(&mut self, version: u64, registry: &Registry) -> Result<(), StaleProposal> {
         let Some(primary) = self.primary.filter(|_| version == self.version) else { return Err(StaleProposal) };
         let Some(Moving { from, to }) = self.moving.take() else { return Err(StaleProposal) };
-        let mut copies = if from.contains(&primary.node) { from } else { to };
+        let mut replicas = if from.contains(&primary.node) { from } else { to };
         let is_there = |node: &NodeId| registry.alive(*node).is_some();
-        let spare = self.in_sync.iter().map(|member| member.node).filter(|node| !copies.contains(node));
+        let spare = self.in_sync.iter().map(|member| member.node).filter(|node| !replicas.contains(node));
         for spare in spare.collect::<Vec<_>>() {
-            match copies.iter_mut().find(|node| !is_there(node)) {
+            match replicas.iter_mut().find(|node| !is_there(node)) {
                 Some(lost) => *lost = spare,
                 None => break,
             }
         }
-        self.hold(copies);
+        self.hold(replicas);
         self.version += 1;
         Ok(())
     }
 
     /// Other copies, in the order they would take over. Whoever is in sync stays one.
-    pub fn place(&mut self, version: u64, copies: &[NodeId]) -> Result<(), StaleProposal> {
-        let is_listed = |member: &Member| copies.contains(&member.node);
-        let is_twice = copies.iter().enumerate().any(|(index, node)| copies[..index].contains(node));
+    pub fn place(&mut self, version: u64, replicas: &[NodeId]) -> Result<(), StaleProposal> {
+        let is_listed = |member: &Member| replicas.contains(&member.node);
+        let is_twice = replicas.iter().enumerate().any(|(index, node)| replicas[..index].contains(node));
         if version != self.version || self.moving.is_some() || is_twice || !self.in_sync.iter().all(is_listed) {
             return Err(StaleProposal);
         }
-        self.copies = copies.to_vec();
+        self.replicas = replicas.to_vec();
         self.order();
         self.version += 1;
         Ok(())
@@ -264,7 +265,7 @@ impl Configuration {
     pub fn replace(&mut self, gone: NodeId, by: NodeId) {
         let lists = self.moving.iter_mut().flat_map(|moving| [&mut moving.from, &mut moving.to]);
         lists.flatten().filter(|node| **node == gone).for_each(|node| *node = by);
-        if let Some(place) = self.copies.iter_mut().find(|node| **node == gone) {
+        if let Some(place) = self.replicas.iter_mut().find(|node| **node == gone) {
             *place = by;
             self.in_sync.retain(|member| member.node != gone);
             self.version += 1;
@@ -274,10 +275,10 @@ impl Configuration {
     /// A node is gone for good and nobody takes its place; when it was the last copy, `heir` begins anew, empty.
     pub fn forget(&mut self, gone: NodeId, heir: Option<NodeId>, registry: &Registry) {
         self.moving.take_if(|moving| moving.from.contains(&gone) || moving.to.contains(&gone));
-        self.copies.retain(|node| *node != gone);
+        self.replicas.retain(|node| *node != gone);
         self.in_sync.retain(|member| member.node != gone);
-        if self.copies.is_empty() {
-            self.copies.extend(heir);
+        if self.replicas.is_empty() {
+            self.replicas.extend(heir);
         }
         if self.primary.is_none_or(|primary| primary.node == gone) {
             self.primary = None;
@@ -287,7 +288,7 @@ impl Configuration {
     }
 
     fn order(&mut self) {
-        let place = |member: &Member| self.copies.iter().position(|node| *node == member.node);
+        let place = |member: &Member| self.replicas.iter().position(|node| *node == member.node);
         self.in_sync.cold_sort_by_key(place);
     }
 
@@ -317,7 +318,7 @@ impl Configuration {
 
     /// No disk has it: one of its nodes begins with nothing. False: there is none, or it is not lost.
     pub fn begin_empty(&mut self, registry: &Registry) -> bool {
-        let member = self.copies.iter().find_map(|node| registry.alive(*node)).filter(|_| self.is_lost(registry));
+        let member = self.replicas.iter().find_map(|node| registry.alive(*node)).filter(|_| self.is_lost(registry));
         member.map(|member| self.begin_anew(member)).is_some()
     }
 
@@ -329,7 +330,7 @@ impl Configuration {
         registry: &Registry,
     ) -> Result<(), StaleProposal> {
         let may = self.is_lost(registry) && registry.is_alive(reviving.member);
-        if version != self.version || !may || !self.copies.contains(&reviving.member.node) {
+        if version != self.version || !may || !self.replicas.contains(&reviving.member.node) {
             return Err(StaleProposal);
         }
         self.reviving = Some(reviving);
@@ -367,7 +368,7 @@ impl Configuration {
             // What it acknowledges from now on the others lack.
             self.in_sync.retain(|member| registry.is_alive(*member));
         } else if self.in_sync.iter().all(|member| registry.is_gone(*member))
-            && let Some(member) = self.copies.iter().find_map(|node| registry.alive(*node))
+            && let Some(member) = self.replicas.iter().find_map(|node| registry.alive(*node))
         {
             self.begin_anew(member);
             return true;
@@ -387,22 +388,22 @@ impl Configuration {
     /// Nodes that hold copies beside the holder.
     pub fn backups(&self) -> impl Iterator<Item = NodeId> + '_ {
         let holder = self.holder();
-        self.copies.iter().copied().filter(move |node| Some(*node) != holder)
+        self.replicas.iter().copied().filter(move |node| Some(*node) != holder)
     }
 
     /// Whether a process holds a copy or is to hold one.
     pub fn concerns(&self, member: Member) -> bool {
-        self.copies.contains(&member.node) || self.in_sync.contains(&member) || self.primary == Some(member)
+        self.replicas.contains(&member.node) || self.in_sync.contains(&member) || self.primary == Some(member)
     }
 
     /// Whether another node could ever take over.
     pub fn is_replicated(&self) -> bool {
-        self.copies.len() > 1
+        self.replicas.len() > 1
     }
 
     /// Live copies that are not in sync.
     pub fn learners(&self, registry: &Registry) -> Vec<Member> {
-        let alive = self.copies.iter().filter_map(|node| registry.alive(*node));
+        let alive = self.replicas.iter().filter_map(|node| registry.alive(*node));
         alive.filter(|member| !self.in_sync.contains(member)).collect()
     }
 
@@ -420,10 +421,10 @@ impl Configuration {
             return Err(format!("the primary {primary:?} is not among {:?}", self.in_sync));
         }
         let of_move = self.moving.iter().flat_map(|moving| moving.from.iter().chain(&moving.to));
-        if let Some(node) = of_move.into_iter().find(|node| !self.copies.contains(node)) {
+        if let Some(node) = of_move.into_iter().find(|node| !self.replicas.contains(node)) {
             return Err(format!("{node:?} is part of the move and no copy"));
         }
-        match nodes.iter().find(|node| !self.copies.contains(node)) {
+        match nodes.iter().find(|node| !self.replicas.contains(node)) {
             Some(node) => Err(format!("{node:?} is in sync and no copy")),
             None => Ok(()),
         }
@@ -555,7 +556,7 @@ mod tests {
     fn a_move_gives_nothing_up_before_all_is_there() {
         let (mut moved, registry) = moving();
         let (one, four) = (member(1, 10), member(4, 40));
-        assert_eq!((&moved.copies, moved.in_sync.len()), (&ids(&[1, 2, 4]), 2));
+        assert_eq!((&moved.replicas, moved.in_sync.len()), (&ids(&[1, 2, 4]), 2));
         assert_eq!(moved.begin_move(moved.version, &ids(&[3])), Err(StaleProposal), "one at a time");
         assert_eq!(moved.place(moved.version, &ids(&[1, 2, 4])), Err(StaleProposal), "repair waits");
         assert_eq!(change(&mut moved, &registry, one, Change::Transfer(four)), Err(StaleProposal));
@@ -564,7 +565,7 @@ mod tests {
         assert_eq!(change(&mut moved, &registry, one, Change::Settle), Err(StaleProposal), "another is to be primary");
         change(&mut moved, &registry, one, Change::Transfer(four)).expect("in sync");
         change(&mut moved, &registry, four, Change::Settle).expect("all are in sync");
-        assert_eq!((moved.copies, moved.moving), (ids(&[4, 2]), None));
+        assert_eq!((moved.replicas, moved.moving), (ids(&[4, 2]), None));
         assert_eq!(moved.in_sync, [four, member(2, 20)]);
     }
 
@@ -576,14 +577,14 @@ mod tests {
         change(&mut back, &registry, one, Change::Expand(four)).expect("a copy");
         back.end_move(back.version, &registry).expect("on its way");
         back.check().expect("sound");
-        assert_eq!((back.copies, back.in_sync, back.moving), (ids(&[1, 2]), vec![one, two], None));
+        assert_eq!((back.replicas, back.in_sync, back.moving), (ids(&[1, 2]), vec![one, two], None));
         // The new primary serves; the other copy of the goal is lost.
         change(&mut moved, &registry, one, Change::Expand(four)).expect("a copy");
         change(&mut moved, &registry, one, Change::Transfer(four)).expect("in sync");
         expire(&mut moved, &mut registry, two);
         moved.end_move(moved.version, &registry).expect("on its way");
         moved.check().expect("sound");
-        assert_eq!((moved.copies, moved.in_sync), (ids(&[4, 1]), vec![four, one]), "node 1 has it still");
+        assert_eq!((moved.replicas, moved.in_sync), (ids(&[4, 1]), vec![four, one]), "node 1 has it still");
     }
 
     #[test]
@@ -595,7 +596,7 @@ mod tests {
         change(&mut moved, &registry, two, Change::Expand(four)).expect("a copy");
         change(&mut moved, &registry, two, Change::Transfer(four)).expect("in sync");
         change(&mut moved, &registry, four, Change::Settle).expect("all are in sync");
-        assert_eq!(moved.copies, ids(&[4, 2]));
+        assert_eq!(moved.replicas, ids(&[4, 2]));
     }
 
     #[test]

@@ -22,14 +22,14 @@ pub struct Sight<'a> {
     pub voters_gone: usize,
     /// Slots without any owner in the table.
     pub unowned: &'a [SlotRange],
-    pub copies: Copies,
+    pub replicas: ReplicaHealth,
     /// The one under way.
     pub operation: Option<&'a OperationBrief>,
 }
 
 /// How it stands with the partitions' further copies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Copies {
+pub struct ReplicaHealth {
     /// Partitions that are to have any.
     pub partitions: u16,
     /// Of these, how many have all of them in sync.
@@ -38,23 +38,23 @@ pub struct Copies {
     pub waiting: u16,
 }
 
-impl Copies {
-    pub fn of(metadata: &Metadata) -> Copies {
-        let mut copies = Copies::default();
+impl ReplicaHealth {
+    pub fn of(metadata: &Metadata) -> ReplicaHealth {
+        let mut replicas = ReplicaHealth::default();
         // As many as the cluster keeps, as far as there are nodes that are to hold them.
         let holders = metadata.nodes.values().filter(|node| node.share == Share::Full).count();
-        let kept = metadata.spec.as_ref().map_or(1, |spec| usize::from(spec.copies) + 1).min(holders);
+        let kept = metadata.spec.as_ref().map_or(1, |spec| usize::from(spec.replicas) + 1).min(holders);
         for partition in &metadata.table {
-            let wanted = if partition.moving.is_some() { kept } else { kept.max(partition.copies.len()) };
+            let wanted = if partition.moving.is_some() { kept } else { kept.max(partition.replicas.len()) };
             let is_served = partition.primary.is_some();
             if wanted < 2 && is_served {
                 continue;
             }
-            copies.partitions += 1;
-            copies.in_sync += u16::from(is_served && partition.in_sync.len() >= wanted);
-            copies.waiting += u16::from(!is_served);
+            replicas.partitions += 1;
+            replicas.in_sync += u16::from(is_served && partition.in_sync.len() >= wanted);
+            replicas.waiting += u16::from(!is_served);
         }
-        copies
+        replicas
     }
 
     /// Partitions that lack a copy in sync.
@@ -95,7 +95,7 @@ pub fn assess(sight: Sight<'_>) -> (Health, Vec<Finding>) {
     if !sight.unowned.is_empty() {
         findings.push(finding("SLOT-01", None, format!("slots {} have no owner", list(sight.unowned)), None));
     }
-    findings.extend(sight.copies.findings(sight.nodes.iter().all(NodeStatus::serves)));
+    findings.extend(sight.replicas.findings(sight.nodes.iter().all(NodeStatus::serves)));
     findings.extend(metadata(sight));
     // A snapshot changes nothing, and one may be made every few hours.
     let is_quiet = |of: &&OperationBrief| {
@@ -257,7 +257,14 @@ pub(crate) mod tests {
     }
 
     fn sight() -> Sight<'static> {
-        Sight { nodes: &[], quorum: true, voters_gone: 0, unowned: &[], copies: Copies::default(), operation: None }
+        Sight {
+            nodes: &[],
+            quorum: true,
+            voters_gone: 0,
+            unowned: &[],
+            replicas: ReplicaHealth::default(),
+            operation: None,
+        }
     }
 
     fn checks(nodes: &[NodeStatus], quorum: bool) -> (Health, Vec<String>) {
@@ -331,13 +338,19 @@ pub(crate) mod tests {
     #[test]
     fn missing_copies_are_told_and_partitions_that_wait_are_critical() {
         let up = [node("n1", NodeState::Up, true, 100)];
-        let found = |copies| {
-            let (health, findings) = assess(Sight { nodes: &up, copies, ..sight() });
+        let found = |replicas| {
+            let (health, findings) = assess(Sight { nodes: &up, replicas, ..sight() });
             (health, findings.into_iter().map(|finding| finding.check).collect::<Vec<_>>())
         };
-        assert_eq!(found(Copies { partitions: 9, in_sync: 9, waiting: 0 }), (Health::Healthy, vec![]));
-        assert_eq!(found(Copies { partitions: 9, in_sync: 7, waiting: 0 }), (Health::Degraded, vec!["COPY-02".into()]));
-        assert_eq!(found(Copies { partitions: 9, in_sync: 7, waiting: 2 }), (Health::Critical, vec!["COPY-01".into()]));
+        assert_eq!(found(ReplicaHealth { partitions: 9, in_sync: 9, waiting: 0 }), (Health::Healthy, vec![]));
+        assert_eq!(
+            found(ReplicaHealth { partitions: 9, in_sync: 7, waiting: 0 }),
+            (Health::Degraded, vec!["COPY-02".into()])
+        );
+        assert_eq!(
+            found(ReplicaHealth { partitions: 9, in_sync: 7, waiting: 2 }),
+            (Health::Critical, vec!["COPY-01".into()])
+        );
     }
 
     #[test]

@@ -131,7 +131,8 @@ pub enum Command {
     },
     /// The leader gives some partitions other copies, each compared with the version it saw.
     Place {
-        copies: Vec<(PartitionId, u64, Vec<NodeId>)>,
+        #[serde(rename = "copies")]
+        replicas: Vec<(PartitionId, u64, Vec<NodeId>)>,
     },
     /// The leader decides where partitions go on whose copies are all gone, each compared with the version it saw.
     Revive {
@@ -264,7 +265,8 @@ pub enum ChangeRefused {
     #[error("there is no node {0}")]
     NoSuchNode(NodeId),
     #[error("{name} has the only copy of {partitions} partitions")]
-    LastCopies { name: String, partitions: u64 },
+    #[serde(rename = "LastCopies")]
+    LastReplicas { name: String, partitions: u64 },
     /// Nothing to change: the state already is as asked.
     #[error("already so")]
     NoChange,
@@ -418,7 +420,7 @@ impl Metadata {
             }
             Command::ExpireAll { members } => self.expire(members)?,
             Command::Change { from, changes } => self.change(*from, changes)?,
-            Command::Place { copies } => self.place(copies)?,
+            Command::Place { replicas } => self.place(replicas)?,
             Command::Revive { revivals } => self.revive(revivals)?,
             Command::SetNamespace { spec } => self.set_namespace(spec)?,
             Command::DeleteNamespace { name } => self.delete_namespace(name)?,
@@ -576,9 +578,9 @@ impl Metadata {
         if changed == 0 { Err(ChangeRefused::NoChange) } else { Ok(()) }
     }
 
-    fn place(&mut self, copies: &[(PartitionId, u64, Vec<NodeId>)]) -> Result<(), ChangeRefused> {
+    fn place(&mut self, replicas: &[(PartitionId, u64, Vec<NodeId>)]) -> Result<(), ChangeRefused> {
         let is_known = |node: &NodeId| self.nodes.contains_key(node);
-        let known: Vec<_> = copies.iter().filter(|(.., nodes)| nodes.iter().all(is_known)).collect();
+        let known: Vec<_> = replicas.iter().filter(|(.., nodes)| nodes.iter().all(is_known)).collect();
         let mut changed = 0;
         for (partition, version, nodes) in known {
             let Some(partition) = self.table.get_mut(partition.index()) else { continue };
@@ -623,9 +625,9 @@ impl Metadata {
 
 /// A partition that begins with these copies, the primary alone in sync.
 fn first_of(assignment: &Assignment, registry: &Registry) -> Configuration {
-    let mut copies: Vec<NodeId> = assignment.primary.into_iter().collect();
-    copies.extend(&assignment.backups);
-    let mut partition = Configuration::new(copies);
+    let mut replicas: Vec<NodeId> = assignment.primary.into_iter().collect();
+    replicas.extend(&assignment.backups);
+    let mut partition = Configuration::new(replicas);
     partition.recover(registry);
     partition
 }

@@ -23,7 +23,7 @@ pub enum Rule {
     /// A write of which nobody knows whether it ran is not sent again.
     WritesRunOnce,
     /// A copy answers only while it is known to be new enough.
-    CopiesAreFresh,
+    ReplicaReadsAreFresh,
     /// What is in no other copy goes along with a partition that moves.
     RestGoesAlong,
     /// Copies are told their primary's era before they confirm what it wrote.

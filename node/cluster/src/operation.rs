@@ -280,7 +280,7 @@ fn of_state<'a>(
 
 /// Nodes that have work with a move: who reads, who gets a copy, and who drops one.
 fn parts_of(each: &Move, partition: &Configuration) -> BTreeSet<NodeId> {
-    let before = partition.moving.as_ref().map_or(&partition.copies, |moving| &moving.from);
+    let before = partition.moving.as_ref().map_or(&partition.replicas, |moving| &moving.from);
     let differ = |some: &[NodeId], others: &[NodeId]| -> Vec<NodeId> {
         some.iter().filter(|node| !others.contains(node)).copied().collect()
     };
@@ -315,7 +315,7 @@ fn push_give_up(steps: &mut Vec<NextAction>, partition: PartitionId, reason: Str
 /// All moves are made or given up.
 fn end(operation: &Operation, metadata: &Metadata) -> Vec<NextAction> {
     let failed = operation.count(MoveState::Failed);
-    let lacks = |node: &NodeId| metadata.table.iter().filter(|partition| partition.copies.contains(node)).count();
+    let lacks = |node: &NodeId| metadata.table.iter().filter(|partition| partition.replicas.contains(node)).count();
     let is_emptied = matches!(operation.kind, OperationKind::Drain | OperationKind::Remove);
     let left: usize = operation.nodes.iter().filter(|_| is_emptied).map(lacks).sum();
     let why = match (failed, left) {

@@ -25,12 +25,12 @@
 //!      16384  100 to 99        1.299   0.95   16199          1.003   0.99     196
 //! ```
 //!
-//! Left out: copies beyond the first ([`place_copies`] adds them), and pacing; a plan says what moves, not when.
+//! Left out: copies beyond the first ([`place_replicas`] adds them), and pacing; a plan says what moves, not when.
 
-mod copies;
+mod replicas;
 
-pub use copies::place_copies;
-pub(crate) use copies::{Around, place_copies_around, place_holders, shares_of_copies, targets, zone_cap};
+pub use replicas::place_replicas;
+pub(crate) use replicas::{Around, place_holders, place_replicas_around, replica_shares, targets, zone_cap};
 
 use crate::ring::Ring;
 use dcache_protocol::sort::ColdSort;

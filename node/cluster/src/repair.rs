@@ -10,7 +10,7 @@
 //! partition that waits for its last copy is left alone: nobody else has what that one holds.
 
 use crate::metadata::{Command, Metadata};
-use crate::placement::{Assignment, Candidate, place_copies};
+use crate::placement::{Assignment, Candidate, place_replicas};
 use dcache_protocol::{NodeId, NodeRecord, NodeState, PartitionId, Share};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -109,9 +109,9 @@ impl Repair {
         let grace = metadata.rebuild_after();
         // Somebody sees to it, and brings it back.
         let lost: BTreeSet<NodeId> = away(grace).into_iter().filter(|node| !is_worked_on(node)).collect();
-        let copies = rebuilt(metadata, &lost);
-        if !copies.is_empty() {
-            tasks.push(Task::Propose(Command::Place { copies }));
+        let replicas = rebuilt(metadata, &lost);
+        if !replicas.is_empty() {
+            tasks.push(Task::Propose(Command::Place { replicas }));
         }
         tasks
     }
@@ -144,12 +144,12 @@ fn rebuilt(metadata: &Metadata, away: &BTreeSet<NodeId>) -> Vec<(PartitionId, u6
     let candidates: Vec<Candidate> =
         there.map(|node| Candidate { id: node.id, weight: node.weight, zone: node.zone.clone() }).collect();
     let is_up = |node: &NodeId| metadata.nodes.get(node).is_some_and(|node| node.state == NodeState::Up);
-    let wanted = (usize::from(spec.copies) + 1).min(candidates.len());
+    let wanted = (usize::from(spec.replicas) + 1).min(candidates.len());
     let stays = |number: usize| -> Vec<NodeId> {
         let partition = &metadata.table[number];
         let in_sync = |node: &NodeId| partition.in_sync.iter().any(|member| member.node == *node);
         let is_there = |node: &NodeId| metadata.nodes.contains_key(node) && !away.contains(node);
-        partition.copies.iter().copied().filter(|node| in_sync(node) || is_there(node)).collect()
+        partition.replicas.iter().copied().filter(|node| in_sync(node) || is_there(node)).collect()
     };
     // What moves gets all its copies where it goes.
     let is_still = |number: usize| metadata.table[number].primary.is_some() && metadata.table[number].moving.is_none();
@@ -172,16 +172,16 @@ fn rebuilt(metadata: &Metadata, away: &BTreeSet<NodeId>) -> Vec<(PartitionId, u6
             Assignment { primary, backups }
         })
         .collect();
-    let planned = place_copies(&primaries, &candidates, wanted, &today);
-    let copies = |number: usize| -> Option<(PartitionId, u64, Vec<NodeId>)> {
-        let mut copies = stays(number);
-        let missing = wanted - copies.len();
-        let new = planned[number].backups.iter().copied().filter(|node| !copies.contains(node) && is_up(node));
+    let planned = place_replicas(&primaries, &candidates, wanted, &today);
+    let replicas = |number: usize| -> Option<(PartitionId, u64, Vec<NodeId>)> {
+        let mut replicas = stays(number);
+        let missing = wanted - replicas.len();
+        let new = planned[number].backups.iter().copied().filter(|node| !replicas.contains(node) && is_up(node));
         let new: Vec<NodeId> = new.take(missing).collect();
-        copies.extend(&new);
-        (!new.is_empty()).then_some((PartitionId(number as u16), metadata.table[number].version, copies))
+        replicas.extend(&new);
+        (!new.is_empty()).then_some((PartitionId(number as u16), metadata.table[number].version, replicas))
     };
-    short.into_iter().filter_map(copies).take(BUILT_AT_ONCE.saturating_sub(building)).collect()
+    short.into_iter().filter_map(replicas).take(BUILT_AT_ONCE.saturating_sub(building)).collect()
 }
 
 #[cfg(test)]
@@ -327,11 +327,11 @@ mod tests {
         while let Some(Task::Propose(command)) =
             repair.step(secs(1) + grace, &metadata, &log).into_iter().find(|task| is_placing(&task))
         {
-            let Command::Place { copies } = &command else { unreachable!("found as such") };
-            assert!(copies.len() <= BUILT_AT_ONCE);
+            let Command::Place { replicas } = &command else { unreachable!("found as such") };
+            assert!(replicas.len() <= BUILT_AT_ONCE);
             metadata.apply(&command, 0).expect("nothing changed meanwhile");
             // No more before some of these are built.
-            if copies.len() == BUILT_AT_ONCE {
+            if replicas.len() == BUILT_AT_ONCE {
                 assert_eq!(repair.step(secs(1) + grace, &metadata, &log).iter().find(is_placing), None);
             }
             sync(&mut metadata);
@@ -340,8 +340,8 @@ mod tests {
         assert!(rounds > 1, "{rounds}");
         let mut held: BTreeMap<NodeId, usize> = BTreeMap::new();
         for partition in &metadata.table {
-            assert_eq!((partition.copies.len(), partition.in_sync.len()), (2, 2));
-            partition.copies.iter().for_each(|node| *held.entry(*node).or_default() += 1);
+            assert_eq!((partition.replicas.len(), partition.in_sync.len()), (2, 2));
+            partition.replicas.iter().for_each(|node| *held.entry(*node).or_default() += 1);
         }
         assert!(!held.contains_key(&NodeId(4)) && held.len() == 3, "{held:?}");
     }

@@ -46,7 +46,7 @@ use dcache_protocol::FailureTimeout;
 use dirty::Dirty;
 use log::Log;
 use moving::Carry;
-use primary::CopyState;
+use primary::ReplicaProgress;
 use std::time::Duration;
 
 pub use primary::{Lag, SyncState};
@@ -191,7 +191,7 @@ pub enum Mutant {
 
 /// What this copy has of the partition's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum CopyData {
+enum ReplicaData {
     None,
     /// The first chunks of a sync; `next` is due, `end` is known with the last one.
     Some {
@@ -210,7 +210,7 @@ pub struct Replica {
     min_in_sync: usize,
     failure_timeout: FailureTimeout,
     /// Of what the log begins after and what is applied.
-    data: CopyData,
+    data: ReplicaData,
     /// The store has lost entries that other copies hold.
     is_lossy: bool,
     log: Log,
@@ -222,7 +222,7 @@ pub struct Replica {
     lease_end: Duration,
     parked: Option<Member>,
     carry: Option<Carry>,
-    peers: Vec<CopyState>,
+    peers: Vec<ReplicaProgress>,
     in_flight_bytes: u64,
     /// The last entry that was ever sent to anyone in this term.
     sent_through: u64,
@@ -257,15 +257,16 @@ use broken;
 
 impl Replica {
     /// A copy without data, of which nothing is agreed. `min_in_sync`: writes are refused while fewer members are in sync.
-    pub fn new(me: Member, copies: Configuration, min_in_sync: usize) -> Replica {
-        let blank = Configuration { version: 0, term: 0, generation: 0, primary: None, in_sync: Vec::new(), ..copies };
+    pub fn new(me: Member, replicas: Configuration, min_in_sync: usize) -> Replica {
+        let blank =
+            Configuration { version: 0, term: 0, generation: 0, primary: None, in_sync: Vec::new(), ..replicas };
         Replica {
             me,
             configuration: blank,
             learners: Vec::new(),
             min_in_sync,
             failure_timeout: FailureTimeout::DEFAULT,
-            data: CopyData::None,
+            data: ReplicaData::None,
             is_lossy: false,
             log: Log::default(),
             applied: 0,
@@ -296,24 +297,24 @@ impl Replica {
     }
 
     /// The primary of a partition that had no other copies until now: its store is the data. It serves on without a break.
-    pub fn alone(me: Member, copies: &Configuration) -> Replica {
-        let mut replica = Replica::new(me, copies.clone(), 1);
-        let start = Position { term: copies.term, seq: 1 };
-        replica.configuration = copies.clone();
-        replica.data = CopyData::All;
+    pub fn alone(me: Member, replicas: &Configuration) -> Replica {
+        let mut replica = Replica::new(me, replicas.clone(), 1);
+        let start = Position { term: replicas.term, seq: 1 };
+        replica.configuration = replicas.clone();
+        replica.data = ReplicaData::All;
         replica.log.begin(start);
         (replica.applied, replica.commit, replica.term_start) = (start.seq, start.seq, start.seq);
-        (replica.sent_through, replica.cut_term) = (start.seq, copies.term);
+        (replica.sent_through, replica.cut_term) = (start.seq, replicas.term);
         replica
     }
 
     /// A copy that was read from a disk, where it was as of an entry of a generation. It goes on by the log if the primary has that entry
     /// still, and is built anew otherwise. Without an entry it is built anew, and its store is left alone until that begins.
-    pub fn returned(me: Member, copies: &Configuration, generation: u64, as_of: Option<Position>) -> Replica {
-        let mut replica = Replica::new(me, copies.clone(), 1);
+    pub fn returned(me: Member, replicas: &Configuration, generation: u64, as_of: Option<Position>) -> Replica {
+        let mut replica = Replica::new(me, replicas.clone(), 1);
         replica.configuration.generation = generation;
         let Some(as_of) = as_of else { return replica };
-        replica.data = CopyData::All;
+        replica.data = ReplicaData::All;
         replica.log.begin(as_of);
         // It may never have been committed.
         replica.applied = as_of.seq;
@@ -355,12 +356,12 @@ impl Replica {
 
     /// Whether the store has everything that came up to what is applied. Not so during a full sync.
     pub fn has_data(&self) -> bool {
-        self.data == CopyData::All
+        self.data == ReplicaData::All
     }
 
     /// Whether nothing has come yet of what it is to hold.
     pub fn holds_nothing(&self) -> bool {
-        self.data == CopyData::None
+        self.data == ReplicaData::None
     }
 
     pub fn is_lossy(&self) -> bool {
@@ -533,17 +534,18 @@ impl Replica {
             self.clear(out);
             self.commit = 0;
             // Who is in sync without having heard of the generation is who it began with, empty, and may not be primary any more.
-            self.data = if self.configuration.in_sync.contains(&self.me) { CopyData::All } else { CopyData::None };
+            self.data =
+                if self.configuration.in_sync.contains(&self.me) { ReplicaData::All } else { ReplicaData::None };
         }
         if new.term == old.term {
             return;
         }
         self.peers.clear();
         self.dirty.clear();
-        if matches!(self.data, CopyData::Some { .. }) {
+        if matches!(self.data, ReplicaData::Some { .. }) {
             // Chunks have effects that the next primary may never have had.
             if broken!(self, ServesHalfInNewTerm) {
-                self.data = CopyData::All;
+                self.data = ReplicaData::All;
             } else {
                 self.clear(out);
             }
@@ -577,13 +579,13 @@ impl Replica {
         self.log.begin(Position { term: self.configuration.term, seq });
         (self.applied, self.commit, self.term_start, self.is_lossy) = (seq, seq, seq, false);
         self.sent_through = seq;
-        self.peers.iter_mut().for_each(CopyState::lose);
+        self.peers.iter_mut().for_each(ReplicaProgress::lose);
     }
 
     /// Gives up what is held; a full sync will bring what the others have.
     fn clear(&mut self, out: &mut Vec<ReplicaOutput>) {
         self.log.begin(Position::default());
-        (self.data, self.applied, self.is_lossy) = (CopyData::None, 0, false);
+        (self.data, self.applied, self.is_lossy) = (ReplicaData::None, 0, false);
         (self.attempt, self.awaits_sync) = (self.attempt + 1, false);
         out.push(ReplicaOutput::Clear);
     }
@@ -594,7 +596,7 @@ impl Replica {
 
     /// Whether time passing means nothing to this copy: [`Replica::tick`] may be left out.
     pub fn is_idle(&self) -> bool {
-        if self.is_primary() { self.is_primary_idle() } else { self.data == CopyData::All && !self.awaits_sync }
+        if self.is_primary() { self.is_primary_idle() } else { self.data == ReplicaData::All && !self.awaits_sync }
     }
 
     /// A message of another copy.

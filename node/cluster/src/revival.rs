@@ -135,7 +135,7 @@ fn choose(
     };
     let is_usable = |found: &&(Member, &StoredPartition)| {
         let (member, file) = found;
-        let is_of_it = agreed.is_in_file_of(file.generation) && agreed.copies.contains(&member.node);
+        let is_of_it = agreed.is_in_file_of(file.generation) && agreed.replicas.contains(&member.node);
         // That it was empty once says nothing about later.
         is_of_it && registry.is_alive(*member) && (!file.is_empty || is_complete(found))
     };
@@ -157,7 +157,7 @@ fn choose(
         return None;
     }
     // As long as none of those in sync has started again, they may only be cut off and have all of it in their memory.
-    if !agreed.copies.iter().any(|node| there(*node)) || returned == 0 && usable.is_empty() {
+    if !agreed.replicas.iter().any(|node| there(*node)) || returned == 0 && usable.is_empty() {
         return None;
     }
     let is_flushed = returned > 0 && !usable.iter().any(|(member, _)| was_in_sync(&member.node));
@@ -184,7 +184,7 @@ mod tests {
         let members: Vec<Member> =
             metadata.nodes.values().map(|node| Member { node: node.id, incarnation: node.incarnation }).collect();
         let partition = &mut metadata.table[0];
-        partition.copies = members.iter().map(|member| member.node).collect();
+        partition.replicas = members.iter().map(|member| member.node).collect();
         (partition.primary, partition.in_sync) = (Some(members[0]), members[..2].to_vec());
         metadata.apply(&Command::ExpireAll { members }, 0).expect("they were up");
         for id in back {

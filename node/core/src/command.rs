@@ -90,7 +90,7 @@ pub enum Gateway {
     /// At both doors: the node asked has the cluster agree on it.
     Agreed,
     /// At both doors: whoever serves what the client wrote tells which copies have it.
-    Copies,
+    WaitForReplicas,
 }
 
 /// How the answers of a split command become one.

@@ -23,13 +23,13 @@
 mod acted;
 mod asked;
 pub(crate) mod blocking;
-pub(crate) mod copies;
 mod everywhere;
 mod fetched;
 mod flush;
 pub(crate) mod in_order;
 mod marked;
 mod merge;
+pub(crate) mod replica_wait;
 mod scan;
 pub(crate) mod scripts;
 mod serve;
@@ -164,7 +164,7 @@ enum FanoutPlan {
     /// `SCAN` on one node.
     Cursor(scan::Page),
     /// Other copies have so much of what the client wrote.
-    Copies(copies::AwaitedCopies),
+    WaitForReplicas(replica_wait::AwaitedReplicas),
     /// It is done; other nodes are told of it.
     Told(told::NotifiedReply),
     /// Marks of invalidated tags go to all nodes.
@@ -463,7 +463,7 @@ impl Fanout {
                 let reply = replies.into_iter().next().unwrap_or(Err(ForwardError::Unreachable));
                 asked.settle_page(page, reply, out)
             }
-            FanoutPlan::Copies(awaited) => Ok(awaited.settle(node, &view, origin, replies, out)),
+            FanoutPlan::WaitForReplicas(awaited) => Ok(awaited.settle(node, &view, origin, replies, out)),
             FanoutPlan::InOrder(answers) => Ok(asked.settle_in_order(answers, replies, out, holds)),
             FanoutPlan::Acted(spread) => Ok(asked.settle_spread(spread, &replies, out, holds)),
             FanoutPlan::Script(running) => asked.settle_script(running, out, holds),

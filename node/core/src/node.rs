@@ -266,7 +266,7 @@ impl Node {
         configure_tags(self.engine(), Some(&before), &next);
         policies::note_takeovers(self.engine(), &before, &next, self.time.entry_ms(now));
         self.upkeep.about_to_publish(&before, &next, self.engine());
-        self.configure_copies(&next);
+        self.configure_replication(&next);
         let next = Arc::new(next);
         self.view.replace(Arc::clone(&next));
         self.scripts.repeats.follow(&before.metadata.libraries, &next.metadata.libraries, now);

@@ -59,7 +59,7 @@ use dcache_protocol::level::level_first;
 use dcache_protocol::namespace::{DATABASES, PINNED};
 use dcache_protocol::{NodeId, PartitionId, SLOTS, SlotRange};
 use effect::Effect;
-use freshness::CopyFreshness;
+use freshness::ReplicaFreshness;
 use hold::{Hold, HoldState};
 use keeper::KeeperSlot;
 use parking_lot::Mutex;
@@ -112,7 +112,7 @@ const STRONG: u8 = 2;
 /// Strong, and reads are confirmed by all copies in sync.
 const CONFIRM: u8 = 4;
 /// Eventual, and any copy that is new enough answers reads.
-const ANY_COPY: u8 = 8;
+const ANY_REPLICA: u8 = 8;
 /// Eventual, and written to without a lease.
 const MINORITY: u8 = 16;
 /// Its keys go to disk when the node stops, and also while it runs.
@@ -142,7 +142,7 @@ pub struct Replication {
     level: AtomicU16,
     /// By namespace id.
     kinds: [AtomicU8; 256],
-    is_read_from_copies: AtomicBool,
+    allows_replica_reads: AtomicBool,
     /// Partitions with something to send.
     changed: Mutex<Vec<PartitionId>>,
     has_changed: AtomicBool,
@@ -152,12 +152,12 @@ pub struct Replication {
     /// Generations of the files that there were at the start.
     files: Mutex<BTreeMap<PartitionId, u64>>,
     pieces: Mutex<VecDeque<WantedChunk>>,
-    rests: Mutex<VecDeque<UncopiedPiece>>,
+    rests: Mutex<VecDeque<UnreplicatedChunk>>,
     /// Of what goes along with partitions that move.
     throttle: Throttle,
     /// What is to go to other nodes.
     pub queues: Queues,
-    freshness: CopyFreshness,
+    freshness: ReplicaFreshness,
     taken_over: AtomicU64,
     discarded: AtomicU64,
     syncs: figures::Syncs,
@@ -198,7 +198,7 @@ struct WantedChunk {
 
 /// A piece of what is not copied and goes along with a partition that moves.
 #[derive(Clone, Copy, Debug)]
-struct UncopiedPiece {
+struct UnreplicatedChunk {
     partition: PartitionId,
     to: Member,
     cursor: Option<u64>,
@@ -292,7 +292,7 @@ thread_local! {
 pub(crate) struct Reached {
     pub term: u64,
     pub seq: u64,
-    pub copies: u64,
+    pub replicas: u64,
 }
 
 /// An entry of a partition's log: its seq, in the term in which it was appended.
@@ -417,7 +417,7 @@ impl Replication {
             configured: Mutex::default(),
             level: AtomicU16::new(level_first()),
             kinds: [const { AtomicU8::new(0) }; 256],
-            is_read_from_copies: AtomicBool::new(false),
+            allows_replica_reads: AtomicBool::new(false),
             changed: Mutex::default(),
             has_changed: AtomicBool::new(false),
             proposals: Proposals::default(),
@@ -427,7 +427,7 @@ impl Replication {
             rests: Mutex::default(),
             throttle: Throttle::default(),
             queues: Queues::new(memory_bytes),
-            freshness: CopyFreshness::default(),
+            freshness: ReplicaFreshness::default(),
             taken_over: AtomicU64::new(0),
             discarded: AtomicU64::new(0),
             syncs: figures::Syncs::default(),
@@ -579,7 +579,7 @@ impl Replication {
                     self.pieces.lock().push_back(WantedChunk { partition: number, to, attempt, cursor });
                 }
                 ReplicaOutput::ReadRest { to, cursor } => {
-                    self.rests.lock().push_back(UncopiedPiece { partition: number, to, cursor });
+                    self.rests.lock().push_back(UnreplicatedChunk { partition: number, to, cursor });
                 }
                 // The metadata log brings it by itself.
                 ReplicaOutput::FetchConfiguration => {}
@@ -619,14 +619,14 @@ impl Replication {
 
     /// Whether any namespace lets copies answer.
     #[inline]
-    pub(crate) fn is_read_from_copies(&self) -> bool {
-        self.is_read_from_copies.load(Relaxed)
+    pub(crate) fn allows_replica_reads(&self) -> bool {
+        self.allows_replica_reads.load(Relaxed)
     }
 
     /// Whether copies may answer reads of a namespace; `allowed`: whoever reads does not mind.
-    pub(crate) fn may_read_copies(&self, namespace: NamespaceId, allowed: bool) -> bool {
+    pub(crate) fn may_read_replicas(&self, namespace: NamespaceId, allowed: bool) -> bool {
         let kind = self.kind(namespace);
-        kind & (REPLICATED | STRONG) == REPLICATED && (allowed || kind & ANY_COPY != 0)
+        kind & (REPLICATED | STRONG) == REPLICATED && (allowed || kind & ANY_REPLICA != 0)
     }
 
     pub(crate) fn kind(&self, namespace: NamespaceId) -> u8 {
@@ -691,16 +691,16 @@ impl Replication {
     /// How many other copies have acknowledged an entry of a partition served here; in another term, or with term 0, the last
     /// one there is now.
     pub(crate) fn reached(&self, number: PartitionId, term: u64, seq: u64) -> Reached {
-        let Some(partition) = self.of(number) else { return Reached { term, seq, copies: 0 } };
+        let Some(partition) = self.of(number) else { return Reached { term, seq, replicas: 0 } };
         let state = partition.state.lock();
         let serving = partition.serving.load(Relaxed);
         let Some(replica) = state.replica.as_ref().filter(|_| serving != 0) else {
-            return Reached { term, seq, copies: 0 };
+            return Reached { term, seq, replicas: 0 };
         };
         let end = replica.last().seq;
         let (term, seq) = if term == serving { (term, seq.min(end)) } else { (serving, end) };
         let has_it = |lag: &Lag| lag.standing == SyncState::InSync && lag.unacknowledged <= end - seq;
-        Reached { term, seq, copies: replica.lags().filter(has_it).count() as u64 }
+        Reached { term, seq, replicas: replica.lags().filter(has_it).count() as u64 }
     }
 
     /// How it stands with what a reply waits for.

@@ -114,7 +114,9 @@ fn route_gateway<'a>(
     first: Option<Slot>,
 ) -> Result<Route<'a>, WireError> {
     match command.gateway {
-        Gateway::Local | Gateway::Copies | Gateway::Told | Gateway::Figures | Gateway::Agreed => Ok(Route::Here),
+        Gateway::Local | Gateway::WaitForReplicas | Gateway::Told | Gateway::Figures | Gateway::Agreed => {
+            Ok(Route::Here)
+        }
         Gateway::Everywhere(_) if view.owns_everything() => Ok(Route::Here),
         Gateway::Everywhere(gather) => match implied_slot(command, database) {
             Some(slot) => to_owner(view, slot),

@@ -66,7 +66,7 @@ pub struct View {
     /// By partition: whether this node holds one of several copies, holds the only one while it is taken for down, or reads it from its
     /// disk.
     held: Box<[bool]>,
-    has_copies: bool,
+    has_replicas: bool,
     /// Partitions this node has lately handed over, and when.
     handed_over: BTreeMap<PartitionId, Duration>,
     slot_shift: u32,
@@ -154,7 +154,7 @@ impl View {
         };
         View {
             held: by_partition(&metadata, before, |view| &view.held, is_held),
-            has_copies: replicated.contains(&true),
+            has_replicas: replicated.contains(&true),
             handed_over: BTreeMap::new(),
             replicated,
             leader,
@@ -207,8 +207,8 @@ impl View {
 
     /// Whether any partition has further copies.
     #[inline]
-    pub fn has_copies(&self) -> bool {
-        self.has_copies
+    pub fn has_replicas(&self) -> bool {
+        self.has_replicas
     }
 
     /// Whether another node could take over a partition.

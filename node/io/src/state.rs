@@ -19,7 +19,7 @@ use api_queue::ApiRequests;
 use dcache_core::ListenerKind;
 use dcache_protocol::{Addresses, FailureTimeout, NodeId};
 use parking_lot::RwLock;
-use replica_links::CopyLinks;
+use replica_links::ReplicationLinks;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub struct Shared {
     pub tls: Option<Arc<ListenerTls>>,
     /// Of links to other nodes.
     pub links: Arc<LinkTls>,
-    pub copies: CopyLinks,
+    pub replication_links: ReplicationLinks,
     /// Keys on this node's disk.
     pub store: Arc<Store>,
     pub turns: Turns,

@@ -118,8 +118,8 @@ pub struct ClusterStatus {
     /// Partitions whose owner is up and answers.
     pub partitions_served: u16,
     /// Further copies that each partition is to have.
-    #[serde(default)]
-    pub copies: u8,
+    #[serde(rename = "copies", default)]
+    pub replicas: u8,
     /// Partitions with all their copies in sync.
     #[serde(default)]
     pub partitions_in_sync: u16,
@@ -361,9 +361,12 @@ pub enum EventKind {
     NodeDown,
     NodeMoved,
     NodeChanged,
-    CopiesInSync,
-    CopiesLate,
-    CopiesRebuilt,
+    #[serde(rename = "copies-in-sync")]
+    ReplicasInSync,
+    #[serde(rename = "copies-late")]
+    ReplicasLate,
+    #[serde(rename = "copies-rebuilt")]
+    ReplicasRebuilt,
     HandedOver,
     NamespaceSet,
     NamespaceDeleted,
@@ -398,9 +401,9 @@ impl ClusterEvent {
             EventKind::NodeDown => format!("is down; {count} of its {of} partitions are served by other copies"),
             EventKind::NodeMoved => format!("is reached at {detail} now"),
             EventKind::NodeChanged => format!("changed: {detail}"),
-            EventKind::CopiesInSync => format!("has its copies of {partitions} in sync"),
-            EventKind::CopiesLate => format!("fell behind with its copies of {partitions}, which are not waited for"),
-            EventKind::CopiesRebuilt => format!("copies of {partitions} are built on other nodes"),
+            EventKind::ReplicasInSync => format!("has its copies of {partitions} in sync"),
+            EventKind::ReplicasLate => format!("fell behind with its copies of {partitions}, which are not waited for"),
+            EventKind::ReplicasRebuilt => format!("copies of {partitions} are built on other nodes"),
             EventKind::HandedOver => format!("took over {partitions} from {detail}"),
             EventKind::NamespaceSet => format!("namespace {detail} set"),
             EventKind::NamespaceDeleted => format!("namespace {detail} deleted"),

@@ -44,7 +44,7 @@ pub enum WireError {
         reason: String,
     },
     /// Fewer copies are in sync than the namespace asks for; nothing ran.
-    TooFewCopies,
+    TooFewReplicas,
     /// Nothing ran, and this node does not serve the slot at this moment: to be tried again, and never told to a client.
     NotServing,
     /// Nothing ran, and this node may not serve what rests on its lease until it has one: to be tried again for a while.
@@ -91,7 +91,7 @@ impl fmt::Display for WireError {
             Moved { slot, address } => write!(f, "MOVED {slot} {address}"),
             ClusterDown { reason } => write!(f, "CLUSTERDOWN {reason}"),
             TryAgain { reason } => write!(f, "TRYAGAIN {reason}"),
-            TooFewCopies => f.write_str("NOREPLICAS Not enough good replicas to write."),
+            TooFewReplicas => f.write_str("NOREPLICAS Not enough good replicas to write."),
             NotServing => f.write_str("TRYAGAIN Hash slot is changing hands: this node did not run the request"),
             NoLease => f.write_str(
                 "CLUSTERDOWN Hash slot not served: this node lost touch with the cluster's majority, and did not run the request",

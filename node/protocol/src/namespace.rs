@@ -261,7 +261,7 @@ pub struct NamespaceSpec {
     pub tags: Vec<String>,
     #[serde(default)]
     pub consistency: Consistency,
-    /// Further copies of its entries beside the primary's, 0 to [`COPIES_MAX`]; none: as many as the cluster keeps. The
+    /// Further copies of its entries beside the primary's, 0 to [`REPLICAS_MAX`]; none: as many as the cluster keeps. The
     /// cluster keeps no more than it was made for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u8>,
@@ -301,7 +301,7 @@ pub const MAX_STALENESS_MS_DEFAULT: u64 = 200;
 pub const MAX_STALENESS_MS: std::ops::RangeInclusive<u64> = 50..=60_000;
 
 /// Most further copies of a partition.
-pub const COPIES_MAX: u8 = 4;
+pub const REPLICAS_MAX: u8 = 4;
 
 /// How long a reader has to make a value anew, where nothing else is said.
 pub const LEASE_MS_DEFAULT: u64 = 10_000;
@@ -400,12 +400,12 @@ impl NamespaceSpec {
         if self.ttl_jitter_percent.is_some_and(|percent| !(1..=TTL_JITTER_PERCENT_MAX).contains(&percent)) {
             return Err(format!("a jitter has 1 to {TTL_JITTER_PERCENT_MAX} percent; leave it out for none"));
         }
-        if self.replicas.is_some_and(|replicas| replicas > COPIES_MAX) {
-            return Err(format!("a namespace has at most {COPIES_MAX} replicas"));
+        if self.replicas.is_some_and(|replicas| replicas > REPLICAS_MAX) {
+            return Err(format!("a namespace has at most {REPLICAS_MAX} replicas"));
         }
-        let copies = self.replicas.unwrap_or(COPIES_MAX) + 1;
-        if self.min_in_sync.is_some_and(|least| !(1..=copies).contains(&least)) {
-            return Err(format!("copies that must be in sync are 1 to {copies}, as many as there are"));
+        let replicas = self.replicas.unwrap_or(REPLICAS_MAX) + 1;
+        if self.min_in_sync.is_some_and(|least| !(1..=replicas).contains(&least)) {
+            return Err(format!("copies that must be in sync are 1 to {replicas}, as many as there are"));
         }
         if self.max_staleness_ms.is_some_and(|most| !MAX_STALENESS_MS.contains(&most)) {
             let (least, most) = (MAX_STALENESS_MS.start(), MAX_STALENESS_MS.end());

@@ -369,8 +369,10 @@ pub struct PlannedShare {
     pub zone: String,
     pub primaries_before: u16,
     pub primaries_after: u16,
-    pub copies_before: u16,
-    pub copies_after: u16,
+    #[serde(rename = "copiesBefore")]
+    pub replicas_before: u16,
+    #[serde(rename = "copiesAfter")]
+    pub replicas_after: u16,
     /// Limit of its cache memory.
     pub memory_bytes: u64,
     pub used_bytes_before: u64,

@@ -36,8 +36,8 @@ pub enum LinkKind {
     Control,
     /// Forwarded client requests: served by a worker.
     Data,
-    /// Copies of partitions, one way: served by a worker. A [`CopiesHello`] follows.
-    Copies,
+    /// Copies of partitions, one way: served by a worker. A [`ReplicationHello`] follows.
+    Replication,
     /// Heartbeats, framed as control messages: served by a thread of their own.
     Heartbeat,
 }
@@ -78,22 +78,22 @@ const IS_ADDRESSED: u8 = 0x10;
 
 /// Who sends on a link for copies: the 16 bytes after the [`Hello`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CopiesHello {
+pub struct ReplicationHello {
     pub node: NodeId,
     pub incarnation: Incarnation,
 }
 
-impl CopiesHello {
+impl ReplicationHello {
     pub const BYTES: usize = 16;
 
-    pub fn encode(self) -> [u8; CopiesHello::BYTES] {
+    pub fn encode(self) -> [u8; ReplicationHello::BYTES] {
         let (node, incarnation) = (u128::from(self.node.0), u128::from(self.incarnation.0));
         (node << 64 | incarnation).to_le_bytes()
     }
 
-    pub fn decode(bytes: [u8; CopiesHello::BYTES]) -> CopiesHello {
+    pub fn decode(bytes: [u8; ReplicationHello::BYTES]) -> ReplicationHello {
         let both = u128::from_le_bytes(bytes);
-        CopiesHello { node: NodeId((both >> 64) as u64), incarnation: Incarnation(both as u64) }
+        ReplicationHello { node: NodeId((both >> 64) as u64), incarnation: Incarnation(both as u64) }
     }
 }
 
@@ -116,7 +116,7 @@ impl Hello {
             LinkKind::Control => 1,
             LinkKind::Data => 2,
             LinkKind::Heartbeat => 3,
-            LinkKind::Copies => 4,
+            LinkKind::Replication => 4,
         };
         let kind = if self.is_addressed { kind | IS_ADDRESSED } else { kind };
         [MAGIC[0], MAGIC[1], MAGIC[2], MAGIC[3], MAGIC[4], MAGIC[5], WIRE_VERSION, kind]
@@ -133,7 +133,7 @@ impl Hello {
             1 => LinkKind::Control,
             2 => LinkKind::Data,
             3 => LinkKind::Heartbeat,
-            4 => LinkKind::Copies,
+            4 => LinkKind::Replication,
             _ => return Err(HelloError::Kind(bytes[7])),
         };
         Ok(Hello { kind, is_addressed: bytes[7] & IS_ADDRESSED != 0 })
@@ -241,7 +241,7 @@ pub enum PeerCommand {
     /// wait, and the request.
     Block,
     /// Asks which copies have what a client wrote, for `WAIT`: for each partition its number, a term and a place in its log.
-    Copies,
+    ReplicaAcks,
     /// A transaction that runs as a whole: one of its keys, how many keys are watched, each of these with its number, and each request
     /// as it was encoded.
     Exec,
@@ -266,7 +266,7 @@ impl PeerCommand {
     pub const ALL: [PeerCommand; 11] = [
         PeerCommand::Acts,
         PeerCommand::Block,
-        PeerCommand::Copies,
+        PeerCommand::ReplicaAcks,
         PeerCommand::Exec,
         PeerCommand::Mark,
         PeerCommand::Marks,
@@ -284,7 +284,7 @@ impl PeerCommand {
         match self {
             PeerCommand::Acts => b"dcache.acts",
             PeerCommand::Block => b"dcache.block",
-            PeerCommand::Copies => b"dcache.copies",
+            PeerCommand::ReplicaAcks => b"dcache.copies",
             PeerCommand::Exec => b"dcache.exec",
             PeerCommand::Mark => b"dcache.mark",
             PeerCommand::Marks => b"dcache.marks",
@@ -299,7 +299,7 @@ impl PeerCommand {
     /// The first level whose nodes know it.
     pub const fn since(self) -> u16 {
         match self {
-            PeerCommand::Copies | PeerCommand::Exec | PeerCommand::Memcached => 1,
+            PeerCommand::ReplicaAcks | PeerCommand::Exec | PeerCommand::Memcached => 1,
             PeerCommand::Talk | PeerCommand::Watch => 1,
             PeerCommand::Acts | PeerCommand::Block | PeerCommand::Script => 2,
             PeerCommand::Mark | PeerCommand::Marks | PeerCommand::MarkVia => 3,
@@ -329,7 +329,7 @@ pub enum DataStatus {
 pub struct ServedTimes {
     pub queue_us: u32,
     pub run_us: u32,
-    pub copies_us: u32,
+    pub replication_us: u32,
 }
 
 impl ServedTimes {
@@ -337,7 +337,7 @@ impl ServedTimes {
 
     fn encode(self) -> [u8; ServedTimes::BYTES] {
         let mut bytes = [0; ServedTimes::BYTES];
-        for (to, time) in bytes.chunks_exact_mut(4).zip([self.queue_us, self.run_us, self.copies_us]) {
+        for (to, time) in bytes.chunks_exact_mut(4).zip([self.queue_us, self.run_us, self.replication_us]) {
             to.copy_from_slice(&time.to_le_bytes());
         }
         bytes
@@ -345,7 +345,7 @@ impl ServedTimes {
 
     fn decode(bytes: &[u8; ServedTimes::BYTES]) -> ServedTimes {
         let time = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
-        ServedTimes { queue_us: time(0), run_us: time(4), copies_us: time(8) }
+        ServedTimes { queue_us: time(0), run_us: time(4), replication_us: time(8) }
     }
 }
 
@@ -415,7 +415,7 @@ mod tests {
 
     #[test]
     fn hello_reads_back_and_refuses_others() {
-        for kind in [LinkKind::Control, LinkKind::Data, LinkKind::Heartbeat, LinkKind::Copies] {
+        for kind in [LinkKind::Control, LinkKind::Data, LinkKind::Heartbeat, LinkKind::Replication] {
             for is_addressed in [false, true] {
                 let hello = Hello { kind, is_addressed };
                 assert_eq!(Hello::decode(hello.encode()), Ok(hello));
@@ -436,8 +436,8 @@ mod tests {
 
     #[test]
     fn who_sends_copies_reads_back() {
-        let hello = CopiesHello { node: NodeId(u64::MAX - 1), incarnation: Incarnation(7) };
-        assert_eq!(CopiesHello::decode(hello.encode()), hello);
+        let hello = ReplicationHello { node: NodeId(u64::MAX - 1), incarnation: Incarnation(7) };
+        assert_eq!(ReplicationHello::decode(hello.encode()), hello);
     }
 
     #[test]
@@ -479,7 +479,7 @@ mod tests {
         assert_eq!(decode_data_reply(&out[mark + 4..]), Some(reply));
         let mark = open_data_reply(9, &mut out);
         out.extend_from_slice(b"+PONG\r\n");
-        let times = ServedTimes { queue_us: 1, run_us: 70_000, copies_us: u32::MAX };
+        let times = ServedTimes { queue_us: 1, run_us: 70_000, replication_us: u32::MAX };
         close_timed_reply(mark, times, &mut out);
         let timed = DataReply { status: DataStatus::Answered, times: Some(times), ..reply };
         assert_eq!(decode_data_reply(&out[mark + 4..]), Some(timed));

@@ -102,7 +102,8 @@ pub struct StageTimes {
     /// On the way to another node and back.
     pub node_us: u64,
     /// Until copies had it.
-    pub copies_us: u64,
+    #[serde(rename = "copiesUs")]
+    pub replication_us: u64,
 }
 
 /// One of them, without values.
@@ -118,8 +119,8 @@ pub struct SlowRequest {
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub stages: Option<StageTimes>,
     /// Which copy had it last, where it waited for copies.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub last_copy: Option<String>,
+    #[serde(rename = "lastCopy", skip_serializing_if = "Option::is_none", default)]
+    pub slowest_replica: Option<String>,
     /// What the client calls itself, or its address.
     pub client: String,
     /// The command and its keys; how many bytes the rest has.

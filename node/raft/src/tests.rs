@@ -576,7 +576,7 @@ fn the_largest_clusters_first_entry_reaches_everyone() {
         let spec = ClusterSpec {
             name: "large".into(),
             partitions: 16384,
-            copies: 0,
+            replicas: 0,
             rebuild_after_ms: 60_000,
             failure_timeout: FailureTimeout::DEFAULT,
             auto_rebalance: false,

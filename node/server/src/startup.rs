@@ -41,7 +41,7 @@ use dcache_node_io::net::tls::token::JoinSecret;
 use dcache_node_io::persist::Store;
 use dcache_node_io::state::admin_token::AdminToken;
 use dcache_node_io::state::api_queue::ApiRequests;
-use dcache_node_io::state::replica_links::CopyLinks;
+use dcache_node_io::state::replica_links::ReplicationLinks;
 use dcache_node_io::state::watchdog::{Thread, Turns};
 use dcache_node_io::state::{AddressBook, Buffers, Connections, CutCounters, Shared, StopPhase};
 use dcache_node_io::state::{host, memory, watchdog};
@@ -200,7 +200,7 @@ fn serve(
         connections: Connections::default(),
         tls: tls.clone(),
         links: Arc::new(links),
-        copies: CopyLinks::default(),
+        replication_links: ReplicationLinks::default(),
         turns: Turns::new(config.workers, process::monotonic()),
         stop: stopping,
         is_insecure: config.insecure,

@@ -175,7 +175,7 @@ fn what_a_failover_could_lose_is_shown_before_it() {
             wire.ask(&["SET", &key_of(&before, "n1", &format!("e:{n}:")), "v"]);
         }
         let stats = stats();
-        let is_behind = |copy: &serde_json::Value| copy["node"] == "n2" && copy["entries"].as_u64() > Some(0);
+        let is_behind = |replica: &serde_json::Value| replica["node"] == "n2" && replica["entries"].as_u64() > Some(0);
         let is_told = stats["behind"].as_array().unwrap().iter().any(is_behind);
         let to_n2 = stats["links"].as_array().unwrap().iter().find(|link| is_told && link["node"] == "n2").cloned();
         to_n2.filter(|link| link["entries"].as_u64() > Some(0) && link["lagMs"].as_u64() > Some(0))
@@ -337,7 +337,7 @@ fn copies_answer_reads_while_they_are_new_enough_and_pass_on_the_others() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     nodes[0].ok(&home, &["namespace", "set", "any", "--prefix", "a:", "--reads", "any", "--max-staleness", "500ms"]);
-    let copy_reads = |node: &Node| -> u64 {
+    let replica_reads = |node: &Node| -> u64 {
         let metrics = node.ok(&home, &["stats", "--prometheus", "--node", &node.name]).text().to_string();
         let line = metrics.lines().find(|line| line.starts_with("dcache_copy_reads_total")).map(str::to_string);
         line.unwrap_or_else(|| panic!("{metrics}")).split_whitespace().last().unwrap().parse().unwrap()
@@ -355,16 +355,16 @@ fn copies_answer_reads_while_they_are_new_enough_and_pass_on_the_others() {
             let reply = at_n1.ask(&["GET", key]);
             assert!(reply == "$1\r\nv\r\n" || reply == "$-1\r\n", "{reply}");
         }
-        (copy_reads(&nodes[0]) > 0).then_some(())
+        (replica_reads(&nodes[0]) > 0).then_some(())
     });
     // What the primary does not confirm any more gets too old, and is asked of it then; it is taken for down at last.
     send("STOP", nodes[1].process.id());
     let stopped = Instant::now();
     wait_until("copies are too old to answer", || {
-        let read = copy_reads(&nodes[0]);
+        let read = replica_reads(&nodes[0]);
         let late = stopped.elapsed() > Duration::from_millis(700);
         keys.iter().for_each(|key| drop(at_n1.try_ask(&["GET", key])));
-        (late && copy_reads(&nodes[0]) == read).then_some(())
+        (late && replica_reads(&nodes[0]) == read).then_some(())
     });
     send("CONT", nodes[1].process.id());
     wait_until_healthy(&home, &nodes[0]);

@@ -12,7 +12,7 @@ fn three(home: &Home) -> Vec<Node> {
 }
 
 /// What a node holds is lost with it, and its slots wait for it.
-fn three_without_copies(home: &Home) -> Vec<Node> {
+fn three_without_replicas(home: &Home) -> Vec<Node> {
     let nodes: Vec<Node> = (1..=3).map(|n| Node::start(home, &format!("n{n}"), &[])).collect();
     form(home, &nodes, "copies: 0\n");
     nodes
@@ -82,7 +82,7 @@ fn the_cluster_door_redirects_and_says_the_same_on_every_node() {
 #[test]
 fn a_lost_node_is_named_and_its_slots_come_back_with_it_on_other_addresses() {
     let home = Home::for_failover();
-    let mut nodes = three_without_copies(&home);
+    let mut nodes = three_without_replicas(&home);
     let before = status(&home, &nodes[0]);
     let (here, there) = (key_of(&before, "n1", "key:"), key_of(&before, "n3", "key:"));
     let mut client = Wire::connect(&nodes[0].gateway);

@@ -89,7 +89,7 @@ impl Admin {
     pub fn held(&self) -> BTreeMap<String, (u16, u16)> {
         let held =
             self.status().nodes.into_iter().map(|node| (node.name, (node.partitions, node.partitions + node.backups)));
-        held.filter(|(_, (_, copies))| *copies > 0).collect()
+        held.filter(|(_, (_, replicas))| *replicas > 0).collect()
     }
 
     /// Every slot has one owner, all nodes name the same, and it serves.

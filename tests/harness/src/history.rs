@@ -297,8 +297,8 @@ pub fn cluster(home: &Home) -> Vec<Node> {
 }
 
 /// Makes a cluster of running nodes, with so many further copies and a strong namespace.
-pub fn formed(home: &Home, nodes: Vec<Node>, copies: usize) -> Vec<Node> {
-    formed_of(home, nodes, &format!("copies: {copies}\n{STRONG_NAMESPACE}"))
+pub fn formed(home: &Home, nodes: Vec<Node>, replicas: usize) -> Vec<Node> {
+    formed_of(home, nodes, &format!("copies: {replicas}\n{STRONG_NAMESPACE}"))
 }
 
 /// Makes a cluster of running nodes; `spec` are the further lines of cluster.yaml.

@@ -127,7 +127,7 @@ pub fn lose_no_more_than_was_shown(
         shown_at_all += bound;
         mend(&mut nodes[victim]);
         wait_until_healthy(home, &nodes[witness]);
-        copies_are_alike(home, &nodes, &history);
+        assert_replicas_match(home, &nodes, &history);
     }
     println!("{what}: {lost_at_all} acknowledged writes lost in all, {shown_at_all} could have been");
 }
@@ -154,7 +154,7 @@ fn values(history: &History, address: &str) -> Vec<u64> {
 }
 
 /// Each copy serves once; they must say the same.
-pub fn copies_are_alike(home: &Home, nodes: &[Node], history: &History) {
+pub fn assert_replicas_match(home: &Home, nodes: &[Node], history: &History) {
     let before = values(history, &nodes[0].gateway);
     for node in nodes {
         node.ok(home, &["cluster", "failover", &node.name]);

@@ -113,7 +113,7 @@ fn status(second: u64) -> ClusterStatus {
         health: Health::Healthy,
         findings: Vec::new(),
         partitions: 1024,
-        copies: 1,
+        replicas: 1,
         partitions_in_sync: 1020,
         partitions_served: 1024,
         partitions_moving: 0,
@@ -193,7 +193,7 @@ fn log() -> Vec<ClusterEvent> {
         event(1, Severity::Info, EventKind::HandedOver, "cache-1", 341, 0),
         event(2, Severity::Warning, EventKind::NodeDown, "cache-3", 342, 342),
         event(40, Severity::Info, EventKind::NodeRestarted, "cache-3", 0, 0),
-        event(42, Severity::Info, EventKind::CopiesInSync, "cache-3", 683, 0),
+        event(42, Severity::Info, EventKind::ReplicasInSync, "cache-3", 683, 0),
         event(50, Severity::Info, EventKind::NodeChanged, "cache-3", 0, 0),
     ]
 }

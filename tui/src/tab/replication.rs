@@ -14,7 +14,7 @@ use ratatui::widgets::Paragraph;
 const LATE_MS: u64 = 1000;
 
 pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
-    if status.copies == 0 {
+    if status.replicas == 0 {
         let text = " this cluster keeps no further copies: what a node holds is lost with it";
         return frame.render_widget(Paragraph::new(text).block(app.theme.block("Replication")), area);
     }
@@ -29,16 +29,16 @@ pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect
     };
     draw_log(app, frame, log);
     if area.width < 100 {
-        return draw_copies(app, status, frame, bottom);
+        return draw_replicas(app, status, frame, bottom);
     }
     let [left, right] = Layout::horizontal([Constraint::Fill(1); 2]).areas(bottom);
-    draw_copies(app, status, frame, left);
+    draw_replicas(app, status, frame, left);
     draw_counters(app, status, frame, right);
 }
 
 /// The newest changes of who serves and who has copies, newest first.
 fn draw_log(app: &App, frame: &mut Frame<'_>, area: Rect) {
-    let is_about_copies = |event: &&ClusterEvent| {
+    let is_about_replicas = |event: &&ClusterEvent| {
         !matches!(
             event.kind,
             EventKind::NodeMoved
@@ -52,7 +52,7 @@ fn draw_log(app: &App, frame: &mut Frame<'_>, area: Rect) {
         None => vec![Line::from(" not known yet")],
         Some(Err(why)) => vec![Line::styled(format!(" no answer: {why}"), app.theme.style(Meaning::Act))],
         Some(Ok(log)) => {
-            let events = log.iter().rev().filter(is_about_copies).take(usize::from(area.height)).map(seen_of);
+            let events = log.iter().rev().filter(is_about_replicas).take(usize::from(area.height)).map(seen_of);
             events.flat_map(|seen| super::event_lines(app, &seen, area.width)).collect()
         }
     };
@@ -90,7 +90,7 @@ fn draw_matrix(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: R
     frame.render_widget(Paragraph::new(lines).block(app.theme.block(title)), area);
 }
 
-fn draw_copies(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
+fn draw_replicas(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
     let title = format!("Copies  {} of {} partitions have all in sync", status.partitions_in_sync, status.partitions);
     let head = format!(" {:<12}{:>9}{:>9}{:>9}{:>10}", "NODE", "SERVES", "COPIES", "IN SYNC", "BUILDS");
     let mut lines = vec![Line::styled(head, app.theme.style(Meaning::Dim))];

@@ -2,7 +2,7 @@
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use dcache_protocol::Persist;
-use dcache_protocol::namespace::{COPIES_MAX, TTL_JITTER_PERCENT_MAX};
+use dcache_protocol::namespace::{REPLICAS_MAX, TTL_JITTER_PERCENT_MAX};
 use dcache_protocol::size::{parse_duration_ms, parse_size};
 use dcache_protocol::tag_rule::TagRule;
 use std::time::Duration;
@@ -84,13 +84,13 @@ pub fn tag_rule(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-pub fn maybe_copies(text: &str) -> Result<Maybe, String> {
+pub fn maybe_replicas(text: &str) -> Result<Maybe, String> {
     if text == "none" {
         return Ok(Maybe(None));
     }
-    match text.parse().ok().filter(|number| *number <= u64::from(COPIES_MAX) + 1) {
+    match text.parse().ok().filter(|number| *number <= u64::from(REPLICAS_MAX) + 1) {
         Some(number) => Ok(Maybe(Some(number))),
-        None => Err(format!("use a number up to {} or none", COPIES_MAX + 1)),
+        None => Err(format!("use a number up to {} or none", REPLICAS_MAX + 1)),
     }
 }
 

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How long the copies of a new cluster are waited for.
-const COPIES_WITHIN: Duration = Duration::from_secs(10);
+const REPLICA_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Nodes of the file that are looked for.
 const NODES_ASKED: usize = 8;
@@ -72,7 +72,7 @@ async fn from_file(app: &App, args: &ClusterInit, path: &Path) -> Result<Exit> {
     app.confirm(&question, Danger::Moderate, &target)?;
     let formed = control.init(&InitRequest { dry_run: false, ..request.clone() }).await?;
     app.out.say(&format!("  {} {name} formed, id {}", paint(Style::Green, "✔"), formed.cluster_id));
-    await_copies(app, &control).await;
+    await_replicas(app, &control).await;
     if app.out.is_machine() {
         app.out.object("InitResult", &formed)?;
     }
@@ -168,8 +168,8 @@ fn with_hint(error: CliError, spec: &ClusterSpec) -> CliError {
 
 /// Until a copy is in sync, what it is a copy of can be lost: who asks for the cluster's health next is to find it well. When it
 /// takes longer the cluster is formed all the same.
-async fn await_copies(app: &App, control: &Control) {
-    let until = Instant::now() + COPIES_WITHIN;
+async fn await_replicas(app: &App, control: &Control) {
+    let until = Instant::now() + REPLICA_SYNC_TIMEOUT;
     let lacks = |finding: &Finding| finding.check.starts_with("COPY-");
     while Instant::now() < until {
         match control.cluster().await {

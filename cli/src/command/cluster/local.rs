@@ -24,7 +24,7 @@ use dcache_app::output::{Style, WorkProgress, paint};
 use dcache_app::signals::CliSignals;
 use dcache_client::{Control, Login};
 use dcache_node::{folder, holder_of};
-use dcache_protocol::control::{InitRequest, NodeIdentity, copies_default, partitions_default};
+use dcache_protocol::control::{InitRequest, NodeIdentity, default_replicas, partitions_default};
 use dcache_protocol::namespace::is_name;
 use serde::Serialize;
 use stay::{last_lines, stay, stop};
@@ -39,7 +39,7 @@ use std::time::{Duration, Instant};
 const MEMORY: &str = "256MiB";
 
 /// How long the copies of a new cluster are waited for.
-const COPIES_WITHIN: Duration = Duration::from_secs(10);
+const REPLICA_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
@@ -163,7 +163,7 @@ fn plan(args: &ClusterInit, count: u16) -> Result<LocalCluster> {
         format: FORMAT,
         name,
         partitions,
-        copies: args.copies.unwrap_or_else(copies_default),
+        replicas: args.replicas.unwrap_or_else(default_replicas),
         failure_timeout: args.failure_timeout.unwrap_or_default(),
         memory: args.memory.clone().unwrap_or_else(|| MEMORY.into()),
         data_dir,
@@ -184,8 +184,8 @@ fn check_same(cluster: &LocalCluster, args: &ClusterInit, count: u16) -> Result<
     if let Some(partitions) = args.partitions.filter(|partitions| *partitions != cluster.partitions) {
         differences.push(format!("partitions: {} -> {partitions}", cluster.partitions));
     }
-    if let Some(copies) = args.copies.filter(|copies| *copies != cluster.copies) {
-        differences.push(format!("copies: {} -> {copies}", cluster.copies));
+    if let Some(replicas) = args.replicas.filter(|replicas| *replicas != cluster.replicas) {
+        differences.push(format!("copies: {} -> {replicas}", cluster.replicas));
     }
     if let Some(timeout) = args.failure_timeout.filter(|timeout| *timeout != cluster.failure_timeout) {
         differences.push(format!("failure-timeout: {} -> {timeout}", cluster.failure_timeout));
@@ -320,13 +320,13 @@ async fn start(
     let in_sync = await_ready(app, cluster, until, !is_formed).await?;
     let (sign, count) = (paint(Style::Green, "✔"), cluster.partitions);
     let verb = if is_formed { "complete again" } else { "formed" };
-    let copies = match cluster.copies {
+    let replicas = match cluster.replicas {
         0 => String::new(),
         _ if in_sync == count => ", every copy in sync".into(),
         _ => format!(", {in_sync} with every copy in sync, the others are being built"),
     };
     let seconds = begun.elapsed().as_secs_f64();
-    app.out.say(&format!("  {sign} {verb}, {count}/{count} partitions covered{copies}   {seconds:.2} s"));
+    app.out.say(&format!("  {sign} {verb}, {count}/{count} partitions covered{replicas}   {seconds:.2} s"));
     Ok(())
 }
 
@@ -442,8 +442,9 @@ async fn form(app: &App, cluster: &LocalCluster, until: Instant) -> Result<()> {
 
 /// Waits until every partition is served, and a little longer for copies where they are waited for. Answers how many partitions have
 /// all of theirs in sync.
-async fn await_ready(app: &App, cluster: &LocalCluster, until: Instant, waits_for_copies: bool) -> Result<u16> {
-    let copies_until = if waits_for_copies { until.min(Instant::now() + COPIES_WITHIN) } else { Instant::now() };
+async fn await_ready(app: &App, cluster: &LocalCluster, until: Instant, waits_for_replicas: bool) -> Result<u16> {
+    let replicas_deadline =
+        if waits_for_replicas { until.min(Instant::now() + REPLICA_SYNC_TIMEOUT) } else { Instant::now() };
     let spinner = WorkProgress::start(&app.out, "waiting until every partition is served", 0);
     let first = control(app, &cluster.nodes[0], cluster.failure_timeout.request())?;
     loop {
@@ -456,7 +457,7 @@ async fn await_ready(app: &App, cluster: &LocalCluster, until: Instant, waits_fo
             && status.formed
             && status.nodes.iter().filter(|node| node.serves()).count() >= cluster.nodes.len()
             && status.partitions_served == status.partitions
-            && (status.partitions_in_sync == status.partitions || Instant::now() >= copies_until)
+            && (status.partitions_in_sync == status.partitions || Instant::now() >= replicas_deadline)
         {
             spinner.finish();
             return Ok(status.partitions_in_sync);

@@ -265,14 +265,14 @@ pub async fn forget(app: &App, args: &ClusterForget) -> Result<Exit> {
         });
     }
     let loses = args.force == Some(SafetyCheck::LastReplica);
-    let copies = holdings(node);
+    let replicas = holdings(node);
     if args.dry_run {
-        app.out.say(&format!("would forget {name}, which is to hold {copies}; they are built on other nodes"));
+        app.out.say(&format!("would forget {name}, which is to hold {replicas}; they are built on other nodes"));
         app.out.say("no changes made");
         return Ok(Exit::Ok);
     }
     app.out.say(&format!(
-        "{name} is down. It was to hold {copies}; they are built on other nodes, as far as copies are left."
+        "{name} is down. It was to hold {replicas}; they are built on other nodes, as far as copies are left."
     ));
     let (question, danger) = match loses {
         true => (

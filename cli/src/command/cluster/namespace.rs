@@ -101,8 +101,8 @@ fn cells(namespace: &NamespaceStatus, held: f64) -> Vec<String> {
 
 /// How often an entry is held: by its primary, and by each copy in sync.
 fn held(status: &ClusterStatus) -> f64 {
-    let copies: u64 = status.nodes.iter().map(|node| u64::from(node.backups_in_sync)).sum();
-    1.0 + copies as f64 / f64::from(status.partitions.max(1))
+    let replicas: u64 = status.nodes.iter().map(|node| u64::from(node.backups_in_sync)).sum();
+    1.0 + replicas as f64 / f64::from(status.partitions.max(1))
 }
 
 /// A limit as it was set; the memory beside it is of all nodes.
@@ -330,10 +330,10 @@ fn changed(before: Option<&NamespaceSpec>, name: &str, args: &NamespaceSet) -> R
     if !args.tags.is_empty() {
         spec.tags = args.tags.iter().filter(|rule| *rule != "none").cloned().collect();
     }
-    for (copies, given) in [(&mut spec.replicas, args.replicas), (&mut spec.min_in_sync, args.min_in_sync)] {
+    for (replicas, given) in [(&mut spec.replicas, args.replicas), (&mut spec.min_in_sync, args.min_in_sync)] {
         if let Some(given) = given {
             // Its parser takes no larger ones.
-            *copies = given.0.and_then(|number| u8::try_from(number).ok());
+            *replicas = given.0.and_then(|number| u8::try_from(number).ok());
         }
     }
     let limits = [

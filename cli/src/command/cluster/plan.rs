@@ -42,7 +42,7 @@ const PLAN_FILE_BYTES_MAX: u64 = 16 << 20;
 /// What goes from one node to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Transfer {
-    copies: u64,
+    replicas: u64,
     primaries: u64,
     bytes: u64,
 }
@@ -55,7 +55,7 @@ fn flows(plan: &Plan) -> BTreeMap<(&str, &str), Transfer> {
         for place in 0..gets.len().max(gives.len()) {
             let pair = (gives.get(place).copied().unwrap_or("-"), gets.get(place).copied().unwrap_or("-"));
             let flow = flows.entry(pair).or_default();
-            flow.copies += 1;
+            flow.replicas += 1;
             if place < gets.len() {
                 flow.bytes += each.bytes / gets.len() as u64;
             }
@@ -146,7 +146,7 @@ fn table(plan: &Plan) -> Table {
         table.row(vec![
             clean(from),
             clean(to),
-            flow.copies.to_string(),
+            flow.replicas.to_string(),
             flow.primaries.to_string(),
             format_size(flow.bytes),
             after.map_or_else(|| "-".into(), |percent| format!("{percent} %")),
@@ -189,9 +189,9 @@ pub fn nodes_lines(plan: &Plan, pace: &Pace, begins: &str) -> Vec<String> {
     if plan.kind != OperationKind::Add {
         let held: Vec<&PlannedShare> = plan.nodes.iter().filter_map(share).collect();
         let primaries: u64 = held.iter().map(|share| u64::from(share.primaries_before)).sum();
-        let copies: u64 = held.iter().map(|share| u64::from(share.copies_before)).sum();
+        let replicas: u64 = held.iter().map(|share| u64::from(share.replicas_before)).sum();
         let targets: BTreeSet<&str> = plan.moves.iter().flat_map(new_holders).collect();
-        let further = copies.saturating_sub(primaries);
+        let further = replicas.saturating_sub(primaries);
         lines.push(format!("  of it   {primaries} primaries and {further} further copies, to {} nodes", targets.len()));
     }
     lines.extend(after(plan));
@@ -201,7 +201,7 @@ pub fn nodes_lines(plan: &Plan, pace: &Pace, begins: &str) -> Vec<String> {
 
 /// `after   8 nodes, 128 primaries each, memory 78 % -> 58 %`.
 fn after(plan: &Plan) -> Option<String> {
-    let holding: Vec<&PlannedShare> = plan.shares.iter().filter(|share| share.copies_after > 0).collect();
+    let holding: Vec<&PlannedShare> = plan.shares.iter().filter(|share| share.replicas_after > 0).collect();
     let primaries = || holding.iter().map(|share| share.primaries_after);
     let each = match (primaries().min()?, primaries().max()?) {
         (least, most) if least == most => format!("{most} primaries each"),
@@ -212,8 +212,8 @@ fn after(plan: &Plan) -> Option<String> {
         let (used, limit) = counted.fold((0, 0), |(used, limit), (u, l)| (used + u, limit + l));
         percent(used, limit)
     };
-    let before = sum(|share| (share.used_bytes_before, share.memory_bytes), |share| share.copies_before > 0);
-    let then = sum(|share| (share.used_bytes_after, share.memory_bytes), |share| share.copies_after > 0);
+    let before = sum(|share| (share.used_bytes_before, share.memory_bytes), |share| share.replicas_before > 0);
+    let then = sum(|share| (share.used_bytes_after, share.memory_bytes), |share| share.replicas_after > 0);
     let memory = match (before, then) {
         (Some(before), Some(then)) => format!(", memory {before} % -> {then} %"),
         _ => String::new(),
@@ -310,7 +310,7 @@ mod tests {
             (&["a", "b"], &["a", "d"], 100),
             (&["a"], &["a", "d"], 50),
         ]);
-        let flow = |copies, primaries, bytes| Transfer { copies, primaries, bytes };
+        let flow = |replicas, primaries, bytes| Transfer { replicas, primaries, bytes };
         let found: Vec<_> = flows(&plan).into_iter().collect();
         let expected = [
             (("-", "d"), flow(1, 0, 50)),

@@ -4,7 +4,7 @@
 use dcache_app::error::{CliError, Result};
 use dcache_protocol::address::parse_address;
 use dcache_protocol::control::{
-    API_VERSION, ClusterSpec, ClusterSpecNode, copies_default, partitions_default, rebuild_after_default,
+    API_VERSION, ClusterSpec, ClusterSpecNode, default_replicas, partitions_default, rebuild_after_default,
 };
 use dcache_protocol::namespace::{Reads, StrongRead};
 use dcache_protocol::size::{parse_duration_ms, parse_size};
@@ -25,8 +25,8 @@ struct ClusterFile {
     name: String,
     #[serde(default = "partitions_default")]
     partitions: u16,
-    #[serde(default = "copies_default")]
-    copies: u8,
+    #[serde(rename = "copies", default = "default_replicas")]
+    replicas: u8,
     #[serde(default, alias = "rebuildAfter")]
     rebuild_after: DurationMs,
     #[serde(default, alias = "rebuildAfterMs")]
@@ -122,7 +122,7 @@ pub fn load_cluster(path: &Path) -> Result<ClusterSpec> {
     Ok(ClusterSpec {
         name: file.name,
         partitions: file.partitions,
-        copies: file.copies,
+        replicas: file.replicas,
         rebuild_after_ms: rebuild_after.unwrap_or_else(rebuild_after_default),
         failure_timeout,
         auto_rebalance: file.auto_rebalance,
@@ -289,7 +289,7 @@ mod tests {
         let api = "name: c\nrebuild-after-ms: 600000\nautoRebalance: true\nnodes:\n  - peers: a:7402\n  - peers: [::1]:7402\nnamespaces:\n  - name: s\n    match: {prefix: \"s:\"}\n    memoryMaxBytes: 268435456\n    defaultTtlMs: 5400000\n    maxTtlMs: 1209600000\n    ttlJitterPercent: 10\n    graceMs: 300000\n    leaseMs: 5000\n    aheadMs: 2000\n    fillsMs: 30000\n    settleMs: 2000\n    maxStalenessMs: 500\n    minorityWrites: true\n    persist: 900s\n";
         let spec = cluster(plain).unwrap();
         assert_eq!(spec, cluster(api).unwrap());
-        assert_eq!((spec.rebuild_after_ms, spec.partitions, spec.copies), (600_000, 1024, 1));
+        assert_eq!((spec.rebuild_after_ms, spec.partitions, spec.replicas), (600_000, 1024, 1));
         assert_eq!(spec.nodes.iter().map(|node| node.peers.as_str()).collect::<Vec<_>>(), ["a:7402", "[::1]:7402"]);
         let namespace = &spec.namespaces[0];
         assert_eq!((namespace.memory_max_bytes, namespace.default_ttl_ms), (Some(256 << 20), Some(5_400_000)));

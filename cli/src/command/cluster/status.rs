@@ -288,7 +288,7 @@ mod tests {
                 findings: vec![finding],
                 partitions: 1,
                 partitions_served: 1,
-                copies: 1,
+                replicas: 1,
                 partitions_in_sync: 1,
                 partitions_moving: 0,
                 operation: None,

@@ -34,8 +34,8 @@ const SIZE_COLUMNS: &[Column] =
 
 /// `-`: none of it to speak of.
 pub(super) fn stages(stages: Option<StageTimes>) -> [String; 4] {
-    let StageTimes { queue_us, run_us, node_us, copies_us } = stages.unwrap_or_default();
-    [queue_us, run_us, node_us, copies_us].map(|us| if us < 5 { "-".into() } else { format_us(us as f64) })
+    let StageTimes { queue_us, run_us, node_us, replication_us } = stages.unwrap_or_default();
+    [queue_us, run_us, node_us, replication_us].map(|us| if us < 5 { "-".into() } else { format_us(us as f64) })
 }
 
 pub async fn run(app: &App, args: &SlowLog) -> Result<Exit> {
@@ -78,9 +78,9 @@ pub async fn run(app: &App, args: &SlowLog) -> Result<Exit> {
             if is_time {
                 row.push(format_us(request.value as f64));
                 row.extend(stages(request.stages));
-                let waited_for = request.stages.is_some_and(|stages| stages.copies_us > 0);
-                let last_copy = request.last_copy.as_ref().filter(|_| waited_for);
-                row.push(last_copy.map_or("-".into(), |node| clean(node)));
+                let waited_for = request.stages.is_some_and(|stages| stages.replication_us > 0);
+                let slowest_replica = request.slowest_replica.as_ref().filter(|_| waited_for);
+                row.push(slowest_replica.map_or("-".into(), |node| clean(node)));
             } else {
                 row.push(format_size(request.value));
             }

@@ -14,7 +14,7 @@ use dcache_app::output::{Column, Output, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::control::{
-    ClusterStatus, CommandFigures, CopyLag, Envelope, Latency, LinkLag, NamespaceFigures, NodeReport, NodeStatus,
+    ClusterStatus, CommandFigures, Envelope, Latency, LinkLag, NamespaceFigures, NodeReport, NodeStatus, ReplicaLag,
     ReplicationFigures, Window,
 };
 use dcache_protocol::size::{format_count, format_size};
@@ -159,16 +159,16 @@ struct ReplicationTotals {
     copied: u64,
     sync_bytes: u64,
     links: Vec<LinkOf>,
-    behind: Vec<Copy>,
+    behind: Vec<ReplicaLagRow>,
 }
 
 /// One copy that lacks something of a partition that a node serves.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Copy {
+struct ReplicaLagRow {
     from: String,
     #[serde(flatten)]
-    lag: CopyLag,
+    lag: ReplicaLag,
 }
 
 /// How far the copies on one node are behind those of another.
@@ -187,9 +187,9 @@ impl ReplicationTotals {
             let link = |lag: &LinkLag| LinkOf { from: report.name.clone(), lag: lag.clone() };
             report.replication.links.iter().map(link).collect()
         };
-        let behind = |report: &&NodeReport| -> Vec<Copy> {
-            let copy = |lag: &CopyLag| Copy { from: report.name.clone(), lag: lag.clone() };
-            report.replication.behind.iter().map(copy).collect()
+        let behind = |report: &&NodeReport| -> Vec<ReplicaLagRow> {
+            let replica = |lag: &ReplicaLag| ReplicaLagRow { from: report.name.clone(), lag: lag.clone() };
+            report.replication.behind.iter().map(replica).collect()
         };
         ReplicationTotals {
             log_bytes: sum(|r| r.log_bytes),
@@ -467,13 +467,13 @@ fn print_replication(out: &Output, replication: &ReplicationTotals) -> Result<()
     }
     out.table(&table)?;
     // Of copies that are being built the links say how many there are.
-    let mut behind: Vec<&Copy> = replication.behind.iter().filter(|copy| copy.lag.entries > 0).collect();
-    behind.sort_by_key(|copy| Reverse((copy.lag.lag_ms, copy.lag.entries)));
+    let mut behind: Vec<&ReplicaLagRow> = replication.behind.iter().filter(|replica| replica.lag.entries > 0).collect();
+    behind.sort_by_key(|replica| Reverse((replica.lag.lag_ms, replica.lag.entries)));
     if behind.is_empty() {
         return Ok(());
     }
-    let mut table = Table::new(COPY_COLUMNS);
-    for Copy { from, lag } in behind.into_iter().take(COPIES_SHOWN) {
+    let mut table = Table::new(REPLICA_COLUMNS);
+    for ReplicaLagRow { from, lag } in behind.into_iter().take(REPLICAS_SHOWN) {
         table.row(vec![
             lag.partition.to_string(),
             clean(from),
@@ -487,9 +487,9 @@ fn print_replication(out: &Output, replication: &ReplicationTotals) -> Result<()
 }
 
 /// Copies that are told one by one; JSON has more of each node.
-const COPIES_SHOWN: usize = 10;
+const REPLICAS_SHOWN: usize = 10;
 
-const COPY_COLUMNS: &[Column] = &[
+const REPLICA_COLUMNS: &[Column] = &[
     Column::new("PARTITION", "the furthest behind first, 10 at most"),
     Column::new("FROM", "the node that serves it"),
     Column::new("TO", "the node with the copy"),

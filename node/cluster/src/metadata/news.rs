@@ -29,7 +29,7 @@ fn topology_of(metadata: &Metadata, command: &Command) -> u64 {
         (node.id, node.state == NodeState::Up, node.share as u8, node.weight, &node.zone).hash(&mut hasher);
     }
     let mut add = |partition: &Configuration| {
-        (partition.holder(), &partition.copies).hash(&mut hasher);
+        (partition.holder(), &partition.replicas).hash(&mut hasher);
         partition.moving.as_ref().map(|moving| &moving.to).hash(&mut hasher);
     };
     let mut add_some = |numbers: &mut dyn Iterator<Item = PartitionId>| {
@@ -89,7 +89,7 @@ impl Before {
         match command {
             Command::Form { spec, nodes, .. } => {
                 let detail =
-                    format!("{} nodes, {} partitions, {} further copies", nodes.len(), spec.partitions, spec.copies);
+                    format!("{} nodes, {} partitions, {} further copies", nodes.len(), spec.partitions, spec.replicas);
                 vec![NewEvent { node: None, detail, ..NewEvent::of_node(EventKind::ClusterFormed, "") }]
             }
             Command::Register { node } => vec![self.registered(node, metadata.persists())],
@@ -103,12 +103,12 @@ impl Before {
                 self.served.iter().map(down).collect()
             }
             Command::Change { from, changes } => self.changed(metadata, &name(&from.node), changes, name),
-            Command::Place { copies } => {
+            Command::Place { replicas } => {
                 vec![NewEvent {
                     level: Severity::Warning,
                     node: None,
-                    count: copies.len() as u64,
-                    ..NewEvent::of_node(EventKind::CopiesRebuilt, "")
+                    count: replicas.len() as u64,
+                    ..NewEvent::of_node(EventKind::ReplicasRebuilt, "")
                 }]
             }
             Command::Revive { revivals } => revived(metadata, revivals, name),
@@ -215,8 +215,8 @@ impl Before {
                 continue;
             }
             let (kind, level, member, detail) = match change {
-                Change::Expand(member) => (EventKind::CopiesInSync, Severity::Info, member, ""),
-                Change::Shrink(member) => (EventKind::CopiesLate, Severity::Warning, member, ""),
+                Change::Expand(member) => (EventKind::ReplicasInSync, Severity::Info, member, ""),
+                Change::Shrink(member) => (EventKind::ReplicasLate, Severity::Warning, member, ""),
                 Change::Transfer(member) => (EventKind::HandedOver, Severity::Info, member, from),
                 // Said by the operation, and when it began.
                 Change::Settle | Change::Revive => continue,

@@ -373,14 +373,14 @@ impl Metadata {
         {
             return Err(ChangeRefused::OperationRuns { id: running.id, kind: running.kind });
         }
-        let held: Vec<usize> = (0..self.table.len()).filter(|p| self.table[*p].copies.contains(&node)).collect();
+        let held: Vec<usize> = (0..self.table.len()).filter(|p| self.table[*p].replicas.contains(&node)).collect();
         if is_up && !held.is_empty() {
             return Err(ChangeRefused::Invalid(format!("{name} holds copies of {} partitions", held.len())));
         }
         let is_last = |p: &&usize| self.table[**p].in_sync.iter().all(|member| member.node == node);
         let last = held.iter().filter(is_last).count();
         if last > 0 && !loses {
-            return Err(ChangeRefused::LastCopies { name, partitions: last as u64 });
+            return Err(ChangeRefused::LastReplicas { name, partitions: last as u64 });
         }
         self.nodes.remove(&node);
         let registry = self.registry();
@@ -394,7 +394,7 @@ impl Metadata {
 
 /// Those of some nodes that have no copy of anything.
 fn holding_nothing(table: &Configurations, nodes: &[NodeId]) -> Vec<NodeId> {
-    let holds_nothing = |node: &&NodeId| !table.iter().any(|partition| partition.copies.contains(node));
+    let holds_nothing = |node: &&NodeId| !table.iter().any(|partition| partition.replicas.contains(node));
     nodes.iter().filter(holds_nothing).copied().collect()
 }
 

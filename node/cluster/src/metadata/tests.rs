@@ -28,7 +28,7 @@ fn spec(partitions: u16) -> ClusterSpec {
     ClusterSpec {
         name: "test".into(),
         partitions,
-        copies: 1,
+        replicas: 1,
         rebuild_after_ms: 60_000,
         failure_timeout: FailureTimeout::DEFAULT,
         auto_rebalance: false,
@@ -52,7 +52,7 @@ pub(crate) fn cluster(nodes: u64) -> Metadata {
     };
     let candidates: Vec<Candidate> =
         nodes.iter().map(|node| Candidate { id: node.id, weight: node.weight, zone: node.zone.clone() }).collect();
-    let table = placement::place_copies(&table, &candidates, 2, &[]);
+    let table = placement::place_replicas(&table, &candidates, 2, &[]);
     let mut metadata = Metadata::empty();
     metadata.apply(&Command::Form { cluster_id, spec, nodes, table, namespaces, users }, 0).expect("forms");
     metadata

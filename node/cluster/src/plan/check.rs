@@ -58,7 +58,7 @@ fn checked(planned: &PlannedMove, metadata: &Metadata) -> Result<Move, PlanError
         return invalid(format!("would have two copies on one node: {}", planned.to.join(", ")));
     }
     // More than that many it may have only if it has them already.
-    let most = metadata.spec.as_ref().map_or(1, |spec| usize::from(spec.copies) + 1).max(from.len());
+    let most = metadata.spec.as_ref().map_or(1, |spec| usize::from(spec.replicas) + 1).max(from.len());
     if to.len() > most {
         return invalid(format!("would have {} copies, more than {most}", to.len()));
     }

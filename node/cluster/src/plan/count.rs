@@ -1,14 +1,14 @@
 //! The table in which every node has its share of partitions by number: of primaries, and of copies.
 //!
 //! Primaries are placed first ([`crate::placement`]: as few change nodes as can be, in runs), then exchanged among each other
-//! where that saves a copy ([`super::roles`]), then the further copies follow ([`crate::placement::place_copies`]: as few new
+//! where that saves a copy ([`super::roles`]), then the further copies follow ([`crate::placement::place_replicas`]: as few new
 //! ones as these primaries allow). Where other primaries would have allowed fewer, it is done the other way round. What stays where it is counts towards its nodes' shares.
 
 use super::NodeId;
 use super::roles;
 use super::situation::Situation;
 use crate::placement::{
-    Assignment, Candidate, held, place_copies_around, place_holders, quotas, settle, shares_of_copies,
+    Assignment, Candidate, held, place_holders, place_replicas_around, quotas, replica_shares, settle,
 };
 use dcache_protocol::sort::ColdSort;
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,8 +46,8 @@ fn place_once(situation: &Situation) -> Placed {
     let today: Vec<Assignment> = situation.today.iter().map(|holders| assignment(holders)).collect();
     let Primaries { mut placed, shares } = primaries(situation, &today);
     let table = table(situation, &today, &placed);
-    let copies = place_copies_around(&table, &situation.nodes, situation.copies, &today, &situation.around);
-    let backups = |number: usize| copies[number].backups.clone();
+    let replicas = place_replicas_around(&table, &situation.nodes, situation.replicas, &today, &situation.around);
+    let backups = |number: usize| replicas[number].backups.clone();
     let mut after: Vec<Vec<NodeId>> =
         (0..today.len()).map(|number| holders(situation, number, placed[number], backups(number))).collect();
     let is_short = complete(situation, &mut after);
@@ -69,7 +69,7 @@ fn holders_first(
     shares: &BTreeMap<NodeId, u64>,
     placed: &mut [Option<NodeId>],
 ) -> Option<Placed> {
-    let all = place_holders(&situation.nodes, situation.copies, today, &situation.around, shares);
+    let all = place_holders(&situation.nodes, situation.replicas, today, &situation.around, shares);
     if !roles::confine(situation, &all, placed) {
         return None;
     }
@@ -143,7 +143,7 @@ fn primaries(situation: &Situation, today: &[Assignment]) -> Primaries {
     let free: BTreeMap<NodeId, u16> =
         quotas.iter().map(|(node, quota)| (*node, quota - fixed.get(node).copied().unwrap_or_default())).collect();
     settle(&mut placed, &situation.nodes, &free);
-    let shares = shares_of_copies(&situation.nodes, situation.copies, today, &situation.around, &quotas);
+    let shares = replica_shares(&situation.nodes, situation.replicas, today, &situation.around, &quotas);
     roles::exchange(situation, &shares, &mut placed);
     Primaries { placed, shares }
 }
@@ -184,7 +184,7 @@ fn complete(situation: &Situation, after: &mut [Vec<NodeId>]) -> bool {
         count.entry(*node).and_modify(|count| *count += 1);
     }
     for number in (0..after.len()).filter(|number| !situation.is_fixed(*number)) {
-        while after[number].len() < situation.copies {
+        while after[number].len() < situation.replicas {
             let free = count.keys().filter(|node| !after[number].contains(node));
             let best = free.min_by_key(|node| (!situation.today[number].contains(node), count[node], **node)).copied();
             let Some(best) = best else { break };

@@ -6,8 +6,8 @@
 //!
 //! It is a flow of least cost, each partition to one node, each node its number of primaries, made cheaper by cancelling negative
 //! cycles (M. Klein, 1967). A partition costs 1 where it is not today; a node that gets more partitions it has no copy of than
-//! it lacks copies costs [`COPY`] for each of these. Cycles are looked for among nodes, not partitions, by Bellman and Ford's
-//! method: there are few of them. A partition costs [`COPY`] more where a copy that could stay would have to leave for its zone's
+//! it lacks copies costs [`REPLICA_COST`] for each of these. Cycles are looked for among nodes, not partitions, by Bellman and Ford's
+//! method: there are few of them. A partition costs [`REPLICA_COST`] more where a copy that could stay would have to leave for its zone's
 //! sake. Each node stands there twice, for what it has copies of and what it has not:
 //!
 //! ```text
@@ -28,7 +28,7 @@ use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeMap;
 
 /// Cost of a copy, more than all changes of primaries together.
-const COPY: i64 = 1 << 20;
+const REPLICA_COST: i64 = 1 << 20;
 
 /// Exchanges primaries among nodes that lack as many copies as `shares` says they are to hold more than today.
 pub(super) fn exchange(situation: &Situation, shares: &BTreeMap<NodeId, u64>, primary: &mut [Option<NodeId>]) {
@@ -36,7 +36,7 @@ pub(super) fn exchange(situation: &Situation, shares: &BTreeMap<NodeId, u64>, pr
     for node in situation.today.iter().flatten() {
         lacks.entry(*node).and_modify(|lacks| *lacks -= 1);
     }
-    let cap = zone_cap(&situation.nodes, situation.copies);
+    let cap = zone_cap(&situation.nodes, situation.replicas);
     let full = |number: usize| full_zones(situation, number, cap);
     let full = (0..primary.len()).map(full).collect();
     Graph::new(situation, lacks, &situation.today, full, primary).improve(primary);
@@ -153,7 +153,7 @@ impl Graph {
     }
 
     fn cost(&self, partition: usize, node: usize) -> i64 {
-        let crowds = if self.is_crowded(partition, node) { COPY } else { 0 };
+        let crowds = if self.is_crowded(partition, node) { REPLICA_COST } else { 0 };
         crowds + i64::from(self.primary_today[partition] != Some(node))
     }
 
@@ -185,10 +185,10 @@ impl Graph {
         let (has, has_not) = (2 * node, 2 * node + 1);
         let nothing = usize::MAX;
         if new > 0 {
-            let cost = if new > lacks { -COPY } else { 0 };
+            let cost = if new > lacks { -REPLICA_COST } else { 0 };
             self.arcs[has][has_not] = Some(Arc { cost, frays: 0, partition: nothing });
         }
-        let cost = if new >= lacks { COPY } else { 0 };
+        let cost = if new >= lacks { REPLICA_COST } else { 0 };
         self.arcs[has_not][has] = Some(Arc { cost, frays: 0, partition: nothing });
     }
 
@@ -249,7 +249,7 @@ fn full_zones(situation: &Situation, partition: usize, cap: usize) -> Vec<String
     stay.map(|candidate| candidate.zone.as_str())
         .chain(elsewhere)
         .for_each(|zone| *counts.entry(zone).or_default() += 1);
-    if counts.values().map(|count| (*count).min(cap)).sum::<usize>() >= situation.copies {
+    if counts.values().map(|count| (*count).min(cap)).sum::<usize>() >= situation.replicas {
         return Vec::new();
     }
     counts.into_iter().filter(|(_, count)| *count >= cap).map(|(zone, _)| zone.to_string()).collect()

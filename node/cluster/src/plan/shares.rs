@@ -15,7 +15,7 @@ pub(super) fn of(metadata: &Metadata, load: &Load, before: &[Vec<NodeId>], after
     nodes.cold_sort_by_key(|node| &node.name);
     let share = |node: &&NodeRecord| {
         let primaries = |table: &[Vec<NodeId>]| table.iter().filter(|all| all.first() == Some(&node.id)).count() as u16;
-        let copies = |table: &[Vec<NodeId>]| table.iter().filter(|all| all.contains(&node.id)).count() as u16;
+        let replicas = |table: &[Vec<NodeId>]| table.iter().filter(|all| all.contains(&node.id)).count() as u16;
         let known = load.nodes.get(&node.id).copied().unwrap_or_default();
         let (gives, gets) = (bytes(before, load, node.id), bytes(after, load, node.id));
         PlannedShare {
@@ -23,14 +23,14 @@ pub(super) fn of(metadata: &Metadata, load: &Load, before: &[Vec<NodeId>], after
             zone: node.zone.clone(),
             primaries_before: primaries(before),
             primaries_after: primaries(after),
-            copies_before: copies(before),
-            copies_after: copies(after),
+            replicas_before: replicas(before),
+            replicas_after: replicas(after),
             memory_bytes: if known.memory_bytes > 0 { known.memory_bytes } else { node.memory_bytes },
             used_bytes_before: known.used_bytes,
             used_bytes_after: (known.used_bytes + gets).saturating_sub(gives),
         }
     };
-    let holds = |share: &PlannedShare| share.copies_before > 0 || share.copies_after > 0;
+    let holds = |share: &PlannedShare| share.replicas_before > 0 || share.replicas_after > 0;
     nodes.iter().map(share).filter(holds).collect()
 }
 
@@ -109,8 +109,8 @@ mod tests {
             zone: String::new(),
             primaries_before: 0,
             primaries_after: 0,
-            copies_before: 0,
-            copies_after: 0,
+            replicas_before: 0,
+            replicas_after: 0,
             memory_bytes: 10 << 30,
             used_bytes_before: before << 20,
             used_bytes_after: after << 20,

@@ -14,7 +14,7 @@ pub(super) struct Situation {
     /// Nodes that are to hold their share.
     pub nodes: Vec<Candidate>,
     /// Copies of a partition that are wanted, the primary's among them.
-    pub copies: usize,
+    pub replicas: usize,
     /// Holders of each partition, the primary or who is waited for first.
     pub today: Vec<Vec<NodeId>>,
     pub around: Around,
@@ -41,16 +41,16 @@ impl Situation {
             .filter(holding)
             .map(|node| Candidate { id: node.id, weight: node.weight, zone: node.zone.clone() })
             .collect();
-        let is_held = metadata.table.iter().any(|partition| !partition.copies.is_empty());
+        let is_held = metadata.table.iter().any(|partition| !partition.replicas.is_empty());
         if nodes.is_empty() && is_held {
             let names: Vec<&str> = named.iter().map(|node| metadata.nodes[node].name.as_str()).collect();
             return Err(PlanError::NobodyLeft(if names.is_empty() { "the cluster".into() } else { names.join(", ") }));
         }
-        let copies = metadata.spec.as_ref().map_or(1, |spec| usize::from(spec.copies) + 1);
+        let replicas = metadata.spec.as_ref().map_or(1, |spec| usize::from(spec.replicas) + 1);
         let mut situation = Situation {
             named,
             nodes,
-            copies,
+            replicas,
             today: Vec::new(),
             around: Around::default(),
             down: BTreeMap::new(),
@@ -65,7 +65,7 @@ impl Situation {
             }
             // The primary, which is up, has one copy; so the plan has one to place at least.
             let stays = |node: &&NodeId| full.contains(node) && !is_up(node);
-            let down: Vec<NodeId> = holders.iter().filter(stays).take(copies - 1).copied().collect();
+            let down: Vec<NodeId> = holders.iter().filter(stays).take(replicas - 1).copied().collect();
             if !down.is_empty() {
                 let zone = |node: &NodeId| metadata.nodes[node].zone.clone();
                 situation.around.elsewhere.insert(number, down.iter().map(zone).collect());
@@ -114,8 +114,8 @@ impl Situation {
                 count(self.waiting.len())
             ));
         }
-        if self.nodes.len() < self.copies {
-            let (have, want) = (self.nodes.len(), self.copies);
+        if self.nodes.len() < self.replicas {
+            let (have, want) = (self.nodes.len(), self.replicas);
             let nodes = if have == 1 { "1 node".to_string() } else { format!("{have} nodes") };
             warnings.push(format!("{nodes} can hold copies: partitions have {have} instead of {want}"));
         }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::failover::{Configuration, Registry};
 use crate::metadata::tests as fixtures;
-use crate::placement::{Assignment, Candidate, place, place_copies};
+use crate::placement::{Assignment, Candidate, place, place_replicas};
 use dcache_protocol::control::ClusterSpec;
 use dcache_protocol::{Incarnation, NodeRecord, NodeState};
 use proptest::prelude::*;
@@ -18,18 +18,18 @@ fn zone_of(id: u64, zones: &[&str]) -> String {
 }
 
 /// A cluster whose every copy is in sync.
-fn cluster(partitions: u16, copies: u8, nodes: Vec<NodeRecord>) -> Metadata {
+fn cluster(partitions: u16, replicas: u8, nodes: Vec<NodeRecord>) -> Metadata {
     let candidates: Vec<Candidate> = nodes
         .iter()
         .filter(|node| node.share == Share::Full)
         .map(|node| Candidate { id: node.id, weight: node.weight, zone: node.zone.clone() })
         .collect();
-    let table = place_copies(&place(partitions, &candidates, &[]), &candidates, usize::from(copies) + 1, &[]);
+    let table = place_replicas(&place(partitions, &candidates, &[]), &candidates, usize::from(replicas) + 1, &[]);
     let mut metadata = Metadata {
         name: "test".into(),
         partitions,
         nodes: nodes.into_iter().map(|node| (node.id, node)).collect(),
-        spec: fixtures::cluster(3).spec.map(|spec| ClusterSpec { partitions, copies, ..spec }),
+        spec: fixtures::cluster(3).spec.map(|spec| ClusterSpec { partitions, replicas, ..spec }),
         ..Metadata::empty()
     };
     let holders = |all: &Assignment| all.primary.iter().chain(&all.backups).copied().collect::<Vec<_>>();
@@ -42,8 +42,8 @@ fn in_sync(registry: &Registry, holders: &[NodeId]) -> Configuration {
     Configuration { primary: members.first().copied(), in_sync: members, ..Configuration::new(holders.to_vec()) }
 }
 
-fn equal(count: u64, copies: u8, zones: &[&str]) -> Metadata {
-    cluster(1024, copies, (1..=count).map(|id| node(id, &zone_of(id, zones))).collect())
+fn equal(count: u64, replicas: u8, zones: &[&str]) -> Metadata {
+    cluster(1024, replicas, (1..=count).map(|id| node(id, &zone_of(id, zones))).collect())
 }
 
 fn request(kind: OperationKind, nodes: &[&str]) -> PlanRequest {
@@ -92,7 +92,7 @@ fn counts(table: &[Vec<NodeId>], are_primaries: bool) -> BTreeMap<NodeId, usize>
     counts
 }
 
-fn copies_made(plan: &Plan) -> usize {
+fn replicas_created(plan: &Plan) -> usize {
     plan.moves.iter().map(|each| each.to.iter().filter(|node| !each.from.contains(node)).count()).sum()
 }
 
@@ -111,18 +111,23 @@ fn ranges(table: &[Vec<NodeId>]) -> usize {
 
 /// The least number of copies that any table makes which gives every node its share, rounded down or up as is cheapest. Zones
 /// have their parts by their nodes, none more than its cap, and nodes share their zone's part. All weights are equal.
-fn least(today: &BTreeMap<NodeId, usize>, nodes: &BTreeMap<NodeId, String>, partitions: usize, copies: usize) -> usize {
+fn least(
+    today: &BTreeMap<NodeId, usize>,
+    nodes: &BTreeMap<NodeId, String>,
+    partitions: usize,
+    replicas: usize,
+) -> usize {
     let zones: BTreeSet<&String> = nodes.values().collect();
-    let copies = copies.min(nodes.len());
+    let replicas = replicas.min(nodes.len());
     let size = |zone: &String| nodes.values().filter(|of| *of == zone).count();
-    let cap = (copies.div_ceil(zones.len())..=copies)
-        .find(|cap| zones.iter().map(|zone| size(zone).min(*cap)).sum::<usize>() >= copies)
+    let cap = (replicas.div_ceil(zones.len())..=replicas)
+        .find(|cap| zones.iter().map(|zone| size(zone).min(*cap)).sum::<usize>() >= replicas)
         .expect("nodes for all copies");
     let limit = |zone: &String| cap.min(size(zone)) * partitions;
     let mut full: BTreeSet<&String> = BTreeSet::new();
     let (left, members) = loop {
         let open = || zones.iter().copied().filter(|zone| !full.contains(*zone));
-        let left = partitions * copies - full.iter().map(|zone| limit(zone)).sum::<usize>();
+        let left = partitions * replicas - full.iter().map(|zone| limit(zone)).sum::<usize>();
         let members: usize = open().map(size).sum();
         let over: Vec<&String> = open().filter(|zone| left * size(zone) > limit(zone) * members).collect();
         if over.is_empty() {
@@ -146,7 +151,7 @@ fn least(today: &BTreeMap<NodeId, usize>, nodes: &BTreeMap<NodeId, String>, part
         gains.push(if left * size(zone) % members > 0 { kept(zone, floor + 1) - kept(zone, floor) } else { 0 });
     }
     gains.sort_unstable_by(|a, b| b.cmp(a));
-    partitions * copies - sum - gains.into_iter().take(rest).sum::<usize>()
+    partitions * replicas - sum - gains.into_iter().take(rest).sum::<usize>()
 }
 
 struct Step {
@@ -160,8 +165,8 @@ struct Step {
 }
 
 /// Follows a cluster from 3 over 4, 6 and 5 to 3 nodes, and checks each plan.
-fn followed(copies: u8, zones: &[&str]) -> Vec<Step> {
-    let mut metadata = equal(3, copies, zones);
+fn followed(replicas: u8, zones: &[&str]) -> Vec<Step> {
+    let mut metadata = equal(3, replicas, zones);
     let mut steps = Vec::new();
     for (adds, drains) in [(&[4u64][..], &[][..]), (&[5, 6], &[]), (&[], &[2u64][..]), (&[], &[1, 5])] {
         for id in adds {
@@ -183,7 +188,7 @@ fn followed(copies: u8, zones: &[&str]) -> Vec<Step> {
             .map(|node| (node.id, node.zone.clone()))
             .collect();
         let (before, table) = (tables(&metadata), tables(&after));
-        let wanted = (usize::from(copies) + 1).min(nodes.len());
+        let wanted = (usize::from(replicas) + 1).min(nodes.len());
         for holders in &table {
             let distinct: BTreeSet<&NodeId> = holders.iter().collect();
             assert_eq!((holders.len(), distinct.len()), (wanted, wanted), "{holders:?}");
@@ -202,7 +207,7 @@ fn followed(copies: u8, zones: &[&str]) -> Vec<Step> {
         assert_eq!(again.moves, [], "nothing is left to move");
         let name = format!("{} to {} nodes", counts(&before, false).len(), nodes.len());
         // A node of a single copy holds its share of primaries, whatever the zones.
-        let lower = match copies {
+        let lower = match replicas {
             0 => nodes.keys().map(|id| (*id, String::new())).collect(),
             _ => nodes.clone(),
         };
@@ -211,14 +216,14 @@ fn followed(copies: u8, zones: &[&str]) -> Vec<Step> {
             .map(|(id, zone)| Candidate {
                 id: *id,
                 weight: 100,
-                zone: if copies == 0 { String::new() } else { zone.clone() },
+                zone: if replicas == 0 { String::new() } else { zone.clone() },
             })
             .collect();
         let today: Vec<Assignment> =
             before.iter().map(|all| Assignment { primary: Some(all[0]), backups: all[1..].to_vec() }).collect();
         let around = crate::placement::Around::default();
         let quotas = counts(&table, true).into_iter().map(|(node, count)| (node, count as u16)).collect();
-        let shares = crate::placement::shares_of_copies(&candidates, wanted, &today, &around, &quotas);
+        let shares = crate::placement::replica_shares(&candidates, wanted, &today, &around, &quotas);
         assert!(shares.iter().all(|(node, share)| held[node] as u64 == *share), "{held:?} for {shares:?}");
         let all = crate::placement::place_holders(&candidates, wanted, &today, &around, &shares);
         let new =
@@ -226,8 +231,8 @@ fn followed(copies: u8, zones: &[&str]) -> Vec<Step> {
         let flow = before.iter().zip(&all).map(new).sum();
         steps.push(Step {
             name,
-            made: copies_made(&plan),
-            least: least(&counts(&before, false), &lower, 1024, usize::from(copies) + 1),
+            made: replicas_created(&plan),
+            least: least(&counts(&before, false), &lower, 1024, usize::from(replicas) + 1),
             changed: primaries_changed(&plan),
             roles: roles_changed(&plan),
             ranges: ranges(&table),
@@ -240,10 +245,10 @@ fn followed(copies: u8, zones: &[&str]) -> Vec<Step> {
 
 #[test]
 fn no_plan_copies_more_than_it_must() {
-    for copies in 0..3 {
+    for replicas in 0..3 {
         for zones in [&["a"][..], &["a", "b"], &["a", "b", "c"], &["a", "b", "c", "d", "e"]] {
-            for step in followed(copies, zones) {
-                let name = format!("{copies} further copies in {zones:?}, {}", step.name);
+            for step in followed(replicas, zones) {
+                let name = format!("{replicas} further copies in {zones:?}, {}", step.name);
                 // Zones of unlike sizes can make it impossible to copy no more than nodes lack.
                 assert!(step.flow >= step.least, "{name}: {} is less than nodes lack", step.flow);
                 assert_eq!(step.made, step.flow, "{name}: of these, nodes lack {}", step.least);
@@ -273,7 +278,7 @@ fn a_node_that_is_back_becomes_primary_of_what_it_has_copies_of() {
         fail(&mut metadata, 2);
         metadata.nodes.entry(NodeId(2)).and_modify(|node| node.state = NodeState::Up);
         let plan = planned(&metadata, &request(OperationKind::Rebalance, &[]));
-        assert_eq!((copies_made(&plan), plan.bytes), (0, 0), "{nodes} nodes");
+        assert_eq!((replicas_created(&plan), plan.bytes), (0, 0), "{nodes} nodes");
         let share = 1024 / nodes as usize;
         assert!((share..=share + 1).contains(&plan.moves.len()), "{} moves of {share}", plan.moves.len());
         assert!(plan.moves.iter().all(|each| each.to[0] == "n2"));
@@ -303,7 +308,7 @@ fn what_cannot_be_planned_is_refused_with_what_to_do() {
     let pins = vec![PartitionId(0), PartitionId(1024)];
     let all = PlanRequest { pins: pins.clone(), ..request(OperationKind::Rebalance, &[]) };
     assert_eq!(failed(&metadata, &all).to_string(), "there is no partition 1024: they are numbered 0 to 1023");
-    let holder = metadata.nodes[&metadata.table[0].copies[0]].name.clone();
+    let holder = metadata.nodes[&metadata.table[0].replicas[0]].name.clone();
     let drain = PlanRequest { pins: pins[..1].to_vec(), ..request(OperationKind::Drain, &[&holder]) };
     assert_eq!(failed(&metadata, &drain), PlanError::Pinned { partition: PartitionId(0), node: holder });
     let down = NodeRecord { share: Share::Joined, state: NodeState::Down, ..node(4, "a") };
@@ -349,8 +354,8 @@ fn nodes_that_are_down_keep_what_they_have_and_what_waits_stays() {
     // Its own drain is the exception: others are sent what it had, but for what only it had.
     let plan = planned(&metadata, &request(OperationKind::Remove, &["n3"]));
     assert!(plan.moves.iter().all(|each| !each.to.contains(&"n3".to_string())));
-    let left = plan.shares.iter().find(|share| share.node == "n3").expect("held something").copies_after;
-    let alone = |all: &&Configuration| all.primary.is_none() && all.copies.contains(&NodeId(3));
+    let left = plan.shares.iter().find(|share| share.node == "n3").expect("held something").replicas_after;
+    let alone = |all: &&Configuration| all.primary.is_none() && all.replicas.contains(&NodeId(3));
     assert_eq!(usize::from(left), metadata.table.iter().filter(alone).count());
 }
 
@@ -363,9 +368,9 @@ fn partitions_that_lack_copies_get_them() {
         metadata.table[number] = in_sync(&registry, &[holder]);
     }
     let plan = planned(&metadata, &request(OperationKind::Rebalance, &[]));
-    assert_eq!(copies_made(&plan), 100);
+    assert_eq!(replicas_created(&plan), 100);
     assert_eq!(plan.bytes, 100 * 100);
-    assert!(carried_out(&metadata, &plan).table.iter().all(|partition| partition.copies.len() == 3));
+    assert!(carried_out(&metadata, &plan).table.iter().all(|partition| partition.replicas.len() == 3));
     let fewer = planned(&metadata, &request(OperationKind::Drain, &["n1", "n2"]));
     assert!(fewer.warnings.contains(&"2 nodes can hold copies: partitions have 2 instead of 3".into()));
 }
@@ -469,10 +474,10 @@ fn by(by: Balance, kind: OperationKind, nodes: &[&str]) -> PlanRequest {
 #[test]
 fn bytes_and_requests_are_balanced_within_bounds_and_with_few_moves() {
     for what in [Balance::Memory, Balance::Load] {
-        for (copies, zones) in [(0, &["a"][..]), (1, &["a"]), (1, &["a", "b", "c"]), (2, &["a", "b", "c"])] {
-            let metadata = equal(9, copies, zones);
+        for (replicas, zones) in [(0, &["a"][..]), (1, &["a"]), (1, &["a", "b", "c"]), (2, &["a", "b", "c"])] {
+            let metadata = equal(9, replicas, zones);
             let load = skewed(&metadata);
-            let name = format!("{what}, {copies} further copies in {zones:?}");
+            let name = format!("{what}, {replicas} further copies in {zones:?}");
             let plan = plan(&metadata, &load, &by(what, OperationKind::Rebalance, &[])).expect("is planned");
             assert!(plan.imbalance_after <= 5.0, "{name}: {} % to {} %", plan.imbalance_before, plan.imbalance_after);
             assert!(plan.moves.len() <= 30, "{name}: {} moves", plan.moves.len());
@@ -481,12 +486,16 @@ fn bytes_and_requests_are_balanced_within_bounds_and_with_few_moves() {
             assert_eq!(again.moves, [], "{name}: nothing is left to move");
             let zone = |node: &NodeId| metadata.nodes[node].zone.clone();
             for holders in tables(&after) {
-                assert_eq!(holders.iter().collect::<BTreeSet<_>>().len(), usize::from(copies) + 1);
+                assert_eq!(holders.iter().collect::<BTreeSet<_>>().len(), usize::from(replicas) + 1);
                 let spread = holders.iter().map(zone).collect::<BTreeSet<_>>().len();
                 assert_eq!(spread, zones.len().min(holders.len()), "{name}");
             }
-            if what == Balance::Load && copies > 0 {
-                assert!(copies_made(&plan) * 2 <= plan.moves.len() + 1, "{name}: {} copied", copies_made(&plan));
+            if what == Balance::Load && replicas > 0 {
+                assert!(
+                    replicas_created(&plan) * 2 <= plan.moves.len() + 1,
+                    "{name}: {} copied",
+                    replicas_created(&plan)
+                );
             }
         }
     }
@@ -556,7 +565,7 @@ proptest! {
 
     #[test]
     fn any_plan_is_whole_and_the_same_everywhere_and_leaves_nothing_to_plan(
-        nodes in drawn(), copies in 0u8..4, what in 0usize..3, pins in prop::collection::vec(0u16..64, 0..6),
+        nodes in drawn(), replicas in 0u8..4, what in 0usize..3, pins in prop::collection::vec(0u16..64, 0..6),
         bytes in prop::collection::vec(0u64..1000, 64),
     ) {
         // First all that are not new hold their share; then some fail, some are drained, and the new ones come.
@@ -566,7 +575,7 @@ proptest! {
             ..node(id, ["a", "b", "c"][drawn.zone])
         }).collect();
         prop_assume!(records.iter().any(|record| record.share == Share::Full));
-        let mut metadata = cluster(64, copies, records);
+        let mut metadata = cluster(64, replicas, records);
         for (drawn, id) in nodes.iter().zip(1u64..) {
             if drawn.is_down {
                 fail(&mut metadata, id);
@@ -607,7 +616,7 @@ proptest! {
             };
             let down = holders.iter().filter(|node| is_kept(node)).count();
             prop_assert!(holders.iter().all(|node| candidates.contains(node) || is_kept(node)));
-            prop_assert_eq!(holders.len(), (usize::from(copies) + 1).min(candidates.len() + down));
+            prop_assert_eq!(holders.len(), (usize::from(replicas) + 1).min(candidates.len() + down));
         }
         let again = self::plan(&after, &load, &request).expect("is planned");
         prop_assert_eq!(again.moves, vec![]);

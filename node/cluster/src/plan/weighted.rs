@@ -103,7 +103,7 @@ impl<'a> LoadTable<'a> {
         LoadTable {
             numbers: nodes.iter().enumerate().map(|(number, node)| (*node, number)).collect(),
             zones: situation.nodes.iter().map(|node| (node.id, node.zone.as_str())).collect(),
-            zone_cap: zone_cap(&situation.nodes, situation.copies),
+            zone_cap: zone_cap(&situation.nodes, situation.replicas),
             after: situation.today.clone(),
             held: vec![0; nodes.len()],
             target: vec![0; nodes.len()],
@@ -169,7 +169,7 @@ impl<'a> LoadTable<'a> {
         for partition in 0..self.after.len() {
             if !self.situation.is_fixed(partition) {
                 let down = self.situation.down.get(&partition).map_or(0, Vec::len);
-                let wanted = (self.situation.copies - down).clamp(1, self.nodes.len());
+                let wanted = (self.situation.replicas - down).clamp(1, self.nodes.len());
                 let had = self.after[partition].first().copied();
                 let known = &self.numbers;
                 self.after[partition].retain(|node| known.contains_key(node));
@@ -186,23 +186,23 @@ impl<'a> LoadTable<'a> {
             let (ops, bytes) = all(partition);
             (std::cmp::Reverse(if self.by == Balance::Load { ops } else { bytes }), *partition)
         });
-        let mut copies = vec![0i128; self.nodes.len()];
+        let mut replicas = vec![0i128; self.nodes.len()];
         for node in self.after.iter().flatten() {
-            self.numbers.get(node).into_iter().for_each(|number| copies[*number] += 1);
+            self.numbers.get(node).into_iter().for_each(|number| replicas[*number] += 1);
         }
         for partition in missing {
             let down = self.situation.down.get(&partition).map_or(0, Vec::len);
-            let wanted = (self.situation.copies - down).clamp(1, self.nodes.len());
+            let wanted = (self.situation.replicas - down).clamp(1, self.nodes.len());
             while self.after[partition].len() < wanted {
                 let free = self.nodes.iter().enumerate().filter(|(_, node)| !self.after[partition].contains(node));
                 let emptiest = free.min_by(|(a, of_a), (b, of_b)| {
                     let full = |node: &NodeId| !self.has_zone_room(partition, *node, None);
                     let by_weight = |held: &[i128]| self.for_weight(held[*a], *a, held[*b], *b);
-                    let less = by_weight(&self.held).then(by_weight(&copies));
+                    let less = by_weight(&self.held).then(by_weight(&replicas));
                     full(of_a).cmp(&full(of_b)).then(less).then(a.cmp(b))
                 });
                 let Some((number, node)) = emptiest.map(|(number, node)| (number, *node)) else { break };
-                copies[number] += 1;
+                replicas[number] += 1;
                 self.after[partition].push(node);
             }
             self.choose_primary(partition);
@@ -235,12 +235,12 @@ impl<'a> LoadTable<'a> {
         let weights: i128 = (0..self.nodes.len()).map(weight).sum();
         let mut giants = Vec::new();
         let mut floor = vec![0u64; self.nodes.len()];
-        let mut copies = 0i128;
+        let mut replicas = 0i128;
         for partition in 0..self.after.len() {
             for node in self.after[partition].clone() {
                 let Some(number) = self.numbers.get(&node).copied() else { continue };
                 let value = self.value(partition, node);
-                copies += i128::from(self.gives(partition, node));
+                replicas += i128::from(self.gives(partition, node));
                 if value * weights > total * weight(number) {
                     floor[number] += value as u64;
                     self.giants.insert(partition);
@@ -257,7 +257,7 @@ impl<'a> LoadTable<'a> {
             .into_iter()
             .map(i128::from)
             .collect();
-        let mean = total / copies.max(1);
+        let mean = total / replicas.max(1);
         self.tolerance = self.target.iter().map(|target| (target * TOLERANCE_PERCENT / 100).max(mean)).collect();
         giants
     }

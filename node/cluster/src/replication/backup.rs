@@ -1,6 +1,6 @@
 //! What a copy does with what the primary sends: entries, and in a full sync the pieces of its store.
 
-use super::{Body, CopyData, Entry, Position, Replica, ReplicaOutput, broken};
+use super::{Body, Entry, Position, Replica, ReplicaData, ReplicaOutput, broken};
 use crate::failover::Configuration;
 use crate::replication::EffectBytes;
 
@@ -13,7 +13,7 @@ impl Replica {
         term_start: u64,
         out: &mut Vec<ReplicaOutput>,
     ) -> Body {
-        if self.data == CopyData::None {
+        if self.data == ReplicaData::None {
             return self.behind_of(None);
         }
         let term = self.configuration.term;
@@ -78,7 +78,7 @@ impl Replica {
     /// A place of this log that the primary's has, if it goes back so far.
     fn known(&self) -> Option<Position> {
         let known = || self.log.position(self.commit).unwrap_or(self.log.base());
-        (self.data != CopyData::None).then(known)
+        (self.data != ReplicaData::None).then(known)
     }
 
     /// Throws away what comes after an entry.
@@ -88,7 +88,7 @@ impl Replica {
     }
 
     fn behind_of(&mut self, known: Option<Position>) -> Body {
-        self.awaits_sync |= !matches!(self.data, CopyData::Some { .. });
+        self.awaits_sync |= !matches!(self.data, ReplicaData::Some { .. });
         Body::Behind { known, attempt: self.attempt }
     }
 
@@ -123,7 +123,7 @@ impl Replica {
             return None;
         }
         let due = match self.data {
-            CopyData::Some { next, .. } if !is_old => next,
+            ReplicaData::Some { next, .. } if !is_old => next,
             _ if self.awaits_sync || is_old => 0,
             _ => return None,
         };
@@ -144,17 +144,17 @@ impl Replica {
             return self.ask_anew(out);
         }
         out.push(ReplicaOutput::Load(state));
-        self.data = CopyData::Some { next: index + 1, end };
+        self.data = ReplicaData::Some { next: index + 1, end };
         self.finish_sync();
         Some(if self.has_data() { self.ack(self.log.last().seq) } else { Body::Loaded { attempt, index } })
     }
 
     /// All data is there when everything is applied that any of the chunks may have.
     fn finish_sync(&mut self) {
-        if let CopyData::Some { end: Some(end), .. } = self.data
+        if let ReplicaData::Some { end: Some(end), .. } = self.data
             && (self.applied >= end || broken!(self, WholeBeforeEnd))
         {
-            self.data = CopyData::All;
+            self.data = ReplicaData::All;
             self.attempt += 1;
         }
     }
@@ -162,7 +162,7 @@ impl Replica {
     /// The sync that is awaited or runs will not be finished.
     pub(super) fn ask_anew(&mut self, out: &mut Vec<ReplicaOutput>) -> Option<Body> {
         match self.data {
-            CopyData::Some { .. } => self.clear(out),
+            ReplicaData::Some { .. } => self.clear(out),
             _ if self.awaits_sync => self.attempt += 1,
             _ => return None,
         }

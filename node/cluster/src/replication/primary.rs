@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// What a primary knows of another copy.
 #[derive(Debug)]
-pub(super) struct CopyState {
+pub(super) struct ReplicaProgress {
     member: Member,
     /// In sync or learning. Who is neither is remembered for `floor`, until its node comes back as another member.
     is_wanted: bool,
@@ -64,7 +64,7 @@ pub(super) enum NextChunk {
     Nothing,
 }
 
-impl CopyState {
+impl ReplicaProgress {
     /// Nothing it has counts any more.
     pub(super) fn lose(&mut self) {
         (self.acked, self.applied, self.has_data, self.sync) = (None, 0, false, None);
@@ -117,7 +117,7 @@ impl Replica {
                 continue;
             }
             let floor = known.map_or(0, |index| self.peers.swap_remove(index).floor);
-            self.peers.push(CopyState {
+            self.peers.push(ReplicaProgress {
                 member,
                 is_wanted: true,
                 acked: None,
@@ -155,11 +155,11 @@ impl Replica {
         self.peers.iter().position(|peer| peer.member == member && peer.is_wanted)
     }
 
-    fn peer(&self, member: Member) -> Option<&CopyState> {
+    fn peer(&self, member: Member) -> Option<&ReplicaProgress> {
         self.peers.iter().find(|peer| peer.member == member && peer.is_wanted)
     }
 
-    fn lag_of(&self, peer: &CopyState) -> Lag {
+    fn lag_of(&self, peer: &ReplicaProgress) -> Lag {
         let end = self.log.last().seq;
         let standing = match &peer.sync {
             _ if self.configuration.in_sync.contains(&peer.member) => SyncState::InSync,
@@ -187,7 +187,7 @@ impl Replica {
 
     pub(super) fn is_primary_idle(&self) -> bool {
         let end = self.log.last().seq;
-        let is_level = |peer: &CopyState| {
+        let is_level = |peer: &ReplicaProgress| {
             peer.acked == Some(end)
                 && peer.applied >= end
                 && self.configuration.in_sync.contains(&peer.member)
@@ -483,7 +483,7 @@ impl Replica {
 
     /// Where a peer on its way needs the log from.
     pub(super) fn needed_by_peers(&self) -> u64 {
-        self.peers.iter().filter_map(CopyState::needs).min().unwrap_or(u64::MAX)
+        self.peers.iter().filter_map(ReplicaProgress::needs).min().unwrap_or(u64::MAX)
     }
 
     pub(super) fn is_syncing(&self) -> bool {
@@ -493,8 +493,8 @@ impl Replica {
     /// The log became too long for those that are still on their way. Their next word is answered by that.
     pub(super) fn end_syncs_without_log(&mut self) {
         let base = self.log.base().seq;
-        let lacks = |peer: &&mut CopyState| peer.sync.is_some() && peer.needs().is_some_and(|needs| needs < base);
-        self.peers.iter_mut().filter(lacks).for_each(CopyState::lose);
+        let lacks = |peer: &&mut ReplicaProgress| peer.sync.is_some() && peer.needs().is_some_and(|needs| needs < base);
+        self.peers.iter_mut().filter(lacks).for_each(ReplicaProgress::lose);
     }
 
     /// `(attempt, seq)`: the sync the peer is at or would ask for next, and the end of the log it has.
@@ -540,12 +540,12 @@ impl Replica {
         }
         // What was there when the term began may have been acknowledged.
         let needed = self.commit.max(self.term_start);
-        let has_all = |peer: &CopyState| {
+        let has_all = |peer: &ReplicaProgress| {
             let has_data = peer.has_data || broken!(self, ExpandsBeforeEnd);
             // A log that begins after something that others in sync lack could not follow one of these as primary.
             has_data && peer.begins <= self.commit && peer.acked.is_some_and(|acked| acked >= needed)
         };
-        let is_learner = |peer: &CopyState| {
+        let is_learner = |peer: &ReplicaProgress| {
             let is_late = self.is_late(peer) && !broken!(self, TakesInWhoIsLate);
             peer.is_wanted && !is_late && !self.configuration.in_sync.contains(&peer.member)
         };
@@ -568,7 +568,7 @@ impl Replica {
     }
 
     /// Whether another copy acts on something older than this one does, and may drop what it has when it goes on.
-    fn is_late(&self, peer: &CopyState) -> bool {
+    fn is_late(&self, peer: &ReplicaProgress) -> bool {
         peer.agreed.is_some_and(|(agreed, _)| agreed < self.configuration.version)
     }
 

@@ -22,7 +22,7 @@ fn agreed(generation: u64, term: u64, version: u64, primary: Option<u64>, in_syn
         version,
         primary: primary.map(member),
         in_sync: in_sync.iter().copied().map(member).collect(),
-        copies: (1..=3).map(NodeId).collect(),
+        replicas: (1..=3).map(NodeId).collect(),
         moving: None,
         reviving: None,
         files_from: None,
@@ -35,7 +35,7 @@ fn effect(byte: u8) -> EffectBytes {
 
 /// Copies that hand each other every message at once, and the stores they fill: effects one after the other.
 struct Pair {
-    copies: BTreeMap<Member, (Replica, Vec<u8>)>,
+    replicas: BTreeMap<Member, (Replica, Vec<u8>)>,
     proposed: Vec<Change>,
     /// Pieces of what is in no other copy that were asked for.
     rests: Vec<(Member, Option<u64>)>,
@@ -43,34 +43,34 @@ struct Pair {
 
 impl Pair {
     fn new(nodes: &[u64]) -> Pair {
-        let copy = |node: &u64| {
+        let replica = |node: &u64| {
             let mut replica = Replica::new(member(*node), agreed(0, 0, 0, None, &[]), 1);
             replica.renew(ms(1000));
             (member(*node), (replica, Vec::new()))
         };
-        Pair { copies: nodes.iter().map(copy).collect(), proposed: Vec::new(), rests: Vec::new() }
+        Pair { replicas: nodes.iter().map(replica).collect(), proposed: Vec::new(), rests: Vec::new() }
     }
 
     fn of(&mut self, node: u64) -> &mut Replica {
-        &mut self.copies.get_mut(&member(node)).expect("a copy").0
+        &mut self.replicas.get_mut(&member(node)).expect("a copy").0
     }
 
     fn store(&self, node: u64) -> &[u8] {
-        &self.copies[&member(node)].1
+        &self.replicas[&member(node)].1
     }
 
     fn configure(&mut self, configuration: &Configuration, learners: &[u64]) {
         let learners: Vec<Member> = learners.iter().copied().map(member).collect();
-        for node in self.copies.keys().copied().collect::<Vec<Member>>() {
+        for node in self.replicas.keys().copied().collect::<Vec<Member>>() {
             let mut out = Vec::new();
-            let copy = self.copies.get_mut(&node).expect("a copy");
-            copy.0.configure(ms(0), configuration, learners.clone(), &mut out);
+            let replica = self.replicas.get_mut(&node).expect("a copy");
+            replica.0.configure(ms(0), configuration, learners.clone(), &mut out);
             self.carry_out(node, out);
         }
     }
 
     fn write(&mut self, node: u64, byte: u8) -> u64 {
-        let (replica, store) = self.copies.get_mut(&member(node)).expect("a copy");
+        let (replica, store) = self.replicas.get_mut(&member(node)).expect("a copy");
         let seq = replica.write(ms(0), Some(u64::from(byte)), effect(byte)).expect("serves");
         store.push(byte);
         seq
@@ -87,12 +87,12 @@ impl Pair {
         for output in out {
             let mut follows = Vec::new();
             let mut whose = from;
-            let (replica, store) = self.copies.get_mut(&from).expect("a copy");
+            let (replica, store) = self.replicas.get_mut(&from).expect("a copy");
             match output {
                 ReplicaOutput::Send(to, message) => {
                     whose = to;
-                    let Some(copy) = self.copies.get_mut(&to) else { continue };
-                    copy.0.receive(ms(100), message, &mut follows);
+                    let Some(other) = self.replicas.get_mut(&to) else { continue };
+                    other.0.receive(ms(100), message, &mut follows);
                 }
                 ReplicaOutput::Propose { change, .. } => self.proposed.push(change),
                 ReplicaOutput::Apply(effects) => store.extend(effects.iter().flatten()),
@@ -147,7 +147,7 @@ fn a_learner_gets_the_store_in_pieces_and_counts_before_it_is_agreed_to_be_in_sy
     pair.configure(&agreed(1, 1, 2, Some(1), &[1]), &[2]);
     pair.tick(1, ms(150));
     assert_eq!(pair.proposed, [Change::Expand(member(2)), Change::Expand(member(2))]);
-    pair.copies.retain(|copy, _| *copy == member(1));
+    pair.replicas.retain(|replica, _| *replica == member(1));
     let seq = pair.write(1, 21);
     pair.tick(1, ms(200));
     assert!(pair.of(1).commit() < seq, "the other counts already and does not answer");
@@ -193,12 +193,12 @@ fn a_learner_of_a_new_primary_needs_all_that_may_have_been_acknowledged() {
     pair.tick(1, ms(100));
     pair.tick(1, ms(200));
     pair.configure(&agreed(1, 1, 2, Some(1), &[1, 2]), &[]);
-    let learner = pair.copies.remove(&member(3)).expect("a copy");
+    let learner = pair.replicas.remove(&member(3)).expect("a copy");
     let seq = pair.write(1, 2);
     pair.tick(1, ms(300));
     assert_eq!(pair.of(1).commit(), seq, "acknowledged, which node 2 has not heard");
-    pair.copies.insert(member(3), learner);
-    pair.copies.remove(&member(1));
+    pair.replicas.insert(member(3), learner);
+    pair.replicas.remove(&member(1));
     pair.configure(&agreed(1, 2, 3, Some(2), &[1, 2]), &[3]);
     let known = Some(Position { term: 1, seq: 1 });
     let body = Body::Behind { known, attempt: 1 };
@@ -713,19 +713,19 @@ fn a_read_is_confirmed_by_an_entry_that_nobody_had_been_sent_before_it() {
 /// From node 1 alone to node 2 alone.
 fn on_its_way(version: u64, primary: u64, in_sync: &[u64]) -> Configuration {
     let moving = crate::failover::Moving { from: vec![NodeId(1)], to: vec![NodeId(2)] };
-    let copies = vec![NodeId(1), NodeId(2)];
-    Configuration { copies, moving: Some(moving), ..agreed(1, primary, version, Some(primary), in_sync) }
+    let replicas = vec![NodeId(1), NodeId(2)];
+    Configuration { replicas, moving: Some(moving), ..agreed(1, primary, version, Some(primary), in_sync) }
 }
 
 #[test]
 fn a_partition_that_moves_takes_along_what_is_in_no_other_copy_before_it_is_handed_over() {
     let mut pair = Pair::new(&[2]);
-    let alone = Configuration { copies: vec![NodeId(1)], ..agreed(1, 1, 1, Some(1), &[1]) };
+    let alone = Configuration { replicas: vec![NodeId(1)], ..agreed(1, 1, 1, Some(1), &[1]) };
     let mut primary = Replica::alone(member(1), &alone);
     primary.renew(ms(1000));
     assert!(primary.serves(ms(0)), "without a break");
     // Two pieces are there already.
-    pair.copies.insert(member(1), (primary, vec![1, 2]));
+    pair.replicas.insert(member(1), (primary, vec![1, 2]));
     pair.configure(&on_its_way(2, 1, &[1]), &[2]);
     assert_eq!(pair.of(1).addressee(), Some(NodeId(2)));
     pair.tick(1, ms(100));

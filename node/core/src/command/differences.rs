@@ -47,7 +47,7 @@ const VALKEY_8_1: &str = "From Valkey 8.1. Of the node asked.";
 const KEPT: &str = "Answers OK: users are kept by all nodes as soon as they are set, and there is no file.";
 const NOT_ON_DISK: &str = "Refused: see dcache namespace set --persist and dcache snapshot.";
 const OF_NODE: &str = "Of the node asked.";
-const COPIES: &str =
+const REPLICAS: &str =
     "Refused: nodes hold copies of each other's keys. See dcache cluster init --copies and dcache cluster failover.";
 const PLACED: &str = "Refused: slots are placed by dcache cluster init, and moved by dcache rebalance.";
 const FLUSH: &str = "With ASYNC and with SYNC everything is gone when the reply is there.";
@@ -113,7 +113,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("cluster|myshardid", "Every node is a shard of its own: its id."),
     ("cluster|nodes", "Every node is a master with the slots it serves. Copies are not shown, and ping times are 0."),
     ("cluster|replicas", "Always empty: copies are not shown to clients."),
-    ("cluster|replicate", COPIES),
+    ("cluster|replicate", REPLICAS),
     ("cluster|reset", "Refused: dcache cluster destroy does that."),
     ("cluster|saveconfig", "Refused: metadata is saved by itself."),
     ("cluster|set-config-epoch", "Refused: epochs grow with the metadata by themselves."),
@@ -153,7 +153,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
         "Atomic where one node has all keys, whatever requests without keys stand between them. Over several nodes the gateway runs one \
          request after the other, each by itself. With watched keys there, nothing runs and the answer is -EXECABORT.",
     ),
-    ("failover", COPIES),
+    ("failover", REPLICAS),
     (
         "fcall",
         "As EVAL. What a library keeps between calls in its own variables each thread for scripts keeps for itself.",
@@ -234,7 +234,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ),
     ("readwrite", "At the cluster door only, as in Redis Cluster."),
     ("replconf", "Knows what redis-cli --rdb says, and no more."),
-    ("replicaof", COPIES),
+    ("replicaof", REPLICAS),
     (
         "restore",
         "Reads streams of Redis 5.0 to 7.4, and what else 7.0 to 7.4 write, but not small hashes with fields that expire.",
@@ -254,7 +254,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
         "IFEQ is from Valkey 8.1. LEASE is dcache's own: nil, and nothing set, once anything has happened to the key since LEASE GET.",
     ),
     ("shutdown", "Refused: SIGTERM ends a node in order; dcache cluster drain NODE moves its keys before."),
-    ("slaveof", COPIES),
+    ("slaveof", REPLICAS),
     (
         "slowlog",
         "Of the node asked, which keeps 100,000 entries at most. A request that it had another node answer counts with the time there and back.",

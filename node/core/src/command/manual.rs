@@ -112,7 +112,7 @@ pub fn at_gateway(gateway: Gateway) -> &'static str {
         Gateway::Figures => {
             "All nodes answer for themselves, and their figures are added up. A node that is down is left out."
         }
-        Gateway::Copies => "The owners of what the client wrote are asked, at the cluster door too.",
+        Gateway::WaitForReplicas => "The owners of what the client wrote are asked, at the cluster door too.",
     }
 }
 

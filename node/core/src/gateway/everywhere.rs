@@ -163,7 +163,7 @@ impl AnsweredFanout<'_> {
 
     /// Whether a node that did not answer may, or another one for its slots. To flush twice before the client hears of it is to flush.
     fn may_ask_all_again(&self, error: ForwardError, is_of_slots: bool) -> bool {
-        let may_fail_over = is_of_slots && self.view.has_copies();
+        let may_fail_over = is_of_slots && self.view.has_replicas();
         self.has_time() && (error == ForwardError::NotOwner || error != ForwardError::Overloaded && may_fail_over)
     }
 

@@ -1,7 +1,7 @@
 //! Requests that other nodes forward, and pieces that stay here: they run if all their keys are ours, and not at all otherwise.
 
 use super::scripts::RunOrder;
-use super::{acted, blocking, copies, own_request, scripts, watched};
+use super::{acted, blocking, own_request, replica_wait, scripts, watched};
 use crate::access::Access;
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command};
@@ -111,7 +111,7 @@ pub(crate) fn serve(
         Ok(Progress::Request { consumed }) if consumed == request.len() => {
             let args = parser.args(request);
             match args.get(0).and_then(PeerCommand::of) {
-                Some(PeerCommand::Copies) => copies::answer(node, version, args, out),
+                Some(PeerCommand::ReplicaAcks) => replica_wait::answer(node, version, args, out),
                 Some(PeerCommand::Acts) => acted::answer(node, version, args, out),
                 Some(PeerCommand::Script) => scripts::answer(node, version, args, out),
                 Some(PeerCommand::Watch) => match watched::answer(node, view, database, args) {
@@ -221,8 +221,8 @@ pub(crate) fn run_served(
     out: &mut Vec<u8>,
     holds: &mut Vec<Hold>,
 ) -> Result<(), WireError> {
-    use command::Gateway::{Agreed, Copies, Local, Told};
-    if matches!(command.gateway, Local | Copies | Told | Agreed) {
+    use command::Gateway::{Agreed, Local, Told, WaitForReplicas};
+    if matches!(command.gateway, Local | WaitForReplicas | Told | Agreed) {
         let text = format!("ERR '{}' is answered by the node it is sent to and is never forwarded", command.name);
         return Err(WireError::Other(text));
     }

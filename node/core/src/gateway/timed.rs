@@ -17,7 +17,8 @@ use std::time::Duration;
 impl Fanout {
     /// Another node says how long it took for its part. Of several parts the longest counts: the others ran meanwhile.
     pub fn served_in(&mut self, times: ServedTimes) {
-        let all = |times: ServedTimes| u64::from(times.queue_us) + u64::from(times.run_us) + u64::from(times.copies_us);
+        let all =
+            |times: ServedTimes| u64::from(times.queue_us) + u64::from(times.run_us) + u64::from(times.replication_us);
         if all(times) > all(self.served) {
             self.served = times;
         }

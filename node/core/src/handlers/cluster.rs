@@ -311,14 +311,14 @@ pub fn asking(context: &mut Context<'_>) -> Result<(), WireError> {
 /// Copies here that are new enough answer reads, and what they cannot answer is forwarded.
 pub fn readonly(context: &mut Context<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
-    context.client.reads_copies = true;
+    context.client.reads_replicas = true;
     context.reply.ok();
     Ok(())
 }
 
 pub fn readwrite(context: &mut Context<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
-    context.client.reads_copies = false;
+    context.client.reads_replicas = false;
     context.reply.ok();
     Ok(())
 }
@@ -559,11 +559,12 @@ mod tests {
     }
 
     /// The metadata of an epoch in which what node 0 has is to have a copy on node 1, or has none.
-    fn of_epoch(epoch: u64, has_copies: bool) -> dcache_cluster::metadata::Metadata {
+    fn of_epoch(epoch: u64, has_replicas: bool) -> dcache_cluster::metadata::Metadata {
         let mut metadata = fixture::metadata(2);
         metadata.epoch = Epoch(epoch);
-        for partition in metadata.table.iter_mut().filter(|partition| has_copies && partition.holder() == Some(id(0))) {
-            partition.copies.push(id(1));
+        for partition in metadata.table.iter_mut().filter(|partition| has_replicas && partition.holder() == Some(id(0)))
+        {
+            partition.replicas.push(id(1));
         }
         metadata
     }
@@ -608,7 +609,7 @@ mod tests {
         cluster.publish(&of_epoch(6, true));
         assert_eq!(client.call(&["GET", &key]), "$-1\r\n");
         let next = crate::view::View::new(all_moved(), None, fixture::member(0), &Default::default(), None);
-        client.node.configure_copies(&next);
+        client.node.configure_replication(&next);
         let step = step_of(&mut client, &["GET", &key]);
         assert!(matches!(step, Step::Pause), "{step:?}");
         cluster.publish(&dcache_cluster::metadata::Metadata { epoch: Epoch(7), ..(*all_moved()).clone() });

@@ -148,7 +148,7 @@ pub fn reset(context: &mut Context<'_>) -> Result<(), WireError> {
     context.client.end_transaction();
     context.client.is_special = false;
     context.client.no_touch = false;
-    context.client.reads_copies = false;
+    context.client.reads_replicas = false;
     context.client.replies = Replies::All;
     context.client.set_database(0);
     context.client.set_version(Version::Resp2);

@@ -305,7 +305,7 @@ fn stats_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("total_error_replies", errors_since(&base, context).iter().map(|(_, count)| count).sum::<u64>());
     lines.add("dcache_forwarded", since(|t| t.forwarded));
     lines.add("dcache_forward_errors", since(|t| t.forward_errors));
-    lines.add("dcache_copy_reads", since(|t| t.copy_reads));
+    lines.add("dcache_copy_reads", since(|t| t.replica_reads));
     lines.add("dcache_served_for_peers", since(|t| t.served_for_peers));
 }
 

@@ -40,7 +40,7 @@ impl Invocation<'_> {
     /// Runs it and appends its reply. `Err`: nothing is appended, and the error is to stand in the reply's place.
     #[inline]
     pub fn run(&self, client: &mut ClientState, out: &mut Vec<u8>, holds: &mut Vec<Hold>) -> Result<(), WireError> {
-        match self.view.has_copies() {
+        match self.view.has_replicas() {
             false => self.run_unguarded(client, out),
             true => self.run_guarded(client, out, holds),
         }

@@ -25,7 +25,7 @@ fn has_limits(context: &Context<'_>) -> bool {
 
 /// Copies of other nodes' keys are theirs to count.
 pub(super) fn served_keys(context: &Context<'_>, database: u16) -> u64 {
-    match context.view.has_copies() {
+    match context.view.has_replicas() {
         false => context.node.engine().count(database),
         true => context
             .node
@@ -44,7 +44,7 @@ pub fn flushdb(context: &mut Context<'_>) -> Result<(), WireError> {
     // What memcached's clients have beside their values goes along.
     let notes = (context.database == 0).then_some(dcache_protocol::namespace::NOTES_DATABASE);
     for database in [context.database].into_iter().chain(notes) {
-        match context.view.has_copies() {
+        match context.view.has_replicas() {
             false => drop(context.node.engine().clear_database(database)),
             true => clear_own(context, Some(database))?,
         }
@@ -61,7 +61,7 @@ fn clear_own(context: &Context<'_>, database: Option<u16>) -> Result<(), WireErr
         |slot: &Slot| context.view.is_mine(*slot) && !context.view.is_replicated(context.view.partition_of(*slot));
     let clears = |slot: u16| Slot::new(slot).is_some_and(|slot| is_alone(&slot));
     context.node.engine().clear_slots_where(database, &clears);
-    context.node.clear_copied(context.view, database)
+    context.node.clear_replicated(context.view, database)
 }
 
 pub fn flushall(context: &mut Context<'_>) -> Result<(), WireError> {
@@ -73,7 +73,7 @@ pub fn flushall(context: &mut Context<'_>) -> Result<(), WireError> {
         context.reply.ok();
         return Ok(());
     }
-    match context.view.has_copies() {
+    match context.view.has_replicas() {
         false => context.node.engine().clear(),
         true => clear_own(context, None)?,
     }
@@ -110,7 +110,7 @@ pub fn role(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Where nothing is copied; otherwise it is `gateway::copies`'s.
+/// Where nothing is copied; otherwise it is `gateway::replica_wait`'s.
 pub fn wait(context: &mut Context<'_>) -> Result<(), WireError> {
     number::parse_integer(context.arg(1)).ok_or(WireError::NotInteger)?;
     let timeout = number::parse_integer(context.arg(2));

@@ -38,7 +38,7 @@ pub struct ClientState {
     pub no_touch: bool,
     pub(crate) access: Access,
     /// Copies that are new enough may answer reads of this client: `READONLY`.
-    pub reads_copies: bool,
+    pub reads_replicas: bool,
     pub replies: Replies,
     /// It wants [`crate::notifications::news`], and has been sent so many.
     pub(crate) news: Option<u64>,
@@ -113,7 +113,7 @@ impl ClientState {
             database,
             no_touch: false,
             access: Access::default(),
-            reads_copies: false,
+            reads_replicas: false,
             replies: Replies::All,
             news: None,
             closing: false,

@@ -38,7 +38,7 @@ fn memory_limit(node: &Node, view: &View) -> u64 {
 
 /// Keys that memcached's clients can ask this node's cache for.
 fn items(node: &Node, view: &View) -> u64 {
-    match view.has_copies() {
+    match view.has_replicas() {
         false => node.engine().count(0),
         true => node.engine().count_where(0, &|slot| Slot::new(slot).is_some_and(|slot| view.is_mine(slot))),
     }

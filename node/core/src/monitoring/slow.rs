@@ -40,7 +40,7 @@ pub(crate) enum SlowLogKind {
 pub(crate) enum Measurement {
     Took(Stages),
     /// And the copy that was waited for last.
-    Copied(Stages, Option<NodeId>),
+    Replicated(Stages, Option<NodeId>),
     RequestBytes(usize),
     ReplyBytes(usize),
 }
@@ -69,7 +69,7 @@ pub(crate) struct SlowEntry {
     pub value: u64,
     /// None: it is about bytes.
     pub stages: Option<Stages>,
-    pub last_copy: Option<NodeId>,
+    pub slowest_replica: Option<NodeId>,
     pub args: Vec<Vec<u8>>,
     pub remote: String,
     pub name: String,
@@ -194,7 +194,7 @@ impl SlowLogs {
         name: &str,
     ) -> bool {
         let (bounded_by, value, stages) = match measured {
-            Measurement::Took(stages) | Measurement::Copied(stages, _) => {
+            Measurement::Took(stages) | Measurement::Replicated(stages, _) => {
                 (SlowLogKind::Slow, micros(stages.total()), Some(stages))
             }
             Measurement::RequestBytes(bytes) => (SlowLogKind::LargeRequest, bytes as u64, None),
@@ -206,12 +206,22 @@ impl SlowLogs {
         }
         let has_only_waited = stages.is_some_and(|stages| !self.is_over(SlowLogKind::Slow, micros(stages.run)));
         let kind = if has_only_waited { SlowLogKind::Waited } else { bounded_by };
-        let last_copy = if let Measurement::Copied(_, last_copy) = measured { last_copy } else { None };
+        let slowest_replica =
+            if let Measurement::Replicated(_, slowest_replica) = measured { slowest_replica } else { None };
         let log = &self.logs[kind as usize];
         let id = log.next_id.fetch_add(1, Relaxed);
         let (remote, name) = (remote.to_owned(), name.to_owned());
         let mut entries = log.entries.lock();
-        entries.push_front(SlowEntry { id, unix_ms, value, stages, last_copy, args: beginnings(args), remote, name });
+        entries.push_front(SlowEntry {
+            id,
+            unix_ms,
+            value,
+            stages,
+            slowest_replica,
+            args: beginnings(args),
+            remote,
+            name,
+        });
         entries.truncate(length_max);
         true
     }

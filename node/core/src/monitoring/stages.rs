@@ -13,7 +13,7 @@ pub struct Stages {
     /// On the way to another node and back, with all that the other node does not tell apart.
     pub node: Duration,
     /// Until copies in sync had what the reply tells.
-    pub copies: Duration,
+    pub replication: Duration,
 }
 
 /// So many microseconds, or as many as there can be.
@@ -27,20 +27,20 @@ impl Stages {
     }
 
     pub fn total(&self) -> Duration {
-        self.queue + self.run + self.node + self.copies
+        self.queue + self.run + self.node + self.replication
     }
 
     /// As the node tells them that asked for another node's client. What is longer than an hour is told as that.
     pub fn told(&self) -> ServedTimes {
         let us = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
-        ServedTimes { queue_us: us(self.queue), run_us: us(self.run), copies_us: us(self.copies) }
+        ServedTimes { queue_us: us(self.queue), run_us: us(self.run), replication_us: us(self.replication) }
     }
 
     /// Of a request that took so long there and back, of which another node has told this.
     pub(crate) fn of_other(took: Duration, served: ServedTimes) -> Stages {
         let time = |us: u32| Duration::from_micros(us.into());
-        let (queue, run, copies) = (time(served.queue_us), time(served.run_us), time(served.copies_us));
-        Stages { queue, run, copies, node: took.saturating_sub(queue + run + copies) }
+        let (queue, run, replication) = (time(served.queue_us), time(served.run_us), time(served.replication_us));
+        Stages { queue, run, replication, node: took.saturating_sub(queue + run + replication) }
     }
 
     pub(crate) fn shown(&self) -> StageTimes {
@@ -48,7 +48,7 @@ impl Stages {
             queue_us: micros(self.queue),
             run_us: micros(self.run),
             node_us: micros(self.node),
-            copies_us: micros(self.copies),
+            replication_us: micros(self.replication),
         }
     }
 }

@@ -75,7 +75,7 @@ pub struct WorkerStats {
     pub forward_errors: Counter,
     pub served_for_peers: Counter,
     /// Reads that a copy answered of what another node serves.
-    pub copy_reads: Counter,
+    pub replica_reads: Counter,
     /// Nanoseconds in which requests waited: for their turn, for other nodes, for copies.
     waited: [Counter; 3],
     commands: Box<[CommandStats]>,
@@ -133,7 +133,7 @@ pub struct WorkerTotals {
     pub forwarded: u64,
     pub forward_errors: u64,
     pub served_for_peers: u64,
-    pub copy_reads: u64,
+    pub replica_reads: u64,
 }
 
 impl Stats {
@@ -162,7 +162,7 @@ impl Stats {
             totals.forwarded += worker.forwarded.read();
             totals.forward_errors += worker.forward_errors.read();
             totals.served_for_peers += worker.served_for_peers.read();
-            totals.copy_reads += worker.copy_reads.read();
+            totals.replica_reads += worker.replica_reads.read();
         }
         totals
     }
@@ -200,9 +200,9 @@ impl Stats {
     /// All time of all requests.
     pub fn stages(&self) -> Stages {
         let waited = |stage: usize| self.workers.iter().map(|worker| worker.waited[stage].read()).sum();
-        let [queue, node, copies] = [0, 1, 2].map(waited).map(Duration::from_nanos);
+        let [queue, node, replication] = [0, 1, 2].map(waited).map(Duration::from_nanos);
         let all = Duration::from_nanos(self.commands().iter().map(|totals| totals.nanoseconds).sum());
-        Stages { queue, run: all.saturating_sub(queue + node + copies), node, copies }
+        Stages { queue, run: all.saturating_sub(queue + node + replication), node, replication }
     }
 
     /// Errors by their first word.
@@ -237,7 +237,7 @@ impl WorkerStats {
             forwarded: Counter::default(),
             forward_errors: Counter::default(),
             served_for_peers: Counter::default(),
-            copy_reads: Counter::default(),
+            replica_reads: Counter::default(),
             waited: Default::default(),
             commands: (0..commands).map(|_| CommandStats::default()).collect(),
             partition_ops: (0..PARTITIONS_MAX).map(|_| Counter::default()).collect(),
@@ -270,7 +270,7 @@ impl WorkerStats {
     /// Requests that were counted took so long each.
     pub(crate) fn time(&self, command: usize, stages: &Stages, count: u64) {
         self.add_time(command, stages.total(), count);
-        for (counter, time) in self.waited.iter().zip([stages.queue, stages.node, stages.copies]) {
+        for (counter, time) in self.waited.iter().zip([stages.queue, stages.node, stages.replication]) {
             counter.add((time.as_nanos() as u64).wrapping_mul(count));
         }
     }

@@ -71,7 +71,7 @@ impl Node {
             memory_used_bytes: self.engine().used_bytes(),
             memory_limit_bytes: self.engine().limit_bytes(),
             resident_bytes,
-            items: if view.has_copies() { self.partition_figures().items.iter().sum() } else { self.items() },
+            items: if view.has_replicas() { self.partition_figures().items.iter().sum() } else { self.items() },
             connections: self.clients.count() as u64,
             connections_total: self.clients.total(),
             connections_rejected: self.clients.rejected(),
@@ -103,7 +103,7 @@ impl Node {
             forwarded: workers.forwarded,
             forward_errors: workers.forward_errors,
             served_for_peers: workers.served_for_peers,
-            copy_reads: workers.copy_reads,
+            replica_reads: workers.replica_reads,
             ..Traffic::default()
         };
         for figures in self.engine().figures() {

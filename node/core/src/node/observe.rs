@@ -43,7 +43,7 @@ impl Node {
     pub(crate) fn trace(&self, client: &Client, command: &'static Command, args: Args<'_>, stages: Stages) {
         let (at_unix_ms, took) = (self.wall_ms(), micros(stages.total()));
         self.tracer.show(client, keys_of(command, args), took, at_unix_ms, || SlowRequest {
-            last_copy: None,
+            slowest_replica: None,
             at_unix_ms,
             node: String::new(),
             value: took,
@@ -66,8 +66,8 @@ impl Node {
     /// The replies of these requests may go now.
     pub fn answered(&self, requests: Vec<HeldRequest>) {
         for held in requests {
-            let copies = self.now().saturating_sub(held.since);
-            let stages = Stages { copies, ..held.stages };
+            let replication = self.now().saturating_sub(held.since);
+            let stages = Stages { replication, ..held.stages };
             let stats = self.stats().worker(held.worker);
             stats.time(usize::from(held.command.id), &stages, held.count.into());
             let (text, unconfirmed) = held.unconfirmed;
@@ -101,8 +101,9 @@ impl Node {
             self.trace(client, held.command, args, stages);
         }
         let database = self.view().database(client.database.load(Relaxed));
-        let last_copy = keys_of(held.command, args).next().and_then(|key| self.last_copy_of(slot_in(database, key)));
-        let is_kept = self.log_slow(client, held.command, args, Measurement::Copied(stages, last_copy));
+        let slowest_replica =
+            keys_of(held.command, args).next().and_then(|key| self.slowest_replica_of(slot_in(database, key)));
+        let is_kept = self.log_slow(client, held.command, args, Measurement::Replicated(stages, slowest_replica));
         if is_kept && held.traced.is_none() {
             self.spans.tell_slow(client, held.command, stages);
         }

@@ -56,7 +56,7 @@ impl Node {
             node: String::new(),
             value: entry.value,
             stages: entry.stages.map(|stages| stages.shown()),
-            last_copy: entry.last_copy.and_then(|node| Some(view.node(node)?.name.clone())),
+            slowest_replica: entry.slowest_replica.and_then(|node| Some(view.node(node)?.name.clone())),
             client: if entry.name.is_empty() { entry.remote.clone() } else { entry.name.clone() },
             request: without_values(&entry.args, view.metadata.hides_key_names()),
         });

@@ -97,7 +97,7 @@ impl Upkeep {
     pub fn step(&self, node: &Node, worker: usize, workers: usize) -> bool {
         let begun = node.now();
         let is_over = || node.now().saturating_sub(begun) >= STEP_MAX;
-        let mut is_done = !node.tick_copies(worker, workers);
+        let mut is_done = !node.tick_replicas(worker, workers);
         if node.expires.load(Relaxed) {
             is_done &= self.expire(node, worker, workers.max(1), &is_over);
         }

@@ -6,7 +6,7 @@
 
 use super::comparing::Inventory;
 use super::staging::Stagings;
-use super::{Partition, UncopiedPiece, WantedChunk, effect, walk, wire};
+use super::{Partition, UnreplicatedChunk, WantedChunk, effect, walk, wire};
 use crate::node::Node;
 use crate::view::View;
 use bytes::Bytes;
@@ -217,14 +217,14 @@ impl Node {
     }
 
     /// Messages of another node, as its queue framed them. False: one of them is not one.
-    pub fn receive_copies(&self, from: Member, frames: &[&[u8]]) -> bool {
+    pub fn receive_replication_frames(&self, from: Member, frames: &[&[u8]]) -> bool {
         self.stir();
         let mut keys = Vec::new();
         frames.chunks(FRAMES_AHEAD).all(|frames| {
             frames.iter().for_each(|frame| self.expect(frame, &mut keys));
             self.engine().prefetch(&keys);
             keys.clear();
-            frames.iter().all(|frame| self.receive_copy(from, frame))
+            frames.iter().all(|frame| self.receive_replication_frame(from, frame))
         }) && {
             // What came may ask for more.
             self.read_pieces();
@@ -291,7 +291,7 @@ impl Node {
         }
     }
 
-    fn read_rest(&self, rest: UncopiedPiece) {
+    fn read_rest(&self, rest: UnreplicatedChunk) {
         let Some(partition) = self.replication.of(rest.partition) else { return };
         if !partition.state.lock().replica.as_ref().is_some_and(|replica| replica.wants_rest(rest.to)) {
             return;
@@ -312,7 +312,7 @@ impl Node {
         });
         if !is_told {
             // It is not written to for a moment. From the beginning then: a part that is told twice ends its value.
-            self.replication.rests.lock().push_back(UncopiedPiece { cursor: None, ..rest });
+            self.replication.rests.lock().push_back(UnreplicatedChunk { cursor: None, ..rest });
             return;
         }
         self.note_read(partition, next.flatten(), bytes, 1);

@@ -18,7 +18,7 @@
 
 use super::apply::{Applier, PIECE_BYTES};
 use super::effect::{self, Effect};
-use super::queue::CopyQueue;
+use super::queue::ReplicationQueue;
 use super::{Partition, Replication, WantedChunk, walk, wire};
 use dcache_cluster::failover::Member;
 use dcache_cluster::replication::{Body, Message, Replica, ReplicaOutput, SyncState};
@@ -111,7 +111,7 @@ impl Inventory {
     }
 
     /// Sends it for an attempt, unless it is on its way already. Returns the bytes of the fingerprints that went.
-    pub(super) fn send(&mut self, queue: &CopyQueue, number: PartitionId, to: Member, attempt: u64) -> u64 {
+    pub(super) fn send(&mut self, queue: &ReplicationQueue, number: PartitionId, to: Member, attempt: u64) -> u64 {
         let now = || Some(InventorySent { to, attempt, clearings: queue.clearings() });
         let mut bytes = 0;
         if self.written.is_none() && self.sent != now() {

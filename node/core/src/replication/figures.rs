@@ -5,7 +5,7 @@ use super::walk::walk;
 use crate::node::Node;
 use dcache_cluster::replication::{Replica, SyncState};
 use dcache_engine::Engine;
-use dcache_protocol::control::{CopyLag, LinkLag, ReplicationFigures};
+use dcache_protocol::control::{LinkLag, ReplicaLag, ReplicationFigures};
 use dcache_protocol::operation::MoveProgress;
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{NodeId, PartitionId};
@@ -91,7 +91,7 @@ impl Node {
                     ..LinkLag::default()
                 });
                 let in_sync = lag.standing == SyncState::InSync;
-                let mut copy = CopyLag {
+                let mut other = ReplicaLag {
                     partition: number as u16,
                     node: link.node.clone(),
                     in_sync,
@@ -104,19 +104,19 @@ impl Node {
                     let reached = replica.last().seq - lag.unacknowledged;
                     if let Some((at, _)) = state.marks.iter().find(|(_, seq)| lag.unacknowledged > 0 && *seq > reached)
                     {
-                        copy.lag_ms = now.saturating_sub(*at).as_millis() as u64;
-                        link.lag_ms = link.lag_ms.max(copy.lag_ms);
+                        other.lag_ms = now.saturating_sub(*at).as_millis() as u64;
+                        link.lag_ms = link.lag_ms.max(other.lag_ms);
                     }
                 } else {
                     link.building += 1;
                 }
-                if !in_sync || copy.entries > 0 {
-                    behind.push(copy);
+                if !in_sync || other.entries > 0 {
+                    behind.push(other);
                 }
             }
         }
-        behind.cold_sort_by_key(|copy| (copy.in_sync, Reverse(copy.lag_ms), Reverse(copy.entries)));
-        behind.truncate(CopyLag::MAX);
+        behind.cold_sort_by_key(|other| (other.in_sync, Reverse(other.lag_ms), Reverse(other.entries)));
+        behind.truncate(ReplicaLag::MAX);
         figures.behind = behind;
         figures.links = links.into_values().collect();
         figures

@@ -32,7 +32,7 @@ const ANSWER_WITHIN: Duration = Duration::from_millis(100);
 const WANTED_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
-pub(super) struct CopyFreshness {
+pub(super) struct ReplicaFreshness {
     /// When a read from a copy was asked for last, in microseconds, and 1.
     wanted_at: AtomicU64,
     /// When each node was asked last, and whether it answered.
@@ -67,7 +67,7 @@ impl Node {
             return false;
         }
         self.replication.freshness.wanted_at.store(micros(now), Relaxed);
-        if is_broken(Rule::CopiesAreFresh) {
+        if is_broken(Rule::ReplicaReadsAreFresh) {
             return true;
         }
         let fresh_at = partition.fresh_at.load(Relaxed);

@@ -13,7 +13,7 @@
 //! read, before or after: what no copy has is thrown away then, and a miss would say that it never was.
 
 use super::hold::{Hold, HoldState};
-use super::{ANY_COPY, CONFIRM, MINORITY, Replication, STRONG};
+use super::{ANY_REPLICA, CONFIRM, MINORITY, Replication, STRONG};
 use crate::command::{self, Command};
 use crate::node::Node;
 use crate::view::View;
@@ -90,7 +90,7 @@ impl GuardedRequest<'_> {
         if !is_strong && !self.command.is_write() {
             // What any copy may answer is never older than that; another node may serve it since the lease ended.
             let spec = || self.view.namespace(namespace);
-            if kind & (ANY_COPY | MINORITY) == ANY_COPY
+            if kind & (ANY_REPLICA | MINORITY) == ANY_REPLICA
                 && !self.node.has_lease(self.now.saturating_sub(spec().max_staleness()))
             {
                 return Err(WireError::NoLease);
@@ -115,7 +115,7 @@ impl GuardedRequest<'_> {
             && let Some(least) = self.view.namespace(namespace).min_in_sync
             && self.node.replication().in_sync(partition) < least
         {
-            return Err(WireError::TooFewCopies);
+            return Err(WireError::TooFewReplicas);
         }
         if is_strong {
             if begun.first.is_none() && !is_broken(Rule::ServesUnderLease) {

@@ -19,7 +19,7 @@ const SPARE_BYTES_MAX: usize = 1 << 20;
 
 /// What waits for one node.
 #[derive(Debug)]
-pub struct CopyQueue {
+pub struct ReplicationQueue {
     bytes: Mutex<Vec<u8>>,
     bytes_max: usize,
     /// Something was added since it was drained last.
@@ -28,7 +28,7 @@ pub struct CopyQueue {
     clearings: AtomicU64,
 }
 
-impl CopyQueue {
+impl ReplicationQueue {
     /// Adds one frame: `write` appends its content.
     pub(crate) fn push(&self, write: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = self.bytes.lock();
@@ -95,7 +95,7 @@ pub fn empty(bytes: &mut Vec<u8>) {
 /// The queues of all other nodes.
 #[derive(Debug)]
 pub struct Queues {
-    all: RwLock<BTreeMap<NodeId, Arc<CopyQueue>>>,
+    all: RwLock<BTreeMap<NodeId, Arc<ReplicationQueue>>>,
     bytes_max: usize,
 }
 
@@ -105,13 +105,13 @@ impl Queues {
         Queues { all: RwLock::default(), bytes_max }
     }
 
-    pub fn of(&self, node: NodeId) -> Arc<CopyQueue> {
+    pub fn of(&self, node: NodeId) -> Arc<ReplicationQueue> {
         if let Some(queue) = self.all.read().get(&node) {
             return Arc::clone(queue);
         }
         let empty = || {
             let (bytes, is_filled, lost, clearings) = Default::default();
-            Arc::new(CopyQueue { bytes, bytes_max: self.bytes_max, is_filled, lost, clearings })
+            Arc::new(ReplicationQueue { bytes, bytes_max: self.bytes_max, is_filled, lost, clearings })
         };
         Arc::clone(self.all.write().entry(node).or_insert_with(empty))
     }
@@ -122,7 +122,7 @@ impl Queues {
     }
 
     /// Nodes for which something waits, with their queues.
-    pub fn filled(&self) -> Vec<(NodeId, Arc<CopyQueue>)> {
+    pub fn filled(&self) -> Vec<(NodeId, Arc<ReplicationQueue>)> {
         let queues = self.all.read();
         let filled = queues.iter().filter(|(_, queue)| queue.is_filled());
         filled.map(|(node, queue)| (*node, Arc::clone(queue))).collect()

@@ -145,15 +145,17 @@ impl Node {
                 self.set_role(partition, BACKUP);
             }
         }
-        self.configure_copy(number, partition, agreed, &metadata.registry());
+        self.configure_replica(number, partition, agreed, &metadata.registry());
     }
 
     /// Whether a partition waits for its file. What was read of it goes if something else is agreed on.
     pub(super) fn awaits_file(&self, partition: &Partition, agreed: &Configuration) -> bool {
         let Some(awaited) = *partition.awaited.lock() else { return false };
         let me = self.config.member();
-        let is_copy = agreed.copies.contains(&me.node) && agreed.primary != Some(me) && !agreed.in_sync.contains(&me);
-        if is_copy && agreed.is_replicated() && agreed.generation == awaited.generation && agreed.reviving.is_none() {
+        let is_replica =
+            agreed.replicas.contains(&me.node) && agreed.primary != Some(me) && !agreed.in_sync.contains(&me);
+        if is_replica && agreed.is_replicated() && agreed.generation == awaited.generation && agreed.reviving.is_none()
+        {
             return true;
         }
         let _order = partition.order.lock();

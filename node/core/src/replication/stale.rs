@@ -151,7 +151,7 @@ mod tests {
     /// Node 1, which is to have a copy of node 0's partition 0.
     fn copying() -> Arc<Node> {
         let mut metadata = metadata(2);
-        metadata.table[0].copies = vec![id(0), id(1)];
+        metadata.table[0].replicas = vec![id(0), id(1)];
         let node = node(1, &metadata);
         node.publish(Arc::new(metadata), None);
         node
@@ -162,7 +162,7 @@ mod tests {
         let message = Message { from: member(0), generation: 1, term: 1, body };
         let mut bytes = Vec::new();
         wire::encode(PartitionId(0), &message, dcache_protocol::LEVEL, None, &mut bytes);
-        assert!(node.receive_copies(member(0), &[&bytes]));
+        assert!(node.receive_replication_frames(member(0), &[&bytes]));
         node.replication().flush();
         let mut said = Vec::new();
         node.replication().queues.of(id(0)).drain_into(&mut said);
@@ -206,14 +206,14 @@ mod tests {
             let before = held(&node);
             pass(Duration::ZERO);
             // The clock stands still, so a tick does all; its length is the engine's matter.
-            node.tick_copies(0, 1);
+            node.tick_replicas(0, 1);
             assert!(held(&node) < before);
             steps += 1;
             assert!(steps <= 5_000 / 256 + 2);
         }
         assert!(told(&node, chunk()).is_some_and(|said| matches!(said.body, Body::Ack { seq: 7, .. })));
         assert_eq!(held(&node), 1);
-        node.tick_copies(0, 1);
+        node.tick_replicas(0, 1);
         assert_eq!(held(&node), 1, "what came stays");
     }
 
@@ -238,7 +238,7 @@ mod tests {
         told(&node, chunk(attempt.wrapping_sub(1), 0, None));
         told(&node, chunk(attempt, 0, None));
         pass(Duration::ZERO);
-        node.tick_copies(0, 1);
+        node.tick_replicas(0, 1);
         assert_eq!(held(&node), FEW + 1, "what came stays");
         assert!(told(&node, chunk(attempt, 1, Some(7))).is_some_and(|said| matches!(said.body, Body::Ack { .. })));
         assert_eq!(held(&node), FEW + 1);
@@ -247,7 +247,7 @@ mod tests {
     #[test]
     fn the_only_copy_keeps_its_keys_while_its_node_is_taken_for_down() {
         // Further copies are asked for never, while it is down, or as it comes back.
-        for copied_from in [3, 1, 2] {
+        for replicated_from in [3, 1, 2] {
             let mut metadata = metadata(2);
             let node = node(0, &metadata);
             node.publish(Arc::new(metadata.clone()), None);
@@ -255,11 +255,11 @@ mod tests {
             for (step, primary) in [(1, None), (2, Some(member(0)))] {
                 let agreed = &mut metadata.table[0];
                 (agreed.primary, agreed.term, agreed.version) = (primary, agreed.term + 1, agreed.version + 1);
-                agreed.copies.extend((step == copied_from).then(|| id(1)));
+                agreed.replicas.extend((step == replicated_from).then(|| id(1)));
                 metadata.epoch.0 += 1;
                 node.publish(Arc::new(metadata.clone()), None);
                 assert!(node.view().holds(Slot::new(3).expect("there is one")));
-                assert_eq!(held(&node), 1, "step {step}, copied from step {copied_from}");
+                assert_eq!(held(&node), 1, "step {step}, copied from step {replicated_from}");
             }
             assert_eq!(node.replication().serving(PartitionId(0)), 3);
         }

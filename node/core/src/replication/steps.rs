@@ -7,8 +7,8 @@ use super::effect::Effect;
 use super::keeper;
 use super::wire::{self, OfAll};
 use super::{
-    ANY_COPY, BACKUP, CONFIRM, MINORITY, NOTHING, PRIMARY, Partition, PartitionState, Partitions, RECORDED, REPLICATED,
-    SAVED, SAVED_WHILE_RUNNING, STRONG, is_settled, wake_committed,
+    ANY_REPLICA, BACKUP, CONFIRM, MINORITY, NOTHING, PRIMARY, Partition, PartitionState, Partitions, RECORDED,
+    REPLICATED, SAVED, SAVED_WHILE_RUNNING, STRONG, is_settled, wake_committed,
 };
 use crate::node::Node;
 use crate::view::View;
@@ -25,7 +25,7 @@ use std::time::Duration;
 /// Steps that reach into the engine.
 impl Node {
     /// What the cluster agreed on about copies, before workers act on it.
-    pub(crate) fn configure_copies(&self, view: &View) {
+    pub(crate) fn configure_replication(&self, view: &View) {
         let metadata = &view.metadata;
         for id in 0..=u8::MAX {
             let spec = view.namespace(NamespaceId(id));
@@ -34,7 +34,7 @@ impl Node {
             let strong = if spec.consistency == Consistency::Strong { STRONG } else { 0 };
             let also = [
                 (CONFIRM, spec.strong_read == StrongRead::Confirm),
-                (ANY_COPY, spec.reads == Reads::Any),
+                (ANY_REPLICA, spec.reads == Reads::Any),
                 (MINORITY, spec.minority_writes),
                 (SAVED, persist != Persist::Off),
                 (SAVED_WHILE_RUNNING, persist.every_ms().is_some()),
@@ -43,8 +43,8 @@ impl Node {
             let kind = if is_replicated { REPLICATED | strong | also } else { 0 };
             self.replication.kinds[usize::from(id)].store(kind, Relaxed);
         }
-        let is_any = |kind: &AtomicU8| kind.load(Relaxed) & ANY_COPY != 0;
-        self.replication.is_read_from_copies.store(self.replication.kinds.iter().any(is_any), Relaxed);
+        let is_any = |kind: &AtomicU8| kind.load(Relaxed) & ANY_REPLICA != 0;
+        self.replication.allows_replica_reads.store(self.replication.kinds.iter().any(is_any), Relaxed);
         let all = || Partitions::new(metadata.partitions);
         if !metadata.is_formed() {
             if metadata.nodes.contains_key(&self.config.id) {
@@ -69,13 +69,13 @@ impl Node {
         let before = configured.as_ref().filter(|before| before.registry() == registry);
         for (number, (partition, agreed)) in partitions.list.iter().zip(&metadata.table).enumerate() {
             if before.is_none_or(|before| !before.table.is_same(&metadata.table, number)) {
-                self.configure_copy(PartitionId(number as u16), partition, agreed, &registry);
+                self.configure_replica(PartitionId(number as u16), partition, agreed, &registry);
             }
         }
         *configured = Some(metadata.clone());
     }
 
-    pub(super) fn configure_copy(
+    pub(super) fn configure_replica(
         &self,
         number: PartitionId,
         partition: &Partition,
@@ -88,7 +88,7 @@ impl Node {
         }
         if agreed.reviving.is_some_and(|reviving| reviving.member == me) {
             // What is here is what the disk has, and no other copy's.
-            self.give_up_copy(partition);
+            self.drop_replica(partition);
             return;
         }
         let is_revived = partition.is_revived.swap(false, Relaxed);
@@ -104,7 +104,7 @@ impl Node {
             return;
         }
         if !agreed.is_replicated() || !agreed.concerns(me) {
-            self.give_up_copy(partition);
+            self.drop_replica(partition);
             return;
         }
         {
@@ -170,7 +170,7 @@ impl Node {
         std::mem::take(&mut state.waiters).into_iter().for_each(|(_, wake)| wake());
     }
 
-    fn give_up_copy(&self, partition: &Partition) {
+    fn drop_replica(&self, partition: &Partition) {
         let _order = partition.order.lock();
         partition.is_goal.store(false, Relaxed);
         partition.alone.store(0, Release);
@@ -313,7 +313,7 @@ impl Node {
         Some(result)
     }
 
-    pub(super) fn receive_copy(&self, from: Member, frame: &[u8]) -> bool {
+    pub(super) fn receive_replication_frame(&self, from: Member, frame: &[u8]) -> bool {
         wire::era_of(frame).into_iter().for_each(|era| self.engine().marks().raise(era));
         let Some((number, message)) = wire::decode(from, frame) else {
             match wire::decode_of_all(frame) {
@@ -364,13 +364,13 @@ impl Node {
     }
 
     /// The copy that was waited for last, of those with this key.
-    pub(crate) fn last_copy_of(&self, slot: Slot) -> Option<NodeId> {
+    pub(crate) fn slowest_replica_of(&self, slot: Slot) -> Option<NodeId> {
         let partition = self.replication.of(PartitionId::of(slot, self.view().metadata.partitions))?;
         Some(NodeId(partition.committed_by.load(Relaxed))).filter(|node| node.0 != 0)
     }
 
     /// Time passes for this worker's share of the partitions. Whether one of them waits for something.
-    pub(crate) fn tick_copies(&self, worker: usize, workers: usize) -> bool {
+    pub(crate) fn tick_replicas(&self, worker: usize, workers: usize) -> bool {
         let Some(partitions) = self.replication.partitions.get() else { return false };
         let mut is_busy = false;
         let own = partitions.list.iter().enumerate().skip(worker).step_by(workers.max(1));
@@ -412,7 +412,7 @@ impl Node {
 
     /// Empties the copied partitions this node serves, of one database or of all, here and on their other copies. While one is
     /// being emptied nothing else is written to it.
-    pub(crate) fn clear_copied(&self, view: &View, database: Option<u16>) -> Result<(), WireError> {
+    pub(crate) fn clear_replicated(&self, view: &View, database: Option<u16>) -> Result<(), WireError> {
         for number in view.metadata.partitions_of(self.config.id).filter(|number| view.is_replicated(*number)) {
             let Some(partition) = self.replication.of(number) else { continue };
             let _order = partition.order.lock();

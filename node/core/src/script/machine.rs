@@ -376,7 +376,7 @@ impl ScriptHost {
             args,
             database,
             place,
-            now: if view.has_copies() { node.now() } else { Duration::ZERO },
+            now: if view.has_replicas() { node.now() } else { Duration::ZERO },
             now_ms: self.now_ms.get(),
             is_told_later: false,
         };

@@ -101,7 +101,7 @@ impl Session {
                 now_ms: span.now_ms(),
                 is_told_later: false,
             };
-            let result = if view.has_copies() {
+            let result = if view.has_replicas() {
                 if command.is_write() {
                     state.written.note(partition);
                 }

@@ -8,7 +8,7 @@ use crate::blocking::Blocked;
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::traced::TracedRequest;
 use crate::command::{self, Command, Gateway, Marks};
-use crate::gateway::copies;
+use crate::gateway::replica_wait;
 use crate::gateway::{self, Fanout, Origin};
 use crate::handlers::ClientState;
 use crate::handlers::run::Invocation;
@@ -135,15 +135,15 @@ impl Request<'_> {
         let first = self.place(command, state).map(|place| place.slot);
         let among = (state.database, first);
         let route = match route::route(self.view, self.listener_kind, command, self.args, among, self.started) {
-            Ok(route @ Route::There(_)) => match self.copy_read(command, state) {
-                Some(partition) if self.read_copy(command, state, partition, out) => {
+            Ok(route @ Route::There(_)) => match self.replica_read_partition(command, state) {
+                Some(partition) if self.read_from_replica(command, state, partition, out) => {
                     return Executed::Answered { command, outcome: CommandOutcome::Answered };
                 }
                 _ => route,
             },
             Ok(route) => route,
-            Err(error) => match self.copy_read(command, state) {
-                Some(partition) if self.read_copy(command, state, partition, out) => {
+            Err(error) => match self.replica_read_partition(command, state) {
+                Some(partition) if self.read_from_replica(command, state, partition, out) => {
                     return Executed::Answered { command, outcome: CommandOutcome::Answered };
                 }
                 // On the cluster door, too: the client asked this node on purpose.
@@ -167,8 +167,9 @@ impl Request<'_> {
             {
                 self.run_told(command, state, out, holds)
             }
-            _ if command.gateway == Gateway::Copies && self.view.has_copies() => {
-                copies::wait(self.node, self.view, self.origin(command, state), &state.written, self.args).map(Some)
+            _ if command.gateway == Gateway::WaitForReplicas && self.view.has_replicas() => {
+                replica_wait::wait(self.node, self.view, self.origin(command, state), &state.written, self.args)
+                    .map(Some)
             }
             Route::Here if matches!(command.gateway, Gateway::Script | Gateway::Agreed | Gateway::Told) => {
                 Ok(Some(self.script(command, state)))
@@ -235,7 +236,7 @@ impl Request<'_> {
         among: (u16, Option<Slot>),
         written: &mut WrittenPartitions,
     ) {
-        if command.may_write() && self.view.has_copies() {
+        if command.may_write() && self.view.has_replicas() {
             let slots = command::keys_of(command, self.args).skip(1).map(|key| slot_in(among.0, key));
             among.1.into_iter().chain(slots).for_each(|slot| written.note(self.view.partition_of(slot)));
         }

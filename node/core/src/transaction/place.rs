@@ -128,7 +128,7 @@ pub(crate) fn shares_of(
                     Gather::Cursor | Gather::Any | Gather::Most | Gather::AnyOk => RequestPlace::Apart,
                 }
             }
-            Gateway::Agreed | Gateway::Copies => RequestPlace::Apart,
+            Gateway::Agreed | Gateway::WaitForReplicas => RequestPlace::Apart,
             _ if command.is_agreed(args, view.metadata.level) => RequestPlace::Apart,
             Gateway::Local
                 if command.marks.has(Marks::SELECT) && !is_with_client && *place == TransactionPlace::Here =>

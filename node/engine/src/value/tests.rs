@@ -17,12 +17,12 @@ fn hasher() -> Hasher {
 struct Pair {
     kind: Kind,
     body: Option<EditedCollection>,
-    copy: Option<EditedCollection>,
+    replica: Option<EditedCollection>,
 }
 
 impl Pair {
     fn new(kind: Kind) -> Pair {
-        Pair { kind, body: None, copy: None }
+        Pair { kind, body: None, replica: None }
     }
 
     fn value(&self) -> ValueRef<'_> {
@@ -42,12 +42,12 @@ impl Pair {
             assert_eq!(again, result, "what was taken back is not there");
             result = again;
         }
-        let copy = match edit.told() {
+        let replica = match edit.told() {
             JournalNote::Ops(ops) => {
-                let mut copy = begin(self.copy.take().expect("what is large was told before"));
+                let mut replica = begin(self.replica.take().expect("what is large was told before"));
                 // Done twice, an operation changes nothing more.
-                ops_in(ops).for_each(|op| copy.repeat(&op));
-                copy.into_body()
+                ops_in(ops).for_each(|op| replica.repeat(&op));
+                replica.into_body()
             }
             JournalNote::Whole => match edit.value() {
                 ValueRef::Packed(block) => EditedCollection::Packed(block.to_vec()),
@@ -58,30 +58,30 @@ impl Pair {
                 }
             },
         };
-        (self.copy, self.body) = (Some(copy), Some(edit.into_body()));
+        (self.replica, self.body) = (Some(replica), Some(edit.into_body()));
         result
     }
 
     /// In parts as walks tell it, it is the same.
     fn told_in_parts(&self, bytes: usize) -> Option<EditedCollection> {
         let Some(EditedCollection::Large(large)) = &self.body else { return None };
-        let mut copy = Large::empty(self.kind, &hasher());
+        let mut replica = Large::empty(self.kind, &hasher());
         let mut place = 0;
         loop {
             let mut ops = Vec::new();
             place = large.walk(place, bytes, &mut |op| op.encode(&mut ops));
-            ops_in(&ops).for_each(|op| copy.apply(&op));
+            ops_in(&ops).for_each(|op| replica.apply(&op));
             if place == 0 {
-                return Some(EditedCollection::Large(Box::new(copy)));
+                return Some(EditedCollection::Large(Box::new(replica)));
             }
         }
     }
 
-    fn each_copy(&self, bytes: usize, check: impl Fn(ValueRef<'_>)) {
+    fn each_replica(&self, bytes: usize, check: impl Fn(ValueRef<'_>)) {
         check(self.value());
-        check(self.copy.as_ref().expect("it was told").value());
-        if let Some(copy) = self.told_in_parts(bytes) {
-            check(copy.value());
+        check(self.replica.as_ref().expect("it was told").value());
+        if let Some(replica) = self.told_in_parts(bytes) {
+            check(replica.value());
         }
     }
 }
@@ -142,7 +142,7 @@ proptest! {
                 prop_assert_eq!(is_removed, model.remove(&field).is_some());
             }
         }
-        pair.each_copy(200, |value| assert_eq!(fields_of(value), model));
+        pair.each_replica(200, |value| assert_eq!(fields_of(value), model));
         let hash = pair.value().as_hash(0).expect("a hash");
         prop_assert_eq!(walked(|cursor, visit| hash.walk(cursor, 3, visit)), model.keys().cloned().collect());
         let later = pair.value().as_hash(1200).expect("a hash");
@@ -169,7 +169,7 @@ proptest! {
                 prop_assert_eq!(is_removed, model.remove(&member));
             }
         }
-        pair.each_copy(100, |value| {
+        pair.each_replica(100, |value| {
             let (set, mut seen) = (value.as_set().expect("a set"), BTreeSet::new());
             set.each(|member| assert!(seen.insert(member.to_vec())));
             assert_eq!((set.len(), &seen), (model.len(), &model));
@@ -200,7 +200,7 @@ proptest! {
         }
         let mut order: Vec<(f64, Vec<u8>)> = model.iter().map(|(member, score)| (*score, member.clone())).collect();
         order.sort_by(|a, b| a.partial_cmp(b).expect("numbers"));
-        pair.each_copy(100, |value| {
+        pair.each_replica(100, |value| {
             let (set, mut seen) = (value.as_sorted_set().expect("a sorted set"), Vec::new());
             set.each(0..set.len(), |member, score| { seen.push((score, member.to_vec())); true });
             assert_eq!((set.len(), &seen), (order.len(), &order));
@@ -268,7 +268,7 @@ proptest! {
             }
         }
         if pair.body.is_some() {
-            pair.each_copy(100, |value| {
+            pair.each_replica(100, |value| {
                 let (list, mut seen) = (value.as_list().expect("a list"), Vec::new());
                 list.each(0..list.len(), |item| { seen.push(item.to_vec()); true });
                 assert_eq!(seen, model);

@@ -20,13 +20,13 @@ fn slot_of(key: &[u8]) -> u16 {
 
 /// A copy made of nothing but what was told.
 #[derive(Debug, Default)]
-struct Copy {
+struct Replica {
     items: Mutex<BTreeMap<Id, Item>>,
     refuses: AtomicBool,
     evicted_kept: AtomicU64,
 }
 
-impl Journal for Copy {
+impl Journal for Replica {
     fn record(&self, slot: u16, change: EntryChange<'_>) -> bool {
         if role_of(slot) == SlotRole::Kept {
             assert!(matches!(change, EntryChange::Remove { cause: Cause::Evicted, .. }), "{change:?}");
@@ -69,14 +69,14 @@ fn role_of(slot: u16) -> SlotRole {
     }
 }
 
-fn new(memory_bytes: u64, policy: Policy) -> (Engine, Arc<Copy>) {
+fn new(memory_bytes: u64, policy: Policy) -> (Engine, Arc<Replica>) {
     let engine =
         Engine::with_seed(EngineConfig { memory_bytes, slots: SLOTS, threads: 2, slot_of: |_, key| slot_of(key) }, 7);
     engine.configure(&[Some(NamespaceConfig { policy, ..NamespaceConfig::default() })]);
-    let copy = Arc::new(Copy::default());
-    engine.set_journal(Arc::clone(&copy) as Arc<dyn Journal>);
+    let replica = Arc::new(Replica::default());
+    engine.set_journal(Arc::clone(&replica) as Arc<dyn Journal>);
     (0..SLOTS).for_each(|slot| engine.set_role(slot, role_of(slot)));
-    (engine, copy)
+    (engine, replica)
 }
 
 fn set(engine: &Engine, id: &Id, value: &[u8], expires_at_ms: Option<u64>, now_ms: u64) -> Result<(), Refused> {
@@ -157,10 +157,10 @@ proptest! {
         policy in prop::sample::select(Policy::ALL.to_vec()),
         ops in prop::collection::vec(op(), 1..800),
     ) {
-        let (engine, copy) = new(1 << 20, policy);
+        let (engine, replica) = new(1 << 20, policy);
         let mut now_ms = 1000;
         for (number, op) in ops.iter().enumerate() {
-            let refuses = copy.refuses.load(Relaxed);
+            let refuses = replica.refuses.load(Relaxed);
             match op {
                 Op::Set { id, bytes, ttl_ms } => {
                     let value = vec![number as u8; *bytes];
@@ -202,13 +202,13 @@ proptest! {
                 Op::Expire { stripe } => {
                     engine.expire_step(stripe % engine.stripes(), now_ms, usize::MAX);
                 }
-                Op::Refuse { refuses } => copy.refuses.store(*refuses, Relaxed),
+                Op::Refuse { refuses } => replica.refuses.store(*refuses, Relaxed),
             }
             if number % 16 == 0 {
-                prop_assert_eq!(&held(&engine, SlotRole::Journaled), &*copy.items.lock().unwrap());
+                prop_assert_eq!(&held(&engine, SlotRole::Journaled), &*replica.items.lock().unwrap());
             }
         }
-        prop_assert_eq!(&held(&engine, SlotRole::Journaled), &*copy.items.lock().unwrap());
+        prop_assert_eq!(&held(&engine, SlotRole::Journaled), &*replica.items.lock().unwrap());
     }
 }
 
@@ -219,7 +219,7 @@ fn numbered(numbers: std::ops::Range<u32>, slots: impl Fn(u16) -> bool) -> Vec<I
 #[test]
 fn kept_entries_neither_expire_nor_give_way_while_anything_else_can() {
     for policy in Policy::ALL.into_iter().filter(|policy| *policy != Policy::None) {
-        let (engine, copy) = new(2 << 20, policy);
+        let (engine, replica) = new(2 << 20, policy);
         let kept = numbered(0..800, |slot| role_of(slot) == SlotRole::Kept);
         for id in &kept {
             set(&engine, id, &[1; 1000], Some(10), 0).unwrap();
@@ -232,7 +232,7 @@ fn kept_entries_neither_expire_nor_give_way_while_anything_else_can() {
             engine.expire_step(stripe, 1_000_000, usize::MAX);
         }
         assert_eq!(held(&engine, SlotRole::Kept).len(), kept.len(), "{policy:?}");
-        assert_eq!(copy.evicted_kept.load(Relaxed), 0, "{policy:?}");
+        assert_eq!(replica.evicted_kept.load(Relaxed), 0, "{policy:?}");
         // What has expired is not shown, kept or not.
         assert!(engine.lock(slot_of(&kept[0].1)).peek(0, &kept[0].1, 11).is_none());
     }
@@ -240,14 +240,14 @@ fn kept_entries_neither_expire_nor_give_way_while_anything_else_can() {
 
 #[test]
 fn kept_entries_give_way_when_nothing_else_is_there_and_that_is_told() {
-    let (engine, copy) = new(2 << 20, Policy::Lru);
+    let (engine, replica) = new(2 << 20, Policy::Lru);
     let ids = numbered(0..16_000, |slot| role_of(slot) == SlotRole::Kept);
     for id in &ids {
         set(&engine, id, &[1; 1000], None, 0).unwrap();
     }
     let gone = ids.len() - held(&engine, SlotRole::Kept).len();
     assert!(gone > 0);
-    assert_eq!(copy.evicted_kept.load(Relaxed), gone as u64);
+    assert_eq!(replica.evicted_kept.load(Relaxed), gone as u64);
 }
 
 #[test]

@@ -44,7 +44,7 @@ pub async fn answer(worker: &Rc<Worker>, request: &[u8]) -> Vec<u8> {
     loop {
         let advance = session.advance(core, &request[consumed..], &mut out);
         consumed += advance.consumed;
-        worker.send_copies();
+        worker.flush_replication();
         match advance.step {
             Step::Pause | Step::BlockedByScript => sleep(PAUSE).await,
             Step::Forward(fanout) => {
@@ -71,7 +71,7 @@ async fn carry(worker: &Rc<Worker>, mut fanout: Fanout, out: &mut Vec<u8>) -> Re
         };
         let replies = join_all(fanout.parts.iter().map(ask)).await;
         let outcome = fanout.finish(&worker.shared.core, replies, out);
-        worker.send_copies();
+        worker.flush_replication();
         match outcome {
             FanoutOutcome::Again(again) => fanout = again,
             FanoutOutcome::Done(holds, held) => return (holds, held),

@@ -428,7 +428,7 @@ impl Connection {
             if !advance.holds.is_empty() {
                 self.outbox.hold(advance.holds, advance.held, &self.worker, &self.wake);
             }
-            self.worker.send_copies();
+            self.worker.flush_replication();
             match advance.step {
                 Step::NeedInput { .. } => return (consumed, NextWait::Read),
                 Step::OutputFull => {
@@ -476,7 +476,7 @@ impl Connection {
                 if !holds.is_empty() {
                     self.outbox.hold(holds, held, &self.worker, &self.wake);
                 }
-                self.worker.send_copies();
+                self.worker.flush_replication();
                 None
             }
             FanoutOutcome::Again(fanout) => Some(fanout),

@@ -9,10 +9,10 @@ use crate::data::dial;
 use crate::data::forward::Frames;
 use crate::data::worker::Worker;
 use crate::net::stream::Wire;
-use crate::state::replica_links::CopyLink;
+use crate::state::replica_links::ReplicationLink;
 use crate::sys::sockets;
 use dcache_cluster::failover::Member;
-use dcache_protocol::peer::{CopiesHello, LinkKind};
+use dcache_protocol::peer::{LinkKind, ReplicationHello};
 use dcache_protocol::{Incarnation, NodeId};
 use std::collections::BTreeMap;
 use std::io;
@@ -28,7 +28,7 @@ pub async fn tend(worker: Rc<Worker>, workers: usize) {
     let mut carried = BTreeMap::new();
     loop {
         let view = worker.shared.core.view();
-        let others: Vec<NodeId> = match view.has_copies() {
+        let others: Vec<NodeId> = match view.has_replicas() {
             true => view.nodes().iter().map(|node| node.id).filter(|node| *node != worker.shared.id).collect(),
             false => Vec::new(),
         };
@@ -51,7 +51,7 @@ fn worker_of(node: NodeId, workers: usize) -> usize {
 async fn carry(node: NodeId, worker: Rc<Worker>) {
     let shared = &worker.shared;
     let queue = shared.core.replication().queues.of(node);
-    let link = shared.copies.of(node, &queue);
+    let link = shared.replication_links.of(node, &queue);
     while shared.core.view().node(node).is_some() {
         match carry_once(node, &link, &worker).await {
             // Copies go by the old stream until the new one is there.
@@ -72,14 +72,14 @@ enum StreamEnd {
     Outdated,
 }
 
-async fn carry_once(node: NodeId, link: &CopyLink, worker: &Worker) -> io::Result<StreamEnd> {
+async fn carry_once(node: NodeId, link: &ReplicationLink, worker: &Worker) -> io::Result<StreamEnd> {
     let shared = &worker.shared;
     let address = shared.book.peer_address(node).ok_or_else(|| io::Error::other("no address is known"))?;
     let me = shared.core.config().member();
     let process = || shared.core.view().process_of(node);
     let known = process();
-    let (mut wire, opened) = dial::open_link(shared, node, &address, LinkKind::Copies).await?;
-    wire.write_all(&CopiesHello { node: me.node, incarnation: me.incarnation }.encode()).await?;
+    let (mut wire, opened) = dial::open_link(shared, node, &address, LinkKind::Replication).await?;
+    wire.write_all(&ReplicationHello { node: me.node, incarnation: me.incarnation }.encode()).await?;
     let number = link.connect(wire);
     let mut nothing = [0; 16];
     let mut is_full = false;
@@ -130,9 +130,9 @@ async fn receive(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()> {
     let timeout = worker.shared.failure_timeout();
     sockets::tune_link(wire.stream(), timeout)?;
     let peer = wire.node();
-    let mut hello = [0; CopiesHello::BYTES];
+    let mut hello = [0; ReplicationHello::BYTES];
     tokio::time::timeout(timeout.replication_hello(), wire.read_exact(&mut hello)).await??;
-    let CopiesHello { node, incarnation } = CopiesHello::decode(hello);
+    let ReplicationHello { node, incarnation } = ReplicationHello::decode(hello);
     let from = Member { node: NodeId(node.0), incarnation: Incarnation(incarnation.0) };
     let shared = &worker.shared;
     let mut input = Frames::default();
@@ -142,11 +142,11 @@ async fn receive(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()> {
             return Ok(());
         }
         shared.still_admits(peer)?;
-        input.all(|frames| match shared.core.receive_copies(from, frames) {
+        input.all(|frames| match shared.core.receive_replication_frames(from, frames) {
             true => Ok(()),
             false => Err(io::Error::from(io::ErrorKind::InvalidData)),
         })?;
-        shared.copies.flush(&shared.core);
+        shared.replication_links.flush(&shared.core);
         // Waiting for a socket that is ready does not give way, and a full sync sends for seconds: clients have their turn between.
         tokio::task::yield_now().await;
     }

@@ -263,7 +263,7 @@ impl Outbox {
                             self.forwarded -= 1;
                             self.note_forwarded(came);
                             self.join(index, bytes);
-                            worker.send_copies();
+                            worker.flush_replication();
                         }
                         FanoutOutcome::Done(holds, held) => {
                             self.forwarded -= 1;
@@ -355,7 +355,7 @@ impl Outbox {
                 OutboxEntry::Held(held, Instant::now())
             }
         };
-        worker.send_copies();
+        worker.flush_replication();
     }
 
     /// Bytes of replies that are not written, whether they could be now or not.

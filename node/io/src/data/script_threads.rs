@@ -70,7 +70,7 @@ fn run(shared: &Arc<Shared>, index: usize, dormitory: &Dormitory) {
         dormitory.sleep(index);
         while machine.run_next() {
             if shared.core.replication().has_changed() {
-                shared.copies.flush(&shared.core);
+                shared.replication_links.flush(&shared.core);
             }
         }
     }

@@ -116,7 +116,7 @@ impl Worker {
     /// Has a script run, here or on a thread.
     pub fn run_script(&self, job: &Arc<Job>, wake: &Wake) {
         match self.run_short(job) {
-            true => self.send_copies(),
+            true => self.flush_replication(),
             false => self.shared.core.scripts().submit(job, wake.clone()),
         }
     }
@@ -134,7 +134,7 @@ impl Worker {
     }
 
     /// Has copies sent once every task that is ready now had its turn.
-    pub fn send_copies(&self) {
+    pub fn flush_replication(&self) {
         if self.shared.core.replication().has_changed() {
             self.changed.notify_one();
         }
@@ -162,7 +162,7 @@ impl Drop for WorkerListing {
 pub enum Arrival {
     Client(Incoming, ListenerKind),
     Peer(Incoming),
-    Copies(Incoming),
+    Replication(Incoming),
 }
 
 /// Why a socket is not served.
@@ -289,7 +289,7 @@ fn run(
         tokio::task::spawn_local(async move {
             loop {
                 sender.changed.notified().await;
-                sender.shared.copies.flush(&sender.shared.core);
+                sender.shared.replication_links.flush(&sender.shared.core);
             }
         });
         let mut stop = worker.shared.stop.clone();
@@ -313,7 +313,7 @@ fn run(
                     }
                     turns = 0;
                     worker.shared.core.maintain(index, count);
-                    worker.shared.copies.flush(&worker.shared.core);
+                    worker.shared.replication_links.flush(&worker.shared.core);
                     worker.pulse.beat_when_due();
                     turned_at = Instant::now();
                 }
@@ -351,7 +351,7 @@ fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>
                 connection::serve(Wire::new(incoming)?, listener_kind, worker).await
             }
             Arrival::Peer(incoming) => forward::serve(Wire::new(incoming)?, worker).await,
-            Arrival::Copies(incoming) => replication_link::serve(Wire::new(incoming)?, worker).await,
+            Arrival::Replication(incoming) => replication_link::serve(Wire::new(incoming)?, worker).await,
         }
         io::Result::Ok(())
     };

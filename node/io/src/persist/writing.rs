@@ -71,7 +71,7 @@ impl Store {
         for FileSummary { head, .. } in self.folder.files().into_values() {
             let agreed = metadata.table.get(head.partition.index());
             let is_of_it =
-                |agreed: &Configuration| agreed.is_in_file_of(head.generation) && agreed.copies.contains(&me);
+                |agreed: &Configuration| agreed.is_in_file_of(head.generation) && agreed.replicas.contains(&me);
             let is_served = agreed.is_some_and(|agreed| agreed.primary.is_some());
             let is_needed = head.cluster == owner
                 && head.partitions == metadata.partitions

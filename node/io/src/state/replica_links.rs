@@ -3,7 +3,7 @@
 //! The tasks that connect the links and finish partial writes are in `data/replication_link.rs`.
 
 use crate::net::stream::Wire;
-use dcache_core::replication::queue::{CopyQueue, empty};
+use dcache_core::replication::queue::{ReplicationQueue, empty};
 use dcache_protocol::NodeId;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
@@ -16,10 +16,10 @@ use tokio::sync::Notify;
 
 /// Links to all other nodes.
 #[derive(Default)]
-pub struct CopyLinks(RwLock<BTreeMap<NodeId, Arc<CopyLink>>>);
+pub struct ReplicationLinks(RwLock<BTreeMap<NodeId, Arc<ReplicationLink>>>);
 
-pub(crate) struct CopyLink {
-    pub queue: Arc<CopyQueue>,
+pub(crate) struct ReplicationLink {
+    pub queue: Arc<ReplicationQueue>,
     pub carrier: Mutex<Carrier>,
     /// The socket did not take all, or broke.
     pub is_full: Notify,
@@ -35,12 +35,12 @@ pub(crate) struct Carrier {
     pub sent: usize,
 }
 
-impl CopyLinks {
-    pub(crate) fn of(&self, node: NodeId, queue: &Arc<CopyQueue>) -> Arc<CopyLink> {
+impl ReplicationLinks {
+    pub(crate) fn of(&self, node: NodeId, queue: &Arc<ReplicationQueue>) -> Arc<ReplicationLink> {
         if let Some(link) = self.0.read().get(&node) {
             return link.clone();
         }
-        let link = || CopyLink { queue: queue.clone(), carrier: Mutex::default(), is_full: Notify::new() };
+        let link = || ReplicationLink { queue: queue.clone(), carrier: Mutex::default(), is_full: Notify::new() };
         self.0.write().entry(node).or_insert_with(|| Arc::new(link())).clone()
     }
 
@@ -53,7 +53,7 @@ impl CopyLinks {
     }
 }
 
-impl CopyLink {
+impl ReplicationLink {
     /// Writes what the socket takes now.
     pub(crate) fn write(&self) {
         let mut carrier = self.carrier.lock();

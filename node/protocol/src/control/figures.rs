@@ -107,8 +107,8 @@ pub struct Traffic {
     /// Requests of other nodes this one answered.
     pub served_for_peers: u64,
     /// Reads that a copy on this node answered of what another node serves.
-    #[serde(default)]
-    pub copy_reads: u64,
+    #[serde(rename = "copyReads", default)]
+    pub replica_reads: u64,
 }
 
 /// Copies, as a node sees them of the partitions it serves; totals since its start.
@@ -131,14 +131,14 @@ pub struct ReplicationFigures {
     pub copied: u64,
     /// Bytes that went over the network for both.
     pub sync_bytes: u64,
-    /// Copies of partitions served here that lack something, the furthest behind first, [`CopyLag::MAX`] at most.
-    pub behind: Vec<CopyLag>,
+    /// Copies of partitions served here that lack something, the furthest behind first, [`ReplicaLag::MAX`] at most.
+    pub behind: Vec<ReplicaLag>,
 }
 
 /// One copy of one partition that lacks something its primary has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct CopyLag {
+pub struct ReplicaLag {
     pub partition: u16,
     /// Where the copy is.
     pub node: String,
@@ -150,7 +150,7 @@ pub struct CopyLag {
     pub lag_ms: u64,
 }
 
-impl CopyLag {
+impl ReplicaLag {
     pub const MAX: usize = 32;
 }
 

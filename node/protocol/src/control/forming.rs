@@ -11,8 +11,8 @@ pub struct ClusterSpec {
     #[serde(default = "partitions_default")]
     pub partitions: u16,
     /// Further copies of each partition beside its primary's, as far as there are nodes for them; 0 to 4.
-    #[serde(default = "copies_default")]
-    pub copies: u8,
+    #[serde(rename = "copies", default = "default_replicas")]
+    pub replicas: u8,
     /// How long a node may be down before its copies are built on other nodes, in milliseconds; 1 s to 7 days.
     #[serde(default = "rebuild_after_default")]
     pub rebuild_after_ms: u64,
@@ -37,7 +37,7 @@ pub fn partitions_default() -> u16 {
 }
 
 /// Further copies in a cluster whose creator does not say.
-pub fn copies_default() -> u8 {
+pub fn default_replicas() -> u8 {
     1
 }
 

@@ -16,7 +16,7 @@ use dcache_node_io::data::dial;
 use dcache_node_io::sys::process::random_u64;
 use dcache_protocol::control::{ApiError, ClusterSpec, ErrorCode, InitOutcome, InitRequest, InitResult, InitShare};
 use dcache_protocol::level::FAILURE_TIMEOUT;
-use dcache_protocol::namespace::{COPIES_MAX, is_name};
+use dcache_protocol::namespace::{REPLICAS_MAX, is_name};
 use dcache_protocol::{Addresses, FailureTimeout, NodeId, NodeRecord, NodeState, SLOTS, Share, VERSION};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +46,7 @@ impl Cluster {
             .map(|node| Candidate { id: node.id, weight: node.weight, zone: node.zone.clone() })
             .collect();
         let primaries = placement::place(spec.partitions, &candidates, &[]);
-        let table = placement::place_copies(&primaries, &candidates, usize::from(spec.copies) + 1, &[]);
+        let table = placement::place_replicas(&primaries, &candidates, usize::from(spec.replicas) + 1, &[]);
         let plan = shares(&records, &table);
         let cluster_id = self.cluster_id_for(&nodes)?;
         if dry_run {
@@ -346,8 +346,8 @@ fn check_spec(spec: &ClusterSpec) -> Result<(), ApiError> {
     if !spec.partitions.is_power_of_two() || spec.partitions > SLOTS {
         return Err(invalid(format!("partitions {} must be a power of two from 1 to {SLOTS}", spec.partitions)));
     }
-    if spec.copies > COPIES_MAX {
-        return Err(invalid(format!("copies {} must be 0 to {COPIES_MAX}", spec.copies)));
+    if spec.replicas > REPLICAS_MAX {
+        return Err(invalid(format!("copies {} must be 0 to {REPLICAS_MAX}", spec.replicas)));
     }
     if !(1000..=7 * 24 * 3_600_000).contains(&spec.rebuild_after_ms) {
         return Err(invalid(format!("rebuild-after-ms {} must be 1000 to 604800000, 7 days", spec.rebuild_after_ms)));
@@ -517,7 +517,7 @@ mod tests {
         ClusterSpec {
             name: "prod".into(),
             partitions: 16,
-            copies: 1,
+            replicas: 1,
             rebuild_after_ms: dcache_protocol::control::rebuild_after_default(),
             failure_timeout: FailureTimeout::DEFAULT,
             auto_rebalance: false,

@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn events_are_told_once_and_those_that_are_counted_with_their_sum() {
         let mut events = EventLog::default();
-        let in_sync = |count| NewEvent { count, ..NewEvent::of_node(EventKind::CopiesInSync, "n1") };
+        let in_sync = |count| NewEvent { count, ..NewEvent::of_node(EventKind::ReplicasInSync, "n1") };
         events.record(1000, NewEvent::of_node(EventKind::NodeJoined, "n1"));
         events.record(99_000, in_sync(3));
         events.record(99_100, NewEvent::of_node(EventKind::NodeDown, "n2"));
@@ -84,7 +84,7 @@ mod tests {
         assert_eq!(told(&events, 99_500), [(EventKind::NodeDown, 0)], "the first one was before this process");
         events.record(99_600, in_sync(4));
         assert_eq!(told(&events, 100_000), []);
-        assert_eq!(told(&events, 110_000), [(EventKind::CopiesInSync, 7)]);
+        assert_eq!(told(&events, 110_000), [(EventKind::ReplicasInSync, 7)]);
         events.record(120_000, NewEvent::of_node(EventKind::NodeUp, "n2"));
         assert_eq!(told(&events, 120_000), [(EventKind::NodeUp, 0)]);
         assert_eq!(told(&events, 500_000), []);

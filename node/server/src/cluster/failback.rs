@@ -81,7 +81,7 @@ impl Cluster {
         for (number, _) in lent.take(AT_ONCE) {
             self.shared.core.hand_over(PartitionId(number as u16));
         }
-        self.shared.copies.flush(&self.shared.core);
+        self.shared.replication_links.flush(&self.shared.core);
     }
 }
 
@@ -91,5 +91,5 @@ fn lent(metadata: &Metadata, of: Member) -> impl Iterator<Item = &Configuration>
 }
 
 fn is_lent_by(partition: &Configuration, of: Member) -> bool {
-    partition.moving.is_none() && partition.copies.first() == Some(&of.node) && partition.in_sync.contains(&of)
+    partition.moving.is_none() && partition.replicas.first() == Some(&of.node) && partition.in_sync.contains(&of)
 }

@@ -207,7 +207,7 @@ async fn serve(
             runtime.spawn(answer_calls(incoming, cluster, stop)).await.map_err(io::Error::other)?
         }
         // A node that stops takes no more links; the socket closes with the arrival.
-        LinkKind::Copies => hands.give(Arrival::Copies(incoming)).map_err(|_| io::Error::other("stopping")),
+        LinkKind::Replication => hands.give(Arrival::Replication(incoming)).map_err(|_| io::Error::other("stopping")),
         LinkKind::Data => hands.give(Arrival::Peer(incoming)).map_err(|_| io::Error::other("stopping")),
     }
 }

@@ -457,7 +457,7 @@ fn refused(refusal: &ChangeRefused) -> ApiError {
         ChangeRefused::NoSuchOperation(id) => no_such_operation(&id.to_string()),
         ChangeRefused::NoSuchNode(_) => error(ErrorCode::NotFound, &["see them all: dcache node list"]),
         ChangeRefused::OperationOver { .. } => error(ErrorCode::Conflict, &["see the last ones: dcache op list"]),
-        ChangeRefused::LastCopies { .. } => error(
+        ChangeRefused::LastReplicas { .. } => error(
             ErrorCode::Conflict,
             &["start it again with its data directory", "to give these keys up: --force=last-replica"],
         ),

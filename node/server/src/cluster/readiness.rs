@@ -22,7 +22,7 @@ const LOOK_FOR_PLACE_EVERY: Duration = Duration::from_millis(5);
 
 /// Copies that do not come into sync for this long, while no other one does, are not waited for: whatever holds them up, the node
 /// is of use.
-const COPIES_STALL_AFTER: Duration = Duration::from_secs(60);
+const REPLICA_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The copies that this process was to hold after its start.
 #[derive(Debug, Default)]
@@ -38,19 +38,19 @@ struct SyncProgress {
 
 /// How many copies a process holds in sync, and how many it is to hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct CopyCount {
+struct ReplicaCount {
     in_sync: usize,
     wanted: usize,
 }
 
 impl FirstSync {
     /// None: it is over, since all copies were in sync once or nothing advances.
-    fn missing(&self, now: Duration, held: CopyCount) -> Option<CopyCount> {
+    fn missing(&self, now: Duration, held: ReplicaCount) -> Option<ReplicaCount> {
         let mut progress = self.0.lock();
         if held.in_sync != progress.in_sync {
             (progress.in_sync, progress.since) = (held.in_sync, now);
         }
-        progress.is_over |= held.in_sync >= held.wanted || now.saturating_sub(progress.since) >= COPIES_STALL_AFTER;
+        progress.is_over |= held.in_sync >= held.wanted || now.saturating_sub(progress.since) >= REPLICA_STALL_TIMEOUT;
         (!progress.is_over).then_some(held)
     }
 }
@@ -101,7 +101,7 @@ impl Cluster {
         if !metadata.is_formed() {
             return None;
         }
-        let CopyCount { in_sync, wanted } = self.first_sync.missing(now, self.held(&metadata))?;
+        let ReplicaCount { in_sync, wanted } = self.first_sync.missing(now, self.held(&metadata))?;
         Some(format!("{in_sync} of {wanted} copies are in sync"))
     }
 
@@ -123,10 +123,10 @@ impl Cluster {
         std::future::pending().await
     }
 
-    fn held(&self, metadata: &Metadata) -> CopyCount {
+    fn held(&self, metadata: &Metadata) -> ReplicaCount {
         let me = self.shared.core.config().member();
-        let mine = metadata.table.iter().filter(|partition| partition.copies.contains(&me.node));
-        mine.fold(CopyCount { in_sync: 0, wanted: 0 }, |held, partition| CopyCount {
+        let mine = metadata.table.iter().filter(|partition| partition.replicas.contains(&me.node));
+        mine.fold(ReplicaCount { in_sync: 0, wanted: 0 }, |held, partition| ReplicaCount {
             in_sync: held.in_sync + usize::from(partition.in_sync.contains(&me)),
             wanted: held.wanted + 1,
         })
@@ -137,8 +137,8 @@ impl Cluster {
 mod tests {
     use super::*;
 
-    fn held(in_sync: usize) -> CopyCount {
-        CopyCount { in_sync, wanted: 9 }
+    fn held(in_sync: usize) -> ReplicaCount {
+        ReplicaCount { in_sync, wanted: 9 }
     }
 
     #[test]

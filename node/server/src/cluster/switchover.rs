@@ -161,12 +161,12 @@ impl Cluster {
                     NodeState::Down => begun.elapsed() < RETURN_WITHIN,
                 })
             };
-            let may_come = left.iter().any(|number| metadata.table[number.index()].copies.iter().any(builds));
+            let may_come = left.iter().any(|number| metadata.table[number.index()].replicas.iter().any(builds));
             if (going.is_empty() && !may_come) || begun.elapsed() >= within {
                 break;
             }
             going.iter().for_each(|number| self.shared.core.hand_over(*number));
-            self.shared.copies.flush(&self.shared.core);
+            self.shared.replication_links.flush(&self.shared.core);
             // Either way it is looked again.
             let _ = tokio::time::timeout(LOOK_EVERY, acting.changed()).await;
         }

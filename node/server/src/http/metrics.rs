@@ -83,7 +83,7 @@ fn node_figures(metrics: &mut Metrics, cluster: &Cluster, report: &NodeReport) {
         ("dcache_sent_bytes_total", "Bytes of replies to clients.", traffic.bytes_out),
         ("dcache_forwarded_total", "Requests passed on to their owner.", traffic.forwarded),
         ("dcache_forward_errors_total", "Of these, without an answer of the owner.", traffic.forward_errors),
-        ("dcache_copy_reads_total", "Reads answered by copies of what other nodes serve.", traffic.copy_reads),
+        ("dcache_copy_reads_total", "Reads answered by copies of what other nodes serve.", traffic.replica_reads),
         ("dcache_served_for_peers_total", "Requests of other nodes answered.", traffic.served_for_peers),
     ];
     counters.into_iter().for_each(|(name, help, value)| metrics.one(name, Counter, help, value));
@@ -221,7 +221,7 @@ fn command_figures(metrics: &mut Metrics, cluster: &Cluster) {
     );
     let stages = cluster.shared.core.stages();
     for (stage, time) in
-        [("queue", stages.queue), ("run", stages.run), ("node", stages.node), ("copies", stages.copies)]
+        [("queue", stages.queue), ("run", stages.run), ("node", stages.node), ("copies", stages.replication)]
     {
         metric.add(&[("stage", stage)], time.as_secs_f64());
     }

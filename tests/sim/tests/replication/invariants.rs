@@ -11,7 +11,7 @@ const RECENT: usize = 6;
 const REMEMBERED: usize = 200;
 
 /// A copy as it is now.
-pub struct Copy<'a> {
+pub struct ReplicaView<'a> {
     pub member: Member,
     pub replica: &'a Replica,
     /// The node's own clock.
@@ -20,9 +20,9 @@ pub struct Copy<'a> {
 }
 
 /// I9: what is applied makes the store, however it came there; but for a copy that says that it lost something.
-fn alike(one: &Copy, other: &Copy) -> Result<(), String> {
-    let made_of = |copy: &Copy| (copy.replica.configuration().generation, copy.replica.applied());
-    let is_sound = |copy: &Copy| copy.replica.has_data() && !copy.replica.is_lossy();
+fn alike(one: &ReplicaView, other: &ReplicaView) -> Result<(), String> {
+    let made_of = |replica: &ReplicaView| (replica.replica.configuration().generation, replica.replica.applied());
+    let is_sound = |replica: &ReplicaView| replica.replica.has_data() && !replica.replica.is_lossy();
     if is_sound(one) && is_sound(other) && made_of(one) == made_of(other) && one.store != other.store {
         let what = format!("{:?} and {:?}", one.store, other.store);
         return Err(format!("I9: {:?} and {:?} at {:?} hold {what}", one.member, other.member, made_of(one)));
@@ -73,62 +73,70 @@ impl Invariants {
     }
 
     /// After an event. `touched`: the copy it was about.
-    pub fn check(&mut self, agreed: &Configuration, copies: &[Copy], touched: Option<Member>) -> Result<(), String> {
-        let serving: Vec<Member> =
-            copies.iter().filter(|copy| copy.replica.serves(copy.clock)).map(|copy| copy.member).collect();
+    pub fn check(
+        &mut self,
+        agreed: &Configuration,
+        replicas: &[ReplicaView],
+        touched: Option<Member>,
+    ) -> Result<(), String> {
+        let serving: Vec<Member> = replicas
+            .iter()
+            .filter(|replica| replica.replica.serves(replica.clock))
+            .map(|replica| replica.member)
+            .collect();
         if serving.len() > 1 {
             return Err(format!("I1: {serving:?} serve at once"));
         }
         if self.checked_version != agreed.version {
             self.checked_version = agreed.version;
             agreed.check().map_err(|wrong| format!("I6: {wrong}"))?;
-            copies.iter().try_for_each(|copy| self.held(agreed, copy, REMEMBERED))?;
+            replicas.iter().try_for_each(|replica| self.held(agreed, replica, REMEMBERED))?;
         } else if std::mem::take(&mut self.is_news) {
-            copies.iter().try_for_each(|copy| self.held(agreed, copy, RECENT))?;
+            replicas.iter().try_for_each(|replica| self.held(agreed, replica, RECENT))?;
         }
-        let Some(copy) = copies.iter().find(|copy| Some(copy.member) == touched) else { return Ok(()) };
-        self.held(agreed, copy, RECENT)?;
-        copies.iter().try_for_each(|other| alike(copy, other))?;
-        self.touched(copy)
+        let Some(replica) = replicas.iter().find(|replica| Some(replica.member) == touched) else { return Ok(()) };
+        self.held(agreed, replica, RECENT)?;
+        replicas.iter().try_for_each(|other| alike(replica, other))?;
+        self.touched(replica)
     }
 
     /// I2: every live member in sync holds every acknowledged entry.
-    fn held(&self, agreed: &Configuration, copy: &Copy, last: usize) -> Result<(), String> {
+    fn held(&self, agreed: &Configuration, replica: &ReplicaView, last: usize) -> Result<(), String> {
         let generation = agreed.generation;
-        if !agreed.in_sync.contains(&copy.member) || copy.replica.configuration().generation != generation {
+        if !agreed.in_sync.contains(&replica.member) || replica.replica.configuration().generation != generation {
             return Ok(());
         }
         for (_, entry) in self.acknowledged.iter().rev().take(last).filter(|(of, _)| *of == generation) {
             let seq = entry.position.seq;
-            let has = copy.replica.entry(seq).map_or(seq <= copy.replica.base().seq, |held| held == entry);
-            if !has || !copy.replica.has_data() {
-                return Err(format!("I2: {:?} is in sync and has not {entry:?}", copy.member));
+            let has = replica.replica.entry(seq).map_or(seq <= replica.replica.base().seq, |held| held == entry);
+            if !has || !replica.replica.has_data() {
+                return Err(format!("I2: {:?} is in sync and has not {entry:?}", replica.member));
             }
         }
         Ok(())
     }
 
-    fn touched(&mut self, copy: &Copy) -> Result<(), String> {
-        let Configuration { generation, term, version, .. } = *copy.replica.configuration();
-        let (before, last) = (self.seen.insert(copy.member, copy.replica.last()), copy.replica.last());
+    fn touched(&mut self, replica: &ReplicaView) -> Result<(), String> {
+        let Configuration { generation, term, version, .. } = *replica.replica.configuration();
+        let (before, last) = (self.seen.insert(replica.member, replica.replica.last()), replica.replica.last());
         // Entries of the term seen before are looked at once.
         let known = before.filter(|before| before.term == last.term).map_or(0, |before| before.seq);
-        for seq in (copy.replica.base().seq.max(known) + 1)..=last.seq {
-            let Some(entry) = copy.replica.entry(seq) else { continue };
+        for seq in (replica.replica.base().seq.max(known) + 1)..=last.seq {
+            let Some(entry) = replica.replica.entry(seq) else { continue };
             // I3: one place, one entry.
             let known = self.entries.entry((generation, entry.position)).or_insert_with(|| entry.effect.clone());
             if *known != entry.effect {
-                return Err(format!("I3: {:?} has another entry at {:?}", copy.member, entry.position));
+                return Err(format!("I3: {:?} has another entry at {:?}", replica.member, entry.position));
             }
         }
-        let commit = copy.replica.commit();
-        if copy.replica.has_data() && commit > copy.replica.last().seq {
-            return Err(format!("I4: {:?} has committed {commit} of {:?}", copy.member, copy.replica.last()));
+        let commit = replica.replica.commit();
+        if replica.replica.has_data() && commit > replica.replica.last().seq {
+            return Err(format!("I4: {:?} has committed {commit} of {:?}", replica.member, replica.replica.last()));
         }
         let now = (version, term, commit);
-        let before = self.progress.insert((copy.member, generation), now).unwrap_or_default();
+        let before = self.progress.insert((replica.member, generation), now).unwrap_or_default();
         if before.0 > now.0 || before.1 > now.1 || before.2 > now.2 {
-            return Err(format!("I5: {:?} went back from {before:?} to {now:?}", copy.member));
+            return Err(format!("I5: {:?} went back from {before:?} to {now:?}", replica.member));
         }
         Ok(())
     }

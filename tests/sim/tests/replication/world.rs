@@ -6,7 +6,7 @@
 //! may not know), the store, and the network, which delays, loses, repeats, reorders and cuts. Nodes pause, crash and come back
 //! empty or with what their disk has, and their clocks run at other rates. Left out: openraft itself and the rest of a node.
 
-use crate::invariants::{Copy, Invariants};
+use crate::invariants::{Invariants, ReplicaView};
 use dcache_cluster::failover::{Change, Configuration, Member, Registry};
 use dcache_cluster::lease::{Leases, lease_end};
 use dcache_cluster::membership;
@@ -209,8 +209,8 @@ fn micros(duration: Duration) -> u64 {
     duration.as_micros() as u64
 }
 
-fn copy_of(node: &Node, now: u64) -> Copy<'_> {
-    Copy { member: node.member, replica: &node.replica, clock: node.clock(now), store: &node.store }
+fn replica_view(node: &Node, now: u64) -> ReplicaView<'_> {
+    ReplicaView { member: node.member, replica: &node.replica, clock: node.clock(now), store: &node.store }
 }
 
 /// Sets a key; to nothing if the value is 0.
@@ -280,8 +280,8 @@ impl World {
 
     fn new(seed: u64, setting: Setting) -> World {
         let mut random = Random::new(seed);
-        let copies = if setting.moves { 2 } else { NODES as u64 };
-        let agreed = Configuration::new((0..copies).map(NodeId).collect());
+        let replicas = if setting.moves { 2 } else { NODES as u64 };
+        let agreed = Configuration::new((0..replicas).map(NodeId).collect());
         let mut world = World {
             setting,
             now: 0,
@@ -341,10 +341,10 @@ impl World {
 
     /// `file`: what the node's disk had of it, the generation and the last entry.
     fn new_replica(&self, member: Member, file: Option<(u64, Position)>) -> Replica {
-        let copies = Configuration::new(self.agreed.copies.clone());
+        let replicas = Configuration::new(self.agreed.replicas.clone());
         let mut replica = match file {
-            Some((generation, as_of)) => Replica::returned(member, &copies, generation, Some(as_of)),
-            None => Replica::new(member, copies, 1),
+            Some((generation, as_of)) => Replica::returned(member, &replicas, generation, Some(as_of)),
+            None => Replica::new(member, replicas, 1),
         };
         replica.limit_in_flight(IN_FLIGHT_BYTES);
         #[cfg(debug_assertions)]
@@ -398,10 +398,10 @@ impl World {
 
     fn check(&mut self, touched: Option<usize>) {
         let up = self.nodes.iter().filter(|node| node.is_up);
-        let copy = |node| copy_of(node, self.now);
-        let copies: Vec<Copy> = up.map(copy).collect();
+        let replica = |node| replica_view(node, self.now);
+        let replicas: Vec<ReplicaView> = up.map(replica).collect();
         let touched = touched.map(|index| self.nodes[index].member);
-        if let Err(wrong) = self.invariants.check(&self.agreed, &copies, touched) {
+        if let Err(wrong) = self.invariants.check(&self.agreed, &replicas, touched) {
             self.violate(wrong);
         }
     }
@@ -983,13 +983,14 @@ impl World {
                     let why: Vec<_> = up.iter().map(|node| node.replica.read(node.clock(self.now), 0)).collect();
                     Some(format!("nobody serves in the end: {why:?}, {:?}", self.agreed))
                 }
-                Some(_) if self.agreed.in_sync.len() < self.agreed.copies.len() || self.agreed.moving.is_some() => {
+                Some(_) if self.agreed.in_sync.len() < self.agreed.replicas.len() || self.agreed.moving.is_some() => {
                     Some(format!("not all are in sync in the end: {:?}", self.agreed))
                 }
                 Some(primary) => {
-                    let is_copy = |node: &&&Node| self.agreed.copies.contains(&node.member.node);
+                    let is_replica = |node: &&&Node| self.agreed.replicas.contains(&node.member.node);
                     let is_behind = |node: &&&Node| node.replica.last() < primary.replica.last();
-                    let behind = up.iter().filter(is_copy).filter(is_behind).map(|node| node.replica.last().seq).min();
+                    let behind =
+                        up.iter().filter(is_replica).filter(is_behind).map(|node| node.replica.last().seq).min();
                     // What is under way may be missing.
                     behind
                         .filter(|last| last + 30 < primary.replica.last().seq)

@@ -42,8 +42,9 @@ async fn attempt(world: &Rc<World>) -> Option<()> {
     let view = world.nodes().find_map(|node| world.process(node))?.core.view();
     let agreed = view.metadata.of_slot(slot_of(key.as_bytes()));
     let primary = world.index_of(agreed.primary?.node)?;
-    let copy = agreed.in_sync.iter().filter_map(|member| world.index_of(member.node)).find(|node| *node != primary)?;
-    let asked = world.nodes().find(|node| ![primary, copy].contains(node))?;
+    let replica =
+        agreed.in_sync.iter().filter_map(|member| world.index_of(member.node)).find(|node| *node != primary)?;
+    let asked = world.nodes().find(|node| ![primary, replica].contains(node))?;
 
     // Misses whose writes come after the invalidation; every second key is deleted instead.
     let filled: Vec<String> = (0..FILLED_KEYS).map(|number| format!("f:{name}:{number}")).collect();
@@ -51,13 +52,13 @@ async fn attempt(world: &Rc<World>) -> Option<()> {
         ask(world, asked, &["GET", key]).await?;
     }
     for key in filled.iter().step_by(2) {
-        ask(world, copy, &["DEL", key]).await.filter(|reply| reply == ":0\r\n")?;
+        ask(world, replica, &["DEL", key]).await.filter(|reply| reply == ":0\r\n")?;
     }
 
     let era = world.process(primary)?.core.engine().marks().era() + 1000;
     world.process(primary)?.core.engine().marks().raise(era);
     if world.dice(0..3) > 0 {
-        cut(world, |from, to| (from, to) == (primary, copy), MS * 100);
+        cut(world, |from, to| (from, to) == (primary, replica), MS * 100);
     }
     ask(world, primary, &["SET", &key, "old", "TAGS", "1", "t"]).await.filter(|reply| reply == OK)?;
     match world.dice(0..3) {
@@ -66,12 +67,12 @@ async fn attempt(world: &Rc<World>) -> Option<()> {
         _ => {}
     }
     if world.dice(0..4) > 0 {
-        tokio::task::spawn_local(lose_once_copied(world.clone(), primary, copy, key.clone()));
+        tokio::task::spawn_local(lose_once_replicated(world.clone(), primary, replica, key.clone()));
     }
     let page = format!("e:page:{name}");
     let compose = async {
         sleep(MS * world.dice(0..4) as u32).await;
-        ask(world, copy, &["SET", &page, "old", "TAGSOF", "1", &key]).await
+        ask(world, replica, &["SET", &page, "old", "TAGSOF", "1", &key]).await
     };
     let (invalidated, _) = tokio::join!(ask(world, asked, &["INVALIDATE", "TAG", "t"]), compose);
     invalidated.filter(|reply| reply == OK)?;
@@ -81,7 +82,7 @@ async fn attempt(world: &Rc<World>) -> Option<()> {
     assert_gone(world, &[key, page]).await;
 
     for (key, tag) in filled.iter().zip(["other", "t"].iter().cycle()) {
-        ask(world, copy, &["SET", key, "old", "TAGS", "1", tag]).await.filter(|reply| reply == OK)?;
+        ask(world, replica, &["SET", key, "old", "TAGS", "1", tag]).await.filter(|reply| reply == OK)?;
     }
     // What is in doubt lives 2 s, by clocks that may run slow.
     sleep(MS * 2200).await;
@@ -90,11 +91,11 @@ async fn attempt(world: &Rc<World>) -> Option<()> {
 }
 
 /// Kills the primary at the moment when its copy has the key.
-async fn lose_once_copied(world: Rc<World>, primary: usize, copy: usize, key: String) {
+async fn lose_once_replicated(world: Rc<World>, primary: usize, replica: usize, key: String) {
     let slot = slot_of(key.as_bytes()).number();
     let has_key = |core: &dcache_core::Node| core.engine().lock(slot).peek(0, key.as_bytes(), 0).is_some();
     let until = now() + MS * 250;
-    while now() < until && !world.process(copy).is_some_and(|process| has_key(&process.core)) {
+    while now() < until && !world.process(replica).is_some_and(|process| has_key(&process.core)) {
         sleep(MS).await;
     }
     if now() < CALM_FROM {

@@ -68,7 +68,7 @@ pub async fn run(world: Rc<World>, number: usize) {
             continue;
         };
         let is_usable = match world.dice(0..8) {
-            0 | 1 => any_copy(&world, connected, number).await,
+            0 | 1 => any_replica(&world, connected, number).await,
             kind => one(&world, connected, number, kind > 2).await,
         };
         if !is_usable {
@@ -132,7 +132,7 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize, is_s
 }
 
 /// Writes or reads a key that any copy may answer, mostly reads it. False as above.
-async fn any_copy(world: &Rc<World>, connection: &mut Connection, number: usize) -> bool {
+async fn any_replica(world: &Rc<World>, connection: &mut Connection, number: usize) -> bool {
     let key = format!("a:{}", world.dice(0..ANY_KEYS));
     let patience = MS * [300, 1000, 6000][world.dice(0..3) as usize];
     let value = (world.dice(0..3) == 0).then(|| world.next_value());

@@ -148,7 +148,7 @@ impl Process {
         process.task(mend);
         process.task(operate);
         for other in world.nodes().filter(|other| *other != index) {
-            process.task(move |process, world| carry_copies(process, world, other));
+            process.task(move |process, world| run_replication_link(process, world, other));
         }
         process
     }
@@ -529,7 +529,7 @@ async fn operate(process: Rc<Process>, world: Rc<World>) {
 }
 
 /// The link for copies to one other node: a stream that keeps its order, and breaks.
-async fn carry_copies(process: Rc<Process>, world: Rc<World>, to: usize) {
+async fn run_replication_link(process: Rc<Process>, world: Rc<World>, to: usize) {
     let link = &process.links[to];
     loop {
         let queue = process.core.replication().queues.of(world.id_of(to));
@@ -557,7 +557,7 @@ async fn carry_copies(process: Rc<Process>, world: Rc<World>, to: usize) {
             }
             for frame in frames(&bytes) {
                 there.with(|core| {
-                    assert!(core.receive_copies(process.member(), &[frame]), "a frame of the product's own")
+                    assert!(core.receive_replication_frames(process.member(), &[frame]), "a frame of the product's own")
                 });
             }
             there.flush();

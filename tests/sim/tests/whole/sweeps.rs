@@ -36,7 +36,7 @@ fn under_faults_nothing_acknowledged_is_lost_and_every_key_is_linearizable() {
         sum.terms += outcome.terms;
         sum.generations += outcome.generations;
         sum.leaders += outcome.leaders;
-        sum.copy_reads += outcome.copy_reads;
+        sum.replica_reads += outcome.replica_reads;
         sum.invalidations += outcome.invalidations;
         sum.tagged_reads += outcome.tagged_reads;
         sum.operations_begun += outcome.operations_begun;
@@ -49,13 +49,13 @@ fn under_faults_nothing_acknowledged_is_lost_and_every_key_is_linearizable() {
     eprintln!(
         "{} operations of which {} unknown, {} answered by copies, {} faults, {} terms, {} generations, {} terms of leaders; \
          refused: {:#?}",
-        sum.operations, sum.unknown, sum.copy_reads, sum.faults, sum.terms, sum.generations, sum.leaders, sum.errors
+        sum.operations, sum.unknown, sum.replica_reads, sum.faults, sum.terms, sum.generations, sum.leaders, sum.errors
     );
     eprintln!("{} operations begun, {} cancelled, {} moves", sum.operations_begun, sum.operations_cancelled, sum.moves);
     assert!(wrong.is_empty(), "{} of {seeds} seeds:\n{}", wrong.len(), wrong.join("\n"));
     assert!(sum.moves > seeds * 3, "{} moves", sum.moves);
     assert!(sum.operations > seeds * 200 && sum.terms > seeds * 10, "too little happened to say anything");
-    assert!(sum.copy_reads > seeds, "copies answered {} reads", sum.copy_reads);
+    assert!(sum.replica_reads > seeds, "copies answered {} reads", sum.replica_reads);
     let (invalidations, reads) = (sum.invalidations, sum.tagged_reads);
     eprintln!("{invalidations} invalidations, {reads} reads of tagged values");
     assert!(invalidations > seeds * 20 && reads > seeds * 50, "{invalidations} invalidations, {reads} reads");
@@ -165,7 +165,7 @@ mod mutants {
             Rule::ReadsAreHeld,
             Rule::ExpiryIsLogged,
             Rule::WritesRunOnce,
-            Rule::CopiesAreFresh,
+            Rule::ReplicaReadsAreFresh,
             Rule::RestGoesAlong,
             Rule::ErasAreKept,
             Rule::MarksAreCaughtUp,

@@ -9,7 +9,7 @@ use crate::process::Process;
 use crate::staleness::Staleness;
 use crate::tags::{self, Invalidated};
 use dcache_cluster::metadata::Command;
-use dcache_cluster::placement::{Candidate, place, place_copies};
+use dcache_cluster::placement::{Candidate, place, place_replicas};
 use dcache_protocol::control::{ClusterSpec, ClusterSpecNode};
 use dcache_protocol::namespace::{Reads, StrongRead};
 use dcache_protocol::operation::OperationState;
@@ -74,7 +74,7 @@ pub struct Outcome {
     pub generations: u64,
     pub leaders: u64,
     /// Reads that copies answered.
-    pub copy_reads: u64,
+    pub replica_reads: u64,
     /// Those that were answered, and values read that some could have ended.
     pub invalidations: u64,
     pub tagged_reads: u64,
@@ -306,7 +306,7 @@ impl World {
         let nodes: Vec<NodeRecord> = processes.iter().map(|process| process.record.clone()).collect();
         let candidates: Vec<Candidate> =
             nodes.iter().map(|node| Candidate { id: node.id, weight: node.weight, zone: node.zone.clone() }).collect();
-        let table = place_copies(&place(PARTITIONS, &candidates, &[]), &candidates, 2, &[]);
+        let table = place_replicas(&place(PARTITIONS, &candidates, &[]), &candidates, 2, &[]);
         let at = |node: &NodeRecord| ClusterSpecNode {
             peers: node.addresses.peers.clone(),
             name: None,
@@ -346,7 +346,7 @@ impl World {
         let spec = ClusterSpec {
             name: "sim".into(),
             partitions: PARTITIONS,
-            copies: 1,
+            replicas: 1,
             rebuild_after_ms: 3000,
             failure_timeout: self.setting.failure_timeout,
             auto_rebalance: false,
@@ -466,7 +466,7 @@ impl World {
             outcome.generations = of_all(|partition| partition.generation);
             outcome.leaders = process.log.leadership().borrow().term;
             let processes = self.nodes().filter_map(|node| self.process(node));
-            outcome.copy_reads = processes.map(|process| process.core.traffic().copy_reads).sum();
+            outcome.replica_reads = processes.map(|process| process.core.traffic().replica_reads).sum();
             if outcome.violation.is_none()
                 && let Some(operation) = view.metadata.operation()
             {
@@ -656,7 +656,7 @@ fn aimed(world: &Rc<World>, lasts: Duration) {
     let view = process.core.view();
     let agreed = view.metadata.of_slot(slot_of(key.as_bytes()));
     let Some(primary) = agreed.primary.and_then(|member| world.index_of(member.node)) else { return };
-    let others: Vec<usize> = agreed.copies.iter().filter_map(|node| world.index_of(*node)).collect();
+    let others: Vec<usize> = agreed.replicas.iter().filter_map(|node| world.index_of(*node)).collect();
     let (first, then) = (MS * world.dice(1..400) as u32, world.dice(0..3));
     cut(world, |from, to| from == primary && others.contains(&to), first + lasts);
     let world = world.clone();

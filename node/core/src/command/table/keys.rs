@@ -312,7 +312,7 @@ pub(super) const ROWS: &[Command] = &[
             "Answers how many copies have acknowledged the writes of this connection.",
             &[integer("numreplicas"), integer("timeout")],
         ),
-        gateway: Gateway::Copies,
+        gateway: Gateway::WaitForReplicas,
         ..command("wait", 3, Flags::BLOCKING, Categories::BLOCKING.or(Categories::CONNECTION), Run::Node(server::wait))
     },
     Command {

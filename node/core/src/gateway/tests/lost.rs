@@ -201,7 +201,7 @@ fn a_request_that_comes_back_to_a_node_that_does_not_serve_its_slot_yet_waits_fo
             assert!(attempt == 0 || fanout.delay == ASK_AGAIN_EVERY, "{line:?}: nothing is new");
         }
         fixture::lease(&client.node);
-        client.node.tick_copies(0, 1);
+        client.node.tick_replicas(0, 1);
         assert!(cluster.finish(&client.node, fanout, &mut out).is_none());
         assert_eq!(String::from_utf8_lossy(&out), reply, "{line:?}");
     }
@@ -241,7 +241,7 @@ fn memcached_clients_wait_for_that_too() {
                 }
             });
             fixture::lease(&client.node);
-            client.node.tick_copies(0, 1);
+            client.node.tick_replicas(0, 1);
             match fanout {
                 Some(fanout) => assert!(cluster.finish(&client.node, fanout, &mut out).is_none()),
                 None => out = client.send(line.as_bytes()),
@@ -257,16 +257,16 @@ fn replicated() -> dcache_cluster::metadata::Metadata {
     metadata.epoch = Epoch(metadata.epoch.0 + 1);
     for partition in metadata.table.iter_mut() {
         let next = (0..3).find(|number| partition.holder() == Some(id(*number))).map(|number| id((number + 1) % 3));
-        partition.copies.extend(next);
+        partition.replicas.extend(next);
     }
     metadata
 }
 
 #[test]
 fn what_another_node_may_take_over_is_waited_for_unless_a_write_may_have_run_and_must_not_twice() {
-    for copies in [false, true] {
+    for replicas in [false, true] {
         let cluster = Cluster::new(3);
-        let mut metadata = if copies { replicated() } else { fixture::metadata(3) };
+        let mut metadata = if replicas { replicated() } else { fixture::metadata(3) };
         let strong = NamespaceSpec {
             name: "strong".into(),
             matches: Some(Match::Prefix("s:".into())),
@@ -303,10 +303,10 @@ fn what_another_node_may_take_over_is_waited_for_unless_a_write_may_have_run_and
             (format!("FCALL name 1 {key}"), false),
             (format!("EVAL_RO return(1) 1 {key}"), true),
         ] {
-            assert_eq!(asks_again(&request, ForwardError::Unreachable), copies, "{request}");
+            assert_eq!(asks_again(&request, ForwardError::Unreachable), replicas, "{request}");
             assert!(!asks_again(&request, ForwardError::Overloaded), "{request}");
             for error in [ForwardError::LinkLost, ForwardError::TimedOut] {
-                assert_eq!(asks_again(&request, error), copies && may_run_twice, "{request}");
+                assert_eq!(asks_again(&request, error), replicas && may_run_twice, "{request}");
             }
         }
     }

@@ -26,17 +26,17 @@ impl Keeper for VoidCounter {
 }
 
 /// The primary sends entries, and says that all before them is committed.
-fn hear(copy: &Node, previous: Position, entries: Vec<Entry>) {
+fn hear(replica: &Node, previous: Position, entries: Vec<Entry>) {
     let body = Body::Append { previous, entries, commit: previous.seq, term_start: 0 };
     let mut frame = Vec::new();
     wire::encode(PARTITION, &Message { from: member(0), generation: 2, term: 2, body }, LEVEL, None, &mut frame);
-    assert!(copy.receive_copies(member(0), &[&frame]));
+    assert!(replica.receive_replication_frames(member(0), &[&frame]));
 }
 
-fn save(copy: &Node) -> SavingStep {
-    let mut saving = copy.begin_saving(PARTITION, false).expect("the copy has all data");
-    let end = (0..1000).map(|_| copy.save_on(&mut saving, &mut Vec::new())).find(|step| *step != SavingStep::More);
-    copy.end_saving(&saving);
+fn save(replica: &Node) -> SavingStep {
+    let mut saving = replica.begin_saving(PARTITION, false).expect("the copy has all data");
+    let end = (0..1000).map(|_| replica.save_on(&mut saving, &mut Vec::new())).find(|step| *step != SavingStep::More);
+    replica.end_saving(&saving);
     end.expect("the partition is small")
 }
 
@@ -44,16 +44,16 @@ fn save(copy: &Node) -> SavingStep {
 fn a_copy_writes_no_file_between_a_flush_and_its_commit() {
     let mut metadata = fixture::metadata(2);
     metadata.table.iter_mut().for_each(|partition| *partition = fixture::copied(0, 1));
-    let (copy, voids) = (fixture::node(1, &metadata), Arc::new(AtomicUsize::new(0)));
-    copy.publish(Arc::new(metadata), None);
+    let (replica, voids) = (fixture::node(1, &metadata), Arc::new(AtomicUsize::new(0)));
+    replica.publish(Arc::new(metadata), None);
     let start = Position { term: 0, seq: 0 };
-    copy.replication().keep(Box::new(VoidCounter(voids.clone())));
-    assert_eq!(save(&copy), SavingStep::All(start));
+    replica.replication().keep(Box::new(VoidCounter(voids.clone())));
+    assert_eq!(save(&replica), SavingStep::All(start));
 
     let (flush, mut effect) = (Position { term: 2, seq: 1 }, Vec::new());
     Effect::Clear { database: None }.encode(&mut effect);
-    hear(&copy, start, vec![Entry { position: flush, effect: effect.into() }]);
-    assert_eq!((voids.load(Relaxed), save(&copy)), (1, SavingStep::Void));
-    hear(&copy, flush, Vec::new());
-    assert_eq!(save(&copy), SavingStep::All(flush));
+    hear(&replica, start, vec![Entry { position: flush, effect: effect.into() }]);
+    assert_eq!((voids.load(Relaxed), save(&replica)), (1, SavingStep::Void));
+    hear(&replica, flush, Vec::new());
+    assert_eq!(save(&replica), SavingStep::All(flush));
 }

@@ -66,7 +66,7 @@ fn a_transaction_that_has_only_read_begins_anew_when_it_cannot_write() {
     metadata.table.iter_mut().for_each(|partition| *partition = fixture::copied(0, 1));
     let node = fixture::node(0, &metadata);
     node.publish(Arc::new(metadata), None);
-    node.tick_copies(0, 1);
+    node.tick_replicas(0, 1);
     let key = key_of(0, 2, 0);
     let mut session =
         Session::new(&node, ListenerKind::Gateway, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
@@ -74,7 +74,7 @@ fn a_transaction_that_has_only_read_begins_anew_when_it_cannot_write() {
     let advance = session.advance(&node, input.as_bytes(), &mut out);
     assert!(matches!(advance.step, Step::Pause), "it has no lease yet: {:?}", advance.step);
     fixture::lease(&node);
-    node.tick_copies(0, 1);
+    node.tick_replicas(0, 1);
     let rest = &input[advance.consumed..];
     assert_eq!(answers(&node, &mut session, &rest.replace("\r\n", "|")), "*2|$-1|+OK|");
 }

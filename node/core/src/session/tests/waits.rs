@@ -44,10 +44,10 @@ fn a_reply_that_waits_for_copies_is_timed_when_it_may_go() {
     assert_eq!(waited(&node, "set"), (2, ms(800)));
     assert_eq!(waited(&node, "ping"), (1, ms(0)));
     let [found] = &slow(&node, StoodOut::Waited)[..] else { panic!("two that were timed together are one") };
-    let stages = StageTimes { copies_us: 400_000, ..StageTimes::default() };
+    let stages = StageTimes { replication_us: 400_000, ..StageTimes::default() };
     assert_eq!((&*found.request, found.value, found.stages), (&*format!("SET {key} <1 B>"), 400_000, Some(stages)));
     assert!(slow(&node, StoodOut::Slow).is_empty(), "nothing ran long");
-    assert_eq!(node.stats().stages().copies, ms(800));
+    assert_eq!(node.stats().stages().replication, ms(800));
     let errors = node.client_errors().items;
     let [ErrorRow { kind, command, count: 2, .. }] = &errors[..] else { panic!("{errors:?}") };
     assert_eq!((&**kind, &**command), ("TIMEOUT", "set"));

@@ -76,7 +76,7 @@ async fn answer_requests(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()>
             }
             worker.shared.still_admits(peer)?;
             input.all(|frames| responder.serve_all(frames))?;
-            worker.send_copies();
+            worker.flush_replication();
         }
     }
 }
@@ -171,7 +171,7 @@ impl Responder<'_> {
             if !waits {
                 let mark = open_data_reply(reply.id, &mut self.replies);
                 self.replies.extend_from_slice(&reply.held.bytes);
-                let stages = Stages { copies: reply.since.elapsed(), ..reply.stages };
+                let stages = Stages { replication: reply.since.elapsed(), ..reply.stages };
                 close_reply(core.told_from(), mark, stages, &mut self.replies);
             }
             waits

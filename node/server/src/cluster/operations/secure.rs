@@ -14,7 +14,7 @@
 //! then forget the old root. So whoever has a copy of an old key is out.
 //!
 //! A node that is away is waited for: it could not come back. How one link takes the place of another without losing a request is in
-//! `link.rs`, `copies.rs` and `peer.rs`.
+//! `forward.rs`, `replication_link.rs` and `rpc.rs`.
 
 use crate::cluster::Cluster;
 use crate::cluster::certificates::not_encrypted;

@@ -35,7 +35,7 @@ fn is_new(upgrade: &Upgrade, node: &NodeRecord) -> bool {
 }
 
 fn doing(metadata: &Metadata, upgrade: &Upgrade, node: &NodeRecord) -> Doing {
-    let of_node = || metadata.table.iter().filter(|partition| partition.copies.contains(&node.id));
+    let of_node = || metadata.table.iter().filter(|partition| partition.replicas.contains(&node.id));
     let is_in_sync = |partition: &dcache_cluster::failover::Configuration| {
         partition.primary.is_some() && partition.in_sync.iter().any(|member| member.node == node.id)
     };

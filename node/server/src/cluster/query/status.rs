@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::cluster::operations::{secure, upgrade};
 use crate::cluster::rpc::{Answer, Call, PartitionColumns};
 use dcache_cluster::health::closer::{self, Evidence};
-use dcache_cluster::health::{self, Copies, Sight};
+use dcache_cluster::health::{self, ReplicaHealth, Sight};
 use dcache_cluster::metadata::Metadata;
 use dcache_core::monitoring::usage::Question;
 use dcache_node_io::sys::process;
@@ -75,12 +75,13 @@ impl Cluster {
         }
         nodes.cold_sort_by(|a, b| a.name.cmp(&b.name));
         let unowned = slots_where(&metadata, |node| node.is_none());
-        let copies = Copies::of(&metadata);
+        let replicas = ReplicaHealth::of(&metadata);
         let operation = metadata.operation().map(|operation| brief(&metadata, operation));
         let (health, findings) = {
             let operation = operation.as_ref();
             let voters_gone = lead.voters.iter().filter(|voter| !metadata.nodes.contains_key(voter)).count();
-            let sight = Sight { nodes: &nodes, quorum: lead.quorum, voters_gone, unowned: &unowned, copies, operation };
+            let sight =
+                Sight { nodes: &nodes, quorum: lead.quorum, voters_gone, unowned: &unowned, replicas, operation };
             health::assess(sight)
         };
         let served: Vec<NodeId> = nodes.iter().filter(|node| node.serves()).map(|node| node.id).collect();
@@ -100,8 +101,8 @@ impl Cluster {
             findings,
             partitions: metadata.partitions,
             partitions_served: (0..metadata.partitions).map(PartitionId).filter(is_served).count() as u16,
-            copies: metadata.spec.as_ref().map_or(0, |spec| spec.copies),
-            partitions_in_sync: metadata.partitions - copies.behind(),
+            replicas: metadata.spec.as_ref().map_or(0, |spec| spec.replicas),
+            partitions_in_sync: metadata.partitions - replicas.behind(),
             partitions_moving: metadata.table.iter().filter(|partition| partition.moving.is_some()).count() as u16,
             operation,
             links: link_status(metadata.links(), &nodes),

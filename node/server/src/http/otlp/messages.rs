@@ -159,9 +159,13 @@ fn span(request: &QueuedSpan) -> Span {
         attributes.push(text("client.address", host.trim_matches(['[', ']'])));
         attributes.extend(port.parse().ok().map(|port| attribute("client.port", AttributeValue::Int(port))));
     }
-    let Stages { queue, run, node, copies } = request.stages;
-    let stages =
-        [("dcache.queue_us", queue), ("dcache.run_us", run), ("dcache.node_us", node), ("dcache.copies_us", copies)];
+    let Stages { queue, run, node, replication } = request.stages;
+    let stages = [
+        ("dcache.queue_us", queue),
+        ("dcache.run_us", run),
+        ("dcache.node_us", node),
+        ("dcache.copies_us", replication),
+    ];
     for (key, time) in stages.into_iter().filter(|(_, time)| !time.is_zero()) {
         let us = i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
         attributes.push(attribute(key, AttributeValue::Int(us)));

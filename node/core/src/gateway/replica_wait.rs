@@ -33,7 +33,7 @@ const AGAIN_AFTER_MAX: Duration = Duration::from_millis(50);
 
 /// Where the logs of some partitions ended, and how many copies had acknowledged that when it was asked last.
 #[derive(Clone, Debug)]
-pub(super) struct AwaitedCopies {
+pub(super) struct AwaitedReplicas {
     least: u64,
     until: Duration,
     again_after: Duration,
@@ -59,7 +59,7 @@ pub(crate) fn wait(
         Some(timeout) => Duration::from_millis(timeout.unsigned_abs()).min(WAIT_MAX),
     };
     let partitions: BTreeMap<_, _> = written.iter().map(|number| (number, Reached::default())).collect();
-    let awaited = AwaitedCopies {
+    let awaited = AwaitedReplicas {
         least: u64::try_from(least).unwrap_or(0),
         until: node.now() + timeout,
         again_after: AGAIN_AFTER,
@@ -69,7 +69,7 @@ pub(crate) fn wait(
     Ok(awaited.into_fanout(view, origin, Duration::ZERO))
 }
 
-impl AwaitedCopies {
+impl AwaitedReplicas {
     /// Asks other nodes about what they serve.
     fn into_fanout(mut self, view: &View, origin: Origin, delay: Duration) -> Fanout {
         let mut by_owner: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
@@ -85,11 +85,11 @@ impl AwaitedCopies {
                 let Reached { term, seq, .. } = self.partitions[number];
                 [u64::from(number.0), term, seq].map(|number| number.to_string().into_bytes())
             });
-            let words: Vec<Vec<u8>> = std::iter::once(PeerCommand::Copies.word().to_vec()).chain(words).collect();
+            let words: Vec<Vec<u8>> = std::iter::once(PeerCommand::ReplicaAcks.word().to_vec()).chain(words).collect();
             parts.push(origin.part(owner, &words.iter().map(Vec::as_slice).collect::<Vec<_>>()));
             self.asked.push(numbers);
         }
-        Fanout { parts, barrier: true, delay, ..Fanout::new(origin, FanoutPlan::Copies(self)) }
+        Fanout { parts, barrier: true, delay, ..Fanout::new(origin, FanoutPlan::WaitForReplicas(self)) }
     }
 
     /// Answers, or asks again.
@@ -102,7 +102,7 @@ impl AwaitedCopies {
         out: &mut Vec<u8>,
     ) -> Option<Fanout> {
         for (number, reached) in &mut self.partitions {
-            reached.copies = 0;
+            reached.replicas = 0;
             if view.is_mine(number.slots(view.metadata.partitions).first) {
                 *reached = node.replication().reached(*number, reached.term, reached.seq);
             }
@@ -110,13 +110,13 @@ impl AwaitedCopies {
         for (numbers, reply) in self.asked.iter().zip(replies) {
             let Some(told) = reply.ok().as_deref().and_then(numbers_of) else { continue };
             for (number, told) in numbers.iter().zip(told.chunks_exact(3)) {
-                self.partitions.insert(*number, Reached { term: told[0], seq: told[1], copies: told[2] });
+                self.partitions.insert(*number, Reached { term: told[0], seq: told[1], replicas: told[2] });
             }
         }
         let least = match self.partitions.is_empty() {
             // Nothing was written: every copy there is has it.
             true => view.metadata.table.iter().map(|agreed| agreed.in_sync.len().saturating_sub(1) as u64).min(),
-            false => self.partitions.values().map(|reached| reached.copies).min(),
+            false => self.partitions.values().map(|reached| reached.replicas).min(),
         };
         let least = least.unwrap_or(0);
         let now = node.now();
@@ -139,8 +139,8 @@ pub(super) fn answer(node: &Node, version: Version, args: Args<'_>, out: &mut Ve
     reply.array(words.len());
     for word in words.chunks_exact(3) {
         let number = u16::try_from(word[0]).map(PartitionId).map_err(|_| WireError::Syntax)?;
-        let Reached { term, seq, copies } = node.replication().reached(number, word[1], word[2]);
-        [term, seq, copies].into_iter().for_each(|number| reply.integer(i64::try_from(number).unwrap_or(i64::MAX)));
+        let Reached { term, seq, replicas } = node.replication().reached(number, word[1], word[2]);
+        [term, seq, replicas].into_iter().for_each(|number| reply.integer(i64::try_from(number).unwrap_or(i64::MAX)));
     }
     Ok(())
 }

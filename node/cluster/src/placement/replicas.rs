@@ -16,10 +16,15 @@ use dcache_protocol::NodeId;
 use dcache_protocol::sort::ColdSort;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The table with the copies added: `copies` of each partition, its primary among them, as far as there are nodes. `today`:
+/// The table with the copies added: `replicas` of each partition, its primary among them, as far as there are nodes. `today`:
 /// where copies are now.
-pub fn place_copies(table: &[Assignment], nodes: &[Candidate], copies: usize, today: &[Assignment]) -> Vec<Assignment> {
-    place_copies_around(table, nodes, copies, today, &Around::default())
+pub fn place_replicas(
+    table: &[Assignment],
+    nodes: &[Candidate],
+    replicas: usize,
+    today: &[Assignment],
+) -> Vec<Assignment> {
+    place_replicas_around(table, nodes, replicas, today, &Around::default())
 }
 
 /// What is not to be touched when copies are placed.
@@ -33,35 +38,35 @@ pub(crate) struct Around {
 
 impl Around {
     /// Copies a partition is to have on the nodes that copies are placed on, so many at all and so many nodes given.
-    fn wanted(&self, partition: usize, copies: usize, nodes: usize) -> usize {
+    fn wanted(&self, partition: usize, replicas: usize, nodes: usize) -> usize {
         let elsewhere = self.elsewhere.get(&partition).map_or(0, Vec::len);
-        copies.saturating_sub(elsewhere).clamp(1, nodes.max(1))
+        replicas.saturating_sub(elsewhere).clamp(1, nodes.max(1))
     }
 }
 
-/// As [`place_copies`], around what must not be touched.
-pub(crate) fn place_copies_around(
+/// As [`place_replicas`], around what must not be touched.
+pub(crate) fn place_replicas_around(
     table: &[Assignment],
     nodes: &[Candidate],
-    copies: usize,
+    replicas: usize,
     today: &[Assignment],
     around: &Around,
 ) -> Vec<Assignment> {
-    let mut flow = Flow::new(table, nodes, copies, today, around);
+    let mut flow = Flow::new(table, nodes, replicas, today, around);
     flow.keep();
     flow.fill();
     flow.table(table)
 }
 
 /// How many copies each node is to hold, its primaries among them; `primaries`: how many it is to be primary of.
-pub(crate) fn shares_of_copies(
+pub(crate) fn replica_shares(
     nodes: &[Candidate],
-    copies: usize,
+    replicas: usize,
     today: &[Assignment],
     around: &Around,
     primaries: &BTreeMap<NodeId, u16>,
 ) -> BTreeMap<NodeId, u64> {
-    let ground = Ground::new(nodes, copies, today.len(), today, around);
+    let ground = Ground::new(nodes, replicas, today.len(), today, around);
     let mut floors: Vec<u64> =
         ground.nodes.iter().map(|node| primaries.get(node).copied().unwrap_or_default().into()).collect();
     for partition in &around.fixed {
@@ -74,13 +79,13 @@ pub(crate) fn shares_of_copies(
 /// Holders of all copies, whoever of them is primary: as few new ones as there can be while each node holds its share.
 pub(crate) fn place_holders(
     nodes: &[Candidate],
-    copies: usize,
+    replicas: usize,
     today: &[Assignment],
     around: &Around,
     shares: &BTreeMap<NodeId, u64>,
 ) -> Vec<Vec<NodeId>> {
     let nobody = vec![Assignment::default(); today.len()];
-    let mut flow = Flow::new(&nobody, nodes, copies, today, around);
+    let mut flow = Flow::new(&nobody, nodes, replicas, today, around);
     flow.room = flow.nodes.iter().map(|node| shares.get(node).copied().unwrap_or_default() as usize).collect();
     for partition in 0..today.len() {
         if around.fixed.contains(&partition) {
@@ -97,8 +102,8 @@ pub(crate) fn place_holders(
 }
 
 /// Copies of a partition that one zone may hold at most, so that all find a place.
-pub(crate) fn zone_cap(nodes: &[Candidate], copies: usize) -> usize {
-    Ground::new(nodes, copies, 0, &[], &Around::default()).zone_cap
+pub(crate) fn zone_cap(nodes: &[Candidate], replicas: usize) -> usize {
+    Ground::new(nodes, replicas, 0, &[], &Around::default()).zone_cap
 }
 
 /// What nodes of these weights and zones are to hold of a total of copies, of which a zone can hold so much at most.
@@ -246,14 +251,14 @@ struct Ground {
 }
 
 impl Ground {
-    fn new(nodes: &[Candidate], copies: usize, partitions: usize, today: &[Assignment], around: &Around) -> Ground {
+    fn new(nodes: &[Candidate], replicas: usize, partitions: usize, today: &[Assignment], around: &Around) -> Ground {
         let by_id = distinct(nodes);
         let ids: Vec<NodeId> = by_id.keys().copied().collect();
         let mut names: Vec<String> = by_id.values().map(|node| node.zone.clone()).collect();
         names.cold_sort();
         names.dedup();
         let zone_of: Vec<usize> = by_id.values().map(|node| names.partition_point(|name| *name < node.zone)).collect();
-        let bounded = copies.clamp(1, ids.len().max(1));
+        let bounded = replicas.clamp(1, ids.len().max(1));
         let sizes: Vec<usize> = (0..names.len()).map(|zone| zone_of.iter().filter(|of| **of == zone).count()).collect();
         let fits = |cap: &usize| sizes.iter().map(|size| (*size).min(*cap)).sum::<usize>() >= bounded;
         let zone_cap = (bounded.div_ceil(names.len().max(1))..=bounded).find(fits).unwrap_or(bounded);
@@ -272,7 +277,7 @@ impl Ground {
             let numbers = today.get(partition).map(|today| ground.numbers(today)).unwrap_or_default();
             ground.total += match around.fixed.contains(&partition) {
                 true => numbers.len(),
-                false => around.wanted(partition, copies, ground.nodes.len()),
+                false => around.wanted(partition, replicas, ground.nodes.len()),
             } as u64;
             numbers.into_iter().for_each(|node| ground.held[node] += 1);
         }
@@ -338,9 +343,9 @@ struct Flow {
 }
 
 impl Flow {
-    fn new(table: &[Assignment], nodes: &[Candidate], copies: usize, today: &[Assignment], around: &Around) -> Flow {
+    fn new(table: &[Assignment], nodes: &[Candidate], replicas: usize, today: &[Assignment], around: &Around) -> Flow {
         let partitions = table.len();
-        let ground = Ground::new(nodes, copies, partitions, today, around);
+        let ground = Ground::new(nodes, replicas, partitions, today, around);
         let number_of = |id: &NodeId| ground.number_of.get(id).copied();
         let primary: Vec<Option<usize>> = table.iter().map(|assignment| number_of(&assignment.primary?)).collect();
         let mut floors = vec![0u64; ground.nodes.len()];
@@ -354,7 +359,7 @@ impl Flow {
             ground.shares(&floors).into_iter().zip(&floors).map(|(share, floor)| share.saturating_sub(*floor) as usize);
         let wanted = |partition: usize| match around.fixed.contains(&partition) {
             true => backups[partition].len(),
-            false => around.wanted(partition, copies, ground.nodes.len()) - 1,
+            false => around.wanted(partition, replicas, ground.nodes.len()) - 1,
         };
         let zone = |name: &String| ground.zone_names.binary_search(name).ok();
         let zones =
@@ -382,9 +387,9 @@ impl Flow {
     }
 
     fn in_zone(&self, partition: usize, zone: usize) -> usize {
-        let copies = self.primary[partition].iter().chain(&self.backups[partition]);
+        let replicas = self.primary[partition].iter().chain(&self.backups[partition]);
         let elsewhere = self.elsewhere[partition].iter().filter(|other| **other == zone).count();
-        elsewhere + copies.filter(|node| self.zone_of[**node] == zone).count()
+        elsewhere + replicas.filter(|node| self.zone_of[**node] == zone).count()
     }
 
     fn cost(&self, partition: usize, node: usize) -> i32 {
@@ -602,25 +607,25 @@ mod tests {
         today.iter().zip(next).map(new).sum()
     }
 
-    fn placed(partitions: u16, nodes: &[Candidate], copies: usize, today: &[Assignment]) -> Vec<Assignment> {
-        place_copies(&place(partitions, nodes, today), nodes, copies, today)
+    fn placed(partitions: u16, nodes: &[Candidate], replicas: usize, today: &[Assignment]) -> Vec<Assignment> {
+        place_replicas(&place(partitions, nodes, today), nodes, replicas, today)
     }
 
     /// Copies on distinct nodes, as many as there can be, and no more in one zone than must be.
-    fn check(table: &[Assignment], nodes: &[Candidate], copies: usize) {
+    fn check(table: &[Assignment], nodes: &[Candidate], replicas: usize) {
         let zone_of: BTreeMap<NodeId, &str> = nodes.iter().map(|node| (node.id, node.zone.as_str())).collect();
         let zones: std::collections::BTreeSet<&str> = zone_of.values().copied().collect();
         let is_even =
-            zones.iter().all(|zone| zone_of.values().filter(|of| *of == zone).count() * zones.len() >= copies);
+            zones.iter().all(|zone| zone_of.values().filter(|of| *of == zone).count() * zones.len() >= replicas);
         for assignment in table {
             let mut all = all_of(assignment);
             for zone in &zones {
                 let here = all.iter().filter(|node| zone_of[node] == *zone).count();
-                assert!(here <= copies.div_ceil(zones.len()) || !is_even, "{assignment:?} in {zone_of:?}");
+                assert!(here <= replicas.div_ceil(zones.len()) || !is_even, "{assignment:?} in {zone_of:?}");
             }
             all.sort_unstable();
             all.dedup();
-            assert_eq!(all.len(), copies.min(nodes.len()), "{assignment:?}");
+            assert_eq!(all.len(), replicas.min(nodes.len()), "{assignment:?}");
         }
     }
 
@@ -629,21 +634,21 @@ mod tests {
         let nodes: Vec<Candidate> =
             (1..=3).map(|id| Candidate { id: NodeId(id), weight: 100, zone: String::new() }).collect();
         let gone = Assignment { primary: Some(NodeId(9)), backups: Vec::new() };
-        let placed = place_copies(&vec![gone; 64], &nodes, 2, &[]);
+        let placed = place_replicas(&vec![gone; 64], &nodes, 2, &[]);
         assert!(placed.iter().all(|assignment| assignment.backups.len() == 1), "{placed:?}");
     }
 
     #[test]
     fn copies_are_in_other_zones_and_each_node_has_its_share() {
-        for (count, zones, copies) in
+        for (count, zones, replicas) in
             [(3, &["a"][..], 2), (6, &["a", "b", "c"], 3), (10, &["a", "b", "c", "d", "e"], 3), (9, &["a", "b"], 2)]
         {
             let nodes = zoned(count, zones);
-            let table = placed(1024, &nodes, copies, &[]);
-            check(&table, &nodes, copies);
+            let table = placed(1024, &nodes, replicas, &[]);
+            check(&table, &nodes, replicas);
             let counts = counts(&table);
             let (least, most) = (counts.values().min(), counts.values().max());
-            let mean = 1024 * copies / count as usize;
+            let mean = 1024 * replicas / count as usize;
             let is_even = (count as usize).is_multiple_of(zones.len());
             assert!(least >= Some(&(mean - 1)) && most <= Some(&(mean + 2)) || !is_even, "{count} nodes: {counts:?}");
         }
@@ -651,24 +656,24 @@ mod tests {
 
     #[test]
     fn a_join_moves_the_newcomers_share_and_a_leave_what_the_leaver_held() {
-        for (count, zones, copies) in
+        for (count, zones, replicas) in
             [(3, &["a"][..], 2), (10, &["a"], 3), (9, &["a", "b", "c"], 3), (10, &["a", "b", "c", "d", "e"], 3)]
         {
             let before = zoned(count, zones);
             let mut after = before.clone();
             after.push(node(99, 100, zones[0]));
-            let today = placed(1024, &before, copies, &[]);
-            assert_eq!(moved(&today, &placed(1024, &before, copies, &today)), 0, "nothing changed");
-            let joined = placed(1024, &after, copies, &today);
-            check(&joined, &after, copies);
+            let today = placed(1024, &before, replicas, &[]);
+            assert_eq!(moved(&today, &placed(1024, &before, replicas, &today)), 0, "nothing changed");
+            let joined = placed(1024, &after, replicas, &today);
+            check(&joined, &after, replicas);
             let share = counts(&joined)[&NodeId(99)];
             let moves = moved(&today, &joined);
             assert!(
                 moves <= share + share / 50 + 1,
                 "{count} nodes in {zones:?}: {moves} moves for a share of {share}"
             );
-            let left = placed(1024, &before, copies, &joined);
-            check(&left, &before, copies);
+            let left = placed(1024, &before, replicas, &joined);
+            check(&left, &before, replicas);
             let moves = moved(&joined, &left);
             assert!(moves <= share + share / 50 + 1, "{count} nodes in {zones:?}: {moves} moves for {share}");
         }
@@ -697,14 +702,14 @@ mod tests {
         fn any_cluster_gets_distinct_copies_and_keeps_them(
             first in prop::collection::btree_map(1u64..50, (1u32..=4, 0usize..4), 1..9),
             second in prop::collection::btree_map(1u64..50, (1u32..=4, 0usize..4), 1..9),
-            copies in 1usize..4,
+            replicas in 1usize..4,
         ) {
             let nodes = |nodes: &BTreeMap<u64, (u32, usize)>| -> Vec<Candidate> {
                 nodes.iter().map(|(id, (weight, zone))| node(*id, weight * 100, ["a", "b", "c", "d"][*zone])).collect()
             };
             let (before, after) = (nodes(&first), nodes(&second));
-            let today = placed(64, &before, copies, &[]);
-            let next = placed(64, &after, copies, &today);
+            let today = placed(64, &before, replicas, &[]);
+            let next = placed(64, &after, replicas, &today);
             for (table, nodes) in [(&today, &before), (&next, &after)] {
                 for assignment in table {
                     let mut all = all_of(assignment);
@@ -712,10 +717,10 @@ mod tests {
                     all.dedup();
                     prop_assert_eq!(all.len(), assignment.backups.len() + 1);
                     prop_assert!(all.iter().all(|id| nodes.iter().any(|node| node.id == *id)));
-                    prop_assert_eq!(all.len(), copies.min(nodes.len()));
+                    prop_assert_eq!(all.len(), replicas.min(nodes.len()));
                 }
             }
-            prop_assert_eq!(moved(&next, &placed(64, &after, copies, &next)), 0);
+            prop_assert_eq!(moved(&next, &placed(64, &after, replicas, &next)), 0);
         }
     }
 }
