@@ -76,15 +76,15 @@ fn parse() -> Result<(Cli, Output), Exit> {
 }
 
 /// For a word of another tool: what does its job here, instead of a word that only looks like it.
-fn pointed(told: CliError, error: &clap::Error, words: &[std::ffi::OsString]) -> CliError {
+fn pointed(cli_error: CliError, error: &clap::Error, words: &[std::ffi::OsString]) -> CliError {
     let words: Vec<&str> = words.iter().filter_map(|word| word.to_str()).collect();
     let unknown = match error.get(ContextKind::InvalidSubcommand) {
         Some(ContextValue::String(word)) => word,
-        _ => return told,
+        _ => return cli_error,
     };
     match suggestions::to(&words, unknown) {
-        Some(instead) => CliError { hints: vec![instead], ..told },
-        None => told,
+        Some(instead) => CliError { hints: vec![instead], ..cli_error },
+        None => cli_error,
     }
 }
 

@@ -94,8 +94,8 @@ fn a_full_disk_takes_the_vote_away_and_not_the_data() {
             seen(&lab, &nodes[witness], &name)["report"]["logStopped"].as_str().map(String::from)
         });
         assert!(why.contains("No space left"), "{why}");
-        let told = "the metadata log stopped; this node serves on without it";
-        wait_until("its own log says so", || nodes[victim].log().contains(told).then_some(()));
+        let expected = "the metadata log stopped; this node serves on without it";
+        wait_until("its own log says so", || nodes[victim].log().contains(expected).then_some(()));
         let text = nodes[witness].run(&lab.home, &["cluster", "status"]).text().to_string();
         assert!(text.contains("META-03") && text.contains("votes again once"), "{text}");
         wait_until("another node votes in its place", || {

@@ -199,7 +199,7 @@ fn nothing_acknowledged_under_strong_is_lost_under_all_faults_together() {
         "partitions: 64\ncopies: {REPLICAS}\nnamespaces:\n  - {{name: strong, match: {{prefix: \"s:\"}}, consistency: strong}}\n"
     );
     let mut nodes = formed_of(&site.lab.home, started, &spec);
-    let (mut guest, mut told) = (Guest::default(), BTreeSet::new());
+    let (mut guest, mut reported) = (Guest::default(), BTreeSet::new());
     let times = survive_rounds("storm", &site.lab.home, &mut nodes, |round, nodes| {
         let places = site.places();
         let (victims, others) = places.split_at(1 + site.chance() as usize % REPLICAS);
@@ -250,7 +250,7 @@ fn nothing_acknowledged_under_strong_is_lost_under_all_faults_together() {
         // The cluster keeps its newest events only, and a loss is found when all rounds are over.
         let events = nodes[witness].run(&site.lab.home, &["events", "--no-headers"]);
         let lines = events.text().lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
-        lines.filter(|line| told.insert(line.clone())).for_each(|line| println!("  {line}"));
+        lines.filter(|line| reported.insert(line.clone())).for_each(|line| println!("  {line}"));
         took
     });
     print_times("storm, from the last fault until all see the cluster healthy", times);

@@ -524,7 +524,7 @@ impl App {
             None => {}
         }
         if let Some(advice) = fetched.advice {
-            self.curve.told(advice, fetched.at);
+            self.curve.set_advice(advice, fetched.at);
         }
         if let Some(usage) = fetched.usage {
             self.usage = Some(UsagePoll { usage, at: fetched.at });

@@ -50,10 +50,10 @@ impl ClusterChange {
 }
 
 /// What a drain would do, by its plan; first what matters most, for a terminal that has no room for all.
-pub fn told_of_plan(plan: &Plan) -> Notice {
+pub fn plan_notice(plan: &Plan) -> Notice {
     let pace = Pace::default();
     let of_those = |text| (Meaning::Plain, text);
-    let mut told =
+    let mut notice =
         vec![of_those(format!("moves   {} partitions, {} to copy", plan.moves.len(), format_size(plan.bytes)))];
     let fullness = |used: u64, of: u64| used as f64 / of as f64 * 100.0;
     let fullest = plan
@@ -65,23 +65,23 @@ pub fn told_of_plan(plan: &Plan) -> Notice {
                 |share: &dcache_protocol::operation::PlannedShare| fullness(share.used_bytes_after, share.memory_bytes);
             of(a).total_cmp(&of(b))
         });
-    told.extend(fullest.map(|share| {
+    notice.extend(fullest.map(|share| {
         let [before, after] =
             [share.used_bytes_before, share.used_bytes_after].map(|used| fullness(used, share.memory_bytes));
         of_those(format!("memory  fullest after it: {}, {before:.0} % -> {after:.0} %", share.node))
     }));
-    told.extend(plan.warnings.iter().map(|warning| (Meaning::Look, warning.clone())));
-    told.push(of_those(format!(
+    notice.extend(plan.warnings.iter().map(|warning| (Meaning::Look, warning.clone())));
+    notice.push(of_those(format!(
         "pace    at most {}/s a node, {} moves at once",
         format_size(pace.rate_bytes),
         pace.moves_at_once
     )));
-    told.push(of_those("after   it holds nothing and serves as a proxy, until it is removed".into()));
-    told
+    notice.push(of_those("after   it holds nothing and serves as a proxy, until it is removed".into()));
+    notice
 }
 
-pub fn told_of_failover(status: &ClusterStatus, node: &NodeStatus) -> Notice {
-    let mut told = vec![
+pub fn failover_notice(status: &ClusterStatus, node: &NodeStatus) -> Notice {
+    let mut notice = vec![
         (
             Meaning::Plain,
             format!("moves   the {} partitions {} serves, to their other copies", node.partitions, node.name),
@@ -89,38 +89,40 @@ pub fn told_of_failover(status: &ClusterStatus, node: &NodeStatus) -> Notice {
         (Meaning::Plain, "after   it keeps its copies and stays in the cluster".into()),
     ];
     if status.replicas == 0 {
-        told.push((Meaning::Look, "this cluster keeps no further copies: nothing can be taken over".into()));
+        notice.push((Meaning::Look, "this cluster keeps no further copies: nothing can be taken over".into()));
     } else if status.partitions_in_sync < status.partitions {
         let late = status.partitions - status.partitions_in_sync;
-        told.push((
+        notice.push((
             Meaning::Look,
             format!("{late} partitions lack a copy in sync; those of {} among them stay with it", node.name),
         ));
     }
-    told
+    notice
 }
 
 /// What pausing, resuming or cancelling would do to an operation.
-pub fn told_of_steering(change: &ClusterChange, operation: &OperationStatus) -> Notice {
+pub fn steering_notice(change: &ClusterChange, operation: &OperationStatus) -> Notice {
     let plain = |text: String| (Meaning::Plain, text);
     let moving = operation.moving.len();
-    let mut told = vec![plain(format!(
+    let mut notice = vec![plain(format!(
         "{}  {} of {} moves are made, {moving} are under way",
         named(operation),
         operation.moves_done,
         operation.moves_total
     ))];
     match change {
-        ClusterChange::Pause { .. } => told.push(plain("no further move begins; those under way are finished".into())),
-        ClusterChange::Resume { .. } => told.push(plain("further moves begin again, at its pace".into())),
+        ClusterChange::Pause { .. } => {
+            notice.push(plain("no further move begins; those under way are finished".into()))
+        }
+        ClusterChange::Resume { .. } => notice.push(plain("further moves begin again, at its pace".into())),
         _ => {
-            told.push(plain("moves that are made stay; those under way are taken back, no other begins".into()));
+            notice.push(plain("moves that are made stay; those under way are taken back, no other begins".into()));
             if matches!(operation.kind, OperationKind::Drain | OperationKind::Remove) {
-                told.push(plain(format!("{} may hold its share again", operation.nodes.join(", "))));
+                notice.push(plain(format!("{} may hold its share again", operation.nodes.join(", "))));
             }
         }
     }
-    told
+    notice
 }
 
 /// As `drain 0b57 of cache-b2`.
@@ -130,18 +132,18 @@ pub fn named(operation: &OperationStatus) -> String {
 }
 
 /// What came of it.
-pub fn told_of_done(change: &ClusterChange, done: &Accepted) -> Notice {
+pub fn result_notice(change: &ClusterChange, done: &Accepted) -> Notice {
     match (change, done) {
         (_, Accepted::Failover(FailoverResult { node, moved, kept, took_ms })) => {
-            let mut told = Vec::new();
+            let mut notice = Vec::new();
             let seconds = *took_ms as f64 / 1000.0;
             if *moved > 0 || *kept == 0 {
-                told.push((Meaning::Good, format!("{moved} partitions of {node} taken over in {seconds:.2} s")));
+                notice.push((Meaning::Good, format!("{moved} partitions of {node} taken over in {seconds:.2} s")));
             }
             if *kept > 0 {
-                told.push((Meaning::Look, format!("{kept} partitions stay: no other copy of them is in sync")));
+                notice.push((Meaning::Look, format!("{kept} partitions stay: no other copy of them is in sync")));
             }
-            told
+            notice
         }
         (ClusterChange::Drain { .. }, Accepted::Operation(operation)) => {
             vec![(Meaning::Good, format!("{} began", named(operation)))]

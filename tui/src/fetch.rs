@@ -54,8 +54,8 @@ async fn usage(control: &Control) -> KeyUsage {
         control.largest_keys(KEYS_SHOWN, None),
     )
     .await;
-    let told = |error: Error| error.to_string();
-    KeyUsage { hot: hot.map_err(told), groups: groups.map_err(told), largest: largest.map_err(told) }
+    let describe = |error: Error| error.to_string();
+    KeyUsage { hot: hot.map_err(describe), groups: groups.map_err(describe), largest: largest.map_err(describe) }
 }
 
 fn is_refusal(error: &Error) -> bool {
@@ -67,11 +67,11 @@ pub async fn call(control: Control, call: ApiCall) -> ApiAnswer {
     let operation = match &call {
         ApiCall::Plan { node } => {
             let request = PlanRequest { nodes: vec![node.clone()], ..PlanRequest::of(OperationKind::Drain) };
-            let result = control.plan(&request).await.map(Box::new).map_err(|error| told(&error));
+            let result = control.plan(&request).await.map(Box::new).map_err(|error| error_lines(&error));
             return ApiAnswer::Planned { node: node.clone(), result };
         }
         ApiCall::Failover { node } => {
-            let result = control.failover(node).await.map(Accepted::Failover).map_err(|error| told(&error));
+            let result = control.failover(node).await.map(Accepted::Failover).map_err(|error| error_lines(&error));
             return call.answer(result);
         }
         ApiCall::Drain { plan, .. } => {
@@ -82,12 +82,12 @@ pub async fn call(control: Control, call: ApiCall) -> ApiAnswer {
         ApiCall::Resume { id } => control.resume_operation(*id).await,
         ApiCall::Cancel { id } => control.cancel_operation(*id).await,
     };
-    let result = operation.map(|status| Accepted::Operation(Box::new(status))).map_err(|error| told(&error));
+    let result = operation.map(|status| Accepted::Operation(Box::new(status))).map_err(|error| error_lines(&error));
     call.answer(result)
 }
 
 /// What failed, why, what to do next; and whether it may have happened all the same.
-fn told(error: &Error) -> Vec<String> {
+fn error_lines(error: &Error) -> Vec<String> {
     let mut lines = vec![error.to_string()];
     match error {
         Error::Api(error) => {
@@ -121,11 +121,11 @@ mod tests {
             hints: vec!["stop it: dcache op cancel 0b57".into()],
         });
         let lines = ["drain 0b57 is under way", "one operation at a time", "stop it: dcache op cancel 0b57"];
-        assert_eq!(told(&refused), lines);
+        assert_eq!(error_lines(&refused), lines);
         let late =
             |outcome_unknown| Error::Timeout { endpoint: "a:1".into(), after: Duration::from_secs(1), outcome_unknown };
-        assert_eq!(told(&late(false)).len(), 1);
-        assert!(told(&late(true))[1].contains("may have happened"));
+        assert_eq!(error_lines(&late(false)).len(), 1);
+        assert!(error_lines(&late(true))[1].contains("may have happened"));
     }
 
     #[test]

@@ -204,7 +204,7 @@ async fn measure(
     line: &LiveLine,
 ) -> Result<BenchCounts> {
     let (orders, ordered) = watch::channel(WorkerOrder::Wait);
-    let (news, mut told) = mpsc::channel(64);
+    let (news, mut receiver) = mpsc::channel(64);
     for thread in 0..plan.threads {
         let (plan, gateways) = (plan.clone(), gateways.clone());
         BenchWorker { plan, gateways, thread, orders: ordered.clone(), news: news.clone() }.start()?;
@@ -216,7 +216,7 @@ async fn measure(
     let mut end = Instant::now();
     while done < plan.threads {
         tokio::select! {
-            news = told.recv() => match news {
+            news = receiver.recv() => match news {
                 Some(WorkerNews::Ready) => {
                     ready += 1;
                     if ready == plan.threads {

@@ -633,19 +633,19 @@ impl Control {
             request = request.header("content-type", "application/json").body(body.clone());
         }
         let Some(Watcher(watch)) = &self.watcher else { return exchange(request).await };
-        let mut told = ExchangeReport {
+        let mut report = ExchangeReport {
             watch: watch.as_ref(),
             method,
             url,
             sent: body,
             begun: Instant::now(),
             deadline,
-            is_told: false,
+            is_reported: false,
         };
         let result = exchange(request).await;
         match &result {
-            Ok((status, body)) => told.tell(Ok((*status, body))),
-            Err(error) => told.tell(Err(&root(error))),
+            Ok((status, body)) => report.report(Ok((*status, body))),
+            Err(error) => report.report(Err(&root(error))),
         }
         result
     }
@@ -685,22 +685,22 @@ struct ExchangeReport<'a> {
     sent: Vec<u8>,
     begun: Instant,
     deadline: Instant,
-    is_told: bool,
+    is_reported: bool,
 }
 
 impl ExchangeReport<'_> {
-    fn tell(&mut self, answer: Result<(u16, &[u8]), &str>) {
+    fn report(&mut self, answer: Result<(u16, &[u8]), &str>) {
         let (method, took) = (self.method.as_str(), self.begun.elapsed());
         (self.watch)(&Exchange { method, url: &self.url, sent: &self.sent, answer, took });
-        self.is_told = true;
+        self.is_reported = true;
     }
 }
 
 impl Drop for ExchangeReport<'_> {
     fn drop(&mut self) {
-        if !self.is_told {
+        if !self.is_reported {
             let is_late = Instant::now() >= self.deadline;
-            self.tell(Err(if is_late { "no answer in time" } else { "silent; another endpoint answered" }));
+            self.report(Err(if is_late { "no answer in time" } else { "silent; another endpoint answered" }));
         }
     }
 }

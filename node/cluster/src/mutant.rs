@@ -11,7 +11,7 @@ pub enum Rule {
     /// A leader grants only what a majority confirmed after the heartbeat came.
     GrantsAreConfirmed,
     /// With its vote a voter says when it last confirmed a leader.
-    VotesTellConfirmations,
+    VotesCarryConfirmations,
     /// A node without a lease answers nothing for a strong namespace.
     ServesUnderLease,
     /// A write is told once it is committed.
@@ -27,7 +27,7 @@ pub enum Rule {
     /// What is in no other copy goes along with a partition that moves.
     RestGoesAlong,
     /// Copies are told their primary's era before they confirm what it wrote.
-    ErasAreTold,
+    ClockIsReplicated,
     /// An entry has the same era on all copies.
     ErasAreKept,
     /// Marks are put again with the highest era that a node answered.

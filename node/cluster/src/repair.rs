@@ -102,9 +102,10 @@ impl Repair {
             tasks.push(Task::Elect(voters));
         } else {
             let is_through = |node: &NodeId| members.current.contains(node) || members.silent.contains(node);
-            let told = since(&self.strange_since, timeout.removal_notice()).into_iter().filter(is_through);
-            let told: BTreeSet<NodeId> = told.chain(since(&self.strange_since, timeout.removal_notice_max())).collect();
-            tasks.extend(told.into_iter().map(Task::Dismiss));
+            let notified = since(&self.strange_since, timeout.removal_notice()).into_iter().filter(is_through);
+            let notified: BTreeSet<NodeId> =
+                notified.chain(since(&self.strange_since, timeout.removal_notice_max())).collect();
+            tasks.extend(notified.into_iter().map(Task::Dismiss));
         }
         let grace = metadata.rebuild_after();
         // Somebody sees to it, and brings it back.

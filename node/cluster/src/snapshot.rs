@@ -38,9 +38,9 @@ pub fn missing<'a>(metadata: &'a Metadata, snapshot: &'a Snapshot) -> impl Itera
 }
 
 /// Whether a node is to write the manifest now.
-pub fn is_to_tell(metadata: &Metadata, snapshot: &Snapshot, node: NodeId) -> bool {
+pub fn should_write_manifest(metadata: &Metadata, snapshot: &Snapshot, node: NodeId) -> bool {
     snapshot.files.values().any(|file| file.node == node)
-        && !snapshot.told_by.contains(&node)
+        && !snapshot.manifest_writers.contains(&node)
         && missing(metadata, snapshot).next().is_none()
 }
 
@@ -80,12 +80,12 @@ impl SnapshotWatch {
         }
         let mut missing = missing(metadata, snapshot);
         let first = missing.next();
-        let all_told = snapshot.files.values().all(|file| snapshot.told_by.contains(&file.node));
-        if first.is_none() && all_told {
+        let all_reported = snapshot.files.values().all(|file| snapshot.manifest_writers.contains(&file.node));
+        if first.is_none() && all_reported {
             return Some(OperationStep::End { state: OperationState::Done, why: None });
         }
         let left = missing.count() + usize::from(first.is_some());
-        let done = usize::from(metadata.partitions) - left + snapshot.told_by.len();
+        let done = usize::from(metadata.partitions) - left + snapshot.manifest_writers.len();
         let since = self.seen.filter(|(_, seen)| *seen == done).map_or(now, |(since, _)| since);
         self.seen = Some((since, done));
         let is_lost = |number: &PartitionId| metadata.table[number.index()].primary.is_none();
@@ -161,18 +161,18 @@ mod tests {
     fn what_a_lost_node_had_is_written_again_and_then_the_manifest() {
         let (mut metadata, mut progress) = (begun(), SnapshotWatch::default());
         let partitions = usize::from(metadata.partitions);
-        let tells = |metadata: &Metadata, number| {
-            under_way(metadata).is_some_and(|(_, snapshot)| is_to_tell(metadata, snapshot, NodeId(number)))
+        let writes_manifest = |metadata: &Metadata, number| {
+            under_way(metadata).is_some_and(|(_, snapshot)| should_write_manifest(metadata, snapshot, NodeId(number)))
         };
-        assert!(!tells(&metadata, 1));
+        assert!(!writes_manifest(&metadata, 1));
         assert_eq!(write(&mut metadata), partitions);
-        assert!(tells(&metadata, 1) && tells(&metadata, 2));
-        step(&mut metadata, OperationStep::Told(NodeId(1)));
-        assert!(!tells(&metadata, 1));
+        assert!(writes_manifest(&metadata, 1) && writes_manifest(&metadata, 2));
+        step(&mut metadata, OperationStep::ManifestWritten(NodeId(1)));
+        assert!(!writes_manifest(&metadata, 1));
 
         let (gone, had) = (node(2, 1), metadata.partitions_of(NodeId(2)).count());
         metadata.apply(&Command::Expire { node: gone.id, incarnation: gone.incarnation }, 0).expect("it was up");
-        assert!(!tells(&metadata, 1) && had > 0);
+        assert!(!writes_manifest(&metadata, 1) && had > 0);
         let served = |metadata: &Metadata| metadata.table.iter().all(|partition| partition.primary.is_some());
         if !served(&metadata) {
             // Without other copies they wait for it, and so does the snapshot.
@@ -181,14 +181,14 @@ mod tests {
             metadata.apply(&Command::Register { node: node(2, 9) }, 0).expect("another process");
         }
         assert_eq!(write(&mut metadata), had);
-        assert!(tells(&metadata, 1), "what it wrote before names files that are gone");
+        assert!(writes_manifest(&metadata, 1), "what it wrote before names files that are gone");
         let operation = metadata.operation().expect("one");
-        let told = manifest(&metadata, operation, operation.snapshot.as_ref().expect("one"), NodeId(0));
-        assert_eq!((told.files.len(), told.bytes), (partitions, 7 * partitions as u64));
+        let reported = manifest(&metadata, operation, operation.snapshot.as_ref().expect("one"), NodeId(0));
+        assert_eq!((reported.files.len(), reported.bytes), (partitions, 7 * partitions as u64));
         for number in 1..=3 {
-            if tells(&metadata, number) {
+            if writes_manifest(&metadata, number) {
                 assert_eq!(progress.step(Duration::ZERO, &metadata, metadata.operation().expect("one")), None);
-                step(&mut metadata, OperationStep::Told(NodeId(number)));
+                step(&mut metadata, OperationStep::ManifestWritten(NodeId(number)));
             }
         }
         let end = progress.step(Duration::ZERO, &metadata, metadata.operation().expect("one")).expect("all is there");

@@ -82,7 +82,7 @@ pub enum Gateway {
     /// Every node answers for its own keys, and the answers become one.
     Everywhere(Gather),
     /// At both doors: the node asked does it, and other nodes are told before it is answered.
-    Told,
+    Broadcast,
     /// At the gateway every node answers for itself, and the figures are added up. One that does not answer is left out.
     Figures,
     /// Runs on a thread for scripts of the node that has all keys; of the node asked, when it names none.

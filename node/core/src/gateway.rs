@@ -166,7 +166,7 @@ enum FanoutPlan {
     /// Other copies have so much of what the client wrote.
     WaitForReplicas(replica_wait::AwaitedReplicas),
     /// It is done; other nodes are told of it.
-    Told(told::NotifiedReply),
+    Broadcast(told::BroadcastReply),
     /// Marks of invalidated tags go to all nodes.
     Marked(Box<marked::Marking>),
     /// What watched keys hold.
@@ -261,7 +261,7 @@ impl Fanout {
         let is_read = self.origin.command.is_read();
         let place = match (&self.plan, self.parts.first()) {
             // Messages reach their subscribers when they do.
-            (FanoutPlan::Told(_), _) => return self,
+            (FanoutPlan::Broadcast(_), _) => return self,
             (FanoutPlan::Marked(_), _) => OrderedTarget::AllNodes,
             (FanoutPlan::Script(running), _) => match running.job.slots[..] {
                 [slot] => OrderedTarget::Slot(slot),
@@ -346,7 +346,7 @@ impl Fanout {
         let sampler = node.sampler.worker(origin.worker);
         let sampled = sampler.sample().map(|weight| self.sampled(node, weight));
         if origin.command.is_write() && node.has_trackers() {
-            self.tell_of_writes(node, &replies);
+            self.invalidate_tracked_keys(node, &replies);
         }
         let result = match self.plan {
             FanoutPlan::Blocking(_) => match self.settle_blocking(node, replies, out, &mut holds) {
@@ -391,22 +391,22 @@ impl Fanout {
 
     /// Who keeps copies here of what other nodes have written for this client is told before the client is answered.
     #[cold]
-    fn tell_of_writes(&self, node: &Node, replies: &[Result<Vec<u8>, ForwardError>]) {
+    fn invalidate_tracked_keys(&self, node: &Node, replies: &[Result<Vec<u8>, ForwardError>]) {
         for (part, reply) in self.parts.iter().zip(replies) {
             if part.request.is_empty() || !reply.as_ref().is_ok_and(|reply| !reply.starts_with(b"-")) {
                 continue;
             }
             let mut parser = Parser::new(Limits::default());
             let args = own_request(&mut parser, &part.request);
-            let tell = |command: &'static Command, args: Args<'_>| {
+            let broadcast = |command: &'static Command, args: Args<'_>| {
                 let keys = command::keys_of(command, args).filter(|_| command.is_write());
                 keys.for_each(|key| node.written_elsewhere(key, self.origin.client));
             };
             match args.get(0).and_then(PeerCommand::of) {
                 Some(PeerCommand::Exec) => transaction::parts_of(part.database, args).1.for_each(|request| {
-                    transaction::with_request(request, tell);
+                    transaction::with_request(request, broadcast);
                 }),
-                _ => command::find(args).into_iter().for_each(|command| tell(command, args)),
+                _ => command::find(args).into_iter().for_each(|command| broadcast(command, args)),
             }
         }
     }
@@ -471,7 +471,7 @@ impl Fanout {
             FanoutPlan::Fetched(fetched) => asked.settle_fetched(*fetched, replies, out, holds),
             FanoutPlan::Watched(ask) => ask.settle(origin.database, replies, out).map(|()| None),
             FanoutPlan::Marked(marking) => asked.settle_marked(*marking, &replies, out),
-            FanoutPlan::Told(told) => told.settle(origin, replies, out).map(|()| None),
+            FanoutPlan::Broadcast(broadcast) => broadcast.settle(origin, replies, out).map(|()| None),
             FanoutPlan::Blocking(_) => Ok(None),
         }
     }

@@ -260,7 +260,7 @@ impl Node {
     }
 
     /// What this node says to one that lacks marks.
-    pub(crate) fn tell_marks(&self, version: Version, out: &mut Vec<u8>) {
+    pub(crate) fn write_invalidations(&self, version: Version, out: &mut Vec<u8>) {
         let catching_up = self.marks.catching_up.lock();
         let answer = MarksAnswer {
             epoch: self.epoch_in_force().0,

@@ -315,7 +315,7 @@ impl Node {
     /// dropping lost slots, sorting entries into changed namespaces. Every worker calls it every 10 ms, and seldom while the node
     /// rests.
     pub fn maintain(&self, worker: usize, workers: usize) {
-        self.engine().watch_removals(self.keyspace.events.are_told());
+        self.engine().watch_removals(self.keyspace.events.has_subscribers());
         let has_more = self.upkeep.step(self, worker, workers);
         if has_more || self.is_waited_for() {
             self.stir();
@@ -334,8 +334,8 @@ impl Node {
         if worker == 0 && self.blocking.has_waiters() {
             self.look_after_waiters(worker);
         }
-        if self.keyspace.events.are_told() {
-            self.tell_events();
+        if self.keyspace.events.has_subscribers() {
+            self.publish_key_events();
         }
     }
 
@@ -344,7 +344,7 @@ impl Node {
         self.blocking.has_waiters()
             || self.scripts.needs_upkeep()
             || self.is_behind_marks()
-            || self.keyspace.events.are_told()
+            || self.keyspace.events.has_subscribers()
     }
 
     /// Takes the samples behind recent rates and latencies. Called once a second by one thread.

@@ -64,7 +64,7 @@ pub(crate) type PartRequests = Vec<(NodeId, Vec<u8>)>;
 
 /// What other nodes are told, and what becomes of their answers.
 #[derive(Clone, Debug)]
-pub(crate) struct Tell {
+pub(crate) struct Broadcast {
     pub requests: PartRequests,
     pub answers: Answers,
 }

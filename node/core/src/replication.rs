@@ -172,7 +172,7 @@ struct Proposals {
     /// Of each partition.
     newest: Mutex<BTreeMap<PartitionId, (u64, Proposal)>>,
     /// Tells whoever takes them of the first.
-    teller: OnceLock<Wake>,
+    waker: OnceLock<Wake>,
 }
 
 impl std::fmt::Debug for Proposals {
@@ -565,14 +565,14 @@ impl Replication {
             match output {
                 ReplicaOutput::Send(to, message) => {
                     let level = self.level.load(Relaxed);
-                    let era = (self.marks.are_used() && !is_broken(Rule::ErasAreTold)).then(|| self.marks.era());
+                    let era = (self.marks.are_used() && !is_broken(Rule::ClockIsReplicated)).then(|| self.marks.era());
                     self.queues.of(to.node).push(|out| wire::encode(number, &message, level, era, out));
                 }
                 ReplicaOutput::Propose { version, change } => {
                     let mut newest = self.proposals.newest.lock();
                     newest.insert(number, (version, change));
                     if newest.len() == 1 {
-                        self.proposals.teller.get().into_iter().for_each(|tell| tell());
+                        self.proposals.waker.get().into_iter().for_each(|notify| notify());
                     }
                 }
                 ReplicaOutput::ReadChunk { to, attempt, cursor } => {
@@ -595,9 +595,9 @@ impl Replication {
     }
 
     /// Has `wake` called when there is something to take; once in the node's life.
-    pub fn tell_of_proposals(&self, wake: Wake) {
+    pub fn on_proposal(&self, wake: Wake) {
         // A second one would be a second taker, of which there is none.
-        let _ = self.proposals.teller.set(wake);
+        let _ = self.proposals.waker.set(wake);
     }
 
     pub fn has_proposals(&self) -> bool {

@@ -255,7 +255,7 @@ impl Session {
                 started: span.since,
                 queue: span.queue,
                 now_ms: span.now_ms(),
-                is_told_later: false,
+                defers_events: false,
             };
             if self.state.has_open_requests() && request.is_out_of_order(&self.state) {
                 // What it waits for may be behind it where it has a place already.
@@ -358,17 +358,17 @@ impl Session {
         Advance { consumed, step, holds, held }
     }
 
-    /// Whether [`Session::tell_news`] has something to say.
+    /// Whether [`Session::write_pushes`] has something to say.
     #[inline]
     pub fn has_news(&self, node: &Node) -> bool {
-        self.client.pushes.is_waiting() || self.state.news.is_some_and(|told| told != node.news().count())
+        self.client.pushes.is_waiting() || self.state.news.is_some_and(|sent| sent != node.news().count())
     }
 
     /// Appends what the client asked to be told as it happens. `out` ends with a whole reply.
-    pub fn tell_news(&mut self, node: &Node, out: &mut Vec<u8>) {
+    pub fn write_pushes(&mut self, node: &Node, out: &mut Vec<u8>) {
         let written = out.len();
-        if let Some(told) = self.state.news {
-            self.state.news = Some(node.news().after(told, out));
+        if let Some(sent) = self.state.news {
+            self.state.news = Some(node.news().after(sent, out));
         }
         if self.client.pushes.is_waiting() {
             self.client.pushes.take(self.state.version, OUTPUT_BYTES_MAX, out);

@@ -59,7 +59,7 @@ pub(crate) struct Time {
     offset_ms: AtomicI64,
     pub unix: Arc<UnixTime>,
     /// The last moment that was told, so that no two are the same.
-    told_us: AtomicU64,
+    last_issued_us: AtomicU64,
     /// LOCK: a leaf. Held by whoever changes what is above.
     clocks: Mutex<Clocks>,
 }
@@ -94,7 +94,7 @@ impl Time {
         Time {
             offset_ms: AtomicI64::new(wall_ms),
             unix: Arc::default(),
-            told_us: AtomicU64::new(0),
+            last_issued_us: AtomicU64::new(0),
             clocks: Mutex::new(Clocks { wall_ms, kept_since_ms: millis(now), others: BTreeMap::new(), led_at: None }),
         }
     }
@@ -109,9 +109,10 @@ impl Time {
     pub fn unix_us(&self, now: Duration) -> u64 {
         let now_us = self.unix.at(self.entry_ms(now)) * 1000 + now.as_micros() as u64 % 1000;
         // A clock that was set back by more than requests can be ahead of it is believed.
-        let next = |told: u64| Some(if told >= now_us && told - now_us < 1_000_000 { told + 1 } else { now_us });
-        match self.told_us.fetch_update(Relaxed, Relaxed, next) {
-            Ok(told) | Err(told) => next(told).unwrap_or(now_us),
+        let next =
+            |last_us: u64| Some(if last_us >= now_us && last_us - now_us < 1_000_000 { last_us + 1 } else { now_us });
+        match self.last_issued_us.fetch_update(Relaxed, Relaxed, next) {
+            Ok(last_us) | Err(last_us) => next(last_us).unwrap_or(now_us),
         }
     }
 
@@ -309,10 +310,10 @@ mod tests {
         let replies = client.send("TIME\r\n".repeat(2000).as_bytes());
         let replies = String::from_utf8(replies).expect("numbers");
         let parts: Vec<u64> = replies.lines().filter_map(|line| line.parse().ok()).collect();
-        let told: Vec<u64> = parts.as_chunks::<2>().0.iter().map(|[seconds, us]| seconds * 1_000_000 + us).collect();
-        assert_eq!(told.len(), 2000);
-        assert!(told.is_sorted_by(|a, b| a < b));
-        assert!(told[1999] - told[0] < 10_000, "and near the true one");
+        let last_us: Vec<u64> = parts.as_chunks::<2>().0.iter().map(|[seconds, us]| seconds * 1_000_000 + us).collect();
+        assert_eq!(last_us.len(), 2000);
+        assert!(last_us.is_sorted_by(|a, b| a < b));
+        assert!(last_us[1999] - last_us[0] < 10_000, "and near the true one");
     }
 
     #[test]

@@ -57,7 +57,7 @@ impl Engine {
         let mut figures =
             self.shared[namespace.index()].curve_figures().filter(|figures| !figures.points.is_empty())?;
         for stripe in &self.stripes {
-            let (hits, misses) = stripe.lock().reads_untold(namespace);
+            let (hits, misses) = stripe.lock().unreported_reads(namespace);
             figures.reads += hits + misses;
             figures.misses += misses;
         }

@@ -120,11 +120,11 @@ impl Larges<'_> {
         let mut of_number = larges.iter().filter(|found| found.0 == number);
         let mut next_place = 0;
         match (of_number.next(), of_number.next()) {
-            (Some((_, large, seen)), None) => next_place = self.tell(large, *seen, place, self.part_bytes),
+            (Some((_, large, seen)), None) => next_place = self.emit_part(large, *seen, place, self.part_bytes),
             (None, _) => {}
             (Some(_), Some(_)) => {
                 for (_, large, seen) in larges.iter().filter(|found| found.0 == number) {
-                    self.tell(large, *seen, 0, usize::MAX);
+                    self.emit_part(large, *seen, 0, usize::MAX);
                 }
             }
         }
@@ -135,7 +135,7 @@ impl Larges<'_> {
         Some((next as usize) << PLACE_BITS)
     }
 
-    fn tell(&mut self, large: &Large, seen: Visit<'_>, place: u64, part_bytes: usize) -> u64 {
+    fn emit_part(&mut self, large: &Large, seen: Visit<'_>, place: u64, part_bytes: usize) -> u64 {
         let mut ops = Vec::with_capacity(part_bytes.min(large.heap_bytes()));
         let next = large.walk(place, part_bytes, &mut |op| op.encode(&mut ops));
         *self.bytes += seen.key.len() + ops.len();

@@ -480,9 +480,9 @@ impl Stripe {
     }
 
     /// Hits and misses of a namespace that its curve has not been told of.
-    pub fn reads_untold(&self, namespace: NamespaceId) -> (u64, u64) {
+    pub fn unreported_reads(&self, namespace: NamespaceId) -> (u64, u64) {
         let space = self.spaces.get(namespace.index()).and_then(Option::as_deref);
-        space.map_or((0, 0), |space| space.curve.untold((space.figures.hits, space.figures.misses)))
+        space.map_or((0, 0), |space| space.curve.unreported((space.figures.hits, space.figures.misses)))
     }
 
     pub fn run_bytes(&self, namespace: NamespaceId) -> u64 {

@@ -69,8 +69,8 @@ fn pop_first(
 
 fn pop(context: &mut Context<'_>, end: ListEnd) -> Result<(), WireError> {
     pop_first(context, Kind::List, |context, key| {
-        let tells = |popped: &Vec<Vec<u8>>| when(!popped.is_empty(), end.popped());
-        let popped = context.shrink(key, Kind::List, tells, |list| Ok(end.pop(list, 1)))?;
+        let events = |popped: &Vec<Vec<u8>>| when(!popped.is_empty(), end.popped());
+        let popped = context.shrink(key, Kind::List, events, |list| Ok(end.pop(list, 1)))?;
         let Some(item) = popped.first() else { return Ok(false) };
         context.reply.array(2);
         context.reply.bulk(key);

@@ -150,19 +150,19 @@ impl<'a> Context<'a> {
         self.value(guard, key).map(|value| value.as_sorted_set().ok_or(WireError::WrongType)).transpose()
     }
 
-    /// Changes a collection, or makes one. `room`: see [`room`]. `tells`: the events of what it did.
+    /// Changes a collection, or makes one. `room`: see [`room`]. `events`: the events of what it did.
     #[inline]
     pub fn edit<R>(
         &self,
         key: &[u8],
         kind: Kind,
         room: usize,
-        tells: impl FnOnce(&R) -> EventNames,
+        events: impl FnOnce(&R) -> EventNames,
         change: impl FnOnce(&mut Edit) -> Result<R, WireError>,
     ) -> Result<R, WireError> {
         let namespace = self.namespace_of(key);
         let mut guard = self.lock_for(key, namespace, room)?;
-        self.edit_in(&mut guard, key, kind, room, tells, change)
+        self.edit_in(&mut guard, key, kind, room, events, change)
     }
 
     /// Locks a key's slot with room for what a change adds.
@@ -177,10 +177,10 @@ impl<'a> Context<'a> {
         &self,
         key: &[u8],
         kind: Kind,
-        tells: impl FnOnce(&R) -> EventNames,
+        events: impl FnOnce(&R) -> EventNames,
         change: impl FnOnce(&mut Edit) -> Result<R, WireError>,
     ) -> Result<R, WireError> {
-        self.edit_in(&mut self.lock(key), key, kind, 0, tells, change)
+        self.edit_in(&mut self.lock(key), key, kind, 0, events, change)
     }
 
     /// Takes out each element that the arguments behind the key name, and answers how many there were.
@@ -209,19 +209,19 @@ impl<'a> Context<'a> {
         key: &[u8],
         kind: Kind,
         room: usize,
-        tells: impl FnOnce(&R) -> EventNames,
+        events: impl FnOnce(&R) -> EventNames,
         change: impl FnOnce(&mut Edit) -> Result<R, WireError>,
     ) -> Result<R, WireError> {
-        let (result, key_change) = self.edit_untold(guard, key, kind, room, change)?;
+        let (result, key_change) = self.edit_without_events(guard, key, kind, room, change)?;
         if self.keyspace.events.are_watched() {
-            self.tell(key, kind, tells(&result), key_change);
+            self.notify_change(key, kind, events(&result), key_change);
         }
         Ok(result)
     }
 
-    /// The same without telling what it did, which [`Context::tell`] does then.
+    /// The same without telling what it did, which [`Context::notify_change`] does then.
     #[inline]
-    pub fn edit_untold<R>(
+    pub fn edit_without_events<R>(
         &self,
         guard: &mut Guard<'_>,
         key: &[u8],
@@ -255,7 +255,7 @@ impl<'a> Context<'a> {
 
     /// Tells the events of a change, and that the key is new or gone.
     #[cold]
-    pub fn tell(&self, key: &[u8], kind: Kind, names: EventNames, key_change: KeyChange) {
+    pub fn notify_change(&self, key: &[u8], kind: Kind, names: EventNames, key_change: KeyChange) {
         if key_change == KeyChange::New {
             self.notify(EventClass::NEW, "new", key);
         }

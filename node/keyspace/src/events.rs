@@ -130,7 +130,7 @@ impl WatchReason {
     pub const PAUSED: WatchReason = WatchReason(1 << 4);
 
     const OF_KEYS: u32 = 0b111;
-    const OF_TELLING: u32 = 0b11;
+    const NOTIFY_MASK: u32 = 0b11;
     const OF_REQUESTS: u32 = 0b11000;
 }
 
@@ -152,8 +152,8 @@ impl Events {
 
     /// Whether anybody is told of it, and it is not only counted how often keys change.
     #[inline]
-    pub fn are_told(&self) -> bool {
-        self.reasons.load(Relaxed) & WatchReason::OF_TELLING != 0
+    pub fn has_subscribers(&self) -> bool {
+        self.reasons.load(Relaxed) & WatchReason::NOTIFY_MASK != 0
     }
 
     /// Whether requests are to be looked at before they run.

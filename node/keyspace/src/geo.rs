@@ -159,8 +159,8 @@ pub fn geoadd(context: &mut Context<'_>) -> Result<(), WireError> {
     };
     let elements: Vec<(f64, &[u8])> = (0..rest.len()).step_by(3).map(element).collect::<Result<_, _>>()?;
     let room = room(elements.iter().map(|element| element.1));
-    let (new, changed) =
-        context.edit(context.arg(1), Kind::SortedSet, room, Adding::told, |set| adding.put_all(set, &elements))?;
+    let (new, changed) = context
+        .edit(context.arg(1), Kind::SortedSet, room, Adding::event_names, |set| adding.put_all(set, &elements))?;
     context.reply.integer((new + if adding.answers_changed { changed } else { 0 }) as i64);
     Ok(())
 }

@@ -331,12 +331,12 @@ fn expire_fields(
     let at_ms = field_expiry(context.arg(2), unit_ms, base_ms, command)?;
     let fields = fields_at(context.args, if condition.is_some() { 4 } else { 3 }, 1, NO_COUNT)?;
     let now_ms = context.now_ms;
-    let tells = |results: &Vec<i64>| match () {
+    let events = |results: &Vec<i64>| match () {
         _ if results.contains(&2) => &["hdel"][..],
         _ if results.contains(&1) => &["hexpire"],
         _ => &[],
     };
-    let results: Vec<i64> = context.edit(context.arg(1), Kind::Hash, fields.len() * 72, tells, |hash| {
+    let results: Vec<i64> = context.edit(context.arg(1), Kind::Hash, fields.len() * 72, events, |hash| {
         let set = |field: &&[u8]| {
             let Some((value, present)) = hash_of(hash).find(field) else { return NO_FIELD };
             let is_met = match condition {
@@ -402,8 +402,8 @@ fn expiry_of_fields(context: &mut Context<'_>, show: impl Fn(u64) -> u64) -> Res
 
 pub fn hpersist(context: &mut Context<'_>) -> Result<(), WireError> {
     let fields = fields_at(context.args, 2, 1, NO_COUNT)?;
-    let tells = |results: &Vec<i64>| when(results.contains(&1), &["hpersist"]);
-    let results: Vec<i64> = context.shrink(context.arg(1), Kind::Hash, tells, |hash| {
+    let events = |results: &Vec<i64>| when(results.contains(&1), &["hpersist"]);
+    let results: Vec<i64> = context.shrink(context.arg(1), Kind::Hash, events, |hash| {
         let persist = |field: &&[u8]| match hash_of(hash).find(field) {
             None => NO_FIELD,
             Some((_, None)) => NO_EXPIRY,
@@ -472,8 +472,8 @@ pub fn hgetex(context: &mut Context<'_>) -> Result<(), WireError> {
     let lasting = Lasting::parse(context, false)?;
     let fields = fields_at(context.args, lasting.fields_at, 1, NO_POSITIVE_COUNT)?;
     let now_ms = context.now_ms;
-    let tells = |(_, names): &(Vec<Option<Vec<u8>>>, EventNames)| *names;
-    let (values, _) = context.edit(context.arg(1), Kind::Hash, fields.len() * 72, tells, |hash| {
+    let events = |(_, names): &(Vec<Option<Vec<u8>>>, EventNames)| *names;
+    let (values, _) = context.edit(context.arg(1), Kind::Hash, fields.len() * 72, events, |hash| {
         let mut names: EventNames = &[];
         let get = |field: &&[u8]| {
             let (value, present) = hash_of(hash).find(field)?;
@@ -515,13 +515,13 @@ pub fn hsetex(context: &mut Context<'_>) -> Result<(), WireError> {
     let lasting = Lasting::parse(context, true)?;
     let pairs = fields_at(context.args, lasting.fields_at, 2, "invalid number of fields")?;
     let now_ms = context.now_ms;
-    let tells = |is_set: &bool| match lasting.expires_at_ms {
+    let events = |is_set: &bool| match lasting.expires_at_ms {
         _ if !is_set => &[][..],
         Some(at) if at <= now_ms => &["hset", "hdel"],
         Some(_) => &["hset", "hexpire"],
         None => &["hset"],
     };
-    let is_set = context.edit(context.arg(1), Kind::Hash, room(pairs.iter().copied()), tells, |hash| {
+    let is_set = context.edit(context.arg(1), Kind::Hash, room(pairs.iter().copied()), events, |hash| {
         let is_there = |pair: &[&[u8]]| hash_of(hash).get(pair[0]).is_some();
         let is_met = match lasting.condition {
             Some("fnx") => !pairs.chunks(2).any(is_there),
@@ -545,8 +545,8 @@ pub fn hsetex(context: &mut Context<'_>) -> Result<(), WireError> {
 
 pub fn hgetdel(context: &mut Context<'_>) -> Result<(), WireError> {
     let fields = fields_at(context.args, 2, 1, NO_POSITIVE_COUNT)?;
-    let tells = |values: &Vec<Option<Vec<u8>>>| when(values.iter().any(Option::is_some), &["hdel"]);
-    let values = context.shrink(context.arg(1), Kind::Hash, tells, |hash| {
+    let events = |values: &Vec<Option<Vec<u8>>>| when(values.iter().any(Option::is_some), &["hdel"]);
+    let values = context.shrink(context.arg(1), Kind::Hash, events, |hash| {
         let take = |field: &&[u8]| {
             let value = hash_of(hash).get(field).map(<[u8]>::to_vec);
             value.is_some().then(|| hash.remove_field(field));

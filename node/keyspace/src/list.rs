@@ -74,8 +74,8 @@ impl ListEnd {
 
 fn push(context: &mut Context<'_>, end: ListEnd, if_there: bool) -> Result<(), WireError> {
     let items = context.args.from(2);
-    let tells = |length: &usize| when(*length > 0, end.pushed());
-    let length = context.edit(context.arg(1), Kind::List, room(items.iter()), tells, |list| {
+    let events = |length: &usize| when(*length > 0, end.pushed());
+    let length = context.edit(context.arg(1), Kind::List, room(items.iter()), events, |list| {
         if !if_there || !list_of(list).is_empty() {
             items.iter().for_each(|item| end.push(list, item));
         }
@@ -107,9 +107,9 @@ fn pop(context: &mut Context<'_>, end: ListEnd) -> Result<(), WireError> {
     }
     let has_count = context.args.len() == 3;
     let count = if has_count { positive(context.arg(2))? } else { 1 };
-    let tells =
+    let events =
         |popped: &Option<Vec<Vec<u8>>>| when(popped.as_ref().is_some_and(|items| !items.is_empty()), end.popped());
-    let popped = context.shrink(context.arg(1), Kind::List, tells, |list| {
+    let popped = context.shrink(context.arg(1), Kind::List, events, |list| {
         let is_there = !list_of(list).is_empty();
         Ok(is_there.then(|| end.pop(list, count)))
     })?;
@@ -205,8 +205,8 @@ pub fn linsert(context: &mut Context<'_>) -> Result<(), WireError> {
         _ if is(place, "after") => 1,
         _ => return Err(WireError::Syntax),
     };
-    let tells = |length: &i64| when(*length > 0, &["linsert"]);
-    let length = context.edit(context.arg(1), Kind::List, room([item].into_iter()), tells, |list| {
+    let events = |length: &i64| when(*length > 0, &["linsert"]);
+    let length = context.edit(context.arg(1), Kind::List, room([item].into_iter()), events, |list| {
         let count = list_of(list).len();
         if count == 0 {
             return Ok(0);
@@ -394,20 +394,20 @@ pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -
         return Err(WireError::WrongType);
     }
     if source == target {
-        let (moved, left) = context.edit_untold(&mut guard, source, Kind::List, room, |list| {
+        let (moved, left) = context.edit_without_events(&mut guard, source, Kind::List, room, |list| {
             let item = from.pop(list, 1).pop();
             item.iter().for_each(|item| to.push(list, item));
             Ok(item)
         })?;
         if moved.is_some() {
-            context.tell(source, Kind::List, to.pushed(), left);
-            context.tell(source, Kind::List, from.popped(), KeyChange::Same);
+            context.notify_change(source, Kind::List, to.pushed(), left);
+            context.notify_change(source, Kind::List, from.popped(), KeyChange::Same);
         }
         return Ok(answer(context, moved));
     }
     if context.slot_of(source) == context.slot_of(target) {
         let (moved, left) =
-            context.edit_untold(&mut guard, source, Kind::List, 0, |list| Ok(from.pop(list, 1).pop()))?;
+            context.edit_without_events(&mut guard, source, Kind::List, 0, |list| Ok(from.pop(list, 1).pop()))?;
         if let Some(item) = &moved {
             let pushed = context.edit_in(
                 &mut guard,
@@ -421,19 +421,19 @@ pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -
                 },
             );
             if let Err(why) = pushed {
-                context.edit_untold(&mut guard, source, Kind::List, room, |list| {
+                context.edit_without_events(&mut guard, source, Kind::List, room, |list| {
                     from.push(list, item);
                     Ok(())
                 })?;
                 return Err(why);
             }
-            context.tell(source, Kind::List, from.popped(), left);
+            context.notify_change(source, Kind::List, from.popped(), left);
         }
         return Ok(answer(context, moved));
     }
     drop(guard);
-    let (moved, left) =
-        context.edit_untold(&mut context.lock(source), source, Kind::List, 0, |list| Ok(from.pop(list, 1).pop()))?;
+    let (moved, left) = context
+        .edit_without_events(&mut context.lock(source), source, Kind::List, 0, |list| Ok(from.pop(list, 1).pop()))?;
     if let Some(item) = &moved {
         let push = |key: &[u8], end: ListEnd, names: EventNames| {
             context.edit(
@@ -448,7 +448,7 @@ pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -
             )
         };
         let pushed = push(target, to, to.pushed());
-        context.tell(source, Kind::List, from.popped(), left);
+        context.notify_change(source, Kind::List, from.popped(), left);
         if let Err(why) = pushed {
             push(source, from, from.pushed())?;
             return Err(why);
@@ -478,8 +478,8 @@ pub(super) fn pop_first<'a>(context: &mut Context<'a>, at: usize) -> Result<Opti
         if context.is_promised(key) {
             continue;
         }
-        let tells = |popped: &Vec<Vec<u8>>| when(!popped.is_empty(), end.popped());
-        let popped = context.shrink(key, Kind::List, tells, |list| Ok(end.pop(list, count)))?;
+        let events = |popped: &Vec<Vec<u8>>| when(!popped.is_empty(), end.popped());
+        let popped = context.shrink(key, Kind::List, events, |list| Ok(end.pop(list, count)))?;
         if !popped.is_empty() {
             context.reply.array(2);
             context.reply.bulk(key);

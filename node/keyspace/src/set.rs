@@ -138,8 +138,8 @@ pub fn spop(context: &mut Context<'_>) -> Result<(), WireError> {
     let has_count = context.args.len() == 3;
     let count = if has_count { positive(context.arg(2))? } else { 1 };
     let mut dice = context.dice();
-    let tells = |popped: &Vec<Vec<u8>>| when(!popped.is_empty(), &["spop"]);
-    let popped = context.shrink(context.arg(1), Kind::Set, tells, |set| {
+    let events = |popped: &Vec<Vec<u8>>| when(!popped.is_empty(), &["spop"]);
+    let popped = context.shrink(context.arg(1), Kind::Set, events, |set| {
         let all = set_of(set);
         let members = match count {
             _ if all.is_empty() => Vec::new(),

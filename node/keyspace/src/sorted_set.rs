@@ -73,7 +73,7 @@ impl Adding {
     }
 
     /// How it is told that so many are new, and so many have another score.
-    pub fn told((new, changed): &(usize, usize)) -> EventNames {
+    pub fn event_names((new, changed): &(usize, usize)) -> EventNames {
         when(new + changed > 0, &["zadd"])
     }
 
@@ -133,8 +133,8 @@ fn add(context: &mut Context<'_>, adding: Adding, elements: &[(f64, &[u8])]) -> 
     let key = context.arg(1);
     let room = room(elements.iter().map(|element| element.1));
     if adding.adds_up {
-        let tells = |added: &Added| when(matches!(added, Added::New(_) | Added::Changed(_)), &["zincr"]);
-        let added = context.edit(key, Kind::SortedSet, room, tells, |set| {
+        let events = |added: &Added| when(matches!(added, Added::New(_) | Added::Changed(_)), &["zincr"]);
+        let added = context.edit(key, Kind::SortedSet, room, events, |set| {
             let (score, member) = elements[0];
             adding.put(set, member, score)
         })?;
@@ -144,7 +144,8 @@ fn add(context: &mut Context<'_>, adding: Adding, elements: &[(f64, &[u8])]) -> 
         }
         return Ok(());
     }
-    let (new, changed) = context.edit(key, Kind::SortedSet, room, Adding::told, |set| adding.put_all(set, elements))?;
+    let (new, changed) =
+        context.edit(key, Kind::SortedSet, room, Adding::event_names, |set| adding.put_all(set, elements))?;
     context.reply.integer((new + if adding.answers_changed { changed } else { 0 }) as i64);
     Ok(())
 }
@@ -581,8 +582,8 @@ pub(super) fn take_ends(
     is_highest: bool,
 ) -> Result<Vec<(Vec<u8>, f64)>, WireError> {
     let names: EventNames = if is_highest { &["zpopmax"] } else { &["zpopmin"] };
-    let tells = |popped: &Vec<(Vec<u8>, f64)>| when(!popped.is_empty(), names);
-    context.shrink(key, Kind::SortedSet, tells, |set| {
+    let events = |popped: &Vec<(Vec<u8>, f64)>| when(!popped.is_empty(), names);
+    context.shrink(key, Kind::SortedSet, events, |set| {
         let all = set_of(set).len();
         let count = count.min(all);
         let range = if is_highest { all - count..all } else { 0..count };

@@ -234,10 +234,10 @@ pub fn xadd(context: &mut Context<'_>) -> Result<(), WireError> {
         context.reply.null();
         return Ok(());
     }
-    let tells = |(_, trimmed): &(StreamId, u64)| if *trimmed > 0 { &["xadd", "xtrim"][..] } else { &["xadd"] };
+    let events = |(_, trimmed): &(StreamId, u64)| if *trimmed > 0 { &["xadd", "xtrim"][..] } else { &["xadd"] };
     // Ids are moments that users know.
     let now_ms = context.keyspace.unix.at(context.now_ms);
-    let (id, _) = context.edit_in(&mut guard, key, Kind::Stream, room, tells, |edit| {
+    let (id, _) = context.edit_in(&mut guard, key, Kind::Stream, room, events, |edit| {
         let id = append(edit, options.id, now_ms, &fields)?;
         Ok((id, options.trim.map_or(0, |how| trim(edit, how))))
     })?;
@@ -247,9 +247,9 @@ pub fn xadd(context: &mut Context<'_>) -> Result<(), WireError> {
 
 pub fn xtrim(context: &mut Context<'_>) -> Result<(), WireError> {
     let options = AddOptions::parse(context, false)?;
-    let tells = |trimmed: &u64| when(*trimmed > 0, &["xtrim"]);
+    let events = |trimmed: &u64| when(*trimmed > 0, &["xtrim"]);
     let trimmed = context
-        .shrink(context.arg(1), Kind::Stream, tells, |edit| Ok(options.trim.map_or(0, |how| trim(edit, how))))?;
+        .shrink(context.arg(1), Kind::Stream, events, |edit| Ok(options.trim.map_or(0, |how| trim(edit, how))))?;
     context.reply.integer(trimmed as i64);
     Ok(())
 }
@@ -269,8 +269,8 @@ pub fn xdel(context: &mut Context<'_>) -> Result<(), WireError> {
         return Ok(());
     }
     let ids = args.iter().skip(2).map(|text| parse_id(text, 0)).collect::<Result<Vec<StreamId>, _>>()?;
-    let tells = |deleted: &usize| when(*deleted > 0, &["xdel"]);
-    let deleted = context.edit_in(&mut guard, key, Kind::Stream, 0, tells, |edit| {
+    let events = |deleted: &usize| when(*deleted > 0, &["xdel"]);
+    let deleted = context.edit_in(&mut guard, key, Kind::Stream, 0, events, |edit| {
         Ok(ids.iter().filter(|id| edit.delete_entry(**id)).count())
     })?;
     context.reply.integer(deleted as i64);

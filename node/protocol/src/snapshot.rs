@@ -45,7 +45,8 @@ pub struct Snapshot {
     /// None any more once it is over.
     pub files: BTreeMap<PartitionId, SnapshotFile>,
     /// Nodes that have written its manifest beside their files.
-    pub told_by: Vec<NodeId>,
+    #[serde(rename = "toldBy")]
+    pub manifest_writers: Vec<NodeId>,
 }
 
 /// A partition's file that is whole.

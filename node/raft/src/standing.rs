@@ -70,7 +70,7 @@ impl VoterStanding {
 
     /// A voter elected this node, for that term, and last confirmed a leader so long ago; none: never.
     pub fn note_vote(&self, term: u64, quiet: Option<Duration>) {
-        let Some(quiet) = quiet.filter(|_| !is_broken(Rule::VotesTellConfirmations)) else { return };
+        let Some(quiet) = quiet.filter(|_| !is_broken(Rule::VotesCarryConfirmations)) else { return };
         let now = Instant::now();
         let at = now.checked_sub(quiet - quiet * DRIFT_PER_MILLE / 1000).unwrap_or(now);
         let mut known = self.known.lock();

@@ -102,9 +102,9 @@ impl StreamReader {
                 step => return Ok(step),
             }
         }
-        let (next, told) = self.next(rest)?;
+        let (next, parsed) = self.next(rest)?;
         self.at = next;
-        Ok(match (told, &self.at) {
+        Ok(match (parsed, &self.at) {
             (Some(element), _) => ReadStep::Element(element),
             (None, StreamPhase::End) => ReadStep::End,
             (None, _) => ReadStep::Silent,

@@ -466,16 +466,16 @@ mod tests {
 
     #[test]
     fn what_is_announced_is_a_host_that_others_can_use() {
-        let told = |host: &str| Config::load(&StartOptions { announce: Some(host.into()), ..StartOptions::default() });
-        let announced = |host: &str| told(host).map(|config| config.announce.unwrap_or_default());
+        let load = |host: &str| Config::load(&StartOptions { announce: Some(host.into()), ..StartOptions::default() });
+        let announced = |host: &str| load(host).map(|config| config.announce.unwrap_or_default());
         assert_eq!(announced("cache-a1.internal").as_deref(), Ok("cache-a1.internal"));
         assert_eq!(announced("::1").as_deref(), Ok("[::1]"));
         assert_eq!(announced("[2001:db8::1]").as_deref(), Ok("[2001:db8::1]"));
         for wrong in ["", "cache a1", "cache-a1:7000", "[::1]:7000", "0.0.0.0", "::", "http://a", "fe80::1%eth0"] {
-            let error = told(wrong).expect_err(wrong);
+            let error = load(wrong).expect_err(wrong);
             assert!(error.usage && error.why.is_some(), "{wrong}: {error:?}");
         }
-        assert_eq!(told("cache-a1:7000").expect_err("a port").hints, ["give the host alone: --announce cache-a1"]);
+        assert_eq!(load("cache-a1:7000").expect_err("a port").hints, ["give the host alone: --announce cache-a1"]);
     }
 
     #[test]

@@ -125,7 +125,7 @@ impl Listeners {
     }
 
     fn addresses(&self, announce: Option<&str>) -> std::io::Result<Addresses> {
-        let told = |listener: &TcpListener| {
+        let describe = |listener: &TcpListener| {
             let address = listener.local_addr()?;
             Ok::<String, std::io::Error>(match announce {
                 Some(host) => format!("{host}:{}", address.port()),
@@ -133,10 +133,10 @@ impl Listeners {
             })
         };
         Ok(Addresses {
-            gateway: told(&self.gateway)?,
-            cluster: told(&self.cluster)?,
-            control: told(&self.control)?,
-            peers: told(&self.peers)?,
+            gateway: describe(&self.gateway)?,
+            cluster: describe(&self.cluster)?,
+            control: describe(&self.control)?,
+            peers: describe(&self.peers)?,
         })
     }
 }
@@ -211,7 +211,11 @@ fn serve(
     });
     audit::listen(&shared.core, shared.audit.clone());
     if config.insecure {
-        shared.audit.tell(audit::AuditEvent { event: "insecure".into(), result: "ok", ..audit::AuditEvent::default() });
+        shared.audit.record(audit::AuditEvent {
+            event: "insecure".into(),
+            result: "ok",
+            ..audit::AuditEvent::default()
+        });
     }
     script_threads::start(&shared).context("starting the threads for scripts")?;
     shared.core.set_system_memory(os::memory_bytes().unwrap_or(0));

@@ -35,8 +35,8 @@ fn it_has_what_every_node_tells_and_no_key_value_or_password() {
 
     let path = home.path().join("bundle.tar.gz");
     let out = path.to_string_lossy();
-    let told = nodes[1].ok(&home, &["bundle", "create", "--out", &out]);
-    assert!(told.stderr.contains("no key, value or password"), "{told:?}");
+    let output = nodes[1].ok(&home, &["bundle", "create", "--out", &out]);
+    assert!(output.stderr.contains("no key, value or password"), "{output:?}");
     let files = files_of(&path);
     for name in ["about", "cluster", "doctor", "events", "namespaces", "operations", "partitions"] {
         serde_json::from_str::<serde_json::Value>(&files[&format!("{name}.json")]).unwrap();
@@ -54,11 +54,11 @@ fn it_has_what_every_node_tells_and_no_key_value_or_password() {
 
     send("KILL", nodes[2].process.id());
     let path = home.path().join("without.tar.gz");
-    let told = wait_until("the dead node is named", || {
+    let output = wait_until("the dead node is named", || {
         let _ = std::fs::remove_file(&path);
-        let told = nodes[0].run(&home, &["bundle", "create", "--out", &path.to_string_lossy()]);
-        told.stderr.contains("without n3").then_some(told)
+        let output = nodes[0].run(&home, &["bundle", "create", "--out", &path.to_string_lossy()]);
+        output.stderr.contains("without n3").then_some(output)
     });
-    assert_ne!(told.code, 0);
+    assert_ne!(output.code, 0);
     assert!(files_of(&path)["about.json"].contains("n3: the node does not answer"));
 }

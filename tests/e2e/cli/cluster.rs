@@ -130,8 +130,8 @@ fn in_the_foreground_logs_are_relayed_and_ctrl_c_leaves_nothing() {
 
     // One node ends by itself: it is said, and the other goes on.
     send("KILL", nodes[1].pid);
-    let told = lines.by_ref().find(|line| line.starts_with("n2 has ended")).unwrap();
-    assert!(told.contains("log"), "{told}");
+    let text = lines.by_ref().find(|line| line.starts_with("n2 has ended")).unwrap();
+    assert!(text.contains("log"), "{text}");
     assert!(is_alive(nodes[0].pid));
 
     send("INT", process.id());

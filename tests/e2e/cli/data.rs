@@ -151,8 +151,8 @@ fn many_keys_are_listed_and_deleted_by_pattern() {
     assert_eq!(all.len(), 2500);
 
     assert_eq!(node.run(&home, &["del", "--pattern", "tmp:*", "--yes"]).code, 2, "so many need the pattern itself");
-    let told = node.ok(&home, &["del", "--pattern", "tmp:*", "--dry-run"]);
-    assert!(told.stderr.contains("about 2500 keys"), "{told:?}");
+    let output = node.ok(&home, &["del", "--pattern", "tmp:*", "--dry-run"]);
+    assert!(output.stderr.contains("about 2500 keys"), "{output:?}");
     node.ok(&home, &["del", "--pattern", "tmp:*", "--limit", "10", "--yes"]);
     assert_eq!(node.ok(&home, &["scan", "-o", "name"]).text().lines().count(), 2491);
     let deleted = node.ok(&home, &["del", "--pattern", "tmp:*", "--yes", "--confirm", "tmp:*", "-o", "json"]);

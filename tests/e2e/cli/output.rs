@@ -161,9 +161,9 @@ fn verbose_tells_requests_on_stderr() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["set", "k", "v"]);
-    let told = node.ok(&home, &["get", "k", "-v"]);
-    assert_eq!(told.stdout, b"v");
-    assert!(told.stderr.contains("/v1/node: 200") && told.stderr.contains("RESP GET"), "{told:?}");
+    let output = node.ok(&home, &["get", "k", "-v"]);
+    assert_eq!(output.stdout, b"v");
+    assert!(output.stderr.contains("/v1/node: 200") && output.stderr.contains("RESP GET"), "{output:?}");
     let more = node.ok(&home, &["node", "list", "-vv"]);
     assert!(more.stderr.contains("\"apiVersion\""), "{more:?}");
 }

@@ -114,8 +114,8 @@ fn a_process_has_no_huge_pages() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     // Kernels before 5.0 do not tell.
-    let told = field(node.process.id(), "THP_enabled");
-    assert!(told.as_deref().is_none_or(|enabled| enabled == "0"), "{told:?}");
+    let output = field(node.process.id(), "THP_enabled");
+    assert!(output.as_deref().is_none_or(|enabled| enabled == "0"), "{output:?}");
 }
 
 #[test]

@@ -132,8 +132,8 @@ fn a_client_that_waits_is_told_what_became_stale_and_before_its_answer() {
         waiting.hear(&stale(&keys[0]), "told while it waits");
         let writes: String = keys[1..].iter().map(|key| format!("SET {key} v|")).collect();
         other.say(&format!("{writes}LPUSH queue job|"));
-        let told: String = keys[1..].iter().map(|key| stale(key)).collect();
-        waiting.hear(&format!("{told}*2|$5|queue|$3|job|"), "told before the answer");
+        let output: String = keys[1..].iter().map(|key| stale(key)).collect();
+        waiting.hear(&format!("{output}*2|$5|queue|$3|job|"), "told before the answer");
         other.hear(&format!("{}:1|", "+OK|".repeat(keys.len() - 1)), "all are written");
     }
 }

@@ -58,13 +58,13 @@ fn a_cluster_that_moved_whole_finds_itself_whoever_starts_first_and_whomever_the
     for round in 0..2 {
         nodes.drain(..).for_each(kill);
         let addresses: Vec<String> = names.iter().map(|_| home.free_address()).collect();
-        let told: Vec<&str> = match round {
+        let output: Vec<&str> = match round {
             0 => vec!["--join", &addresses[3]],
             _ => addresses.iter().flat_map(|address| ["--join", address.as_str()]).collect(),
         };
         for place in (0..names.len()).rev() {
             let hosts = [home.host(), home.host(), home.host(), &addresses[place]];
-            nodes.insert(0, Node::start_at(&home, &names[place], home.dcache(), hosts, &told));
+            nodes.insert(0, Node::start_at(&home, &names[place], home.dcache(), hosts, &output));
         }
         nodes.iter().for_each(|node| wait_until_healthy(&home, node));
     }

@@ -176,8 +176,8 @@ fn what_a_failover_could_lose_is_shown_before_it() {
         }
         let stats = stats();
         let is_behind = |replica: &serde_json::Value| replica["node"] == "n2" && replica["entries"].as_u64() > Some(0);
-        let is_told = stats["behind"].as_array().unwrap().iter().any(is_behind);
-        let to_n2 = stats["links"].as_array().unwrap().iter().find(|link| is_told && link["node"] == "n2").cloned();
+        let is_reported = stats["behind"].as_array().unwrap().iter().any(is_behind);
+        let to_n2 = stats["links"].as_array().unwrap().iter().find(|link| is_reported && link["node"] == "n2").cloned();
         to_n2.filter(|link| link["entries"].as_u64() > Some(0) && link["lagMs"].as_u64() > Some(0))
     });
     send("CONT", nodes[1].process.id());

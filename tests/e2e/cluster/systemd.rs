@@ -17,7 +17,7 @@ impl Manager {
     /// All lines up to and with this one.
     fn until(&self, line: &str) -> Vec<String> {
         let (mut lines, mut bytes) = (Vec::new(), [0; 4096]);
-        while !lines.iter().any(|told| told == line) {
+        while !lines.iter().any(|output| output == line) {
             let length = self.0.recv(&mut bytes).unwrap_or_else(|error| panic!("{line}: {error}; {lines:?}"));
             lines.extend(String::from_utf8(bytes[..length].to_vec()).unwrap().lines().map(str::to_string));
         }

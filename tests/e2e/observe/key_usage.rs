@@ -255,7 +255,7 @@ fn with_key_names_hidden_no_operator_sees_one() {
     for words in [&["keys", "hot"][..], &["keys", "big"], &["keys", "groups"], &["slowlog", "--limit", "1000"]] {
         shown.push(nodes[2].ok(&home, words));
     }
-    assert!(shown.iter().all(|told| told.text().contains("user:*")), "{shown:?}");
+    assert!(shown.iter().all(|output| output.text().contains("user:*")), "{shown:?}");
     for words in [&["doctor"][..], &["stats", "errors"], &["keys", "sample"], &["events"], &["node", "logs"]] {
         shown.push(nodes[2].run(&home, words));
     }

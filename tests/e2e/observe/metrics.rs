@@ -47,16 +47,16 @@ fn rules_and_dashboard_ask_for_metrics_that_there_are() {
 fn the_leader_tells_of_a_node_that_is_gone() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
-    let tells = |line: &str| {
+    let matches = |line: &str| {
         let said =
             nodes[..2].iter().map(|node| node.run(&home, &["stats", "--prometheus", "--endpoint", &node.control]));
         said.filter(|said| said.code == 0 && said.text().lines().any(|said| said == line)).count()
     };
-    wait_until("all are up", || (tells("dcache_nodes{state=\"up\"} 3") <= 1).then_some(()));
+    wait_until("all are up", || (matches("dcache_nodes{state=\"up\"} 3") <= 1).then_some(()));
     send("KILL", nodes[2].process.id());
-    wait_until("it is missed", || (tells("dcache_nodes{state=\"down\"} 1") == 1).then_some(()));
+    wait_until("it is missed", || (matches("dcache_nodes{state=\"down\"} 1") == 1).then_some(()));
     // Critical as long as nobody has taken over.
     let findings = ["check=\"NODE-02\",level=\"warning\"", "check=\"NODE-01\",level=\"critical\""];
-    let told = || findings.iter().map(|finding| tells(&format!("dcache_finding{{{finding}}} 1"))).sum::<usize>();
-    wait_until("one node tells what that means", || (told() == 1).then_some(()));
+    let output = || findings.iter().map(|finding| matches(&format!("dcache_finding{{{finding}}} 1"))).sum::<usize>();
+    wait_until("one node tells what that means", || (output() == 1).then_some(()));
 }

@@ -8,8 +8,8 @@ use serde_json::Value;
 fn filters(home: &Home, node: &Node) -> Vec<(String, String, bool)> {
     let filters = node.ok(home, &["node", "log-level", "-o", "json"]).json();
     let text = |filter: &Value, name: &str| filter[name].as_str().unwrap().to_string();
-    let told = |filter: &Value| (text(filter, "node"), text(filter, "filter"), filter["backInMs"].is_u64());
-    filters["items"].as_array().unwrap().iter().map(told).collect()
+    let output = |filter: &Value| (text(filter, "node"), text(filter, "filter"), filter["backInMs"].is_u64());
+    filters["items"].as_array().unwrap().iter().map(output).collect()
 }
 
 #[test]
@@ -28,8 +28,8 @@ fn any_node_shows_the_logs_of_all_and_changes_what_they_take_for_a_while() {
     let one = nodes[0].ok(&home, &["node", "logs", "n2", "--level", "info", "--limit", "2"]);
     assert!(one.text().lines().count() == 2 && one.text().lines().all(|line| line.contains("   n2  ")), "{one:?}");
     let levels = nodes[0].ok(&home, &["node", "logs", "--level", "info", "--limit", "1000", "-o", "json"]).json();
-    let is_told = |line: &Value| ["info", "warn", "error"].contains(&line["level"].as_str().unwrap());
-    assert!(levels["items"].as_array().unwrap().iter().all(is_told), "{levels}");
+    let is_reported = |line: &Value| ["info", "warn", "error"].contains(&line["level"].as_str().unwrap());
+    assert!(levels["items"].as_array().unwrap().iter().all(is_reported), "{levels}");
 
     let before = filters(&home, &nodes[0]);
     assert!(before.iter().all(|(_, filter, goes_back)| filter.contains("info") && !goes_back), "{before:?}");

@@ -117,8 +117,8 @@ fn a_collector_gets_spans_with_their_parents_and_all_metrics() {
     let mut spans = collector.spans();
     spans.retain(|span| !span.parent_span_id.is_empty());
     let name = |span: &Span| (span.name.clone(), texts(&span.attributes).remove("db.response.status_code"));
-    let told: Vec<_> = spans.iter().map(name).collect();
-    assert_eq!(told, [("SET".into(), None), ("GET".into(), None), ("INCR".into(), Some("ERR".into()))]);
+    let output: Vec<_> = spans.iter().map(name).collect();
+    assert_eq!(output, [("SET".into(), None), ("GET".into(), None), ("INCR".into(), Some("ERR".into()))]);
     for span in &spans {
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         assert_eq!((hex(&span.trace_id), hex(&span.parent_span_id)), (TRACE.into(), PARENT.into()));

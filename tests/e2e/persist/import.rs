@@ -130,8 +130,8 @@ fn an_interrupted_import_goes_on_where_it_was() {
     assert_eq!(wire.ask(&["CLIENT", "PAUSE", "100000", "WRITE"]), "+OK\r\n");
     send("INT", import.id());
     assert_eq!(import.wait().unwrap().code(), Some(130));
-    let told = read_all(import.stderr.take().unwrap());
-    assert!(told.contains("the same command goes on there"), "{told}");
+    let output = read_all(import.stderr.take().unwrap());
+    assert!(output.contains("the same command goes on there"), "{output}");
     wire.ask(&["CLIENT", "UNPAUSE"]);
     let rest = node.ok(&home, &["import", path.to_str().unwrap()]);
     assert!(rest.stderr.contains("going on at byte"), "{rest:?}");

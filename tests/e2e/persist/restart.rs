@@ -376,8 +376,8 @@ fn all_nodes_killed_at_once_go_on_from_their_files_and_strong_namespaces_begin_e
     start_all(&home, &mut nodes);
     assert_eq!((served(&nodes[0].gateway, "e:"), served(&nodes[1].gateway, "s:")), (KEYS, 0));
     let events = nodes[0].ok(&home, &["events"]);
-    for told in ["started again; its disk may have keys", "partitions from its disk, as they were up to"] {
-        assert!(events.text().contains(told), "{events:?}");
+    for expected in ["started again; its disk may have keys", "partitions from its disk, as they were up to"] {
+        assert!(events.text().contains(expected), "{events:?}");
     }
 
     wait_until_healthy(&home, &nodes[0]);

@@ -46,8 +46,8 @@ fn a_token_lets_in_as_many_nodes_as_it_was_made_for() {
         .map(|name| Node::start(&home, name, &["--join", &first.peers, "--token-file", &good.to_string_lossy()]))
         .into();
     wait_until("both are members", || {
-        let told = status(&home, &first);
-        let up = told["nodes"].as_array().unwrap().iter().filter(|node| node["reachable"] == true).count();
+        let output = status(&home, &first);
+        let up = output["nodes"].as_array().unwrap().iter().filter(|node| node["reachable"] == true).count();
         (up == 3).then_some(())
     });
     // Not while one of them is missed for a moment.
@@ -77,8 +77,8 @@ fn a_token_lets_in_as_many_nodes_as_it_was_made_for() {
     assert_eq!(nodes[0].process.wait(), 0);
     nodes[0] = nodes[0].again(&home, Path::new(dcache_harness::binary()));
     wait_until("all three serve", || {
-        let told = status(&home, &nodes[0]);
-        let nodes = told["nodes"].as_array().unwrap();
+        let output = status(&home, &nodes[0]);
+        let nodes = output["nodes"].as_array().unwrap();
         (nodes.len() == 3 && nodes.iter().all(|node| node["reachable"] == true && node["restarted"] == false))
             .then_some(())
     });
@@ -114,8 +114,8 @@ fn those_that_say_nothing_at_the_peers_door_keep_no_node_out() {
     let good = token(&home, &first, "good", &[]);
     let second = Node::start(&home, "n2", &["--join", &first.peers, "--token-file", &good.to_string_lossy()]);
     wait_until("it is a member", || {
-        let told = status(&home, &second);
-        let up = told["nodes"].as_array()?.iter().filter(|node| node["reachable"] == true).count();
+        let output = status(&home, &second);
+        let up = output["nodes"].as_array()?.iter().filter(|node| node["reachable"] == true).count();
         (up == 2).then_some(())
     });
     // The oldest made room. One that is reset is gone as well.

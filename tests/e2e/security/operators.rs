@@ -174,8 +174,8 @@ fn the_data_directory_has_the_way_back_in() {
     assert_eq!(passwd.code, 0, "{passwd:?}");
     // Whoever is refused is told of it.
     let refused = node.run(&home, &["user", "list"]);
-    let told = format!("--token-file {}", token.display());
-    assert!(refused.code == 6 && refused.stderr.contains(&told), "{refused:?}");
+    let output = format!("--token-file {}", token.display());
+    assert!(refused.code == 6 && refused.stderr.contains(&output), "{refused:?}");
     let mut passwd = node.dcache(&home);
     passwd.env("DCACHE_TOKEN_FILE", &token).args(["user", "passwd", "default"]);
     let passwd = run_with_input(&mut passwd, b"another password");

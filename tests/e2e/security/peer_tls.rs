@@ -65,8 +65,8 @@ fn a_running_cluster_goes_over_to_encrypted_links_without_an_error() {
     assert_eq!((&before["links"]["mode"], &before["links"]["encrypted"]), (&"off".into(), &0.into()));
     assert!(certificates(&home, &nodes[0]).iter().all(Value::is_null));
     for args in [&["cert", "rotate"][..], &["cert", "rotate", "--root", "--yes"]] {
-        let told = nodes[0].run(&home, args);
-        assert!(told.code == 7 && told.stderr.contains("dcache cluster secure"), "{told:?}");
+        let output = nodes[0].run(&home, args);
+        assert!(output.code == 7 && output.stderr.contains("dcache cluster secure"), "{output:?}");
     }
     assert!(nodes[0].ok(&home, &["cluster", "secure", "--dry-run"]).stderr.contains("no changes made"));
 
@@ -95,9 +95,9 @@ fn a_running_cluster_goes_over_to_encrypted_links_without_an_error() {
     wait_until("it hears why", || {
         stranger.log().contains("links between nodes of this cluster are encrypted").then_some(())
     });
-    let told = status(&home, &nodes[0]);
-    assert_eq!(told["nodes"].as_array().unwrap().len(), 3);
-    assert!(told["nodes"][0]["report"]["links"]["refused"].as_u64().is_some_and(|count| count > 0), "{told}");
+    let output = status(&home, &nodes[0]);
+    assert_eq!(output["nodes"].as_array().unwrap().len(), 3);
+    assert!(output["nodes"][0]["report"]["links"]["refused"].as_u64().is_some_and(|count| count > 0), "{output}");
 
     let metrics = nodes[0].ok(&home, &["stats", "--prometheus"]);
     assert!(metrics.text().contains("dcache_links{tls=\"no\"} 0\n"), "{metrics:?}");
@@ -123,8 +123,8 @@ fn a_running_cluster_goes_over_to_encrypted_links_without_an_error() {
     });
     wait_until("audit logs tell so", || {
         let logs = files_in(&home.path().join("data")).into_iter().filter(|path| path.ends_with("audit.log"));
-        let tell = logs.filter(|log| std::fs::read_to_string(log).unwrap().contains("\"certificate.renewed\""));
-        (tell.count() == 3).then_some(())
+        let matching = logs.filter(|log| std::fs::read_to_string(log).unwrap().contains("\"certificate.renewed\""));
+        (matching.count() == 3).then_some(())
     });
     assert_eq!(Wire::connect(&nodes[0].gateway).ask(&["SET", "s:a", "1"]), "+OK\r\n");
     assert_eq!(Wire::connect(&nodes[2].gateway).ask(&["GET", "s:a"]), "$1\r\n1\r\n");
@@ -173,8 +173,8 @@ fn going_over_can_be_taken_back_and_begun_again() {
     nodes[leader].ok(&home, &["op", "cancel", "--yes"]);
     send("CONT", silent.process.id());
     wait_until("links are plain", || {
-        let told = status(&home, silent);
-        (told["operation"].is_null() && told["links"]["mode"] == "off").then_some(())
+        let output = status(&home, silent);
+        (output["operation"].is_null() && output["links"]["mode"] == "off").then_some(())
     });
     nodes[0].ok(&home, &["cluster", "secure", "--yes"]);
     wait_until_encrypted(&home, &nodes);

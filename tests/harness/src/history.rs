@@ -97,7 +97,7 @@ impl History {
         Wire::try_connect(&address, PATIENCE)
     }
 
-    fn told(&self, by: &Wire, error: String) {
+    fn record_error(&self, by: &Wire, error: String) {
         let is_there = self.addresses.lock().unwrap().contains(&by.address);
         let of = if is_there { &self.errors } else { &self.farewells };
         of.lock().unwrap().push(error);
@@ -133,7 +133,7 @@ impl History {
                     } else {
                         key.refused.lock().unwrap().insert(value);
                     }
-                    self.told(connected, format!("SET {}: {}", key.name, reply.trim_end()));
+                    self.record_error(connected, format!("SET {}: {}", key.name, reply.trim_end()));
                 }
                 Err(_) => {
                     self.unknown.fetch_add(1, SeqCst);
@@ -160,7 +160,7 @@ impl History {
                 continue;
             };
             if reply.starts_with('-') {
-                self.told(connected, format!("GET {}: {}", key.name, reply.trim_end()));
+                self.record_error(connected, format!("GET {}: {}", key.name, reply.trim_end()));
                 continue;
             }
             self.read.fetch_add(1, SeqCst);
@@ -252,12 +252,12 @@ fn value_of(reply: &str) -> u64 {
 }
 
 /// What the cluster says happened, for who looks for the reason.
-struct TellsWhenItFails<'a> {
+struct FailureReporter<'a> {
     home: &'a Home,
     controls: Vec<String>,
 }
 
-impl Drop for TellsWhenItFails<'_> {
+impl Drop for FailureReporter<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let ask = |control: &String| run(self.home.dcache().env("DCACHE_ENDPOINTS", control).arg("events"));
@@ -372,7 +372,7 @@ pub fn survive_rounds<T>(
     nodes: &mut [Node],
     mut round: impl FnMut(usize, &mut [Node]) -> T,
 ) -> Vec<T> {
-    let _tells = TellsWhenItFails { home, controls: nodes.iter().map(|node| node.control.clone()).collect() };
+    let _reporter = FailureReporter { home, controls: nodes.iter().map(|node| node.control.clone()).collect() };
     let history = History::new("s:", nodes);
     let contended = Contended::begin("s:contended:", nodes);
     let given = history.run(|| {

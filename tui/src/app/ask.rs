@@ -20,7 +20,7 @@ const ASK_MIN: Size = Size { width: 60, height: 15 };
 pub struct PendingChange {
     pub change: ClusterChange,
     pub stage: Stage,
-    pub told: Notice,
+    pub notice: Notice,
     /// What enter takes: at first to leave, as enter is also what opened the node.
     pub is_yes_marked: bool,
 }
@@ -50,10 +50,10 @@ impl App {
         if self.is_too_small_to_ask() {
             return self.refuse(format!("too small to ask here; do it with: {}", change.command()));
         }
-        let told = self.told_before(&change);
+        let notice = self.preview(&change);
         let call = match change.clone() {
             ClusterChange::Drain { node } => {
-                self.ask = Some(PendingChange { change, stage: Stage::Planning, told, is_yes_marked: false });
+                self.ask = Some(PendingChange { change, stage: Stage::Planning, notice, is_yes_marked: false });
                 return LoopEffect::Call(ApiCall::Plan { node });
             }
             ClusterChange::Failover { node } => ApiCall::Failover { node },
@@ -61,7 +61,7 @@ impl App {
             ClusterChange::Resume { id } => ApiCall::Resume { id },
             ClusterChange::Cancel { id } => ApiCall::Cancel { id },
         };
-        self.ask = Some(PendingChange { change, stage: Stage::Asking(call), told, is_yes_marked: false });
+        self.ask = Some(PendingChange { change, stage: Stage::Asking(call), notice, is_yes_marked: false });
         LoopEffect::None
     }
 
@@ -109,22 +109,22 @@ impl App {
         let Some(ask) = self.ask.as_mut().filter(is_awaited) else { return };
         match result {
             Ok(plan) => {
-                ask.told = change::told_of_plan(&plan);
+                ask.notice = change::plan_notice(&plan);
                 ask.stage = Stage::Asking(ApiCall::Drain { node: node.into(), plan });
             }
             Err(why) => {
-                ask.told = failure(why);
+                ask.notice = failure(why);
                 ask.stage = Stage::Failed;
             }
         }
     }
 
     fn changed(&mut self, change: ClusterChange, result: Result<Accepted, Vec<String>>) -> LoopEffect {
-        let (stage, told) = match &result {
-            Ok(done) => (Stage::Done, change::told_of_done(&change, done)),
+        let (stage, notice) = match &result {
+            Ok(done) => (Stage::Done, change::result_notice(&change, done)),
             Err(why) => (Stage::Failed, failure(why.clone())),
         };
-        let first = told.first().cloned();
+        let first = notice.first().cloned();
         if let Some((meaning, text)) = first.clone() {
             self.see(meaning, format!("asked for here: {}: {text}", change.name()));
         }
@@ -136,7 +136,7 @@ impl App {
         }
         match &mut self.ask {
             Some(ask) if ask.change == change && ask.stage == Stage::Doing && !begun => {
-                (ask.stage, ask.told) = (stage, told);
+                (ask.stage, ask.notice) = (stage, notice);
             }
             Some(ask) if ask.change == change && ask.stage == Stage::Doing => {
                 // From here on it is looked at where it goes on.
@@ -198,20 +198,20 @@ impl App {
     }
 
     /// What a change would do that needs no plan.
-    fn told_before(&self, change: &ClusterChange) -> Notice {
+    fn preview(&self, change: &ClusterChange) -> Notice {
         let status = self.status.as_ref();
-        let told = match change {
+        let notice = match change {
             ClusterChange::Drain { .. } => None,
             ClusterChange::Failover { node } => status.and_then(|status| {
                 let node = status.nodes.iter().find(|known| known.name == *node)?;
-                Some(change::told_of_failover(status, node))
+                Some(change::failover_notice(status, node))
             }),
             ClusterChange::Pause { .. } | ClusterChange::Resume { .. } | ClusterChange::Cancel { .. } => {
                 let operation = self.operations.as_ref().and_then(|operations| operations.under_way());
-                operation.map(|operation| change::told_of_steering(change, operation))
+                operation.map(|operation| change::steering_notice(change, operation))
             }
         };
-        told.unwrap_or_default()
+        notice.unwrap_or_default()
     }
 
     /// An operation as the cluster answered it, ahead of the next poll.

@@ -22,7 +22,7 @@ impl CurveView {
         self.advice.is_none() || self.at + ASK_EVERY <= now
     }
 
-    pub fn told(&mut self, advice: Result<Advice, String>, at: Duration) {
+    pub fn set_advice(&mut self, advice: Result<Advice, String>, at: Duration) {
         (self.advice, self.at) = (Some(advice), at);
     }
 

@@ -47,7 +47,7 @@ pub fn draw(app: &App, ask: &PendingChange, frame: &mut Frame<'_>, area: Rect) {
 }
 
 fn above(app: &App, ask: &PendingChange) -> Vec<(Meaning, String)> {
-    let mut lines = ask.told.clone();
+    let mut lines = ask.notice.clone();
     match ask.stage {
         Stage::Planning => lines.push((Meaning::Plain, "asking the cluster what that would do ...".into())),
         Stage::Doing => lines.push((Meaning::Plain, "asked; waiting for the answer ...".into())),

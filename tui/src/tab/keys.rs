@@ -29,12 +29,12 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
             (upper, lower)
         }
     };
-    let told = |usage: &Usage| match usage.sampled {
+    let describe = |usage: &Usage| match usage.sampled {
         sampled if sampled == usage.requests => format!("all {} requests", format_count(sampled as f64)),
         sampled => format!("{} of {} requests", format_count(sampled as f64), format_count(usage.requests as f64)),
     };
     let title = match &usage.hot {
-        Ok(hot) => format!("Hottest, from {} of the last {} s (dcache keys hot)", told(hot), hot.window_ms / 1000),
+        Ok(hot) => format!("Hottest, from {} of the last {} s (dcache keys hot)", describe(hot), hot.window_ms / 1000),
         Err(_) => "Hottest (dcache keys hot)".into(),
     };
     let from = if area.width >= WIDE { 30 } else { 0 };

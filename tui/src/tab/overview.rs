@@ -166,7 +166,7 @@ fn draw_attention(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area
         };
         return frame.render_widget(Paragraph::new(text.map(Line::from).to_vec()).block(block), area);
     }
-    let mut told: Vec<(Meaning, String)> = operation(status).into_iter().collect();
+    let mut summary: Vec<(Meaning, String)> = operation(status).into_iter().collect();
     for finding in &status.findings {
         let meaning = match finding.level {
             Severity::Critical => Meaning::Act,
@@ -174,21 +174,21 @@ fn draw_attention(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area
             Severity::Info => Meaning::Plain,
         };
         let hint = finding.hint.as_ref().map(|hint| format!(": {hint}")).unwrap_or_default();
-        told.push((meaning, format!("{}{hint}", finding.message)));
+        summary.push((meaning, format!("{}{hint}", finding.message)));
     }
-    told.extend(status.open_nodes().map(|open| (Meaning::Look, open)));
+    summary.extend(status.open_nodes().map(|open| (Meaning::Look, open)));
     let (served, all) = (status.partitions_served, status.partitions);
     let leader = status.leader.as_deref().unwrap_or("unknown");
     let quorum = if status.quorum { "quorum" } else { "NO QUORUM" };
-    told.push((Meaning::Plain, format!("{served}/{all} partitions served, leader {leader}, {quorum}")));
+    summary.push((Meaning::Plain, format!("{served}/{all} partitions served, leader {leader}, {quorum}")));
     let (name, took) = (&status.answered_by, status.collected_in_ms);
-    told.push((Meaning::Plain, format!("answered by {name} in {took} ms")));
+    summary.push((Meaning::Plain, format!("answered by {name} in {took} ms")));
     let room = usize::from(area.width).saturating_sub(4);
     let lines = |(meaning, text): (Meaning, String)| {
         let lines = wrap(&format!("{} {text}", app.theme.mark(meaning)), room, 2).into_iter();
         lines.map(move |line| Line::styled(format!(" {line}"), app.theme.style(meaning)))
     };
-    let lines: Vec<Line<'_>> = told.into_iter().flat_map(lines).collect();
+    let lines: Vec<Line<'_>> = summary.into_iter().flat_map(lines).collect();
     frame.render_widget(Paragraph::new(lines).block(block), area);
 }
 

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinSet, LocalSet};
 
-const TELL_EVERY: Duration = Duration::from_millis(500);
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What threads are told.
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +70,7 @@ impl BenchWorker {
         for number in (self.thread..self.plan.clients).step_by(threads as usize) {
             clients.push(BenchClient::connect(number as usize, self.gateways.clone()).await?);
         }
-        self.tell(WorkerNews::Ready).await;
+        self.report(WorkerNews::Ready).await;
         let begun = loop {
             let order = *self.orders.borrow_and_update();
             match order {
@@ -94,7 +94,7 @@ impl BenchWorker {
         for client in clients {
             running.spawn_local(client.run(shared.clone()));
         }
-        let mut ticks = tokio::time::interval(TELL_EVERY);
+        let mut ticks = tokio::time::interval(REPORT_INTERVAL);
         let mut is_stopped = false;
         loop {
             let last = shared.pace.closed() + GRACE;
@@ -104,7 +104,7 @@ impl BenchWorker {
                     Some(Ok(result)) => result.map_err(|error| CliError::failed("a timer failed").why(error))?,
                     Some(Err(error)) => return Err(CliError::new(Exit::Bug, "a client ended early").why(error)),
                 },
-                _ = ticks.tick() => self.tell(WorkerNews::Counted(Box::new(shared.tally.take()))).await,
+                _ = ticks.tick() => self.report(WorkerNews::Counted(Box::new(shared.tally.take()))).await,
                 // An error means that nobody listens any more.
                 _ = self.orders.changed(), if !is_stopped => {
                     is_stopped = true;
@@ -119,11 +119,11 @@ impl BenchWorker {
         let load = Processor::read().load_since(before);
         let mut rest = shared.tally.take();
         shared.pace.count_unsent(&mut rest);
-        self.tell(WorkerNews::Counted(Box::new(rest))).await;
+        self.report(WorkerNews::Counted(Box::new(rest))).await;
         Ok(load)
     }
 
-    async fn tell(&self, news: WorkerNews) {
+    async fn report(&self, news: WorkerNews) {
         // Without a listener the command is over.
         let _ = self.news.send(news).await;
     }

@@ -112,7 +112,7 @@ impl Live<'_> {
             if let Err(doubtful) = self.send(&batch).await? {
                 doubt::settle(self, doubtful).await?;
             }
-            self.told(self.read - self.reader.rest.len() as u64);
+            self.acknowledge(self.read - self.reader.rest.len() as u64);
             if shown.elapsed() >= SHOW_EVERY {
                 shown = Instant::now();
                 let behind = self.link.received.borrow().commands - self.applied;
@@ -123,7 +123,7 @@ impl Live<'_> {
     }
 
     /// The cluster has all before that byte of the commands.
-    fn told(&mut self, applied: u64) {
+    fn acknowledge(&mut self, applied: u64) {
         self.applied = applied;
         self.link.applied.send_replace(applied);
     }

@@ -76,7 +76,7 @@ impl SnapshotSource {
                     requests.skip(&format!("a damaged file, {error}"), file.path.as_bytes());
                 }
             }
-            if !tell(&mut loaded, requests, send)? {
+            if !send_requests(&mut loaded, requests, send)? {
                 return Ok(());
             }
             // Reading can go on behind it.
@@ -99,7 +99,7 @@ fn count_of_group(files: &[SnapshotFile]) -> usize {
 }
 
 /// Makes requests of all keys that are loaded. False: nobody wants them.
-fn tell(
+fn send_requests(
     loaded: &mut LoadedSnapshot,
     requests: &mut ImportRequests,
     send: &mut dyn FnMut(ImportBatch) -> bool,

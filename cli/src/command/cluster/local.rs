@@ -75,7 +75,7 @@ pub async fn init(app: &App, args: &ClusterInit, count: u16) -> Result<Exit> {
     let missing: Vec<usize> =
         (0..cluster.nodes.len()).filter(|&index| !LocalCluster::is_running(&cluster.nodes[index])).collect();
     if args.dry_run {
-        return tell_plan(app, args, &cluster, &missing);
+        return print_plan(app, args, &cluster, &missing);
     }
     if missing.is_empty() {
         return already_running(app, &cluster).await;
@@ -208,7 +208,7 @@ fn check_same(cluster: &LocalCluster, args: &ClusterInit, count: u16) -> Result<
         .hint(format!("start another beside it: --name NAME, or remove it: dcache cluster destroy {name}")))
 }
 
-fn tell_plan(app: &App, args: &ClusterInit, cluster: &LocalCluster, missing: &[usize]) -> Result<Exit> {
+fn print_plan(app: &App, args: &ClusterInit, cluster: &LocalCluster, missing: &[usize]) -> Result<Exit> {
     if app.out.is_machine() {
         app.out
             .object("LocalCluster", &LocalAnswer { name: &cluster.name, outcome: "planned", nodes: &cluster.nodes })?;

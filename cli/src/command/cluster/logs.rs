@@ -45,23 +45,23 @@ pub async fn lines(app: &App, args: &NodeLogs) -> Result<Exit> {
     let age_ms = args.since.map(|since| since.as_millis() as u64);
     let query = LogQuery { age_ms, level: args.level.level(), limit: usize::from(args.limit) };
     let mut asked_at = Instant::now();
-    let mut told = control.log_lines(name, query).await?;
+    let mut page = control.log_lines(name, query).await?;
     if !args.follow {
         if app.out.is_machine() {
-            app.out.object("LogLineList", &told)?;
+            app.out.object("LogLineList", &page)?;
         } else {
-            told.items.iter().try_for_each(|line| app.out.line(&text(line)))?;
+            page.items.iter().try_for_each(|line| app.out.line(&text(line)))?;
         }
-        if told.missing.is_empty() {
+        if page.missing.is_empty() {
             return Ok(Exit::Ok);
         }
-        app.out.say(&format!("without {}: no answer", clean(&told.missing.join(", "))));
+        app.out.say(&format!("without {}: no answer", clean(&page.missing.join(", "))));
         return Ok(Exit::Partial);
     }
     let mut shown = BTreeSet::new();
     loop {
         let mut seen = BTreeSet::new();
-        for line in &told.items {
+        for line in &page.items {
             let id = (line.node.clone(), line.at_unix_ms, line.number);
             if !shown.contains(&id) {
                 match app.out.is_machine() {
@@ -76,7 +76,7 @@ pub async fn lines(app: &App, args: &NodeLogs) -> Result<Exit> {
         let age_ms = asked_at.elapsed().as_millis() as u64 + LATE_MS;
         let asked = Instant::now();
         match control.log_lines(name, LogQuery { age_ms: Some(age_ms), limit: LINES_MAX, ..query }).await {
-            Ok(lines) => (told, asked_at) = (lines, asked),
+            Ok(lines) => (page, asked_at) = (lines, asked),
             Err(error) => app.out.error(&error.into()),
         }
     }

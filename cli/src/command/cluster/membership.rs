@@ -324,7 +324,7 @@ async fn maintenance_on(app: &App, control: &Control, node: &NodeStatus, args: &
         return Ok(Exit::Ok);
     }
     let result = control.failover(&args.node).await?;
-    let exit = super::status::tell_failover(app, &result);
+    let exit = super::status::print_failover(app, &result);
     app.out.next(&format!("when it is back: dcache cluster maintenance off {name}"));
     Ok(exit)
 }

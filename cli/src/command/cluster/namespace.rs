@@ -129,11 +129,11 @@ async fn list(app: &App, control: &Control) -> Result<Exit> {
         namespaces.iter().for_each(|namespace| table.row(cells(namespace, held)));
         app.out.table(&table)?;
     }
-    Ok(namespaces.first().map_or(Exit::Ok, |first| told_missing(app, first)))
+    Ok(namespaces.first().map_or(Exit::Ok, |first| warn_missing_nodes(app, first)))
 }
 
 /// Figures without a node's share are partial, and said to be.
-fn told_missing(app: &App, namespace: &NamespaceStatus) -> Exit {
+fn warn_missing_nodes(app: &App, namespace: &NamespaceStatus) -> Exit {
     if namespace.missing.is_empty() {
         return Exit::Ok;
     }
@@ -160,7 +160,7 @@ async fn show(app: &App, control: &Control, name: &str) -> Result<Exit> {
             app.out.line(&line)?;
         }
     }
-    Ok(told_missing(app, &namespace))
+    Ok(warn_missing_nodes(app, &namespace))
 }
 
 /// What `auto` chose on each node, since when and why.
@@ -395,9 +395,9 @@ fn differences(before: Option<&NamespaceSpec>, after: &NamespaceSpec) -> Vec<Str
     let Some(before) = before.map(described) else {
         // Of a new one, what is said anyway and what is not as usual.
         let usual = described(&NamespaceSpec::default_namespace());
-        let is_told = |what: &str| ["match", "eviction", "consistency"].contains(&what);
-        let told = after.iter().zip(&usual).filter(|((what, value), (_, usual))| is_told(what) || value != usual);
-        return told.map(|((what, value), _)| format!("{what} {}", clean(value))).collect();
+        let is_shown = |what: &str| ["match", "eviction", "consistency"].contains(&what);
+        let changed = after.iter().zip(&usual).filter(|((what, value), (_, usual))| is_shown(what) || value != usual);
+        return changed.map(|((what, value), _)| format!("{what} {}", clean(value))).collect();
     };
     let changed = before.iter().zip(&after).filter(|(old, new)| old != new);
     changed.map(|((what, old), (_, new))| format!("{what} {} -> {}", clean(old), clean(new))).collect()

@@ -101,19 +101,19 @@ pub async fn reload(app: &App, name: Option<&str>) -> Result<Exit> {
     if let Some(name) = name {
         find(&control.cluster().await?, name)?;
     }
-    let told = control.reload(name).await?;
+    let result = control.reload(name).await?;
     if app.out.is_machine() {
-        app.out.object("ReloadList", &told)?;
+        app.out.object("ReloadList", &result)?;
     } else {
         let mut table = Table::new(RELOAD_COLUMNS);
         let files = |has_files| if has_files { "read again" } else { "none" };
-        told.items.iter().for_each(|each| table.row(vec![clean(&each.node), files(each.has_files).into()]));
+        result.items.iter().for_each(|each| table.row(vec![clean(&each.node), files(each.has_files).into()]));
         app.out.table(&table)?;
-        if told.items.iter().any(|each| each.has_files) {
+        if result.items.iter().any(|each| each.has_files) {
             app.out.next("what they found: dcache node logs --since 1m");
         }
     }
-    Ok(key_usage::told_missing(app, &told.missing))
+    Ok(key_usage::warn_missing_nodes(app, &result.missing))
 }
 
 /// Columns of `node list` and `cluster status`.

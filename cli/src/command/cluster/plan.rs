@@ -170,7 +170,7 @@ pub fn remarks(plan: &Plan) -> Vec<String> {
 /// A plan of an add, a drain or a remove in a few lines; the first begins with `Plan:` or `would`.
 pub fn nodes_lines(plan: &Plan, pace: &Pace, begins: &str) -> Vec<String> {
     let share = |name: &String| plan.shares.iter().find(|share| share.node == *name);
-    let told = |name: &String| match share(name) {
+    let describe = |name: &String| match share(name) {
         Some(share) if plan.kind == OperationKind::Add && !share.zone.is_empty() => {
             format!("{} (zone {}, {})", clean(name), clean(&share.zone), format_size(share.memory_bytes))
         }
@@ -179,7 +179,7 @@ pub fn nodes_lines(plan: &Plan, pace: &Pace, begins: &str) -> Vec<String> {
         }
         _ => clean(name),
     };
-    let nodes: Vec<String> = plan.nodes.iter().map(told).collect();
+    let nodes: Vec<String> = plan.nodes.iter().map(describe).collect();
     let mut lines = vec![format!("{begins} {} {}", plan.kind, nodes.join(", "))];
     if plan.moves.is_empty() {
         lines.push("  moves   nothing".into());

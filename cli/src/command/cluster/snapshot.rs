@@ -164,10 +164,10 @@ fn verify(app: &App, args: &SnapshotVerify) -> Result<Exit> {
     }
     shown.finish();
     if app.out.is_machine() {
-        let told = SnapshotRow::of(&snapshot);
-        let entries = if args.deep { entries } else { told.entries };
+        let row = SnapshotRow::of(&snapshot);
+        let entries = if args.deep { entries } else { row.entries };
         let is_sealed = Some(snapshot.is_sealed());
-        app.out.object("Snapshot", &SnapshotRow { entries, is_sealed, damaged: Some(damaged.clone()), ..told })?;
+        app.out.object("Snapshot", &SnapshotRow { entries, is_sealed, damaged: Some(damaged.clone()), ..row })?;
     }
     if let Some(first) = damaged.first() {
         let count = damaged.len();
@@ -202,28 +202,28 @@ async fn schedule(app: &App, args: &SnapshotSchedule) -> Result<Exit> {
             Some(Schedule { every_ms: every.as_millis() as u64, keep, to: to.clone() }.to_string())
         }
         _ if args.off => None,
-        _ => return tell_schedule(app, &control.settings().await?.items),
+        _ => return print_schedule(app, &control.settings().await?.items),
     };
     let set = [(SNAPSHOT_SCHEDULE.to_string(), wanted)].into();
     let settings = control.change_settings(&SettingsRequest { set, ..SettingsRequest::default() }).await?;
-    tell_schedule(app, &settings.items)
+    print_schedule(app, &settings.items)
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct ToldSchedule {
+struct ScheduleOutput {
     every_ms: u64,
     keep: u16,
     to: String,
 }
 
-fn tell_schedule(app: &App, settings: &[dcache_protocol::settings::Setting]) -> Result<Exit> {
+fn print_schedule(app: &App, settings: &[dcache_protocol::settings::Setting]) -> Result<Exit> {
     let setting = settings.iter().find(|setting| setting.name == SNAPSHOT_SCHEDULE);
     let schedule: Option<Schedule> = setting.and_then(|setting| setting.value.parse().ok());
     if app.out.is_machine() {
-        let told = schedule.map(|Schedule { every_ms, keep, to }| ToldSchedule { every_ms, keep, to });
-        match told {
-            Some(told) => app.out.object("SnapshotSchedule", &told)?,
+        let row = schedule.map(|Schedule { every_ms, keep, to }| ScheduleOutput { every_ms, keep, to });
+        match row {
+            Some(row) => app.out.object("SnapshotSchedule", &row)?,
             None => app.out.object("SnapshotSchedule", &serde_json::json!({}))?,
         }
         return Ok(Exit::Ok);

@@ -102,11 +102,11 @@ pub async fn failover(app: &App, args: &ClusterFailover) -> Result<Exit> {
     if app.out.is_machine() {
         app.out.object("FailoverResult", &result)?;
     }
-    Ok(tell_failover(app, &result))
+    Ok(print_failover(app, &result))
 }
 
 /// Says what was handed over, and what was not.
-pub fn tell_failover(app: &App, result: &FailoverResult) -> Exit {
+pub fn print_failover(app: &App, result: &FailoverResult) -> Exit {
     let (name, seconds) = (clean(&result.node), result.took_ms as f64 / 1000.0);
     if result.moved > 0 {
         let sign = paint(Style::Green, "✔");

@@ -342,12 +342,12 @@ async fn unlink(
     gateway: &mut GatewayClient,
     keys: &[Vec<u8>],
     found: &mut KeyCounts,
-    is_told: bool,
+    is_reported: bool,
 ) -> Result<()> {
     let requests: Vec<Vec<Vec<u8>>> = keys.iter().map(|key| vec![b"UNLINK".to_vec(), key.clone()]).collect();
     for (key, reply) in keys.iter().zip(gateway.pipeline(&requests).await?) {
         let is_failure = matches!(reply, Value::Error(_));
-        found.count(app, key, &reply, reply == Value::Integer(1), !is_told && !is_failure);
+        found.count(app, key, &reply, reply == Value::Integer(1), !is_reported && !is_failure);
     }
     Ok(())
 }
@@ -364,11 +364,11 @@ async fn del_pattern(app: &App, gateway: &mut GatewayClient, pattern: &[u8], arg
             break;
         }
     }
-    let told = |deleted, failed| app.out.object("Deleted", &Deleted { deleted, missing: 0, failed });
+    let print = |deleted, failed| app.out.object("Deleted", &Deleted { deleted, missing: 0, failed });
     if matched == 0 {
         app.out.say(&format!("no key matches {shown_pattern}"));
         if app.out.is_machine() {
-            told(0, 0)?;
+            print(0, 0)?;
         }
         return Ok(Exit::Ok);
     }
@@ -400,7 +400,7 @@ async fn del_pattern(app: &App, gateway: &mut GatewayClient, pattern: &[u8], arg
     let sign = paint(Style::Green, "✔");
     app.out.say(&format!("{sign} deleted {} keys in {seconds:.1} s ({rate}/s)", found.there));
     if app.out.is_machine() {
-        told(found.there as u64, found.failed as u64)?;
+        print(found.there as u64, found.failed as u64)?;
     }
     // What went away by itself between the two passes is no failure.
     KeyCounts { missing: 0, there: found.there + found.missing, ..found }.exit()

@@ -29,7 +29,7 @@ pub async fn run(app: &App) -> Result<Exit> {
     let advice = app.control()?.advice().await?;
     if app.out.is_machine() {
         app.out.object("Advice", &advice)?;
-        return Ok(key_usage::told_missing(app, &advice.missing));
+        return Ok(key_usage::warn_missing_nodes(app, &advice.missing));
     }
     for one in &advice.items {
         app.out.line(&format!("{}  {}", one.id, clean(&one.message)))?;
@@ -47,7 +47,7 @@ pub async fn run(app: &App) -> Result<Exit> {
         app.out.table(&table)?;
     }
     advice.open.iter().for_each(|why| app.out.say(&clean(why)));
-    Ok(key_usage::told_missing(app, &advice.missing))
+    Ok(key_usage::warn_missing_nodes(app, &advice.missing))
 }
 
 fn cells(curve: &NamespaceCurve) -> Vec<String> {

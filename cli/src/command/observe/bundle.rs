@@ -54,11 +54,11 @@ impl Bundle {
     fn add_json<T: Serialize>(
         &mut self,
         name: &str,
-        told: std::result::Result<T, dcache_client::Error>,
+        result: std::result::Result<T, dcache_client::Error>,
     ) -> io::Result<()> {
-        match told {
-            Ok(told) => {
-                let mut text = serde_json::to_vec_pretty(&told)?;
+        match result {
+            Ok(result) => {
+                let mut text = serde_json::to_vec_pretty(&result)?;
                 text.push(b'\n');
                 self.add(name, &text)
             }

@@ -119,12 +119,12 @@ fn nagios_line(checkup: &Checkup, gravest: Option<Severity>) -> String {
         Some(Severity::Warning) => "WARNING",
         _ => "OK",
     };
-    let told = |finding: &Finding| {
+    let describe = |finding: &Finding| {
         let text = format!("{} {}", finding.check, finding.message);
         // What follows a bar would be taken for figures.
         clean(&text).replace('|', "/")
     };
-    let what: Vec<String> = checkup.findings.iter().filter(|f| f.level > Severity::Info).map(told).collect();
+    let what: Vec<String> = checkup.findings.iter().filter(|f| f.level > Severity::Info).map(describe).collect();
     let what = if what.is_empty() { format!("{} is well", clean(&checkup.cluster)) } else { what.join("; ") };
     format!("DCACHE {word} - {what} | critical={critical} warning={warnings}")
 }
@@ -158,8 +158,8 @@ mod tests {
         };
         assert_eq!(line(Vec::new()), ("DCACHE OK - prod is well | critical=0 warning=0".into(), 0));
         let full = finding(Severity::Warning, "MEM-01", "n1 is full | refuses\nwrites");
-        let told = "DCACHE WARNING - MEM-01 n1 is full / refuses\\nwrites | critical=0 warning=1";
-        assert_eq!(line(vec![full.clone()]), (told.into(), 1));
+        let describe = "DCACHE WARNING - MEM-01 n1 is full / refuses\\nwrites | critical=0 warning=1";
+        assert_eq!(line(vec![full.clone()]), (describe.into(), 1));
         assert_eq!(line(vec![finding(Severity::Critical, "META-01", "no quorum"), full]).1, 2);
         assert_eq!(line(vec![finding(Severity::Info, "SEC-01", "open")]).1, 0);
     }

@@ -28,7 +28,7 @@ pub async fn run(app: &App) -> Result<Exit> {
     let errors = app.control()?.client_errors(ROWS).await?;
     if app.out.is_machine() {
         app.out.object("Errors", &errors)?;
-        return Ok(key_usage::told_missing(app, &errors.missing));
+        return Ok(key_usage::warn_missing_nodes(app, &errors.missing));
     }
     let name = |name: &str| if name.is_empty() { "-".into() } else { clean(name) };
     let mut table = Table::new(COLUMNS);
@@ -46,5 +46,5 @@ pub async fn run(app: &App) -> Result<Exit> {
     if errors.items.is_empty() {
         app.out.say("no client was answered an error");
     }
-    Ok(key_usage::told_missing(app, &errors.missing))
+    Ok(key_usage::warn_missing_nodes(app, &errors.missing))
 }

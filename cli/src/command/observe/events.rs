@@ -71,8 +71,8 @@ pub async fn events(app: &App, args: &Args) -> Result<Exit> {
 
 fn show(app: &App, events: &[&ClusterEvent]) -> Result<Exit> {
     if app.out.is_machine() {
-        let told: Vec<EventRow<'_>> = events.iter().map(|event| EventRow { event, message: event.message() }).collect();
-        app.out.list("EventList", &told)?;
+        let rows: Vec<EventRow<'_>> = events.iter().map(|event| EventRow { event, message: event.message() }).collect();
+        app.out.list("EventList", &rows)?;
         return Ok(Exit::Ok);
     }
     let mut table = Table::new(COLUMNS);

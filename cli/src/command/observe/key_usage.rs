@@ -79,7 +79,7 @@ pub async fn run(app: &App, verb: KeysVerb) -> Result<Exit> {
     }
 }
 
-pub fn told_missing(app: &App, missing: &[String]) -> Exit {
+pub fn warn_missing_nodes(app: &App, missing: &[String]) -> Exit {
     if missing.is_empty() {
         return Exit::Ok;
     }
@@ -115,13 +115,13 @@ fn show(
 ) -> Result<Exit> {
     if app.out.is_machine() {
         app.out.object("Usage", usage)?;
-        return Ok(told_missing(app, &usage.missing));
+        return Ok(warn_missing_nodes(app, &usage.missing));
     }
     let mut table = Table::new(columns);
     usage.items.iter().for_each(|row| table.row(cells(row)));
     app.out.table(&table)?;
     say_sampled(app, usage);
-    Ok(told_missing(app, &usage.missing))
+    Ok(warn_missing_nodes(app, &usage.missing))
 }
 
 async fn hot(app: &App, options: &KeysOptions) -> Result<Exit> {
@@ -195,7 +195,7 @@ async fn big(app: &App, options: &KeysOptions) -> Result<Exit> {
     let largest: LargestKeys = app.control()?.largest_keys(options.limit, options.namespace.as_deref()).await?;
     if app.out.is_machine() {
         app.out.object("LargestKeys", &largest)?;
-        return Ok(told_missing(app, &largest.missing));
+        return Ok(warn_missing_nodes(app, &largest.missing));
     }
     let mut table = Table::new(BIG_COLUMNS);
     for key in &largest.items {
@@ -213,7 +213,7 @@ async fn big(app: &App, options: &KeysOptions) -> Result<Exit> {
         // Nodes looked at as many entries as they may.
         app.out.say(&format!("there may be others, of up to {}", format_size(largest.others_at_most)));
     }
-    Ok(told_missing(app, &largest.missing))
+    Ok(warn_missing_nodes(app, &largest.missing))
 }
 
 async fn sample(app: &App) -> Result<Exit> {
@@ -224,7 +224,7 @@ async fn sample(app: &App) -> Result<Exit> {
     let sample: KeySample = app.control()?.key_sample().await?;
     if app.out.is_machine() {
         app.out.object("KeySample", &sample)?;
-        return Ok(told_missing(app, &sample.missing));
+        return Ok(warn_missing_nodes(app, &sample.missing));
     }
     let mut table = Table::new(SAMPLE_COLUMNS);
     for summary in &sample.items {
@@ -242,7 +242,7 @@ async fn sample(app: &App) -> Result<Exit> {
     }
     app.out.table(&table)?;
     app.out.say(&format!("estimated from {} keys", format_count(sample.sampled as f64)));
-    Ok(told_missing(app, &sample.missing))
+    Ok(warn_missing_nodes(app, &sample.missing))
 }
 
 /// The most common type first.

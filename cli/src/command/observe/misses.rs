@@ -27,7 +27,7 @@ pub async fn run(app: &App) -> Result<Exit> {
     let misses = app.control()?.misses().await?;
     if app.out.is_machine() {
         app.out.object("Misses", &misses)?;
-        return Ok(key_usage::told_missing(app, &misses.missing));
+        return Ok(key_usage::warn_missing_nodes(app, &misses.missing));
     }
     let share = |share: Option<Fraction>| share.map_or_else(|| "-".into(), |share| share.text("±"));
     let mut table = Table::new(COLUMNS);
@@ -49,5 +49,5 @@ pub async fn run(app: &App) -> Result<Exit> {
         0u64 => format!("nothing was missed in the last {window}"),
         _ => format!("from {} misses that were looked at in the last {window}", format_count(sampled as f64)),
     });
-    Ok(key_usage::told_missing(app, &misses.missing))
+    Ok(key_usage::warn_missing_nodes(app, &misses.missing))
 }

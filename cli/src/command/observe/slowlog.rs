@@ -94,5 +94,5 @@ pub async fn run(app: &App, args: &SlowLog) -> Result<Exit> {
             app.out.say("others did not run long and waited: dcache slowlog waited");
         }
     }
-    Ok(key_usage::told_missing(app, &slow.missing))
+    Ok(key_usage::warn_missing_nodes(app, &slow.missing))
 }

@@ -64,7 +64,7 @@ pub async fn stats(app: &App, args: &Args) -> Result<Exit> {
         let status = control.cluster().await?;
         let summary = Summary::of(&status, args.node.as_deref())?;
         print(app, args, &summary, false)?;
-        return Ok(told_missing(app, &summary));
+        return Ok(warn_missing_nodes(app, &summary));
     };
     watch(app, args, &control, every).await
 }
@@ -92,7 +92,7 @@ async fn watch(app: &App, args: &Args, control: &Control, every: Duration) -> Re
                 }
                 let summary = Summary::of(&status, args.node.as_deref())?;
                 print(app, args, &summary, true)?;
-                told_missing(app, &summary);
+                warn_missing_nodes(app, &summary);
             }
             Err(error) => app.out.error(&error.into()),
         }
@@ -100,7 +100,7 @@ async fn watch(app: &App, args: &Args, control: &Control, every: Duration) -> Re
     }
 }
 
-fn told_missing(app: &App, summary: &Summary) -> Exit {
+fn warn_missing_nodes(app: &App, summary: &Summary) -> Exit {
     if summary.missing.is_empty() {
         return Exit::Ok;
     }

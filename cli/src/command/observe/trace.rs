@@ -58,7 +58,7 @@ pub async fn run(app: &App, args: &Args) -> Result<Exit> {
     // Nodes look from now on.
     let mut missing = control.traced(id, &filter).await?.missing;
     if !missing.is_empty() {
-        key_usage::told_missing(app, &missing);
+        key_usage::warn_missing_nodes(app, &missing);
     }
     let mut lines = TraceLines::default();
     // Why nobody answered the last time; told once.
@@ -73,7 +73,7 @@ pub async fn run(app: &App, args: &Args) -> Result<Exit> {
                 show(app, &found, &mut lines)?;
                 if found.missing != missing {
                     missing = found.missing;
-                    key_usage::told_missing(app, &missing);
+                    key_usage::warn_missing_nodes(app, &missing);
                 }
             }
             Err(error) => {

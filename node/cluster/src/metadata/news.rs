@@ -260,7 +260,10 @@ fn stepped(metadata: &Metadata, id: OperationId, step: &OperationStep) -> Option
             let what = if matches!(step, OperationStep::Turn(_)) { "its turn" } else { "done" };
             (Severity::Info, format!("{name}: {what}"))
         }
-        OperationStep::Begin(_) | OperationStep::Pace(_) | OperationStep::Wrote(_) | OperationStep::Told(_) => {
+        OperationStep::Begin(_)
+        | OperationStep::Pace(_)
+        | OperationStep::Wrote(_)
+        | OperationStep::ManifestWritten(_) => {
             return None;
         }
     };

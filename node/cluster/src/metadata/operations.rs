@@ -55,7 +55,8 @@ pub enum OperationStep {
     /// Of a snapshot: these files are whole.
     Wrote(Vec<SnapshotFile>),
     /// Of a snapshot: that node has written the manifest.
-    Told(NodeId),
+    #[serde(rename = "told")]
+    ManifestWritten(NodeId),
     /// Why it does not go on, or that it does again.
     Held(Option<String>),
     Pause,
@@ -186,7 +187,7 @@ impl Metadata {
                     failed.push(*partition);
                     changed += 1;
                 }
-                if let Some(text) = told(&failed, "taken back", why) {
+                if let Some(text) = describe_partitions(&failed, "taken back", why) {
                     note(operation, at_unix_ms, text);
                 }
             }
@@ -198,7 +199,7 @@ impl Metadata {
                     failed.push(*partition);
                     changed += 1;
                 }
-                if let Some(text) = told(&failed, "not made", why) {
+                if let Some(text) = describe_partitions(&failed, "not made", why) {
                     note(operation, at_unix_ms, text);
                 }
             }
@@ -230,10 +231,10 @@ impl Metadata {
                 changed += 1;
             }
             OperationStep::Wrote(files) => changed += wrote(operation, files),
-            OperationStep::Told(node) => {
-                let snapshot = operation.snapshot.as_mut().filter(|snapshot| !snapshot.told_by.contains(node));
+            OperationStep::ManifestWritten(node) => {
+                let snapshot = operation.snapshot.as_mut().filter(|snapshot| !snapshot.manifest_writers.contains(node));
                 snapshot.into_iter().for_each(|snapshot| {
-                    snapshot.told_by.push(*node);
+                    snapshot.manifest_writers.push(*node);
                     changed += 1;
                 });
             }
@@ -413,7 +414,7 @@ fn wrote(operation: &mut Operation, files: &[SnapshotFile]) -> usize {
     }
     if changed > 0 {
         // What they wrote names other files.
-        snapshot.told_by.clear();
+        snapshot.manifest_writers.clear();
     }
     changed
 }
@@ -426,7 +427,7 @@ fn waiting(operation: &mut Operation, partition: PartitionId) -> Option<&mut Mov
     of(operation, partition, MoveState::Waiting)
 }
 
-fn told(partitions: &[PartitionId], what: &str, why: &str) -> Option<String> {
+fn describe_partitions(partitions: &[PartitionId], what: &str, why: &str) -> Option<String> {
     match partitions {
         [] => None,
         [one] => Some(format!("move of partition {one} {what}: {why}")),

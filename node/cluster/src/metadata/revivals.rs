@@ -50,7 +50,7 @@ pub(super) fn revived(metadata: &Metadata, revivals: &[Revival], name: impl Fn(&
         (*count, *oldest_ms) = (*count + 1, (*oldest_ms).max(age_ms));
     }
     let has_strong = metadata.namespaces.values().any(|spec| spec.consistency == Consistency::Strong);
-    let told = |((node, is_complete), (count, oldest_ms)): ((NodeId, bool), (u64, u64))| {
+    let describe = |((node, is_complete), (count, oldest_ms)): ((NodeId, bool), (u64, u64))| {
         let (level, detail) = match is_complete {
             true => (Severity::Info, "with all that was acknowledged".to_string()),
             false => {
@@ -61,7 +61,7 @@ pub(super) fn revived(metadata: &Metadata, revivals: &[Revival], name: impl Fn(&
         };
         NewEvent { level, count, detail, ..NewEvent::of_node(EventKind::Revived, &name(&node)) }
     };
-    let mut news: Vec<NewEvent> = by_node.into_iter().map(told).collect();
+    let mut news: Vec<NewEvent> = by_node.into_iter().map(describe).collect();
     if empty > 0 {
         let lost = NewEvent::of_node(EventKind::BegunEmpty, "");
         news.push(NewEvent { level: Severity::Critical, node: None, count: empty, ..lost });

@@ -47,7 +47,7 @@ pub(super) struct Registration {
     database: u16,
     keys: BTreeSet<Box<[u8]>>,
     /// When it was told that it is its turn, if it has not come since.
-    told_at: Option<Duration>,
+    notified_at: Option<Duration>,
     /// It did not come in time: nothing is kept for it until it does.
     is_late: bool,
     /// It came before those that have waited longer: told again when they have come.
@@ -78,7 +78,7 @@ impl KeyQueues {
             Who::Own(waiter) => waiter.is_free(),
             Who::Asker(node, token) => self.askers.get(&(*node, *token)).is_some_and(|registration| {
                 let in_time = |at| now.saturating_sub(at) < COMES_WITHIN;
-                !registration.is_late && registration.told_at.is_none_or(in_time)
+                !registration.is_late && registration.notified_at.is_none_or(in_time)
             }),
         }
     }
@@ -146,12 +146,12 @@ impl Waiters {
             age: self.next.fetch_add(1, Relaxed),
             database,
             keys: BTreeSet::new(),
-            told_at: None,
+            notified_at: None,
             is_late: false,
             is_early,
             seen_at: now,
         });
-        (registration.told_at, registration.seen_at) = (None, now);
+        (registration.notified_at, registration.seen_at) = (None, now);
         (registration.is_late, registration.is_early) = (false, is_early);
         let mut put = Ok(());
         for key in &waits_for.keys {
@@ -179,15 +179,15 @@ impl Waiters {
 
     /// Whether an asker is to be told that it is its turn, and whether an element is kept for it. `is_behind`: others have their turn
     /// first.
-    fn note_told(&self, node: NodeId, token: u64, is_behind: bool, now: Duration) -> (bool, bool) {
+    fn record_notification(&self, node: NodeId, token: u64, is_behind: bool, now: Duration) -> (bool, bool) {
         let mut queues = self.queues.lock();
         let Some(registration) = queues.askers.get_mut(&(node, token)) else { return (false, false) };
-        match registration.told_at.map(|at| now.saturating_sub(at)) {
+        match registration.notified_at.map(|at| now.saturating_sub(at)) {
             None if registration.is_early && is_behind => (false, true),
             Some(since) if since < COMES_WITHIN => (false, !registration.is_late),
             // When it did not come, others have their turn beside it.
             late => {
-                (registration.told_at, registration.is_late) = (Some(now), late.is_some());
+                (registration.notified_at, registration.is_late) = (Some(now), late.is_some());
                 (true, late.is_none())
             }
         }
@@ -291,12 +291,12 @@ fn tokens_of(bytes: &[u8]) -> impl Iterator<Item = u64> {
 
 impl Node {
     /// Tells an asker that it is its turn, unless it was told a moment ago. Whether an element is kept for it.
-    pub(super) fn tell_asker(&self, node: NodeId, token: u64, is_behind: bool) -> bool {
-        let (is_to_be_told, is_kept) = self.blocking.note_told(node, token, is_behind, self.now());
-        if is_to_be_told && node == self.config.id {
+    pub(super) fn notify_requester(&self, node: NodeId, token: u64, is_behind: bool) -> bool {
+        let (should_notify, is_kept) = self.blocking.record_notification(node, token, is_behind, self.now());
+        if should_notify && node == self.config.id {
             self.blocking.has_turn(token, node);
-        } else if is_to_be_told {
-            self.tell_turn(node, token);
+        } else if should_notify {
+            self.notify_turn(node, token);
         }
         is_kept
     }

@@ -108,7 +108,9 @@ pub fn at_gateway(gateway: Gateway) -> &'static str {
         Gateway::Agreed => {
             "The node asked has the cluster agree on it, at the cluster door too, and answers when it acts on what was agreed."
         }
-        Gateway::Told => "The node asked does it, together with the nodes that it concerns, at the cluster door too.",
+        Gateway::Broadcast => {
+            "The node asked does it, together with the nodes that it concerns, at the cluster door too."
+        }
         Gateway::Figures => {
             "All nodes answer for themselves, and their figures are added up. A node that is down is left out."
         }

@@ -277,7 +277,7 @@ mod tests {
                 Gateway::Single | Gateway::Split(_) | Gateway::SameSlot | Gateway::InTurn | Gateway::Script
             );
             // A shard channel is found as a key is, and is none.
-            let has_keys = !command.keys.is_empty() && command.gateway != Gateway::Told;
+            let has_keys = !command.keys.is_empty() && command.gateway != Gateway::Broadcast;
             assert_eq!(by_key, has_keys, "{name}: the gateway routes by keys that there are");
             assert!(!command.flags.has(Flags::DENYOOM) || command.is_write(), "{name}");
             let is_placed = |spec: &&KeySpec| !matches!(spec.find, Find::Word(_) | Find::Streams);

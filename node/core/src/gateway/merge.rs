@@ -56,8 +56,8 @@ pub(super) fn gathered(
 ) -> Result<(), WireError> {
     if gather == Gather::AnyOk {
         let is_ok = |reply: &&Vec<u8>| reply.starts_with(b"+");
-        let tells_most = |reply: &&Vec<u8>| reply.starts_with(b"-UNKILLABLE");
-        let found = answers.iter().find(is_ok).or_else(|| answers.iter().find(tells_most)).or(answers.first());
+        let is_most_specific = |reply: &&Vec<u8>| reply.starts_with(b"-UNKILLABLE");
+        let found = answers.iter().find(is_ok).or_else(|| answers.iter().find(is_most_specific)).or(answers.first());
         out.extend_from_slice(found.ok_or_else(malformed)?);
         return Ok(());
     }

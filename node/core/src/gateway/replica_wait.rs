@@ -108,9 +108,9 @@ impl AwaitedReplicas {
             }
         }
         for (numbers, reply) in self.asked.iter().zip(replies) {
-            let Some(told) = reply.ok().as_deref().and_then(numbers_of) else { continue };
-            for (number, told) in numbers.iter().zip(told.chunks_exact(3)) {
-                self.partitions.insert(*number, Reached { term: told[0], seq: told[1], replicas: told[2] });
+            let Some(counts) = reply.ok().as_deref().and_then(numbers_of) else { continue };
+            for (number, counts) in numbers.iter().zip(counts.chunks_exact(3)) {
+                self.partitions.insert(*number, Reached { term: counts[0], seq: counts[1], replicas: counts[2] });
             }
         }
         let least = match self.partitions.is_empty() {

@@ -127,7 +127,7 @@ pub(crate) fn serve(
                 }
                 Some(PeerCommand::Mark) => node.mark(version, args, out),
                 Some(PeerCommand::Marks) => {
-                    node.tell_marks(version, out);
+                    node.write_invalidations(version, out);
                     Ok(())
                 }
                 Some(PeerCommand::MarkVia) => node.mark_via(version, args, out),
@@ -221,8 +221,8 @@ pub(crate) fn run_served(
     out: &mut Vec<u8>,
     holds: &mut Vec<Hold>,
 ) -> Result<(), WireError> {
-    use command::Gateway::{Agreed, Local, Told, WaitForReplicas};
-    if matches!(command.gateway, Local | WaitForReplicas | Told | Agreed) {
+    use command::Gateway::{Agreed, Broadcast, Local, WaitForReplicas};
+    if matches!(command.gateway, Local | WaitForReplicas | Broadcast | Agreed) {
         let text = format!("ERR '{}' is answered by the node it is sent to and is never forwarded", command.name);
         return Err(WireError::Other(text));
     }
@@ -231,8 +231,8 @@ pub(crate) fn run_served(
     if let Some(place) = &place {
         node.stats().worker(worker).record_partition(view.partition_of(place.slot).index());
     }
-    let (now, is_told_later, listener_kind) = (node.now(), false, ListenerKind::Peer);
+    let (now, defers_events, listener_kind) = (node.now(), false, ListenerKind::Peer);
     let now_ms = node.time.entry_ms(now);
-    Invocation { node, view, listener_kind, command, args, database, place, now, now_ms, is_told_later }
+    Invocation { node, view, listener_kind, command, args, database, place, now, now_ms, defers_events }
         .run(state, out, holds)
 }

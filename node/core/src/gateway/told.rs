@@ -2,7 +2,7 @@
 
 use super::{Fanout, FanoutPlan, ForwardError, Origin};
 use crate::handlers::info::joined;
-use crate::part::{Answers, Tell};
+use crate::part::{Answers, Broadcast};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::reply::{Reply, Version};
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// A reply that waits for other nodes.
 #[derive(Debug)]
-pub(super) struct NotifiedReply {
+pub(super) struct BroadcastReply {
     reply: Vec<u8>,
     answers: Answers,
 }
@@ -20,17 +20,17 @@ pub(super) struct NotifiedReply {
 impl Fanout {
     /// A reply that the client is to wait for.
     pub(crate) fn late(origin: Origin, reply: Vec<u8>, delay: Duration) -> Fanout {
-        let plan = FanoutPlan::Told(NotifiedReply { reply, answers: Answers::Awaited });
+        let plan = FanoutPlan::Broadcast(BroadcastReply { reply, answers: Answers::Awaited });
         Fanout { barrier: true, delay, ..Fanout::new(origin, plan) }
     }
 
-    pub(crate) fn notify(origin: Origin, tell: Tell, reply: Vec<u8>) -> Fanout {
+    pub(crate) fn notify(origin: Origin, broadcast: Broadcast, reply: Vec<u8>) -> Fanout {
         // Some figures are about the client's database.
-        let database = if tell.answers == Answers::Figures { origin.database } else { 0 };
+        let database = if broadcast.answers == Answers::Figures { origin.database } else { 0 };
         let part = |(to, request)| super::Part::new(to, database, Version::Resp2.number(), request);
-        let parts = tell.requests.into_iter().map(part);
-        let plan = FanoutPlan::Told(NotifiedReply { reply, answers: tell.answers });
-        let barrier = !matches!(tell.answers, Answers::Added | Answers::Ignored);
+        let parts = broadcast.requests.into_iter().map(part);
+        let plan = FanoutPlan::Broadcast(BroadcastReply { reply, answers: broadcast.answers });
+        let barrier = !matches!(broadcast.answers, Answers::Added | Answers::Ignored);
         Fanout { parts: parts.collect(), barrier, ..Fanout::new(origin, plan) }
     }
 }
@@ -54,7 +54,7 @@ fn name_of(value: Value) -> Option<Vec<u8>> {
     if let Value::Bulk(name) = value { Some(name) } else { None }
 }
 
-impl NotifiedReply {
+impl BroadcastReply {
     pub fn settle(
         self,
         origin: Origin,

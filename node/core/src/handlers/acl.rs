@@ -70,27 +70,27 @@ pub fn acl_getuser(context: &mut Context<'_>) -> Result<(), WireError> {
     reply.bulk("passwords");
     reply.array(rules.passwords.len());
     rules.passwords.iter().for_each(|hash| reply.bulk(hash));
-    tell_selector(reply, own);
+    write_selector(reply, own);
     reply.bulk("selectors");
     reply.array(others.len());
     for selector in others {
         reply.map(3 + usize::from(!selector.namespaces.is_empty()));
-        tell_selector(reply, selector);
-        tell_namespaces(reply, selector);
+        write_selector(reply, selector);
+        write_namespaces(reply, selector);
     }
-    tell_namespaces(reply, own);
+    write_namespaces(reply, own);
     Ok(())
 }
 
 /// Redis has no such field, so it is there only where it says something.
-fn tell_namespaces(reply: &mut Reply<'_>, selector: &Selector) {
+fn write_namespaces(reply: &mut Reply<'_>, selector: &Selector) {
     if !selector.namespaces.is_empty() {
         reply.bulk("namespaces");
         reply.bulk(selector.namespaces.join(","));
     }
 }
 
-fn tell_selector(reply: &mut Reply<'_>, selector: &Selector) {
+fn write_selector(reply: &mut Reply<'_>, selector: &Selector) {
     let fields = [
         ("commands", selector.commands_text()),
         ("keys", selector.keys_text()),
@@ -223,7 +223,7 @@ impl Node {
     /// What users were refused on this node, the newest first.
     pub fn user_refusals(&self) -> Vec<UserRefusal> {
         let node = self.view().my_node().map(|node| node.name.clone()).unwrap_or_default();
-        let told = |entry: AclLogEntry| UserRefusal {
+        let describe = |entry: AclLogEntry| UserRefusal {
             node: node.clone(),
             at_unix_ms: entry.updated_ms,
             count: entry.count,
@@ -233,7 +233,7 @@ impl Node {
             object: String::from_utf8_lossy(&entry.object).into_owned(),
             client: entry.client,
         };
-        self.acl_log.entries(usize::MAX).into_iter().map(told).collect()
+        self.acl_log.entries(usize::MAX).into_iter().map(describe).collect()
     }
 }
 
@@ -282,11 +282,11 @@ pub fn acl_log(context: &mut Context<'_>) -> Result<(), WireError> {
     let entries = log.entries(most);
     let now_ms = context.node.wall_ms();
     context.reply.array(entries.len());
-    entries.iter().for_each(|entry| tell_entry(&mut context.reply, entry, now_ms));
+    entries.iter().for_each(|entry| write_log_entry(&mut context.reply, entry, now_ms));
     Ok(())
 }
 
-fn tell_entry(reply: &mut Reply<'_>, entry: &AclLogEntry, now_ms: u64) {
+fn write_log_entry(reply: &mut Reply<'_>, entry: &AclLogEntry, now_ms: u64) {
     let integer = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     reply.map(10);
     reply.bulk("count");

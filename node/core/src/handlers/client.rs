@@ -4,7 +4,7 @@
 //! client is connected to.
 
 use super::Context;
-use super::pubsub::tell;
+use super::pubsub::broadcast;
 use crate::clients::Client;
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::traced::TraceParent;
@@ -12,7 +12,7 @@ use crate::command::name_of;
 use crate::node::pause::Pause;
 use crate::notifications::tracking::{Mode, PREFIXES_MAX, WRITER_MIN};
 use crate::part::Answers;
-use crate::part::Tell;
+use crate::part::Broadcast;
 use dcache_keyspace::events::WatchReason;
 use dcache_keyspace::number::parse_integer;
 use dcache_keyspace::{SplitMix, help, unknown_subcommand_or_arity};
@@ -289,7 +289,7 @@ pub fn client_tracking(context: &mut Context<'_>) -> Result<(), WireError> {
     // Before the client is told that it tracks, so that no change is missed.
     if let Some(addition) = context.node.review_tracking() {
         let requests = context.node.announce(context.view, &[addition]);
-        tell(context, Tell { requests, answers: Answers::Needed });
+        broadcast(context, Broadcast { requests, answers: Answers::Needed });
     }
     Ok(())
 }
@@ -368,9 +368,9 @@ pub fn client_traceparent(context: &mut Context<'_>) -> Result<(), WireError> {
         ))
     })?;
     // Without anybody to tell, or when the trace is not recorded, there is nothing to do.
-    let is_told = parent.is_sampled && context.node.spans.is_on();
-    context.client.parent = is_told.then(|| Box::new(parent));
-    context.client.is_special |= is_told;
+    let is_reported = parent.is_sampled && context.node.spans.is_on();
+    context.client.parent = is_reported.then(|| Box::new(parent));
+    context.client.is_special |= is_reported;
     context.reply.ok();
     Ok(())
 }

@@ -388,14 +388,14 @@ mod tests {
             cluster.publish(&metadata);
             for line in ["CLUSTER SLOTS", "CLUSTER SHARDS"] {
                 for hello in ["HELLO 2", "HELLO 3"] {
-                    let told: Vec<String> = (0..3)
+                    let text: Vec<String> = (0..3)
                         .map(|number| {
                             let mut client = cluster.client(number, ListenerKind::Cluster);
                             client.say(hello);
                             client.say(line)
                         })
                         .collect();
-                    assert!(told.iter().all(|reply| *reply == told[0]), "{line} {hello}");
+                    assert!(text.iter().all(|reply| *reply == text[0]), "{line} {hello}");
                 }
             }
             let slots = value_of(&cluster.client(1, ListenerKind::Cluster).say("CLUSTER SLOTS"));

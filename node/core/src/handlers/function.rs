@@ -38,12 +38,12 @@ pub fn list(context: &mut Context<'_>) -> Result<(), WireError> {
     let asked: Vec<_> = metadata.libraries.iter().filter(|(name, _)| is_asked(name)).collect();
     context.reply.array(asked.len());
     for (name, library) in asked {
-        tell(context, name, library, has_code);
+        write_library(context, name, library, has_code);
     }
     Ok(())
 }
 
-fn tell(context: &mut Context<'_>, name: &str, library: &Library, has_code: bool) {
+fn write_library(context: &mut Context<'_>, name: &str, library: &Library, has_code: bool) {
     let reply = &mut context.reply;
     reply.map(if has_code { 4 } else { 3 });
     reply.bulk("library_name");

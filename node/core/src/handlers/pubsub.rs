@@ -10,8 +10,8 @@ use crate::clients::subscribed::SubscriptionKind;
 use crate::command::Command;
 use crate::notifications::pubsub::{SubscriptionChange, confirmation};
 use crate::part::Answers;
+use crate::part::Broadcast;
 use crate::part::PartRequests;
-use crate::part::Tell;
 use dcache_keyspace::{help, unknown_subcommand_or_arity};
 use dcache_protocol::error::WireError;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ fn begin(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireEr
     context.client.is_special = true;
     if !additions.is_empty() {
         let requests = node.announce(context.view, &additions);
-        tell(context, Tell { requests, answers: Answers::Awaited });
+        broadcast(context, Broadcast { requests, answers: Answers::Awaited });
     }
     Ok(())
 }
@@ -109,14 +109,14 @@ fn spread(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireE
     let (count, requests) = context.node.publish_message(context.view, kind, channel, message);
     context.reply.integer(count as i64);
     let answers = if context.listener_kind == ListenerKind::Gateway { Answers::Added } else { Answers::Ignored };
-    tell(context, Tell { requests, answers });
+    broadcast(context, Broadcast { requests, answers });
     Ok(())
 }
 
 /// Has other nodes hear of it before the client is answered.
-pub(super) fn tell(context: &mut Context<'_>, tell: Tell) {
-    if !tell.requests.is_empty() {
-        context.client.tell = Some(Box::new(tell));
+pub(super) fn broadcast(context: &mut Context<'_>, broadcast: Broadcast) {
+    if !broadcast.requests.is_empty() {
+        context.client.broadcast = Some(Box::new(broadcast));
     }
 }
 
@@ -160,7 +160,7 @@ pub fn pubsub_numpat(context: &mut Context<'_>) -> Result<(), WireError> {
         return Ok(());
     }
     context.node.subscribed_names(SubscriptionKind::Pattern, None, &mut context.reply);
-    tell(context, Tell { requests, answers: Answers::NamesCounted });
+    broadcast(context, Broadcast { requests, answers: Answers::NamesCounted });
     Ok(())
 }
 
@@ -172,7 +172,7 @@ fn ask_all<'a>(
     answers: Answers,
 ) {
     let requests = requests_for_all(context, question, more);
-    tell(context, Tell { requests, answers });
+    broadcast(context, Broadcast { requests, answers });
 }
 
 fn requests_for_all<'a>(

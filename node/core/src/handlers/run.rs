@@ -33,7 +33,7 @@ pub(crate) struct Invocation<'a> {
     pub now: Duration,
     pub now_ms: u64,
     /// What it does to keys is told with what runs behind it.
-    pub is_told_later: bool,
+    pub defers_events: bool,
 }
 
 impl Invocation<'_> {
@@ -67,8 +67,8 @@ impl Invocation<'_> {
             Run::Keys(run) => run(&mut self.context(client, out).keys()),
             Run::Node(run) => run(&mut self.context(client, out)),
         };
-        if self.node.keyspace.events.are_told() {
-            self.node.after_command(self.command, self.args, !self.is_told_later);
+        if self.node.keyspace.events.has_subscribers() {
+            self.node.after_command(self.command, self.args, !self.defers_events);
         }
         if result.is_err() {
             // A write whose room another thread took after the old value was answered.

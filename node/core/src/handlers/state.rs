@@ -10,7 +10,7 @@ use crate::command::{Command, Marks};
 use crate::handlers::invalidate::Invalidates;
 use crate::handlers::sync::FileRequest;
 use crate::notifications::tracking::Mode;
-use crate::part::Tell;
+use crate::part::Broadcast;
 use crate::replication::written::WrittenPartitions;
 use crate::script::job::Ticket;
 use crate::transaction::Transaction;
@@ -52,7 +52,7 @@ pub struct ClientState {
     /// The span that the next request is a part of.
     pub(crate) parent: Option<Box<TraceParent>>,
     /// What other nodes are to hear of the request that ran last.
-    pub(crate) tell: Option<Box<Tell>>,
+    pub(crate) broadcast: Option<Box<Broadcast>>,
     /// What the request that ran last invalidates.
     pub(crate) invalidates: Option<Invalidates>,
     pub(crate) transaction: Option<Box<Transaction>>,
@@ -121,7 +121,7 @@ impl ClientState {
             is_special: false,
             tracking: None,
             parent: None,
-            tell: None,
+            broadcast: None,
             invalidates: None,
             transaction: None,
             ask: None,

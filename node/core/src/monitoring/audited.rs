@@ -36,7 +36,7 @@ impl AuditListener {
         let _ = self.0.set(Box::new(listener));
     }
 
-    pub fn tell(&self, event: &Audited<'_>) {
+    pub fn emit(&self, event: &Audited<'_>) {
         if let Some(listener) = self.0.get() {
             listener(event);
         }
@@ -76,7 +76,7 @@ impl AuditedRequest {
 impl Drop for AuditedRequest {
     fn drop(&mut self) {
         let (event, user, client) = (&*self.event, &*self.user, self.client.as_deref());
-        self.listener.tell(&Audited { event, user, client, target: &self.target, result: self.result, reason: None });
+        self.listener.emit(&Audited { event, user, client, target: &self.target, result: self.result, reason: None });
     }
 }
 

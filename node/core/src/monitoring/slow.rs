@@ -147,7 +147,7 @@ impl SlowLogs {
     }
 
     /// From when on another node is told how long its request took here.
-    pub fn told_from(&self) -> Duration {
+    pub fn report_threshold(&self) -> Duration {
         self.bounds().took.min(EXACT_BELOW)
     }
 

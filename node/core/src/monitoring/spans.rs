@@ -52,8 +52,8 @@ impl SpanListener {
     }
 
     /// The client of a request with a parent has its reply `now`, or may have it.
-    pub fn tell_traced(&self, request: &TracedRequest, stages: Stages, now: Duration) {
-        self.tell(&RequestSpan {
+    pub fn emit_traced(&self, request: &TracedRequest, stages: Stages, now: Duration) {
+        self.emit(&RequestSpan {
             parent: Some(request.parent),
             command: request.command.name,
             database: request.database % DATABASES,
@@ -65,8 +65,8 @@ impl SpanListener {
     }
 
     /// Tells of a slow request that has no parent.
-    pub fn tell_slow(&self, client: &Client, command: &Command, stages: Stages) {
-        self.tell(&RequestSpan {
+    pub fn emit_slow(&self, client: &Client, command: &Command, stages: Stages) {
+        self.emit(&RequestSpan {
             parent: None,
             command: command.name,
             database: client.database.load(Relaxed) % DATABASES,
@@ -77,7 +77,7 @@ impl SpanListener {
         });
     }
 
-    fn tell(&self, span: &RequestSpan<'_>) {
+    fn emit(&self, span: &RequestSpan<'_>) {
         if let Some(listener) = self.0.get() {
             listener(span);
         }

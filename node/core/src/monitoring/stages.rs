@@ -31,7 +31,7 @@ impl Stages {
     }
 
     /// As the node tells them that asked for another node's client. What is longer than an hour is told as that.
-    pub fn told(&self) -> ServedTimes {
+    pub fn served_times(&self) -> ServedTimes {
         let us = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         ServedTimes { queue_us: us(self.queue), run_us: us(self.run), replication_us: us(self.replication) }
     }

@@ -60,7 +60,7 @@ impl Node {
 
     /// The client of a request with a span has its reply now, or may have it.
     pub(crate) fn end_span(&self, request: &TracedRequest, stages: Stages) {
-        self.spans.tell_traced(request, stages, self.now());
+        self.spans.emit_traced(request, stages, self.now());
     }
 
     /// The replies of these requests may go now.
@@ -105,7 +105,7 @@ impl Node {
             keys_of(held.command, args).next().and_then(|key| self.slowest_replica_of(slot_in(database, key)));
         let is_kept = self.log_slow(client, held.command, args, Measurement::Replicated(stages, slowest_replica));
         if is_kept && held.traced.is_none() {
-            self.spans.tell_slow(client, held.command, stages);
+            self.spans.emit_slow(client, held.command, stages);
         }
     }
 

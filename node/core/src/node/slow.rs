@@ -35,9 +35,9 @@ impl Node {
     }
 
     /// From when on another node is told how long its request took here.
-    pub fn told_from(&self) -> Duration {
+    pub fn report_threshold(&self) -> Duration {
         match self.view().level() >= SERVED_TIMES {
-            true => self.slow.told_from(),
+            true => self.slow.report_threshold(),
             false => Duration::MAX,
         }
     }
@@ -66,7 +66,7 @@ impl Node {
     /// Keeps a client's request that took so long, if that is long enough.
     pub(crate) fn note_slow(&self, client: &Client, command: &Command, args: Args<'_>, stages: Stages) {
         if self.log_slow(client, command, args, Measurement::Took(stages)) {
-            self.spans.tell_slow(client, command, stages);
+            self.spans.emit_slow(client, command, stages);
         }
     }
 
@@ -98,21 +98,21 @@ pub(crate) fn without_values(words: &[Vec<u8>], hides_keys: bool) -> String {
     let command = command::find(args);
     let keys: Vec<usize> = command.map(|command| command::key_indexes(command, args).collect()).unwrap_or_default();
     let name = command.map_or_else(|| String::from_utf8_lossy(&words[0]).to_uppercase(), |row| row.name.to_uppercase());
-    let (mut told, mut bytes) = (name.replace('|', " "), 0);
+    let (mut text, mut bytes) = (name.replace('|', " "), 0);
     let first = 1 + usize::from(command.is_some_and(|command| command.container().is_some()));
     for (index, word) in words.iter().enumerate().skip(first) {
         if keys.contains(&index) {
-            told.push(' ');
+            text.push(' ');
             let key = name_text(&word[..word.len().min(KEY_BYTES)]);
-            told.push_str(&if hides_keys { groups::hidden(&key) } else { key.into() });
+            text.push_str(&if hides_keys { groups::hidden(&key) } else { key.into() });
         } else {
             bytes += length_of(word);
         }
     }
     if bytes > 0 {
-        told.push_str(&format!(" <{bytes} B>"));
+        text.push_str(&format!(" <{bytes} B>"));
     }
-    told
+    text
 }
 
 #[cfg(test)]
@@ -121,14 +121,14 @@ mod tests {
 
     #[test]
     fn values_are_left_out() {
-        let told = |words: &[&str]| {
+        let text = |words: &[&str]| {
             without_values(&words.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>(), false)
         };
-        assert_eq!(told(&["set", "cart:81", "secret", "PX", "600"]), "SET cart:81 <11 B>");
-        assert_eq!(told(&["MGET", "a", "b"]), "MGET a b");
-        assert_eq!(told(&["config", "get", "*"]), "CONFIG GET <1 B>");
+        assert_eq!(text(&["set", "cart:81", "secret", "PX", "600"]), "SET cart:81 <11 B>");
+        assert_eq!(text(&["MGET", "a", "b"]), "MGET a b");
+        assert_eq!(text(&["config", "get", "*"]), "CONFIG GET <1 B>");
         let long = format!("{}... (900 more bytes)", "x".repeat(128));
-        assert_eq!(told(&["set", "k", &long]), "SET k <1028 B>");
-        assert_eq!(told(&["nonsense", "secret"]), "NONSENSE <6 B>");
+        assert_eq!(text(&["set", "k", &long]), "SET k <1028 B>");
+        assert_eq!(text(&["nonsense", "secret"]), "NONSENSE <6 B>");
     }
 }

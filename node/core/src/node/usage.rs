@@ -23,7 +23,7 @@ impl Node {
     pub fn largest_keys(&self, count: usize) -> LargestKeys {
         let (view, now_ms) = (self.view(), self.time.entry_ms(self.now()));
         let largest = self.engine().largest(count, now_ms, |slot| is_mine(&view, slot));
-        let items = largest.entries.iter().map(|entry| told(&view, entry, now_ms)).collect();
+        let items = largest.entries.iter().map(|entry| stored_key(&view, entry, now_ms)).collect();
         LargestKeys { items, others_at_most: largest.others_at_most, missing: Vec::new() }
     }
 
@@ -33,7 +33,7 @@ impl Node {
         let entries = self.engine().sample(SAMPLE_KEYS, self.random(), now_ms, |slot| is_mine(&view, slot));
         let figures = self.engine().slot_figures();
         let items = figures.iter().filter(|(slot, ..)| is_mine(&view, *slot)).map(|(_, items, _)| items).sum();
-        SampledKeys { keys: entries.iter().map(|entry| told(&view, entry, now_ms)).collect(), items }
+        SampledKeys { keys: entries.iter().map(|entry| stored_key(&view, entry, now_ms)).collect(), items }
     }
 
     /// Why reads missed on this node, by namespace.
@@ -77,7 +77,7 @@ fn is_mine(view: &View, slot: u16) -> bool {
     Slot::new(slot).is_some_and(|slot| view.is_mine(slot))
 }
 
-fn told(view: &View, entry: &EntrySummary, now_ms: u64) -> StoredKey {
+fn stored_key(view: &View, entry: &EntrySummary, now_ms: u64) -> StoredKey {
     StoredKey {
         name: name_text(&entry.key).into(),
         namespace: view.namespace(entry.namespace).name.as_str().into(),

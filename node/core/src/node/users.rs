@@ -33,7 +33,7 @@ impl Node {
             Denied::Key(place) => (DenialReason::Key, args.get(place).unwrap_or_default()),
             Denied::Channel(place) => (DenialReason::Channel, args.get(place).unwrap_or_default()),
         };
-        self.audit.tell(&Audited {
+        self.audit.emit(&Audited {
             event: "refused",
             user: &user.name,
             client,
@@ -54,7 +54,7 @@ impl Node {
     ) {
         if reason == DenialReason::Auth {
             let (event, target) = ("login.failed", "");
-            self.audit.tell(&Audited { event, user, client, target, result: "refused", reason: None });
+            self.audit.emit(&Audited { event, user, client, target, result: "refused", reason: None });
         }
         let client = client.map(|client| client.line(self.now(), name_of)).unwrap_or_default();
         self.acl_log.note(reason, within, user, object, client.trim_end().into(), self.wall_ms());

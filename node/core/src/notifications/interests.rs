@@ -20,11 +20,11 @@
 //! and it is handed on with the interest to nodes that come later.
 //!
 //! Here are the requests in which nodes tell each other. What interests are is in `interest.rs`, what is known of another node in
-//! `peer.rs`, and who is told what in `telling.rs`.
+//! `peer.rs`, and who is told what in `delivery.rs`.
 
+mod delivery;
 mod interest;
 mod peer;
-mod telling;
 
 use crate::clients::push::{OutputLimits, Push};
 use crate::clients::subscribed::SubscriptionKind;
@@ -73,7 +73,7 @@ pub(crate) struct Interests {
     own: Mutex<Own>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     /// LOCK: held while events are told, so that they are told in order; before all others here.
-    telling: Mutex<()>,
+    delivery: Mutex<()>,
     /// Has [`Node::interest_parts`] asked.
     wake: Sender,
 }
@@ -158,7 +158,7 @@ impl Node {
         own.wanted_at_ms = self.unix_ms().max(own.wanted_at_ms + 1);
         own.generation += 1;
         self.keyspace.events.want(wanted);
-        self.engine().watch_removals(self.keyspace.events.are_told());
+        self.engine().watch_removals(self.keyspace.events.has_subscribers());
         (own.generation, Addition::Wanted(wanted, own.wanted_at_ms))
     }
 
@@ -171,7 +171,7 @@ impl Node {
             own.wanted_at_ms = at_ms;
             own.generation += 1;
             self.keyspace.events.want(wanted);
-            self.engine().watch_removals(self.keyspace.events.are_told());
+            self.engine().watch_removals(self.keyspace.events.has_subscribers());
         }
     }
 
@@ -180,7 +180,7 @@ impl Node {
         let peers_track = self.interests.peers.lock().values().any(Peer::tracks);
         let tracks = self.interests.tracking.lock().count() > 0;
         self.keyspace.events.set(WatchReason::TRACKED, tracks || peers_track);
-        self.engine().watch_removals(self.keyspace.events.are_told());
+        self.engine().watch_removals(self.keyspace.events.has_subscribers());
         let mut own = self.interests.own.lock();
         if own.tracks == tracks {
             return None;
@@ -191,7 +191,7 @@ impl Node {
     }
 
     /// Another node's client that waits for a key has its turn.
-    pub(crate) fn tell_turn(&self, node: NodeId, token: u64) {
+    pub(crate) fn notify_turn(&self, node: NodeId, token: u64) {
         self.interests.peers.lock().entry(node).or_default().put([b"w", &token.to_le_bytes(), b""]);
         self.interests.wake();
     }
@@ -211,8 +211,8 @@ impl Node {
             let is_any_other = next.pinned_slots().any(is_other);
             let has_moved = |key: &[u8]| is_any_other || is_other(slot_of(key));
             if Slot::all().any(is_other) {
-                let told = self.interests.tracking.lock().changed_where(&has_moved, &|id| self.clients.find(id));
-                self.post_all(told);
+                let notices = self.interests.tracking.lock().changed_where(&has_moved, &|id| self.clients.find(id));
+                self.post_all(notices);
             }
         }
         let lost = self.interests.subscriptions.shards_where(&|channel| !next.is_mine(slot_of(channel)));
@@ -342,8 +342,8 @@ impl Node {
             let has = |slot: Slot| matches!(view.owner(slot), Owner::Other(node) if node.id == to);
             let has_pinned = view.pinned_slots().any(has);
             let is_there = |key: &[u8]| has_pinned || has(slot_of(key));
-            let told = self.interests.tracking.lock().changed_where(&is_there, &|id| self.clients.find(id));
-            self.post_all(told);
+            let notices = self.interests.tracking.lock().changed_where(&is_there, &|id| self.clients.find(id));
+            self.post_all(notices);
         }
     }
 

@@ -46,11 +46,11 @@ impl TopologyNews {
         self.count.fetch_add(1, Release);
     }
 
-    /// Appends all after the first `told`; answers how many there were ever.
-    pub fn after(&self, told: u64, out: &mut Vec<u8>) -> u64 {
+    /// Appends all after the first `sent`; answers how many there were ever.
+    pub fn after(&self, sent: u64, out: &mut Vec<u8>) -> u64 {
         let kept = self.kept.lock();
         let count = self.count();
-        let missed = usize::try_from(count - told).unwrap_or(KEPT_MAX).min(kept.len());
+        let missed = usize::try_from(count - sent).unwrap_or(KEPT_MAX).min(kept.len());
         kept.iter().skip(kept.len() - missed).for_each(|push| out.extend_from_slice(push));
         count
     }
@@ -115,10 +115,10 @@ mod tests {
         metadata
     }
 
-    fn told(client: &mut Caller<'_>, node: &Node) -> String {
+    fn read_pushes(client: &mut Caller<'_>, node: &Node) -> String {
         let mut out = Vec::new();
         if client.session.has_news(node) {
-            client.session.tell_news(node, &mut out);
+            client.session.write_pushes(node, &mut out);
         }
         String::from_utf8(out).expect("text")
     }
@@ -132,24 +132,24 @@ mod tests {
         asked.say("HELLO 3");
         silent.say("HELLO 3");
         assert_eq!(asked.say(ON), "+OK\r\n");
-        assert_eq!(told(&mut asked, &node), "");
+        assert_eq!(read_pushes(&mut asked, &node), "");
         cluster.publish(&after_node_1(NodeState::Down));
         assert_eq!((asked.woken.load(Relaxed), silent.woken.load(Relaxed)), (1, 0));
         let push = ">3\r\n$9\r\nSMIGRATED\r\n:6\r\n*2\r\n\
                     *3\r\n$13\r\n10.0.0.2:7400\r\n$13\r\n10.0.0.1:7400\r\n$9\r\n6144-7167\r\n\
                     *3\r\n$13\r\n10.0.0.2:7400\r\n$13\r\n10.0.0.3:7400\r\n$10\r\n7168-11263\r\n";
-        assert_eq!(told(&mut asked, &node), push);
-        assert_eq!(told(&mut asked, &node), "", "once");
-        assert_eq!(told(&mut silent, &node), "");
+        assert_eq!(read_pushes(&mut asked, &node), push);
+        assert_eq!(read_pushes(&mut asked, &node), "", "once");
+        assert_eq!(read_pushes(&mut silent, &node), "");
         let mut late = cluster.client(0, ListenerKind::Cluster);
         late.say("HELLO 3");
         late.say(ON);
-        assert_eq!(told(&mut late, &node), "", "it has seen the topology since");
+        assert_eq!(read_pushes(&mut late, &node), "", "it has seen the topology since");
         asked.say("CLIENT MAINT_NOTIFICATIONS OFF");
         cluster.publish(&fixture::metadata(3));
         cluster.publish(&after_node_1(NodeState::Down));
-        assert_eq!(told(&mut asked, &node), "");
-        assert_eq!(told(&mut late, &node), push);
+        assert_eq!(read_pushes(&mut asked, &node), "");
+        assert_eq!(read_pushes(&mut late, &node), push);
     }
 
     #[test]
@@ -160,7 +160,7 @@ mod tests {
         client.say(ON);
         cluster.publish(&after_node_1(NodeState::Up));
         assert_eq!(client.woken.load(Relaxed), 0);
-        assert_eq!(told(&mut client, &cluster.nodes[0]), "");
+        assert_eq!(read_pushes(&mut client, &cluster.nodes[0]), "");
     }
 
     #[test]

@@ -115,7 +115,7 @@ impl Tracking {
 
     /// The client has read these, or is about to.
     pub fn remember<'k>(&mut self, id: u64, keys: impl Iterator<Item = &'k [u8]>, find: FindClient<'_>) -> Notices {
-        let mut told = Notices::new();
+        let mut notices = Notices::new();
         for key in keys {
             match self.keys.get_mut(key) {
                 Some(readers) => drop(readers.insert(id)),
@@ -124,60 +124,63 @@ impl Tracking {
             if self.keys.len() > KEYS_MAX
                 && let Some(first) = self.keys.keys().next().cloned()
             {
-                told.extend(self.forget(&first, 0, find));
+                notices.extend(self.forget(&first, 0, find));
             }
         }
-        told
+        notices
     }
 
     /// Keys have changed, each by the client with that id or writer's number; 0: not known. A client that broadcasts hears of all
     /// keys with one of its prefixes in one message, as from Redis.
     pub fn changed(&mut self, keys: &[(&[u8], u64)], find: FindClient<'_>) -> Notices {
-        let mut told: Notices = keys.iter().flat_map(|(key, by)| self.forget(key, *by, find)).collect();
+        let mut notices: Notices = keys.iter().flat_map(|(key, by)| self.forget(key, *by, find)).collect();
         for tracker in self.clients.values().filter(|tracker| tracker.broadcasts) {
             let heard = keys.iter().filter(|(_, by)| !tracker.passes_over(*by)).map(|(key, _)| *key);
-            let mut tell = |prefix: &[u8]| {
+            let mut notify = |prefix: &[u8]| {
                 let stale: Vec<&[u8]> = heard.clone().filter(|key| key.starts_with(prefix)).collect();
                 if !stale.is_empty() {
-                    told.extend(tracker.tell(Invalidated::Keys(&stale), find));
+                    notices.extend(tracker.notify(Invalidated::Keys(&stale), find));
                 }
             };
             match tracker.prefixes.is_empty() {
-                true => tell(b""),
-                false => tracker.prefixes.iter().for_each(|prefix| tell(prefix)),
+                true => notify(b""),
+                false => tracker.prefixes.iter().for_each(|prefix| notify(prefix)),
             }
         }
-        told
+        notices
     }
 
     /// Tells those who read a key that it has changed, and not those who hear of changes by their prefixes.
     pub fn forget(&mut self, key: &[u8], by: u64, find: FindClient<'_>) -> Notices {
         let readers = self.keys.remove(key).unwrap_or_default();
-        let mut told = Notices::new();
+        let mut notices = Notices::new();
         for tracker in readers.iter().filter_map(|id| self.clients.get(id)).filter(|tracker| !tracker.broadcasts) {
             if tracker.passes_over(by) {
                 // The client may have read the key again since it wrote it.
                 self.keys.insert(key.into(), BTreeSet::from([tracker.client.id]));
             } else {
-                told.extend(tracker.tell(Invalidated::Keys(&[key]), find));
+                notices.extend(tracker.notify(Invalidated::Keys(&[key]), find));
             }
         }
-        told
+        notices
     }
 
     /// All keys may have changed.
     pub fn changed_all(&mut self, find: FindClient<'_>) -> Notices {
         self.keys.clear();
-        self.clients.values().filter_map(|tracker| tracker.tell(Invalidated::Everything, find)).collect()
+        self.clients.values().filter_map(|tracker| tracker.notify(Invalidated::Everything, find)).collect()
     }
 
     /// Keys that `is_stale` names may have changed.
     pub fn changed_where(&mut self, is_stale: &dyn Fn(&[u8]) -> bool, find: FindClient<'_>) -> Notices {
         let stale: Vec<Box<[u8]>> = self.keys.keys().filter(|key| is_stale(key)).cloned().collect();
-        let told: Notices = stale.iter().flat_map(|key| self.forget(key, 0, find)).collect();
+        let notices: Notices = stale.iter().flat_map(|key| self.forget(key, 0, find)).collect();
         // Of these nobody knows which keys they have.
         let broadcasts = self.clients.values().filter(|tracker| tracker.broadcasts);
-        told.into_iter().chain(broadcasts.filter_map(|tracker| tracker.tell(Invalidated::Everything, find))).collect()
+        notices
+            .into_iter()
+            .chain(broadcasts.filter_map(|tracker| tracker.notify(Invalidated::Everything, find)))
+            .collect()
     }
 }
 
@@ -190,7 +193,7 @@ impl Tracker {
         self.no_loop && by != 0 && (by == self.client.id || by == self.writer)
     }
 
-    fn tell(&self, stale: Invalidated<'_>, find: FindClient<'_>) -> Option<(Arc<Client>, Push)> {
+    fn notify(&self, stale: Invalidated<'_>, find: FindClient<'_>) -> Option<(Arc<Client>, Push)> {
         let is_resp3 = |client: &Client| client.resp.load(Relaxed) == 3;
         let Some(id) = self.redirect else {
             // Without a redirection, RESP2 has no way to say it.

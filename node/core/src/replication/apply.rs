@@ -52,10 +52,10 @@ impl Applier<'_> {
     fn apply_bytes(&mut self, bytes: &[u8]) -> bool {
         let (addressee, bytes) = effect::addressed(bytes);
         match effect::decode_tagged(bytes) {
-            Some(told) if addressee.is_none() => self.apply(told),
+            Some(tagged) if addressee.is_none() => self.apply(tagged),
             // Nobody else has it: what finds no room is gone, as if it had been evicted before.
-            Some(told) if addressee == Some(self.me) => {
-                self.apply(told);
+            Some(tagged) if addressee == Some(self.me) => {
+                self.apply(tagged);
                 true
             }
             _ => true,
@@ -193,8 +193,8 @@ impl Node {
             let Some(change) = Inventory::follow(inventory, self.engine(), change, changes.peek()) else { continue };
             match change {
                 ReplicaOutput::Apply(effects) => {
-                    let is_told = || effects.iter().any(|effect| effect::addressed(effect).0 == Some(me));
-                    if partition.has_stale.load(Relaxed) && is_told() {
+                    let is_reported = || effects.iter().any(|effect| effect::addressed(effect).0 == Some(me));
+                    if partition.has_stale.load(Relaxed) && is_reported() {
                         self.drop_all_stale(partition);
                     }
                     // The first ones were called near when their messages came.
@@ -297,20 +297,20 @@ impl Node {
             return;
         }
         let (first, end) = (partition.slots.first.number(), partition.slots.last.number() + 1);
-        let (mut is_told, mut bytes) = (true, 0);
+        let (mut is_reported, mut bytes) = (true, 0);
         let wanted = |namespace| !self.replication.is_replicated(namespace);
         let next = self.replication.has_uncopied().then(|| {
             let cursor = rest.cursor.unwrap_or_else(|| Engine::cursor_of(first));
-            walk::walk(self.engine(), cursor, end, PIECE_BYTES, &wanted, &mut |is_dead, told| {
+            walk::walk(self.engine(), cursor, end, PIECE_BYTES, &wanted, &mut |is_dead, tagged| {
                 if is_dead {
                     return;
                 }
-                bytes += told.1.len_max();
-                let told = self.replication.append(rest.partition, partition, None, Some(rest.to.node), told);
-                is_told &= told.is_some();
+                bytes += tagged.1.len_max();
+                let tagged = self.replication.append(rest.partition, partition, None, Some(rest.to.node), tagged);
+                is_reported &= tagged.is_some();
             })
         });
-        if !is_told {
+        if !is_reported {
             // It is not written to for a moment. From the beginning then: a part that is told twice ends its value.
             self.replication.rests.lock().push_back(UnreplicatedChunk { cursor: None, ..rest });
             return;
@@ -335,10 +335,10 @@ impl Node {
         // LOCK: it is taken out, since the stripes come before the state.
         let mut comparison = partition.state.lock().comparing.take_for(&piece);
         let mut bytes = Vec::new();
-        let next = walk::walk(self.engine(), cursor, end_slot, PIECE_BYTES, &wanted, &mut |is_dead, told| {
+        let next = walk::walk(self.engine(), cursor, end_slot, PIECE_BYTES, &wanted, &mut |is_dead, tagged| {
             // A dead entry might live there: its era may be above the mark's, if this node was away when that was put.
-            if !is_dead && !comparison.as_mut().is_some_and(|comparison| comparison.keeps(told)) {
-                effect::push_to_piece(told, &mut bytes);
+            if !is_dead && !comparison.as_mut().is_some_and(|comparison| comparison.keeps(tagged)) {
+                effect::push_to_piece(tagged, &mut bytes);
             }
         });
         if let Some(comparison) = comparison {

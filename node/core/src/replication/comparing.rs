@@ -96,9 +96,9 @@ impl Inventory {
         let (mut next, end) =
             (Some(Engine::cursor_of(partition.slots.first.number())), partition.slots.last.number() + 1);
         while let Some(cursor) = next {
-            next = walk::walk(engine, cursor, end, PIECE_BYTES, &|_| true, &mut |_, told| {
-                let key = told.1.place().map(|(database, _, key)| engine.hash(database, key));
-                entries.extend(fingerprinter.of(told).zip(key));
+            next = walk::walk(engine, cursor, end, PIECE_BYTES, &|_| true, &mut |_, tagged| {
+                let key = tagged.1.place().map(|(database, _, key)| engine.hash(database, key));
+                entries.extend(fingerprinter.of(tagged).zip(key));
             });
         }
         entries.sort_unstable();
@@ -143,12 +143,12 @@ impl Inventory {
                 return None;
             }
             (ReplicaOutput::Apply(effects), Some(written)) => {
-                let told = effects.iter().filter_map(|effect| effect::decode_tagged(effect));
-                written.extend(told.filter_map(|(_, effect)| replaced_key(engine, effect)));
+                let tagged = effects.iter().filter_map(|effect| effect::decode_tagged(effect));
+                written.extend(tagged.filter_map(|(_, effect)| replaced_key(engine, effect)));
             }
             (ReplicaOutput::Load(piece), Some(written)) => {
-                let told = effect::of_piece(split(piece).map_or(&[], |(_, effects)| effects));
-                written.extend(told.filter_map(|(_, effect)| replaced_key(engine, effect)));
+                let tagged = effect::of_piece(split(piece).map_or(&[], |(_, effects)| effects));
+                written.extend(tagged.filter_map(|(_, effect)| replaced_key(engine, effect)));
             }
             // The log goes on from the file after all, or a plain sync begins.
             _ => *inventory = None,
@@ -179,7 +179,7 @@ impl Applier<'_> {
         let compared = split(piece);
         let (kept, effects) = compared.unwrap_or((&[], piece));
         let mut has_all = compared.is_none() || inventory.is_some();
-        effect::of_piece(effects).for_each(|told| has_all &= self.apply(told));
+        effect::of_piece(effects).for_each(|tagged| has_all &= self.apply(tagged));
         if let Some(inventory) = inventory.take_if(|_| !kept.is_empty()) {
             inventory.drop_left_over(kept, self);
         }
@@ -236,9 +236,9 @@ impl Comparison {
     }
 
     /// Whether the learner has this entry already.
-    pub(super) fn keeps(&mut self, told: (Tags<'_>, Effect<'_>)) -> bool {
-        let may_be_kept = told.0.era().is_none_or(|era| era <= self.era);
-        let fingerprint = may_be_kept.then(|| self.fingerprinter.of(told)).flatten();
+    pub(super) fn keeps(&mut self, tagged: (Tags<'_>, Effect<'_>)) -> bool {
+        let may_be_kept = tagged.0.era().is_none_or(|era| era <= self.era);
+        let fingerprint = may_be_kept.then(|| self.fingerprinter.of(tagged)).flatten();
         let index = fingerprint.and_then(|fingerprint| self.fingerprints.binary_search(&fingerprint).ok());
         index.inspect(|index| self.kept[index / 8] |= 1 << (index % 8)).is_some()
     }

@@ -460,8 +460,8 @@ mod tests {
             push_to_piece((Tags::NONE, effect), &mut piece);
             push_to_piece((tags(), effect), &mut piece);
         }
-        let told = some().into_iter().flat_map(|effect| [(Tags::NONE, effect), (tags(), effect)]);
-        assert_eq!(of_piece(&piece).collect::<Vec<_>>(), told.collect::<Vec<_>>());
+        let tagged = some().into_iter().flat_map(|effect| [(Tags::NONE, effect), (tags(), effect)]);
+        assert_eq!(of_piece(&piece).collect::<Vec<_>>(), tagged.collect::<Vec<_>>());
     }
 
     #[test]

@@ -97,7 +97,7 @@ impl Node {
     }
 
     /// Tells another node what the logs of this node's partitions end with of which it has a copy in sync.
-    pub(super) fn tell_how_fresh(&self, from: Member, asked_at: u64) {
+    pub(super) fn report_freshness(&self, from: Member, asked_at: u64) {
         // Looked at after the question came: nobody else had taken over before.
         let Some(partitions) = self.replication.partitions.get() else { return };
         let mut levels = Vec::new();

@@ -168,15 +168,15 @@ impl Node {
 
     /// Begins to tell a partition. `is_final`: this node does not serve any more, and nothing else runs here. None: it has not all of it.
     pub fn begin_saving(&self, number: PartitionId, is_final: bool) -> Option<Saving> {
-        self.begin_telling(number, is_final, Some(if is_final { SAVED } else { SAVED_WHILE_RUNNING }))
+        self.begin_save(number, is_final, Some(if is_final { SAVED } else { SAVED_WHILE_RUNNING }))
     }
 
     /// The same with all namespaces, while this node serves. One at a time: a partition is told for one file.
     pub fn begin_saving_all(&self, number: PartitionId) -> Option<Saving> {
-        self.begin_telling(number, false, None)
+        self.begin_save(number, false, None)
     }
 
-    fn begin_telling(&self, number: PartitionId, is_final: bool, wanted: Option<u8>) -> Option<Saving> {
+    fn begin_save(&self, number: PartitionId, is_final: bool, wanted: Option<u8>) -> Option<Saving> {
         let view = self.view();
         self.position_of(&view.metadata, number, is_final)?;
         let partition = self.replication.of(number)?;
@@ -220,11 +220,11 @@ impl Node {
             }
         };
         for change in &changes {
-            let Some(told) = effect::decode_tagged(effect::addressed(change).1) else { continue };
+            let Some(tagged) = effect::decode_tagged(effect::addressed(change).1) else { continue };
             let is_wanted =
                 |(database, _, key)| self.replication.is_saved(view.namespace_of(database, key), saving.wanted);
-            if told.1.place().is_none_or(is_wanted) {
-                effect::push_to_piece(told, out);
+            if tagged.1.place().is_none_or(is_wanted) {
+                effect::push_to_piece(tagged, out);
             }
         }
         let Some(cursor) = saving.cursor else {
@@ -232,10 +232,10 @@ impl Node {
         };
         let end_slot = partition.slots.last.number() + 1;
         let wanted = |namespace| self.replication.is_saved(namespace, saving.wanted);
-        saving.cursor = walk::walk(self.engine(), cursor, end_slot, PIECE_BYTES, &wanted, &mut |is_dead, told| {
+        saving.cursor = walk::walk(self.engine(), cursor, end_slot, PIECE_BYTES, &wanted, &mut |is_dead, tagged| {
             // When it is read again it would pass for one that lived until then.
             if !is_dead {
-                effect::push_to_piece(told, out);
+                effect::push_to_piece(tagged, out);
             }
         });
         SavingStep::More

@@ -153,10 +153,10 @@ impl Stagings {
     }
 
     /// Adds a part, and enters the value when it is whole. False: there was no room, and the key has no value here now.
-    pub fn apply(&mut self, told: (Tags<'_>, Effect<'_>), engine: &Engine, view: &View, now_ms: u64) -> bool {
-        let (tags, effect) = told;
+    pub fn apply(&mut self, tagged: (Tags<'_>, Effect<'_>), engine: &Engine, view: &View, now_ms: u64) -> bool {
+        let (tags, effect) = tagged;
         if let Effect::Elements { .. } = effect {
-            return self.apply_elements(told, engine, view, now_ms);
+            return self.apply_elements(tagged, engine, view, now_ms);
         }
         let Effect::Part { database, slot, key, expires_at_ms, total, offset, bytes } = effect else { return true };
         let begun = self.list.iter().position(|staging| staging.is_of(database, key));

@@ -158,7 +158,7 @@ mod tests {
     }
 
     /// What node 1 is told, and says of it.
-    fn told(node: &Arc<Node>, body: Body) -> Option<Message> {
+    fn deliver(node: &Arc<Node>, body: Body) -> Option<Message> {
         let message = Message { from: member(0), generation: 1, term: 1, body };
         let mut bytes = Vec::new();
         wire::encode(PartitionId(0), &message, dcache_protocol::LEVEL, None, &mut bytes);
@@ -189,7 +189,7 @@ mod tests {
         }
         let start = Position { term: 1, seq: 7 };
         let append = Body::Append { previous: start, entries: Vec::new(), commit: 7, term_start: 0 };
-        let Some(Message { body: Body::Behind { attempt, .. }, .. }) = told(&node, append) else {
+        let Some(Message { body: Body::Behind { attempt, .. }, .. }) = deliver(&node, append) else {
             panic!("it has nothing")
         };
         let mut piece = Vec::new();
@@ -199,7 +199,7 @@ mod tests {
         effect::push_to_piece((dcache_engine::Tags::NONE, new), &mut piece);
         let (state, end) = (Bytes::from(piece), Some(7));
         let chunk = || Body::Chunk { attempt, index: 0, start, as_of: 7, state: state.clone(), end };
-        assert_eq!(told(&node, chunk()), None, "as if it had not come");
+        assert_eq!(deliver(&node, chunk()), None, "as if it had not come");
         assert_eq!(held(&node), 5_000, "nothing is dropped while messages are taken");
         let mut steps = 0;
         while held(&node) > 0 {
@@ -211,7 +211,7 @@ mod tests {
             steps += 1;
             assert!(steps <= 5_000 / 256 + 2);
         }
-        assert!(told(&node, chunk()).is_some_and(|said| matches!(said.body, Body::Ack { seq: 7, .. })));
+        assert!(deliver(&node, chunk()).is_some_and(|said| matches!(said.body, Body::Ack { seq: 7, .. })));
         assert_eq!(held(&node), 1);
         node.tick_replicas(0, 1);
         assert_eq!(held(&node), 1, "what came stays");
@@ -222,7 +222,7 @@ mod tests {
         let node = copying();
         let start = Position { term: 1, seq: 7 };
         let append = Body::Append { previous: start, entries: Vec::new(), commit: 7, term_start: 0 };
-        let Some(Message { body: Body::Behind { attempt, .. }, .. }) = told(&node, append) else {
+        let Some(Message { body: Body::Behind { attempt, .. }, .. }) = deliver(&node, append) else {
             panic!("it has nothing")
         };
         let mut piece = Vec::new();
@@ -234,13 +234,13 @@ mod tests {
         }
         let state = Bytes::from(piece);
         let chunk = |attempt, index, end| Body::Chunk { attempt, index, start, as_of: 7, state: state.clone(), end };
-        assert!(matches!(told(&node, chunk(attempt, 0, None)), Some(Message { body: Body::Loaded { .. }, .. })));
-        told(&node, chunk(attempt.wrapping_sub(1), 0, None));
-        told(&node, chunk(attempt, 0, None));
+        assert!(matches!(deliver(&node, chunk(attempt, 0, None)), Some(Message { body: Body::Loaded { .. }, .. })));
+        deliver(&node, chunk(attempt.wrapping_sub(1), 0, None));
+        deliver(&node, chunk(attempt, 0, None));
         pass(Duration::ZERO);
         node.tick_replicas(0, 1);
         assert_eq!(held(&node), FEW + 1, "what came stays");
-        assert!(told(&node, chunk(attempt, 1, Some(7))).is_some_and(|said| matches!(said.body, Body::Ack { .. })));
+        assert!(deliver(&node, chunk(attempt, 1, Some(7))).is_some_and(|said| matches!(said.body, Body::Ack { .. })));
         assert_eq!(held(&node), FEW + 1);
     }
 

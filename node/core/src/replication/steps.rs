@@ -317,7 +317,7 @@ impl Node {
         wire::era_of(frame).into_iter().for_each(|era| self.engine().marks().raise(era));
         let Some((number, message)) = wire::decode(from, frame) else {
             match wire::decode_of_all(frame) {
-                Some(OfAll::Ask { asked_at }) => self.tell_how_fresh(from, asked_at),
+                Some(OfAll::Ask { asked_at }) => self.report_freshness(from, asked_at),
                 Some(OfAll::Levels { asked_at, levels }) => self.hear_how_fresh(from, asked_at, &levels),
                 None => return self.receive_inventory(from, frame),
             }

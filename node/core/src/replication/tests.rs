@@ -92,8 +92,8 @@ impl Target {
         self.hear((Tags::NONE, effect))
     }
 
-    fn hear(&self, told: (Tags<'_>, Effect<'_>)) -> bool {
-        self.with_applier(|applier| applier.apply(told))
+    fn hear(&self, tagged: (Tags<'_>, Effect<'_>)) -> bool {
+        self.with_applier(|applier| applier.apply(tagged))
     }
 
     fn with_applier(&self, run: impl FnOnce(&mut Applier<'_>) -> bool) -> bool {
@@ -412,8 +412,8 @@ impl Source {
         (0..steps).for_each(|_| self.live());
     }
 
-    fn step(&self, cursor: u64, bytes_max: usize, tell: &mut dyn FnMut((Tags<'_>, Effect<'_>))) -> Option<u64> {
-        walk::in_parts_of(PART, &self.engine, (cursor, SLOTS), bytes_max, &|_| true, &mut |_, told| tell(told))
+    fn step(&self, cursor: u64, bytes_max: usize, emit: &mut dyn FnMut((Tags<'_>, Effect<'_>))) -> Option<u64> {
+        walk::in_parts_of(PART, &self.engine, (cursor, SLOTS), bytes_max, &|_| true, &mut |_, tagged| emit(tagged))
     }
 }
 
@@ -495,7 +495,7 @@ fn a_walk_that_is_part_of_the_log_brings_what_the_source_has() {
         source.log.0.lock().clear();
         let mut cursor = Some(Engine::cursor_of(0));
         while let Some(at) = cursor {
-            cursor = source.step(at, 1000, &mut |told| source.log.push(told));
+            cursor = source.step(at, 1000, &mut |tagged| source.log.push(tagged));
             let steps = source.random.below(4);
             source.live_for(steps);
         }
@@ -529,11 +529,11 @@ fn sync(source: &mut Source, target: &Target, inventory: Option<(Inventory, u64)
     while cursor.is_some() || !pieces.is_empty() {
         if let Some(at) = cursor.filter(|_| pieces.len() < 4) {
             let (mut piece, as_of) = (Vec::new(), source.log.len());
-            cursor = walk::in_parts_of(PART, &source.engine, (at, SLOTS), 1000, &|_| true, &mut |is_dead, told| {
-                match !is_dead && comparison.as_mut().is_some_and(|comparison| comparison.keeps(told)) {
+            cursor = walk::in_parts_of(PART, &source.engine, (at, SLOTS), 1000, &|_| true, &mut |is_dead, tagged| {
+                match !is_dead && comparison.as_mut().is_some_and(|comparison| comparison.keeps(tagged)) {
                     _ if is_dead => {}
                     true => kept += 1,
-                    false => super::effect::push_to_piece(told, &mut piece),
+                    false => super::effect::push_to_piece(tagged, &mut piece),
                 }
             });
             let steps = source.random.below(3);

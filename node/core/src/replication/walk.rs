@@ -12,7 +12,7 @@ pub(super) const PART_BYTES: usize = 256 << 10;
 
 /// One step of a walk over the slots from `cursor` on and below `end_slot`: tells entries of namespaces that are `wanted`, until
 /// they have `bytes_max` bytes of keys and values together, and one entry or part more. Returns the cursor for the next step;
-/// none after the last. `tell` hears first whether marks have ended the entry, runs under the lock of the entry's stripe, and must not
+/// none after the last. `emit` hears first whether marks have ended the entry, runs under the lock of the entry's stripe, and must not
 /// call the engine; what it records is in order with all other changes of the entry.
 pub(super) fn walk(
     engine: &Engine,
@@ -20,9 +20,9 @@ pub(super) fn walk(
     end_slot: u16,
     bytes_max: usize,
     wanted: &dyn Fn(NamespaceId) -> bool,
-    tell: &mut dyn FnMut(bool, (Tags<'_>, Effect<'_>)),
+    emit: &mut dyn FnMut(bool, (Tags<'_>, Effect<'_>)),
 ) -> Option<u64> {
-    in_parts_of(PART_BYTES, engine, (cursor, end_slot), bytes_max, wanted, tell)
+    in_parts_of(PART_BYTES, engine, (cursor, end_slot), bytes_max, wanted, emit)
 }
 
 /// The same with parts of another length, for tests: of a few bytes there are many.
@@ -32,7 +32,7 @@ pub(super) fn in_parts_of(
     (cursor, end_slot): (u64, u16),
     bytes_max: usize,
     wanted: &dyn Fn(NamespaceId) -> bool,
-    tell: &mut dyn FnMut(bool, (Tags<'_>, Effect<'_>)),
+    emit: &mut dyn FnMut(bool, (Tags<'_>, Effect<'_>)),
 ) -> Option<u64> {
     engine.copy_slots(cursor, end_slot, (bytes_max, part_bytes), wanted, &mut |entry, part| {
         let (database, slot, key, expires_at_ms) = (entry.database, entry.slot, entry.key, entry.expires_at_ms);
@@ -49,6 +49,6 @@ pub(super) fn in_parts_of(
             }
             (_, EntryPart::Bytes(_)) => return,
         };
-        tell(entry.is_dead, (entry.tags, effect));
+        emit(entry.is_dead, (entry.tags, effect));
     })
 }

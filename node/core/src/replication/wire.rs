@@ -356,14 +356,14 @@ mod tests {
     fn messages_about_all_read_back_and_no_part_of_one_is_one() {
         let level = |partition, seq| Level { partition: PartitionId(partition), term: 3, seq };
         let levels = vec![level(0, 1), level(1023, u64::MAX)];
-        let (mut ask, mut told) = (Vec::new(), Vec::new());
+        let (mut ask, mut response) = (Vec::new(), Vec::new());
         encode_ask(7, &mut ask);
-        encode_levels(8, &levels, &mut told);
+        encode_levels(8, &levels, &mut response);
         assert_eq!(decode_of_all(&ask), Some(OfAll::Ask { asked_at: 7 }));
-        assert_eq!(decode_of_all(&told), Some(OfAll::Levels { asked_at: 8, levels }));
-        assert!((0..told.len()).all(|length| decode_of_all(&told[..length]).is_none()));
+        assert_eq!(decode_of_all(&response), Some(OfAll::Levels { asked_at: 8, levels }));
+        assert!((0..response.len()).all(|length| decode_of_all(&response[..length]).is_none()));
         let from = some()[0].from;
-        assert!([&ask, &told].iter().all(|bytes| decode(from, bytes).is_none() && commit_of(bytes).is_none()));
+        assert!([&ask, &response].iter().all(|bytes| decode(from, bytes).is_none() && commit_of(bytes).is_none()));
     }
 
     #[test]

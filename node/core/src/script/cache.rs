@@ -15,7 +15,7 @@ use std::time::Duration;
 const EVALUATED_MAX: usize = 500;
 
 /// Uses of others until another use of one counts: who is used all the time is not moved each time.
-const USES_UNTOLD: u64 = EVALUATED_MAX as u64 / 10;
+const USE_REFRESH_DISTANCE: u64 = EVALUATED_MAX as u64 / 10;
 
 /// All texts together.
 const BYTES_MAX: usize = 64 << 20;
@@ -91,7 +91,7 @@ impl Cache {
     pub fn find(&mut self, sum: &Sum) -> Option<Arc<Script>> {
         let known = self.scripts.get_mut(sum)?;
         if let Some(used) = &mut known.used
-            && self.uses - *used >= USES_UNTOLD
+            && self.uses - *used >= USE_REFRESH_DISTANCE
         {
             self.by_use.remove(used);
             self.uses += 1;

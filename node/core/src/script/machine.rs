@@ -269,8 +269,10 @@ impl ScriptHost {
 
     fn refusal(&self, command: &Command, running: &RunningScript) -> Option<String> {
         let is_of_messages = command.marks.has(Marks::MESSAGES);
-        let is_told = command.gateway == Gateway::Told && !is_of_messages;
-        if command.flags.has(Flags::NOSCRIPT) || is_told || matches!(command.gateway, Gateway::Script | Gateway::Agreed)
+        let is_reported = command.gateway == Gateway::Broadcast && !is_of_messages;
+        if command.flags.has(Flags::NOSCRIPT)
+            || is_reported
+            || matches!(command.gateway, Gateway::Script | Gateway::Agreed)
         {
             return Some("ERR This Redis command is not allowed from script".into());
         }
@@ -378,7 +380,7 @@ impl ScriptHost {
             place,
             now: if view.has_replicas() { node.now() } else { Duration::ZERO },
             now_ms: self.now_ms.get(),
-            is_told_later: false,
+            defers_events: false,
         };
         let had_written = running.job.set_written(running.job.has_written() || command.is_write());
         let result = invocation.run(&mut running.state, reply, &mut running.holds);

@@ -99,7 +99,7 @@ impl Session {
                 started: span.since,
                 queue: Duration::ZERO,
                 now_ms: span.now_ms(),
-                is_told_later: false,
+                defers_events: false,
             };
             let result = if view.has_replicas() {
                 if command.is_write() {
@@ -120,7 +120,7 @@ impl Session {
                     reply: Reply::new(&mut *out, version),
                 };
                 let result = run(&mut context.keys());
-                if node.keyspace.events.are_told() {
+                if node.keyspace.events.has_subscribers() {
                     node.after_command(command, args, true);
                 }
                 result

@@ -14,7 +14,7 @@ use crate::handlers::ClientState;
 use crate::handlers::run::Invocation;
 use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::node::Node;
-use crate::part::{Answers, Tell};
+use crate::part::{Answers, Broadcast};
 use crate::replication::hold::Hold;
 use crate::replication::written::WrittenPartitions;
 use crate::route::{self, Route};
@@ -44,7 +44,7 @@ pub(super) struct Request<'a> {
     pub(super) queue: Duration,
     pub(super) now_ms: u64,
     /// What it does to keys is told with what comes behind it.
-    pub(super) is_told_later: bool,
+    pub(super) defers_events: bool,
 }
 
 pub(super) enum Executed {
@@ -162,16 +162,16 @@ impl Request<'_> {
             return self.run_or_wait(command, route, state, out, holds);
         }
         let result = match route {
-            _ if matches!(command.gateway, Gateway::Told | Gateway::Figures)
+            _ if matches!(command.gateway, Gateway::Broadcast | Gateway::Figures)
                 && !command.is_agreed(self.args, self.view.metadata.level) =>
             {
-                self.run_told(command, state, out, holds)
+                self.run_and_broadcast(command, state, out, holds)
             }
             _ if command.gateway == Gateway::WaitForReplicas && self.view.has_replicas() => {
                 replica_wait::wait(self.node, self.view, self.origin(command, state), &state.written, self.args)
                     .map(Some)
             }
-            Route::Here if matches!(command.gateway, Gateway::Script | Gateway::Agreed | Gateway::Told) => {
+            Route::Here if matches!(command.gateway, Gateway::Script | Gateway::Agreed | Gateway::Broadcast) => {
                 Ok(Some(self.script(command, state)))
             }
             Route::Here => {
@@ -243,7 +243,7 @@ impl Request<'_> {
     }
 
     /// Runs here what other nodes hear of before it is answered.
-    fn run_told(
+    fn run_and_broadcast(
         &self,
         command: &'static Command,
         state: &mut ClientState,
@@ -275,22 +275,22 @@ impl Request<'_> {
             return Ok(fanout);
         }
         if command.gateway == Gateway::Figures {
-            state.tell = self.ask_for_figures();
+            state.broadcast = self.ask_for_figures();
         }
-        let Some(tell) = state.tell.take() else { return Ok(None) };
+        let Some(broadcast) = state.broadcast.take() else { return Ok(None) };
         let reply = out.split_off(mark);
-        Ok(Some(Fanout::notify(self.origin(command, state), *tell, reply)))
+        Ok(Some(Fanout::notify(self.origin(command, state), *broadcast, reply)))
     }
 
     /// Asks all other nodes the same, if the client is to be answered for the whole cluster.
-    fn ask_for_figures(&self) -> Option<Box<Tell>> {
+    fn ask_for_figures(&self) -> Option<Box<Broadcast>> {
         if self.listener_kind != ListenerKind::Gateway || self.view.level() < FIGURES {
             return None;
         }
         let request = self.args.encoded();
         let others = self.view.nodes().iter().filter(|node| node.is_up && node.id != self.view.me);
         let requests: Vec<_> = others.map(|node| (node.id, request.clone())).collect();
-        (!requests.is_empty()).then(|| Box::new(Tell { requests, answers: Answers::Figures }))
+        (!requests.is_empty()).then(|| Box::new(Broadcast { requests, answers: Answers::Figures }))
     }
 
     pub(super) fn reject(
@@ -350,7 +350,7 @@ impl Request<'_> {
             place: self.place(command, state),
             now: self.started,
             now_ms: self.now_ms,
-            is_told_later: self.is_told_later,
+            defers_events: self.defers_events,
         }
     }
 

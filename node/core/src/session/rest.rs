@@ -68,7 +68,7 @@ impl Session {
             let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), database, key));
             let ahead = Ahead::apart(command, place);
             let (started, now_ms) = (node.now(), node.unix_ms());
-            let (queue, is_told_later) = (Duration::ZERO, false);
+            let (queue, defers_events) = (Duration::ZERO, false);
             let ahead = &ahead;
             let request = Request {
                 node,
@@ -81,7 +81,7 @@ impl Session {
                 started,
                 queue,
                 now_ms,
-                is_told_later,
+                defers_events,
             };
             if state.has_open_requests() && request.is_out_of_order(state) {
                 return Executed::BlockedByScript;

@@ -143,14 +143,16 @@ impl Request<'_> {
                 let (command, args) = (queued.command, queued.args);
                 let place = command.first_key(args).map(|key| KeyPlace::new(self.node.engine(), state.database, key));
                 let ahead = Ahead::apart(command, place);
-                let request = Request { args, ahead: &ahead, is_told_later: true, ..*self };
+                let request = Request { args, ahead: &ahead, defers_events: true, ..*self };
                 if let Some(client) = state.client.clone() {
                     request.remember(command, state, &client);
                 }
                 let first = place.map(|place| place.slot);
                 request.note_written(command, (state.database, first), &mut state.written);
                 let ran = match command.gateway {
-                    Gateway::Told | Gateway::Figures => request.invocation(command, state).run_unguarded(state, out),
+                    Gateway::Broadcast | Gateway::Figures => {
+                        request.invocation(command, state).run_unguarded(state, out)
+                    }
                     _ => request.run_here(command, state, out, holds),
                 };
                 // Nobody waits in a transaction.
@@ -164,8 +166,8 @@ impl Request<'_> {
         }
         state.end_transaction();
         ran?;
-        if self.node.keyspace.events.are_told() {
-            self.node.tell_events();
+        if self.node.keyspace.events.has_subscribers() {
+            self.node.publish_key_events();
         }
         self.node.after_writes(self.view, self.worker, &transaction.requests);
         if shares.iter().any(|share| *share != RequestPlace::Together) {

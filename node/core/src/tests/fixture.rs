@@ -388,7 +388,7 @@ impl<'a> Caller<'a> {
     pub fn news(&mut self) -> String {
         let mut out = Vec::new();
         while self.session.has_news(&self.node) {
-            self.session.tell_news(&self.node, &mut out);
+            self.session.write_pushes(&self.node, &mut out);
         }
         self.closed |= self.session.is_killed() || self.session.is_ending();
         String::from_utf8(out).expect("news of these tests are text").replace("\r\n", "|")

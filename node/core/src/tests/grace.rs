@@ -117,12 +117,12 @@ fn clients_that_keep_copies_ask_again_once_a_value_is_old() {
     reader.say("GET p:k");
     pass(Duration::from_millis(1_100));
     cluster.talk();
-    let told = ">2|$10|invalidate|*1|$3|p:k|";
-    assert_eq!(reader.news(), told, "the time of what it keeps is over");
+    let expected = ">2|$10|invalidate|*1|$3|p:k|";
+    assert_eq!(reader.news(), expected, "the time of what it keeps is over");
     assert_eq!(refresher.ask("GET p:k"), "$-1|");
     assert_eq!(reader.ask("GET p:k"), "$3|old|");
     cluster.talk();
-    assert_eq!(reader.news(), told, "an old value is not to be kept");
+    assert_eq!(reader.news(), expected, "an old value is not to be kept");
     reader.say("GET p:k");
     reader.news();
     assert_eq!(subscriber.news(), "", "it is still there");

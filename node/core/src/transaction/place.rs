@@ -67,7 +67,7 @@ pub(crate) fn place_of(
             }
             if route::implied_slot(command, among).is_some() {
                 keys.push((among, Box::default()));
-            } else if command.gateway != Gateway::Told {
+            } else if command.gateway != Gateway::Broadcast {
                 keys.extend(command::keys_of(command, args).map(|key| (among, Box::from(key))));
             }
             among = selected_by(view, command, args).unwrap_or(among);
@@ -137,7 +137,7 @@ pub(crate) fn shares_of(
             }
             Gateway::Local if !is_with_client => RequestPlace::Apart,
             // Other nodes hear of it before it is answered.
-            Gateway::Told | Gateway::Figures if !is_with_client || view.nodes().len() > 1 => RequestPlace::Apart,
+            Gateway::Broadcast | Gateway::Figures if !is_with_client || view.nodes().len() > 1 => RequestPlace::Apart,
             _ => RequestPlace::Together,
         }
     };

@@ -136,7 +136,7 @@ impl LocalTransaction<'_> {
 
     fn is_all_mine(&self) -> bool {
         let is_mine = |command: &'static Command, args: Args<'_>, database| {
-            command.gateway == Gateway::Told || route::is_all_mine(self.view, command, args, database)
+            command.gateway == Gateway::Broadcast || route::is_all_mine(self.view, command, args, database)
         };
         self.watched.iter().all(|(database, key, _)| self.view.is_mine(slot_in(*database, key))) && self.all(is_mine)
     }

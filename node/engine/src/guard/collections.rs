@@ -214,7 +214,9 @@ impl Guard<'_> {
             let is_empty = edit.is_empty() && !edit.is_repeat();
             let (mut is_refused, edit_is_changed) = (false, edit.is_changed());
             if edit.is_changed() && !is_empty && is_journaled {
-                let JournalNote::Ops(ops) = edit.told() else { unreachable!("a large one is told by operations") };
+                let JournalNote::Ops(ops) = edit.journal_note() else {
+                    unreachable!("a large one is told by operations")
+                };
                 let change = EntryChange::Edit { database, key, hash, ops, namespace: of_entry };
                 is_refused = !self.stripe.record(self.slot, change);
             }

@@ -71,7 +71,7 @@ impl Guard<'_> {
                 }
                 LeaseRole::Other { .. } if is_over => {
                     self.stripe.figures_of(namespace).stale_hits += 1;
-                    self.stripe.tell_stale(found.word);
+                    self.stripe.notify_stale(found.word);
                     Some((hash, Some(found), true))
                 }
                 LeaseRole::Other { .. } => None,
@@ -123,7 +123,7 @@ impl Guard<'_> {
         self.stripe.count_hit(namespace, hash, found.word, crate::item::tick_of(now_ms));
         self.stripe.touch(hash, &mut found, crate::item::tick_of(now_ms));
         if freshness == Freshness::Stale {
-            self.stripe.tell_stale(found.word);
+            self.stripe.notify_stale(found.word);
         }
         Leased { entry: Some(self.entry(found)), freshness, token, until_ms }
     }

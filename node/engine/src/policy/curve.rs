@@ -68,14 +68,14 @@ pub struct CurveSample {
     halvings: u32,
     report: Option<StripeReport>,
     /// Hits and misses of the namespace in this stripe that the curve knows of.
-    told: (u64, u64),
+    reported: (u64, u64),
 }
 
 const ASLEEP: u32 = 32;
 
 impl Default for CurveSample {
     fn default() -> CurveSample {
-        CurveSample { halvings: ASLEEP, report: None, told: (0, 0) }
+        CurveSample { halvings: ASLEEP, report: None, reported: (0, 0) }
     }
 }
 
@@ -86,9 +86,9 @@ impl CurveSample {
     }
 
     /// Of all hits and misses in the stripe those that nobody was told of yet; none where it evicts nothing.
-    pub fn untold(&self, (hits, misses): (u64, u64)) -> (u64, u64) {
+    pub fn unreported(&self, (hits, misses): (u64, u64)) -> (u64, u64) {
         match self.report {
-            Some(_) => (hits.saturating_sub(self.told.0), misses.saturating_sub(self.told.1)),
+            Some(_) => (hits.saturating_sub(self.reported.0), misses.saturating_sub(self.reported.1)),
             None => (0, 0),
         }
     }
@@ -476,10 +476,10 @@ impl NamespacePolicy {
             return;
         };
         state.request(hash, request, now);
-        let told = std::mem::replace(&mut view.told, reads);
+        let reported = std::mem::replace(&mut view.reported, reads);
         if let Some(period) = state.periods.front_mut() {
-            period.hits += reads.0.saturating_sub(told.0);
-            period.misses += reads.1.saturating_sub(told.1);
+            period.hits += reads.0.saturating_sub(reported.0);
+            period.misses += reads.1.saturating_sub(reported.1);
         }
     }
 

@@ -178,20 +178,20 @@ impl Stripe {
             (SlotRole::Journaled, _) | (SlotRole::Kept, Cause::Evicted) => self.record_removal(slot, hash, word, cause),
         };
         if cause != Cause::Deleted && self.watch.is_watched() && may && role != SlotRole::Kept {
-            self.tell_removal(word, cause);
+            self.report_removal(word, cause);
         }
         may
     }
 
     #[cold]
-    fn tell_removal(&self, word: Word, cause: Cause) {
+    fn report_removal(&self, word: Word, cause: Cause) {
         let bytes = self.bytes_at(word);
         let layout = Layout::read(bytes);
         self.watch.gone(layout.database(bytes), &bytes[layout.key()], cause);
     }
 
     /// Clients that keep a copy of an entry's value are to ask again: its time is over.
-    pub fn tell_stale(&self, word: Word) {
+    pub fn notify_stale(&self, word: Word) {
         if self.watch.is_watched() {
             let bytes = self.bytes_at(word);
             let layout = Layout::read(bytes);

@@ -323,7 +323,7 @@ impl Stripe {
         }
         if expires_at_ms <= now_ms && self.role(slot) != SlotRole::Kept {
             // The sweeper may have been where it goes already.
-            self.tell_stale(word);
+            self.notify_stale(word);
         }
         if self.forward(namespace, hash, slot, &found, (queue, uses)) {
             return true;

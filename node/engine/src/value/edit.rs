@@ -132,7 +132,7 @@ impl Edit {
         self.was_large
     }
 
-    pub(crate) fn told(&self) -> JournalNote<'_> {
+    pub(crate) fn journal_note(&self) -> JournalNote<'_> {
         if self.was_large { JournalNote::Ops(&self.ops) } else { JournalNote::Whole }
     }
 
@@ -464,7 +464,7 @@ impl Edit {
         if notes {
             let mut ops = std::mem::take(&mut self.ops);
             let Collection::List(window) = &self.grow().0 else { return };
-            tell(window, if goes_left { 0..index + 1 } else { index..count + 1 }, goes_left, &mut ops);
+            journal_items(window, if goes_left { 0..index + 1 } else { index..count + 1 }, goes_left, &mut ops);
             self.ops = ops;
             self.undo.extend([Undo::First(first), Undo::Remove(index)]);
         }
@@ -528,11 +528,11 @@ impl Edit {
             let mut ops = std::mem::take(&mut self.ops);
             let Collection::List(window) = &self.grow().0 else { return };
             if goes_left {
-                tell(window, 0..last + 1 - indexes.len(), true, &mut ops);
+                journal_items(window, 0..last + 1 - indexes.len(), true, &mut ops);
                 Op::From { number: window.first }.encode(&mut ops);
             } else {
                 let count = window.items.len();
-                tell(window, first..count, false, &mut ops);
+                journal_items(window, first..count, false, &mut ops);
                 Op::Until { number: window.first + count as i64 }.encode(&mut ops);
             }
             self.ops = ops;
@@ -579,10 +579,10 @@ impl Edit {
             let count = window.items.len();
             // What stays where it was is not told; the rest has other numbers.
             if goes_left {
-                tell(window, 0..range.start, true, &mut ops);
+                journal_items(window, 0..range.start, true, &mut ops);
                 Op::From { number: window.first }.encode(&mut ops);
             } else {
-                tell(window, range.start..count, false, &mut ops);
+                journal_items(window, range.start..count, false, &mut ops);
                 Op::Until { number: window.first + count as i64 }.encode(&mut ops);
             }
             self.ops = ops;
@@ -593,7 +593,7 @@ impl Edit {
 }
 
 /// Tells the items of a range with their numbers: downwards, so that each is beside one that was there, or upwards.
-fn tell(window: &ListItems, range: Range<usize>, is_downwards: bool, ops: &mut Vec<u8>) {
+fn journal_items(window: &ListItems, range: Range<usize>, is_downwards: bool, ops: &mut Vec<u8>) {
     let at = |index: usize, item: &[u8], ops: &mut Vec<u8>| {
         Op::At { number: window.first + index as i64, item }.encode(ops);
         true

@@ -237,15 +237,15 @@ impl Large {
     /// end.
     pub(crate) fn walk(&self, place: u64, bytes: usize, visit: &mut dyn FnMut(Op<'_>)) -> u64 {
         const SHIFT: u32 = 64 - PLACE_BITS;
-        let mut told = 0;
+        let mut count = 0;
         let mut in_table = |table: &Buckets, visit: &mut dyn FnMut(&[u8], &[u8])| {
             let mut position = place << SHIFT;
             loop {
                 position = table.walk(position, |key, value| {
-                    told += key.len() + value.len() + 12;
+                    count += key.len() + value.len() + 12;
                     visit(key, value);
                 });
-                if position == 0 || (told >= bytes && position.trailing_zeros() >= SHIFT) {
+                if position == 0 || (count >= bytes && position.trailing_zeros() >= SHIFT) {
                     return position >> SHIFT;
                 }
             }
@@ -314,14 +314,14 @@ impl ListItems {
                 if is_gone { self.first } else { ((steps + ahead) * ITEMS_A_PLACE).max(self.first) }
             }
         };
-        let (mut number, mut told) = (from, 0);
+        let (mut number, mut count) = (from, 0);
         let start = (from - self.first).min(self.items.len() as i64) as usize;
         self.items.each(start..self.items.len(), |item| {
-            if told >= bytes && number.rem_euclid(ITEMS_A_PLACE) == 0 {
+            if count >= bytes && number.rem_euclid(ITEMS_A_PLACE) == 0 {
                 return false;
             }
             visit(Op::At { number, item });
-            told += item.len() + 14;
+            count += item.len() + 14;
             number += 1;
             true
         });

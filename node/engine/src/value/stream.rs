@@ -151,11 +151,11 @@ impl Stream {
 
     /// Adds an entry; false: its ID is not above the last one.
     pub fn append(&mut self, id: StreamId, fields: &[(&[u8], &[u8])]) -> bool {
-        self.append_telling(id, fields, false).is_some()
+        self.append_at_node(id, fields, false).is_some()
     }
 
     /// The same, as the first of a node if that is said; whether it began one.
-    fn append_telling(&mut self, id: StreamId, fields: &[(&[u8], &[u8])], begins: bool) -> Option<bool> {
+    fn append_at_node(&mut self, id: StreamId, fields: &[(&[u8], &[u8])], begins: bool) -> Option<bool> {
         if id <= self.last_id {
             return None;
         }

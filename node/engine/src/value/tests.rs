@@ -42,7 +42,7 @@ impl Pair {
             assert_eq!(again, result, "what was taken back is not there");
             result = again;
         }
-        let replica = match edit.told() {
+        let replica = match edit.journal_note() {
             JournalNote::Ops(ops) => {
                 let mut replica = begin(self.replica.take().expect("what is large was told before"));
                 // Done twice, an operation changes nothing more.
@@ -63,7 +63,7 @@ impl Pair {
     }
 
     /// In parts as walks tell it, it is the same.
-    fn told_in_parts(&self, bytes: usize) -> Option<EditedCollection> {
+    fn rebuilt_from_parts(&self, bytes: usize) -> Option<EditedCollection> {
         let Some(EditedCollection::Large(large)) = &self.body else { return None };
         let mut replica = Large::empty(self.kind, &hasher());
         let mut place = 0;
@@ -80,7 +80,7 @@ impl Pair {
     fn each_replica(&self, bytes: usize, check: impl Fn(ValueRef<'_>)) {
         check(self.value());
         check(self.replica.as_ref().expect("it was told").value());
-        if let Some(replica) = self.told_in_parts(bytes) {
+        if let Some(replica) = self.rebuilt_from_parts(bytes) {
             check(replica.value());
         }
     }

@@ -126,10 +126,10 @@ fn what_a_large_collection_takes_is_counted_and_freed_in_steps() {
         add(&engine, b"big", (0..1000).map(|n| (batch * 1000 + n).to_string().into_bytes()), 0).unwrap();
     }
     let taken = engine.used_bytes() - empty;
-    let told = engine.lock(slot_of(b"big")).peek(0, b"big", 0).unwrap().charged_bytes();
-    assert!(taken >= told && taken < told + (256 << 10), "{taken} bytes for {told}");
-    assert!(told < 200_000 * 30, "{} bytes a member", told / 200_000);
-    assert_eq!(engine.slot_figures().iter().map(|slot| slot.2).sum::<u64>() / 1000, told / 1000);
+    let reported = engine.lock(slot_of(b"big")).peek(0, b"big", 0).unwrap().charged_bytes();
+    assert!(taken >= reported && taken < reported + (256 << 10), "{taken} bytes for {reported}");
+    assert!(reported < 200_000 * 30, "{} bytes a member", reported / 200_000);
+    assert_eq!(engine.slot_figures().iter().map(|slot| slot.2).sum::<u64>() / 1000, reported / 1000);
     assert!(engine.lock(slot_of(b"big")).remove(0, b"big", 0).unwrap());
     assert!(engine.used_bytes() > taken / 2, "it is not freed under the lock that removed it");
     let steps = free_all(&engine);
@@ -160,8 +160,8 @@ fn what_a_stream_and_its_groups_take_is_counted_and_freed_in_steps() {
         (0..100_000).for_each(|n| edit.put_pending(b"group", StreamId::new(n / 1000, n % 1000 + 1), b"consumer", 1, 1));
     });
     let taken = engine.used_bytes() - empty;
-    let told = engine.lock(slot_of(b"log")).peek(0, b"log", 0).unwrap().charged_bytes();
-    assert!(taken >= told && taken < told + (256 << 10), "{taken} bytes for {told}");
+    let reported = engine.lock(slot_of(b"log")).peek(0, b"log", 0).unwrap().charged_bytes();
+    assert!(taken >= reported && taken < reported + (256 << 10), "{taken} bytes for {reported}");
     assert!(taken > entries + 100_000 * 50, "what is pending is counted");
     assert!(engine.lock(slot_of(b"log")).remove(0, b"log", 0).unwrap());
     let steps = free_all(&engine);

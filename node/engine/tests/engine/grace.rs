@@ -11,9 +11,9 @@ const REFRESH: Refresh = Refresh { grace_ms: 60_000, lease_ms: 5_000, ahead_ms: 
 
 /// Notes what copies would be told, and what clients would.
 #[derive(Debug, Default)]
-struct Told(Mutex<Vec<String>>);
+struct Recorder(Mutex<Vec<String>>);
 
-impl Told {
+impl Recorder {
     fn note(&self, what: &str, key: &[u8]) {
         self.0.lock().unwrap().push(format!("{what} {}", String::from_utf8_lossy(key)));
     }
@@ -23,7 +23,7 @@ impl Told {
     }
 }
 
-impl Journal for Told {
+impl Journal for Recorder {
     fn record(&self, _: u16, change: EntryChange<'_>) -> bool {
         match change {
             EntryChange::Set { key, .. } => self.note("set", key),
@@ -146,29 +146,29 @@ fn a_deleted_key_is_gone_for_readers_too() {
 #[test]
 fn copies_and_clients_are_told_when_an_entry_really_goes() {
     let engine = new(REFRESH);
-    let told = Arc::new(Told::default());
-    engine.set_journal(Arc::clone(&told) as Arc<dyn Journal>);
+    let recorder = Arc::new(Recorder::default());
+    engine.set_journal(Arc::clone(&recorder) as Arc<dyn Journal>);
     engine.set_role(0, SlotRole::Journaled);
     engine.watch_removals(true);
     set(&engine, b"k", b"old", 1_000, 0);
-    assert_eq!(told.take(), ["set k"]);
+    assert_eq!(recorder.take(), ["set k"]);
     engine.expire_step(0, 2_000, 100);
-    assert_eq!(told.take(), ["stale k"], "a client's own copy is old now");
+    assert_eq!(recorder.take(), ["stale k"], "a client's own copy is old now");
     engine.watch_removals(false);
     set(&engine, b"late", b"old", 4_000, 2_000);
     engine.watch_removals(true);
     engine.expire_step(0, 3_500, 100);
-    assert_eq!(told.take(), ["set late"], "nothing is told twice");
+    assert_eq!(recorder.take(), ["set late"], "nothing is told twice");
     engine.expire_step(0, 5_000, 100);
-    assert_eq!(told.take(), ["stale late"], "of what was written before anybody wanted to know, too");
+    assert_eq!(recorder.take(), ["stale late"], "of what was written before anybody wanted to know, too");
     assert_eq!(engine.lock(0).remove(0, b"late", 5_000), Ok(false));
-    assert_eq!(told.take(), ["remove Expired late", "gone Expired late"]);
+    assert_eq!(recorder.take(), ["remove Expired late", "gone Expired late"]);
     assert_eq!(get(&engine, b"k", 5_000), None);
-    assert_eq!(told.take(), [""; 0]);
+    assert_eq!(recorder.take(), [""; 0]);
     assert!(get(&engine, b"k", 5_000).is_some());
-    assert_eq!(told.take(), ["stale k"], "who got the old value is not to keep it");
+    assert_eq!(recorder.take(), ["stale k"], "who got the old value is not to keep it");
     engine.expire_step(0, 61_000, 100);
-    assert_eq!(told.take(), ["remove Expired k", "gone Expired k"]);
+    assert_eq!(recorder.take(), ["remove Expired k", "gone Expired k"]);
 }
 
 #[test]

@@ -209,11 +209,11 @@ fn a_staged_value_survives_that_its_neighbours_are_evicted() {
 const PART: usize = 1000;
 
 /// What a walk told: of each key its parts, as offset and bytes.
-type Told = BTreeMap<Vec<u8>, Vec<(usize, Vec<u8>)>>;
+type WalkedParts = BTreeMap<Vec<u8>, Vec<(usize, Vec<u8>)>>;
 
 /// Walks everything in steps, with something done after each.
-fn walk(engine: &Engine, bytes_max: usize, mut between: impl FnMut(usize)) -> Told {
-    let (mut told, mut cursor) = (Told::new(), Some(Engine::cursor_of(0)));
+fn walk(engine: &Engine, bytes_max: usize, mut between: impl FnMut(usize)) -> WalkedParts {
+    let (mut parts, mut cursor) = (WalkedParts::new(), Some(Engine::cursor_of(0)));
     let mut steps = 0;
     while let Some(at) = cursor {
         let mut bytes = 0;
@@ -222,13 +222,13 @@ fn walk(engine: &Engine, bytes_max: usize, mut between: impl FnMut(usize)) -> To
             let value = visit.value.as_string().unwrap();
             assert!(range.len() == PART.min(value.len() - range.start) && range.start % PART == 0);
             bytes += range.len();
-            told.entry(visit.key.to_vec()).or_default().push((range.start, value[range].to_vec()));
+            parts.entry(visit.key.to_vec()).or_default().push((range.start, value[range].to_vec()));
         });
         assert!(bytes <= bytes_max + 4 * PART, "{bytes} bytes in one step");
         between(steps);
         steps += 1;
     }
-    told
+    parts
 }
 
 /// The parts put together, if each goes on where the one before ended.
@@ -262,12 +262,12 @@ fn a_walk_tells_short_values_at_once_and_long_ones_part_by_part_in_order() {
         set(&engine, &numbered(number), &value(length_of(number), number as u8), None);
     }
     for bytes_max in [1, 64 << 10] {
-        let told = walk(&engine, bytes_max, |_| ());
+        let parts = walk(&engine, bytes_max, |_| ());
         for number in 0..count {
             let expected = value(length_of(number), number as u8);
-            assert!(whole(&told[&numbered(number)]) == Some(expected), "{number}");
+            assert!(whole(&parts[&numbered(number)]) == Some(expected), "{number}");
         }
-        assert_eq!(told.len(), count as usize);
+        assert_eq!(parts.len(), count as usize);
     }
 }
 
@@ -281,7 +281,7 @@ fn a_walk_goes_on_behind_what_has_changed_and_misses_nothing_else() {
         for number in 0..count {
             set(&engine, &numbered(number), &value(length(number), 1), None);
         }
-        let told = walk(&engine, 1, |step| {
+        let parts = walk(&engine, 1, |step| {
             let number = step as u32 * 7 % count;
             let (key, number) = (numbered(number), number);
             if !changes(number) {
@@ -296,7 +296,7 @@ fn a_walk_goes_on_behind_what_has_changed_and_misses_nothing_else() {
             }
         });
         for number in (0..count).filter(|number| !changes(*number)) {
-            assert!(whole(&told[&numbered(number)]) == Some(value(length(number), 1)), "round {round}: {number}");
+            assert!(whole(&parts[&numbered(number)]) == Some(value(length(number), 1)), "round {round}: {number}");
         }
     }
 }

@@ -176,9 +176,9 @@ impl Connection {
                 let waited = self.outbox.is_barred();
                 self.settle();
                 if waited && !self.outbox.is_barred() {
-                    self.tell_news(true)?;
+                    self.write_pushes(true)?;
                 }
-                self.tell_news(false)?;
+                self.write_pushes(false)?;
                 self.write()?;
                 if turn == NextWait::Unblock && !self.is_blocked() {
                     turn = self.process_buffered();
@@ -233,7 +233,7 @@ impl Connection {
                 // It may still read what it asked for.
                 ConnectionEvent::Read(0) => turn = NextWait::Close,
                 ConnectionEvent::Read(length) => {
-                    self.tell_news(false)?;
+                    self.write_pushes(false)?;
                     turn = self.process_read(length).await;
                     if !self.input.is_empty() {
                         self.read_at = Instant::now();
@@ -334,7 +334,7 @@ impl Connection {
 
     /// What comes unasked waits elsewhere, with a bound of its own, while too much is unwritten here.
     /// With `before_last` it goes before the last reply, and nothing is written yet.
-    fn tell_news(&mut self, before_last: bool) -> io::Result<()> {
+    fn write_pushes(&mut self, before_last: bool) -> io::Result<()> {
         let mut turns = 0;
         while self.session.has_news(&self.shared.core) && self.outbox.unwritten_bytes() < NEWS_BYTES_MAX {
             if turns == NEWS_A_TURN_MAX {
@@ -344,10 +344,10 @@ impl Connection {
             turns += 1;
             if before_last || self.outbox.is_barred() {
                 let mut news = Vec::new();
-                self.session.tell_news(&self.shared.core, &mut news);
+                self.session.write_pushes(&self.shared.core, &mut news);
                 self.outbox.put_before_last(news);
             } else {
-                self.session.tell_news(&self.shared.core, self.outbox.tail(&self.worker.spares));
+                self.session.write_pushes(&self.shared.core, self.outbox.tail(&self.worker.spares));
             }
             if !before_last {
                 self.write()?;

@@ -18,7 +18,7 @@ use crate::sys::process;
 use dcache_cluster::failover::Member;
 use dcache_cluster::metadata::{Metadata, OperationStep};
 use dcache_cluster::replication::Position;
-use dcache_cluster::snapshot::{is_to_tell, manifest, missing, under_way};
+use dcache_cluster::snapshot::{manifest, missing, should_write_manifest, under_way};
 use dcache_core::replication::saving::Savable;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::operation::{Operation, OperationId, OperationState};
@@ -88,9 +88,9 @@ impl Store {
         if !files.is_empty() {
             done = done.and(File::open(folder.join(name)).and_then(|own| own.sync_all()));
             steps.push(OperationStep::Wrote(files));
-        } else if done.is_ok() && is_to_tell(metadata, snapshot, me.node) && goes_on() {
+        } else if done.is_ok() && should_write_manifest(metadata, snapshot, me.node) && goes_on() {
             done = target.write_manifest(me.node);
-            steps.extend(done.is_ok().then_some(OperationStep::Told(me.node)));
+            steps.extend(done.is_ok().then_some(OperationStep::ManifestWritten(me.node)));
         }
         let (own, held) = (format!("{name}: "), operation.held.as_deref());
         match done {
@@ -154,7 +154,8 @@ impl Store {
         let fresh = own.join(format!("{:05}.tmp", number.0));
         let written =
             PartitionWriter::create(&fresh, &head, key.as_ref().map(|(key, _)| *key)).and_then(|mut writer| {
-                let position = self.tell(&mut writer, &mut saving, target.operation.pace.rate_bytes, target.goes_on)?;
+                let position =
+                    self.save_partition(&mut writer, &mut saving, target.operation.pace.rate_bytes, target.goes_on)?;
                 position.map(|position| Ok((position, process::unix_ms(), writer.finish(position)?))).transpose()
             });
         self.core.end_saving(&saving);

@@ -151,15 +151,15 @@ impl Store {
     }
 
     fn fill(&self, mut draft: DraftFile, saving: &mut Saving, last_until: Option<Instant>) -> io::Result<bool> {
-        let told = match last_until {
-            Some(until) => self.tell(&mut draft.writer, saving, 0, &|| Instant::now() < until),
-            None => self.tell(&mut draft.writer, saving, RATE, &|| !self.is_ending.load(Relaxed)),
+        let result = match last_until {
+            Some(until) => self.save_partition(&mut draft.writer, saving, 0, &|| Instant::now() < until),
+            None => self.save_partition(&mut draft.writer, saving, RATE, &|| !self.is_ending.load(Relaxed)),
         };
-        told?.map_or(Ok(false), |position| self.folder.finish(draft, position))
+        result?.map_or(Ok(false), |position| self.folder.finish(draft, position))
     }
 
     /// Has a partition told into a file, at so many bytes a second at most; 0: as many as it takes. None: nothing comes of it.
-    pub(super) fn tell(
+    pub(super) fn save_partition(
         &self,
         writer: &mut PartitionWriter,
         saving: &mut Saving,

@@ -60,7 +60,7 @@ pub fn watch(core: &Node, buffers: &Buffers) {
         });
         let (engine, limit) = core.memory();
         let mut taken = process::anonymous_bytes();
-        let before = excess.told.max(burst);
+        let before = excess.reported.max(burst);
         is_full = engine + before > limit / 4 * 3;
         if taken > engine + HEAP_KEEPS_BYTES + limit / 32 && trimmed_at.elapsed() >= every {
             os::trim_heap();
@@ -79,8 +79,8 @@ pub fn watch(core: &Node, buffers: &Buffers) {
             excess.look(taken, engine, limit);
         }
         // Also when it is the same: pages that entries have given up meanwhile go back to the system.
-        if before > 0 || excess.told > 0 || burst > 0 {
-            core.set_outside_bytes(excess.told.max(burst).min(outside_max(buffers.held(), limit)));
+        if before > 0 || excess.reported > 0 || burst > 0 {
+            core.set_outside_bytes(excess.reported.max(burst).min(outside_max(buffers.held(), limit)));
         }
     }
 }
@@ -107,7 +107,7 @@ fn burst_after(before: u64, taken: u64, engine: u64, limit: u64) -> u64 {
 struct Excess {
     last: [u64; LOOKS],
     next: usize,
-    told: u64,
+    reported: u64,
 }
 
 impl Excess {
@@ -117,8 +117,8 @@ impl Excess {
         self.next = (self.next + 1) % LOOKS;
         let lasting = self.last.iter().copied().min().unwrap_or(0);
         // Not for each page.
-        if lasting.abs_diff(self.told) > limit / 256 || lasting == 0 {
-            self.told = lasting;
+        if lasting.abs_diff(self.reported) > limit / 256 || lasting == 0 {
+            self.reported = lasting;
         }
     }
 }
@@ -159,7 +159,7 @@ mod tests {
         let allowed = ALLOWED_BYTES + 10 * MIB;
         let mut after = |looks: usize, taken: u64, engine: u64| {
             (0..looks).for_each(|_| excess.look(taken, engine, limit));
-            excess.told
+            excess.reported
         };
         assert_eq!(after(20, 100 * MIB + allowed, 100 * MIB), 0);
         assert_eq!(after(LOOKS - 1, 400 * MIB, 100 * MIB), 0, "a short peak costs no entry");

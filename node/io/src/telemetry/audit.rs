@@ -104,7 +104,7 @@ impl Audit {
             AuditTo::Stderr => Sink::Stderr,
             AuditTo::File => Sink::File(AuditFiles::new(dir.join("audit.log"), FILE_BYTES_MAX)),
         };
-        let (queue, told) = sync_channel(QUEUED_MAX);
+        let (queue, receiver) = sync_channel(QUEUED_MAX);
         let writer = AuditWriter {
             node: node.into(),
             sink,
@@ -112,16 +112,16 @@ impl Audit {
             counted: HashMap::new(),
             has_failed: false,
         };
-        threads::spawn_beside("audit", move || writer.run(&told))?;
+        threads::spawn_beside("audit", move || writer.run(&receiver))?;
         Ok(Audit { queue: Some(queue), missing })
     }
 
-    pub fn tell(&self, event: AuditEvent) {
+    pub fn record(&self, event: AuditEvent) {
         self.queue(event, false);
     }
 
     /// The same of what may happen again and again.
-    pub fn tell_counted(&self, event: AuditEvent) {
+    pub fn record_counted(&self, event: AuditEvent) {
         self.queue(event, true);
     }
 
@@ -159,8 +159,8 @@ pub fn listen(core: &dcache_core::Node, audit: Arc<Audit>) {
             ..AuditEvent::default()
         };
         match audited.result {
-            "refused" => audit.tell_counted(event),
-            _ => audit.tell(event),
+            "refused" => audit.record_counted(event),
+            _ => audit.record(event),
         }
     });
 }
@@ -194,9 +194,9 @@ struct AuditWriter {
 }
 
 impl AuditWriter {
-    fn run(mut self, told: &Receiver<AuditMessage>) {
+    fn run(mut self, receiver: &Receiver<AuditMessage>) {
         loop {
-            match told.recv_timeout(Duration::from_secs(1)) {
+            match receiver.recv_timeout(Duration::from_secs(1)) {
                 Ok(AuditMessage::Event { at_unix_ms, event, is_counted }) => {
                     if !is_counted || self.is_first(&event) {
                         self.write(at_unix_ms, &event, None);
@@ -370,11 +370,11 @@ mod tests {
     fn events_are_lines_and_repeated_ones_are_counted() {
         let dir = tempfile::tempdir().expect("a folder");
         let audit = Audit::start(AuditTo::File, dir.path(), "n1").expect("started");
-        audit.tell(event("user.set"));
+        audit.record(event("user.set"));
         for port in 0..5 {
-            audit.tell_counted(AuditEvent { from: Some(format!("10.0.0.1:{port}")), ..event("login.failed") });
+            audit.record_counted(AuditEvent { from: Some(format!("10.0.0.1:{port}")), ..event("login.failed") });
         }
-        audit.tell(AuditEvent { target: Some("x".repeat(10_000)), ..event("user.set") });
+        audit.record(AuditEvent { target: Some("x".repeat(10_000)), ..event("user.set") });
         audit.finish();
         let lines = lines(&dir.path().join("audit.log"));
         let names: Vec<&str> = lines.iter().filter_map(|line| line["event"].as_str()).collect();

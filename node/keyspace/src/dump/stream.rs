@@ -11,7 +11,7 @@ use dcache_rdb::write::ValueWriter;
 const HEAP_BYTES: usize = 64 << 20;
 const HEAP_RATIO: usize = 8;
 
-fn told(id: StreamId) -> Id {
+fn event_names(id: StreamId) -> Id {
     Id::new(id.ms, id.sequence)
 }
 
@@ -23,17 +23,18 @@ pub fn write(stream: &Stream, writer: &mut ValueWriter) {
     for entries in stream.by_node() {
         let entries: Vec<StreamEntry<'_>> = entries.collect();
         for (index, entry) in entries.iter().enumerate() {
-            writer.entry(told(entry.id), index == 0, &entry.fields().collect::<Vec<_>>());
+            writer.entry(event_names(entry.id), index == 0, &entry.fields().collect::<Vec<_>>());
         }
     }
-    let counts = StreamCounts { max_deleted_id: told(stream.max_deleted_id()), entries_added: stream.entries_added() };
-    writer.state(told(stream.last_id()), Some(counts));
+    let counts =
+        StreamCounts { max_deleted_id: event_names(stream.max_deleted_id()), entries_added: stream.entries_added() };
+    writer.state(event_names(stream.last_id()), Some(counts));
     for (name, group) in stream.groups() {
-        writer.group(name, told(group.last_delivered()), group.entries_read());
+        writer.group(name, event_names(group.last_delivered()), group.entries_read());
         for (name, consumer) in group.consumers() {
             writer.consumer(name, consumer.seen_ms);
             for (id, pending) in group.pending_of(name, ..) {
-                writer.pending(told(id), pending.delivered_ms, pending.count);
+                writer.pending(event_names(id), pending.delivered_ms, pending.count);
             }
         }
     }

@@ -67,7 +67,7 @@ impl Context<'_> {
         &self,
         needs_group: bool,
         room: usize,
-        tells: impl FnOnce(&R) -> EventNames,
+        events: impl FnOnce(&R) -> EventNames,
         change: impl FnOnce(&mut Edit, &[u8]) -> Result<R, WireError>,
     ) -> Result<R, WireError> {
         let (key, group) = (self.arg(2), self.arg(3));
@@ -81,14 +81,14 @@ impl Context<'_> {
         if needs_group && stream.group(group).is_none() {
             return Err(no_group_of(key, group));
         }
-        self.edit_in(&mut guard, key, Kind::Stream, room, tells, |edit| change(edit, group))
+        self.edit_in(&mut guard, key, Kind::Stream, room, events, |edit| change(edit, group))
     }
 }
 
 pub fn xgroup_create(context: &mut Context<'_>) -> Result<(), WireError> {
     let (makes, read) = group_options(context, true)?;
     let text = context.arg(4);
-    let tells = |()| &["xgroup-create"][..];
+    let events = |()| &["xgroup-create"][..];
     let change = |edit: &mut Edit, group: &[u8]| {
         let id = if text == b"$" { edit.stream().last_id() } else { parse_id(text, 0)? };
         if edit.stream().group(group).is_some() {
@@ -98,9 +98,9 @@ pub fn xgroup_create(context: &mut Context<'_>) -> Result<(), WireError> {
         Ok(())
     };
     if makes {
-        context.edit(context.arg(2), Kind::Stream, GROUP_ROOM, |()| tells(()), |edit| change(edit, context.arg(3)))?;
+        context.edit(context.arg(2), Kind::Stream, GROUP_ROOM, |()| events(()), |edit| change(edit, context.arg(3)))?;
     } else {
-        context.change_group(false, GROUP_ROOM, |()| tells(()), change)?;
+        context.change_group(false, GROUP_ROOM, |()| events(()), change)?;
     }
     context.reply.ok();
     Ok(())
@@ -124,16 +124,16 @@ pub fn xgroup_setid(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn xgroup_destroy(context: &mut Context<'_>) -> Result<(), WireError> {
-    let tells = |is_gone: &bool| when(*is_gone, &["xgroup-destroy"]);
-    let is_gone = context.change_group(false, 0, tells, |edit, group| Ok(edit.remove_group(group)))?;
+    let events = |is_gone: &bool| when(*is_gone, &["xgroup-destroy"]);
+    let is_gone = context.change_group(false, 0, events, |edit, group| Ok(edit.remove_group(group)))?;
     context.reply.integer(i64::from(is_gone));
     Ok(())
 }
 
 pub fn xgroup_createconsumer(context: &mut Context<'_>) -> Result<(), WireError> {
     let (name, now_ms) = (context.arg(4), context.now_ms);
-    let tells = |is_new: &bool| when(*is_new, &["xgroup-createconsumer"]);
-    let is_new = context.change_group(true, GROUP_ROOM, tells, |edit, group| {
+    let events = |is_new: &bool| when(*is_new, &["xgroup-createconsumer"]);
+    let is_new = context.change_group(true, GROUP_ROOM, events, |edit, group| {
         let is_new = edit.stream().group(group).is_some_and(|group| group.consumer(name).is_none());
         if is_new {
             edit.put_consumer(group, name, now_ms, None);
@@ -146,8 +146,8 @@ pub fn xgroup_createconsumer(context: &mut Context<'_>) -> Result<(), WireError>
 
 pub fn xgroup_delconsumer(context: &mut Context<'_>) -> Result<(), WireError> {
     let name = context.arg(4);
-    let tells = |pending: &Option<usize>| when(pending.is_some(), &["xgroup-delconsumer"]);
-    let pending = context.change_group(true, 0, tells, |edit, group| Ok(edit.remove_consumer(group, name)))?;
+    let events = |pending: &Option<usize>| when(pending.is_some(), &["xgroup-delconsumer"]);
+    let pending = context.change_group(true, 0, events, |edit, group| Ok(edit.remove_consumer(group, name)))?;
     context.reply.integer(pending.unwrap_or(0) as i64);
     Ok(())
 }
@@ -423,8 +423,8 @@ pub fn xclaim(context: &mut Context<'_>) -> Result<(), WireError> {
     }
     let room = claim_room(if claim.forces { ids.len() } else { 0 }, consumer);
     let mut bytes = Vec::new();
-    let tells = |(is_new, _): &(bool, usize)| when(*is_new, &["xgroup-createconsumer"]);
-    let (_, taken) = context.edit_in(&mut guard, key, Kind::Stream, room, tells, |edit| {
+    let events = |(is_new, _): &(bool, usize)| when(*is_new, &["xgroup-createconsumer"]);
+    let (_, taken) = context.edit_in(&mut guard, key, Kind::Stream, room, events, |edit| {
         let read = edit.stream().group(group).map(|of| (of.last_delivered(), of.entries_read()));
         if let Some((_, read)) = read.filter(|(last, _)| last_id > *last) {
             edit.put_group(group, last_id, read);

@@ -255,8 +255,8 @@ pub fn xreadgroup(context: &mut Context<'_>) -> Result<(), WireError> {
         let version = context.reply.version();
         let now_ms = context.now_ms;
         let reading = Reading { group, consumer, count: options.count, no_ack: options.no_ack, now_ms, version };
-        let tells = |_: &Option<Vec<u8>>| when(is_new, &["xgroup-createconsumer"]);
-        let entries = context.edit_in(&mut guard, key, Kind::Stream, room, tells, |edit| {
+        let events = |_: &Option<Vec<u8>>| when(is_new, &["xgroup-createconsumer"]);
+        let entries = context.edit_in(&mut guard, key, Kind::Stream, room, events, |edit| {
             if is_new {
                 edit.put_consumer(group, consumer, now_ms, None);
             }

@@ -112,7 +112,7 @@ impl Cluster {
             certificate.map(|certificate| format!("valid until {}", rfc3339_seconds(certificate.expires_unix_ms)));
         let event =
             AuditEvent { event: "certificate.renewed".into(), result: "ok", reason: until, ..AuditEvent::default() };
-        self.shared.audit.tell(event);
+        self.shared.audit.record(event);
     }
 
     pub fn renew_certificate(&self) -> Answer {
@@ -145,8 +145,9 @@ pub fn hosts_of(addresses: &Addresses) -> Vec<String> {
     let host = |address: &String| {
         address.rsplit_once(':').map_or(&**address, |(host, _)| host).trim_matches(['[', ']']).to_string()
     };
-    let told = [&addresses.gateway, &addresses.cluster, &addresses.control, &addresses.peers].map(host);
-    let mut hosts: Vec<String> = told.into_iter().chain(["localhost", "127.0.0.1", "::1"].map(Into::into)).collect();
+    let advertised = [&addresses.gateway, &addresses.cluster, &addresses.control, &addresses.peers].map(host);
+    let mut hosts: Vec<String> =
+        advertised.into_iter().chain(["localhost", "127.0.0.1", "::1"].map(Into::into)).collect();
     hosts.cold_sort();
     hosts.dedup();
     hosts

@@ -2,7 +2,7 @@
 //! own, so a busy data plane cannot hold up the metadata log; heartbeats have another thread (`heartbeat.rs`).
 
 use crate::cluster::Cluster;
-use crate::cluster::event_log::{Happened, tell};
+use crate::cluster::event_log::{Happened, log_event};
 use dcache_cluster::control::ControlInput;
 use dcache_cluster::control::{ControlEvent, ControlMachine, ControlOutput};
 use dcache_cluster::metadata::Command;
@@ -34,8 +34,8 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
     let mut discarded = 0;
     let mut happened = Happened::new(process::unix_ms());
     let (proposing, proposals) = (Arc::new(Semaphore::new(PROPOSALS_MAX)), Arc::new(Notify::new()));
-    let told = proposals.clone();
-    cluster.shared.core.replication().tell_of_proposals(Arc::new(move || told.notify_one()));
+    let notify = proposals.clone();
+    cluster.shared.core.replication().on_proposal(Arc::new(move || notify.notify_one()));
     let repair = Arc::new(Mutex::new((Repair::default(), LostSince::default())));
     let every = [SAMPLE_EVERY, REMEMBER_EVERY, MEND_EVERY];
     let [mut sample, mut remember, mut mending] = every.map(|every| {
@@ -56,7 +56,7 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
                 core.set_processor_time(system, user);
                 core.sample();
                 let metadata = cluster.metadata();
-                happened.news(metadata.cluster_id, &metadata.events, process::unix_ms()).into_iter().for_each(tell);
+                happened.news(metadata.cluster_id, &metadata.events, process::unix_ms()).into_iter().for_each(log_event);
                 let figures = core.replication_figures();
                 if figures.discarded > discarded {
                     let entries = figures.discarded - discarded;

@@ -17,12 +17,12 @@ pub struct Happened {
     /// All up to there are told or not to be.
     settled: u64,
     /// Those after it that are.
-    told: BTreeSet<u64>,
+    logged: BTreeSet<u64>,
 }
 
 impl Happened {
     pub fn new(began_unix_ms: u64) -> Happened {
-        Happened { began_unix_ms, cluster: None, settled: 0, told: BTreeSet::new() }
+        Happened { began_unix_ms, cluster: None, settled: 0, logged: BTreeSet::new() }
     }
 
     /// What is to be told now.
@@ -38,17 +38,17 @@ impl Happened {
             let goes_on = is_counted(event.kind) && unix_ms.saturating_sub(event.at_unix_ms) <= JOINED_WITHIN_MS;
             if goes_on {
                 waits = waits.or(Some(event.seq));
-            } else if self.told.insert(event.seq) && event.at_unix_ms + OLDER_BY_MS >= self.began_unix_ms {
+            } else if self.logged.insert(event.seq) && event.at_unix_ms + OLDER_BY_MS >= self.began_unix_ms {
                 news.push(event);
             }
         }
         self.settled = waits.map_or(newest, |seq| seq - 1);
-        self.told = self.told.split_off(&(self.settled + 1));
+        self.logged = self.logged.split_off(&(self.settled + 1));
         news
     }
 }
 
-pub fn tell(event: &ClusterEvent) {
+pub fn log_event(event: &ClusterEvent) {
     let what = event.message();
     // Most sentences go on from the node's name.
     let colon = if what.starts_with("its ") || what.starts_with("copies ") { ":" } else { "" };
@@ -77,16 +77,16 @@ mod tests {
         events.record(99_000, in_sync(3));
         events.record(99_100, NewEvent::of_node(EventKind::NodeDown, "n2"));
         let mut happened = Happened::new(90_000);
-        let mut told = |events: &EventLog, unix_ms| {
+        let mut logged = |events: &EventLog, unix_ms| {
             let news = happened.news(Some(NodeId(1)), events, unix_ms);
             news.iter().map(|event| (event.kind, event.count)).collect::<Vec<_>>()
         };
-        assert_eq!(told(&events, 99_500), [(EventKind::NodeDown, 0)], "the first one was before this process");
+        assert_eq!(logged(&events, 99_500), [(EventKind::NodeDown, 0)], "the first one was before this process");
         events.record(99_600, in_sync(4));
-        assert_eq!(told(&events, 100_000), []);
-        assert_eq!(told(&events, 110_000), [(EventKind::ReplicasInSync, 7)]);
+        assert_eq!(logged(&events, 100_000), []);
+        assert_eq!(logged(&events, 110_000), [(EventKind::ReplicasInSync, 7)]);
         events.record(120_000, NewEvent::of_node(EventKind::NodeUp, "n2"));
-        assert_eq!(told(&events, 120_000), [(EventKind::NodeUp, 0)]);
-        assert_eq!(told(&events, 500_000), []);
+        assert_eq!(logged(&events, 120_000), [(EventKind::NodeUp, 0)]);
+        assert_eq!(logged(&events, 500_000), []);
     }
 }

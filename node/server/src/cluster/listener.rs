@@ -173,8 +173,8 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
             };
             if let Some(why) = why {
                 links.note_refused();
-                let told = tokio::time::timeout(timeout, refuse(&mut stream, why)).await;
-                return Err(io::Error::other(format!("it came unencrypted, and was told so: {told:?}")));
+                let result = tokio::time::timeout(timeout, refuse(&mut stream, why)).await;
+                return Err(io::Error::other(format!("it came unencrypted, and was told so: {result:?}")));
             }
             (hear_hello(&mut stream, cluster).await?, Incoming::plain(stream.into_std()?))
         }

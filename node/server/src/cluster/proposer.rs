@@ -12,8 +12,8 @@ use tokio::sync::Notify;
 pub async fn run(cluster: Arc<Cluster>) {
     let due = Arc::new(Notify::new());
     let core = cluster.shared.core.clone();
-    let told = due.clone();
-    core.scripts().on_proposal(Arc::new(move || told.notify_one()));
+    let notify = due.clone();
+    core.scripts().on_proposal(Arc::new(move || notify.notify_one()));
     loop {
         for proposal in core.scripts().take_proposals() {
             tokio::spawn(carry(cluster.clone(), proposal));

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How often a node that runs says so. `WatchdogSec` of the unit must be several times as long.
-const TELL_EVERY: Duration = Duration::from_secs(5);
+const WATCHDOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long other nodes may keep a start waiting.
 const OTHERS_WAITED_FOR: Duration = Duration::from_secs(30);
@@ -35,7 +35,7 @@ const EXTENDED_BY: Duration = Duration::from_secs(60);
 pub async fn report(cluster: &Arc<Cluster>) -> Infallible {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return std::future::pending().await };
     let begun = Instant::now();
-    let (mut is_started, mut told) = (false, None);
+    let (mut is_started, mut reported) = (false, None);
     loop {
         let unready = cluster.unready();
         let was_started = is_started;
@@ -52,12 +52,12 @@ pub async fn report(cluster: &Arc<Cluster>) -> Infallible {
             lines.push("WATCHDOG=1".into());
         }
         let status = unready.map_or_else(|| "ready".into(), |why| format!("not ready: {why}"));
-        if told.as_ref() != Some(&status) {
+        if reported.as_ref() != Some(&status) {
             lines.push(format!("STATUS={status}"));
-            told = Some(status);
+            reported = Some(status);
         }
         send(&socket, &lines);
-        tokio::time::sleep(if is_started { TELL_EVERY } else { LOOK_EVERY }).await;
+        tokio::time::sleep(if is_started { WATCHDOG_INTERVAL } else { LOOK_EVERY }).await;
     }
 }
 
@@ -86,7 +86,7 @@ pub fn restarting(within: Duration) {
     std::thread::spawn(move || {
         while Instant::now() < until {
             send(&socket, &["WATCHDOG=1".into()]);
-            std::thread::sleep(TELL_EVERY);
+            std::thread::sleep(WATCHDOG_INTERVAL);
         }
     });
 }

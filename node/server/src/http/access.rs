@@ -105,7 +105,7 @@ pub async fn guard(route: HttpRoute, needs: Role, mut request: Request, next: Ne
             let response = next.run(request).await;
             if let Some(event) = route.event {
                 let failed = response.extensions().get::<ErrorCode>();
-                caller.audit().tell(AuditEvent {
+                caller.audit().record(AuditEvent {
                     target: Some(subject.0.get().cloned().unwrap_or(named)),
                     result: if response.status().is_success() { "ok" } else { "failed" },
                     reason: failed.and_then(|code| serde_json::to_value(code).ok()?.as_str().map(str::to_owned)),
@@ -130,7 +130,7 @@ pub async fn guard(route: HttpRoute, needs: Role, mut request: Request, next: Ne
             (caller.unknown(needs, why), event)
         }
     };
-    caller.audit().tell_counted(event);
+    caller.audit().record_counted(event);
     Failure::from(refusal).into_response()
 }
 
@@ -173,7 +173,7 @@ impl Caller {
         let (mut known, name) = (self.known.lock(), operator.name());
         if name.is_some() && *known != name {
             *known = name;
-            self.audit().tell_counted(AuditEvent { result: "ok", ..self.event_of("login", operator) });
+            self.audit().record_counted(AuditEvent { result: "ok", ..self.event_of("login", operator) });
         }
     }
 

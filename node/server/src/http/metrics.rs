@@ -362,8 +362,8 @@ mod tests {
         let mut metrics = Metrics::default();
         namespace_figures(&mut metrics, &NodeReport::default(), &misses);
         let text = metrics.text();
-        let told: Vec<&str> = text.lines().filter(|line| line.starts_with("dcache_miss_ratio_at")).collect();
+        let reported: Vec<&str> = text.lines().filter(|line| line.starts_with("dcache_miss_ratio_at")).collect();
         let line = |memory, ratio| format!("dcache_miss_ratio_at{{namespace=\"a\",memory=\"{memory}\"}} {ratio}");
-        assert_eq!(told, [line("1", "0.2"), line("2", "0.1")]);
+        assert_eq!(reported, [line("1", "0.2"), line("2", "0.1")]);
     }
 }

@@ -732,15 +732,15 @@ impl World {
         self.outcome.generations = self.agreed.generation;
         self.log.push((self.agreed.clone(), self.agreed.learners(&self.registry)));
         for to in 0..NODES {
-            self.tell(to, None);
+            self.notify(to, None);
         }
     }
 
-    fn tell(&mut self, to: usize, lease_end: Option<Duration>) {
-        self.tell_from(self.leader.node, to, lease_end);
+    fn notify(&mut self, to: usize, lease_end: Option<Duration>) {
+        self.notify_from(self.leader.node, to, lease_end);
     }
 
-    fn tell_from(&mut self, from: usize, to: usize, lease_end: Option<Duration>) {
+    fn notify_from(&mut self, from: usize, to: usize, lease_end: Option<Duration>) {
         let configuration = self.agreed.clone();
         let learners = configuration.learners(&self.registry);
         let whom = (to, self.nodes[to].life);
@@ -789,7 +789,7 @@ impl World {
             let until = micros(end).saturating_sub(node.offset);
             self.invariants.grant(member, until * 1000 / node.per_mille);
         }
-        self.tell_from(by, to, Some(end));
+        self.notify_from(by, to, Some(end));
     }
 
     fn elsewhere(&mut self, event: Event) {
@@ -803,7 +803,7 @@ impl World {
                 self.outcome.settled += u64::from(change == Change::Settle);
                 self.publish();
             }
-            Event::Fetch { from } if self.leads(self.leader.node) => self.tell(from, None),
+            Event::Fetch { from } if self.leads(self.leader.node) => self.notify(from, None),
             Event::Think { client } => self.think(client),
             Event::Answer { client, number, answer } => self.answered(client, number, answer),
             Event::GiveUp { client, number } => self.answered(client, number, Answer::Unknown),

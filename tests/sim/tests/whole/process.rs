@@ -134,7 +134,7 @@ impl Process {
             drop(world);
         });
         process.task(|process, _| follow_log(process));
-        process.task(tell_others);
+        process.task(send_interests);
         process.task(|process, world| async move {
             loop {
                 sleep(MS * 10).await;
@@ -395,7 +395,7 @@ impl Process {
 }
 
 /// Nodes tell each other what they must for their clients' sake, one request at a time to each.
-async fn tell_others(process: Rc<Process>, world: Rc<World>) {
+async fn send_interests(process: Rc<Process>, world: Rc<World>) {
     loop {
         sleep(MS * 5).await;
         world.net.awake(process.index).await;

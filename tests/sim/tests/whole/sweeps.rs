@@ -125,12 +125,15 @@ mod mutants {
     use dcache_cluster::mutant::{Rule, break_rule};
 
     /// Seeds that showed what few others do: tried first.
-    const TELLING: [u64; 4] = [39, 45, 24, 11];
+    const REGRESSION_SEEDS: [u64; 4] = [39, 45, 24, 11];
 
     /// The first of so many seeds that shows it.
     fn caught(setting: Setting) -> Option<(u64, String)> {
         let seeds = number("DCACHE_SIM_SEEDS", 150);
-        TELLING.into_iter().chain(1..=seeds).find_map(|seed| Some((seed, world::run(seed, setting).violation?)))
+        REGRESSION_SEEDS
+            .into_iter()
+            .chain(1..=seeds)
+            .find_map(|seed| Some((seed, world::run(seed, setting).violation?)))
     }
 
     #[test]
@@ -145,7 +148,9 @@ mod mutants {
 
     #[test]
     fn broken_rules_of_invalidation_are_seen_by_aimed_faults() {
-        for rule in [Rule::ErasAreTold, Rule::MarksPassAllEras, Rule::MarksAreEverywhere, Rule::MarksOutliveChanges] {
+        for rule in
+            [Rule::ClockIsReplicated, Rule::MarksPassAllEras, Rule::MarksAreEverywhere, Rule::MarksOutliveChanges]
+        {
             break_rule(Some(rule));
             let seen = caught(Setting { aims_at_marks: true, ..Setting::default() });
             eprintln!("{rule:?}: {seen:?}");
@@ -159,7 +164,7 @@ mod mutants {
             Rule::LeaseCountsUponItsState,
             Rule::LeaderWaitsForEarlierLeases,
             Rule::GrantsAreConfirmed,
-            Rule::VotesTellConfirmations,
+            Rule::VotesCarryConfirmations,
             Rule::ServesUnderLease,
             Rule::WritesAreHeld,
             Rule::ReadsAreHeld,
@@ -175,7 +180,7 @@ mod mutants {
         let unseen_of = |part: usize| -> Vec<Option<Rule>> {
             let is_unseen = |rule: &Option<Rule>| {
                 break_rule(*rule);
-                let only_unseats = *rule == Some(Rule::VotesTellConfirmations);
+                let only_unseats = *rule == Some(Rule::VotesCarryConfirmations);
                 let keeps_incarnation = rule.is_none();
                 let is_calm = *rule == Some(Rule::RestGoesAlong);
                 let seen = caught(Setting { keeps_incarnation, only_unseats, is_calm, ..Setting::default() });

@@ -166,8 +166,8 @@ mod tests {
                 commands.extend(more);
                 taken += length;
             }
-            let told: Vec<_> = commands.iter().map(|command| (command.database, command.name())).collect();
-            assert_eq!(told, [(3, "SET".into()), (3, "INCR".into()), (0, "DEL".into())], "{step}");
+            let expected: Vec<_> = commands.iter().map(|command| (command.database, command.name())).collect();
+            assert_eq!(expected, [(3, "SET".into()), (3, "INCR".into()), (0, "DEL".into())], "{step}");
             assert_eq!(taken, bytes.len() as u64);
         }
         let mut reader = CommandReader { rest: b"+OK\r\n".to_vec(), database: 0 };
@@ -186,7 +186,7 @@ mod tests {
         let all = ["SELECT 0", "SET a 1", "SELECT 3", "SET b 2", "MOVE b 4", "SELECT 0", "FLUSHALL"];
         assert_eq!(requests(&ImportFilter::default(), &commands), (all.map(String::from).into(), 1));
         let some = ImportFilter { databases: vec![(3, 0), (20, 1)], ..ImportFilter::default() };
-        let told = ["SELECT 0", "SET b 2", "FLUSHDB", "SELECT 1", "FLUSHDB", "DEL c"];
-        assert_eq!(requests(&some, &commands), (told.map(String::from).into(), 1));
+        let expected = ["SELECT 0", "SET b 2", "FLUSHDB", "SELECT 1", "FLUSHDB", "DEL c"];
+        assert_eq!(requests(&some, &commands), (expected.map(String::from).into(), 1));
     }
 }

@@ -25,7 +25,7 @@ const READ_BYTES: usize = 1 << 20;
 const SILENT_MAX: Duration = Duration::from_secs(60);
 
 /// How often it is told what the cluster has, at least.
-const TELL_EVERY: Duration = Duration::from_secs(1);
+const ACK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a source may be away, and how often it is looked for.
 const GONE_MAX: Duration = Duration::from_secs(60);
@@ -239,7 +239,7 @@ impl ReplicaConnection {
 
     /// Saves what the source does, until the link is lost: why it was.
     async fn follow(&mut self, wire: &mut SourceStream) -> Result<String> {
-        let mut timer = tokio::time::interval(TELL_EVERY);
+        let mut timer = tokio::time::interval(ACK_INTERVAL);
         let mut heard_at = Instant::now();
         loop {
             if !wire.received.is_empty() {

@@ -50,7 +50,7 @@ pub async fn to_end(
     signals: &mut CliSignals,
 ) -> Result<WatchEnd> {
     let until = flags.wait_timeout.map(|time| tokio::time::Instant::now() + time);
-    let mut teller = Teller::begin(app, flags.progress, &first);
+    let mut reporter = ProgressReporter::begin(app, flags.progress, &first);
     let mut status = first;
     let mut unknown_since: Option<Instant> = None;
     while !status.state.is_over() {
@@ -62,12 +62,12 @@ pub async fn to_end(
         };
         let answer = tokio::select! {
             exit = signals.next() => {
-                teller.clear();
+                reporter.clear();
                 still_running(app, &status);
                 return Ok(WatchEnd::Left(exit));
             }
             () = late => {
-                teller.clear();
+                reporter.clear();
                 return Err(too_late(&status, flags.wait_timeout.unwrap_or_default()));
             }
             answer = ask(control, status.id) => answer,
@@ -80,24 +80,24 @@ pub async fn to_end(
                     Some(_) => next,
                     None => OperationStatus { nodes: status.nodes, ..next },
                 };
-                teller.tell(&status);
+                reporter.report(&status);
             }
             Err(ClientError::Api(error)) if error.code == ErrorCode::NotFound => {
                 if unknown_since.get_or_insert_with(Instant::now).elapsed() > UNKNOWN_FOR {
-                    teller.clear();
+                    reporter.clear();
                     return Err(error.into());
                 }
             }
             Err(
                 error @ (ClientError::Malformed { .. } | ClientError::Version { .. } | ClientError::Endpoint { .. }),
             ) => {
-                teller.clear();
+                reporter.clear();
                 return Err(error.into());
             }
-            Err(error) => teller.silent(&status, &error.to_string()),
+            Err(error) => reporter.silent(&status, &error.to_string()),
         }
     }
-    teller.end(&status);
+    reporter.end(&status);
     Ok(WatchEnd::Over(Box::new(status)))
 }
 
@@ -123,7 +123,7 @@ fn too_late(status: &OperationStatus, waited: Duration) -> CliError {
 }
 
 /// Who tells how far it is, in which form.
-struct Teller {
+struct ProgressReporter {
     form: ProgressStyle,
     out: Output,
     /// When it was watched first, and what was copied by then.
@@ -151,8 +151,8 @@ fn seen(status: &OperationStatus) -> LastShown {
     (status.state, steps(status).0 + status.moves_failed, status.bytes_done, waits_for)
 }
 
-impl Teller {
-    fn begin(app: &App, form: Option<ProgressForm>, status: &OperationStatus) -> Teller {
+impl ProgressReporter {
+    fn begin(app: &App, form: Option<ProgressForm>, status: &OperationStatus) -> ProgressReporter {
         let form = match form.unwrap_or(ProgressForm::Auto) {
             _ if app.out.quiet => ProgressStyle::Quiet,
             ProgressForm::Json => ProgressStyle::Json,
@@ -160,7 +160,7 @@ impl Teller {
             ProgressForm::Auto | ProgressForm::Lines => ProgressStyle::Lines,
         };
         let now = Instant::now();
-        let teller = Teller {
+        let reporter = ProgressReporter {
             form,
             out: app.out.clone(),
             begun: (now, status.bytes_done),
@@ -168,16 +168,16 @@ impl Teller {
             said: (now, percent(status)),
             is_silent: false,
         };
-        match &teller.form {
-            ProgressStyle::Board(board) => board.show(&teller.reading(status)),
-            ProgressStyle::Lines if !status.state.is_over() => teller.line(started(status)),
-            ProgressStyle::Json => teller.json(status),
+        match &reporter.form {
+            ProgressStyle::Board(board) => board.show(&reporter.reading(status)),
+            ProgressStyle::Lines if !status.state.is_over() => reporter.line(started(status)),
+            ProgressStyle::Json => reporter.json(status),
             ProgressStyle::Lines | ProgressStyle::Quiet => {}
         }
-        teller
+        reporter
     }
 
-    fn tell(&mut self, status: &OperationStatus) {
+    fn report(&mut self, status: &OperationStatus) {
         self.is_silent = false;
         let before = std::mem::replace(&mut self.changed.1, seen(status));
         let is_changed = before != self.changed.1;

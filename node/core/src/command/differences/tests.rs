@@ -43,7 +43,7 @@ fn a_command_of_redis_is_there_or_absent_and_not_both() {
 #[test]
 fn what_is_not_redis_7_2_says_whose_it_is() {
     let redis: BTreeSet<&str> = REDIS.split_ascii_whitespace().collect();
-    let told = |command: &Command| {
+    let reported = |command: &Command| {
         of(command).any(|text| ["Redis 7.4", "Redis 8", "Valkey"].iter().any(|whose| text.contains(whose)))
     };
     let is_later = |since: &str| {
@@ -58,7 +58,7 @@ fn what_is_not_redis_7_2_says_whose_it_is() {
         let has_later = is_later(command.docs.since) || any(command.docs.args, &|arg| arg.since.is_some_and(is_later));
         let is_helping = command.name.ends_with("|help");
         let is_own = is_later(command.docs.since) && !redis.contains(command.name);
-        assert!(!(has_later || is_own) || is_helping || told(command), "{} is later than Redis 7.2", command.name);
+        assert!(!(has_later || is_own) || is_helping || reported(command), "{} is later than Redis 7.2", command.name);
     }
 }
 

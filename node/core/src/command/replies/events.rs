@@ -73,9 +73,9 @@ fn changes_of_collections_tell_what_redis_tells() {
             let database = if database == "0" { String::new() } else { format!("{database}:") };
             Some(format!(" {database}{key}:{name}"))
         };
-        let told: String = news.split("*4|").filter_map(of).collect();
+        let published: String = news.split("*4|").filter_map(of).collect();
         expected.push_str(&format!("{request} =>{}\n", events.trim_end()));
-        heard.push_str(&format!("{request} =>{told}\n"));
+        heard.push_str(&format!("{request} =>{published}\n"));
     }
     let wrong: Vec<_> = expected.lines().zip(heard.lines()).filter(|(expected, heard)| expected != heard).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
@@ -105,8 +105,8 @@ fn a_client_that_asks_every_node_hears_an_event_once() {
     for (own, listener) in listeners.iter_mut().enumerate() {
         let news = listener.news();
         for (index, key) in keys.iter().enumerate() {
-            let told = news.matches(&format!("|__keyevent@0__:set|${}|{key}|", key.len())).count();
-            assert_eq!(told, usize::from(index == own), "node {own}, key {index}: {news}");
+            let events = news.matches(&format!("|__keyevent@0__:set|${}|{key}|", key.len())).count();
+            assert_eq!(events, usize::from(index == own), "node {own}, key {index}: {news}");
         }
         assert!(news.contains("|news|$1|n|"), "messages go everywhere: {news}");
     }

@@ -196,8 +196,8 @@ fn what_a_command_did_to_a_stream_is_told() {
         "XGROUP DESTROY s g",
     ] {
         client.say(line);
-        let told = listener.news();
-        let names: Vec<&str> = told.split('|').filter(|part| part.starts_with('x')).collect();
+        let pushes = listener.news();
+        let names: Vec<&str> = pushes.split('|').filter(|part| part.starts_with('x')).collect();
         heard.push(names.join(" "));
     }
     let expected = [

@@ -405,7 +405,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        gateway: Gateway::Told,
+        gateway: Gateway::Broadcast,
         docs: docs(
             "connection",
             "6.0.0",

@@ -6,11 +6,11 @@ use crate::handlers::{docs, pubsub};
 
 const SUBSCRIBE: Flags = Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE);
 const PUBLISH: Flags = Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST);
-const TELL: Flags = Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE);
+const PUBLISH_FLAGS: Flags = Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE);
 
 pub(super) const ROWS: &[Command] = &[
     Command {
-        gateway: Gateway::Told,
+        gateway: Gateway::Broadcast,
         docs: docs(
             "pubsub",
             "2.0.0",
@@ -31,7 +31,7 @@ pub(super) const ROWS: &[Command] = &[
         ..command("unsubscribe", -1, SUBSCRIBE, Categories::PUBSUB, Run::Node(pubsub::unsubscribe))
     },
     Command {
-        gateway: Gateway::Told,
+        gateway: Gateway::Broadcast,
         docs: docs(
             "pubsub",
             "2.0.0",
@@ -53,7 +53,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         marks: Marks::PASSED_ON.or(Marks::MESSAGES),
-        gateway: Gateway::Told,
+        gateway: Gateway::Broadcast,
         docs: docs(
             "pubsub",
             "2.0.0",
@@ -65,7 +65,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         keys: &[keys(1, -1, 1, &["not_key"])],
-        gateway: Gateway::Told,
+        gateway: Gateway::Broadcast,
         docs: docs(
             "pubsub",
             "7.0.0",
@@ -88,7 +88,7 @@ pub(super) const ROWS: &[Command] = &[
     Command {
         marks: Marks::PASSED_ON.or(Marks::MESSAGES),
         keys: &[keys(1, 0, 1, &["not_key"])],
-        gateway: Gateway::Told,
+        gateway: Gateway::Broadcast,
         docs: docs(
             "pubsub",
             "7.0.0",
@@ -104,7 +104,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         marks: Marks::MESSAGES,
-        gateway: Gateway::Told,
+        gateway: Gateway::Broadcast,
         docs: docs(
             "pubsub",
             "2.8.0",
@@ -112,11 +112,11 @@ pub(super) const ROWS: &[Command] = &[
             "Lists the channels that clients are subscribed to.",
             &[pattern("pattern").optional()],
         ),
-        ..command("pubsub|channels", -2, TELL, Categories::PUBSUB, Run::Node(pubsub::pubsub_channels))
+        ..command("pubsub|channels", -2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(pubsub::pubsub_channels))
     },
     Command {
         marks: Marks::MESSAGES,
-        gateway: Gateway::Told,
+        gateway: Gateway::Broadcast,
         docs: docs(
             "pubsub",
             "2.8.0",
@@ -124,17 +124,17 @@ pub(super) const ROWS: &[Command] = &[
             "Counts the subscribers of channels.",
             &[string_arg("channel").optional().multiple()],
         ),
-        ..command("pubsub|numsub", -2, TELL, Categories::PUBSUB, Run::Node(pubsub::pubsub_numsub))
+        ..command("pubsub|numsub", -2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(pubsub::pubsub_numsub))
     },
     Command {
         marks: Marks::MESSAGES,
-        gateway: Gateway::Told,
+        gateway: Gateway::Broadcast,
         docs: docs("pubsub", "2.8.0", "O(1)", "Counts the patterns that clients are subscribed to.", &[]),
-        ..command("pubsub|numpat", 2, TELL, Categories::PUBSUB, Run::Node(pubsub::pubsub_numpat))
+        ..command("pubsub|numpat", 2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(pubsub::pubsub_numpat))
     },
     Command {
         marks: Marks::MESSAGES,
-        gateway: Gateway::Told,
+        gateway: Gateway::Broadcast,
         docs: docs(
             "pubsub",
             "7.0.0",
@@ -142,11 +142,17 @@ pub(super) const ROWS: &[Command] = &[
             "Lists the shard channels that clients are subscribed to.",
             &[pattern("pattern").optional()],
         ),
-        ..command("pubsub|shardchannels", -2, TELL, Categories::PUBSUB, Run::Node(pubsub::pubsub_shardchannels))
+        ..command(
+            "pubsub|shardchannels",
+            -2,
+            PUBLISH_FLAGS,
+            Categories::PUBSUB,
+            Run::Node(pubsub::pubsub_shardchannels),
+        )
     },
     Command {
         marks: Marks::MESSAGES,
-        gateway: Gateway::Told,
+        gateway: Gateway::Broadcast,
         docs: docs(
             "pubsub",
             "7.0.0",
@@ -154,7 +160,7 @@ pub(super) const ROWS: &[Command] = &[
             "Counts the subscribers of shard channels.",
             &[string_arg("shardchannel").optional().multiple()],
         ),
-        ..command("pubsub|shardnumsub", -2, TELL, Categories::PUBSUB, Run::Node(pubsub::pubsub_shardnumsub))
+        ..command("pubsub|shardnumsub", -2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(pubsub::pubsub_shardnumsub))
     },
     Command {
         marks: Marks::MESSAGES,

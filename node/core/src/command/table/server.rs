@@ -39,7 +39,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         marks: Marks::AUDITED,
-        gateway: Gateway::Told,
+        gateway: Gateway::Broadcast,
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         docs: docs(
             "server",

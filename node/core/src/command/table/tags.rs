@@ -83,7 +83,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         marks: Marks::INVALIDATES.or(Marks::NOT_QUEUED),
-        gateway: Gateway::Told,
+        gateway: Gateway::Broadcast,
         docs: docs(
             "generic",
             "0.1.0",

@@ -14,7 +14,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         marks: Marks::EXEC.or(Marks::AT_ONCE),
-        gateway: Gateway::Told,
+        gateway: Gateway::Broadcast,
         docs: docs(
             "transactions",
             "1.2.0",
@@ -44,7 +44,7 @@ pub(super) const ROWS: &[Command] = &[
     Command {
         marks: Marks::AT_ONCE,
         keys: &[keys(1, -1, 1, &["RO"])],
-        gateway: Gateway::Told,
+        gateway: Gateway::Broadcast,
         docs: docs(
             "transactions",
             "2.2.0",

@@ -44,9 +44,9 @@ fn what_needs_every_node_says_which_is_missing() {
         client.call(&["SET", &format!("k{n}"), "v"]);
     }
     take_down(&cluster, 1);
-    let untold = "-CLUSTERDOWN node n2 is down: its keys cannot be told\r\n";
-    assert_eq!(client.call(&["DBSIZE"]), untold);
-    assert_eq!(client.call(&["KEYS", "*"]), untold);
+    let expected = "-CLUSTERDOWN node n2 is down: its keys cannot be told\r\n";
+    assert_eq!(client.call(&["DBSIZE"]), expected);
+    assert_eq!(client.call(&["KEYS", "*"]), expected);
     assert!(client.call(&["RANDOMKEY"]).starts_with('$'), "any key will do");
 
     let (mut cursor, mut seen, mut errors) = (0u64, BTreeSet::new(), Vec::new());

@@ -87,10 +87,10 @@ fn a_pause_holds_requests_back_until_it_ends() {
     let begun = client.node.now();
     assert_eq!(client.ask("CLIENT PAUSE 100 WRITE"), "+OK|");
     assert_eq!(other.ask("GET k"), "$-1|");
-    let told = other.ask("INFO clients");
+    let output = other.ask("INFO clients");
     assert!(
-        told.contains("|paused_reason:client_pause|paused_actions:write|paused_timeout_milliseconds:100|"),
-        "{told}"
+        output.contains("|paused_reason:client_pause|paused_actions:write|paused_timeout_milliseconds:100|"),
+        "{output}"
     );
     assert_eq!(client.node.now(), begun, "reads go on");
     assert_eq!(other.ask("SET k v"), "+OK|");
@@ -273,8 +273,8 @@ fn what_a_transaction_reads_is_tracked_wherever_it_runs() {
             }
             reader.say(&format!("GET {here}"));
             writer.say(&format!("SET {here} 1"));
-            let is_told = !reader.news().is_empty();
-            assert_eq!(is_told, mode.is_empty(), "CLIENT CACHING is over with the transaction");
+            let is_reported = !reader.news().is_empty();
+            assert_eq!(is_reported, mode.is_empty(), "CLIENT CACHING is over with the transaction");
             if mode.is_empty() {
                 continue;
             }
@@ -415,8 +415,8 @@ fn what_this_node_had_others_write_is_told_before_they_tell_it() {
     assert_eq!(reader.news(), invalidated(&one), "by its own write");
     reader.say(&format!("MGET {one} {other}"));
     cluster.client(0, ListenerKind::Gateway).say(&format!("MSET {one} v {other} v"));
-    let told = reader.news();
-    assert!(told.contains(&invalidated(&one)) && told.contains(&invalidated(&other)), "{told}");
+    let output = reader.news();
+    assert!(output.contains(&invalidated(&one)) && output.contains(&invalidated(&other)), "{output}");
     // The keys' nodes have yet to tell of these writes.
     cluster.talk();
     reader.say("CLIENT TRACKING OFF");
@@ -501,7 +501,7 @@ fn only_what_changed_of_collections_is_told() {
         }
         assert_eq!(reader.news(), "", "before {request}");
         writer.say(request);
-        let told: String = stale.split_whitespace().map(invalidated).collect();
-        assert_eq!(reader.news(), told, "{request}");
+        let output: String = stale.split_whitespace().map(invalidated).collect();
+        assert_eq!(reader.news(), output, "{request}");
     }
 }

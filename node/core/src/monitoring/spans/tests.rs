@@ -9,16 +9,16 @@ use std::sync::Arc;
 
 const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-type Told = Arc<Mutex<Vec<(&'static str, bool, Option<String>)>>>;
+type RecordedSpans = Arc<Mutex<Vec<(&'static str, bool, Option<String>)>>>;
 
 /// What a node tells of: commands, whether they have a parent, and errors.
-fn listen(node: &Node) -> Told {
-    let told = Told::default();
-    let spans = told.clone();
+fn listen(node: &Node) -> RecordedSpans {
+    let recorded = RecordedSpans::default();
+    let spans = recorded.clone();
     node.on_span(move |span| {
         spans.lock().push((span.command, span.parent.is_some(), span.error.map(str::to_owned)));
     });
-    told
+    recorded
 }
 
 #[test]
@@ -50,34 +50,34 @@ fn a_parent_is_read_as_it_is_defined() {
 #[test]
 fn the_next_request_has_a_span_wherever_it_runs() {
     let cluster = Cluster::new(2);
-    let told = listen(&cluster.nodes[0]);
+    let recorded = listen(&cluster.nodes[0]);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let (here, there) = (key_of(0, 2, 0), key_of(1, 2, 0));
     let parent = format!("CLIENT TRACEPARENT {PARENT}\r\n");
     client.say(&format!("{parent}SET {here} a\r\nSET {here} b\r\nGET {here}"));
     client.say(&format!("{parent}CLIENT ID\r\nINCR {here}\r\n{parent}SET {there} c\r\nGET {there}"));
     client.say(&format!("{parent}MGET {here} {there}"));
-    let spans = std::mem::take(&mut *told.lock());
+    let spans = std::mem::take(&mut *recorded.lock());
     let failed = Some("ERR".into());
     assert_eq!(spans, [("set", true, None), ("incr", true, failed), ("set", true, None), ("mget", true, None)]);
 
     // A transaction is one request, and a trace that nobody records has no spans.
     client.say(&format!("{parent}MULTI\r\nSET {here} 1\r\nINCR {here}\r\nEXEC\r\nGET {here}"));
     client.say(&format!("{}GET {here}", parent.replace("-01", "-00")));
-    assert_eq!(std::mem::take(&mut *told.lock()), [("exec", true, None)]);
+    assert_eq!(std::mem::take(&mut *recorded.lock()), [("exec", true, None)]);
     assert!(client.say("CLIENT TRACEPARENT 00-1-2-3").starts_with("-ERR invalid traceparent: "));
 }
 
 #[test]
 fn a_slow_request_has_a_span_and_not_two() {
     let cluster = Cluster::new(2);
-    let told = listen(&cluster.nodes[0]);
+    let recorded = listen(&cluster.nodes[0]);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let (here, there) = (key_of(0, 2, 0), key_of(1, 2, 0));
     client.say("CONFIG SET slowlog-log-slower-than 0");
-    told.lock().clear();
+    recorded.lock().clear();
     client.say(&format!("GET {here}\r\nGET {there}\r\nCLIENT TRACEPARENT {PARENT}\r\nGET {here}"));
     client.say(&format!("CLIENT TRACEPARENT {PARENT}\r\nGET {there}"));
-    let gets = |has_parent| told.lock().iter().filter(|span| span.0 == "get" && span.1 == has_parent).count();
+    let gets = |has_parent| recorded.lock().iter().filter(|span| span.0 == "get" && span.1 == has_parent).count();
     assert_eq!((gets(false), gets(true)), (2, 2));
 }

@@ -106,7 +106,7 @@ impl Edit {
     fn append_beginning(&mut self, id: StreamId, fields: &[(&[u8], &[u8])], begins: bool) -> bool {
         let before = self.stream().state();
         let begins = begins || self.stream().last_node_entries() >= self.fits.elements;
-        let appended = self.stream_mut().and_then(|stream| stream.append_telling(id, fields, begins));
+        let appended = self.stream_mut().and_then(|stream| stream.append_at_node(id, fields, begins));
         let Some(begins) = appended else { return false };
         self.is_changed = true;
         if self.notes {

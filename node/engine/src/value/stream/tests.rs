@@ -147,27 +147,28 @@ fn a_groups_lag_is_what_redis_says() {
     // What XINFO GROUPS of Redis 7.2.7 says of groups that stand at each of these, without ENTRIESREAD and with 2 of it: who stands before
     // the first entry has all of them before it, however many were trimmed (redis/redis#13338, #13473).
     const AT: [u64; 7] = [0, 1, 2, 3, 4, 5, 9];
-    let told = |stream: &Stream, read: Option<u64>| AT.map(|ms| stream.lag(StreamId::new(ms, u64::from(ms > 0)), read));
+    let describe =
+        |stream: &Stream, read: Option<u64>| AT.map(|ms| stream.lag(StreamId::new(ms, u64::from(ms > 0)), read));
     let some = |lags: [i64; 7]| lags.map(|lag| u64::try_from(lag).ok());
     let mut stream = Stream::default();
-    assert_eq!((told(&stream, None), told(&stream, Some(2))), ([Some(0); 7], [Some(0); 7]));
+    assert_eq!((describe(&stream, None), describe(&stream, Some(2))), ([Some(0); 7], [Some(0); 7]));
     for ms in 1..=5 {
         stream.append(StreamId::new(ms, 1), &[(b"a", b"b")]);
     }
     assert_eq!(
-        (told(&stream, None), told(&stream, Some(2))),
+        (describe(&stream, None), describe(&stream, Some(2))),
         (some([5, 4, -1, -1, -1, 0, -1]), some([5, 3, 3, 3, 3, 3, 3]))
     );
     stream.delete(StreamId::new(3, 1));
     let (without, with) = (some([-1, -1, -1, -1, -1, 0, -1]), some([-1, -1, -1, -1, 3, 3, 3]));
-    assert_eq!((told(&stream, None), told(&stream, Some(2))), (without, with));
+    assert_eq!((describe(&stream, None), describe(&stream, Some(2))), (without, with));
     for (length, without, with) in [
         (2, [2, 2, 2, 2, 1, 0, -1], [2, 2, 2, 2, 3, 3, 3]),
         (1, [1, 1, 1, 1, 1, 0, -1], [1, 1, 1, 1, 1, 3, 3]),
         (0, [0; 7], [0; 7]),
     ] {
         stream.trim(Keep::Length(length), Precision::Exact);
-        assert_eq!((told(&stream, None), told(&stream, Some(2))), (some(without), some(with)), "{length}");
+        assert_eq!((describe(&stream, None), describe(&stream, Some(2))), (some(without), some(with)), "{length}");
     }
 }
 
@@ -283,11 +284,11 @@ fn a_walk_and_what_is_done_meanwhile_make_the_same_stream() {
     for seed in 0..40 {
         let mut numbers = Numbers(seed * 77 + 1);
         let (mut source, mut target) = (Large::of_nothing(), Large::of_nothing());
-        let live = |source: &mut Large, numbers: &mut Numbers, told: &mut Large, count: u64| {
+        let live = |source: &mut Large, numbers: &mut Numbers, describe: &mut Large, count: u64| {
             let mut edit = edit_of(source);
             (0..count).for_each(|_| any_change(&mut edit, numbers));
-            if let JournalNote::Ops(ops) = edit.told() {
-                crate::ops_in(ops).for_each(|op| told.apply(&op));
+            if let JournalNote::Ops(ops) = edit.journal_note() {
+                crate::ops_in(ops).for_each(|op| describe.apply(&op));
             }
             *source = large_of(edit);
         };
@@ -315,12 +316,12 @@ fn a_walk_and_what_is_done_meanwhile_make_the_same_stream() {
 
 #[test]
 fn a_step_of_a_walk_tells_some_of_what_is_pending_and_all_of_them_all() {
-    let told_of = |stream: &Stream| {
-        let mut told = Vec::new();
+    let summary_of = |stream: &Stream| {
+        let mut describe = Vec::new();
         for (name, group) in stream.groups() {
-            told.extend(group.pending(..).map(|(id, pending)| (name.to_vec(), id, pending.clone())));
+            describe.extend(group.pending(..).map(|(id, pending)| (name.to_vec(), id, pending.clone())));
         }
-        told
+        describe
     };
     for seed in 0..30 {
         let mut numbers = Numbers(seed * 19 + 11);
@@ -359,13 +360,13 @@ fn a_step_of_a_walk_tells_some_of_what_is_pending_and_all_of_them_all() {
                     _ => edit.put_group(group, id, None),
                 }
             }
-            if let JournalNote::Ops(ops) = edit.told() {
+            if let JournalNote::Ops(ops) = edit.journal_note() {
                 crate::ops_in(ops).for_each(|op| target.apply(&op));
             }
             source = large_of(edit);
         }
         let (source, target) = (source.as_stream().expect("a stream"), target.as_stream().expect("a stream"));
-        assert!(told_of(source) == told_of(target), "seed {seed}");
+        assert!(summary_of(source) == summary_of(target), "seed {seed}");
         assert!((30..500).contains(&steps), "{steps}");
         target.groups.iter().for_each(|groups| groups.check_bytes());
     }

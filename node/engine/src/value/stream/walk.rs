@@ -49,11 +49,11 @@ fn place_of(index: usize, first_number: u64, mask: u64) -> u64 {
 impl Stream {
     /// As [`crate::value::Large::walk`].
     pub(in crate::value) fn walk(&self, place: u64, bytes: usize, visit: &mut dyn FnMut(Op<'_>)) -> u64 {
-        let mut told = 0;
+        let mut count = 0;
         if place == 0 {
             visit(self.state());
             for (name, group) in self.groups() {
-                told += name.len() + 32;
+                count += name.len() + 32;
                 visit(Op::Group { name, last_delivered: group.last_delivered(), entries_read: group.entries_read() });
             }
         }
@@ -65,7 +65,7 @@ impl Stream {
                 0 => 0,
                 next => PENDING + next,
             },
-            _ => match self.walk_nodes(place, bytes.saturating_sub(told), visit) {
+            _ => match self.walk_nodes(place, bytes.saturating_sub(count), visit) {
                 0 if has_consumers => PENDING,
                 next => next,
             },
@@ -75,9 +75,9 @@ impl Stream {
 
     fn walk_nodes(&self, place: u64, bytes: usize, visit: &mut dyn FnMut(Op<'_>)) -> u64 {
         let from = index_of(place, self.first_number, NODE_MASK);
-        let (mut told, mut items) = (0, Vec::new());
+        let (mut count, mut items) = (0, Vec::new());
         for (index, node) in self.nodes.iter().enumerate().skip(from) {
-            if told >= bytes.max(1) {
+            if count >= bytes.max(1) {
                 return place_of(index, self.first_number, NODE_MASK);
             }
             let mut begins = true;
@@ -88,7 +88,7 @@ impl Stream {
                     put_item(value, &mut items);
                 }
                 visit(Op::Entry { id: entry.id, begins, added: None, fields: &items });
-                told += items.len() + 30;
+                count += items.len() + 30;
                 begins = false;
             }
         }
@@ -98,15 +98,15 @@ impl Stream {
     fn walk_pending(&self, place: u64, bytes: usize, visit: &mut dyn FnMut(Op<'_>)) -> u64 {
         let Some(groups) = &self.groups else { return 0 };
         let from = index_of(place, groups.first_number(), BLOCK_MASK);
-        let mut told = 0;
+        let mut count = 0;
         for (index, (name, group, block)) in (from..).zip(groups.blocks_from(from)) {
-            if told >= bytes.max(1) {
+            if count >= bytes.max(1) {
                 return place_of(index, groups.first_number(), BLOCK_MASK);
             }
             for (id, pending) in group.pending_block(block) {
                 let (consumer, delivered_ms) = (&pending.consumer[..], pending.delivered_ms);
                 visit(Op::Pending { group: name, consumer, id, delivered_ms, count: pending.count });
-                told += PENDING_BYTES;
+                count += PENDING_BYTES;
             }
         }
         0

@@ -143,7 +143,7 @@ impl Responder<'_> {
             return close_data_reply(mark, status, &mut self.replies);
         }
         if holds.is_empty() {
-            return close_reply(timer.told_from, mark, stages, &mut self.replies);
+            return close_reply(timer.report_threshold, mark, stages, &mut self.replies);
         }
         let bytes = self.replies.split_off(begin);
         self.replies.truncate(mark);
@@ -172,7 +172,7 @@ impl Responder<'_> {
                 let mark = open_data_reply(reply.id, &mut self.replies);
                 self.replies.extend_from_slice(&reply.held.bytes);
                 let stages = Stages { replication: reply.since.elapsed(), ..reply.stages };
-                close_reply(core.told_from(), mark, stages, &mut self.replies);
+                close_reply(core.report_threshold(), mark, stages, &mut self.replies);
             }
             waits
         });
@@ -194,7 +194,7 @@ impl Responder<'_> {
                 self.replies.extend_from_slice(&bytes);
                 match status {
                     DataStatus::Answered => {
-                        close_reply(core.told_from(), mark, core.stages_of(&job), &mut self.replies)
+                        close_reply(core.report_threshold(), mark, core.stages_of(&job), &mut self.replies)
                     }
                     DataStatus::NotOwner => close_data_reply(mark, status, &mut self.replies),
                 }
@@ -229,12 +229,12 @@ impl Responder<'_> {
 struct RequestTimer {
     /// When the last one was through.
     since: Duration,
-    told_from: Duration,
+    report_threshold: Duration,
 }
 
 impl RequestTimer {
     fn new(core: &dcache_core::Node) -> RequestTimer {
-        RequestTimer { since: core.monotonic(), told_from: core.told_from() }
+        RequestTimer { since: core.monotonic(), report_threshold: core.report_threshold() }
     }
 
     fn look(&mut self, core: &dcache_core::Node) -> Stages {
@@ -243,10 +243,10 @@ impl RequestTimer {
     }
 }
 
-/// Closes the reply to a request that was answered. How long it took is told where that is `told_from` or longer.
-fn close_reply(told_from: Duration, mark: usize, stages: Stages, replies: &mut Vec<u8>) {
-    match stages.total() >= told_from {
-        true => close_timed_reply(mark, stages.told(), replies),
+/// Closes the reply to a request that was answered. How long it took is told where that is `report_threshold` or longer.
+fn close_reply(report_threshold: Duration, mark: usize, stages: Stages, replies: &mut Vec<u8>) {
+    match stages.total() >= report_threshold {
+        true => close_timed_reply(mark, stages.served_times(), replies),
         false => close_data_reply(mark, DataStatus::Answered, replies),
     }
 }

@@ -92,7 +92,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     /// What a system of 24 GiB with these files says.
-    fn told(files: &[(&str, &str)]) -> Option<u64> {
+    fn limit_from(files: &[(&str, &str)]) -> Option<u64> {
         let root = tempfile::tempdir().expect("a folder");
         let all = [("/proc/meminfo", "MemTotal:       25165824 kB\nMemFree: 1 kB\n")];
         for (path, text) in all.iter().chain(files) {
@@ -105,13 +105,13 @@ mod tests {
 
     #[test]
     fn without_a_limit_it_is_the_machine_s_memory() {
-        assert_eq!(told(&[]), Some(24576));
+        assert_eq!(limit_from(&[]), Some(24576));
         let none = [
             ("/proc/self/cgroup", "0::/\n"),
             ("/sys/fs/cgroup/memory.max", "max\n"),
             ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n"),
         ];
-        assert_eq!(told(&none), Some(24576));
+        assert_eq!(limit_from(&none), Some(24576));
     }
 
     #[test]
@@ -121,14 +121,14 @@ mod tests {
             ("/proc/self/mountinfo", "31 23 0:26 / /sys/fs/cgroup ro,nosuid - cgroup2 cgroup rw\n"),
             ("/sys/fs/cgroup/memory.max", "536870912\n"),
         ];
-        assert_eq!(told(&second), Some(512));
+        assert_eq!(limit_from(&second), Some(512));
         // The path is the host's, and only the container's own group is shown.
         let first = [
             ("/proc/self/cgroup", "5:cpu,cpuacct:/docker/1f3a\n4:memory:/docker/1f3a\n"),
             ("/proc/self/mountinfo", "36 32 0:33 /docker/1f3a /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n"),
             ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "134217728\n"),
         ];
-        assert_eq!(told(&first), Some(128));
+        assert_eq!(limit_from(&first), Some(128));
     }
 
     #[test]
@@ -144,9 +144,9 @@ mod tests {
                 ("/sys/fs/cgroup/system.slice/other.service/memory.max", "1048576"),
             ]
         };
-        assert_eq!(told(&files("536870912", "max", "max")), Some(512));
-        assert_eq!(told(&files("536870912", "268435456", "max")), Some(256));
-        assert_eq!(told(&files("max", "max", "402653184")), Some(384));
+        assert_eq!(limit_from(&files("536870912", "max", "max")), Some(512));
+        assert_eq!(limit_from(&files("536870912", "268435456", "max")), Some(256));
+        assert_eq!(limit_from(&files("max", "max", "402653184")), Some(384));
     }
 
     #[test]
@@ -158,9 +158,9 @@ mod tests {
             ("/proc/self/mountinfo", mounts),
             ("/run/the groups/jobs/memory.limit_in_bytes", "268435456\n"),
         ];
-        assert_eq!(told(&files), Some(256));
+        assert_eq!(limit_from(&files), Some(256));
         // A path that leads out of what is shown leads nowhere.
         let files = [("/proc/self/cgroup", "0::/../../other\n"), ("/sys/fs/cgroup/memory.max", "67108864\n")];
-        assert_eq!(told(&files), Some(64));
+        assert_eq!(limit_from(&files), Some(64));
     }
 }

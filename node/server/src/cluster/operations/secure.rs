@@ -40,7 +40,7 @@ impl Cluster {
             return Err(not_encrypted());
         }
         let old = |node: &&NodeRecord| node.level < SECURE_LINKS;
-        let old: Vec<String> = metadata.nodes.values().filter(old).map(told_version).collect();
+        let old: Vec<String> = metadata.nodes.values().filter(old).map(version_label).collect();
         if !old.is_empty() {
             return Err(ApiError {
                 code: ErrorCode::Conflict,
@@ -73,7 +73,7 @@ impl Cluster {
     }
 }
 
-fn told_version(node: &NodeRecord) -> String {
+fn version_label(node: &NodeRecord) -> String {
     format!("{} runs {}", node.name, node.version)
 }
 
@@ -195,10 +195,10 @@ async fn all_reports(
     left: impl Fn(&LinkFigures) -> Option<String>,
 ) -> Result<(), String> {
     let asked = metadata.nodes.values().map(|node| async move { (node, cluster.report_of(node).await) });
-    let told = |(node, report): (&NodeRecord, Result<NodeReport, String>)| {
+    let describe = |(node, report): (&NodeRecord, Result<NodeReport, String>)| {
         let left = report.map_or_else(|_| Some("does not answer".into()), |report| left(&report.links));
         left.map(|left| format!("{} {left}", node.name))
     };
-    let left: Vec<String> = join_all(asked).await.into_iter().filter_map(told).collect();
+    let left: Vec<String> = join_all(asked).await.into_iter().filter_map(describe).collect();
     if left.is_empty() { Ok(()) } else { Err(left.join(", ")) }
 }

@@ -28,11 +28,11 @@ pub(crate) fn change_filter(change: Option<LogFilterChange>) -> Answer {
 impl Cluster {
     /// `GET /v1/log`.
     pub async fn log_lines(self: &Arc<Cluster>, node: Option<&str>, query: LogQuery) -> Result<LogLines, ApiError> {
-        let told = |answer| match answer {
+        let extract = |answer| match answer {
             Answer::Log(lines) => Some(lines),
             _ => None,
         };
-        let (nodes, missing) = self.ask_named(node, Call::Log(query), told).await?;
+        let (nodes, missing) = self.ask_named(node, Call::Log(query), extract).await?;
         let of_node = |(node, lines): (String, Vec<LogLine>)| {
             lines.into_iter().map(move |line| LogLine { node: node.clone(), ..line })
         };
@@ -49,11 +49,11 @@ impl Cluster {
         node: Option<&str>,
         change: Option<LogFilterChange>,
     ) -> Result<LogFilters, ApiError> {
-        let told = |answer| match answer {
+        let extract = |answer| match answer {
             Answer::LogFilter(filter) => Some(filter),
             _ => None,
         };
-        let (nodes, missing) = self.ask_named(node, Call::LogFilter { change }, told).await?;
+        let (nodes, missing) = self.ask_named(node, Call::LogFilter { change }, extract).await?;
         let mut items: Vec<LogFilter> = nodes.into_iter().map(|(node, filter)| LogFilter { node, ..filter }).collect();
         items.cold_sort_by(|one, other| one.node.cmp(&other.node));
         Ok(LogFilters { items, missing })

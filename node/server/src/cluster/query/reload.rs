@@ -16,11 +16,11 @@ impl Cluster {
 
     /// `POST /v1/reload`, to one node or to all.
     pub async fn reload(self: &Arc<Cluster>, node: Option<&str>) -> Result<Reloads, ApiError> {
-        let told = |answer| match answer {
+        let extract = |answer| match answer {
             Answer::Reloading { has_files } => Some(has_files),
             _ => None,
         };
-        let (nodes, missing) = self.ask_named(node, Call::Reload, told).await?;
+        let (nodes, missing) = self.ask_named(node, Call::Reload, extract).await?;
         let mut items: Vec<Reload> = nodes.into_iter().map(|(node, has_files)| Reload { node, has_files }).collect();
         items.cold_sort_by(|one, other| one.node.cmp(&other.node));
         Ok(Reloads { items, missing })

@@ -46,8 +46,8 @@ impl Cluster {
         looking.await.unwrap_or_else(|error| Answer::Failed(crate::cluster::internal(error.to_string())))
     }
 
-    async fn ask_all<T>(self: &Arc<Cluster>, call: Call, told: impl Fn(Answer) -> Option<T>) -> NodeAnswers<T> {
-        self.ask_those(|_| true, call, told).await
+    async fn ask_all<T>(self: &Arc<Cluster>, call: Call, extract: impl Fn(Answer) -> Option<T>) -> NodeAnswers<T> {
+        self.ask_those(|_| true, call, extract).await
     }
 
     /// Asks one node, or all.
@@ -55,7 +55,7 @@ impl Cluster {
         self: &Arc<Cluster>,
         node: Option<&str>,
         call: Call,
-        told: impl Fn(Answer) -> Option<T>,
+        extract: impl Fn(Answer) -> Option<T>,
     ) -> Result<NodeAnswers<T>, ApiError> {
         let metadata = self.metadata();
         let is_asked = |record: &NodeRecord| node.is_none_or(|name| record.name == name);
@@ -67,21 +67,21 @@ impl Cluster {
                 hints: vec!["see them all: dcache node list".into()],
             });
         }
-        Ok(self.ask_those(is_asked, call, told).await)
+        Ok(self.ask_those(is_asked, call, extract).await)
     }
 
     pub(crate) async fn ask_those<T>(
         self: &Arc<Cluster>,
         is_asked: impl Fn(&NodeRecord) -> bool,
         call: Call,
-        told: impl Fn(Answer) -> Option<T>,
+        extract: impl Fn(Answer) -> Option<T>,
     ) -> NodeAnswers<T> {
         let metadata = self.metadata();
         let nodes = metadata.nodes.values().filter(|node| is_asked(node));
         let asked = nodes.map(|node| async { (node.name.clone(), self.ask_one(node, &call).await) });
         let (mut answers, mut missing) = (Vec::new(), Vec::new());
         for (name, answer) in join_all(asked).await {
-            match answer.and_then(&told) {
+            match answer.and_then(&extract) {
                 Some(answer) => answers.push((name, answer)),
                 None => missing.push(name),
             }
@@ -143,11 +143,11 @@ impl Cluster {
     }
 
     async fn counted_misses(self: &Arc<Cluster>) -> NodeAnswers<NodeMisses> {
-        let told = |answer| match answer {
+        let extract = |answer| match answer {
             Answer::Misses(misses) => Some(misses),
             _ => None,
         };
-        self.ask_all(Call::Misses, told).await
+        self.ask_all(Call::Misses, extract).await
     }
 
     /// `GET /v1/misses`.
@@ -158,21 +158,21 @@ impl Cluster {
 
     /// `GET /v1/errors`.
     pub async fn client_errors(self: &Arc<Cluster>, most: usize) -> ClientErrors {
-        let told = |answer| match answer {
+        let extract = |answer| match answer {
             Answer::Errors(errors) => Some(errors),
             _ => None,
         };
-        let (nodes, missing) = self.ask_all(Call::Errors, told).await;
+        let (nodes, missing) = self.ask_all(Call::Errors, extract).await;
         errors::answer(unnamed(nodes), missing, most)
     }
 
     /// `GET /v1/trace`.
     pub async fn traced(self: &Arc<Cluster>, id: u64, filter: TraceFilter) -> TracedRequests {
-        let told = |answer| match answer {
+        let extract = |answer| match answer {
             Answer::Traced(requests) => Some(requests),
             _ => None,
         };
-        let (nodes, missing) = self.ask_all(Call::Trace { id, filter }, told).await;
+        let (nodes, missing) = self.ask_all(Call::Trace { id, filter }, extract).await;
         let mut all = TracedRequests { missing, ..TracedRequests::default() };
         for (node, requests) in nodes {
             all.left_out += requests.left_out;
@@ -193,11 +193,11 @@ impl Cluster {
     }
 
     async fn sampled_keys(self: &Arc<Cluster>) -> NodeAnswers<SampledKeys> {
-        let told = |answer| match answer {
+        let extract = |answer| match answer {
             Answer::SampledKeys(keys) => Some(keys),
             _ => None,
         };
-        self.ask_all(Call::SampledKeys, told).await
+        self.ask_all(Call::SampledKeys, extract).await
     }
 
     /// `GET /v1/keys/sample`.
@@ -208,11 +208,11 @@ impl Cluster {
 
     /// `GET /v1/slowlog`.
     pub async fn slow_requests(self: &Arc<Cluster>, which: StoodOut, count: usize) -> SlowRequests {
-        let told = |answer| match answer {
+        let extract = |answer| match answer {
             Answer::SlowLog(requests) => Some(requests),
             _ => None,
         };
-        let (nodes, missing) = self.ask_all(Call::SlowLog { which, count }, told).await;
+        let (nodes, missing) = self.ask_all(Call::SlowLog { which, count }, extract).await;
         let of_node = |(node, requests): (String, SlowRequests)| {
             requests.items.into_iter().map(move |request| SlowRequest { node: node.clone(), ..request })
         };
@@ -224,13 +224,13 @@ impl Cluster {
 
     /// `GET /v1/keys/largest`.
     pub async fn largest_keys(self: &Arc<Cluster>, count: usize, namespace: Option<&str>) -> LargestKeys {
-        let told = |answer| match answer {
+        let extract = |answer| match answer {
             Answer::LargestKeys(keys) => Some(keys),
             _ => None,
         };
         // Those of one namespace are among more of all.
         let of_each = if namespace.is_some() { LIMIT_MAX } else { count };
-        let (nodes, missing) = self.ask_all(Call::LargestKeys { count: of_each }, told).await;
+        let (nodes, missing) = self.ask_all(Call::LargestKeys { count: of_each }, extract).await;
         let mut largest = keys::largest(nodes, missing, count, namespace);
         self.hide(largest.items.iter_mut().map(|key| &mut key.name));
         largest

@@ -65,9 +65,9 @@ fn scope() -> InstrumentationScope {
 
 pub fn metrics(cluster: &Cluster, metrics: &Metrics) -> ExportMetricsServiceRequest {
     let now = nanoseconds(SystemTime::now());
-    let told = metrics.0.iter().filter(|metric| !metric.points.is_empty());
+    let reported = metrics.0.iter().filter(|metric| !metric.points.is_empty());
     let scope_metrics =
-        ScopeMetrics { scope: Some(scope()), metrics: told.map(|figure| metric(figure, now)).collect() };
+        ScopeMetrics { scope: Some(scope()), metrics: reported.map(|figure| metric(figure, now)).collect() };
     let all = ResourceMetrics { resource: Some(resource(cluster)), scope_metrics: vec![scope_metrics] };
     ExportMetricsServiceRequest { resource_metrics: vec![all] }
 }

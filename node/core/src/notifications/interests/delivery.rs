@@ -31,8 +31,8 @@ impl Node {
         }
     }
 
-    pub(crate) fn post_all(&self, told: Notices) {
-        told.iter().for_each(|(client, push)| self.post(client, push.clone()));
+    pub(crate) fn post_all(&self, notices: Notices) {
+        notices.iter().for_each(|(client, push)| self.post(client, push.clone()));
     }
 
     /// Hands a message to this node's subscribers; answers how many there are, and what to send to other nodes that may have some.
@@ -96,9 +96,9 @@ impl Node {
 
     /// A client that tracks is about to read these keys.
     pub(crate) fn remember(&self, client: u64, command: &'static Command, args: Args<'_>) {
-        let told =
+        let notices =
             self.interests.tracking.lock().remember(client, keys_of(command, args), &|id| self.clients().find(id));
-        self.post_all(told);
+        self.post_all(notices);
     }
 
     /// A command has run, and somebody wants to know what happens to keys: now, or with what runs next, if that is not too much.
@@ -108,14 +108,14 @@ impl Node {
             self.stale(&keys_of(command, args).map(|key| (key, 0)).collect::<Vec<_>>());
         }
         if is_last || self.keyspace.events.are_many() {
-            self.tell_events();
+            self.publish_key_events();
         }
     }
 
     /// Tells what happened to keys since this was called last.
     #[cold]
-    pub(crate) fn tell_events(&self) {
-        let _telling = self.interests.telling.lock();
+    pub(crate) fn publish_key_events(&self) {
+        let _delivery = self.interests.delivery.lock();
         let (events, has_lost) = self.keyspace.events.take();
         if events.is_empty() && !has_lost {
             return;
@@ -187,21 +187,21 @@ impl Node {
 
     /// Another node has written a key for a client of this one. It tells so itself, only later than it answers.
     pub(crate) fn written_elsewhere(&self, key: &[u8], by: u64) {
-        let told = self.interests.tracking.lock().forget(key, by, &|id| self.clients.find(id));
-        self.post_all(told);
+        let notices = self.interests.tracking.lock().forget(key, by, &|id| self.clients.find(id));
+        self.post_all(notices);
     }
 
     pub(super) fn stale_here(&self, keys: &[(&[u8], u64)]) {
         if keys.is_empty() || self.interests.tracking.lock().count() == 0 {
             return;
         }
-        let told = self.interests.tracking.lock().changed(keys, &|id| self.clients.find(id));
-        self.post_all(told);
+        let notices = self.interests.tracking.lock().changed(keys, &|id| self.clients.find(id));
+        self.post_all(notices);
     }
 
     pub(super) fn all_stale_here(&self) {
-        let told = self.interests.tracking.lock().changed_all(&|id| self.clients.find(id));
-        self.post_all(told);
+        let notices = self.interests.tracking.lock().changed_all(&|id| self.clients.find(id));
+        self.post_all(notices);
     }
 
     /// All keys have gone at once.
