@@ -84,20 +84,20 @@ fn a_wall_clock_that_jumps_by_an_hour_loses_nothing_and_no_lease() {
             let name = &nodes[victim].name;
             let [long, short, new] = ["s:long:", "s:short:", "s:new:"].map(|prefix| key_of(&before, name, prefix));
             let mut wire = Wire::connect(&nodes[witness].gateway);
-            assert_eq!(wire.ask(&["SET", &long, "v", "PX", &(3 * HOUR_MS).to_string()]), "+OK\r\n");
-            assert_eq!(wire.ask(&["SET", &short, "v", "PX", &(HOUR_MS / 2).to_string()]), "+OK\r\n");
+            assert_eq!(wire.request(&["SET", &long, "v", "PX", &(3 * HOUR_MS).to_string()]), "+OK\r\n");
+            assert_eq!(wire.request(&["SET", &short, "v", "PX", &(HOUR_MS / 2).to_string()]), "+OK\r\n");
             let is_forwards = round % 2 == 0;
             longest_stall.store(0, SeqCst);
             jump(&lab, victim, if is_forwards { "+3600" } else { "-3600" });
             let ahead = ahead_ms(&lab, &nodes[victim]);
             assert!((ahead.abs() - HOUR_MS).abs() < HOUR_MS / 60, "{ahead} ms ahead");
             time_to_write(&nodes[witness].gateway, &key_of(&before, name, "s:probe:"));
-            let is_there = |wire: &mut Wire, key: &str| wire.ask(&["GET", key]) == "$1\r\nv\r\n";
+            let is_there = |wire: &mut Wire, key: &str| wire.request(&["GET", key]) == "$1\r\nv\r\n";
             assert!(is_there(&mut wire, &long), "three hours are not over");
             assert!(is_there(&mut wire, &short), "half an hour is not over either");
-            let left: i64 = wire.ask(&["PTTL", &short]).trim_matches([':', '\r', '\n']).parse().unwrap();
+            let left: i64 = wire.request(&["PTTL", &short]).trim_matches([':', '\r', '\n']).parse().unwrap();
             assert!((HOUR_MS / 2 - 60_000..=HOUR_MS / 2).contains(&left), "{left} ms are left");
-            assert_eq!(wire.ask(&["SET", &new, "v", "PX", "1000"]), "+OK\r\n");
+            assert_eq!(wire.request(&["SET", &new, "v", "PX", "1000"]), "+OK\r\n");
             assert!(is_there(&mut wire, &new));
             wait_until("a second by any clock", || (!is_there(&mut wire, &new)).then_some(()));
             pass(Duration::from_millis(4500), "three leases");
@@ -122,12 +122,12 @@ fn keys_live_as_long_as_they_were_given_on_nodes_whose_clocks_differ() {
         let mut wire = Wire::connect(&nodes[1].gateway);
         let keys: Vec<String> = (0..300).map(|number| format!("session:{ahead}:{number}")).collect();
         for key in &keys {
-            assert_eq!(wire.ask(&["SET", key, "v", "EX", "300"]), "+OK\r\n");
+            assert_eq!(wire.request(&["SET", key, "v", "EX", "300"]), "+OK\r\n");
         }
         let check = |what: &str| {
             let mut wire = Wire::connect(&nodes[1].gateway);
             for key in &keys {
-                let left: i64 = wire.ask(&["TTL", key]).trim_matches([':', '\r', '\n']).parse().unwrap();
+                let left: i64 = wire.request(&["TTL", key]).trim_matches([':', '\r', '\n']).parse().unwrap();
                 assert!((200..=300).contains(&left), "{what}, clock {ahead}: {key} has {left} s");
             }
         };

@@ -148,12 +148,12 @@ fn a_full_disk_leaves_a_gap_in_the_audit_log_and_keeps_nobody_waiting() {
     disk.fill();
     // A last page may have room for some lines still.
     wait_until("the audit log cannot be written", || {
-        assert_eq!(client.ask(&["FLUSHALL"]), "+OK\r\n");
+        assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
         node.log().contains("the audit log cannot be written").then_some(())
     });
     disk.free();
     let text = wait_until("it says how much is missing", || {
-        assert_eq!(client.ask(&["FLUSHALL"]), "+OK\r\n");
+        assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
         let text = std::fs::read_to_string(disk.path("audit.log")).unwrap();
         text.contains("\"event\":\"gap\"").then_some(text)
     });
@@ -171,13 +171,13 @@ fn a_snapshot_waits_for_room_and_clients_notice_nothing() {
     let words = disk.words();
     let node = lab.start_with(0, Path::Direct, &words.iter().map(String::as_str).collect::<Vec<_>>(), &[]);
     let (mut wire, value) = (Wire::connect(&node.gateway), "v".repeat(30_000));
-    (0..60).for_each(|n| assert_eq!(wire.ask(&["SET", &format!("k{n}"), &value]), "+OK\r\n"));
+    (0..60).for_each(|n| assert_eq!(wire.request(&["SET", &format!("k{n}"), &value]), "+OK\r\n"));
     let operation = || node.ok(&lab.home, &["op", "list", "-o", "json"]).json()["items"][0].clone();
     node.ok(&lab.home, &["snapshot", "create", "--to", &disk.dir.to_string_lossy(), "--rate", "1MiB/s", "--no-wait"]);
     disk.fill();
     let why = wait_until("it waits", || operation()["held"].as_str().map(String::from));
     assert!(why.contains("free") || why.contains("No space"), "{why}");
-    assert_eq!(wire.ask(&["STRLEN", "k7"]), ":30000\r\n");
+    assert_eq!(wire.request(&["STRLEN", "k7"]), ":30000\r\n");
     node.ok(&lab.home, &["namespace", "set", "later", "--prefix", "later:"]);
     disk.free();
     let folder = wait_until("it goes on", || {

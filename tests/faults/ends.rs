@@ -81,7 +81,7 @@ fn nothing_acknowledged_under_strong_is_lost_when_all_nodes_but_one_are_killed()
         victims.iter().for_each(|victim| send("KILL", nodes[*victim].process.id()));
         let mut wire = resp::Wire::connect(&nodes[round % 3].gateway);
         wait_until("one node alone serves nothing", || {
-            wire.ask(&["SET", "s:probe", "v"]).starts_with("-CLUSTERDOWN").then_some(())
+            wire.request(&["SET", "s:probe", "v"]).starts_with("-CLUSTERDOWN").then_some(())
         });
         for victim in victims {
             nodes[victim] = lab.start(victim, Path::Direct);

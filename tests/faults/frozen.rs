@@ -65,6 +65,6 @@ fn a_worker_that_stands_still_costs_its_node_what_it_serves() {
         drop(stopper.0.stdin.take());
         stopper.wait();
         wait_until_healthy(&lab.home, &nodes[0]);
-        assert_eq!(Wire::connect(&nodes[2].gateway).ask(&["PING"]), "+PONG\r\n");
+        assert_eq!(Wire::connect(&nodes[2].gateway).request(&["PING"]), "+PONG\r\n");
     }
 }

@@ -22,7 +22,7 @@ const REPLICAS: usize = 2;
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Killed,
-    AskedToStop,
+    GracefulStop,
     Stopped,
     Frozen(&'static str),
     CutFromPeers(&'static [Way]),
@@ -30,7 +30,7 @@ enum Fault {
 
 const FAULTS: [Fault; 8] = [
     Fault::Killed,
-    Fault::AskedToStop,
+    Fault::GracefulStop,
     Fault::Stopped,
     Fault::Frozen("worker-0"),
     Fault::Frozen("control"),
@@ -92,7 +92,7 @@ impl Site {
     fn begin(&self, fault: Fault, node: &mut Node) -> Option<Process> {
         match fault {
             Fault::Killed => send("KILL", node.process.id()),
-            Fault::AskedToStop => send("TERM", node.process.id()),
+            Fault::GracefulStop => send("TERM", node.process.id()),
             Fault::Stopped => send("STOP", node.process.id()),
             Fault::Frozen(thread) => return Some(stop_thread(&self.lab.home, node, thread)),
             Fault::CutFromPeers(ways) => ways.iter().for_each(|way| self.lab.net(node).cut(With::Peers, *way)),
@@ -102,7 +102,7 @@ impl Site {
 
     fn end(&self, fault: Fault, node: &mut Node, stopper: Option<Process>, other: &Node) {
         match fault {
-            Fault::Killed | Fault::AskedToStop => {
+            Fault::Killed | Fault::GracefulStop => {
                 node.process.wait();
                 let is_elsewhere = self.one_of(&[true, false]);
                 *node = self.start(self.lab.place(node), is_elsewhere, Some(other));

@@ -39,9 +39,9 @@ fn other_machines_are_served_once_there_is_a_password() {
     assert!(http("/healthz").starts_with("HTTP/1.1 200"));
     from_there(&["user", "passwd", "default"], "a password of some length");
     let mut wire = Wire::connect(gateway);
-    assert_eq!(wire.ask(&["GET", "a"]), "-NOAUTH Authentication required.\r\n");
-    assert_eq!(wire.ask(&["AUTH", "a password of some length"]), "+OK\r\n");
-    assert_eq!(wire.ask(&["GET", "a"]), "$1\r\n1\r\n");
+    assert_eq!(wire.request(&["GET", "a"]), "-NOAUTH Authentication required.\r\n");
+    assert_eq!(wire.request(&["AUTH", "a password of some length"]), "+OK\r\n");
+    assert_eq!(wire.request(&["GET", "a"]), "$1\r\n1\r\n");
     assert!(http("/v1/users").starts_with("HTTP/1.1 401") && http("/v1/users").contains("needs a login"));
     // From here a login is enough.
     let password = home.file("password", "a password of some length\n");
@@ -64,9 +64,9 @@ fn nodes_of_other_machines_join_by_a_token_without_a_word_of_trust() {
     };
     let first = start(0, &[]);
     assert!(first.log().contains("let in once links are encrypted: dcache cluster secure"), "{}", first.log());
-    let ask = |args: &[&str]| run(inside(0).args(["--endpoint", &first.control, "--yes"]).args(args));
+    let request = |args: &[&str]| run(inside(0).args(["--endpoint", &first.control, "--yes"]).args(args));
     let ok = |args: &[&str]| {
-        let outcome = ask(args);
+        let outcome = request(args);
         assert_eq!(outcome.code, 0, "{args:?}: {outcome:?}");
         outcome
     };
@@ -74,7 +74,7 @@ fn nodes_of_other_machines_join_by_a_token_without_a_word_of_trust() {
     // Named by somebody else, it stays whose it is.
     let second = start(1, &[]);
     let both = format!("name: two\nnodes: [\"{}\", \"{}\"]\n", first.peers, second.peers);
-    let refused = ask(&["cluster", "init", "-f", home.file("two.yaml", both).to_str().unwrap()]);
+    let refused = request(&["cluster", "init", "-f", home.file("two.yaml", both).to_str().unwrap()]);
     assert!(refused.code != 0 && refused.stderr.contains("started without --insecure"), "{refused:?}");
     send("TERM", second.process.id());
     drop(second);
@@ -84,7 +84,7 @@ fn nodes_of_other_machines_join_by_a_token_without_a_word_of_trust() {
     ok(&["cluster", "secure"]);
     let token = home.file("join.token", ok(&["cluster", "token", "create"]).stdout);
     let second = start(1, &["--join", &first.peers, "--token-file", token.to_str().unwrap()]);
-    wait_until("it is added", || (ask(&["cluster", "add"]).code == 0).then_some(()));
+    wait_until("it is added", || (request(&["cluster", "add"]).code == 0).then_some(()));
     let set = || run(inside(1).args(["--endpoint", &second.control, "set", "a", "1"]));
     wait_until("it serves", || (set().code == 0).then_some(()));
     assert_eq!(ok(&["get", "a"]).stdout, b"1");

@@ -12,19 +12,19 @@ fn tagged_keys(lab: &Lab, node: &Node) -> [String; 2] {
     let status = status(&lab.home, node);
     ["s:", "e:"].map(|prefix| {
         let key = key_of(&status, &node.name, prefix);
-        assert_eq!(Wire::connect(&node.gateway).ask(&["SET", &key, "old", "TAGS", "1", "t"]), "+OK\r\n");
+        assert_eq!(Wire::connect(&node.gateway).request(&["SET", &key, "old", "TAGS", "1", "t"]), "+OK\r\n");
         key
     })
 }
 
 fn invalidate(node: &Node, what: &str) {
     let (mut client, begun) = (Wire::connect(&node.gateway), Instant::now());
-    wait_until(what, || (client.ask(&["INVALIDATE", "TAG", "t"]) == "+OK\r\n").then_some(()));
+    wait_until(what, || (client.request(&["INVALIDATE", "TAG", "t"]) == "+OK\r\n").then_some(()));
     println!("{what}: answered after {:?}", begun.elapsed());
 }
 
 fn get(node: &Node, key: &str) -> String {
-    Wire::connect(&node.gateway).ask(&["GET", key])
+    Wire::connect(&node.gateway).request(&["GET", key])
 }
 
 #[test]

@@ -28,7 +28,7 @@ fn started(home: &Home, names: &[&str], args: &[&str]) -> Vec<Node> {
 fn joined(home: &Home, name: &str, nodes: &[Node], args: &[&str]) -> Node {
     let node = Node::start(home, name, &[args, &["--join", &nodes[0].peers]].concat());
     let mut wire = Wire::connect(&node.gateway);
-    wait_until("the newcomer answers", || (wire.ask(&["GET", "s:none"]) == "$-1\r\n").then_some(()));
+    wait_until("the newcomer answers", || (wire.request(&["GET", "s:none"]) == "$-1\r\n").then_some(()));
     node
 }
 
@@ -104,13 +104,13 @@ fn grow_and_shrink(replicas: usize) {
 fn operate(nodes: &[Node], kind: OperationKind, names: &[&str], replicas: usize) -> Plan {
     let stays = |node: &&Node| kind != OperationKind::Remove || !names.contains(&node.name.as_str());
     let admin = Admin::of(nodes.iter().filter(stays));
-    let before = (admin.ask(admin.control.partitions()).unwrap(), admin.held());
+    let before = (admin.call(admin.control.partitions()).unwrap(), admin.held());
     let (plan, operation) = admin.begin(kind, names, unbounded(8));
     is_least(&plan, replicas + 1);
     let done = admin.wait_done(operation.id);
     assert_eq!((done.moves_total, done.moves_done), (plan.moves.len() as u64, plan.moves.len() as u64), "{done:#?}");
     assert_eq!(done.notes, [], "nothing was taken back, nothing was waited for");
-    let after = (admin.ask(admin.control.partitions()).unwrap(), admin.held());
+    let after = (admin.call(admin.control.partitions()).unwrap(), admin.held());
     let primary = |table: &dcache_protocol::control::PartitionTable, number: usize| {
         table.primary[number].map(|place| table.nodes[usize::from(place)].clone()).unwrap()
     };
@@ -169,7 +169,7 @@ fn a_long_value_and_a_full_slot_move_and_other_keys_are_served_meanwhile() {
     let (long_key, slot) = (key_of(&status, "n1", "s:long:"), key_of(&status, "n1", "s:slot:"));
     let keys = number("DCACHE_MOVE_SLOT_KEYS", 20_000) as usize;
     let mut wire = Wire::connect(&nodes[1].gateway);
-    assert_eq!(wire.ask(&["SET", &long_key, &long]), "+OK\r\n");
+    assert_eq!(wire.request(&["SET", &long_key, &long]), "+OK\r\n");
     fill(&mut wire, &slot, keys);
     let admin = Admin::of(&nodes[1..]);
     admin.wait_healthy();
@@ -221,9 +221,9 @@ fn is_whole(wire: &mut Wire, key: &str, value: &str) {
 fn fill(wire: &mut Wire, slot: &str, keys: usize) {
     let numbers: Vec<usize> = (0..keys).collect();
     for some in numbers.chunks(500) {
-        let asked: Vec<u8> =
+        let requests: Vec<u8> =
             some.iter().flat_map(|n| request(&["SET", &of_slot(slot, *n), &format!("value {n}")])).collect();
-        wire.send(&asked);
+        wire.send(&requests);
         some.iter().for_each(|_| assert_eq!(wire.reply(), b"+OK\r\n"));
     }
 }
@@ -261,9 +261,9 @@ fn probe<T>(keys: &[String], addresses: &[String], moves: impl FnOnce() -> T) ->
                         turn += 1;
                         let (key, value) = (format!("{key}{{{key}}}{number}"), turn.to_string());
                         let began = Instant::now();
-                        assert_eq!(wire.ask(&["SET", &key, &value]), "+OK\r\n");
+                        assert_eq!(wire.request(&["SET", &key, &value]), "+OK\r\n");
                         let written = began.elapsed();
-                        assert_eq!(wire.ask(&["GET", &key]), format!("${}\r\n{value}\r\n", value.len()));
+                        assert_eq!(wire.request(&["GET", &key]), format!("${}\r\n{value}\r\n", value.len()));
                         let read = began.elapsed() - written;
                         let mut longest = longest.lock().unwrap();
                         *longest = (longest.0.max(written).max(read), longest.1 + 2);

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 const PARTITIONS: u16 = 64;
 
 /// How long an operation may take to be known.
-const ASK_AGAIN_AFTER: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 #[test]
 fn an_operation_goes_on_without_whoever_asked_for_it() {
@@ -65,7 +65,7 @@ fn kill_while_moving(what: &str, count: usize, replicas: usize, victims: impl Fn
     let mut nodes = formed_of(&home, first.iter().map(|name| Node::start(&home, name, &[])).collect(), &spec);
     nodes.push(Node::start(&home, newcomer, &["--join", &nodes[0].peers]));
     let mut wire = Wire::connect(&nodes[count - 1].gateway);
-    wait_until("the newcomer answers", || (wire.ask(&["GET", "s:none"]) == "$-1\r\n").then_some(()));
+    wait_until("the newcomer answers", || (wire.request(&["GET", "s:none"]) == "$-1\r\n").then_some(()));
     let mut dice = Dice(seed() * 1000 + what.len() as u64);
     survive_rounds(what, &home, &mut nodes, |round, nodes| {
         let admin = Admin::of(&*nodes);
@@ -74,7 +74,7 @@ fn kill_while_moving(what: &str, count: usize, replicas: usize, victims: impl Fn
         let kind = if holds { OperationKind::Drain } else { OperationKind::Add };
         wait_until("it is a member", || {
             let request = PlanRequest { nodes: vec![newcomer.clone()], ..PlanRequest::of(kind) };
-            admin.ask(admin.control.plan(&request)).ok()
+            admin.call(admin.control.plan(&request)).ok()
         });
         let begun = begin_and_go(&admin, &nodes[0], kind, newcomer);
         let point = dice.next() % (begun.moves_total * 3 / 4);
@@ -118,7 +118,7 @@ fn kill_while_moving(what: &str, count: usize, replicas: usize, victims: impl Fn
 /// The nodes are taken for down, if there are others enough to agree on that; `over`: and the operation has ended without them, or
 /// says that it waits.
 fn is_noticed(admin: &Admin, nodes: &[String], over: Option<dcache_protocol::operation::OperationId>) -> Option<()> {
-    let status = admin.ask(admin.control.cluster()).ok()?;
+    let status = admin.call(admin.control.cluster()).ok()?;
     let is_away = |name: &String| status.nodes.iter().any(|node| node.name == *name && !node.reachable);
     let is_down = |name: &String| {
         status.nodes.iter().any(|node| node.name == *name && node.state == dcache_protocol::NodeState::Down)
@@ -126,14 +126,14 @@ fn is_noticed(admin: &Admin, nodes: &[String], over: Option<dcache_protocol::ope
     let is_agreed = if status.quorum { nodes.iter().all(is_down) } else { nodes.iter().all(is_away) };
     let waits = |operation: OperationStatus| operation.state.is_over() || operation.held.is_some();
     let is_enough =
-        over.filter(|_| status.quorum).is_none_or(|id| admin.ask(admin.control.operation(id, false)).is_ok_and(waits));
+        over.filter(|_| status.quorum).is_none_or(|id| admin.call(admin.control.operation(id, false)).is_ok_and(waits));
     (is_agreed && is_enough).then_some(())
 }
 
 /// Starts it and is gone before the answer.
 fn begin_and_go(admin: &Admin, node: &Node, kind: OperationKind, name: &str) -> OperationStatus {
-    let before = admin.ask(admin.control.operations()).unwrap().first().map(|operation| operation.id);
-    let ask = || {
+    let before = admin.call(admin.control.operations()).unwrap().first().map(|operation| operation.id);
+    let request = || {
         let request = StartRequest { plan: admin.plan(kind, &[name]), pace: unbounded(3), force: Vec::new() };
         let body = serde_json::to_string(&request).unwrap();
         let mut stream = TcpStream::connect(&node.control).unwrap();
@@ -144,13 +144,13 @@ fn begin_and_go(admin: &Admin, node: &Node, kind: OperationKind, name: &str) -> 
         stream.write_all((head + &body).as_bytes()).unwrap();
         Instant::now()
     };
-    let mut asked = ask();
+    let mut output = request();
     wait_until("the operation is known", || {
-        let newest = admin.ask(admin.control.operations()).ok()?.into_iter().next();
+        let newest = admin.call(admin.control.operations()).ok()?.into_iter().next();
         let begun = newest.filter(|newest| Some(newest.id) != before);
         // A node that came back takes back what it served before, and a plan from before that is refused: who was gone did not hear it.
-        if begun.is_none() && asked.elapsed() > ASK_AGAIN_AFTER {
-            asked = ask();
+        if begun.is_none() && output.elapsed() > RETRY_DELAY {
+            output = request();
         }
         begun
     })

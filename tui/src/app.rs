@@ -1,15 +1,15 @@
 //! All state of the dashboard and how events change it. No terminal, no network, no clock: `update` is a function of the state
-//! and one event, drawing is a function of the state. Questions before changes of the cluster are in `app/ask.rs`, what happened
+//! and one event, drawing is a function of the state. Questions before changes of the cluster are in `app/prompt.rs`, what happened
 //! to it in `app/events.rs`.
 
-mod ask;
 mod curve;
 mod events;
+mod prompt;
 mod screen;
 
-pub use ask::{PendingChange, Stage};
 pub use curve::CurveView;
 pub use events::{SeenEvent, seen_of};
+pub use prompt::{PendingChange, Stage};
 pub use screen::Screen;
 
 use crate::event::{Event, KeyUsage, LoopEffect, PollResult, Wants};
@@ -165,7 +165,7 @@ pub struct App {
     pub usage: Option<UsagePoll>,
     pub curve: CurveView,
     /// The change that is asked about or under way.
-    pub ask: Option<PendingChange>,
+    pub prompt: Option<PendingChange>,
     /// One line about the last key, as why a place cannot be gone to.
     pub notice: Option<String>,
 }
@@ -210,7 +210,7 @@ impl App {
             operations_error: None,
             usage: None,
             curve: CurveView::default(),
-            ask: None,
+            prompt: None,
             notice: None,
         }
     }
@@ -326,8 +326,8 @@ impl App {
             self.typed(input, key);
             return LoopEffect::None;
         }
-        if is_typed && let Some(ask) = self.ask.take() {
-            return self.ask_key(ask, key);
+        if is_typed && let Some(prompt) = self.prompt.take() {
+            return self.handle_prompt_key(prompt, key);
         }
         let action = keymap::action(key, self.screen);
         if self.help && !matches!(action, Some(Action::Quit | Action::Suspend)) {
@@ -437,7 +437,7 @@ impl App {
             Action::ViewKeys => self.view = MapColouring::Keys,
             Action::ViewOwner => self.view = MapColouring::Owner,
             Action::Drain | Action::Failover | Action::PauseOperation | Action::CancelOperation => {
-                return self.ask(action);
+                return self.begin_change(action);
             }
         }
         LoopEffect::None

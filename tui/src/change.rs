@@ -1,5 +1,5 @@
 //! Changes of the cluster that can be asked for here: what each is called, what it would do, and the command line that does the
-//! same. Which keys lead to them is in `keymap.rs`, asking before in `app/ask.rs`, carrying them out in `fetch.rs`.
+//! same. Which keys lead to them is in `keymap.rs`, asking before in `app/prompt.rs`, carrying them out in `fetch.rs`.
 
 use crate::theme::Meaning;
 use dcache_protocol::control::{ClusterStatus, FailoverResult, NodeStatus};

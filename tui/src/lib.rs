@@ -135,7 +135,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
     let mut poll = Some(start(options, app.wants(), &recorder, opened));
     let mut poll_at = Instant::now();
     // What is asked for while a poll is under way may not be in it.
-    let mut is_asked_again = false;
+    let mut is_repeated = false;
     let mut calls: JoinSet<ApiAnswer> = JoinSet::new();
     loop {
         let event = tokio::select! {
@@ -148,7 +148,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
                 Some(Err(error)) => return Err(error).context("reading keys"),
                 None => return Ok(left(&app, LeftBy::Terminate, recorder)),
             },
-            asked = signals.next() => match asked {
+            action = signals.next() => match action {
                 SignalAction::Interrupt => return Ok(left(&app, LeftBy::Interrupt, recorder)),
                 SignalAction::Terminate => return Ok(left(&app, LeftBy::Terminate, recorder)),
                 SignalAction::Suspend => {
@@ -162,7 +162,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
             },
             fetched = answer(&mut poll) => {
                 // The screen changed while the poll was under way: what it needs now is not in it.
-                let lacks = std::mem::take(&mut is_asked_again) || fetched.lacks(app.wants());
+                let lacks = std::mem::take(&mut is_repeated) || fetched.lacks(app.wants());
                 poll_at = if lacks { Instant::now() } else { Instant::now() + fetch::pause(options.refresh, app.failures + u32::from(fetched.cluster.is_err())).saturating_sub(Duration::from_millis(1)) };
                 if let Some(recorder) = &mut recorder {
                     recorder.note(&fetched);
@@ -177,7 +177,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
             LoopEffect::None | LoopEffect::Skip(_) => {}
             LoopEffect::FetchNow => {
                 poll_at = Instant::now();
-                is_asked_again = poll.is_some();
+                is_repeated = poll.is_some();
             }
             LoopEffect::Call(call) => {
                 calls.spawn(carry_out(options.control.clone().within(options.patience), call));
@@ -225,7 +225,7 @@ pub async fn record(options: Options) -> anyhow::Result<Left> {
             tokio::time::sleep(fetch::pause(options.refresh, failures)).await;
         };
         tokio::select! {
-            asked = signals.next() => match asked {
+            action = signals.next() => match action {
                 SignalAction::Interrupt => break LeftBy::Interrupt,
                 SignalAction::Terminate => break LeftBy::Terminate,
                 SignalAction::Suspend => signals::stop_here().context("stopping this process")?,
@@ -242,8 +242,8 @@ pub async fn record(options: Options) -> anyhow::Result<Left> {
 
 /// Its answer, also where the task that asks ends before it has one.
 async fn carry_out(control: Control, call: ApiCall) -> ApiAnswer {
-    let asked = tokio::spawn(fetch::call(control, call.clone()));
-    asked.await.unwrap_or_else(|error| call.failed(vec![error.to_string()]))
+    let action = tokio::spawn(fetch::call(control, call.clone()));
+    action.await.unwrap_or_else(|error| call.failed(vec![error.to_string()]))
 }
 
 /// The poll under way; never, when there is none.

@@ -119,8 +119,8 @@ async fn show(
                 Some(Err(error)) => return Err(error).context("reading keys"),
                 None => return Ok(LeftBy::Terminate),
             },
-            asked = signals.next() => {
-                match asked {
+            action = signals.next() => {
+                match action {
                     SignalAction::Interrupt => return Ok(LeftBy::Interrupt),
                     SignalAction::Terminate => return Ok(LeftBy::Terminate),
                     SignalAction::Suspend => suspend(terminal)?,

@@ -7,12 +7,12 @@
 //! below         one word of health
 //! ```
 
-mod ask;
 mod curve;
 mod events;
 mod keys;
 mod nodes;
 mod overview;
+mod prompt;
 mod rebalance;
 mod replication;
 mod slots;
@@ -51,7 +51,7 @@ pub fn draw(app: &App, frame: &mut Frame<'_>) {
     }
     if area.width < 60 || area.height < 15 {
         small(app, frame, area);
-        return app.ask.iter().for_each(|asked| ask::draw(app, asked, frame, area));
+        return app.prompt.iter().for_each(|prompt| prompt::draw(app, prompt, frame, area));
     }
     let [top, tabs, body, bottom] = split(area);
     frame.render_widget(header(app, top.width), top);
@@ -90,7 +90,7 @@ pub fn draw(app: &App, frame: &mut Frame<'_>) {
             area,
         );
     }
-    app.ask.iter().for_each(|asked| ask::draw(app, asked, frame, whole));
+    app.prompt.iter().for_each(|prompt| prompt::draw(app, prompt, frame, whole));
 }
 
 /// Header, tabs, body and footer.
@@ -284,8 +284,8 @@ fn footer(app: &App, width: usize) -> Line<'static> {
         }
         None => {}
     }
-    if let Some(asked) = &app.ask {
-        return Line::styled(format!(" {}", ask::keys(asked)), app.theme.style(Meaning::Dim));
+    if let Some(prompt) = &app.prompt {
+        return Line::styled(format!(" {}", prompt::keys(prompt)), app.theme.style(Meaning::Dim));
     }
     if let Some(notice) = &app.notice {
         return Line::styled(format!(" {notice}"), app.theme.style(Meaning::Look));

@@ -53,11 +53,11 @@ pub fn confirm(
     }
     let is_yes = match name {
         Some(name) => {
-            out.ask(&format!("{question}\nType {name} to go on: "));
+            out.prompt(&format!("{question}\nType {name} to go on: "));
             read_answer()? == name
         }
         None => {
-            out.ask(&format!("{question} [y/N] "));
+            out.prompt(&format!("{question} [y/N] "));
             matches!(read_answer()?.to_ascii_lowercase().as_str(), "y" | "yes")
         }
     };

@@ -127,7 +127,7 @@ impl Output {
     }
 
     /// A question, without a line end.
-    pub fn ask(&self, text: &str) {
+    pub fn prompt(&self, text: &str) {
         talk_bytes(render(text, self.colour_talk).as_bytes());
     }
 

@@ -73,8 +73,8 @@ async fn run_bench(app: &App, args: &Bench) -> Result<Exit> {
     }
     let at_once = usize::from(args.clients) * usize::from(args.pipeline) * args.size;
     if at_once > SENT_BYTES_MAX {
-        let (asked, most) = (format_size(at_once as u64), format_size(SENT_BYTES_MAX as u64));
-        return Err(CliError::usage(format!("clients would send {asked} at once, and {most} is the most"))
+        let (requested, most) = (format_size(at_once as u64), format_size(SENT_BYTES_MAX as u64));
+        return Err(CliError::usage(format!("clients would send {requested} at once, and {most} is the most"))
             .hint("fewer --clients, a shorter --pipeline, or a smaller --size"));
     }
     let before = args.compare.as_deref().map(BenchReport::load).transpose()?;
@@ -84,7 +84,7 @@ async fn run_bench(app: &App, args: &Bench) -> Result<Exit> {
     let mut gateway = GatewayClient::open(app, args.namespace.as_deref()).await?;
     let data = Dataset::new(gateway.prefix().unwrap_or_default(), args.keys, args.size, args.duration);
     gateway.check_inside(&data.name(0))?;
-    ask(app, &mut gateway, &data).await?;
+    confirm(app, &mut gateway, &data).await?;
     let mut signals = CliSignals::listen()?;
     let gateways = Arc::new(gateway.gateways().await);
     let plan = Arc::new(BenchPlan {
@@ -148,7 +148,7 @@ fn threads(clients: u16) -> u32 {
 }
 
 /// Asks before keys are written where others are, which may have to go for them.
-async fn ask(app: &App, gateway: &mut GatewayClient, data: &Dataset) -> Result<()> {
+async fn confirm(app: &App, gateway: &mut GatewayClient, data: &Dataset) -> Result<()> {
     let mut requests = Vec::new();
     for database in 0..DATABASES {
         requests.push(vec![b"SELECT".to_vec(), database.to_string().into_bytes()]);

@@ -127,12 +127,12 @@ async fn fill<'a>(app: &App, args: &Args, gateway: &mut GatewayClient, file: &mu
     });
     let shown = TransferProgress::start(&app.out, None);
     let mut selected = None;
-    while let Some(ask) = export.next_ask() {
-        if selected != Some(ask.database) {
-            gateway.call(&[&b"SELECT"[..], ask.database.to_string().as_bytes()]).await?;
-            selected = Some(ask.database);
+    while let Some(batch) = export.next_batch() {
+        if selected != Some(batch.database) {
+            gateway.call(&[&b"SELECT"[..], batch.database.to_string().as_bytes()]).await?;
+            selected = Some(batch.database);
         }
-        let replies = gateway.pipeline(&ask.requests).await?;
+        let replies = gateway.pipeline(&batch.requests).await?;
         export.take_replies(replies).map_err(|text| CliError::from_reply(&text))?;
         export.keep(|database, key| gateway.is_inside_of(database, key));
         let bytes = export.take_bytes();

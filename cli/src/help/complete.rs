@@ -20,9 +20,9 @@ const SHELLS: &[&dyn EnvCompleter] = &[&ColonBash, &Elvish, &Fish, &Powershell, 
 /// Answers a shell that asks for completions. `true`: this run is over.
 pub fn answer(tree: fn() -> Command) -> bool {
     let complete = CompleteEnv::with_factory(tree).var(VARIABLE).shells(Shells(SHELLS));
-    let asked = std::env::var_os(VARIABLE).is_some_and(|value| !value.is_empty() && value != "0");
+    let is_requested = std::env::var_os(VARIABLE).is_some_and(|value| !value.is_empty() && value != "0");
     // A completion that fails offers nothing; telling why would garble the line being typed.
-    complete.try_complete(std::env::args_os(), std::env::current_dir().ok().as_deref()).unwrap_or(asked)
+    complete.try_complete(std::env::args_os(), std::env::current_dir().ok().as_deref()).unwrap_or(is_requested)
 }
 
 /// The script a shell sources at its start. `program` is what it will run to get completions.

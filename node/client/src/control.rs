@@ -49,7 +49,7 @@ const LEARNED_MAX: usize = 64;
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Endpoints that are asked as well at one time.
-const ASKED_AT_ONCE: usize = 8;
+const MAX_CONCURRENT_ATTEMPTS: usize = 8;
 
 /// For how long an endpoint that answered is taken to be one that answers.
 const ANSWERS_FOR: Duration = Duration::from_secs(1);
@@ -486,11 +486,11 @@ impl Control {
         let deadline = Instant::now() + self.timeout;
         let mut expired = pin!(self.expire(deadline));
         if is_read {
-            return self.ask(path, deadline, expired).await;
+            return self.hedged_get(path, deadline, expired).await;
         }
         if !self.is_answered_lately() {
             // Finds an endpoint that answers, without anything being changed.
-            self.ask("/healthz", deadline, expired.as_mut()).await?;
+            self.hedged_get("/healthz", deadline, expired.as_mut()).await?;
         }
         self.change_once(method, path, body.unwrap_or_default(), deadline, expired).await
     }
@@ -503,7 +503,8 @@ impl Control {
         if self.scales_timeout {
             sleep_until((deadline - self.timeout / 2).into()).await;
             if self.known().failure_timeout.is_none()
-                && let Ok((endpoint, status, body)) = self.ask("/v1/node", deadline, sleep_until(deadline.into())).await
+                && let Ok((endpoint, status, body)) =
+                    self.hedged_get("/v1/node", deadline, sleep_until(deadline.into())).await
                 && let Ok(node) = decode(endpoint, status, &body)
             {
                 self.learn_failure_timeout(&node);
@@ -519,7 +520,12 @@ impl Control {
     }
 
     /// A read: of the endpoint that answered last, and of the others while it is silent.
-    async fn ask(&self, path: &str, deadline: Instant, expired: impl Future<Output = ()>) -> Result<HttpAnswer, Error> {
+    async fn hedged_get(
+        &self,
+        path: &str,
+        deadline: Instant,
+        expired: impl Future<Output = ()>,
+    ) -> Result<HttpAnswer, Error> {
         let mut expired = pin!(expired);
         let begun = Instant::now();
         let patience = PATIENCE.min(deadline.saturating_duration_since(begun) / 3);
@@ -528,7 +534,7 @@ impl Control {
         let mut tries: JoinSet<Tried> = JoinSet::new();
         let (mut silent, mut refused): (Vec<String>, Vec<(String, String)>) = (Vec::new(), Vec::new());
         let mut distrusted = None;
-        let mut ask = |tries: &mut JoinSet<Tried>, silent: &mut Vec<String>, count: usize| {
+        let mut start_attempt = |tries: &mut JoinSet<Tried>, silent: &mut Vec<String>, count: usize| {
             for endpoint in waiting.by_ref().take(count) {
                 silent.push(endpoint.clone());
                 let (control, path) = (self.clone(), path.to_string());
@@ -539,7 +545,7 @@ impl Control {
             }
             waiting.len() > 0
         };
-        let mut are_others_left = ask(&mut tries, &mut silent, 1);
+        let mut are_others_left = start_attempt(&mut tries, &mut silent, 1);
         loop {
             tokio::select! {
                 tried = tries.join_next() => match tried {
@@ -552,7 +558,7 @@ impl Control {
                         refused.push((short(&endpoint), root(&error)));
                         let why = Distrust::behind(&error);
                         distrusted = distrusted.or(why.map(|why| Error::Distrusted { endpoint: short(&endpoint), why }));
-                        are_others_left = ask(&mut tries, &mut silent, 1);
+                        are_others_left = start_attempt(&mut tries, &mut silent, 1);
                     }
                     // A try that panicked has no answer either.
                     Some(Err(_)) => {}
@@ -560,7 +566,7 @@ impl Control {
                 },
                 () = sleep_until(others_at.into()), if are_others_left => {
                     others_at = Instant::now() + patience;
-                    are_others_left = ask(&mut tries, &mut silent, ASKED_AT_ONCE);
+                    are_others_left = start_attempt(&mut tries, &mut silent, MAX_CONCURRENT_ATTEMPTS);
                 }
                 () = &mut expired => break,
             }

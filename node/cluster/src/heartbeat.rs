@@ -64,7 +64,7 @@ pub enum Input {
     /// Who leads the metadata log, as far as this node knows.
     Leadership { leader: Option<NodeId>, lead: Option<LeadingTerm> },
     /// Another node's heartbeat. The answer goes to whoever asked under this number.
-    Heard { ask: u64, cluster_id: NodeId, node: NodeRecord },
+    Heard { request_id: u64, cluster_id: NodeId, node: NodeRecord },
     /// Whether a majority still takes this node for the leader, asked for in that round, and if so the state that holds all
     /// that was agreed before.
     Confirmed { round: u64, upon: Option<Arc<Metadata>> },
@@ -93,7 +93,7 @@ pub enum HeartbeatOutput {
         round: u64,
     },
     Answer {
-        ask: u64,
+        request_id: u64,
         lease: Option<Epoch>,
     },
     /// This node's lease runs until then, by its own clock.
@@ -120,7 +120,7 @@ pub struct Heartbeats {
     waiting: Vec<PendingBeat>,
     confirming: Vec<PendingBeat>,
     round: u64,
-    asked_at: Option<Duration>,
+    requested_at: Option<Duration>,
     /// When the last confirmation began.
     round_at: Duration,
     led_since: Duration,
@@ -140,7 +140,7 @@ struct PendingBeat {
 
 #[derive(Clone, Copy, Debug)]
 enum Whose {
-    Another { ask: u64 },
+    Another { request_id: u64 },
     Mine { sent: Duration },
 }
 
@@ -159,7 +159,7 @@ impl Heartbeats {
             waiting: Vec::new(),
             confirming: Vec::new(),
             round: 0,
-            asked_at: None,
+            requested_at: None,
             round_at: Duration::ZERO,
             led_since: Duration::ZERO,
             confirmed_at: Duration::ZERO,
@@ -176,12 +176,12 @@ impl Heartbeats {
                 self.take_granted(out);
             }
             Input::Leadership { leader, lead } => self.leadership(now, leader, lead, out),
-            Input::Heard { ask, cluster_id, node } => {
+            Input::Heard { request_id, cluster_id, node } => {
                 let is_ours = self.metadata.cluster_id == Some(cluster_id);
                 if is_ours && self.waiting.len() < WAITING_MAX {
-                    self.heard(now, &node, Whose::Another { ask }, out);
+                    self.heard(now, &node, Whose::Another { request_id }, out);
                 } else {
-                    out.push(HeartbeatOutput::Answer { ask, lease: None });
+                    out.push(HeartbeatOutput::Answer { request_id, lease: None });
                 }
             }
             Input::Confirmed { round, upon } => self.confirmed(now, round, upon, out),
@@ -229,7 +229,7 @@ impl Heartbeats {
         if !self.metadata.is_formed() {
             return;
         }
-        if self.asked_at.is_some_and(|at| now.saturating_sub(at) > self.timeout().leader_confirmation()) {
+        if self.requested_at.is_some_and(|at| now.saturating_sub(at) > self.timeout().leader_confirmation()) {
             self.confirmed(now, self.round, None, out);
         }
         if is_fit && self.beat_at.is_none_or(|at| now.saturating_sub(at) + early >= HEARTBEAT_EVERY) {
@@ -302,16 +302,16 @@ impl Heartbeats {
         }
         let gathers =
             now.saturating_sub(self.round_at) + EARLY < GATHER && now.saturating_sub(self.led_since) > UNBATCHED_PERIOD;
-        if self.asked_at.is_none() && !self.waiting.is_empty() && !gathers {
+        if self.requested_at.is_none() && !self.waiting.is_empty() && !gathers {
             self.confirming = std::mem::take(&mut self.waiting);
             self.round += 1;
-            (self.asked_at, self.round_at) = (Some(now), now);
+            (self.requested_at, self.round_at) = (Some(now), now);
             out.push(HeartbeatOutput::Confirm { round: self.round });
         }
     }
 
     fn confirmed(&mut self, now: Duration, round: u64, upon: Option<Arc<Metadata>>, out: &mut Vec<HeartbeatOutput>) {
-        if round != self.round || self.asked_at.take().is_none() {
+        if round != self.round || self.requested_at.take().is_none() {
             return;
         }
         if upon.is_some() {
@@ -331,7 +331,9 @@ impl Heartbeats {
             let may = |upon: &&Metadata| self.membership.may_grant(*node, *incarnation, upon);
             let lease = upon.filter(may).map(|upon| upon.epoch);
             match (whose, lease) {
-                (Whose::Another { ask }, lease) => out.push(HeartbeatOutput::Answer { ask: *ask, lease }),
+                (Whose::Another { request_id }, lease) => {
+                    out.push(HeartbeatOutput::Answer { request_id: *request_id, lease })
+                }
                 (Whose::Mine { sent }, Some(epoch)) => self.granted(epoch, *sent, out),
                 (Whose::Mine { .. }, None) => {}
             }
@@ -401,8 +403,8 @@ mod tests {
         heartbeats
     }
 
-    fn heard(ask: u64, id: u64) -> Input {
-        Input::Heard { ask, cluster_id: NodeId(99), node: node(id) }
+    fn heard(request_id: u64, id: u64) -> Input {
+        Input::Heard { request_id, cluster_id: NodeId(99), node: node(id) }
     }
 
     #[test]
@@ -449,7 +451,7 @@ mod tests {
         let mut heartbeats = leader();
         assert_eq!(step(&mut heartbeats, 10, heard(1, 2)), [HeartbeatOutput::Confirm { round: 1 }]);
         assert_eq!(step(&mut heartbeats, 11, heard(2, 3)), [], "it came after the question");
-        let granted = |ask| HeartbeatOutput::Answer { ask, lease: Some(Epoch(1)) };
+        let granted = |request_id| HeartbeatOutput::Answer { request_id, lease: Some(Epoch(1)) };
         let out = step(&mut heartbeats, 12, Input::Confirmed { round: 1, upon: Some(cluster()) });
         assert_eq!(out, [granted(1), HeartbeatOutput::Confirm { round: 2 }]);
         assert_eq!(
@@ -464,7 +466,7 @@ mod tests {
     fn heartbeats_that_come_soon_after_one_another_are_confirmed_together() {
         let mut heartbeats = leader();
         let confirmed = |round| Input::Confirmed { round, upon: Some(cluster()) };
-        let granted = |ask| HeartbeatOutput::Answer { ask, lease: Some(Epoch(1)) };
+        let granted = |request_id| HeartbeatOutput::Answer { request_id, lease: Some(Epoch(1)) };
         assert_eq!(step(&mut heartbeats, 5000, heard(1, 2)), [HeartbeatOutput::Confirm { round: 1 }]);
         assert_eq!(step(&mut heartbeats, 5001, confirmed(1)), [granted(1)]);
         assert_eq!(step(&mut heartbeats, 5010, heard(2, 3)), []);
@@ -502,10 +504,10 @@ mod tests {
         assert_eq!(step(&mut heartbeats, 20, heard(1, 2)), []);
         let out = step(&mut heartbeats, 1500, TICKED);
         assert_eq!(out, [HeartbeatOutput::Confirm { round: 2 }], "no answer is a no");
-        let refused = [HeartbeatOutput::Answer { ask: 1, lease: None }];
+        let refused = [HeartbeatOutput::Answer { request_id: 1, lease: None }];
         assert_eq!(step(&mut heartbeats, 1510, Input::Confirmed { round: 2, upon: None })[..1], refused);
         step(&mut heartbeats, 1520, Input::Leadership { leader: None, lead: None });
-        assert_eq!(step(&mut heartbeats, 1530, heard(2, 2)), [HeartbeatOutput::Answer { ask: 2, lease: None }]);
+        assert_eq!(step(&mut heartbeats, 1530, heard(2, 2)), [HeartbeatOutput::Answer { request_id: 2, lease: None }]);
     }
 
     #[test]
@@ -532,8 +534,8 @@ mod tests {
         let mut heartbeats = leader();
         step(&mut heartbeats, 1000, heard(1, 2));
         step(&mut heartbeats, 1000, Input::Confirmed { round: 1, upon: Some(cluster()) });
-        let stranger = Input::Heard { ask: 2, cluster_id: NodeId(98), node: node(3) };
-        assert_eq!(step(&mut heartbeats, 1000, stranger), [HeartbeatOutput::Answer { ask: 2, lease: None }]);
+        let stranger = Input::Heard { request_id: 2, cluster_id: NodeId(98), node: node(3) };
+        assert_eq!(step(&mut heartbeats, 1000, stranger), [HeartbeatOutput::Answer { request_id: 2, lease: None }]);
         let out = step(&mut heartbeats, 1600, TICKED);
         let expire = HeartbeatOutput::Propose(Command::Expire { node: NodeId(3), incarnation: Incarnation(3) });
         assert!(out.contains(&expire), "{out:?}");

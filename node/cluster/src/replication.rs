@@ -625,7 +625,7 @@ impl Replica {
                 }
             }
             Body::GivenUp { attempt } if is_primarys && attempt == self.attempt => {
-                if let Some(answer) = self.ask_anew(out) {
+                if let Some(answer) = self.request_new_sync(out) {
                     out.push(ReplicaOutput::Send(from, self.message(answer)));
                 }
             }

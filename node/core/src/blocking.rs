@@ -42,8 +42,8 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::{NodeId, Slot, slot_in, slot_of};
 use parking_lot::Mutex;
-pub(crate) use peers::Asker;
 use peers::Registration;
+pub(crate) use peers::Requester;
 pub(crate) use serve::WaitedKey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -121,7 +121,7 @@ impl Waiter {
     }
 
     /// Has its connection ask again.
-    fn ask_again(&self) {
+    fn retry(&self) {
         self.standing.lock().again = true;
         self.client.wake();
     }
@@ -162,7 +162,7 @@ impl QueuePlace {
 enum Who {
     Own(Arc<Waiter>),
     /// Of this or another node's client, some of whose keys are elsewhere.
-    Asker(NodeId, u64),
+    Remote(NodeId, u64),
 }
 
 #[derive(Default)]
@@ -192,7 +192,7 @@ struct KeyQueues {
     /// Places by database.
     databases: BTreeMap<u16, usize>,
     own: BTreeMap<u64, Arc<Waiter>>,
-    askers: BTreeMap<(NodeId, u64), Registration>,
+    requesters: BTreeMap<(NodeId, u64), Registration>,
     /// Waiters that are gone, which others are to hear of.
     gone: BTreeMap<NodeId, Vec<u64>>,
     bytes: usize,
@@ -278,22 +278,22 @@ impl Waiters {
     }
 
     /// A client is about to wait. It has no place in a queue yet.
-    pub fn begin(self: &Arc<Self>, origin: Origin, asked: WaitRequest<'_>) -> Result<Blocked, WireError> {
-        let keys: Vec<Box<[u8]>> = asked.keys;
+    pub fn begin(self: &Arc<Self>, origin: Origin, request: WaitRequest<'_>) -> Result<Blocked, WireError> {
+        let keys: Vec<Box<[u8]>> = request.keys;
         if keys.len() > KEYS_MAX {
             return Err(WireError::Other(format!("ERR a client may wait for {KEYS_MAX} keys")));
         }
         let waiter = Arc::new(Waiter {
             token: self.next.fetch_add(1, Relaxed),
-            me: asked.me,
-            client: Arc::clone(asked.client),
-            listener_kind: asked.listener_kind,
+            me: request.me,
+            client: Arc::clone(request.client),
+            listener_kind: request.listener_kind,
             database: origin.database,
             version: origin.version,
             keys,
             placed: Mutex::default(),
             known_at: Mutex::default(),
-            request: Mutex::new(asked.request.into()),
+            request: Mutex::new(request.request.into()),
             standing: Mutex::new(WaiterState { is_busy: true, ..WaiterState::default() }),
         });
         self.queues.lock().own.insert(waiter.token, Arc::clone(&waiter));
@@ -375,7 +375,7 @@ impl Waiters {
         for waiter in waiters.iter().filter(|waiter| waiter.slots().any(has_moved)) {
             waiter.moved(next);
         }
-        self.follow_askers(next);
+        self.prune_requesters(next);
     }
 }
 
@@ -387,7 +387,7 @@ impl Waiter {
     /// Keys of it are, or may be, elsewhere.
     fn moved(&self, view: &View) {
         if self.listener_kind != ListenerKind::Cluster {
-            return self.ask_again();
+            return self.retry();
         }
         let Some(slot) = self.slots().next() else { return };
         match view.owner(slot) {
@@ -431,7 +431,7 @@ pub enum Waited {
     /// Its reply, and what that waits for.
     Done(Vec<u8>, Vec<Hold>),
     /// Other nodes are to be asked in its place.
-    Ask(Fanout),
+    Forward(Fanout),
 }
 
 impl fmt::Debug for Blocked {

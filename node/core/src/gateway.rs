@@ -76,7 +76,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Pause before it is tried again without news about who owns what.
-const ASK_AGAIN_EVERY: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The line on a link of what scripts ask. Those below are clients'; with more clients than that, some wait for each other's scripts.
 pub const SCRIPTS: u64 = (1 << 24) - 1;
@@ -351,7 +351,7 @@ impl Fanout {
         let result = match self.plan {
             FanoutPlan::Blocking(_) => match self.settle_blocking(node, replies, out, &mut holds) {
                 Ok(blocking::NextAttempt::Wait(blocked)) => return FanoutOutcome::Wait(blocked),
-                Ok(blocking::NextAttempt::Ask(fanout)) => Ok(Some(fanout)),
+                Ok(blocking::NextAttempt::Forward(fanout)) => Ok(Some(fanout)),
                 Ok(blocking::NextAttempt::Done) => Ok(None),
                 Err(error) => Err(error),
             },
@@ -438,9 +438,9 @@ impl Fanout {
         };
         *holds = held;
         let view = node.view();
-        let asked = AnsweredFanout { node, view: &view, parts: &parts, origin };
+        let completed = AnsweredFanout { node, view: &view, parts: &parts, origin };
         let reply = replies.into_iter().next();
-        trying.settle(node, origin, reply, |error| asked.explain(0, error), out, holds)
+        trying.settle(node, origin, reply, |error| completed.explain(0, error), out, holds)
     }
 
     /// Writes the reply, or answers what must be asked again.
@@ -453,24 +453,24 @@ impl Fanout {
     ) -> Result<Option<Fanout>, WireError> {
         let view = node.view();
         let Fanout { parts, plan, origin, holds: held, .. } = self;
-        let asked = AnsweredFanout { node, view: &view, parts: &parts, origin };
+        let completed = AnsweredFanout { node, view: &view, parts: &parts, origin };
         *holds = held;
         match plan {
-            FanoutPlan::Whole => asked.settle_whole(replies, out, holds),
-            FanoutPlan::Split { merge, pieces } => asked.settle_split(merge, pieces, replies, out, holds),
-            FanoutPlan::Everywhere(all) => asked.settle_everywhere(all, replies, out, holds),
+            FanoutPlan::Whole => completed.settle_whole(replies, out, holds),
+            FanoutPlan::Split { merge, pieces } => completed.settle_split(merge, pieces, replies, out, holds),
+            FanoutPlan::Everywhere(all) => completed.settle_everywhere(all, replies, out, holds),
             FanoutPlan::Cursor(page) => {
                 let reply = replies.into_iter().next().unwrap_or(Err(ForwardError::Unreachable));
-                asked.settle_page(page, reply, out)
+                completed.settle_page(page, reply, out)
             }
             FanoutPlan::WaitForReplicas(awaited) => Ok(awaited.settle(node, &view, origin, replies, out)),
-            FanoutPlan::InOrder(answers) => Ok(asked.settle_in_order(answers, replies, out, holds)),
-            FanoutPlan::Acted(spread) => Ok(asked.settle_spread(spread, &replies, out, holds)),
-            FanoutPlan::Script(running) => asked.settle_script(running, out, holds),
-            FanoutPlan::Search(search) => asked.settle_search(search, replies, out),
-            FanoutPlan::Fetched(fetched) => asked.settle_fetched(*fetched, replies, out, holds),
-            FanoutPlan::Watched(ask) => ask.settle(origin.database, replies, out).map(|()| None),
-            FanoutPlan::Marked(marking) => asked.settle_marked(*marking, &replies, out),
+            FanoutPlan::InOrder(answers) => Ok(completed.settle_in_order(answers, replies, out, holds)),
+            FanoutPlan::Acted(spread) => Ok(completed.settle_spread(spread, &replies, out, holds)),
+            FanoutPlan::Script(running) => completed.settle_script(running, out, holds),
+            FanoutPlan::Search(search) => completed.settle_search(search, replies, out),
+            FanoutPlan::Fetched(fetched) => completed.settle_fetched(*fetched, replies, out, holds),
+            FanoutPlan::Watched(watched) => watched.settle(origin.database, replies, out).map(|()| None),
+            FanoutPlan::Marked(marking) => completed.settle_marked(*marking, &replies, out),
             FanoutPlan::Broadcast(broadcast) => broadcast.settle(origin, replies, out).map(|()| None),
             FanoutPlan::Blocking(_) => Ok(None),
         }

@@ -189,7 +189,7 @@ impl Node {
     }
 
     /// What to ask another node for the marks it has; none: nothing is missing, or it has been asked.
-    pub(crate) fn question_for_marks(&self, of: NodeId) -> Option<Vec<u8>> {
+    pub(crate) fn invalidations_request(&self, of: NodeId) -> Option<Vec<u8>> {
         if !self.is_behind_marks() {
             return None;
         }
@@ -317,7 +317,7 @@ impl Node {
     /// Another node's request that is a [`PeerCommand::MarkVia`].
     pub(crate) fn mark_via(&self, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
         let to = args.get(1).and_then(dcache_keyspace::key::parse_cursor).ok_or(WireError::Syntax)?;
-        match self.marks.relays.ask(NodeId(to), args.get(2).ok_or(WireError::Syntax)?, self.now()) {
+        match self.marks.relays.request(NodeId(to), args.get(2).ok_or(WireError::Syntax)?, self.now()) {
             Some(reply) => out.extend_from_slice(&reply),
             None => {
                 self.interests.wake();

@@ -581,7 +581,8 @@ impl<'a> Item<'a> {
         }
         let now_ms = self.context.now_ms;
         let is_wanted = is_stale || is_due || found.note.state & AWAITED != 0;
-        let is_own = turn.unwrap_or_else(|| is_wanted && guard.ask_for_lease(0, self.key, self.namespace, now_ms));
+        let is_own =
+            turn.unwrap_or_else(|| is_wanted && guard.acquire_refresh_lease(0, self.key, self.namespace, now_ms));
         let is_others = !is_own && (is_wanted || guard.is_leased(0, self.key, now_ms));
         drop(guard);
         let marks = [(is_others, " Z"), (is_stale, " X"), (is_own, " W")];
@@ -714,7 +715,7 @@ impl<'a> Item<'a> {
         let keeps_lease = is_stale && guard.is_leased(0, self.key, self.context.now_ms);
         self.put(&mut guard, &value, note, expires_at_ms, "set")?;
         if keeps_lease {
-            guard.ask_for_lease(0, self.key, self.namespace, self.context.now_ms);
+            guard.acquire_refresh_lease(0, self.key, self.namespace, self.context.now_ms);
         }
         drop(guard);
         if !options.is_quiet {

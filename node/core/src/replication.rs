@@ -338,7 +338,7 @@ impl Journal for Replication {
         let Some((number, partition)) = self.of_slot(slot) else { return true };
         let mut ops = Vec::new();
         let mut tags_of_value = Tags::NONE;
-        let (namespace, key, effect, is_asked_for) = match change {
+        let (namespace, key, effect, is_selected) = match change {
             EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace } => {
                 tags_of_value = tags;
                 (namespace, hash, Effect::set((database, slot), key, value, expires_at_ms, &mut ops), true)
@@ -399,7 +399,7 @@ impl Journal for Replication {
         let Some(position) = self.append(number, partition, is_strong.then_some(key), None, effect) else {
             return false;
         };
-        if is_strong && is_asked_for {
+        if is_strong && is_selected {
             RECORDED.with_borrow_mut(|recorded| recorded.push((number, position)));
         }
         true

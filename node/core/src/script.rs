@@ -139,7 +139,7 @@ impl Scripts {
         }
     }
 
-    pub(crate) fn ask(&self, calls: impl Iterator<Item = Arc<RemoteCall>>) {
+    pub(crate) fn enqueue_calls(&self, calls: impl Iterator<Item = Arc<RemoteCall>>) {
         self.calls.lock().extend(calls);
     }
 

@@ -257,15 +257,15 @@ mod tests {
             set(&cluster, ahead_ms);
             pass(SECOND);
             assert_eq!(number(&mut client, "PTTL lock"), 59_000, "{ahead_ms}");
-            assert_eq!(client.ask("HPTTL hash FIELDS 1 f"), "*1|:59000|", "{ahead_ms}");
-            assert_eq!(client.ask("XAUTOCLAIM jobs g other 30000 0 JUSTID"), "*3|$3|0-0|*0|*0|", "it works on it");
+            assert_eq!(client.request("HPTTL hash FIELDS 1 f"), "*1|:59000|", "{ahead_ms}");
+            assert_eq!(client.request("XAUTOCLAIM jobs g other 30000 0 JUSTID"), "*3|$3|0-0|*0|*0|", "it works on it");
             pass(SECOND * 58);
             cluster.nodes[0].maintain(0, 1);
-            assert_eq!(client.ask("GET lock"), "$1|v|", "{ahead_ms}");
+            assert_eq!(client.request("GET lock"), "$1|v|", "{ahead_ms}");
             pass(SECOND);
             cluster.nodes[0].maintain(0, 1);
             assert_eq!(
-                (client.ask("GET lock"), client.ask("EXISTS hash")),
+                (client.request("GET lock"), client.request("EXISTS hash")),
                 ("$-1|".into(), ":0|".into()),
                 "{ahead_ms}"
             );
@@ -292,13 +292,13 @@ mod tests {
             for command in ["PTTL b", "PTTL c"] {
                 assert_eq!(number(&mut client, command), 5000, "{command}");
             }
-            assert_eq!(client.ask("HPTTL d FIELDS 1 f"), "*1|:5000|");
-            assert_eq!(client.ask("HPEXPIRETIME d FIELDS 1 f"), format!("*1|:{}|", now + 5000));
+            assert_eq!(client.request("HPTTL d FIELDS 1 f"), "*1|:5000|");
+            assert_eq!(client.request("HPEXPIRETIME d FIELDS 1 f"), format!("*1|:{}|", now + 5000));
             assert!(client.say("TIME").contains(&format!("\r\n{}\r\n", now / 1000)), "{}", client.say("TIME"));
             assert!(client.say("XADD s * f v").contains(&format!("\r\n{now}-0")));
             client.say("DEL s");
             client.say(&format!("SET e v PXAT {}", now - 1));
-            assert_eq!(client.ask("EXISTS e"), ":0|");
+            assert_eq!(client.request("EXISTS e"), ":0|");
         }
         set_clock_ahead(0);
     }
@@ -320,13 +320,13 @@ mod tests {
     fn a_wall_clock_that_leaps_ahead_costs_the_lease_and_all_that_were_asked_for_before() {
         let cluster = Cluster::new(1);
         let node = &cluster.nodes[0];
-        let asked = node.monotonic();
-        node.renew_lease(lease_end(asked, node.failure_timeout()));
+        let started = node.monotonic();
+        node.renew_lease(lease_end(started, node.failure_timeout()));
         assert!(node.has_lease(node.monotonic()));
         // Paused for 10 s: only the wall clock, which the host sets again, knows of it.
         set(&cluster, 10_000);
         assert!(!node.has_lease(node.monotonic()));
-        node.renew_lease(lease_end(asked, node.failure_timeout()));
+        node.renew_lease(lease_end(started, node.failure_timeout()));
         assert!(!node.has_lease(node.monotonic()), "an answer that was on its way");
         pass(Duration::from_millis(1));
         node.renew_lease(lease_end(node.monotonic(), node.failure_timeout()));

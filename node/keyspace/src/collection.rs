@@ -300,14 +300,14 @@ impl<'a> Context<'a> {
         &self,
         key: &[u8],
         value: Value,
-        asked_ms: Option<u64>,
+        requested_ms: Option<u64>,
         tags: NewTags,
     ) -> Result<(Guard<'a>, bool), WireError> {
         self.may_have_collections()?;
         let namespace = self.namespace_of(key);
         let mut guard = self.lock_with_room(key, namespace, ValueRef::from(&value).beside_key().len() + tags.room())?;
         let is_new = self.keyspace.events.are_watched() && guard.peek(self.database, key, self.now_ms).is_none();
-        let expires_at_ms = self.expiry_of_write(namespace, asked_ms);
+        let expires_at_ms = self.expiry_of_write(namespace, requested_ms);
         tags.give(self, &mut guard, key);
         let set = guard.set_value(self.database, key, value, expires_at_ms, namespace, self.now_ms);
         set.map_err(|(why, _)| refused(why))?;
@@ -372,9 +372,10 @@ impl<'a> ScanOptions<'a> {
             }
             let value = words.next().ok_or(WireError::Syntax)?;
             if is(word, "count") {
-                let asked = parse_integer(value).ok_or(WireError::NotInteger)?;
-                let asked = usize::try_from(asked).ok().filter(|asked| *asked > 0).ok_or(WireError::Syntax)?;
-                walk.count = asked.min(COUNT_MAX);
+                let requested = parse_integer(value).ok_or(WireError::NotInteger)?;
+                let requested =
+                    usize::try_from(requested).ok().filter(|requested| *requested > 0).ok_or(WireError::Syntax)?;
+                walk.count = requested.min(COUNT_MAX);
             } else if is(word, "match") {
                 walk.pattern = Some(value);
             } else {

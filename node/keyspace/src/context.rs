@@ -312,21 +312,21 @@ impl<'a> Context<'a> {
     /// When a write with this expiry, or none, expires: the namespace's default TTL fills in, its maximum cuts, and its
     /// jitter shortens.
     #[inline]
-    pub fn expiry_of_write(&self, namespace: NamespaceId, asked_ms: Option<u64>) -> Option<u64> {
+    pub fn expiry_of_write(&self, namespace: NamespaceId, requested_ms: Option<u64>) -> Option<u64> {
         let spec = self.namespace(namespace);
         let default = spec.default_ttl_ms.map(|ttl| self.now_ms.saturating_add(ttl));
-        let expires_at_ms = self.expiry_within(namespace, asked_ms.or(default))?;
+        let expires_at_ms = self.expiry_within(namespace, requested_ms.or(default))?;
         let Some(percent) = spec.ttl_jitter_percent else { return Some(expires_at_ms) };
         let most = (u128::from(expires_at_ms.saturating_sub(self.now_ms)) * u128::from(percent) / 100) as u64;
         Some(expires_at_ms - self.keyspace.random.draw() % (most + 1))
     }
 
     /// An expiry, or none, cut to the namespace's maximum TTL.
-    pub fn expiry_within(&self, namespace: NamespaceId, asked_ms: Option<u64>) -> Option<u64> {
+    pub fn expiry_within(&self, namespace: NamespaceId, requested_ms: Option<u64>) -> Option<u64> {
         let longest = self.namespace(namespace).max_ttl_ms.map(|ttl| self.now_ms.saturating_add(ttl));
-        match (asked_ms, longest) {
-            (Some(asked), Some(longest)) => Some(asked.min(longest)),
-            (asked, longest) => asked.or(longest),
+        match (requested_ms, longest) {
+            (Some(requested), Some(longest)) => Some(requested.min(longest)),
+            (requested, longest) => requested.or(longest),
         }
     }
 }

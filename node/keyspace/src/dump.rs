@@ -160,24 +160,24 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
     let ttl = u64::try_from(ttl).map_err(|_| error("Invalid TTL value, must be >= 0"))?;
     let (body, version) = body_of(payload).map_err(error)?;
     let value = restored(context, body, version).ok_or_else(|| error("Bad data format"))?;
-    let asked_ms = match (ttl, is_absolute) {
+    let requested_ms = match (ttl, is_absolute) {
         (0, _) => None,
         (at_ms, true) => Some(at_ms.saturating_add_signed(context.keyspace.unix.epoch_ms())),
         (ttl, false) => Some(context.now_ms.saturating_add(ttl)),
     };
-    match value.filter(|_| asked_ms.is_none_or(|at| at > context.now_ms)) {
+    match value.filter(|_| requested_ms.is_none_or(|at| at > context.now_ms)) {
         None => context.delete_for_nothing(key)?,
         Some(Value::String(text)) => {
             let namespace = context.namespace_of(key);
             let mut guard = context.lock_with_room(key, namespace, text.len() + tags.room())?;
-            let expires_at_ms = context.expiry_of_write(namespace, asked_ms);
+            let expires_at_ms = context.expiry_of_write(namespace, requested_ms);
             // If they were invalidated since, the value is stored and dead, as the one it came from.
             tags.give(context, &mut guard, key);
             context.put(&mut guard, key, ValueRef::String(&text), expires_at_ms, namespace)?;
             context.notify(EventClass::GENERIC, "restore", key);
         }
         Some(value) => {
-            let (_guard, is_new) = context.put_collection(key, value, asked_ms, tags)?;
+            let (_guard, is_new) = context.put_collection(key, value, requested_ms, tags)?;
             if is_new {
                 context.notify(EventClass::NEW, "new", key);
             }
@@ -185,9 +185,9 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
         }
     }
     let namespace = context.namespace_of(key);
-    if is_absolute && asked_ms.is_some() && context.namespace(namespace).ttl_jitter_percent.is_some() {
+    if is_absolute && requested_ms.is_some() && context.namespace(namespace).ttl_jitter_percent.is_some() {
         // The end of a value that was there before: it stays exact, as one that EXPIRE sets.
-        let expires_at_ms = context.expiry_within(namespace, asked_ms);
+        let expires_at_ms = context.expiry_within(namespace, requested_ms);
         context.lock(key).set_expiry(context.database, key, expires_at_ms, context.now_ms).map_err(refused)?;
     }
     if let Some(used) = used {

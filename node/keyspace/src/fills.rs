@@ -47,8 +47,13 @@ impl Context<'_> {
     }
 
     /// An expiry that a client asks for later cannot prolong the life of a value that may be old.
-    pub(crate) fn expiry_within_deadline(&self, guard: &Guard<'_>, key: &[u8], asked_ms: Option<u64>) -> Option<u64> {
-        sooner(asked_ms, self.fill(key).and_then(|fill| guard.fill_deadline(&fill)))
+    pub(crate) fn expiry_within_deadline(
+        &self,
+        guard: &Guard<'_>,
+        key: &[u8],
+        requested_ms: Option<u64>,
+    ) -> Option<u64> {
+        sooner(requested_ms, self.fill(key).and_then(|fill| guard.fill_deadline(&fill)))
     }
 
     /// See [`Guard::judge_stored`].

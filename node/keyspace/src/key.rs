@@ -205,9 +205,10 @@ pub fn scan(context: &mut Context<'_>) -> Result<(), WireError> {
         let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
         let value = words.next().ok_or(WireError::Syntax)?;
         if is("count") {
-            let asked = parse_integer(value).ok_or(WireError::NotInteger)?;
-            let asked = usize::try_from(asked).ok().filter(|asked| *asked > 0).ok_or(WireError::Syntax)?;
-            count = asked.min(SCAN_COUNT_MAX);
+            let requested = parse_integer(value).ok_or(WireError::NotInteger)?;
+            let requested =
+                usize::try_from(requested).ok().filter(|requested| *requested > 0).ok_or(WireError::Syntax)?;
+            count = requested.min(SCAN_COUNT_MAX);
         } else if is("match") {
             pattern = Some(value);
         } else if is("type") {

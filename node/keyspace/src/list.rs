@@ -308,11 +308,11 @@ pub fn lpos(context: &mut Context<'_>) -> Result<(), WireError> {
                 ));
             }
         } else if is(word, "count") {
-            let asked = parse_integer(value).ok_or_else(|| error("COUNT can't be negative"))?;
-            count = Some(usize::try_from(asked).map_err(|_| error("COUNT can't be negative"))?);
+            let requested = parse_integer(value).ok_or_else(|| error("COUNT can't be negative"))?;
+            count = Some(usize::try_from(requested).map_err(|_| error("COUNT can't be negative"))?);
         } else if is(word, "maxlen") {
-            let asked = parse_integer(value).ok_or_else(|| error("MAXLEN can't be negative"))?;
-            compared_max = usize::try_from(asked).map_err(|_| error("MAXLEN can't be negative"))?;
+            let requested = parse_integer(value).ok_or_else(|| error("MAXLEN can't be negative"))?;
+            compared_max = usize::try_from(requested).map_err(|_| error("MAXLEN can't be negative"))?;
         } else {
             return Err(WireError::Syntax);
         }

@@ -299,10 +299,10 @@ pub fn sintercard(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut words = rest.iter();
     while let Some(word) = words.next() {
         let value = words.next().filter(|_| is(word, "limit")).ok_or(WireError::Syntax)?;
-        let asked = parse_integer(value).ok_or_else(|| error("LIMIT can't be negative"))?;
-        limit = match usize::try_from(asked).map_err(|_| error("LIMIT can't be negative"))? {
+        let requested = parse_integer(value).ok_or_else(|| error("LIMIT can't be negative"))?;
+        limit = match usize::try_from(requested).map_err(|_| error("LIMIT can't be negative"))? {
             0 => usize::MAX,
-            asked => asked,
+            requested => requested,
         };
     }
     let members = join(context, context.args.iter().skip(2).take(count), SetOperation::Intersection, limit)?;

@@ -194,12 +194,12 @@ fn trim(edit: &mut Edit, (keep, precision): (Keep, Precision)) -> u64 {
     edit.trim_entries(keep, precision)
 }
 
-fn append(edit: &mut Edit, asked: NewId, now_ms: u64, fields: &[(&[u8], &[u8])]) -> Result<StreamId, WireError> {
+fn append(edit: &mut Edit, requested: NewId, now_ms: u64, fields: &[(&[u8], &[u8])]) -> Result<StreamId, WireError> {
     let stream = edit.stream();
     if stream.last_id() == StreamId::MAX {
         return Err(error("The stream has exhausted the last possible ID, unable to add more items"));
     }
-    let id = match asked {
+    let id = match requested {
         NewId::Any => stream.next_id(now_ms),
         NewId::Of(id) => Some(id),
         NewId::In(ms) => stream.next_id_in(ms),

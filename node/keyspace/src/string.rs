@@ -100,7 +100,7 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
         return Ok(());
     }
     let options = SetOptions::parse(context.args.from(SET_OPTIONS), OptionsOf::Set)?;
-    let asked_ms = options.expiry.at_ms(context, "set")?;
+    let requested_ms = options.expiry.at_ms(context, "set")?;
     let tags = options.tags.with_those_of(context, options.parts.map(|at| context.arg(SET_OPTIONS + at)))?;
     let namespace = context.namespace_of(key);
     let mut guard = context.lock_with_room(key, namespace, value.len() + tags.room())?;
@@ -133,7 +133,7 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
     if is_met {
         let expires_at_ms = match (&options.expiry, kept_ms) {
             (Expiry::Keep, Some(kept_ms)) => kept_ms,
-            _ => context.expiry_of_write(namespace, asked_ms),
+            _ => context.expiry_of_write(namespace, requested_ms),
         };
         let expires_at_ms = match options.lease {
             Some(_) => context.expiry_of_leased(&mut guard, key, expires_at_ms),
@@ -177,8 +177,8 @@ pub fn psetex(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 fn set_for(context: &mut Context<'_>, unit: TimeUnit, command: &'static str) -> Result<(), WireError> {
-    let asked_ms = Expiry::In(unit, context.arg(2)).at_ms(context, command)?;
-    store(context, context.arg(1), context.arg(3), asked_ms)?;
+    let requested_ms = Expiry::In(unit, context.arg(2)).at_ms(context, command)?;
+    store(context, context.arg(1), context.arg(3), requested_ms)?;
     context.notify(EventClass::GENERIC, "expire", context.arg(1));
     context.reply.ok();
     Ok(())
@@ -283,10 +283,10 @@ pub fn getex(context: &mut Context<'_>) -> Result<(), WireError> {
     };
     let value = string(entry.value())?;
     // Redis looks at the expiry only once there is a value to give it to.
-    let asked_ms = options.expiry.at_ms(context, "getex")?;
+    let requested_ms = options.expiry.at_ms(context, "getex")?;
     context.reply.bulk(value);
     if !matches!(options.expiry, Expiry::None) {
-        let expires_at_ms = context.expiry_within(namespace, asked_ms);
+        let expires_at_ms = context.expiry_within(namespace, requested_ms);
         context.expire(&mut guard, key, expires_at_ms)?;
         let event = if expires_at_ms.is_none() { "persist" } else { "expire" };
         context.notify(EventClass::GENERIC, context.event_of_expiry(expires_at_ms, event), key);
@@ -485,9 +485,9 @@ pub fn setrange(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Writes a whole new value under its own lock.
-fn store(context: &Context<'_>, key: &[u8], value: &[u8], asked_ms: Option<u64>) -> Result<(), WireError> {
+fn store(context: &Context<'_>, key: &[u8], value: &[u8], requested_ms: Option<u64>) -> Result<(), WireError> {
     let namespace = context.namespace_of(key);
-    let expires_at_ms = context.expiry_of_write(namespace, asked_ms);
+    let expires_at_ms = context.expiry_of_write(namespace, requested_ms);
     let mut guard = context.lock_with_room(key, namespace, value.len())?;
     guard.untag();
     put_whole(context, &mut guard, key, value, expires_at_ms, namespace)?;

@@ -134,7 +134,7 @@ impl Election {
         let LeaderDetector { raft, me, failure_timeout, .. } = &self.detector;
         let last = raft.data_metrics().borrow().last_log;
         let others: BTreeSet<RaftId> = voters.iter().flatten().copied().filter(|voter| *voter != me.0).collect();
-        let mut asked: FuturesUnordered<_> = others
+        let mut calls: FuturesUnordered<_> = others
             .iter()
             .map(|voter| async move {
                 let message = LogMessage::WouldVote { last };
@@ -155,7 +155,7 @@ impl Election {
         };
         // Who stands still is not waited for.
         while !is_majority(&granted) {
-            match asked.next().await {
+            match calls.next().await {
                 Some(voter) => granted.extend(voter),
                 None => return false,
             }

@@ -76,7 +76,7 @@ pub struct Export {
     /// The same, with about how many bytes they have.
     sized: VecDeque<(Vec<u8>, u64)>,
     /// Those whose values were asked for last.
-    asked: Vec<Vec<u8>>,
+    requested: Vec<Vec<u8>>,
     /// The one that is being read in parts.
     large: Option<LargeExport>,
     seen: HashSet<Vec<u8>>,
@@ -102,7 +102,7 @@ impl Export {
             cursor: Some(b"0".to_vec()),
             page: Vec::new(),
             sized: VecDeque::new(),
-            asked: Vec::new(),
+            requested: Vec::new(),
             large: None,
             seen: HashSet::new(),
             seen_in_order: VecDeque::new(),
@@ -119,7 +119,7 @@ impl Export {
     }
 
     /// What is to be asked next; none at the end.
-    pub fn next_ask(&mut self) -> Option<RequestBatch> {
+    pub fn next_batch(&mut self) -> Option<RequestBatch> {
         if self.at == ExportPhase::Libraries {
             return Some(RequestBatch { database: 0, requests: vec![words(&[b"FUNCTION", b"DUMP"])] });
         }
@@ -167,16 +167,16 @@ impl Export {
 
     fn values(&mut self) -> Vec<Vec<Vec<u8>>> {
         let mut bytes = 0;
-        self.asked.clear();
+        self.requested.clear();
         while let Some((key, size)) = self.sized.pop_front() {
-            if !self.asked.is_empty() && (bytes + size > BATCH_BYTES || self.asked.len() == BATCH_KEYS) {
+            if !self.requested.is_empty() && (bytes + size > BATCH_BYTES || self.requested.len() == BATCH_KEYS) {
                 self.sized.push_front((key, size));
                 break;
             }
             bytes += size;
-            self.asked.push(key);
+            self.requested.push(key);
         }
-        self.asked.iter().flat_map(|key| [words(&[b"DUMP", key]), words(&[b"PEXPIRETIME", key])]).collect()
+        self.requested.iter().flat_map(|key| [words(&[b"DUMP", key]), words(&[b"PEXPIRETIME", key])]).collect()
     }
 
     /// Takes the replies to what was asked last. The error says why there can be no whole file.
@@ -211,8 +211,8 @@ impl Export {
                 self.sized.extend(sized.filter_map(|(key, size)| Some((key, size?))));
             }
             ExportPhase::Values => {
-                let asked = std::mem::take(&mut self.asked);
-                for (key, pair) in asked.iter().zip(replies.as_chunks::<2>().0) {
+                let requested = std::mem::take(&mut self.requested);
+                for (key, pair) in requested.iter().zip(replies.as_chunks::<2>().0) {
                     match pair {
                         [Value::Bulk(payload), Value::Integer(at @ -1..)] => {
                             self.put(key, payload, u64::try_from(*at).ok())?;

@@ -325,7 +325,7 @@ fn a_file_has_what_was_answered_and_no_key_twice() {
     let mut export =
         Export::new(ExportFilter { databases: vec![0, 3], pattern: None, has_libraries: true, version: None });
     let mut file = Vec::new();
-    while let Some(RequestBatch { database, requests }) = export.next_ask() {
+    while let Some(RequestBatch { database, requests }) = export.next_batch() {
         let reply = |request: &Vec<Vec<u8>>| {
             let word = |at: usize| String::from_utf8(request[at].clone()).unwrap();
             match &word(0)[..] {
@@ -396,7 +396,7 @@ fn large_collections_are_read_in_parts() {
     let mut export = Export::streamed(vec![0]);
     export.take_replies(vec![Value::Bulk(of_libraries(std::iter::empty()))]).unwrap();
     let mut file = export.take_bytes();
-    while let Some(RequestBatch { requests, .. }) = export.next_ask() {
+    while let Some(RequestBatch { requests, .. }) = export.next_batch() {
         export.take_replies(requests.iter().map(|request| answers(request)).collect()).unwrap();
         file.extend(export.take_bytes());
     }

@@ -67,7 +67,7 @@ fn routes() -> Routes {
         .get(Role::View, "/v1/operations", operation_list)
         .get(Role::View, "/v1/operations/{id}", operation_show)
         .get(Role::View, "/metrics", metrics::metrics)
-        .ask(Role::View, "/v1/plan", plan)
+        .query(Role::View, "/v1/plan", plan)
         .post(Role::Operate, "/v1/operations", "operation.start", operation_start)
         .post(Role::Operate, "/v1/snapshots", "snapshot.create", snapshot_create)
         .put(Role::Operate, "/v1/operations/{id}/pace", "operation.pace", operation_pace)

@@ -24,8 +24,8 @@ fn a_node_is_measured_and_its_keys_stay_alone() {
     assert!(latency[0] > 0.0 && latency.is_sorted(), "{report}");
 
     let mut client = Wire::connect(&node.gateway);
-    assert_eq!(client.ask(&["DBSIZE"]), ":0\r\n");
-    assert_eq!(client.ask(&["SET", "own", "value"]), "+OK\r\n");
+    assert_eq!(client.request(&["DBSIZE"]), ":0\r\n");
+    assert_eq!(client.request(&["SET", "own", "value"]), "+OK\r\n");
     let second = ["bench", "--duration", "1s", "--keys", "10", "--rate", "100", "--zipf", "1", "--compare", saved];
     let unasked = node.run(&home, &second);
     assert!(
@@ -34,7 +34,10 @@ fn a_node_is_measured_and_its_keys_stay_alone() {
     );
     let compared = node.ok(&home, &[&second[..], &["--yes"]].concat());
     assert!(compared.text().contains("BEFORE") && compared.stderr.contains("settings differ"), "{compared:?}");
-    assert_eq!((client.ask(&["DBSIZE"]), client.ask(&["GET", "own"])), (":1\r\n".into(), "$5\r\nvalue\r\n".into()));
+    assert_eq!(
+        (client.request(&["DBSIZE"]), client.request(&["GET", "own"])),
+        (":1\r\n".into(), "$5\r\nvalue\r\n".into())
+    );
 }
 
 #[test]
@@ -45,14 +48,14 @@ fn an_interrupted_measurement_tells_what_it_has() {
     command.args(["bench", "--workload", "write", "--duration", "1h", "-o", "json"]);
     let mut bench = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut client = Wire::connect(&node.gateway);
-    wait_until("clients write", || (client.ask(&["DBSIZE"]) != ":0\r\n").then_some(()));
+    wait_until("clients write", || (client.request(&["DBSIZE"]) != ":0\r\n").then_some(()));
     send("INT", bench.id());
     let (text, talk) = (read_all(bench.stdout.take().unwrap()), read_all(bench.stderr.take().unwrap()));
     assert_eq!(code(bench.wait().unwrap()), 130, "{talk}");
     let report: serde_json::Value = serde_json::from_str(&text).unwrap();
     assert!(report["writes"].as_u64() > Some(0) && talk.contains("expire"), "{report}\n{talk}");
-    let key = client.ask(&["RANDOMKEY"]);
-    let time_to_live = client.ask(&["PTTL", key.lines().nth(1).unwrap()]);
+    let key = client.request(&["RANDOMKEY"]);
+    let time_to_live = client.request(&["PTTL", key.lines().nth(1).unwrap()]);
     assert!(time_to_live.trim_start_matches(':').trim_end().parse::<i64>().unwrap() > 0, "{time_to_live}");
 }
 

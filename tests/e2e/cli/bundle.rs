@@ -27,11 +27,11 @@ fn it_has_what_every_node_tells_and_no_key_value_or_password() {
     nodes[0].ok(&home, &["node", "log-level", "trace"]);
     let secrets = ["planted-key", "planted-value", "planted-password"];
     let mut wire = Wire::connect(&nodes[0].gateway);
-    assert_eq!(wire.ask(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]), "+OK\r\n");
-    assert_eq!(wire.ask(&["SET", secrets[0], secrets[1]]), "+OK\r\n");
-    assert!(wire.ask(&["INCR", secrets[0]]).starts_with("-ERR"));
-    assert_eq!(wire.ask(&["ACL", "SETUSER", "ana", "on", &format!(">{}", secrets[2]), "~*", "+@all"]), "+OK\r\n");
-    assert!(wire.ask(&["AUTH", "ana", "planted-password-typed-wrong"]).starts_with("-WRONGPASS"));
+    assert_eq!(wire.request(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]), "+OK\r\n");
+    assert_eq!(wire.request(&["SET", secrets[0], secrets[1]]), "+OK\r\n");
+    assert!(wire.request(&["INCR", secrets[0]]).starts_with("-ERR"));
+    assert_eq!(wire.request(&["ACL", "SETUSER", "ana", "on", &format!(">{}", secrets[2]), "~*", "+@all"]), "+OK\r\n");
+    assert!(wire.request(&["AUTH", "ana", "planted-password-typed-wrong"]).starts_with("-WRONGPASS"));
 
     let path = home.path().join("bundle.tar.gz");
     let out = path.to_string_lossy();

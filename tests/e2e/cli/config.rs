@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 /// What a client reads at a node.
 fn read(node: &Node, name: &str) -> String {
-    let reply = Wire::connect(&node.gateway).ask(&["CONFIG", "GET", name]);
+    let reply = Wire::connect(&node.gateway).request(&["CONFIG", "GET", name]);
     reply.lines().nth(4).unwrap_or_default().into()
 }
 
@@ -28,7 +28,7 @@ fn a_setting_holds_on_all_nodes_whoever_changes_it_and_can_be_taken_back() {
     // What a Redis client changes holds for all as well, and its parts of a setting leave the others as they were.
     let mut wire = Wire::connect(&nodes[2].gateway);
     assert_eq!(
-        wire.ask(&["CONFIG", "SET", "slowlog-max-len", "5", "client-output-buffer-limit", "pubsub 1mb 0 0"]),
+        wire.request(&["CONFIG", "SET", "slowlog-max-len", "5", "client-output-buffer-limit", "pubsub 1mb 0 0"]),
         "+OK\r\n"
     );
     for node in &nodes {
@@ -37,7 +37,7 @@ fn a_setting_holds_on_all_nodes_whoever_changes_it_and_can_be_taken_back() {
     }
     // Within a transaction nothing waits, and the others follow.
     for words in [&["MULTI"][..], &["CONFIG", "SET", "notify-keyspace-events", "KEA"], &["EXEC"]] {
-        wire.ask(words);
+        wire.request(words);
     }
     wait_until("every node publishes events", || {
         nodes.iter().all(|node| read(node, "notify-keyspace-events") == "AKE").then_some(())

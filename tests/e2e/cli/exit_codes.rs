@@ -79,9 +79,9 @@ fn a_question_nobody_can_answer_names_the_flag() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["namespace", "set", "s", "--prefix", "s:"]);
-    let asked = node.run(&home, &["namespace", "delete", "s"]);
-    assert_eq!(asked.code, 2, "{asked:?}");
-    assert!(asked.stderr.contains("--yes"), "{asked:?}");
+    let output = node.run(&home, &["namespace", "delete", "s"]);
+    assert_eq!(output.code, 2, "{output:?}");
+    assert!(output.stderr.contains("--yes"), "{output:?}");
     node.ok(&home, &["namespace", "delete", "s", "--yes"]);
 }
 
@@ -140,8 +140,8 @@ fn a_recovery_is_asked_of_the_node_that_was_named_and_of_no_other() {
         drop(listener);
         write!(stream, "HTTP/1.1 200 x\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len()).unwrap();
     });
-    let is_asked = Arc::new(AtomicBool::new(false));
-    let noted = is_asked.clone();
+    let is_requested = Arc::new(AtomicBool::new(false));
+    let noted = is_requested.clone();
     let other = fake::listen(move |_| noted.store(true, Relaxed));
     let outcome = home.run(&[
         "cluster",
@@ -159,7 +159,7 @@ fn a_recovery_is_asked_of_the_node_that_was_named_and_of_no_other() {
     answers_once.join().unwrap();
     assert!(outcome.stderr.contains("n1 goes on alone"), "{outcome:?}");
     // Whether the second connection was still taken decides if it may have happened.
-    assert!([4, 5].contains(&outcome.code) && !is_asked.load(Relaxed), "{outcome:?}");
+    assert!([4, 5].contains(&outcome.code) && !is_requested.load(Relaxed), "{outcome:?}");
 }
 
 #[test]

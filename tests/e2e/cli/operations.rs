@@ -52,12 +52,12 @@ fn checks(status: &Value) -> Vec<&str> {
 fn fill(node: &Node, keys: usize, bytes: usize) {
     let (mut wire, value) = (Wire::connect(&node.gateway), "x".repeat(bytes));
     for n in 0..keys {
-        assert_eq!(wire.ask(&["SET", &format!("key:{n}"), &value]), "+OK\r\n");
+        assert_eq!(wire.request(&["SET", &format!("key:{n}"), &value]), "+OK\r\n");
     }
 }
 
 fn count(node: &Node) -> String {
-    Wire::connect(&node.gateway).ask(&["DBSIZE"])
+    Wire::connect(&node.gateway).request(&["DBSIZE"])
 }
 
 /// On a terminal, which `script` gives it, with these words typed.
@@ -87,8 +87,8 @@ fn a_cluster_grows_and_shrinks_and_says_so_when_it_is_so_already() {
     assert!(shown.text().contains("would add n4") && shown.stderr.contains("no changes made"), "{shown:?}");
 
     // In a script an answer is needed.
-    let asked = first.run(&home, &["cluster", "add", "n4"]);
-    assert!(asked.code == 2 && asked.stderr.contains("--yes"), "{asked:?}");
+    let output = first.run(&home, &["cluster", "add", "n4"]);
+    assert!(output.code == 2 && output.stderr.contains("--yes"), "{output:?}");
     assert_eq!(first.ok(&home, &["op", "list", "-o", "name"]).text(), "");
     let unknown = first.run(&home, &["cluster", "add", "127.0.0.1:1", "--yes"]);
     assert!(unknown.code == 3 && unknown.stderr.contains("--join"), "{unknown:?}");
@@ -458,8 +458,8 @@ fn an_upgrade_tells_the_order_waits_and_is_left_as_it_is() {
     assert!(quiet.code == 10 && quiet.stdout.is_empty() && quiet.stderr.is_empty(), "{quiet:?}");
     let dry = upgrade(&["start", "--to", "99.0.0", "--dry-run"]);
     assert!(dry.code == 0 && dry.stderr.contains("no changes made") && dry.text().contains("RUNS"), "{dry:?}");
-    let asked = upgrade(&["start", "--to", "99.0.0"]);
-    assert!(asked.code == 2 && asked.stderr.contains("--yes"), "{asked:?}");
+    let output = upgrade(&["start", "--to", "99.0.0"]);
+    assert!(output.code == 2 && output.stderr.contains("--yes"), "{output:?}");
     let declined = at_a_terminal(&home, first, "cluster upgrade start --to 99.0.0", "n\n");
     assert!(declined.code == 11 && declined.text().contains("3 nodes hand over"), "{declined:?}");
     assert_eq!(first.ok(&home, &["op", "list", "-o", "name"]).text(), "", "nothing began");

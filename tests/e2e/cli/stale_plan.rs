@@ -7,8 +7,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread;
 
-/// Has `ask` talk to a control door, and `change` happen just before the first operation starts.
-fn with_change_before_start<T>(endpoint: &str, change: impl FnOnce() + Send, ask: impl FnOnce(&str) -> T) -> T {
+/// Has `request` talk to a control door, and `change` happen just before the first operation starts.
+fn with_change_before_start<T>(endpoint: &str, change: impl FnOnce() + Send, request: impl FnOnce(&str) -> T) -> T {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (change, is_over) = (Mutex::new(Some(change)), AtomicBool::new(false));
@@ -32,7 +32,7 @@ fn with_change_before_start<T>(endpoint: &str, change: impl FnOnce() + Send, ask
                 scope.spawn(move || std::io::copy(&mut answers, &mut client));
             }
         });
-        let answer = ask(&address);
+        let answer = request(&address);
         is_over.store(true, SeqCst);
         drop(TcpStream::connect(&address));
         answer

@@ -50,20 +50,20 @@ fn clients_wait_at_any_node_for_keys_of_any() {
             client.say(&format!("BLPOP {key} 0|PING|BRPOP {key} 30|"));
             until_waiting(node, 1);
             let mut pusher = Wire::to(&nodes[(at + 1) % 3].gateway);
-            pusher.ask(&format!("RPUSH {key} a"), ":1|");
+            pusher.request(&format!("RPUSH {key} a"), ":1|");
             client.hear(&(popped(&key, "a") + "+PONG|"), "served, and what it said behind that");
             until_waiting(node, 1);
-            pusher.ask(&format!("RPUSH {key} b"), ":1|");
+            pusher.request(&format!("RPUSH {key} b"), ":1|");
             client.hear(&popped(&key, "b"), "once more");
             let began = Instant::now();
-            client.ask(&format!("BZPOPMIN {key} 0.2"), "*-1|");
+            client.request(&format!("BZPOPMIN {key} 0.2"), "*-1|");
             assert!(began.elapsed() >= Duration::from_millis(200), "{:?}", began.elapsed());
             until_keys(&nodes[owner], 0);
         }
         let mut direct = Wire::to(&nodes[owner].cluster);
         direct.say(&format!("BLMOVE {key} {{{key}}}t LEFT RIGHT 0|"));
         until_waiting(&nodes[owner], 1);
-        Wire::to(&nodes[owner].cluster).ask(&format!("RPUSH {key} c"), ":1|");
+        Wire::to(&nodes[owner].cluster).request(&format!("RPUSH {key} c"), ":1|");
         direct.hear("$1|c|", "at the cluster door");
     }
     // Keys of several nodes, as a consumer of several queues has them.
@@ -72,10 +72,10 @@ fn clients_wait_at_any_node_for_keys_of_any() {
     for key in &keys {
         client.say(&format!("BRPOP {} 0|", keys.join(" ")));
         until_waiting(&nodes[0], 1);
-        Wire::to(&nodes[1].gateway).ask(&format!("LPUSH {key} x"), ":1|");
+        Wire::to(&nodes[1].gateway).request(&format!("LPUSH {key} x"), ":1|");
         client.hear(&popped(key, "x"), "whichever comes");
     }
-    client.ask(&format!("BRPOP {} 0.1", keys.join(" ")), "*-1|");
+    client.request(&format!("BRPOP {} 0.1", keys.join(" ")), "*-1|");
 }
 
 #[test]
@@ -94,20 +94,20 @@ fn who_leaves_takes_nothing() {
         until_waiting(node, 2);
         drop(gone);
         until_waiting(node, 1);
-        Wire::to(&node.gateway).ask(&format!("CLIENT KILL ID {id}"), ":1|");
+        Wire::to(&node.gateway).request(&format!("CLIENT KILL ID {id}"), ":1|");
         until_waiting(node, 0);
         assert_eq!(killed.rest(), "");
         until_keys(&nodes[1], 0);
         let mut pusher = Wire::to(&nodes[0].gateway);
-        pusher.ask(&format!("RPUSH {key} a"), ":1|");
-        pusher.ask(&format!("LPOP {key}"), "$1|a|");
-        pusher.ask("EXISTS never", ":0|");
+        pusher.request(&format!("RPUSH {key} a"), ":1|");
+        pusher.request(&format!("LPOP {key}"), "$1|a|");
+        pusher.request("EXISTS never", ":0|");
         let mut client = Wire::to(&node.gateway);
         client.say("CLIENT ID|");
         let id = client.integer();
         client.say(&format!("BLPOP {key} 0|"));
         until_waiting(node, 1);
-        Wire::to(&node.gateway).ask(&format!("CLIENT UNBLOCK {id} ERROR"), ":1|");
+        Wire::to(&node.gateway).request(&format!("CLIENT UNBLOCK {id} ERROR"), ":1|");
         client.hear("-UNBLOCKED client unblocked via CLIENT UNBLOCK|", "unblocked");
     }
 }
@@ -211,7 +211,7 @@ fn clients_wait_on_when_slots_are_handed_over_and_are_sent_there_at_the_cluster_
     assert!(moved.starts_with("-MOVED "), "{moved}");
     let mut pusher = Wire::to(&nodes[0].gateway);
     for item in ["a", "b", "c"] {
-        pusher.ask(&format!("RPUSH {key} {item}"), ":1|");
+        pusher.request(&format!("RPUSH {key} {item}"), ":1|");
         wait_until("somebody has it", || {
             pusher.say(&format!("LLEN {key}|"));
             (pusher.integer() == 0).then_some(())

@@ -17,16 +17,16 @@ fn a_client_that_reads_no_replies_is_closed_at_a_bound() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let mut other = Wire::connect(&node.gateway);
-    assert_eq!(other.ask(&["SET", "big", &"x".repeat(1 << 20)]), "+OK\r\n");
+    assert_eq!(other.request(&["SET", "big", &"x".repeat(1 << 20)]), "+OK\r\n");
     let before = resident_mib(node.process.id());
 
     let mut greedy = TcpStream::connect(&node.gateway).unwrap();
     greedy.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
-    let asked = request(&["GET", "big"]).repeat(1000);
+    let requests = request(&["GET", "big"]).repeat(1000);
     let mut peak = 0;
     wait_until("the greedy client is closed", || {
         peak = peak.max(resident_mib(node.process.id()));
-        match greedy.write(&asked) {
+        match greedy.write(&requests) {
             Err(error) if !matches!(error.kind(), std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut) => {
                 Some(())
             }
@@ -35,7 +35,7 @@ fn a_client_that_reads_no_replies_is_closed_at_a_bound() {
     });
     // 32 MiB is the bound at this memory; one reply more, the allocator's slack and the debug build's own come on top.
     assert!(peak < before + 128, "{before} MiB before, {peak} MiB at the peak");
-    assert_eq!(other.ask(&["PING"]), "+PONG\r\n", "others are served");
+    assert_eq!(other.request(&["PING"]), "+PONG\r\n", "others are served");
     wait_until("the log says so", || node.log().contains("left replies unread").then_some(()));
 }
 
@@ -55,7 +55,7 @@ fn ten_thousand_idle_clients_are_held() {
     }
     let mut other = Wire::connect(&node.gateway);
     wait_until("all are accepted", || {
-        let info = other.ask(&["INFO", "clients"]);
+        let info = other.request(&["INFO", "clients"]);
         info.contains(&format!("connected_clients:{}", wanted + 1)).then_some(())
     });
     for stream in idle.iter_mut().step_by(wanted / 100) {
@@ -95,5 +95,5 @@ fn broken_requests_are_answered_and_closed_without_harm() {
     let mut answer = Vec::new();
     let _ = peers.read_to_end(&mut answer);
     assert!(answer.is_empty(), "strangers at the peers door are told nothing");
-    assert_eq!(Wire::connect(&node.gateway).ask(&["PING"]), "+PONG\r\n");
+    assert_eq!(Wire::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
 }

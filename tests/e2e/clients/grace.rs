@@ -21,23 +21,23 @@ fn the_old_value_outlives_the_node_that_had_it() {
 
     let key = key_of(&status(&home, &nodes[0]), "n2", "page:");
     let mut clients = [&nodes[0], &nodes[2]].map(|node| Wire::connect(&node.gateway));
-    assert_eq!(clients[0].ask(&["SET", &key, "old", "PX", "300"]), "+OK\r\n");
-    wait_until("one client is to make the value anew", || (clients[0].ask(&["GET", &key]) == MISSED).then_some(()));
+    assert_eq!(clients[0].request(&["SET", &key, "old", "PX", "300"]), "+OK\r\n");
+    wait_until("one client is to make the value anew", || (clients[0].request(&["GET", &key]) == MISSED).then_some(()));
     for client in &mut clients {
-        assert_eq!(client.ask(&["GET", &key]), OLD);
-        assert_eq!(client.ask(&["EXISTS", &key]), ":0\r\n");
+        assert_eq!(client.request(&["GET", &key]), OLD);
+        assert_eq!(client.request(&["EXISTS", &key]), ":0\r\n");
     }
 
     send("KILL", nodes[1].process.id());
     // The next primary knows of no lease: one more client misses.
     let mut misses = 0;
     wait_until("the old value is read from another node", || {
-        let reply = clients[0].ask(&["GET", &key]);
+        let reply = clients[0].request(&["GET", &key]);
         misses += usize::from(reply == MISSED);
         (reply == OLD).then_some(())
     });
     assert_eq!(misses, 1);
-    assert_eq!(clients[1].ask(&["GET", &key]), OLD);
-    assert_eq!(clients[1].ask(&["SET", &key, "new", "EX", "100"]), "+OK\r\n");
-    assert_eq!(clients[0].ask(&["GET", &key]), "$3\r\nnew\r\n");
+    assert_eq!(clients[1].request(&["GET", &key]), OLD);
+    assert_eq!(clients[1].request(&["SET", &key, "new", "EX", "100"]), "+OK\r\n");
+    assert_eq!(clients[0].request(&["GET", &key]), "$3\r\nnew\r\n");
 }

@@ -26,7 +26,7 @@ pub mod wire {
         }
 
         /// Says a line and reads an answer of exactly this form.
-        pub fn ask(&mut self, line: &str, answer: &str) {
+        pub fn request(&mut self, line: &str, answer: &str) {
             self.say(&format!("{line}|"));
             self.hear(answer, line);
         }
@@ -92,12 +92,12 @@ fn messages_reach_every_subscriber_through_any_node_and_both_doors() {
     let nodes = three(&home, &[]);
     let mut old = Wire::to(&nodes[0].gateway);
     let mut new = Wire::to(&nodes[1].cluster);
-    old.ask("SUBSCRIBE news", "*3|$9|subscribe|$4|news|:1|");
+    old.request("SUBSCRIBE news", "*3|$9|subscribe|$4|news|:1|");
     new.say("HELLO 3|");
     new.rest();
-    new.ask("PSUBSCRIBE n*", ">3|$10|psubscribe|$2|n*|:1|");
+    new.request("PSUBSCRIBE n*", ">3|$10|psubscribe|$2|n*|:1|");
     let mut publisher = Wire::to(&nodes[2].gateway);
-    publisher.ask("PUBLISH news hello", ":2|");
+    publisher.request("PUBLISH news hello", ":2|");
     old.hear("*3|$7|message|$4|news|$5|hello|", "the first message");
     new.hear(">4|$8|pmessage|$2|n*|$4|news|$5|hello|", "the first message");
     // Messages come in the order in which one client sent them, and none is missing.
@@ -116,7 +116,7 @@ fn a_client_that_waits_is_told_what_became_stale_and_before_its_answer() {
     let (mut waiting, mut other) = (Wire::to(&node.gateway), Wire::to(&node.gateway));
     waiting.say("HELLO 3|");
     waiting.rest();
-    waiting.ask("CLIENT TRACKING ON", "+OK|");
+    waiting.request("CLIENT TRACKING ON", "+OK|");
     let stale = |key: &str| format!(">2|$10|invalidate|*1|${}|{key}|", key.len());
     let keys: Vec<String> = (0..3000).map(|n| format!("key:{n}")).collect();
     for round in 0..3 {
@@ -128,7 +128,7 @@ fn a_client_that_waits_is_told_what_became_stale_and_before_its_answer() {
             other.say("INFO clients|");
             other.rest().contains("blocked_clients:1").then_some(())
         });
-        other.ask(&format!("SET {} v", keys[0]), "+OK|");
+        other.request(&format!("SET {} v", keys[0]), "+OK|");
         waiting.hear(&stale(&keys[0]), "told while it waits");
         let writes: String = keys[1..].iter().map(|key| format!("SET {key} v|")).collect();
         other.say(&format!("{writes}LPUSH queue job|"));
@@ -143,13 +143,13 @@ fn what_happens_to_keys_is_told_at_every_node() {
     let home = Home::new();
     let nodes = three(&home, &[]);
     let mut client = Wire::to(&nodes[0].gateway);
-    client.ask("CONFIG SET notify-keyspace-events KEA", "+OK|");
+    client.request("CONFIG SET notify-keyspace-events KEA", "+OK|");
     let mut listener = Wire::to(&nodes[1].gateway);
-    listener.ask("PSUBSCRIBE __keyevent@0__:*", "*3|$10|psubscribe|$16|__keyevent@0__:*|:1|");
+    listener.request("PSUBSCRIBE __keyevent@0__:*", "*3|$10|psubscribe|$16|__keyevent@0__:*|:1|");
     let status = status(&home, &nodes[0]);
     for name in ["n1", "n2", "n3"] {
         let key = key_of(&status, name, "k");
-        client.ask(&format!("SET {key} v PX 100"), "+OK|");
+        client.request(&format!("SET {key} v PX 100"), "+OK|");
         let event = |event: &str| {
             let (channel, length) = (format!("__keyevent@0__:{event}"), key.len());
             format!("*4|$8|pmessage|$16|__keyevent@0__:*|${}|{channel}|${length}|{key}|", channel.len())
@@ -166,16 +166,16 @@ fn a_client_that_keeps_copies_hears_of_changes_at_other_nodes() {
     let mut writer = Wire::to(&nodes[1].gateway);
     reader.say("HELLO 3|");
     reader.rest();
-    reader.ask("CLIENT TRACKING ON", "+OK|");
+    reader.request("CLIENT TRACKING ON", "+OK|");
     let status = status(&home, &nodes[0]);
     for name in ["n1", "n2", "n3"] {
         let key = key_of(&status, name, "t");
-        reader.ask(&format!("GET {key}"), "_|");
-        writer.ask(&format!("SET {key} v"), "+OK|");
+        reader.request(&format!("GET {key}"), "_|");
+        writer.request(&format!("SET {key} v"), "+OK|");
         reader.hear(&format!(">2|$10|invalidate|*1|${}|{key}|", key.len()), name);
     }
     let key = key_of(&status, "n3", "lost");
-    reader.ask(&format!("GET {key}"), "_|");
+    reader.request(&format!("GET {key}"), "_|");
     nodes[2].process.0.kill().unwrap();
     reader.hear(&format!(">2|$10|invalidate|*1|${}|{key}|", key.len()), "its slot went elsewhere");
 }
@@ -205,9 +205,9 @@ fn transactions_run_whole_wherever_their_keys_are() {
         }
     });
     let mut client = Wire::to(&nodes[0].gateway);
-    client.ask(&format!("GET {one}"), "$3|300|");
-    client.ask(&format!("WATCH {one}"), "+OK|");
-    Wire::to(&nodes[2].gateway).ask(&format!("INCR {one}"), ":301|");
+    client.request(&format!("GET {one}"), "$3|300|");
+    client.request(&format!("WATCH {one}"), "+OK|");
+    Wire::to(&nodes[2].gateway).request(&format!("INCR {one}"), ":301|");
     client.say(&format!("MULTI|SET {one} 0|EXEC|"));
     client.hear("+OK|+QUEUED|*-1|", "it has changed");
 }
@@ -227,8 +227,8 @@ fn memcached_s_clients_use_the_same_keys_through_any_node() {
     for n in 0..20 {
         one.say(&format!("set key{n} 7 0 5|va{n:03}|"));
         one.hear("STORED|", "set");
-        two.ask(&format!("get key{n}"), &format!("VALUE key{n} 7 5|va{n:03}|END|"));
-        redis.ask(&format!("GET key{n}"), &format!("$5|va{n:03}|"));
+        two.request(&format!("get key{n}"), &format!("VALUE key{n} 7 5|va{n:03}|END|"));
+        redis.request(&format!("GET key{n}"), &format!("$5|va{n:03}|"));
     }
     two.say("get key1 none key2 key3|");
     two.hear("VALUE key1 7 5|va001|VALUE key2 7 5|va002|VALUE key3 7 5|va003|END|", "in the order of the keys");
@@ -236,7 +236,7 @@ fn memcached_s_clients_use_the_same_keys_through_any_node() {
     one.hear("VA 5 f7|va001|VA 0 t30 W||", "a token");
     two.say("mg new N30 v t|");
     two.hear("VA 0 t30 Z||", "somebody else has it");
-    one.ask("flush_all", "OK|");
+    one.request("flush_all", "OK|");
     wait_until("all is gone", || {
         let mut redis = Wire::to(&nodes[2].gateway);
         redis.say("DBSIZE|");
@@ -249,7 +249,7 @@ fn a_subscriber_that_does_not_read_is_ended_and_nobody_else() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let mut slow = Wire::to(&node.gateway);
-    slow.ask("SUBSCRIBE flood", "*3|$9|subscribe|$5|flood|:1|");
+    slow.request("SUBSCRIBE flood", "*3|$9|subscribe|$5|flood|:1|");
     let mut publisher = Wire::to(&node.gateway);
     let message = "x".repeat(1 << 20);
     let mut receivers = 1;
@@ -261,7 +261,7 @@ fn a_subscriber_that_does_not_read_is_ended_and_nobody_else() {
         }
     }
     assert_eq!(receivers, 0, "32 MiB wait at most, beside what the sockets hold");
-    publisher.ask("PING", "+PONG|");
+    publisher.request("PING", "+PONG|");
     publisher.say("INFO stats|");
     assert!(publisher.rest().contains("client_output_buffer_limit_disconnections:1|"));
 }
@@ -274,9 +274,9 @@ fn sharded_channels_end_where_their_slot_does() {
     let channel = key_of(&status, "n2", "shard");
     let length = channel.len();
     let mut subscriber = Wire::to(&nodes[1].cluster);
-    subscriber.ask(&format!("SSUBSCRIBE {channel}"), &format!("*3|$10|ssubscribe|${length}|{channel}|:1|"));
+    subscriber.request(&format!("SSUBSCRIBE {channel}"), &format!("*3|$10|ssubscribe|${length}|{channel}|:1|"));
     let mut plain = Wire::to(&nodes[0].gateway);
-    plain.ask(&format!("SPUBLISH {channel} hi"), ":1|");
+    plain.request(&format!("SPUBLISH {channel} hi"), ":1|");
     subscriber.hear(&format!("*3|$8|smessage|${length}|{channel}|$2|hi|"), "through another node");
     let mut wrong = Wire::to(&nodes[0].cluster);
     wrong.say(&format!("SSUBSCRIBE {channel}|"));

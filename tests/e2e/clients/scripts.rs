@@ -14,25 +14,25 @@ fn an_endless_script_keeps_nobody_waiting_on_other_slots_and_is_killed() {
     let node = Node::start(&home, "n1", &[]);
     let mut endless = Wire::connect(&node.gateway);
     let mut other = Wire::connect(&node.gateway);
-    assert_eq!(other.ask(&["CONFIG", "SET", "busy-reply-threshold", "300"]), "+OK\r\n");
+    assert_eq!(other.request(&["CONFIG", "SET", "busy-reply-threshold", "300"]), "+OK\r\n");
     endless.send(&request(&["EVAL", "while true do pcall(function() while true do end end) end", "1", "held"]));
     wait_until("the slot to be busy", || {
-        let reply = other.ask(&["GET", "held"]);
+        let reply = other.request(&["GET", "held"]);
         (reply == "-BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.\r\n")
             .then_some(())
     });
     let begun = Instant::now();
     for n in 0..1000 {
-        assert_eq!(other.ask(&["SET", &format!("free:{n}"), "1"]), "+OK\r\n");
+        assert_eq!(other.request(&["SET", &format!("free:{n}"), "1"]), "+OK\r\n");
         let keys = format!("free:{n}");
-        assert_eq!(other.ask(&["EVAL", "return redis.call('incr', KEYS[1])", "1", &keys]), ":2\r\n");
+        assert_eq!(other.request(&["EVAL", "return redis.call('incr', KEYS[1])", "1", &keys]), ":2\r\n");
     }
     assert!(begun.elapsed() < Duration::from_secs(8), "2000 requests took {:?}", begun.elapsed());
-    assert_eq!(other.ask(&["SCRIPT", "KILL"]), "+OK\r\n");
+    assert_eq!(other.request(&["SCRIPT", "KILL"]), "+OK\r\n");
     let reply = String::from_utf8(endless.reply()).unwrap();
     assert!(reply.starts_with("-ERR Script killed by user with SCRIPT KILL."), "{reply}");
-    assert_eq!(other.ask(&["SET", "held", "1"]), "+OK\r\n");
-    assert!(other.ask(&["SCRIPT", "KILL"]).starts_with("-NOTBUSY"));
+    assert_eq!(other.request(&["SET", "held", "1"]), "+OK\r\n");
+    assert!(other.request(&["SCRIPT", "KILL"]).starts_with("-NOTBUSY"));
 }
 
 #[test]
@@ -41,15 +41,15 @@ fn a_script_that_has_written_ends_at_the_time_limit() {
     let node = Node::start(&home, "n1", &[]);
     let mut endless = Wire::connect(&node.gateway);
     let mut other = Wire::connect(&node.gateway);
-    assert_eq!(other.ask(&["CONFIG", "SET", "script-time-max", "1500"]), "+OK\r\n");
+    assert_eq!(other.request(&["CONFIG", "SET", "script-time-max", "1500"]), "+OK\r\n");
     endless.send(&request(&["EVAL", "redis.call('set', KEYS[1], 1) while true do end", "1", "held"]));
     wait_until("the script to run", || {
-        let reply = other.ask(&["SCRIPT", "KILL"]);
+        let reply = other.request(&["SCRIPT", "KILL"]);
         reply.starts_with("-UNKILLABLE").then_some(())
     });
     let reply = String::from_utf8(endless.reply()).unwrap();
     assert!(reply.starts_with("-ERR Script stopped: it ran longer than script-time-max"), "{reply}");
-    assert_eq!(other.ask(&["GET", "held"]), "$1\r\n1\r\n");
+    assert_eq!(other.request(&["GET", "held"]), "$1\r\n1\r\n");
 }
 
 #[test]
@@ -63,15 +63,15 @@ fn scripts_run_where_their_keys_are_and_are_known_to_all() {
     let mut clients: Vec<Wire> = nodes.iter().map(|node| Wire::connect(&node.gateway)).collect();
     let script = "redis.call('set', KEYS[1], ARGV[1]) return redis.call('get', KEYS[1])";
     let keys = ["n1", "n2", "n3"].map(|name| key_of(&status, name, "scripted"));
-    assert_eq!(clients[0].ask(&["EVAL", script, "1", &keys[0], "by sum"]), "$6\r\nby sum\r\n");
-    let sum = clients[1].ask(&["SCRIPT", "LOAD", "return 'another'"]);
+    assert_eq!(clients[0].request(&["EVAL", script, "1", &keys[0], "by sum"]), "$6\r\nby sum\r\n");
+    let sum = clients[1].request(&["SCRIPT", "LOAD", "return 'another'"]);
     let sum = sum.split("\r\n").nth(1).unwrap().to_string();
-    assert_eq!(clients[2].ask(&["EVALSHA", &sum, "1", &keys[1]]), "$7\r\nanother\r\n");
-    let known = clients[0].ask(&["EVAL", "return redis.sha1hex(ARGV[1])", "0", script]);
+    assert_eq!(clients[2].request(&["EVALSHA", &sum, "1", &keys[1]]), "$7\r\nanother\r\n");
+    let known = clients[0].request(&["EVAL", "return redis.sha1hex(ARGV[1])", "0", script]);
     let known = known.split("\r\n").nth(1).unwrap().to_string();
     for client in &mut clients {
         for key in &keys {
-            assert_eq!(client.ask(&["EVALSHA", &known, "1", key, "by sum"]), "$6\r\nby sum\r\n");
+            assert_eq!(client.request(&["EVALSHA", &known, "1", key, "by sum"]), "$6\r\nby sum\r\n");
         }
     }
     // Scripts in a row are answered in their order, between other requests of the same client.
@@ -88,7 +88,7 @@ fn scripts_run_where_their_keys_are_and_are_known_to_all() {
         ]));
         all.extend(request(&["SET", key, &n.to_string()]));
     }
-    assert_eq!(clients[1].ask(&["DEL", &keys[0], &keys[1], &keys[2]]), ":3\r\n");
+    assert_eq!(clients[1].request(&["DEL", &keys[0], &keys[1], &keys[2]]), ":3\r\n");
     clients[1].send(&all);
     for n in 0..200usize {
         let text = n.to_string();
@@ -117,33 +117,33 @@ fn a_library_loaded_on_one_node_is_every_nodes_and_stays_after_a_restart() {
         )
     };
     let mut first = Wire::connect(&nodes[0].gateway);
-    assert_eq!(first.ask(&["FUNCTION", "LOAD", &library(1)]), "$8\r\ncounters\r\n");
+    assert_eq!(first.request(&["FUNCTION", "LOAD", &library(1)]), "$8\r\ncounters\r\n");
     // The node that answered knows it; the others hear of it in a moment.
-    assert_eq!(first.ask(&["FCALL", "count", "1", &keys[0]]), ":1\r\n");
+    assert_eq!(first.request(&["FCALL", "count", "1", &keys[0]]), ":1\r\n");
     let mut second = Wire::connect(&nodes[1].gateway);
     wait_until("the second node to know the function", || {
-        (first.ask(&["FCALL", "count", "1", &keys[1]]) == ":1\r\n").then_some(())
+        (first.request(&["FCALL", "count", "1", &keys[1]]) == ":1\r\n").then_some(())
     });
-    assert_eq!(second.ask(&["FCALL", "count", "1", &keys[1]]), ":2\r\n");
+    assert_eq!(second.request(&["FCALL", "count", "1", &keys[1]]), ":2\r\n");
     let exists = "-ERR Library 'counters' already exists\r\n";
-    assert_eq!(second.ask(&["FUNCTION", "LOAD", &library(1)]), exists);
+    assert_eq!(second.request(&["FUNCTION", "LOAD", &library(1)]), exists);
 
     stop(&mut nodes[2]);
     let restarted = nodes[2].again(&home, Path::new(dcache_harness::binary()));
     nodes[2] = restarted;
     let mut third = Wire::connect(&nodes[2].gateway);
     wait_until("the third node to serve", || {
-        let reply = third.ask(&["FCALL", "count", "1", &keys[2]]);
+        let reply = third.request(&["FCALL", "count", "1", &keys[2]]);
         reply.starts_with(':').then_some(())
     });
-    assert_eq!(third.ask(&["FUNCTION", "LOAD", "REPLACE", &library(10)]), "$8\r\ncounters\r\n");
+    assert_eq!(third.request(&["FUNCTION", "LOAD", "REPLACE", &library(10)]), "$8\r\ncounters\r\n");
     wait_until("the other nodes to have the new library", || {
-        let before: i64 = second.ask(&["GET", &keys[1]]).split("\r\n").nth(1).and_then(|text| text.parse().ok())?;
-        let after = first.ask(&["FCALL", "count", "1", &keys[1]]);
+        let before: i64 = second.request(&["GET", &keys[1]]).split("\r\n").nth(1).and_then(|text| text.parse().ok())?;
+        let after = first.request(&["FCALL", "count", "1", &keys[1]]);
         (after == format!(":{}\r\n", before + 10)).then_some(())
     });
-    assert_eq!(second.ask(&["FUNCTION", "FLUSH"]), "+OK\r\n");
-    assert_eq!(second.ask(&["FCALL", "count", "1", &keys[1]]), "-ERR Function not found\r\n");
+    assert_eq!(second.request(&["FUNCTION", "FLUSH"]), "+OK\r\n");
+    assert_eq!(second.request(&["FCALL", "count", "1", &keys[1]]), "-ERR Function not found\r\n");
 }
 
 #[test]
@@ -153,20 +153,20 @@ fn a_node_alone_keeps_its_libraries_and_kills_endless_functions() {
     let mut client = Wire::connect(&node.gateway);
     let library = "#!lua name=lib\nredis.register_function('endless', function() while true do end end)
 redis.register_function('one', function() return 1 end)";
-    assert_eq!(client.ask(&["FUNCTION", "LOAD", library]), "$3\r\nlib\r\n");
+    assert_eq!(client.request(&["FUNCTION", "LOAD", library]), "$3\r\nlib\r\n");
     stop(&mut node);
     let node = node.again(&home, Path::new(dcache_harness::binary()));
     let mut client = Wire::connect(&node.gateway);
-    assert_eq!(client.ask(&["FCALL", "one", "0"]), ":1\r\n");
-    assert_eq!(client.ask(&["SET", "held", "1"]), "+OK\r\n");
+    assert_eq!(client.request(&["FCALL", "one", "0"]), ":1\r\n");
+    assert_eq!(client.request(&["SET", "held", "1"]), "+OK\r\n");
     let late = "#!lua name=late\nwhile true do end";
     assert_eq!(
-        client.ask(&["FUNCTION", "LOAD", late]),
+        client.request(&["FUNCTION", "LOAD", late]),
         "-ERR Error registering functions: ERR FUNCTION LOAD timeout\r\n"
     );
     let mut endless = Wire::connect(&node.gateway);
     endless.send(&request(&["FCALL", "endless", "1", "held"]));
-    wait_until("it to run long and be killed", || (client.ask(&["FUNCTION", "KILL"]) == "+OK\r\n").then_some(()));
+    wait_until("it to run long and be killed", || (client.request(&["FUNCTION", "KILL"]) == "+OK\r\n").then_some(()));
     let reply = String::from_utf8(endless.reply()).unwrap();
     assert!(reply.starts_with("-ERR Script killed by user with FUNCTION KILL."), "{reply}");
 }
@@ -210,7 +210,7 @@ fn clients_whose_short_scripts_meet_on_a_few_keys_get_all_their_replies() {
         }
     };
     std::thread::scope(|scope| (0..CLIENTS).for_each(|client| _ = scope.spawn(move || count(client))));
-    assert_eq!(Wire::connect(&node.gateway).ask(&["GET", "k0"]), format!("$4\r\n{}\r\n", CLIENTS * PIPELINES * 2));
+    assert_eq!(Wire::connect(&node.gateway).request(&["GET", "k0"]), format!("$4\r\n{}\r\n", CLIENTS * PIPELINES * 2));
 }
 
 fn answers_in_order(address: &str, keys: &[String; 3]) {
@@ -218,7 +218,7 @@ fn answers_in_order(address: &str, keys: &[String; 3]) {
     let up = "return redis.call('incrby', KEYS[1], ARGV[1])";
     let shown = "return {KEYS[1], ARGV[1]}";
     for key in keys {
-        assert_eq!(client.ask(&["SET", key, "0"]), "+OK\r\n");
+        assert_eq!(client.request(&["SET", key, "0"]), "+OK\r\n");
     }
     let (mut sums, mut pipeline, mut expected) = ([0u64; 3], Vec::new(), Vec::new());
     for number in 1..=400u64 {
@@ -260,5 +260,5 @@ fn a_script_that_waits_by_the_clock_ends() {
     let node = Node::start(&home, "n1", &[]);
     let script = "local function now() local t = redis.call('TIME') return t[1] + t[2] / 1e6 end \
                   local later = now() + 0.05 while now() < later do end return 1";
-    assert_eq!(Wire::connect(&node.gateway).ask(&["EVAL", script, "0"]), ":1\r\n");
+    assert_eq!(Wire::connect(&node.gateway).request(&["EVAL", script, "0"]), ":1\r\n");
 }

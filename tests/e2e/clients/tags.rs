@@ -15,7 +15,7 @@ fn clients(nodes: &[Node]) -> Vec<Wire> {
 /// How many of these keys exist, asked through each node.
 fn there(clients: &mut [Wire], keys: &[String]) -> Vec<String> {
     let words: Vec<&str> = std::iter::once("EXISTS").chain(keys.iter().map(String::as_str)).collect();
-    clients.iter_mut().map(|client| client.ask(&words).trim().to_owned()).collect()
+    clients.iter_mut().map(|client| client.request(&words).trim().to_owned()).collect()
 }
 
 fn post(node: &Node, path: &str, body: &str) -> serde_json::Value {
@@ -37,9 +37,9 @@ fn one_invalidation_ends_values_on_all_nodes() {
     let keys: Vec<String> = (0..60).map(|number| format!("k{number}")).collect();
     for (number, key) in keys.iter().enumerate() {
         let tag = format!("half:{}", number % 2);
-        assert_eq!(clients[number % 3].ask(&["SET", key, "1", "TAGS", "2", "all", &tag]), OK);
+        assert_eq!(clients[number % 3].request(&["SET", key, "1", "TAGS", "2", "all", &tag]), OK);
     }
-    assert_eq!(clients[2].ask(&["INVALIDATE", "TAG", "half:1"]), OK);
+    assert_eq!(clients[2].request(&["INVALIDATE", "TAG", "half:1"]), OK);
     assert_eq!(there(&mut clients, &keys), [":30"; 3]);
 
     // Values of all types, and what is written after begins anew.
@@ -49,13 +49,13 @@ fn one_invalidation_ends_values_on_all_nodes() {
         ("s", ["SADD", "s", "a", "b"]),
         ("z", ["ZADD", "z", "1", "a"]),
     ] {
-        clients[0].ask(&write);
-        assert_eq!(clients[1].ask(&["TAG", "ADD", key, "late", "all"]), ":2\r\n");
-        assert_eq!(clients[2].ask(&["TAG", "HAS", key, "late", "other"]), ":1\r\n");
+        clients[0].request(&write);
+        assert_eq!(clients[1].request(&["TAG", "ADD", key, "late", "all"]), ":2\r\n");
+        assert_eq!(clients[2].request(&["TAG", "HAS", key, "late", "other"]), ":1\r\n");
     }
-    assert_eq!(clients[1].ask(&["INVALIDATE", "TAG", "late"]), OK);
-    assert_eq!(clients[0].ask(&["TYPE", "h"]), "+none\r\n");
-    assert_eq!(clients[2].ask(&["RPUSH", "l", "c"]), ":1\r\n");
+    assert_eq!(clients[1].request(&["INVALIDATE", "TAG", "late"]), OK);
+    assert_eq!(clients[0].request(&["TYPE", "h"]), "+none\r\n");
+    assert_eq!(clients[2].request(&["RPUSH", "l", "c"]), ":1\r\n");
 
     // By the command line, by the beginning of names, and by names.
     nodes[0].ok(&home, &["set", "page:1", "x", "--tag", "product:42"]);
@@ -63,10 +63,10 @@ fn one_invalidation_ends_values_on_all_nodes() {
     let said = nodes[2].ok(&home, &["invalidate", "--tag", "product:42", "-o", "json"]).json();
     assert_eq!((&said["kind"], &said["tags"]), (&"Invalidation".into(), &1.into()));
     assert_eq!(there(&mut clients, &["page:1".into(), "page:2".into()]), [":1"; 3]);
-    assert_eq!(clients[0].ask(&["INVALIDATE", "PREFIX", "page:"]), OK);
-    clients[1].ask(&["SET", "page:new", "x"]);
+    assert_eq!(clients[0].request(&["INVALIDATE", "PREFIX", "page:"]), OK);
+    clients[1].request(&["SET", "page:new", "x"]);
     assert_eq!(there(&mut clients, &["page:2".into(), "page:new".into()]), [":1"; 3]);
-    assert_eq!(clients[2].ask(&["INVALIDATE", "KEY", "page:new", "k0", "nosuch"]), OK);
+    assert_eq!(clients[2].request(&["INVALIDATE", "KEY", "page:new", "k0", "nosuch"]), OK);
     assert_eq!(there(&mut clients, &["page:new".into(), "k0".into()]), [":0"; 3]);
 }
 
@@ -76,14 +76,14 @@ fn tags_follow_from_names_also_of_keys_that_are_there() {
     let nodes = cluster(&home);
     let mut clients = clients(&nodes);
     let keys = ["page:product:42:nl", "page:product:42:be", "page:product:43:nl"].map(String::from);
-    keys.iter().for_each(|key| _ = clients[0].ask(&["SET", key, "x"]));
+    keys.iter().for_each(|key| _ = clients[0].request(&["SET", key, "x"]));
     let rule = "page:product:{id}:*=product:{id}";
     nodes[1].ok(&home, &["namespace", "set", "pages", "--prefix", "page:", "--tags", rule]);
     wait_until("all nodes know the rule", || {
         let knows = |node: &Node| node.run(&home, &["namespace", "show", "pages"]).code == 0;
         nodes.iter().all(knows).then_some(())
     });
-    assert_eq!(clients[2].ask(&["INVALIDATE", "TAG", "product:42"]), OK);
+    assert_eq!(clients[2].request(&["INVALIDATE", "TAG", "product:42"]), OK);
     assert_eq!(there(&mut clients, &keys[..2]), [":0"; 3]);
     assert_eq!(there(&mut clients, &keys[2..]), [":1"; 3]);
     let refused = nodes[0].run(&home, &["namespace", "set", "pages", "--tags", "page:{id}"]);
@@ -95,7 +95,7 @@ fn events_from_outside_invalidate_once() {
     let home = Home::new();
     let nodes = cluster(&home);
     let mut clients = clients(&nodes);
-    let mut set = |key: &str, tag: &str| assert_eq!(clients[0].ask(&["SET", key, "x", "TAGS", "1", tag]), OK);
+    let mut set = |key: &str, tag: &str| assert_eq!(clients[0].request(&["SET", key, "x", "TAGS", "1", tag]), OK);
     set("a", "t");
     let event = r#"{"tags":["t"],"keys":["b"],"prefixes":["page:"],"id":"evt-7"}"#;
     assert_eq!(post(&nodes[0], "/v1/invalidate", event)["wasDone"], false);
@@ -122,14 +122,16 @@ fn nothing_old_is_read_when_nodes_come_and_go() {
     let keys: Vec<String> = (0..60).map(|number| format!("k{number}")).collect();
     let fill = |clients: &mut [Wire]| {
         for (number, key) in keys.iter().enumerate() {
-            assert_eq!(clients[number % 2].ask(&["SET", key, "1", "TAGS", "1", "t"]), OK);
+            assert_eq!(clients[number % 2].request(&["SET", key, "1", "TAGS", "1", "t"]), OK);
         }
     };
     let mut two = clients(&nodes[..2]);
     fill(&mut two);
     send("KILL", nodes[2].process.id());
     // Whoever asks while it is not known to be down may be told to say it again.
-    wait_until("it is invalidated without the third", || (two[0].ask(&["INVALIDATE", "TAG", "t"]) == OK).then_some(()));
+    wait_until("it is invalidated without the third", || {
+        (two[0].request(&["INVALIDATE", "TAG", "t"]) == OK).then_some(())
+    });
     assert_eq!(there(&mut two, &keys), [":0"; 2]);
 
     nodes[2] = nodes[2].again(&home, dcache_harness::binary().as_ref());
@@ -137,7 +139,7 @@ fn nothing_old_is_read_when_nodes_come_and_go() {
     let mut all = clients(&nodes);
     assert_eq!(there(&mut all, &keys), [":0"; 3]);
     fill(&mut all);
-    assert_eq!(all[2].ask(&["INVALIDATE", "TAG", "t"]), OK);
+    assert_eq!(all[2].request(&["INVALIDATE", "TAG", "t"]), OK);
     assert_eq!(there(&mut all, &keys), [":0"; 3]);
 }
 
@@ -154,10 +156,10 @@ fn a_value_computed_before_its_invalidation_is_not_kept_where_the_namespace_says
         [("page:", "$-1\r\n"), ("other:", "$3\r\nold\r\n")].repeat(10).into_iter().enumerate()
     {
         let key = format!("{prefix}{number}");
-        assert_eq!(clients[0].ask(&["GET", &key]), "$-1\r\n");
-        clients[1].ask(&if number < 10 { vec!["INVALIDATE", "TAG", "t"] } else { vec!["DEL", &key] });
-        assert_eq!(clients[2].ask(&["SET", &key, "old", "TAGS", "1", "t"]), OK);
-        assert_eq!(clients[0].ask(&["GET", &key]), left, "{key}");
+        assert_eq!(clients[0].request(&["GET", &key]), "$-1\r\n");
+        clients[1].request(&if number < 10 { vec!["INVALIDATE", "TAG", "t"] } else { vec!["DEL", &key] });
+        assert_eq!(clients[2].request(&["SET", &key, "old", "TAGS", "1", "t"]), OK);
+        assert_eq!(clients[0].request(&["GET", &key]), left, "{key}");
     }
     let refused = nodes[0].run(&home, &["namespace", "set", "pages", "--fills", "1h"]);
     assert!(refused.code == 2 && refused.stderr.contains("`fills` is 100 ms to 10 minutes"), "{refused:?}");
@@ -169,12 +171,12 @@ fn clients_with_a_cache_of_their_own_are_told_of_what_nobody_reads() {
     let nodes = cluster(&home);
     let mut clients = clients(&nodes);
     let mut cached: Vec<String> = (0..30).map(|number| format!("k{number}")).collect();
-    clients[1].ask(&["SET", "part", "1", "TAGS", "1", "t"]);
-    cached.iter().for_each(|key| assert_eq!(clients[1].ask(&["SET", key, "1", "TAGSOF", "1", "part"]), OK));
-    clients[0].ask(&["HELLO", "3"]);
-    assert_eq!(clients[0].ask(&["CLIENT", "TRACKING", "ON"]), OK);
-    cached.iter().for_each(|key| assert_eq!(clients[0].ask(&["GET", key]), "$1\r\n1\r\n"));
-    assert_eq!(clients[2].ask(&["INVALIDATE", "TAG", "t"]), OK);
+    clients[1].request(&["SET", "part", "1", "TAGS", "1", "t"]);
+    cached.iter().for_each(|key| assert_eq!(clients[1].request(&["SET", key, "1", "TAGSOF", "1", "part"]), OK));
+    clients[0].request(&["HELLO", "3"]);
+    assert_eq!(clients[0].request(&["CLIENT", "TRACKING", "ON"]), OK);
+    cached.iter().for_each(|key| assert_eq!(clients[0].request(&["GET", key]), "$1\r\n1\r\n"));
+    assert_eq!(clients[2].request(&["INVALIDATE", "TAG", "t"]), OK);
     while !cached.is_empty() {
         let push = String::from_utf8(clients[0].reply()).unwrap();
         cached.retain(|key| !push.lines().any(|line| line == key));
@@ -188,10 +190,10 @@ fn values_that_were_written_after_their_invalidation_outlive_restarts() {
     let keys: Vec<String> = (0..300).map(|n| format!("s:{}:{n}", ["again", "once", "page"][n % 3])).collect();
     let mut wire = Wire::connect(&nodes[0].gateway);
     for restarted in [1, 2, 1] {
-        assert_eq!(wire.ask(&["INVALIDATE", "TAG", "again"]), OK);
-        assert_eq!(wire.ask(&["INVALIDATE", "PREFIX", "s:page:"]), OK);
+        assert_eq!(wire.request(&["INVALIDATE", "TAG", "again"]), OK);
+        assert_eq!(wire.request(&["INVALIDATE", "PREFIX", "s:page:"]), OK);
         for key in &keys {
-            assert_eq!(wire.ask(&["SET", key, "v", "TAGS", "1", key.split(':').nth(1).unwrap()]), OK);
+            assert_eq!(wire.request(&["SET", key, "v", "TAGS", "1", key.split(':').nth(1).unwrap()]), OK);
         }
         send("TERM", nodes[restarted].process.id());
         nodes[restarted].process.wait();
@@ -201,7 +203,7 @@ fn values_that_were_written_after_their_invalidation_outlive_restarts() {
             (status(&home, &nodes[0])["nodes"][restarted]["partitions"].as_u64()? > 250).then_some(())
         });
         wait_until_healthy(&home, &nodes[0]);
-        let is_there = |wire: &mut Wire, key: &String| wire.ask(&["EXISTS", key]) == ":1\r\n";
+        let is_there = |wire: &mut Wire, key: &String| wire.request(&["EXISTS", key]) == ":1\r\n";
         wait_until("all keys are there", || keys.iter().all(|key| is_there(&mut wire, key)).then_some(()));
     }
 }

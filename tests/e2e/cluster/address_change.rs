@@ -19,24 +19,24 @@ fn a_node_of_another_cluster_at_a_lost_ones_address_is_left_alone() {
     let before = status(&home, &nodes[0]);
     let keys: Vec<String> = (0..50).map(|n| key_of(&before, "n3", &format!("s:{n}:"))).collect();
     let mut here = Wire::connect(&nodes[0].gateway);
-    assert_eq!(here.ask(&["SET", &keys[0], "ours"]), OK);
+    assert_eq!(here.request(&["SET", &keys[0], "ours"]), OK);
     let lost = nodes.remove(2);
     let addresses = [&lost.gateway, &lost.cluster, &lost.control, &lost.peers].map(String::clone);
     kill(lost);
     let stranger = Node::start_at(&other, "alone", other.dcache(), addresses.each_ref().map(String::as_str), &[]);
     let mut there = Wire::connect(&stranger.gateway);
     for key in &keys {
-        assert_eq!(there.ask(&["SET", key, "theirs"]), OK);
+        assert_eq!(there.request(&["SET", key, "theirs"]), OK);
     }
     // From the first moment on: also while the lost node is not yet taken for down.
     for key in &keys {
-        let reply = here.ask(&["GET", key]);
+        let reply = here.request(&["GET", key]);
         assert!(!reply.contains("theirs"), "{reply}");
-        here.ask(&["SET", key, "written here"]);
+        here.request(&["SET", key, "written here"]);
     }
-    here.ask(&["FLUSHALL"]);
+    here.request(&["FLUSHALL"]);
     for key in &keys {
-        assert_eq!(there.ask(&["GET", key]), "$6\r\ntheirs\r\n", "nobody else may touch it");
+        assert_eq!(there.request(&["GET", key]), "$6\r\ntheirs\r\n", "nobody else may touch it");
     }
     let seen = wait_until("it is taken for down", || {
         let status = status(&home, &nodes[0]);
@@ -109,7 +109,7 @@ fn what_is_left_goes_on_after_most_voters_are_gone_for_good() {
     let mut nodes = cluster(&home);
     let mut wire = Wire::connect(&nodes[0].gateway);
     let key = key_of(&status(&home, &nodes[0]), "n1", "s:");
-    assert_eq!(wire.ask(&["SET", &key, "kept"]), OK);
+    assert_eq!(wire.request(&["SET", &key, "kept"]), OK);
     let early = nodes[0].run(&home, &["cluster", "recover", "--yes", "--confirm", "trio"]);
     assert_eq!(early.code, 7, "it has a quorum: {early:?}");
     nodes.drain(1..).for_each(kill);
@@ -125,7 +125,7 @@ fn what_is_left_goes_on_after_most_voters_are_gone_for_good() {
             (outcome.code == 0 || nodes[0].run(&home, &confirmed).code == 0).then_some(())
         });
     }
-    wait_until("it serves what it has", || (wire.ask(&["GET", &key]) == "$4\r\nkept\r\n").then_some(()));
+    wait_until("it serves what it has", || (wire.request(&["GET", &key]) == "$4\r\nkept\r\n").then_some(()));
     let newcomer = Node::start(&home, "n4", &["--join", &nodes[0].peers]);
     wait_until("the cluster grows again", || {
         let status = status(&home, &newcomer);

@@ -25,7 +25,7 @@ fn nodes_that_wait_for_a_cluster_can_be_made_one() {
     assert_ne!(refused.code, 0, "{refused:?}");
     nodes[0].ok(&home, &["cluster", "init", "-f", &spec(&home, &nodes), "--yes"]);
     let mut client = Wire::connect(&nodes[1].gateway);
-    wait_until("it serves", || (client.ask(&["SET", "a", "1"]) == "+OK\r\n").then_some(()));
+    wait_until("it serves", || (client.request(&["SET", "a", "1"]) == "+OK\r\n").then_some(()));
 }
 
 #[test]
@@ -40,6 +40,6 @@ fn whoever_makes_them_one_logs_in_where_there_is_a_password() {
     let login = ["--user", "default", "--password-file", &password];
     nodes[0].ok(&home, &[&["cluster", "init", "-f", &spec, "--yes"][..], &login].concat());
     let mut client = Wire::connect(&nodes[1].gateway);
-    wait_until("it serves", || client.ask(&["AUTH", "secret words"]).starts_with("+OK").then_some(()));
-    assert_eq!(client.ask(&["SET", "a", "1"]), "+OK\r\n");
+    wait_until("it serves", || client.request(&["AUTH", "secret words"]).starts_with("+OK").then_some(()));
+    assert_eq!(client.request(&["SET", "a", "1"]), "+OK\r\n");
 }

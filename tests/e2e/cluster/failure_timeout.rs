@@ -35,13 +35,13 @@ fn paused_node_keeps_its_partitions() {
     let (paused, other) = (&nodes[index], &nodes[(index + 1) % 3]);
     let key = key_of(&before, &paused.name, "k");
     let mut client = Wire::connect(&other.gateway);
-    assert_eq!(client.ask(&["SET", &key, "v"]), "+OK\r\n");
+    assert_eq!(client.request(&["SET", &key, "v"]), "+OK\r\n");
 
     send("STOP", paused.process.id());
     let since = Instant::now();
     std::thread::scope(|scope| {
         // Both requests need the paused node. The status request also outlasts the CLI's unscaled timeout of 10 s.
-        let read = scope.spawn(|| client.ask(&["GET", &key]));
+        let read = scope.spawn(|| client.request(&["GET", &key]));
         let during = scope.spawn(|| status(&home, other));
         wait_until("the node has been paused for seven default leases", || {
             assert!(!read.is_finished() && !during.is_finished(), "a request gave up on the paused node");

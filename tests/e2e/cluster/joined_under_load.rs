@@ -47,7 +47,7 @@ fn a_node_that_joins_under_large_writes_stops_nobody() {
         nodes.push(joined);
     });
     for node in &nodes {
-        assert_eq!(Wire::connect(&node.gateway).ask(&["PING"]), "+PONG\r\n");
+        assert_eq!(Wire::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
         assert!(health(node).starts_with("HTTP/1.1 200"), "{}: {}", node.name, health(node));
     }
 }

@@ -126,7 +126,7 @@ fn a_node_that_lost_its_data_directory_takes_its_place_again_under_its_name() {
     let mut nodes = cluster(&home);
     let mut wire = Wire::connect(&nodes[0].gateway);
     for n in 0..200 {
-        assert_eq!(wire.ask(&["SET", &format!("s:{n}"), "v"]), "+OK\r\n");
+        assert_eq!(wire.request(&["SET", &format!("s:{n}"), "v"]), "+OK\r\n");
     }
     let id_of = |node: &Node, name: &str| {
         let status = status(&home, node);
@@ -153,7 +153,7 @@ fn a_node_that_lost_its_data_directory_takes_its_place_again_under_its_name() {
     let mut wire = Wire::connect(&nodes[2].gateway);
     for n in 0..200 {
         wait_until("what was written is read", || {
-            (wire.ask(&["GET", &format!("s:{n}")]) == "$1\r\nv\r\n").then_some(())
+            (wire.request(&["GET", &format!("s:{n}")]) == "$1\r\nv\r\n").then_some(())
         });
     }
 }
@@ -172,7 +172,7 @@ fn what_a_failover_could_lose_is_shown_before_it() {
     // Keys of n1, some of which have their other copy on n2, until that is seen; before n2 is taken for down.
     let seen = wait_until("what is behind is shown", || {
         for n in 0..50 {
-            wire.ask(&["SET", &key_of(&before, "n1", &format!("e:{n}:")), "v"]);
+            wire.request(&["SET", &key_of(&before, "n1", &format!("e:{n}:")), "v"]);
         }
         let stats = stats();
         let is_behind = |replica: &serde_json::Value| replica["node"] == "n2" && replica["entries"].as_u64() > Some(0);
@@ -227,7 +227,8 @@ fn a_namespace_refuses_writes_while_fewer_copies_are_in_sync_than_it_asks_for() 
         .ok(&home, &["namespace", "set", "two", "--prefix", "two:", "--consistency", "strong", "--min-in-sync", "2"]);
     let mut wire = Wire::connect(&nodes[0].gateway);
     let keys: Vec<String> = (0..60).map(|n| format!("two:{n}")).collect();
-    let mut set_all = |value: &str| -> Vec<String> { keys.iter().map(|key| wire.ask(&["SET", key, value])).collect() };
+    let mut set_all =
+        |value: &str| -> Vec<String> { keys.iter().map(|key| wire.request(&["SET", key, value])).collect() };
     assert!(set_all("1").iter().all(|reply| reply == "+OK\r\n"));
     send("KILL", nodes[2].process.id());
     // Each round writes another value; what was refused in any is never read.
@@ -244,7 +245,7 @@ fn a_namespace_refuses_writes_while_fewer_copies_are_in_sync_than_it_asks_for() 
     });
     let mut wire = Wire::connect(&nodes[1].gateway);
     for (key, may_be) in keys.iter().zip(&may_be) {
-        let reply = wire.ask(&["GET", key]);
+        let reply = wire.request(&["GET", key]);
         let value: u64 = reply.split("\r\n").nth(1).unwrap().parse().unwrap();
         assert!(may_be.contains(&value), "{key} is {value}, of {may_be:?}: what is refused did not happen");
     }
@@ -274,15 +275,17 @@ fn in_a_minority_writes_stop_with_the_lease_unless_the_namespace_says_otherwise(
     let key = |prefix: &str| key_of(&before, "n1", prefix);
     let mut wire = Wire::connect(&nodes[0].cluster);
     for prefix in ["s:", "e:", "g:"] {
-        assert_eq!(wire.ask(&["SET", &key(prefix), "1"]), "+OK\r\n");
+        assert_eq!(wire.request(&["SET", &key(prefix), "1"]), "+OK\r\n");
     }
     in_a_minority(&nodes, &home);
-    wait_until("a strong read is refused", || wire.ask(&["GET", &key("s:")]).starts_with("-CLUSTERDOWN").then_some(()));
-    assert!(wire.ask(&["SET", &key("s:"), "2"]).starts_with("-CLUSTERDOWN"));
-    assert!(wire.ask(&["SET", &key("e:"), "2"]).starts_with("-CLUSTERDOWN"));
-    assert_eq!(wire.ask(&["GET", &key("e:")]), "$1\r\n1\r\n", "eventual reads go on");
-    assert_eq!(wire.ask(&["SET", &key("g:"), "2"]), "+OK\r\n");
-    assert_eq!(wire.ask(&["GET", &key("g:")]), "$1\r\n2\r\n");
+    wait_until("a strong read is refused", || {
+        wire.request(&["GET", &key("s:")]).starts_with("-CLUSTERDOWN").then_some(())
+    });
+    assert!(wire.request(&["SET", &key("s:"), "2"]).starts_with("-CLUSTERDOWN"));
+    assert!(wire.request(&["SET", &key("e:"), "2"]).starts_with("-CLUSTERDOWN"));
+    assert_eq!(wire.request(&["GET", &key("e:")]), "$1\r\n1\r\n", "eventual reads go on");
+    assert_eq!(wire.request(&["SET", &key("g:"), "2"]), "+OK\r\n");
+    assert_eq!(wire.request(&["GET", &key("g:")]), "$1\r\n2\r\n");
     for node in &nodes[1..] {
         send("CONT", node.process.id());
     }
@@ -293,7 +296,7 @@ fn in_a_minority_writes_stop_with_the_lease_unless_the_namespace_says_otherwise(
 }
 
 fn wire_set(node: &Node, key: &str) -> String {
-    Wire::connect(&node.gateway).ask(&["SET", key, "3"])
+    Wire::connect(&node.gateway).request(&["SET", key, "3"])
 }
 
 #[test]
@@ -307,29 +310,29 @@ fn reads_that_are_confirmed_answer_the_newest_and_wait_for_copies_that_do_not() 
     let before = status(&home, &nodes[0]);
     let mut wire = Wire::connect(&nodes[1].gateway);
     for n in 0..100 {
-        assert_eq!(wire.ask(&["SET", &format!("c:{n}"), &n.to_string()]), "+OK\r\n");
+        assert_eq!(wire.request(&["SET", &format!("c:{n}"), &n.to_string()]), "+OK\r\n");
     }
     for n in 0..100 {
         let value = n.to_string();
-        assert_eq!(wire.ask(&["GET", &format!("c:{n}")]), format!("${}\r\n{value}\r\n", value.len()));
-        assert_eq!(wire.ask(&["EXISTS", &format!("c:none{n}")]), ":0\r\n");
+        assert_eq!(wire.request(&["GET", &format!("c:{n}")]), format!("${}\r\n{value}\r\n", value.len()));
+        assert_eq!(wire.request(&["EXISTS", &format!("c:none{n}")]), ":0\r\n");
     }
     // Its other copy stands still: the read waits until that is not in sync any more, where a lease would do.
     let mut own = Wire::connect(&nodes[0].cluster);
     let (sure, leased) = (key_of(&before, "n1", "c:own"), key_of(&before, "n1", "s:own"));
-    assert_eq!(own.ask(&["SET", &sure, "v"]), "+OK\r\n");
-    assert_eq!(own.ask(&["SET", &leased, "v"]), "+OK\r\n");
+    assert_eq!(own.request(&["SET", &sure, "v"]), "+OK\r\n");
+    assert_eq!(own.request(&["SET", &leased, "v"]), "+OK\r\n");
     for node in &nodes[1..] {
         send("STOP", node.process.id());
     }
-    assert_eq!(own.ask(&["GET", &leased]), "$1\r\nv\r\n", "by its lease");
-    let asked = Instant::now();
-    let reply = own.ask(&["GET", &sure]);
-    assert!(reply.starts_with("-TIMEOUT the value is not confirmed"), "{reply} after {:?}", asked.elapsed());
+    assert_eq!(own.request(&["GET", &leased]), "$1\r\nv\r\n", "by its lease");
+    let started = Instant::now();
+    let reply = own.request(&["GET", &sure]);
+    assert!(reply.starts_with("-TIMEOUT the value is not confirmed"), "{reply} after {:?}", started.elapsed());
     for node in &nodes[1..] {
         send("CONT", node.process.id());
     }
-    wait_until("it is read again", || (wire.try_ask(&["GET", &sure]).ok()? == "$1\r\nv\r\n").then_some(()));
+    wait_until("it is read again", || (wire.try_request(&["GET", &sure]).ok()? == "$1\r\nv\r\n").then_some(()));
 }
 
 #[test]
@@ -348,11 +351,11 @@ fn copies_answer_reads_while_they_are_new_enough_and_pass_on_the_others() {
     let mut at_n1 = Wire::connect(&nodes[0].gateway);
     let mut at_n2 = Wire::connect(&nodes[1].gateway);
     for key in &keys {
-        assert_eq!(at_n2.ask(&["SET", key, "v"]), "+OK\r\n");
+        assert_eq!(at_n2.request(&["SET", key, "v"]), "+OK\r\n");
     }
     wait_until("copies answer", || {
         for key in &keys {
-            let reply = at_n1.ask(&["GET", key]);
+            let reply = at_n1.request(&["GET", key]);
             assert!(reply == "$1\r\nv\r\n" || reply == "$-1\r\n", "{reply}");
         }
         (replica_reads(&nodes[0]) > 0).then_some(())
@@ -363,7 +366,7 @@ fn copies_answer_reads_while_they_are_new_enough_and_pass_on_the_others() {
     wait_until("copies are too old to answer", || {
         let read = replica_reads(&nodes[0]);
         let late = stopped.elapsed() > Duration::from_millis(700);
-        keys.iter().for_each(|key| drop(at_n1.try_ask(&["GET", key])));
+        keys.iter().for_each(|key| drop(at_n1.try_request(&["GET", key])));
         (late && replica_reads(&nodes[0]) == read).then_some(())
     });
     send("CONT", nodes[1].process.id());
@@ -372,13 +375,13 @@ fn copies_answer_reads_while_they_are_new_enough_and_pass_on_the_others() {
     let mut readonly = Wire::connect(&nodes[0].cluster);
     let now = status(&home, &nodes[0]);
     let other = key_of(&now, "n3", "e:");
-    assert!(readonly.ask(&["GET", &other]).starts_with("-MOVED"));
-    assert_eq!(readonly.ask(&["READONLY"]), "+OK\r\n");
-    assert_eq!(readonly.ask(&["GET", &other]), "$-1\r\n", "forwarded, or from the copy here");
-    assert!(readonly.ask(&["SET", &other, "v"]).starts_with("-MOVED"), "writes are not");
-    assert!(readonly.ask(&["GET", &key_of(&now, "n3", "s:")]).starts_with("-MOVED"), "nor what is never stale");
-    assert_eq!(readonly.ask(&["READWRITE"]), "+OK\r\n");
-    assert!(readonly.ask(&["GET", &other]).starts_with("-MOVED"));
+    assert!(readonly.request(&["GET", &other]).starts_with("-MOVED"));
+    assert_eq!(readonly.request(&["READONLY"]), "+OK\r\n");
+    assert_eq!(readonly.request(&["GET", &other]), "$-1\r\n", "forwarded, or from the copy here");
+    assert!(readonly.request(&["SET", &other, "v"]).starts_with("-MOVED"), "writes are not");
+    assert!(readonly.request(&["GET", &key_of(&now, "n3", "s:")]).starts_with("-MOVED"), "nor what is never stale");
+    assert_eq!(readonly.request(&["READWRITE"]), "+OK\r\n");
+    assert!(readonly.request(&["GET", &other]).starts_with("-MOVED"));
 }
 
 #[test]
@@ -386,31 +389,31 @@ fn wait_tells_how_many_copies_have_what_this_client_wrote() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     let mut wire = Wire::connect(&nodes[0].gateway);
-    assert_eq!(wire.ask(&["WAIT", "1", "1000"]), ":1\r\n", "of nothing, every copy has all");
+    assert_eq!(wire.request(&["WAIT", "1", "1000"]), ":1\r\n", "of nothing, every copy has all");
     for n in 0..60 {
-        assert_eq!(wire.ask(&["SET", &format!("e:{n}"), "v"]), "+OK\r\n");
+        assert_eq!(wire.request(&["SET", &format!("e:{n}"), "v"]), "+OK\r\n");
     }
-    assert_eq!(wire.ask(&["WAIT", "1", "10000"]), ":1\r\n");
+    assert_eq!(wire.request(&["WAIT", "1", "10000"]), ":1\r\n");
     let began = Instant::now();
-    assert_eq!(wire.ask(&["WAIT", "2", "300"]), ":1\r\n", "there is no second copy");
+    assert_eq!(wire.request(&["WAIT", "2", "300"]), ":1\r\n", "there is no second copy");
     assert!(began.elapsed() >= Duration::from_millis(300));
     let mut other = Wire::connect(&nodes[1].cluster);
     let own = key_of(&status(&home, &nodes[0]), "n2", "e:");
-    assert_eq!(other.ask(&["SET", &own, "v"]), "+OK\r\n");
-    assert_eq!(other.ask(&["WAIT", "1", "0"]), ":1\r\n");
-    assert!(other.ask(&["WAIT", "1", "-1"]).starts_with("-ERR timeout is negative"));
-    assert!(other.ask(&["WAIT", "x", "1"]).starts_with("-ERR value is not an integer"));
+    assert_eq!(other.request(&["SET", &own, "v"]), "+OK\r\n");
+    assert_eq!(other.request(&["WAIT", "1", "0"]), ":1\r\n");
+    assert!(other.request(&["WAIT", "1", "-1"]).starts_with("-ERR timeout is negative"));
+    assert!(other.request(&["WAIT", "x", "1"]).starts_with("-ERR value is not an integer"));
     for node in &nodes[1..] {
         send("STOP", node.process.id());
     }
     let own = key_of(&status_of(&nodes[0], &home), "n1", "e:");
     let mut wire = Wire::connect(&nodes[0].cluster);
-    assert_eq!(wire.ask(&["SET", &own, "v"]), "+OK\r\n");
-    assert_eq!(wire.ask(&["WAIT", "1", "100"]), ":0\r\n", "its copy stands still");
+    assert_eq!(wire.request(&["SET", &own, "v"]), "+OK\r\n");
+    assert_eq!(wire.request(&["WAIT", "1", "100"]), ":0\r\n", "its copy stands still");
     for node in &nodes[1..] {
         send("CONT", node.process.id());
     }
-    assert_eq!(wire.ask(&["WAIT", "1", "20000"]), ":1\r\n");
+    assert_eq!(wire.request(&["WAIT", "1", "20000"]), ":1\r\n");
 }
 
 /// The same of a cluster in which not every node answers.

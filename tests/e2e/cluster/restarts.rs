@@ -12,8 +12,8 @@ const VALUE_BYTES: usize = 4_000;
 fn fill(address: &str, prefix: &str) {
     let (mut wire, value) = (Wire::connect(address), "v".repeat(VALUE_BYTES));
     for batch in (0..KEYS).collect::<Vec<_>>().chunks(500) {
-        let asked: Vec<u8> = batch.iter().flat_map(|n| request(&["SET", &format!("{prefix}{n}"), &value])).collect();
-        wire.send(&asked);
+        let requests: Vec<u8> = batch.iter().flat_map(|n| request(&["SET", &format!("{prefix}{n}"), &value])).collect();
+        wire.send(&requests);
         batch.iter().for_each(|_| assert_eq!(wire.reply(), b"+OK\r\n"));
     }
 }
@@ -23,7 +23,7 @@ fn kept(address: &str, prefix: &str) -> usize {
     let keys: Vec<String> = (0..KEYS).map(|n| format!("{prefix}{n}")).collect();
     let count = |keys: &[String]| {
         let words: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
-        let reply = wire.ask(&words);
+        let reply = wire.request(&words);
         reply.trim_start_matches(':').trim().parse::<usize>().unwrap_or_else(|_| panic!("{reply}"))
     };
     keys.chunks(1000).map(count).sum()
@@ -72,7 +72,7 @@ fn nodes_that_are_restarted_in_a_row_wait_for_the_copies_of_what_only_they_have(
 
 /// Full seconds since the node started.
 fn uptime(node: &Node) -> u64 {
-    let info = Wire::connect(&node.gateway).ask(&["INFO", "server"]);
+    let info = Wire::connect(&node.gateway).request(&["INFO", "server"]);
     let line = info.lines().find_map(|line| line.strip_prefix("uptime_in_seconds:"));
     line.unwrap().trim().parse().unwrap()
 }
@@ -106,7 +106,7 @@ fn one_command_starts_all_nodes_again_and_loses_nothing() {
     };
     let addresses: Vec<String> = local.nodes.iter().map(|node| format!("127.0.0.1:{}", node.gateway)).collect();
     let mut wire = Wire::connect(&addresses[0]);
-    (0..500).for_each(|n| assert_eq!(wire.ask(&["SET", &format!("k{n}"), "v"]), "+OK\r\n"));
+    (0..500).for_each(|n| assert_eq!(wire.request(&["SET", &format!("k{n}"), "v"]), "+OK\r\n"));
     let before = processes();
     let planned = home.ok(&["cluster", "restart", "--dry-run"]);
     assert!(planned.stderr.contains("to start again, one after the other"), "{planned:?}");
@@ -122,7 +122,7 @@ fn one_command_starts_all_nodes_again_and_loses_nothing() {
     let mut wire = Wire::connect(&addresses[1]);
     let keys: Vec<String> = (0..500).map(|n| format!("k{n}")).collect();
     let words: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
-    assert_eq!(wire.ask(&words), ":500\r\n");
+    assert_eq!(wire.request(&words), ":500\r\n");
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn clients_that_come_with_the_node_itself_hear_of_no_slot_that_is_not_served() {
             let mut wire =
                 wait_until("the door is open", || Wire::try_connect(&address, std::time::Duration::from_secs(10)));
             let keys: Vec<String> = (0..300).map(|n| format!("none:{n}")).collect();
-            keys.iter().map(|key| wire.ask(&["GET", key])).find(|reply| reply != "$-1\r\n")
+            keys.iter().map(|key| wire.request(&["GET", key])).find(|reply| reply != "$-1\r\n")
         });
         let again = old.again(&home, std::path::Path::new(dcache_harness::binary()));
         nodes[2] = again;
@@ -163,6 +163,6 @@ fn a_node_that_is_left_alone_or_comes_back_alone_is_not_ready() {
     send("KILL", leader.process.id());
     leader.process.wait();
     let leader = leader.again(&home, std::path::Path::new(dcache_harness::binary()));
-    assert!(Wire::connect(&leader.gateway).ask(&["SET", "s:k", "v"]).starts_with('-'));
+    assert!(Wire::connect(&leader.gateway).request(&["SET", "s:k", "v"]).starts_with('-'));
     assert_eq!(leader.readiness().0, 503);
 }

@@ -39,10 +39,10 @@ fn a_node_that_is_asked_to_stop_hands_over_and_no_client_of_the_others_notices()
 
 /// Until it is gone and others serve everything; says how that went.
 fn stop(home: &Home, victim: &mut Node, other: &Node) -> String {
-    let asked = Instant::now();
+    let started = Instant::now();
     send("TERM", victim.process.id());
     assert_eq!(victim.process.wait(), 0, "{}", victim.log());
-    let took = asked.elapsed();
+    let took = started.elapsed();
     wait_until("others serve what it did", || {
         let status = status(home, other);
         (status["partitionsServed"] == status["partitions"]).then_some(())
@@ -57,11 +57,11 @@ fn nodes_that_are_all_asked_to_stop_do_not_wait_for_each_other() {
     let home = Home::new();
     let mut nodes = cluster(&home);
     time_to_write(&nodes[0].gateway, "s:some");
-    let asked = Instant::now();
+    let started = Instant::now();
     nodes.iter().for_each(|node| send("TERM", node.process.id()));
     for node in &mut nodes {
         assert_eq!(node.process.wait(), 0, "{}", node.log());
-        println!("{} ended after {:?}", node.name, asked.elapsed());
+        println!("{} ended after {:?}", node.name, started.elapsed());
     }
 }
 
@@ -73,19 +73,19 @@ fn signals_of_closed_terminals_and_log_rotation_end_no_node() {
         send(signal, node.process.id());
         wait_until("the log names it", || node.log().contains(&format!("SIG{signal}")).then_some(()));
     }
-    assert_eq!(resp::Wire::connect(&node.gateway).ask(&["PING"]), "+PONG\r\n");
+    assert_eq!(resp::Wire::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
 }
 
 #[test]
 fn clients_that_connect_while_a_node_stops_are_not_told_that_they_are_too_many() {
     let home = Home::new();
     let mut node = Node::start(&home, "n1", &[]);
-    assert_eq!(resp::Wire::connect(&node.gateway).ask(&["PING"]), "+PONG\r\n");
+    assert_eq!(resp::Wire::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
     send("TERM", node.process.id());
     wait_until("the door is closed", || {
         for _ in 0..100 {
             let Some(mut wire) = resp::Wire::try_connect(&node.gateway, PATIENCE) else { return Some(()) };
-            let reply = wire.try_ask(&["PING"]).unwrap_or_default();
+            let reply = wire.try_request(&["PING"]).unwrap_or_default();
             assert!(!reply.contains("max number of clients"), "{reply}");
         }
         None

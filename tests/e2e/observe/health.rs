@@ -65,14 +65,14 @@ fn not_while_an_operation_runs_or_is_paused() {
     watched(&nodes[0], || {
         let (_, add) = admin.begin(OperationKind::Add, &["n4"], unbounded(1));
         assert_ne!(admin.status().health, Health::Healthy, "it runs");
-        let paused = admin.ask(admin.control.pause_operation(add.id)).unwrap();
+        let paused = admin.call(admin.control.pause_operation(add.id)).unwrap();
         assert_eq!(paused.state, OperationState::Paused);
         wait_until("what had begun is finished", || admin.operation(add.id).moving.is_empty().then_some(()));
         let status = admin.status();
         assert_eq!((status.health, status.partitions_moving), (Health::Degraded, 0), "{:?}", status.findings);
         assert!(status.findings.iter().any(|finding| finding.check.starts_with("OPER-")), "{:?}", status.findings);
-        admin.ask(admin.control.pace_operation(add.id, &unbounded(16))).unwrap();
-        admin.ask(admin.control.resume_operation(add.id)).unwrap();
+        admin.call(admin.control.pace_operation(add.id, &unbounded(16))).unwrap();
+        admin.call(admin.control.resume_operation(add.id)).unwrap();
         admin.wait_done(add.id);
         admin.wait_healthy();
     });

@@ -25,10 +25,10 @@ fn health_metrics_and_versioned_answers() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let mut client = Wire::connect(&node.gateway);
-    client.ask(&["SET", "a", "1"]);
-    client.ask(&["GET", "a"]);
-    client.ask(&["GET", "nosuch"]);
-    client.ask(&["INCR", "nosuch", "too", "many"]);
+    client.request(&["SET", "a", "1"]);
+    client.request(&["GET", "a"]);
+    client.request(&["GET", "nosuch"]);
+    client.request(&["INCR", "nosuch", "too", "many"]);
     assert_eq!(http(&node, "GET", "/healthz", "").0, 200);
     assert_eq!(http(&node, "GET", "/readyz", "").0, 200);
     let (code, status) = http(&node, "GET", "/v1/cluster", "");

@@ -19,14 +19,14 @@ fn any_node_tells_what_all_clients_ask_for() {
     let nodes = cluster(&home);
     let mut clients: Vec<Wire> = nodes.iter().map(|node| Wire::connect(&node.gateway)).collect();
     for (client, name) in clients.iter_mut().zip(["web", "web", "job"]) {
-        assert_eq!(client.ask(&["CLIENT", "SETNAME", name]), "+OK\r\n");
-        assert_eq!(client.ask(&["SET", "config", "on"]), "+OK\r\n");
+        assert_eq!(client.request(&["CLIENT", "SETNAME", name]), "+OK\r\n");
+        assert_eq!(client.request(&["SET", "config", "on"]), "+OK\r\n");
         for number in 0..30 {
-            assert_eq!(client.ask(&["GET", "config"]), "$2\r\non\r\n");
-            assert_eq!(client.ask(&["SET", &format!("user:{number}:name"), "x"]), "+OK\r\n");
+            assert_eq!(client.request(&["GET", "config"]), "$2\r\non\r\n");
+            assert_eq!(client.request(&["SET", &format!("user:{number}:name"), "x"]), "+OK\r\n");
         }
-        assert_eq!(client.ask(&["GET", "no such key"]), "$-1\r\n");
-        assert!(client.ask(&["INCR", "config"]).starts_with("-ERR"));
+        assert_eq!(client.request(&["GET", "no such key"]), "$-1\r\n");
+        assert!(client.request(&["INCR", "config"]).starts_with("-ERR"));
     }
     // 3 names, 3 writes, 90 reads and 3 errors of `config`, 90 of users, 3 misses.
     let all = 192.0;
@@ -50,8 +50,8 @@ fn any_node_tells_what_all_clients_ask_for() {
     assert!(table.text().contains("config") && table.stderr.contains("all 192 requests"), "{table:?}");
 
     // One large key on any node is the first everywhere.
-    assert_eq!(clients[0].ask(&["SET", "report", &"x".repeat(300_000)]), "+OK\r\n");
-    assert_eq!(clients[0].ask(&["RPUSH", "list", &"y".repeat(100_000), &"z".repeat(100_000)]), ":2\r\n");
+    assert_eq!(clients[0].request(&["SET", "report", &"x".repeat(300_000)]), "+OK\r\n");
+    assert_eq!(clients[0].request(&["RPUSH", "list", &"y".repeat(100_000), &"z".repeat(100_000)]), ":2\r\n");
     let big = nodes[1].ok(&home, &["keys", "big", "--limit", "2", "-o", "json"]).json();
     let rows: Vec<(&Value, &Value)> =
         big["items"].as_array().unwrap().iter().map(|key| (&key["name"], &key["type"])).collect();
@@ -81,16 +81,16 @@ fn misses_are_told_apart_by_what_became_of_the_key() {
     let nodes = cluster(&home);
     let mut client = Wire::connect(&nodes[0].gateway);
     for number in 0..60 {
-        assert_eq!(client.ask(&["SET", &format!("expires:{number}"), "x", "PX", "20"]), "+OK\r\n");
-        assert_eq!(client.ask(&["SET", &format!("deleted:{number}"), "x"]), "+OK\r\n");
-        assert_eq!(client.ask(&["DEL", &format!("deleted:{number}")]), ":1\r\n");
+        assert_eq!(client.request(&["SET", &format!("expires:{number}"), "x", "PX", "20"]), "+OK\r\n");
+        assert_eq!(client.request(&["SET", &format!("deleted:{number}"), "x"]), "+OK\r\n");
+        assert_eq!(client.request(&["DEL", &format!("deleted:{number}")]), ":1\r\n");
     }
-    wait_until("all are expired", || (client.ask(&["EXISTS", "expires:59"]) == ":0\r\n").then_some(()));
+    wait_until("all are expired", || (client.request(&["EXISTS", "expires:59"]) == ":0\r\n").then_some(()));
     for number in 0..60 {
         for kind in ["expires", "deleted", "never"] {
-            assert_eq!(client.ask(&["GET", &format!("{kind}:{number}")]), "$-1\r\n");
+            assert_eq!(client.request(&["GET", &format!("{kind}:{number}")]), "$-1\r\n");
         }
-        assert_eq!(client.ask(&["GET", &format!("never:{number}:either")]), "$-1\r\n");
+        assert_eq!(client.request(&["GET", &format!("never:{number}:either")]), "$-1\r\n");
     }
     for node in &nodes {
         let misses = node.ok(&home, &["stats", "misses", "-o", "json"]).json();
@@ -126,14 +126,14 @@ fn errors_are_told_apart_by_command_and_client() {
     let nodes = cluster(&home);
     let mut clients: Vec<Wire> = nodes.iter().map(|node| Wire::connect(&node.gateway)).collect();
     for client in &mut clients {
-        assert_eq!(client.ask(&["CLIENT", "SETNAME", "job-7"]), "+OK\r\n");
+        assert_eq!(client.request(&["CLIENT", "SETNAME", "job-7"]), "+OK\r\n");
     }
     // Wherever the key is: two of the three clients ask another node for it.
-    assert_eq!(clients[0].ask(&["RPUSH", "text", "a"]), ":1\r\n");
+    assert_eq!(clients[0].request(&["RPUSH", "text", "a"]), ":1\r\n");
     for _ in 0..100 {
-        clients.iter_mut().for_each(|client| assert!(client.ask(&["INCR", "text"]).starts_with("-WRONGTYPE")));
+        clients.iter_mut().for_each(|client| assert!(client.request(&["INCR", "text"]).starts_with("-WRONGTYPE")));
     }
-    assert!(clients[0].ask(&["NONSENSE"]).starts_with("-ERR"));
+    assert!(clients[0].request(&["NONSENSE"]).starts_with("-ERR"));
     for node in &nodes {
         let errors = node.ok(&home, &["stats", "errors", "-o", "json"]).json();
         let rows: Vec<[&Value; 4]> = errors["items"]
@@ -180,15 +180,15 @@ fn a_trace_shows_one_client_s_requests_of_any_node() {
     let nodes = cluster(&home);
     let mut clients: Vec<Wire> = nodes.iter().map(|node| Wire::connect(&node.gateway)).collect();
     for (client, name) in clients.iter_mut().zip(["a", "b", "a"]) {
-        assert_eq!(client.ask(&["CLIENT", "SETNAME", name]), "+OK\r\n");
+        assert_eq!(client.request(&["CLIENT", "SETNAME", name]), "+OK\r\n");
     }
     let trace = ["trace", "--client", "a", "--group", "cart:*", "--for", "2s", "-o", "ndjson"];
     let traced = std::thread::scope(|scope| {
         let traced = scope.spawn(|| nodes[1].ok(&home, &trace));
         for number in 0.. {
             for client in &mut clients {
-                assert_eq!(client.ask(&["SET", &format!("cart:{}", number % 30), "secret"]), "+OK\r\n");
-                assert_eq!(client.ask(&["GET", "other"]), "$-1\r\n");
+                assert_eq!(client.request(&["SET", &format!("cart:{}", number % 30), "secret"]), "+OK\r\n");
+                assert_eq!(client.request(&["GET", "other"]), "$-1\r\n");
             }
             if traced.is_finished() {
                 break;
@@ -216,10 +216,10 @@ fn the_slow_log_is_of_all_nodes_and_has_no_values() {
     let nodes = cluster(&home);
     for (node, name) in nodes.iter().zip(["a", "b", "c"]) {
         let mut client = Wire::connect(&node.gateway);
-        client.ask(&["CLIENT", "SETNAME", name]);
+        client.request(&["CLIENT", "SETNAME", name]);
         // Everything takes a microsecond or more.
-        assert_eq!(client.ask(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]), "+OK\r\n");
-        assert_eq!(client.ask(&["SET", &format!("cart:{name}"), "a secret"]), "+OK\r\n");
+        assert_eq!(client.request(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]), "+OK\r\n");
+        assert_eq!(client.request(&["SET", &format!("cart:{name}"), "a secret"]), "+OK\r\n");
     }
     let slow = nodes[1].ok(&home, &["slowlog", "--limit", "1000", "-o", "json"]).json();
     for (node, name) in ["n1", "n2", "n3"].iter().zip(["a", "b", "c"]) {
@@ -246,8 +246,8 @@ fn with_key_names_hidden_no_operator_sees_one() {
     let traced = std::thread::scope(|scope| {
         let traced = scope.spawn(|| nodes[1].ok(&home, &["trace", "--group", "user:*", "--for", "2s"]));
         while !traced.is_finished() {
-            assert_eq!(client.ask(&["MSET", "user:lovelace:cart", "text", "lovelace", "text"]), "+OK\r\n");
-            assert!(client.ask(&["INCR", "user:lovelace:cart"]).starts_with("-ERR"));
+            assert_eq!(client.request(&["MSET", "user:lovelace:cart", "text", "lovelace", "text"]), "+OK\r\n");
+            assert!(client.request(&["INCR", "user:lovelace:cart"]).starts_with("-ERR"));
         }
         traced.join().unwrap()
     });

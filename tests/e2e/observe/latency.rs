@@ -28,7 +28,7 @@ fn a_write_that_waited_for_copies_is_as_slow_as_its_client_found_it() {
     let nodes = cluster(&home);
     let key = key_of(&status(&home, &nodes[0]), "n1", "s:own");
     let mut client = Wire::connect(&nodes[0].gateway);
-    assert_eq!(client.ask(&["CLIENT", "SETNAME", "web-7"]), "+OK\r\n");
+    assert_eq!(client.request(&["CLIENT", "SETNAME", "web-7"]), "+OK\r\n");
     nodes[1..].iter().for_each(|node| send("STOP", node.process.id()));
     let begun = Instant::now();
     client.send(&request(&["SET", &key, "v"]));
@@ -50,7 +50,7 @@ fn a_write_that_waited_for_copies_is_as_slow_as_its_client_found_it() {
     {
         assert!(figure(metrics.text(), name) > least, "{name}");
     }
-    let info = client.ask(&["INFO", "commandstats"]);
+    let info = client.request(&["INFO", "commandstats"]);
     let of_set = info.lines().find_map(|line| line.strip_prefix("cmdstat_set:calls=1,usec=")).unwrap();
     assert!(of_set.split(',').next().unwrap().parse::<f64>().unwrap() / 1e6 > least, "{info}");
 }
@@ -61,13 +61,16 @@ fn a_read_behind_a_script_has_waited_in_the_queue() {
     let nodes = cluster(&home);
     // On a busy machine the script takes longer than a read waits by default.
     for node in &nodes {
-        assert_eq!(Wire::connect(&node.gateway).ask(&["CONFIG", "SET", "busy-reply-threshold", "60000"]), "+OK\r\n");
+        assert_eq!(
+            Wire::connect(&node.gateway).request(&["CONFIG", "SET", "busy-reply-threshold", "60000"]),
+            "+OK\r\n"
+        );
     }
     let (mut script, mut reader) = (Wire::connect(&nodes[0].gateway), Wire::connect(&nodes[0].gateway));
     let long = "local sum = 0 for i = 1, 30000000 do sum = sum + i end return redis.call('GET', KEYS[1])";
     let found = wait_until("a read comes while a script is on its slot", || {
         script.send(&request(&["EVAL", long, "1", "{job}"]));
-        assert_eq!(reader.ask(&["GET", "{job}:3"]), "$-1\r\n");
+        assert_eq!(reader.request(&["GET", "{job}:3"]), "$-1\r\n");
         assert_eq!(script.reply(), b"$-1\r\n");
         logged(&home, &nodes[0], &["waited"], "GET {job}:3")
             .filter(|found| found["stages"]["queueUs"].as_u64() > Some(5000))

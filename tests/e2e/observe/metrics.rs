@@ -18,9 +18,9 @@ fn rules_and_dashboard_ask_for_metrics_that_there_are() {
     let home = Home::new();
     let nodes = cluster(&home);
     let mut client = Wire::connect(&nodes[0].gateway);
-    client.ask(&["SET", "a", "1"]);
-    client.ask(&["GET", "a"]);
-    assert!(client.ask(&["INCR", "a", "b"]).starts_with("-ERR"));
+    client.request(&["SET", "a", "1"]);
+    client.request(&["GET", "a"]);
+    assert!(client.request(&["INCR", "a", "b"]).starts_with("-ERR"));
     let listed = nodes.iter().map(|node| {
         let listed = node.ok(&home, &["metrics", "list", "-o", "json", "--endpoint", &node.control]).json();
         let name = |metric: &serde_json::Value| metric["name"].as_str().unwrap().to_string();

@@ -90,8 +90,8 @@ fn nanoseconds() -> u64 {
 /// A request with a parent.
 fn traced(client: &mut Wire, words: &[&str]) -> String {
     let parent = format!("00-{TRACE}-{PARENT}-01");
-    assert_eq!(client.ask(&["CLIENT", "TRACEPARENT", &parent]), "+OK\r\n");
-    client.ask(words)
+    assert_eq!(client.request(&["CLIENT", "TRACEPARENT", &parent]), "+OK\r\n");
+    client.request(words)
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn a_collector_gets_spans_with_their_parents_and_all_metrics() {
     assert_eq!(traced(&mut client, &["SET", &here, "hidden"]), "+OK\r\n");
     assert_eq!(traced(&mut client, &["GET", &there]), "$-1\r\n");
     assert!(traced(&mut client, &["INCR", &here]).starts_with("-ERR"));
-    client.ask(&["GET", &here]);
+    client.request(&["GET", &here]);
     let listed = nodes[0].ok(&home, &["metrics", "list", "-o", "json"]).json();
     // What is still there is sent before the end.
     send("TERM", nodes[0].process.id());
@@ -198,7 +198,7 @@ fn a_collector_that_is_away_holds_up_nobody() {
     let node = Node::start(&home, "n1", &["--otlp-endpoint", &url]);
     let mut client = Wire::connect(&node.gateway);
     // Slow requests would have spans that this test does not count.
-    assert_eq!(client.ask(&["CONFIG", "SET", "slowlog-log-slower-than", "-1"]), "+OK\r\n");
+    assert_eq!(client.request(&["CONFIG", "SET", "slowlog-log-slower-than", "-1"]), "+OK\r\n");
     let said = |text: &str| node.log().matches(text).count();
     wait_until("it is missed", || (said("does not take metrics") == 1).then_some(()));
     for _ in 0..REQUESTS {

@@ -29,16 +29,16 @@ fn files_of_real_servers_come_with_all_their_types() {
     let node = Node::start(&home, "n1", &[]);
     let mut wire = Wire::connect(&node.gateway);
     for (file, has_passing_fields) in [("redis-7.0.rdb", false), ("redis-8.8.rdb", true), ("valkey-9.1.rdb", true)] {
-        wire.ask(&["FLUSHALL"]);
-        wire.ask(&["FUNCTION", "FLUSH"]);
+        wire.request(&["FLUSHALL"]);
+        wire.request(&["FUNCTION", "FLUSH"]);
         let path = sample(file);
         let dry = node.ok(&home, &["import", path.to_str().unwrap(), "--dry-run", "-o", "json"]).json();
-        assert_eq!(wire.ask(&["DBSIZE"]), ":0\r\n", "a dry run changes nothing");
+        assert_eq!(wire.request(&["DBSIZE"]), ":0\r\n", "a dry run changes nothing");
         let report = node.ok(&home, &["import", path.to_str().unwrap(), "-o", "json"]).json();
         assert_eq!(report, dry);
         assert_eq!((&report["checksum"], &report["libraries"]), (&true.into(), &1.into()), "{report}");
         let keys: u64 = report["imported"].as_object().unwrap().values().map(|keys| keys.as_u64().unwrap()).sum();
-        assert_eq!(wire.ask(&["DBSIZE"]), format!(":{keys}\r\n"));
+        assert_eq!(wire.request(&["DBSIZE"]), format!(":{keys}\r\n"));
         for (request, reply) in [
             (&["GET", "large number"][..], "$13\r\n1099511627776\r\n"),
             (&["STRLEN", "repeated"], ":15000\r\n"),
@@ -55,11 +55,11 @@ fn files_of_real_servers_come_with_all_their_types() {
             ),
             (&["FCALL", "f", "0"], ":1\r\n"),
         ] {
-            assert_eq!(wire.ask(request), reply, "{request:?} of {file}");
+            assert_eq!(wire.request(request), reply, "{request:?} of {file}");
         }
         let ends = if has_passing_fields { ":4102444800000" } else { ":-1" };
         for (key, field) in [("passing 3", "item 1"), ("passing long", "goes")] {
-            let reply = wire.ask(&["HPEXPIRETIME", key, "FIELDS", "1", field]);
+            let reply = wire.request(&["HPEXPIRETIME", key, "FIELDS", "1", field]);
             assert_eq!(reply, format!("*1\r\n{ends}\r\n"), "{key} of {file}");
         }
     }
@@ -75,18 +75,18 @@ fn keys_are_chosen_and_those_that_are_there_may_stay() {
         let args = [&["import", path.to_str().unwrap(), "-o", "json"], more].concat();
         node.ok(&home, &args).json()
     };
-    wire.ask(&["SET", "key:00000007", "own"]);
+    wire.request(&["SET", "key:00000007", "own"]);
     let report = import(&["--match", "key:0000000?", "--on-conflict", "keep"]);
     assert_eq!(
         (&report["imported"]["string"], &report["kept"], &report["leftOut"]),
         (&9.into(), &1.into(), &20.into())
     );
-    assert_eq!(wire.ask(&["GET", "key:00000007"]), "$3\r\nown\r\n");
+    assert_eq!(wire.request(&["GET", "key:00000007"]), "$3\r\nown\r\n");
     let report = import(&["--database", "0=2"]);
     assert_eq!(report["imported"]["string"], 30);
-    assert_eq!(wire.ask(&["DBSIZE"]), ":10\r\n", "the others went into database 2");
-    wire.ask(&["SELECT", "2"]);
-    assert_eq!(wire.ask(&["DBSIZE"]), ":30\r\n");
+    assert_eq!(wire.request(&["DBSIZE"]), ":10\r\n", "the others went into database 2");
+    wire.request(&["SELECT", "2"]);
+    assert_eq!(wire.request(&["DBSIZE"]), ":30\r\n");
     assert_eq!(import(&["--database", "5"])["leftOut"], 30);
 }
 
@@ -124,19 +124,19 @@ fn an_interrupted_import_goes_on_where_it_was() {
     let mut import = node.dcache(&home);
     import.args(["import", path.to_str().unwrap(), "--timeout", "60s"]).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut import = import.spawn().unwrap();
-    let mut keys = || wire.ask(&["DBSIZE"]).trim_start_matches(':').trim_end().parse::<usize>().unwrap();
+    let mut keys = || wire.request(&["DBSIZE"]).trim_start_matches(':').trim_end().parse::<usize>().unwrap();
     wait_until("some batches of keys", || (keys() > 5000).then_some(()));
     // From here on it waits for a reply.
-    assert_eq!(wire.ask(&["CLIENT", "PAUSE", "100000", "WRITE"]), "+OK\r\n");
+    assert_eq!(wire.request(&["CLIENT", "PAUSE", "100000", "WRITE"]), "+OK\r\n");
     send("INT", import.id());
     assert_eq!(import.wait().unwrap().code(), Some(130));
     let output = read_all(import.stderr.take().unwrap());
     assert!(output.contains("the same command goes on there"), "{output}");
-    wire.ask(&["CLIENT", "UNPAUSE"]);
+    wire.request(&["CLIENT", "UNPAUSE"]);
     let rest = node.ok(&home, &["import", path.to_str().unwrap()]);
     assert!(rest.stderr.contains("going on at byte"), "{rest:?}");
     assert!(rest.text().contains(&format!("string  {KEYS}")), "the report is of the whole file: {rest:?}");
-    assert_eq!(wire.ask(&["DBSIZE"]), format!(":{KEYS}\r\n"));
+    assert_eq!(wire.request(&["DBSIZE"]), format!(":{KEYS}\r\n"));
     let again = node.ok(&home, &["import", path.to_str().unwrap(), "--dry-run"]);
     assert!(!again.stderr.contains("going on"), "{again:?}");
 }
@@ -145,10 +145,14 @@ fn an_interrupted_import_goes_on_where_it_was() {
 fn contents(wire: &mut Wire) -> Vec<String> {
     let mut found = Vec::new();
     for database in ["0", "2"] {
-        wire.ask(&["SELECT", database]);
-        let keys = wire.ask(&["KEYS", "*"]);
+        wire.request(&["SELECT", database]);
+        let keys = wire.request(&["KEYS", "*"]);
         for key in keys.split("\r\n").skip(2).step_by(2).filter(|key| !key.is_empty()) {
-            found.push(format!("{database} {key} {} {}", wire.ask(&["DUMP", key]), wire.ask(&["PEXPIRETIME", key])));
+            found.push(format!(
+                "{database} {key} {} {}",
+                wire.request(&["DUMP", key]),
+                wire.request(&["PEXPIRETIME", key])
+            ));
         }
     }
     found.sort();
@@ -167,8 +171,8 @@ fn all_nodes_keys_go_out_into_a_file_and_come_back() {
     assert!(before.len() > 3000);
     let report = home.ok(&["export", "--rdb", out.to_str().unwrap(), "-o", "json"]).json();
     assert_eq!(report["keys"], before.len());
-    wire.ask(&["FLUSHALL"]);
-    wire.ask(&["FUNCTION", "FLUSH"]);
+    wire.request(&["FLUSHALL"]);
+    wire.request(&["FUNCTION", "FLUSH"]);
     let report = home.ok(&["import", out.to_str().unwrap(), "-o", "json"]).json();
     assert_eq!((&report["checksum"], &report["libraries"]), (&true.into(), &1.into()));
     assert_eq!(contents(&mut wire), before);
@@ -186,12 +190,12 @@ fn a_file_is_written_as_a_whole_or_not_at_all() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let mut wire = Wire::connect(&node.gateway);
-    wire.ask(&["SET", "k", "v"]);
+    wire.request(&["SET", "k", "v"]);
     let folder = home.path().join("files");
     std::fs::create_dir(&folder).unwrap();
     let out = folder.join("dump.rdb");
     std::fs::write(&out, "before").unwrap();
-    assert_eq!(wire.ask(&["CLIENT", "PAUSE", "100000", "ALL"]), "+OK\r\n");
+    assert_eq!(wire.request(&["CLIENT", "PAUSE", "100000", "ALL"]), "+OK\r\n");
     let mut export = node.dcache(&home);
     export.args(["export", "--rdb", out.to_str().unwrap(), "--timeout", "60s"]).stderr(Stdio::null());
     let mut export = export.spawn().unwrap();
@@ -209,8 +213,8 @@ fn sync_sends_the_file_to_whoever_may_ask() {
     let connect = || Wire::connect(&format!("127.0.0.1:{}", local.nodes[0].gateway));
     home.ok(&["import", home.file("dump.rdb", file_of(2500)).to_str().unwrap(), "--database", "0=2"]);
     let mut wire = connect();
-    assert!(wire.ask(&["SYNC"]).contains("REPLCONF capa eof"), "its end could not be found");
-    assert_eq!(wire.ask(&["REPLCONF", "capa", "eof", "rdb-only", "1"]), "+OK\r\n");
+    assert!(wire.request(&["SYNC"]).contains("REPLCONF capa eof"), "its end could not be found");
+    assert_eq!(wire.request(&["REPLCONF", "capa", "eof", "rdb-only", "1"]), "+OK\r\n");
     wire.send(b"SYNC\r\nPING\r\n");
     let sent = wire.rest().unwrap();
     let (mark, file) = sent.strip_prefix(b"$EOF:").unwrap().split_at(40);
@@ -219,13 +223,13 @@ fn sync_sends_the_file_to_whoever_may_ask() {
     assert_eq!((&report["imported"]["string"], &report["checksum"]), (&2500.into(), &true.into()), "{report}");
 
     let mut replica = connect();
-    assert!(replica.ask(&["REPLCONF", "listening-port", "7000"]).starts_with("-ERR no Redis can be a replica"));
-    replica.ask(&["REPLCONF", "capa", "eof", "capa", "psync2"]);
-    assert!(replica.ask(&["SYNC"]).starts_with("-ERR no Redis can be a replica"));
+    assert!(replica.request(&["REPLCONF", "listening-port", "7000"]).starts_with("-ERR no Redis can be a replica"));
+    replica.request(&["REPLCONF", "capa", "eof", "capa", "psync2"]);
+    assert!(replica.request(&["SYNC"]).starts_with("-ERR no Redis can be a replica"));
 
     let mut reader = connect();
-    assert_eq!(reader.ask(&["ACL", "SETUSER", "ann", "on", ">secret", "~*", "+@all", "-@dangerous"]), "+OK\r\n");
-    reader.ask(&["AUTH", "ann", "secret"]);
-    reader.ask(&["REPLCONF", "capa", "eof"]);
-    assert!(reader.ask(&["SYNC"]).starts_with("-NOPERM"));
+    assert_eq!(reader.request(&["ACL", "SETUSER", "ann", "on", ">secret", "~*", "+@all", "-@dangerous"]), "+OK\r\n");
+    reader.request(&["AUTH", "ann", "secret"]);
+    reader.request(&["REPLCONF", "capa", "eof"]);
+    assert!(reader.request(&["SYNC"]).starts_with("-NOPERM"));
 }

@@ -44,21 +44,21 @@ fn the_data_directory_of_every_format_opens_whole() {
         let strong = node.ok(&home, &["namespace", "show", "strong", "-o", "json"]).json();
         assert_eq!(strong["spec"]["consistency"], "strong", "{format:?}");
         let mut wire = Wire::connect(&node.gateway);
-        assert_eq!(wire.ask(&["FCALL", "kept", "0"]), "$3\r\nyes\r\n", "{format:?}");
+        assert_eq!(wire.request(&["FCALL", "kept", "0"]), "$3\r\nyes\r\n", "{format:?}");
         if !format.ends_with("format-1") {
-            assert_eq!(wire.ask(&["AUTH", "orders", "orders-password"]), "+OK\r\n");
-            assert_eq!(wire.ask(&["GET", "orders:1"]), "$-1\r\n");
-            assert!(wire.ask(&["GET", "others:1"]).starts_with("-NOPERM"));
+            assert_eq!(wire.request(&["AUTH", "orders", "orders-password"]), "+OK\r\n");
+            assert_eq!(wire.request(&["GET", "orders:1"]), "$-1\r\n");
+            assert!(wire.request(&["GET", "others:1"]).starts_with("-NOPERM"));
         }
         if has("disk") || has("disk-sealed") {
             let mut wire = Wire::connect(&node.gateway);
             for key in ["disk:1", "s:1"] {
-                assert_eq!(wire.ask(&["GET", key]), "$4\r\nkept\r\n", "{key}");
+                assert_eq!(wire.request(&["GET", key]), "$4\r\nkept\r\n", "{key}");
             }
-            assert_eq!(wire.ask(&["LRANGE", "disk:list", "2", "2"]), "*1\r\n$1\r\nc\r\n");
-            assert_eq!(wire.ask(&["HGET", "disk:hash", "f"]), "$1\r\nv\r\n");
-            assert_eq!(wire.ask(&["GET", "disk:tagged"]), "$5\r\nalive\r\n");
-            assert_eq!(wire.ask(&["EXISTS", "disk:gone"]), ":0\r\n", "it was invalidated");
+            assert_eq!(wire.request(&["LRANGE", "disk:list", "2", "2"]), "*1\r\n$1\r\nc\r\n");
+            assert_eq!(wire.request(&["HGET", "disk:hash", "f"]), "$1\r\nv\r\n");
+            assert_eq!(wire.request(&["GET", "disk:tagged"]), "$5\r\nalive\r\n");
+            assert_eq!(wire.request(&["EXISTS", "disk:gone"]), ":0\r\n", "it was invalidated");
         }
         let failure_timeout_ms = if format.ends_with("format-1-failure-timeout") { 15_000 } else { 1500 };
         assert_eq!(status["failureTimeoutMs"], failure_timeout_ms, "{format:?}");

@@ -15,8 +15,8 @@ fn binary() -> &'static Path {
 
 fn fill(address: &str, prefix: &str, value: &str) {
     let mut wire = Wire::connect(address);
-    let asked: Vec<u8> = (0..KEYS).flat_map(|n| request(&["SET", &format!("{prefix}{n}"), value])).collect();
-    wire.send(&asked);
+    let requests: Vec<u8> = (0..KEYS).flat_map(|n| request(&["SET", &format!("{prefix}{n}"), value])).collect();
+    wire.send(&requests);
     (0..KEYS).for_each(|_| assert_eq!(wire.reply(), b"+OK\r\n"));
 }
 
@@ -25,7 +25,7 @@ fn count(address: &str, prefix: &str) -> Option<usize> {
     let mut wire = Wire::connect(address);
     let keys: Vec<String> = (0..KEYS).map(|n| format!("{prefix}{n}")).collect();
     let words: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
-    wire.ask(&words).trim().strip_prefix(':')?.parse().ok()
+    wire.request(&words).trim().strip_prefix(':')?.parse().ok()
 }
 
 fn served(address: &str, prefix: &str) -> usize {
@@ -92,11 +92,11 @@ fn one_node_comes_back_warm_and_has_only_what_was_asked_for_on_disk() {
         fill(&node.gateway, prefix, "known-value");
     }
     let mut wire = Wire::connect(&node.gateway);
-    assert_eq!(wire.ask(&["SET", "cart:short", "v", "PX", "1"]), "+OK\r\n");
-    assert_eq!(wire.ask(&["SET", "cart:long", &"x".repeat(700_000), "EX", "1000"]), "+OK\r\n");
-    assert_eq!(wire.ask(&["HSET", "cart:hash", "field", "1", "other", "2"]), ":2\r\n");
-    assert_eq!(wire.ask(&["SELECT", "3"]), "+OK\r\n");
-    assert_eq!(wire.ask(&["RPUSH", "cart:list", "a", "b"]), ":2\r\n");
+    assert_eq!(wire.request(&["SET", "cart:short", "v", "PX", "1"]), "+OK\r\n");
+    assert_eq!(wire.request(&["SET", "cart:long", &"x".repeat(700_000), "EX", "1000"]), "+OK\r\n");
+    assert_eq!(wire.request(&["HSET", "cart:hash", "field", "1", "other", "2"]), ":2\r\n");
+    assert_eq!(wire.request(&["SELECT", "3"]), "+OK\r\n");
+    assert_eq!(wire.request(&["RPUSH", "cart:list", "a", "b"]), ":2\r\n");
     stop(&mut node);
     for file in files(&home, "n1") {
         let bytes = std::fs::read(&file).unwrap();
@@ -108,13 +108,13 @@ fn one_node_comes_back_warm_and_has_only_what_was_asked_for_on_disk() {
     assert_eq!(["cart:", "s:"].map(|prefix| count(&node.gateway, prefix)), [Some(KEYS); 2], "at once: it said so");
     assert_eq!(served(&node.gateway, "other:"), 0);
     let mut wire = Wire::connect(&node.gateway);
-    assert_eq!(wire.ask(&["EXISTS", "cart:short"]), ":0\r\n");
-    assert_eq!(wire.ask(&["STRLEN", "cart:long"]), ":700000\r\n");
-    let left: u64 = wire.ask(&["TTL", "cart:long"]).trim()[1..].parse().unwrap();
+    assert_eq!(wire.request(&["EXISTS", "cart:short"]), ":0\r\n");
+    assert_eq!(wire.request(&["STRLEN", "cart:long"]), ":700000\r\n");
+    let left: u64 = wire.request(&["TTL", "cart:long"]).trim()[1..].parse().unwrap();
     assert!((900..=1000).contains(&left), "{left}");
-    assert_eq!(wire.ask(&["HGET", "cart:hash", "field"]), "$1\r\n1\r\n");
-    assert_eq!(wire.ask(&["SELECT", "3"]), "+OK\r\n");
-    assert_eq!(wire.ask(&["LRANGE", "cart:list", "0", "-1"]), "*2\r\n$1\r\na\r\n$1\r\nb\r\n");
+    assert_eq!(wire.request(&["HGET", "cart:hash", "field"]), "$1\r\n1\r\n");
+    assert_eq!(wire.request(&["SELECT", "3"]), "+OK\r\n");
+    assert_eq!(wire.request(&["LRANGE", "cart:list", "0", "-1"]), "*2\r\n$1\r\na\r\n$1\r\nb\r\n");
 
     // Written at a stop only, and not since: older values of a strong namespace must not be seen.
     fill(&node.gateway, "s:", "newer");
@@ -122,7 +122,7 @@ fn one_node_comes_back_warm_and_has_only_what_was_asked_for_on_disk() {
     node = node.again(&home, binary());
     assert_eq!((served(&node.gateway, "cart:"), served(&node.gateway, "s:")), (KEYS, 0));
 
-    assert_eq!(Wire::connect(&node.gateway).ask(&["FLUSHALL"]), "+OK\r\n");
+    assert_eq!(Wire::connect(&node.gateway).request(&["FLUSHALL"]), "+OK\r\n");
     kill(std::slice::from_mut(&mut node));
     node = node.again(&home, binary());
     assert_eq!(served(&node.gateway, "cart:"), 0);
@@ -154,7 +154,7 @@ fn keys_are_written_while_clients_are_served() {
     kill(std::slice::from_mut(&mut node));
     node = node.again(&home, binary());
     assert_eq!((served(&node.gateway, "a:"), served(&node.gateway, NOT_KEPT)), (KEYS, 0));
-    assert_eq!(Wire::connect(&node.gateway).ask(&["GET", "a:7"]), "$4\r\nlast\r\n");
+    assert_eq!(Wire::connect(&node.gateway).request(&["GET", "a:7"]), "$4\r\nlast\r\n");
 }
 
 /// Keys of one partition are rewritten in their order, round by round. What comes back must be a beginning of one round, and behind it what
@@ -172,8 +172,8 @@ fn a_file_has_its_partition_as_it_stood_at_one_moment() {
         wait_until("a file is written while keys change", || {
             round += 1;
             before.insert(round, now.clone());
-            let asked = |n| request(&["SET", &format!("{{t}}:{n}"), &round.to_string()]);
-            wire.send(&(0..KEYS).flat_map(asked).collect::<Vec<u8>>());
+            let requests = |n| request(&["SET", &format!("{{t}}:{n}"), &round.to_string()]);
+            wire.send(&(0..KEYS).flat_map(requests).collect::<Vec<u8>>());
             (0..KEYS).for_each(|_| assert_eq!(wire.reply(), b"+OK\r\n"));
             now.fill(round);
             (written_at() > last).then_some(())
@@ -182,7 +182,7 @@ fn a_file_has_its_partition_as_it_stood_at_one_moment() {
         node = node.again(&home, binary());
         served(&node.gateway, "{t}:");
         let mut wire = Wire::connect(&node.gateway);
-        let got = (0..KEYS).map(|n| wire.ask(&["GET", &format!("{{t}}:{n}")]));
+        let got = (0..KEYS).map(|n| wire.request(&["GET", &format!("{{t}}:{n}")]));
         now = got.map(|reply| reply.lines().nth(1).map_or(0, |value| value.parse().unwrap())).collect();
         let count = now.iter().take_while(|value| **value == now[0]).count();
         assert!(now[0] > 0, "nothing came back");
@@ -210,7 +210,7 @@ fn sealed_files_say_nothing_and_need_their_key() {
     let mut node = start(&[&old]);
     node.ok(&home, &["namespace", "set", "default", "--persist", "1s"]);
     fill(&node.gateway, "name", "known-value");
-    assert_eq!(Wire::connect(&node.gateway).ask(&["INVALIDATE", "PREFIX", "name-of-none"]), "+OK\r\n");
+    assert_eq!(Wire::connect(&node.gateway).request(&["INVALIDATE", "PREFIX", "name-of-none"]), "+OK\r\n");
     stop(&mut node);
     let all = |of: &Path| -> Vec<std::path::PathBuf> {
         std::fs::read_dir(of).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_file()).collect()
@@ -275,8 +275,8 @@ fn a_node_that_restarts_goes_on_from_its_own_files() {
         let other = (restarted + 1) % 3;
         let mut wire = Wire::connect(&nodes[other].gateway);
         for prefix in ["e:", "s:"] {
-            assert_eq!(wire.ask(&["SET", &format!("{prefix}{restarted}"), "newer"]), "+OK\r\n");
-            assert_eq!(wire.ask(&["DEL", &format!("{prefix}{}", 10 + restarted)]), ":1\r\n");
+            assert_eq!(wire.request(&["SET", &format!("{prefix}{restarted}"), "newer"]), "+OK\r\n");
+            assert_eq!(wire.request(&["DEL", &format!("{prefix}{}", 10 + restarted)]), ":1\r\n");
         }
         nodes[restarted] = nodes[restarted].again(&home, binary());
         let name = nodes[restarted].name.clone();
@@ -295,7 +295,7 @@ fn a_node_that_restarts_goes_on_from_its_own_files() {
         assert_eq!([served(&address, "e:"), served(&address, "s:")], [KEYS - 3; 2]);
         let mut wire = Wire::connect(&address);
         for key in ["e:0", "e:1", "e:2", "s:0", "s:1", "s:2"] {
-            assert_eq!(wire.ask(&["GET", key]), "$5\r\nnewer\r\n", "{key}");
+            assert_eq!(wire.request(&["GET", key]), "$5\r\nnewer\r\n", "{key}");
         }
         nodes[killed] = nodes[killed].again(&home, binary());
         wait_until_healthy(&home, &nodes[killed]);
@@ -312,23 +312,27 @@ fn a_node_that_is_older_than_the_log_gets_only_what_differs() {
     fill(&nodes[0].gateway, "s:", &value);
     let mut wire = Wire::connect(&nodes[0].gateway);
     let tagged = |wire: &mut Wire| {
-        (0..100).for_each(|n| assert_eq!(wire.ask(&["SET", &format!("s:t{n}"), "same", "TAGS", "1", "t"]), "+OK\r\n"));
+        (0..100)
+            .for_each(|n| assert_eq!(wire.request(&["SET", &format!("s:t{n}"), "same", "TAGS", "1", "t"]), "+OK\r\n"));
     };
     tagged(&mut wire);
     wait_until_healthy(&home, &nodes[0]);
     stop(&mut nodes[2]);
     for n in 0..100 {
-        assert_eq!(wire.ask(&["SET", &format!("s:{n}"), "newer"]), "+OK\r\n");
-        assert_eq!(wire.ask(&["DEL", &format!("s:{}", 100 + n)]), ":1\r\n");
-        assert_eq!(wire.ask(&["EXPIRE", &format!("s:{}", 200 + n), "1000"]), ":1\r\n");
+        assert_eq!(wire.request(&["SET", &format!("s:{n}"), "newer"]), "+OK\r\n");
+        assert_eq!(wire.request(&["DEL", &format!("s:{}", 100 + n)]), ":1\r\n");
+        assert_eq!(wire.request(&["EXPIRE", &format!("s:{}", 200 + n), "1000"]), ":1\r\n");
     }
     // The same values again, which the mark must not end.
-    assert_eq!(wire.ask(&["INVALIDATE", "TAG", "t"]), "+OK\r\n");
+    assert_eq!(wire.request(&["INVALIDATE", "TAG", "t"]), "+OK\r\n");
     tagged(&mut wire);
     // More than the logs keep.
     let long = "x".repeat(100_000);
     for key in (0..1_000).map(|n| format!("passing:{n}")) {
-        assert_eq!((wire.ask(&["SET", &key, &long]), wire.ask(&["DEL", &key])), ("+OK\r\n".into(), ":1\r\n".into()));
+        assert_eq!(
+            (wire.request(&["SET", &key, &long]), wire.request(&["DEL", &key])),
+            ("+OK\r\n".into(), ":1\r\n".into())
+        );
     }
     nodes[2] = nodes[2].again(&home, binary());
     nodes[2].wait_until_ready();
@@ -342,7 +346,7 @@ fn a_node_that_is_older_than_the_log_gets_only_what_differs() {
     // Tagged values are read after a planned failover: a kill so soon after another node's start may cost them.
     for name in ["n1", "n2"] {
         nodes[2].ok(&home, &["cluster", "failover", name]);
-        (0..100).for_each(|n| assert_eq!(wire.ask(&["GET", &format!("s:t{n}")]), "$4\r\nsame\r\n"));
+        (0..100).for_each(|n| assert_eq!(wire.request(&["GET", &format!("s:t{n}")]), "$4\r\nsame\r\n"));
         wait_until_healthy(&home, &nodes[0]);
     }
     for killed in 0..2 {
@@ -350,9 +354,9 @@ fn a_node_that_is_older_than_the_log_gets_only_what_differs() {
         assert_eq!(["s:", "p:"].map(|prefix| served(&nodes[2].gateway, prefix)), [KEYS - 100, KEYS]);
         let mut wire = Wire::connect(&nodes[2].gateway);
         for n in 0..100 {
-            assert_eq!(wire.ask(&["GET", &format!("s:{n}")]), "$5\r\nnewer\r\n");
-            assert_ne!(wire.ask(&["TTL", &format!("s:{}", 200 + n)]), ":-1\r\n");
-            assert_eq!(wire.ask(&["STRLEN", &format!("s:{}", 300 + n)]), ":2000\r\n");
+            assert_eq!(wire.request(&["GET", &format!("s:{n}")]), "$5\r\nnewer\r\n");
+            assert_ne!(wire.request(&["TTL", &format!("s:{}", 200 + n)]), ":-1\r\n");
+            assert_eq!(wire.request(&["STRLEN", &format!("s:{}", 300 + n)]), ":2000\r\n");
         }
         nodes[killed] = nodes[killed].again(&home, binary());
         wait_until_healthy(&home, &nodes[killed]);
@@ -383,7 +387,7 @@ fn all_nodes_killed_at_once_go_on_from_their_files_and_strong_namespaces_begin_e
     wait_until_healthy(&home, &nodes[0]);
     // Partitions that are on their way back to where they were refuse it for a moment.
     let mut wire = Wire::connect(&nodes[0].gateway);
-    wait_until("all is flushed", || (wire.ask(&["FLUSHALL"]) == "+OK\r\n").then_some(()));
+    wait_until("all is flushed", || (wire.request(&["FLUSHALL"]) == "+OK\r\n").then_some(()));
     kill(&mut nodes);
     start_all(&home, &mut nodes);
     assert_eq!(served(&nodes[0].gateway, "e:"), 0);
@@ -397,8 +401,8 @@ fn what_was_invalidated_stays_so_after_all_nodes_were_killed() {
     let keys: Vec<String> = (0..200).map(|n| format!("t:{n}")).collect();
     for (n, key) in keys.iter().enumerate() {
         let tag = if n % 2 == 0 { "even" } else { "odd" };
-        assert_eq!(wire.ask(&["SET", key, "tagged", "TAGS", "1", tag]), "+OK\r\n");
-        assert_eq!(wire.ask(&["SET", &format!("page:{n}"), "tagged"]), "+OK\r\n");
+        assert_eq!(wire.request(&["SET", key, "tagged", "TAGS", "1", tag]), "+OK\r\n");
+        assert_eq!(wire.request(&["SET", &format!("page:{n}"), "tagged"]), "+OK\r\n");
     }
     let written = || {
         let all = ["n1", "n2", "n3"].map(|name| files(&home, name)).concat();
@@ -408,15 +412,15 @@ fn what_was_invalidated_stays_so_after_all_nodes_were_killed() {
         (all.iter().map(of).sum::<usize>() >= 4 * keys.len()).then_some(())
     };
     wait_until("all keys are on disk", written);
-    assert_eq!(wire.ask(&["INVALIDATE", "TAG", "odd"]), "+OK\r\n");
-    assert_eq!(wire.ask(&["INVALIDATE", "PREFIX", "page:"]), "+OK\r\n");
+    assert_eq!(wire.request(&["INVALIDATE", "TAG", "odd"]), "+OK\r\n");
+    assert_eq!(wire.request(&["INVALIDATE", "PREFIX", "page:"]), "+OK\r\n");
     kill(&mut nodes);
     start_all(&home, &mut nodes);
     let count = |prefix: &str, first: usize| {
         let keys: Vec<String> = (first..200).step_by(2).map(|n| format!("{prefix}{n}")).collect();
         let words: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
         wait_until("they are served", || {
-            Wire::connect(&nodes[1].gateway).ask(&words).trim().strip_prefix(':')?.parse::<usize>().ok()
+            Wire::connect(&nodes[1].gateway).request(&words).trim().strip_prefix(':')?.parse::<usize>().ok()
         })
     };
     // A node hides all tagged values until it has the marks of the others, so the invalidated ones are counted after the living ones.

@@ -83,13 +83,13 @@ fn three_nodes_go_into_one_with_other_partitions() {
         fill(&nodes[0].gateway, prefix, 500, "value");
     }
     let mut wire = Wire::connect(&nodes[0].gateway);
-    assert_eq!(wire.ask(&["SET", "page:7", "html", "TAGS", "1", "product:42"]), "+OK\r\n");
-    assert_eq!(wire.ask(&["SET", "long", &"x".repeat(700_000), "EX", "5000"]), "+OK\r\n");
-    assert_eq!(wire.ask(&["SELECT", "3"]), "+OK\r\n");
-    assert_eq!(wire.ask(&["RPUSH", "of three", "a", "b"]), ":2\r\n");
-    assert_eq!(wire.ask(&["SET", "short", "v", "PX", "8000"]), "+OK\r\n");
+    assert_eq!(wire.request(&["SET", "page:7", "html", "TAGS", "1", "product:42"]), "+OK\r\n");
+    assert_eq!(wire.request(&["SET", "long", &"x".repeat(700_000), "EX", "5000"]), "+OK\r\n");
+    assert_eq!(wire.request(&["SELECT", "3"]), "+OK\r\n");
+    assert_eq!(wire.request(&["RPUSH", "of three", "a", "b"]), ":2\r\n");
+    assert_eq!(wire.request(&["SET", "short", "v", "PX", "8000"]), "+OK\r\n");
     let snapshot = create(&home, &nodes[1], &folder(&home, "backup"));
-    wait_until("a key expires", || (wire.ask(&["EXISTS", "short"]) == ":0\r\n").then_some(()));
+    wait_until("a key expires", || (wire.request(&["EXISTS", "short"]) == ":0\r\n").then_some(()));
     let verified = home.ok(&["snapshot", "verify", path(&snapshot), "--deep", "-o", "json"]).json();
     assert_eq!((&verified["partitions"], &verified["damaged"]), (&64.into(), &Value::Array(Vec::new())), "{verified}");
 
@@ -104,28 +104,31 @@ fn three_nodes_go_into_one_with_other_partitions() {
 
     // What rows do not tell.
     let [mut before, mut after] = [&nodes[0], &one].map(|node| Wire::connect(&node.gateway));
-    for asked in [
+    for command in [
         &["XPENDING", "stream 3", "two"][..],
         &["XINFO", "GROUPS", "stream 3"],
         &["HPEXPIRETIME", "passing 3", "FIELDS", "1", "item 1"],
         &["PEXPIRETIME", "long"],
         &["FCALL", "f", "0"],
     ] {
-        let reply = after.ask(asked);
-        assert!(!reply.starts_with('-'), "{asked:?}: {reply}");
-        assert_eq!(reply, before.ask(asked), "{asked:?}");
+        let reply = after.request(command);
+        assert!(!reply.starts_with('-'), "{command:?}: {reply}");
+        assert_eq!(reply, before.request(command), "{command:?}");
     }
-    assert_eq!(after.ask(&["INVALIDATE", "TAG", "product:42"]), "+OK\r\n");
-    assert_eq!(after.ask(&["GET", "page:7"]), "$-1\r\n", "it has its tag still");
+    assert_eq!(after.request(&["INVALIDATE", "TAG", "product:42"]), "+OK\r\n");
+    assert_eq!(after.request(&["GET", "page:7"]), "$-1\r\n", "it has its tag still");
     let carts = one.ok(&home, &["namespace", "show", "carts", "-o", "json"]).json();
     assert_eq!(carts["spec"]["defaultTtlMs"], 3_600_000);
 
-    assert_eq!(after.ask(&["FLUSHALL"]), "+OK\r\n");
-    assert_eq!(after.ask(&["SET", "cart:7", "own"]), "+OK\r\n");
+    assert_eq!(after.request(&["FLUSHALL"]), "+OK\r\n");
+    assert_eq!(after.request(&["SET", "cart:7", "own"]), "+OK\r\n");
     let only = ["snapshot", "restore", path(&snapshot), "--namespace", "carts", "--on-conflict", "keep", "-o", "json"];
     let report = one.ok(&home, &only).json();
     assert_eq!((&report["imported"]["string"], &report["kept"]), (&499.into(), &1.into()), "{report}");
-    assert_eq!((after.ask(&["DBSIZE"]), after.ask(&["GET", "cart:7"])), (":500\r\n".into(), "$3\r\nown\r\n".into()));
+    assert_eq!(
+        (after.request(&["DBSIZE"]), after.request(&["GET", "cart:7"])),
+        (":500\r\n".into(), "$3\r\nown\r\n".into())
+    );
 }
 
 /// Each node has a disk of its own: the same path means another folder to each.
@@ -252,9 +255,9 @@ fn snapshots_of_every_format_can_be_restored() {
     let node = Node::start(&home, "n1", &[]);
     let mut wire = Wire::connect(&node.gateway);
     for format in formats {
-        wire.ask(&["FLUSHALL"]);
+        wire.request(&["FLUSHALL"]);
         node.ok(&home, &["snapshot", "restore", path(&format), "--persist-key", KEY]);
-        for (asked, reply) in [
+        for (command, reply) in [
             (&["GET", "disk:1"][..], "$4\r\nkept\r\n"),
             (&["GET", "s:1"], "$4\r\nkept\r\n"),
             (&["LRANGE", "disk:list", "2", "2"], "*1\r\n$1\r\nc\r\n"),
@@ -262,7 +265,7 @@ fn snapshots_of_every_format_can_be_restored() {
             (&["GET", "disk:tagged"], "$5\r\nalive\r\n"),
             (&["FCALL", "kept", "0"], "$3\r\nyes\r\n"),
         ] {
-            assert_eq!(wire.ask(asked), reply, "{asked:?} of {format:?}");
+            assert_eq!(wire.request(command), reply, "{command:?} of {format:?}");
         }
         let strong = node.ok(&home, &["namespace", "show", "strong", "-o", "json"]).json();
         assert_eq!(strong["spec"]["consistency"], "strong", "{format:?}");

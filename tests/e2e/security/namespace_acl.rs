@@ -12,23 +12,23 @@ fn what_a_user_flushes_is_gone_from_all_copies_and_other_namespaces_keep_theirs(
     let mut nodes = cluster(&home);
     let mut admin = Wire::connect(&nodes[0].gateway);
     for number in 0..KEYS {
-        assert_eq!(admin.ask(&["SET", &format!("s:{number}"), "1"]), "+OK\r\n");
-        assert_eq!(admin.ask(&["SET", &format!("e:{number}"), "1"]), "+OK\r\n");
+        assert_eq!(admin.request(&["SET", &format!("s:{number}"), "1"]), "+OK\r\n");
+        assert_eq!(admin.request(&["SET", &format!("e:{number}"), "1"]), "+OK\r\n");
     }
     nodes[0].ok(&home, &["user", "set", "team", "on", "nopass", "allkeys", "+@all", "namespace=strong"]);
 
     let mut team = Wire::connect(&nodes[1].gateway);
-    wait_until("the user", || team.ask(&["AUTH", "team", "x"]).starts_with("+OK").then_some(()));
-    assert_eq!(team.ask(&["DBSIZE"]), format!(":{KEYS}\r\n"));
-    assert!(team.ask(&["GET", "e:1"]).starts_with("-NOPERM"));
-    assert_eq!(team.ask(&["FLUSHDB"]), "+OK\r\n");
-    assert_eq!(team.ask(&["DBSIZE"]), ":0\r\n");
+    wait_until("the user", || team.request(&["AUTH", "team", "x"]).starts_with("+OK").then_some(()));
+    assert_eq!(team.request(&["DBSIZE"]), format!(":{KEYS}\r\n"));
+    assert!(team.request(&["GET", "e:1"]).starts_with("-NOPERM"));
+    assert_eq!(team.request(&["FLUSHDB"]), "+OK\r\n");
+    assert_eq!(team.request(&["DBSIZE"]), ":0\r\n");
 
     // Copies say the same once they serve.
     send("KILL", nodes[2].process.id());
     nodes[2].process.wait();
     let mut admin = Wire::connect(&nodes[0].gateway);
-    let left = wait_until("a takeover", || admin.ask(&["DBSIZE"]).strip_prefix(':')?.trim().parse::<usize>().ok());
+    let left = wait_until("a takeover", || admin.request(&["DBSIZE"]).strip_prefix(':')?.trim().parse::<usize>().ok());
     assert_eq!(left, KEYS);
-    assert_eq!(admin.ask(&["EXISTS", "s:1", "s:2", "s:3", "e:1", "e:2"]), ":2\r\n");
+    assert_eq!(admin.request(&["EXISTS", "s:1", "s:2", "s:3", "e:1", "e:2"]), ":2\r\n");
 }

@@ -206,8 +206,8 @@ fn a_token_is_one_credential_for_operators_and_keys() {
     assert_eq!(by_token(&home, &node, &file, &["set", "a", "1"]).code, 0);
     assert_eq!(by_token(&home, &node, &file, &["get", "a"]).text(), "1");
     let text = fs::read_to_string(&file).unwrap();
-    assert_eq!(Wire::connect(&node.gateway).ask(&["AUTH", "ana", text.trim()]), "+OK\r\n");
-    let wrong = Wire::connect(&node.gateway).ask(&["AUTH", "default", text.trim()]);
+    assert_eq!(Wire::connect(&node.gateway).request(&["AUTH", "ana", text.trim()]), "+OK\r\n");
+    let wrong = Wire::connect(&node.gateway).request(&["AUTH", "default", text.trim()]);
     assert!(wrong.starts_with("-WRONGPASS"), "{wrong}");
 
     // It has the rights of its user, and makes no further tokens.
@@ -293,18 +293,18 @@ fn changes_and_refusals_are_in_the_audit_log() {
         as_admin(&home, &node, &admin, &["namespace", "set", &name, "--prefix", &prefix], "");
     }
     let mut client = Wire::connect(&node.gateway);
-    client.ask(&["AUTH", "the password of default"]);
-    assert_eq!(client.ask(&["CONFIG", "SET", "requirepass", "the password of default"]), "+OK\r\n");
-    assert_eq!(client.ask(&["FLUSHALL"]), "+OK\r\n");
+    client.request(&["AUTH", "the password of default"]);
+    assert_eq!(client.request(&["CONFIG", "SET", "requirepass", "the password of default"]), "+OK\r\n");
+    assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
     // Refused: for its role, for a wrong login, without one, for a command and for a key.
     assert_eq!(http(&node, "DELETE", "/v1/users/ana", &basic("ana", "the password of ana")).0, 403);
     assert_eq!(http(&node, "GET", "/v1/users", &basic("ana", "a wrong password")).0, 401);
     assert_eq!(http(&node, "GET", "/v1/users", "").0, 401);
     let mut client = Wire::connect(&node.gateway);
-    assert_eq!(client.ask(&["AUTH", "ana", "the password of ana"]), "+OK\r\n");
-    assert!(client.ask(&["SET", "a:1", "a value"]).starts_with("-NOPERM"));
-    assert!(client.ask(&["GET", "another key"]).starts_with("-NOPERM"));
-    assert!(client.ask(&["AUTH", "ana", "a wrong password"]).starts_with("-WRONGPASS"));
+    assert_eq!(client.request(&["AUTH", "ana", "the password of ana"]), "+OK\r\n");
+    assert!(client.request(&["SET", "a:1", "a value"]).starts_with("-NOPERM"));
+    assert!(client.request(&["GET", "another key"]).starts_with("-NOPERM"));
+    assert!(client.request(&["AUTH", "ana", "a wrong password"]).starts_with("-WRONGPASS"));
     send("TERM", node.process.id());
     node.process.wait();
 

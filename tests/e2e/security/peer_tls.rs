@@ -126,8 +126,8 @@ fn a_running_cluster_goes_over_to_encrypted_links_without_an_error() {
         let matching = logs.filter(|log| std::fs::read_to_string(log).unwrap().contains("\"certificate.renewed\""));
         (matching.count() == 3).then_some(())
     });
-    assert_eq!(Wire::connect(&nodes[0].gateway).ask(&["SET", "s:a", "1"]), "+OK\r\n");
-    assert_eq!(Wire::connect(&nodes[2].gateway).ask(&["GET", "s:a"]), "$1\r\n1\r\n");
+    assert_eq!(Wire::connect(&nodes[0].gateway).request(&["SET", "s:a", "1"]), "+OK\r\n");
+    assert_eq!(Wire::connect(&nodes[2].gateway).request(&["GET", "s:a"]), "$1\r\n1\r\n");
 }
 
 #[test]

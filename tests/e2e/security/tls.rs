@@ -33,21 +33,27 @@ fn one_port_serves_plain_and_encrypted_clients() {
     for address in [&node.gateway, &node.cluster] {
         let mut plain = Wire::connect(address);
         let mut encrypted = Wire::connect_tls(address, &config);
-        assert_eq!(encrypted.ask(&["SET", "a", "1"]), "+OK\r\n");
-        assert_eq!(plain.ask(&["GET", "a"]), "$1\r\n1\r\n");
-        assert_eq!(plain.ask(&["CLUSTER", "SLOTS"]), encrypted.ask(&["CLUSTER", "SLOTS"]), "one port, one answer");
-        let info = plain.ask(&["INFO", "ssl"]);
+        assert_eq!(encrypted.request(&["SET", "a", "1"]), "+OK\r\n");
+        assert_eq!(plain.request(&["GET", "a"]), "$1\r\n1\r\n");
+        assert_eq!(
+            plain.request(&["CLUSTER", "SLOTS"]),
+            encrypted.request(&["CLUSTER", "SLOTS"]),
+            "one port, one answer"
+        );
+        let info = plain.request(&["INFO", "ssl"]);
         for line in ["ssl_enabled:yes", "tls_mode_connected_tcp_clients:1", "tls_mode_connected_tls_clients:1"] {
             assert!(info.contains(line), "{line} is missing in {info}");
         }
-        let clients = plain.ask(&["CLIENT", "LIST"]);
+        let clients = plain.request(&["CLIENT", "LIST"]);
         assert_eq!(clients.lines().filter(|line| line.contains(" tls=yes")).count(), 1, "{clients}");
         // It ends with a word: a client that hears none takes its last reply for cut off.
         encrypted.send(&request(&["QUIT"]));
         assert_eq!(encrypted.rest().unwrap(), b"+OK\r\n");
         drop(plain);
         let mut other = Wire::connect(address);
-        wait_until("both are gone", || other.ask(&["INFO", "clients"]).contains("connected_clients:1").then_some(()));
+        wait_until("both are gone", || {
+            other.request(&["INFO", "clients"]).contains("connected_clients:1").then_some(())
+        });
     }
     let metrics = node.ok(&home, &["stats", "--prometheus"]);
     for address in ["gateway", "cluster"] {
@@ -63,8 +69,8 @@ fn large_replies_pipelines_and_pushes_come_whole() {
     let config = authority.client(None);
     let mut client = Wire::connect_tls(&node.gateway, &config);
     let big = "x".repeat(20 << 20);
-    assert_eq!(client.ask(&["SET", "big", &big]), "+OK\r\n");
-    assert!(client.ask(&["GET", "big"]) == format!("${}\r\n{big}\r\n", big.len()), "20 MiB come back as they went");
+    assert_eq!(client.request(&["SET", "big", &big]), "+OK\r\n");
+    assert!(client.request(&["GET", "big"]) == format!("${}\r\n{big}\r\n", big.len()), "20 MiB come back as they went");
     let many: Vec<u8> = (0..20_000).flat_map(|n| request(&["SET", &format!("k{n}"), &format!("v{n}")])).collect();
     client.send(&many);
     (0..20_000).for_each(|_| assert_eq!(client.reply(), b"+OK\r\n"));
@@ -76,15 +82,15 @@ fn large_replies_pipelines_and_pushes_come_whole() {
     }
 
     let mut subscriber = Wire::connect_tls(&node.gateway, &config);
-    assert!(subscriber.ask(&["SUBSCRIBE", "news"]).contains("subscribe"));
+    assert!(subscriber.request(&["SUBSCRIBE", "news"]).contains("subscribe"));
     let mut monitor = Wire::connect_tls(&node.gateway, &config);
-    assert_eq!(monitor.ask(&["MONITOR"]), "+OK\r\n");
+    assert_eq!(monitor.request(&["MONITOR"]), "+OK\r\n");
     let mut waiting = Wire::connect_tls(&node.gateway, &config);
     waiting.send(&request(&["BLPOP", "queue", "0"]));
-    let blocked = |client: &mut Wire| client.ask(&["INFO", "clients"]).contains("blocked_clients:1").then_some(());
+    let blocked = |client: &mut Wire| client.request(&["INFO", "clients"]).contains("blocked_clients:1").then_some(());
     wait_until("one client waits for keys", || blocked(&mut client));
-    assert_eq!(client.ask(&["PUBLISH", "news", "hello"]), ":1\r\n");
-    assert_eq!(client.ask(&["RPUSH", "queue", "job"]), ":1\r\n");
+    assert_eq!(client.request(&["PUBLISH", "news", "hello"]), ":1\r\n");
+    assert_eq!(client.request(&["RPUSH", "queue", "job"]), ":1\r\n");
     assert!(String::from_utf8_lossy(&subscriber.reply()).contains("hello"));
     assert_eq!(waiting.reply(), b"*2\r\n$5\r\nqueue\r\n$3\r\njob\r\n");
     wait_until("the monitor sees it", || String::from_utf8_lossy(&monitor.reply()).contains("\"news\"").then_some(()));
@@ -95,12 +101,12 @@ fn a_slow_reader_by_tls_is_bounded_and_closed_as_a_plain_one() {
     let home = Home::new();
     let (authority, _, node) = start(&home, &[]);
     let mut other = Wire::connect(&node.gateway);
-    assert_eq!(other.ask(&["SET", "big", &"x".repeat(1 << 20)]), "+OK\r\n");
+    assert_eq!(other.request(&["SET", "big", &"x".repeat(1 << 20)]), "+OK\r\n");
     let mut greedy = Wire::connect_tls(&node.gateway, &authority.client(None));
-    assert_eq!(greedy.ask(&["PING"]), "+PONG\r\n");
+    assert_eq!(greedy.request(&["PING"]), "+PONG\r\n");
     greedy.send(&request(&["GET", "big"]).repeat(100));
     wait_until("the log says why it was closed", || node.log().contains("left replies unread").then_some(()));
-    assert_eq!(other.ask(&["PING"]), "+PONG\r\n", "others are served");
+    assert_eq!(other.request(&["PING"]), "+PONG\r\n", "others are served");
 }
 
 #[test]
@@ -143,21 +149,21 @@ fn clients_show_certificates_of_the_authority_that_the_node_knows() {
     };
     let (orders, stranger) = (pair(&clients, "orders"), pair(&authority, "stranger"));
     let mut known = Wire::connect_tls(&node.gateway, &authority.client(Some(&orders)));
-    assert_eq!(known.ask(&["PING"]), "+PONG\r\n");
-    assert!(known.ask(&["CLIENT", "INFO"]).contains(" tls=yes cert-name=orders"));
+    assert_eq!(known.request(&["PING"]), "+PONG\r\n");
+    assert!(known.request(&["CLIENT", "INFO"]).contains(" tls=yes cert-name=orders"));
     // A user of that name that no password opens is logged in by it, and stays so after RESET.
-    assert_eq!(known.ask(&["ACL", "WHOAMI"]), "$7\r\ndefault\r\n");
-    assert_eq!(known.ask(&["ACL", "SETUSER", "orders", "on", "~orders:*", "+@all"]), "+OK\r\n");
+    assert_eq!(known.request(&["ACL", "WHOAMI"]), "$7\r\ndefault\r\n");
+    assert_eq!(known.request(&["ACL", "SETUSER", "orders", "on", "~orders:*", "+@all"]), "+OK\r\n");
     let mut orders = Wire::connect_tls(&node.gateway, &authority.client(Some(&orders)));
     for _ in 0..2 {
-        assert_eq!(orders.ask(&["ACL", "WHOAMI"]), "$6\r\norders\r\n");
-        assert_eq!(orders.ask(&["SET", "orders:1", "v"]), "+OK\r\n");
-        assert!(orders.ask(&["GET", "others:1"]).starts_with("-NOPERM"));
-        assert_eq!(orders.ask(&["RESET"]), "+RESET\r\n");
+        assert_eq!(orders.request(&["ACL", "WHOAMI"]), "$6\r\norders\r\n");
+        assert_eq!(orders.request(&["SET", "orders:1", "v"]), "+OK\r\n");
+        assert!(orders.request(&["GET", "others:1"]).starts_with("-NOPERM"));
+        assert_eq!(orders.request(&["RESET"]), "+RESET\r\n");
     }
     for shown in [None, Some(&stranger)] {
         let mut refused = Wire::connect_tls(&node.gateway, &authority.client(shown));
-        let error = refused.try_ask(&["PING"]).expect_err("it is refused");
+        let error = refused.try_request(&["PING"]).expect_err("it is refused");
         assert!(error.to_string().contains("alert"), "{error}");
     }
     wait_until("both are counted", || {
@@ -168,7 +174,7 @@ fn clients_show_certificates_of_the_authority_that_the_node_knows() {
 
 /// Serial of the certificate that a new client is shown, as `INFO` tells it.
 fn serial(node: &Node, authority: &Authority) -> String {
-    let info = Wire::connect_tls(&node.gateway, &authority.client(None)).ask(&["INFO", "ssl"]);
+    let info = Wire::connect_tls(&node.gateway, &authority.client(None)).request(&["INFO", "ssl"]);
     info.lines().find(|line| line.starts_with("ssl_current_certificate_serial")).unwrap().to_string()
 }
 
@@ -184,13 +190,13 @@ fn files_are_renewed_under_load_and_a_pair_that_does_not_fit_changes_nothing() {
         let stays = scope.spawn(move || {
             let mut client = Wire::connect_tls(&node.gateway, &authority.client(None));
             while !is_over.load(Relaxed) {
-                assert_eq!(client.ask(&["INCR", "stays"])[..1], *":");
+                assert_eq!(client.request(&["INCR", "stays"])[..1], *":");
             }
         });
         let come = scope.spawn(move || {
             let config = authority.client(None);
             while !is_over.load(Relaxed) {
-                assert_eq!(Wire::connect_tls(&node.gateway, &config).ask(&["PING"]), "+PONG\r\n");
+                assert_eq!(Wire::connect_tls(&node.gateway, &config).request(&["PING"]), "+PONG\r\n");
             }
         });
         let look = || send("HUP", node.process.id());
@@ -261,8 +267,8 @@ fn clients_that_never_finish_their_handshake_hold_up_nobody() {
             stream
         })
         .collect();
-    assert_eq!(Wire::connect_tls(&node.gateway, &authority.client(None)).ask(&["PING"]), "+PONG\r\n");
-    assert_eq!(Wire::connect(&node.gateway).ask(&["PING"]), "+PONG\r\n");
+    assert_eq!(Wire::connect_tls(&node.gateway, &authority.client(None)).request(&["PING"]), "+PONG\r\n");
+    assert_eq!(Wire::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
     for stream in unfinished {
         stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         // It is closed by the node, with an alert or without.

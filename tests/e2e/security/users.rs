@@ -32,7 +32,7 @@ fn as_default(home: &Home, node: &Node, file: impl AsRef<OsStr>) -> Command {
 
 fn login(node: &Node, user: &str, password: &str) -> Wire {
     let mut wire = Wire::connect(&node.gateway);
-    assert_eq!(wire.ask(&["AUTH", user, password]), "+OK\r\n");
+    assert_eq!(wire.request(&["AUTH", user, password]), "+OK\r\n");
     wire
 }
 
@@ -45,8 +45,8 @@ fn is_over(wire: &Wire) -> bool {
 /// A change by the control API is answered when the node asked acts on it; the others follow.
 fn wait_for_login(nodes: &[Node]) {
     wait_until("all nodes ask for a login", || {
-        let mut asked = nodes.iter().map(|node| Wire::connect(&node.gateway).ask(&["PING"]));
-        asked.all(|reply| reply == NO_LOGIN).then_some(())
+        let mut clients = nodes.iter().map(|node| Wire::connect(&node.gateway).request(&["PING"]));
+        clients.all(|reply| reply == NO_LOGIN).then_some(())
     });
 }
 
@@ -64,20 +64,20 @@ fn leader(home: &Home, nodes: &[Node]) -> usize {
 fn a_password_is_asked_for_at_every_node_and_after_all_were_restarted() {
     let home = Home::new();
     let mut nodes = cluster(&home);
-    assert_eq!(Wire::connect(&nodes[1].gateway).ask(&["PING"]), "+PONG\r\n", "nothing is set yet");
+    assert_eq!(Wire::connect(&nodes[1].gateway).request(&["PING"]), "+PONG\r\n", "nothing is set yet");
     passwd(&home, &nodes[0], "default", "correct horse battery");
-    let is_asked_for = |nodes: &[Node]| {
+    let is_selected = |nodes: &[Node]| {
         for node in nodes {
             for address in [&node.gateway, &node.cluster] {
                 let mut wire = Wire::connect(address);
-                assert_eq!(wire.ask(&["PING"]), NO_LOGIN, "{address}");
-                assert_eq!(wire.ask(&["AUTH", "correct horse battery"]), "+OK\r\n");
-                assert_eq!(wire.ask(&["PING"]), "+PONG\r\n");
+                assert_eq!(wire.request(&["PING"]), NO_LOGIN, "{address}");
+                assert_eq!(wire.request(&["AUTH", "correct horse battery"]), "+OK\r\n");
+                assert_eq!(wire.request(&["PING"]), "+PONG\r\n");
             }
         }
     };
     wait_for_login(&nodes);
-    is_asked_for(&nodes);
+    is_selected(&nodes);
     for node in &nodes {
         send("TERM", node.process.id());
     }
@@ -86,11 +86,11 @@ fn a_password_is_asked_for_at_every_node_and_after_all_were_restarted() {
         *node = node.again(&home, Path::new(dcache_harness::binary()));
         // Also in the moment in which it does not know its cluster's users yet.
         let mut early = Wire::connect(&node.gateway);
-        let refused = early.ask(&["CONFIG", "GET", "timeout"]);
+        let refused = early.request(&["CONFIG", "GET", "timeout"]);
         assert!(refused.starts_with("-NOAUTH") || refused.starts_with("-NOPERM"), "{refused}");
     }
     wait_for_login(&nodes);
-    is_asked_for(&nodes);
+    is_selected(&nodes);
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn rules_set_at_one_node_hold_at_another_and_when_the_leader_is_gone() {
     let mut nodes = cluster(&home);
     let mut admin = Wire::connect(&nodes[0].gateway);
     let set = ["ACL", "SETUSER", "app", "on", ">pw of app", "~app:*", "+@all", "-@dangerous"];
-    assert_eq!(admin.ask(&set), "+OK\r\n");
+    assert_eq!(admin.request(&set), "+OK\r\n");
     let holds = |node: &Node| {
         let mut app = login(node, "app", "pw of app");
         for (words, reply) in [
@@ -107,7 +107,7 @@ fn rules_set_at_one_node_hold_at_another_and_when_the_leader_is_gone() {
             (&["FLUSHALL"], "-NOPERM User app has no permissions to run the 'flushall' command\r\n"),
             (&["ACL", "WHOAMI"], "$3\r\napp\r\n"),
         ] {
-            assert_eq!(app.ask(words), reply, "{words:?} at {}", node.name);
+            assert_eq!(app.request(words), reply, "{words:?} at {}", node.name);
         }
     };
     nodes.iter().for_each(holds);
@@ -117,9 +117,9 @@ fn rules_set_at_one_node_hold_at_another_and_when_the_leader_is_gone() {
     // Changed without it, too.
     let left = leader(&home, &nodes);
     let mut admin = Wire::connect(&nodes[1 - left].gateway);
-    wait_until("the others agree", || (admin.ask(&["ACL", "SETUSER", "app", "-get"]) == "+OK\r\n").then_some(()));
+    wait_until("the others agree", || (admin.request(&["ACL", "SETUSER", "app", "-get"]) == "+OK\r\n").then_some(()));
     for node in &nodes {
-        let refused = login(node, "app", "pw of app").ask(&["GET", "app:1"]);
+        let refused = login(node, "app", "pw of app").request(&["GET", "app:1"]);
         assert_eq!(refused, "-NOPERM User app has no permissions to run the 'get' command\r\n");
     }
 }
@@ -129,14 +129,14 @@ fn scripts_at_another_node_may_do_what_their_caller_may() {
     let home = Home::new();
     let nodes = cluster(&home);
     let mut admin = Wire::connect(&nodes[0].gateway);
-    assert_eq!(admin.ask(&["ACL", "SETUSER", "app", "on", "nopass", "~app:*", "+@all"]), "+OK\r\n");
+    assert_eq!(admin.request(&["ACL", "SETUSER", "app", "on", "nopass", "~app:*", "+@all"]), "+OK\r\n");
     let mut app = login(&nodes[0], "app", "");
     let status = status(&home, &nodes[0]);
     for node in &nodes {
         let key = key_of(&status, &node.name, "app:");
-        let refused = app.ask(&["EVAL", "return redis.call('get','x')", "1", &key]);
+        let refused = app.request(&["EVAL", "return redis.call('get','x')", "1", &key]);
         assert!(refused.starts_with("-ERR ACL failure in script: No permissions to access a key"), "{refused}");
-        assert_eq!(app.ask(&["EVAL", "return redis.call('set',KEYS[1],'1')", "1", &key]), "+OK\r\n");
+        assert_eq!(app.request(&["EVAL", "return redis.call('set',KEYS[1],'1')", "1", &key]), "+OK\r\n");
     }
     let log = nodes[0].ok(&home, &["user", "log", "--of", "app", "-o", "json"]).json();
     let entries = log["items"].as_array().unwrap();
@@ -149,17 +149,17 @@ fn whoever_may_not_listen_any_more_is_disconnected_wherever_it_is() {
     let home = Home::new();
     let nodes = cluster(&home);
     let mut admin = Wire::connect(&nodes[1].gateway);
-    assert_eq!(admin.ask(&["ACL", "SETUSER", "app", "on", "nopass", "&news:*", "&other", "+@all"]), "+OK\r\n");
+    assert_eq!(admin.request(&["ACL", "SETUSER", "app", "on", "nopass", "&news:*", "&other", "+@all"]), "+OK\r\n");
     let (mut loses, mut keeps) = (login(&nodes[0], "app", ""), login(&nodes[0], "app", ""));
-    assert!(loses.ask(&["SUBSCRIBE", "news:a"]).ends_with(":1\r\n"));
-    assert!(keeps.ask(&["SUBSCRIBE", "other"]).ends_with(":1\r\n"));
-    assert_eq!(admin.ask(&["ACL", "SETUSER", "app", "resetchannels", "&other"]), "+OK\r\n");
+    assert!(loses.request(&["SUBSCRIBE", "news:a"]).ends_with(":1\r\n"));
+    assert!(keeps.request(&["SUBSCRIBE", "other"]).ends_with(":1\r\n"));
+    assert_eq!(admin.request(&["ACL", "SETUSER", "app", "resetchannels", "&other"]), "+OK\r\n");
     assert!(is_over(&loses));
-    assert_eq!(admin.ask(&["PUBLISH", "other", "x"]), ":1\r\n");
+    assert_eq!(admin.request(&["PUBLISH", "other", "x"]), ":1\r\n");
     assert!(String::from_utf8_lossy(&keeps.reply()).contains("message"));
     // The reply comes before the end when it deletes itself.
     let mut own = login(&nodes[2], "app", "");
-    assert_eq!(own.ask(&["ACL", "DELUSER", "app"]), ":1\r\n");
+    assert_eq!(own.request(&["ACL", "DELUSER", "app"]), ":1\r\n");
     assert!(is_over(&own) && is_over(&keeps));
 }
 
@@ -171,24 +171,24 @@ fn memcached_clients_log_in_with_their_first_set() {
     let args = ["--memcached", &port, "--password-file", password.to_str().unwrap()];
     let node = Node::start(&home, "n1", &args);
     let mut admin = login(&node, "default", "first of all");
-    assert_eq!(admin.ask(&["ACL", "SETUSER", "mc", "on", ">pw of mc", "~m:*", "+@all", "-@dangerous"]), "+OK\r\n");
+    assert_eq!(admin.request(&["ACL", "SETUSER", "mc", "on", ">pw of mc", "~m:*", "+@all", "-@dangerous"]), "+OK\r\n");
     let mut stream = std::net::TcpStream::connect(&port).unwrap();
-    let mut ask = |line: &str, answer: &str| {
+    let mut request = |line: &str, answer: &str| {
         stream.write_all(line.as_bytes()).unwrap();
         let mut heard = vec![0; answer.len()];
         stream.read_exact(&mut heard).unwrap();
         assert_eq!(String::from_utf8_lossy(&heard), answer, "{line}");
     };
-    ask(
+    request(
         "get m:1\r\n",
         "CLIENT_ERROR unauthenticated: log in with set, whose value is the user, a space and the password\r\n",
     );
-    ask("set auth 0 0 8\r\nmc wrong\r\n", "CLIENT_ERROR authentication failure\r\n");
-    ask("set auth 0 0 11\r\nmc pw of mc\r\n", "STORED\r\n");
-    ask("set m:1 0 0 1\r\nx\r\n", "STORED\r\n");
-    ask("get m:1\r\n", "VALUE m:1 0 1\r\nx\r\nEND\r\n");
-    ask("get x\r\n", "CLIENT_ERROR No permissions to access a key\r\n");
-    ask("flush_all\r\n", "CLIENT_ERROR User mc has no permissions to run the 'flushall' command\r\n");
+    request("set auth 0 0 8\r\nmc wrong\r\n", "CLIENT_ERROR authentication failure\r\n");
+    request("set auth 0 0 11\r\nmc pw of mc\r\n", "STORED\r\n");
+    request("set m:1 0 0 1\r\nx\r\n", "STORED\r\n");
+    request("get m:1\r\n", "VALUE m:1 0 1\r\nx\r\nEND\r\n");
+    request("get x\r\n", "CLIENT_ERROR No permissions to access a key\r\n");
+    request("flush_all\r\n", "CLIENT_ERROR User mc has no permissions to run the 'flushall' command\r\n");
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn a_first_password_comes_from_a_file_and_goes_with_the_node_into_a_cluster() {
     let file = home.file("password", "the first one\n");
     let args = ["--password-file", file.to_str().unwrap()];
     let mut first = Node::start(&home, "n1", &args);
-    assert_eq!(Wire::connect(&first.gateway).ask(&["PING"]), NO_LOGIN);
+    assert_eq!(Wire::connect(&first.gateway).request(&["PING"]), NO_LOGIN);
     // Later starts leave users as they are.
     passwd_by(&mut as_default(&home, &first, &file), "default", "the second one");
     send("TERM", first.process.id());
@@ -210,7 +210,7 @@ fn a_first_password_comes_from_a_file_and_goes_with_the_node_into_a_cluster() {
     let now = home.file("now", "the second one\n");
     let formed = run(as_default(&home, &first, now).args(["cluster", "init", "-f", spec.to_str().unwrap(), "--yes"]));
     assert_eq!(formed.code, 0, "{formed:?}");
-    assert_eq!(Wire::connect(&second.gateway).ask(&["PING"]), NO_LOGIN);
+    assert_eq!(Wire::connect(&second.gateway).request(&["PING"]), NO_LOGIN);
     login(&second, "default", "the second one");
     for (content, why) in [("", "it is empty"), ("a\nb\n", "more than one line")] {
         let wrong = home.file("wrong", content);
@@ -289,17 +289,17 @@ fn no_password_is_kept_or_shown_anywhere() {
     let home = Home::new();
     let nodes = cluster(&home);
     let mut monitor = Wire::connect(&nodes[0].gateway);
-    assert_eq!(monitor.ask(&["MONITOR"]), "+OK\r\n");
+    assert_eq!(monitor.request(&["MONITOR"]), "+OK\r\n");
     let mut client = Wire::connect(&nodes[0].gateway);
-    client.ask(&["CONFIG", "SET", "slowlog-log-slower-than", "0", "commandlog-request-larger-than", "0"]);
+    client.request(&["CONFIG", "SET", "slowlog-log-slower-than", "0", "commandlog-request-larger-than", "0"]);
     let typed = |end: &str| format!("{SECRET}{end}");
-    client.ask(&["ACL", "SETUSER", "u", "on", &format!(">{}", typed("a")), "~*", "&*", "+@all"]);
-    client.ask(&["AUTH", "u", &typed("a")]);
-    client.ask(&["AUTH", "u", &typed("b")]);
-    client.ask(&["HELLO", "3", "AUTH", "u", &typed("a")]);
-    client.ask(&["HELLO", "2"]);
-    client.ask(&["CONFIG", "SET", "requirepass", &typed("c")]);
-    client.ask(&["ACL", "SETUSER", "u", &format!("<{}", typed("nosuch"))]);
+    client.request(&["ACL", "SETUSER", "u", "on", &format!(">{}", typed("a")), "~*", "&*", "+@all"]);
+    client.request(&["AUTH", "u", &typed("a")]);
+    client.request(&["AUTH", "u", &typed("b")]);
+    client.request(&["HELLO", "3", "AUTH", "u", &typed("a")]);
+    client.request(&["HELLO", "2"]);
+    client.request(&["CONFIG", "SET", "requirepass", &typed("c")]);
+    client.request(&["ACL", "SETUSER", "u", &format!("<{}", typed("nosuch"))]);
     // Kept where nothing is searched.
     let elsewhere = Home::new();
     let before = elsewhere.file("before", typed("c"));
@@ -310,9 +310,9 @@ fn no_password_is_kept_or_shown_anywhere() {
     let token = elsewhere.path().join("token");
     let made = nodes[0].ok(&home, &["-vv", "token", "create", "ci", "--out", token.to_str().unwrap()]);
     let token = fs::read_to_string(token).unwrap();
-    client.ask(&["AUTH", "default", token.trim()]);
-    client.ask(&["AUTH", "nobody", token.trim()]);
-    client.ask(&["PING", "the end"]);
+    client.request(&["AUTH", "default", token.trim()]);
+    client.request(&["AUTH", "nobody", token.trim()]);
+    client.request(&["PING", "the end"]);
     let mut seen = made.stderr;
     while !seen.contains("the end") {
         seen += &String::from_utf8_lossy(&monitor.reply());
@@ -325,7 +325,7 @@ fn no_password_is_kept_or_shown_anywhere() {
         &["INFO", "everything"],
         &["CONFIG", "GET", "*"],
     ] {
-        seen += &client.ask(words);
+        seen += &client.request(words);
     }
     for args in [
         &["cluster", "status", "-o", "json"][..],

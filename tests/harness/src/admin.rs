@@ -28,18 +28,18 @@ impl Admin {
         Admin { runtime, control: Control::new(&addresses, Duration::from_secs(10)).unwrap() }
     }
 
-    pub fn ask<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    pub fn call<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         self.runtime.block_on(call)
     }
 
     pub fn status(&self) -> ClusterStatus {
-        wait_until("somebody tells how the cluster is", || self.ask(self.control.cluster()).ok())
+        wait_until("somebody tells how the cluster is", || self.call(self.control.cluster()).ok())
     }
 
     pub fn plan(&self, kind: OperationKind, nodes: &[&str]) -> Plan {
         let nodes = nodes.iter().map(|name| name.to_string()).collect();
         let request = PlanRequest { nodes, ..PlanRequest::of(kind) };
-        self.ask(self.control.plan(&request)).unwrap()
+        self.call(self.control.plan(&request)).unwrap()
     }
 
     /// Plans and starts; nodes that have just joined may not be known to whoever is asked.
@@ -51,12 +51,12 @@ impl Admin {
         });
         let plan = self.plan(kind, nodes);
         let request = StartRequest { plan: plan.clone(), pace, force: Vec::new() };
-        let begun = self.ask(self.control.start_operation(&request)).unwrap();
+        let begun = self.call(self.control.start_operation(&request)).unwrap();
         (plan, begun)
     }
 
     pub fn operation(&self, id: OperationId) -> OperationStatus {
-        wait_until("somebody tells of the operation", || self.ask(self.control.operation(id, false)).ok())
+        wait_until("somebody tells of the operation", || self.call(self.control.operation(id, false)).ok())
     }
 
     /// Waits for its end as long as it goes on.
@@ -103,7 +103,7 @@ impl Admin {
         }
         let wrong = owners.iter().position(|owners| owners.len() != 1);
         assert_eq!(wrong, None, "of slots {owners:?}");
-        let slots = |node: &Node| super::resp::Wire::connect(&node.cluster).ask(&["CLUSTER", "SLOTS"]);
+        let slots = |node: &Node| super::resp::Wire::connect(&node.cluster).request(&["CLUSTER", "SLOTS"]);
         wait_until("all nodes name the same owners", || {
             let first = slots(&nodes[0]);
             nodes.iter().all(|node| slots(node) == first).then_some(())

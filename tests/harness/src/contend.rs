@@ -77,7 +77,7 @@ impl Contended {
     fn write(&self, wire: &mut Wire, name: &str) -> Option<Operation> {
         let value = self.next.fetch_add(1, SeqCst) + 1;
         let begin = self.now();
-        let reply = wire.try_ask(&["SET", name, &value.to_string()]);
+        let reply = wire.try_request(&["SET", name, &value.to_string()]);
         let end = match reply.as_deref() {
             Ok("+OK\r\n") => self.now(),
             Ok(refused) if !refused.starts_with("-TIMEOUT") => return None,
@@ -89,7 +89,7 @@ impl Contended {
     /// None: it saw nothing.
     fn read(&self, wire: &mut Wire, name: &str) -> Option<Operation> {
         let begin = self.now();
-        let Ok(reply) = wire.try_ask(&["GET", name]) else {
+        let Ok(reply) = wire.try_request(&["GET", name]) else {
             return Some(Operation { begin, end: u64::MAX, kind: Kind::Read(None) });
         };
         let value = reply.strip_prefix('$')?.split("\r\n").nth(1).and_then(|text| text.parse().ok());

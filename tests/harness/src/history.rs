@@ -118,7 +118,7 @@ impl History {
             turn += 1;
             let value = key.tried.fetch_add(1, SeqCst) + 1;
             let began = Instant::now();
-            match connected.try_ask(&["SET", &key.name, &value.to_string()]).as_deref() {
+            match connected.try_request(&["SET", &key.name, &value.to_string()]).as_deref() {
                 Ok("+OK\r\n") => {
                     key.acknowledged.fetch_max(value, SeqCst);
                     key.confirmed.lock().unwrap().insert(value);
@@ -155,7 +155,7 @@ impl History {
             std::thread::sleep(self.rest);
             let key = &self.keys[dice.next() as usize % self.keys.len()];
             let (acknowledged, seen) = (key.acknowledged.load(SeqCst), key.seen.load(SeqCst));
-            let Ok(reply) = connected.try_ask(&["GET", &key.name]) else {
+            let Ok(reply) = connected.try_request(&["GET", &key.name]) else {
                 wire = None;
                 continue;
             };
@@ -206,7 +206,7 @@ impl History {
         for key in &self.keys {
             let is_newest = |reply: String| value_of(&reply) >= key.acknowledged.load(SeqCst);
             let what = format!("{} has its last acknowledged value", key.name);
-            wait_until(&what, || is_newest(wire.ask(&["GET", &key.name])).then_some(()));
+            wait_until(&what, || is_newest(wire.request(&["GET", &key.name])).then_some(()));
         }
     }
 
@@ -214,7 +214,7 @@ impl History {
         let mut wire = Wire::connect(address);
         for key in &self.keys {
             let reply = wait_until("an answer at the end", || {
-                let reply = wire.ask(&["GET", &key.name]);
+                let reply = wire.request(&["GET", &key.name]);
                 (!reply.starts_with('-')).then_some(reply)
             });
             self.judge(key, &reply, key.acknowledged.load(SeqCst), key.seen.load(SeqCst));
@@ -233,8 +233,8 @@ impl History {
         );
         let mut texts = BTreeMap::<String, usize>::new();
         for error in self.errors.lock().unwrap().iter() {
-            let (asked, answer) = error.split_once(": ").unwrap();
-            *texts.entry(format!("{} {answer}", &asked[..3])).or_default() += 1;
+            let (request, answer) = error.split_once(": ").unwrap();
+            *texts.entry(format!("{} {answer}", &request[..3])).or_default() += 1;
         }
         texts.iter().for_each(|(text, count)| println!("  {count} times: {text}"));
     }
@@ -260,8 +260,8 @@ struct FailureReporter<'a> {
 impl Drop for FailureReporter<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let ask = |control: &String| run(self.home.dcache().env("DCACHE_ENDPOINTS", control).arg("events"));
-            let answer = self.controls.iter().map(ask).find(|answer| answer.code == 0);
+            let request = |control: &String| run(self.home.dcache().env("DCACHE_ENDPOINTS", control).arg("events"));
+            let answer = self.controls.iter().map(request).find(|answer| answer.code == 0);
             println!("{}", answer.map_or("no node tells what happened".into(), |answer| answer.text().to_string()));
         }
     }
@@ -329,7 +329,7 @@ pub fn time_to_write(address: &str, key: &str) -> Duration {
     let mut wire = Wire::connect(address);
     let began = Instant::now();
     loop {
-        let reply = wire.ask(&["SET", key, "v"]);
+        let reply = wire.request(&["SET", key, "v"]);
         if reply == "+OK\r\n" {
             return began.elapsed();
         }

@@ -94,11 +94,11 @@ pub fn run_with_input(command: &mut Command, input: &[u8]) -> Outcome {
 }
 
 /// Asks until there is an answer; panics with `what` when the deadline passes.
-pub fn wait_until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
+pub fn wait_until<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     let until = start + DEADLINE;
     loop {
-        if let Some(answer) = ask() {
+        if let Some(answer) = probe() {
             return answer;
         }
         assert!(Instant::now() < until, "waited in vain: {what}");

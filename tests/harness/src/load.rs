@@ -85,7 +85,7 @@ struct Key {
 /// What a client saw.
 #[derive(Default)]
 struct Seen {
-    asked: u64,
+    requests: u64,
     redirects: u64,
     /// Requests that were to be tried again, of a debug build.
     again: u64,
@@ -175,19 +175,20 @@ impl Load {
 
     /// Every key holds what was written to it last, and nobody was told of an error or saw anything else.
     pub fn must_be_right(&self, what: &str) {
-        let (mut asked, mut redirects, mut chain, mut again) = (0, 0, 0, 0);
+        let (mut request, mut redirects, mut chain, mut again) = (0, 0, 0, 0);
         let (mut errors, mut wrong) = (Vec::new(), Vec::new());
         for client in &self.clients {
             let mut client = client.lock().unwrap();
             (0..client.keys.len()).for_each(|key| client.read(self, key));
             let seen = &mut client.seen;
-            (asked, redirects, chain) = (asked + seen.asked, redirects + seen.redirects, chain.max(seen.longest_chain));
+            (request, redirects, chain) =
+                (request + seen.requests, redirects + seen.redirects, chain.max(seen.longest_chain));
             again += seen.again;
             errors.append(&mut seen.errors);
             wrong.append(&mut seen.wrong);
         }
         println!(
-            "{what}: {asked} requests, {} errors, {} lost or wrong values, {redirects} redirects, {chain} for one request at most, {again} tried again",
+            "{what}: {request} requests, {} errors, {} lost or wrong values, {redirects} redirects, {chain} for one request at most, {again} tried again",
             errors.len(),
             wrong.len()
         );
@@ -298,41 +299,41 @@ impl Client {
         let reply = {
             let endpoints = load.endpoints.read().unwrap();
             match self.client_kind {
-                ClientKind::Gateway => self.ask_gateway(&endpoints, words),
-                ClientKind::Cluster => self.ask_cluster(&endpoints, words),
+                ClientKind::Gateway => self.request_via_gateway(&endpoints, words),
+                ClientKind::Cluster => self.request_via_cluster(&endpoints, words),
             }
         };
-        self.seen.asked += 1;
+        self.seen.requests += 1;
         let is_timed = words.iter().map(|word| word.len()).sum::<usize>() + right.len() <= TIMED_BYTES_MAX;
         if is_timed {
             self.seen.times.push((Instant::now(), began.elapsed()));
         }
         let shown = |text: &str| format!("{} B {:?}", text.len(), text.chars().take(60).collect::<String>());
         let (at, took) = (began.duration_since(load.began), began.elapsed());
-        let asked = format!("at {at:?} for {took:?} {:?} {} {}", self.client_kind, words[0], words[1]);
+        let request = format!("at {at:?} for {took:?} {:?} {} {}", self.client_kind, words[0], words[1]);
         let is_refused = reply.as_ref().map_or_else(|error| error.to_string() == AGAIN, |reply| reply.starts_with('-'));
         match reply {
             Ok(reply) if reply == right => {}
-            Ok(reply) if reply.starts_with('-') => self.seen.errors.push(format!("{asked}: {}", reply.trim_end())),
-            Ok(reply) => self.seen.wrong.push(format!("{asked}: {}, not {}", shown(&reply), shown(right))),
-            Err(error) => self.seen.errors.push(format!("{asked}: {error}")),
+            Ok(reply) if reply.starts_with('-') => self.seen.errors.push(format!("{request}: {}", reply.trim_end())),
+            Ok(reply) => self.seen.wrong.push(format!("{request}: {}, not {}", shown(&reply), shown(right))),
+            Err(error) => self.seen.errors.push(format!("{request}: {error}")),
         }
         !is_refused
     }
 
-    fn ask_gateway(&mut self, endpoints: &Endpoints, words: &[&str]) -> std::io::Result<String> {
+    fn request_via_gateway(&mut self, endpoints: &Endpoints, words: &[&str]) -> std::io::Result<String> {
         let client_kind = endpoints.gateways[self.dice.next() as usize % endpoints.gateways.len()].clone();
-        self.ask_at(&client_kind, words)
+        self.request_at(&client_kind, words)
     }
 
     /// As a cluster-aware client does: to the node that served the slot last, and to where that one sends it. A node that is
     /// gone held nothing at its end, so nothing can have been done there, and any other knows who does.
-    fn ask_cluster(&mut self, endpoints: &Endpoints, words: &[&str]) -> std::io::Result<String> {
+    fn request_via_cluster(&mut self, endpoints: &Endpoints, words: &[&str]) -> std::io::Result<String> {
         let slot = slot_of(words[1].as_bytes()).number();
         for chain in 0..REDIRECTS_MAX {
             let any = &endpoints.clusters[self.dice.next() as usize % endpoints.clusters.len()];
             let client_kind = self.owners.get(&slot).unwrap_or(any).clone();
-            let reply = match self.ask_at(&client_kind, words) {
+            let reply = match self.request_at(&client_kind, words) {
                 Err(_) if endpoints.leaving.contains(&client_kind) => {
                     self.owners.retain(|_, owner| *owner != client_kind);
                     continue;
@@ -355,13 +356,13 @@ impl Client {
         Err(std::io::Error::other(AGAIN))
     }
 
-    fn ask_at(&mut self, address: &str, words: &[&str]) -> std::io::Result<String> {
+    fn request_at(&mut self, address: &str, words: &[&str]) -> std::io::Result<String> {
         if !self.wires.contains_key(address) {
             let wire =
                 Wire::try_connect(address, PATIENCE).ok_or_else(|| std::io::Error::other("cannot be reached"))?;
             self.wires.insert(address.to_string(), wire);
         }
-        let reply = self.wires.get_mut(address).unwrap().try_ask(words);
+        let reply = self.wires.get_mut(address).unwrap().try_request(words);
         if reply.is_err() {
             self.wires.remove(address);
         }

@@ -51,7 +51,8 @@ fn write(history: &History, address: &str, keys: &[usize]) {
     wire.be_patient_for(PATIENCE);
     for key in keys.iter().cycle().map(|key| &history.keys[*key]) {
         let value = key.tried.fetch_add(1, SeqCst) + 1;
-        if history.is_over.load(SeqCst) || wire.try_ask(&["SET", &key.name, &value.to_string()]).ok() != Some(OK.into())
+        if history.is_over.load(SeqCst)
+            || wire.try_request(&["SET", &key.name, &value.to_string()]).ok() != Some(OK.into())
         {
             return;
         }
@@ -146,7 +147,7 @@ fn values(history: &History, address: &str) -> Vec<u64> {
     let value = |reply: String| reply.split("\r\n").nth(1).and_then(|text| text.parse().ok()).unwrap_or(0);
     let read = |key: &super::history::Key| {
         wait_until("a key is read", || {
-            let reply = wire.ask(&["GET", &key.name]);
+            let reply = wire.request(&["GET", &key.name]);
             (!reply.starts_with('-')).then(|| value(reply))
         })
     };

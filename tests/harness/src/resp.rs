@@ -92,7 +92,7 @@ impl Wire {
     }
 
     /// One request as an array of bulk strings, and its whole reply as it came.
-    pub fn ask(&mut self, words: &[&str]) -> String {
+    pub fn request(&mut self, words: &[&str]) -> String {
         self.send(&request(words));
         String::from_utf8_lossy(&self.reply()).into_owned()
     }
@@ -102,8 +102,8 @@ impl Wire {
         self.try_reply().unwrap()
     }
 
-    /// As `ask`, of a node that may be gone, which is an error.
-    pub fn try_ask(&mut self, words: &[&str]) -> std::io::Result<String> {
+    /// As `request`, of a node that may be gone, which is an error.
+    pub fn try_request(&mut self, words: &[&str]) -> std::io::Result<String> {
         self.stream.write_all(&request(words))?;
         self.stream.flush()?;
         Ok(String::from_utf8_lossy(&self.try_reply()?).into_owned())

@@ -4,7 +4,7 @@ use dcache_protocol::advice::{Advice, CurvePoint, NamespaceCurve};
 use std::time::Duration;
 
 /// How often is asked how misses depend on memory.
-const ASK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Default)]
 pub struct CurveView {
@@ -19,7 +19,7 @@ pub struct CurveView {
 
 impl CurveView {
     pub fn is_due(&self, now: Duration) -> bool {
-        self.advice.is_none() || self.at + ASK_EVERY <= now
+        self.advice.is_none() || self.at + POLL_INTERVAL <= now
     }
 
     pub fn set_advice(&mut self, advice: Result<Advice, String>, at: Duration) {

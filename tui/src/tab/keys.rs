@@ -44,7 +44,11 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
         let row = |row: &UsageRow| {
             let node = short(row.node.as_deref().unwrap_or("-"), 8, &app.theme);
             let clients = if from > 0 { short(&row.clients.join(", "), from, &app.theme) } else { String::new() };
-            format!("{}{:>11}  {node:<9}{clients}", asked(app, row, room), format_size(row.bytes_out_a_second as u64))
+            format!(
+                "{}{:>11}  {node:<9}{clients}",
+                row_label(app, row, room),
+                format_size(row.bytes_out_a_second as u64)
+            )
         };
         (
             if from > 0 { head + "MOSTLY FROM" } else { head },
@@ -63,7 +67,7 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
             let keys = or_dash(row.keys.map(|keys| format_count(keys as f64)));
             let (memory, ttl) =
                 (or_dash(row.memory_bytes.map(format_size)), or_dash(row.ttl_ms.map(format_duration_ms)));
-            format!("{}{keys:>8}{memory:>10}{ttl:>8}", asked(app, row, room))
+            format!("{}{keys:>8}{memory:>10}{ttl:>8}", row_label(app, row, room))
         };
         (head, usage.groups.as_ref().map(|groups| groups.items.iter().map(row).collect()))
     });
@@ -80,7 +84,7 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
 }
 
 /// The name of a row, and how much it is asked for.
-fn asked(app: &App, row: &UsageRow, room: usize) -> String {
+fn row_label(app: &App, row: &UsageRow, room: usize) -> String {
     let share = row.format_share(if app.theme.ascii { "+-" } else { "±" });
     let name = short(&row.name, room.saturating_sub(1), &app.theme);
     format!("{name:<room$}{:>8}{share:>13}{:>6}", format_count(row.requests_a_second), row.format_hits())

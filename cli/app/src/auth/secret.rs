@@ -90,11 +90,11 @@ fn token_in(line: std::result::Result<String, String>) -> std::result::Result<St
 }
 
 /// The name of whoever logs in.
-pub fn ask_for_user(out: &Output, no_input: bool) -> Result<String> {
+pub fn prompt_user(out: &Output, no_input: bool) -> Result<String> {
     if no_input || !io::stdin().is_terminal() {
         return Ok(DEFAULT_USER.into());
     }
-    out.ask(&format!("User [{DEFAULT_USER}]: "));
+    out.prompt(&format!("User [{DEFAULT_USER}]: "));
     let mut line = String::new();
     let read = io::stdin().lock().take(4096).read_line(&mut line);
     read.map_err(|error| CliError::failed("cannot read the user's name").why(error))?;
@@ -105,14 +105,14 @@ pub fn ask_for_user(out: &Output, no_input: bool) -> Result<String> {
 }
 
 /// The password of somebody who has one: typed once on a terminal, else the one line of stdin.
-pub fn ask_for_known(out: &Output, whose: &str, no_input: bool) -> Result<String> {
+pub fn prompt_password(out: &Output, whose: &str, no_input: bool) -> Result<String> {
     if !io::stdin().is_terminal() {
         return of_stdin();
     }
     if no_input {
         return Err(CliError::usage("a password is needed, and nobody may be asked").hint("give it on stdin"));
     }
-    ask(out, &format!("Password of {whose}: "))
+    prompt(out, &format!("Password of {whose}: "))
 }
 
 fn of_stdin() -> Result<String> {
@@ -121,15 +121,15 @@ fn of_stdin() -> Result<String> {
 }
 
 /// A new password: typed twice on a terminal, else the one line of stdin.
-pub fn ask_for_new(out: &Output, whose: &str, no_input: bool) -> Result<String> {
+pub fn prompt_new_password(out: &Output, whose: &str, no_input: bool) -> Result<String> {
     if !io::stdin().is_terminal() {
         return of_stdin();
     }
     if no_input {
         return Err(CliError::usage("a password is needed, and nobody may be asked").hint("give it on stdin"));
     }
-    let first = ask(out, &format!("New password of {whose}: "))?;
-    let second = ask(out, "Once more: ")?;
+    let first = prompt(out, &format!("New password of {whose}: "))?;
+    let second = prompt(out, "Once more: ")?;
     match first == second {
         _ if first.is_empty() => Err(CliError::new(Exit::Declined, "no password given; nothing was changed")),
         true => Ok(first),
@@ -154,9 +154,9 @@ impl Drop for Hidden {
 }
 
 /// Reads a line that the terminal does not show.
-fn ask(out: &Output, question: &str) -> Result<String> {
+fn prompt(out: &Output, question: &str) -> Result<String> {
     let failed = |error: io::Error| CliError::failed("cannot read the password").why(error);
-    out.ask(question);
+    out.prompt(question);
     enable_raw_mode().map_err(failed)?;
     let hidden = Hidden;
     let mut typed = String::new();
@@ -177,7 +177,7 @@ fn ask(out: &Output, question: &str) -> Result<String> {
         }
     };
     drop(hidden);
-    out.ask("\n");
+    out.prompt("\n");
     match is_given {
         true => Ok(typed),
         false => Err(CliError::new(Exit::Interrupted, "interrupted; nothing was changed")),

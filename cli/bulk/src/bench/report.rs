@@ -257,8 +257,8 @@ impl BenchReport {
     fn notes(&self, before: Option<&BenchReport>) -> Vec<String> {
         let mut notes = Vec::new();
         let is_busy = self.generator_busy + self.generator_delayed.unwrap_or(0.0) >= BUSY;
-        let asked = self.settings.rate.map(f64::from);
-        let is_behind = asked.is_some_and(|asked| self.rate < asked * REACHED);
+        let requested = self.settings.rate.map(f64::from);
+        let is_behind = requested.is_some_and(|requested| self.rate < requested * REACHED);
         if is_busy {
             notes.push(
                 "this program was the bound, not the cluster: measure from a machine with more processors, or from several"

@@ -195,8 +195,9 @@ impl ImportRequests {
     }
 
     fn begin(&mut self, key: KeyRecord) {
-        let is_asked = self.wanted.pattern.as_ref().is_none_or(|pattern| matches(pattern, &key.name, Case::Sensitive));
-        let target = self.wanted.target(key.database).filter(|_| is_asked);
+        let is_requested =
+            self.wanted.pattern.as_ref().is_none_or(|pattern| matches(pattern, &key.name, Case::Sensitive));
+        let target = self.wanted.target(key.database).filter(|_| is_requested);
         let report = &mut self.batch.report;
         let Some(target) = target else {
             report.left_out += 1;

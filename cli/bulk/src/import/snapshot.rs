@@ -105,14 +105,14 @@ fn send_requests(
     send: &mut dyn FnMut(ImportBatch) -> bool,
 ) -> Result<bool, CliError> {
     let size = [words(&[b"DBSIZE"])];
-    let has_keys = |database: &u16| loaded.ask(*database, &size).iter().any(|size| size.as_integer() > Some(0));
+    let has_keys = |database: &u16| loaded.request(*database, &size).iter().any(|size| size.as_integer() > Some(0));
     let databases: Vec<u16> = (0..DATABASES).filter(has_keys).collect();
     let version = Some(RdbVersion::REDIS_7_4);
     let mut export = Export::new(ExportFilter { databases, pattern: None, has_libraries: false, version });
     let mut reader = FileReader::new();
     let broken = |why: String| CliError::new(dcache_app::exit::Exit::Bug, why);
-    while let Some(ask) = export.next_ask() {
-        let replies = loaded.ask(ask.database, &ask.requests);
+    while let Some(batch) = export.next_batch() {
+        let replies = loaded.request(batch.database, &batch.requests);
         export.take_replies(replies).map_err(broken)?;
         reader.feed(&export.take_bytes());
         while let Some(record) = reader.next_record().map_err(|damage| broken(damage.to_string()))? {

@@ -99,13 +99,13 @@ fn get(app: &App, settings: &Settings, names: &[String]) -> Result<Exit> {
     for name in names.iter().filter(|name| !is_pattern(name)) {
         find(settings, name)?;
     }
-    let is_asked = |setting: &&Setting| {
+    let is_requested = |setting: &&Setting| {
         let fits = |name: &String| {
             is_named(setting, name) || glob::matches(name.as_bytes(), setting.name.as_bytes(), Case::Insensitive)
         };
         names.is_empty() || names.iter().any(fits)
     };
-    let items: Vec<Setting> = settings.items.iter().filter(is_asked).cloned().collect();
+    let items: Vec<Setting> = settings.items.iter().filter(is_requested).cloned().collect();
     // One value for a script.
     match (names, &items[..]) {
         ([name], [setting]) if !is_pattern(&name) && app.out.format == Format::Table => {

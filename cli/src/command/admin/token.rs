@@ -110,8 +110,8 @@ pub async fn login(app: &App, args: &LoginArgs) -> Result<Exit> {
         Some(login) => login,
         None => {
             let user =
-                target.logins.user.clone().map_or_else(|| secret::ask_for_user(&app.out, app.global.no_input), Ok)?;
-            let password = secret::ask_for_known(&app.out, &clean(&user), app.global.no_input)?;
+                target.logins.user.clone().map_or_else(|| secret::prompt_user(&app.out, app.global.no_input), Ok)?;
+            let password = secret::prompt_password(&app.out, &clean(&user), app.global.no_input)?;
             Login::Password { user, password }
         }
     };

@@ -202,7 +202,7 @@ async fn passwd(app: &App, control: &Control, args: &UserPasswd) -> Result<Exit>
     let (name, user) = (&args.name, find(control, &args.name).await?);
     let password = match &args.generate {
         Some(path) => generated(path)?,
-        None => secret::ask_for_new(&app.out, &clean(name), app.global.no_input)?,
+        None => secret::prompt_new_password(&app.out, &clean(name), app.global.no_input)?,
     };
     if password.chars().count() < LENGTH_GOOD {
         app.out.say(&format!(

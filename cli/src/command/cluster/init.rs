@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 const REPLICA_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Nodes of the file that are looked for.
-const NODES_ASKED: usize = 8;
+const NODES_PROBED: usize = 8;
 
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
@@ -121,7 +121,7 @@ async fn find_node(app: &App, spec: &ClusterSpec, timeout: Duration) -> Result<(
         let (host, port) = node.peers.rsplit_once(':')?;
         Some(format!("{host}:{}", port.parse::<u16>().ok()?.checked_sub(1)?))
     };
-    let addresses: Vec<String> = spec.nodes.iter().filter_map(beside).take(NODES_ASKED).collect();
+    let addresses: Vec<String> = spec.nodes.iter().filter_map(beside).take(NODES_PROBED).collect();
     for endpoint in addresses.iter().chain(&target.endpoints) {
         let quick = app.control_at(std::slice::from_ref(endpoint), Duration::from_secs(2).min(timeout))?;
         if let Ok(found) = quick.node().await

@@ -44,7 +44,7 @@ pub async fn lines(app: &App, args: &NodeLogs) -> Result<Exit> {
     }
     let age_ms = args.since.map(|since| since.as_millis() as u64);
     let query = LogQuery { age_ms, level: args.level.level(), limit: usize::from(args.limit) };
-    let mut asked_at = Instant::now();
+    let mut requested_at = Instant::now();
     let mut page = control.log_lines(name, query).await?;
     if !args.follow {
         if app.out.is_machine() {
@@ -73,10 +73,10 @@ pub async fn lines(app: &App, args: &NodeLogs) -> Result<Exit> {
         }
         shown = seen;
         tokio::time::sleep(FOLLOW_EVERY).await;
-        let age_ms = asked_at.elapsed().as_millis() as u64 + LATE_MS;
-        let asked = Instant::now();
+        let age_ms = requested_at.elapsed().as_millis() as u64 + LATE_MS;
+        let started = Instant::now();
         match control.log_lines(name, LogQuery { age_ms: Some(age_ms), limit: LINES_MAX, ..query }).await {
-            Ok(lines) => (page, asked_at) = (lines, asked),
+            Ok(lines) => (page, requested_at) = (lines, started),
             Err(error) => app.out.error(&error.into()),
         }
     }

@@ -161,7 +161,7 @@ async fn carry_out<'a>(
         return Err(operation::is_under_way(&running));
     }
     let target = app.target()?;
-    let ask = |made: &Plan| {
+    let confirm = |made: &Plan| {
         let (question, danger) = question(made);
         let Some(danger) = danger.or(target.protected.then_some(Danger::Moderate)) else { return Ok(()) };
         plan::nodes_lines(made, &pace, "Plan:").iter().for_each(|line| app.out.say(line));
@@ -169,7 +169,7 @@ async fn carry_out<'a>(
     };
     let force = flags.force.iter().map(|check| check.name().to_string()).collect();
     let request = StartRequest { plan: made, pace, force };
-    operation::start(app, control, request, &flags.wait, Agreement::new(wanted, &ask)).await
+    operation::start(app, control, request, &flags.wait, Agreement::new(wanted, &confirm)).await
 }
 
 pub async fn undrain(app: &App, args: &ClusterUndrain) -> Result<Exit> {
@@ -217,12 +217,12 @@ pub async fn remove(app: &App, args: &ClusterRemove) -> Result<Exit> {
             .hint(format!("move them away, then remove it: dcache cluster drain {name}, dcache cluster remove {name}"))
             .hint(format!("both at once: dcache cluster remove {name} --drain")));
     }
-    let ask = |plan: &Plan| {
+    let confirm = |plan: &Plan| {
         // By what the plan moves too: between the two looks it may have got something.
         let danger = (!is_empty || !plan.moves.is_empty()).then_some(Danger::Severe(&args.node));
         (format!("Move everything off {name} and take it out of the cluster?"), danger)
     };
-    carry_out(app, &control, OperationKind::Remove, vec![args.node.clone()], &args.start, running, ask).await
+    carry_out(app, &control, OperationKind::Remove, vec![args.node.clone()], &args.start, running, confirm).await
 }
 
 /// The node of that name; none if it was of the cluster and is not any more, which is said.

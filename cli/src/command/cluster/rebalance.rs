@@ -133,7 +133,7 @@ async fn apply(app: &App, args: &RebalanceApply) -> Result<Exit> {
         return Err(operation::is_under_way(&running));
     }
     let target = app.target()?;
-    let ask = |made: &Plan| {
+    let confirm = |made: &Plan| {
         app.out.say(plan::rebalance_text(&app.out, made, &pace)?.trim_end());
         let question = format!("Move {}?", plan::partitions(made.moves.len() as u64));
         app.confirm(&question, Danger::Moderate, &target)
@@ -142,5 +142,5 @@ async fn apply(app: &App, args: &RebalanceApply) -> Result<Exit> {
     let force = force.iter().map(|check| check.name().to_string()).collect();
     let request = StartRequest { plan: made, pace, force };
     let wanted = args.file.is_none().then(|| wanted(&args.flags));
-    operation::start(app, &control, request, wait, Agreement { wanted, ask: &ask, after: &after }).await
+    operation::start(app, &control, request, wait, Agreement { wanted, confirm: &confirm, after: &after }).await
 }

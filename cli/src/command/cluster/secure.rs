@@ -39,13 +39,13 @@ pub async fn renew_root(app: &App, wait: &WaitFlags) -> Result<Exit> {
     let wanted = PlanRequest { to: Some(NEW_ROOT.into()), ..PlanRequest::of(OperationKind::Secure) };
     let made = control.plan(&wanted).await?;
     let target = app.target()?;
-    let ask = |made: &Plan| {
+    let confirm = |made: &Plan| {
         plan::remarks(made).iter().for_each(|line| app.out.say(line));
         let question = "Make a new authority, and new certificates for all nodes? Tokens from before are void then.";
         app.confirm(question, Danger::Moderate, &target)
     };
     let request = StartRequest { plan: made, pace: Pace::default(), force: Vec::new() };
-    operation::start(app, &control, request, wait, Agreement::new(wanted, &ask)).await
+    operation::start(app, &control, request, wait, Agreement::new(wanted, &confirm)).await
 }
 
 /// The token alone goes to stdout, so that it can go to a file.

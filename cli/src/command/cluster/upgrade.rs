@@ -158,7 +158,7 @@ async fn start(app: &App, args: &UpgradeStart) -> Result<Exit> {
         return Err(operation::is_under_way(&running));
     }
     let target = app.target()?;
-    let ask = |made: &Plan| {
+    let confirm = |made: &Plan| {
         app.out.say(plan_text(app, made, &status, &args.to)?.trim_end());
         let question = match &made.nodes[..] {
             [one] => format!("Have {} hand over what it serves, to be started again with {}?", clean(one), args.to),
@@ -171,7 +171,7 @@ async fn start(app: &App, args: &UpgradeStart) -> Result<Exit> {
         app.confirm(&question, Danger::Moderate, &target)
     };
     let request = StartRequest { plan: made, pace: Pace::default(), force: Vec::new() };
-    operation::start(app, &control, request, &args.wait, Agreement::new(wanted(&args.to), &ask)).await
+    operation::start(app, &control, request, &args.wait, Agreement::new(wanted(&args.to), &confirm)).await
 }
 
 /// How far an upgrade is. Kind `Upgrade`.

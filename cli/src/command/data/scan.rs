@@ -33,7 +33,7 @@ impl ScanWalk {
     }
 
     /// Asks for about this many keys at the next steps.
-    fn ask(&mut self, count: u64) {
+    fn set_count(&mut self, count: u64) {
         self.count = self.count.min(count.max(1));
     }
 
@@ -114,7 +114,7 @@ pub async fn scan(app: &App, args: &Scan) -> Result<Exit> {
         && let Some(keys) = walk.next(&mut gateway).await?
     {
         seen += keys.len() as u64;
-        walk.ask(limit.saturating_sub(seen));
+        walk.set_count(limit.saturating_sub(seen));
         if !keys.is_empty() {
             let rows = describe_keys(&mut gateway, &keys, &args.with, partitions.as_ref()).await?;
             printer.print(&keys, rows)?;
@@ -134,13 +134,14 @@ async fn describe_keys(
     with: &[With],
     partitions: Option<&PartitionTable>,
 ) -> Result<Vec<ScanRow>> {
-    let ask = |command: &str| keys.iter().map(|key| vec![command.as_bytes().to_vec(), key.clone()]).collect::<Vec<_>>();
+    let request =
+        |command: &str| keys.iter().map(|key| vec![command.as_bytes().to_vec(), key.clone()]).collect::<Vec<_>>();
     let sizes = match with.contains(&With::Size) {
-        true => gateway.pipeline(&ask("STRLEN")).await?,
+        true => gateway.pipeline(&request("STRLEN")).await?,
         false => Vec::new(),
     };
     let ttls = match with.contains(&With::Ttl) {
-        true => gateway.pipeline(&ask("PTTL")).await?,
+        true => gateway.pipeline(&request("PTTL")).await?,
         false => Vec::new(),
     };
     let rows = keys.iter().enumerate().map(|(position, key)| {

@@ -25,10 +25,10 @@ fn level(level: Severity) -> &'static str {
 }
 
 /// Whether a check is one of those asked for.
-fn is_asked_for(only: &[String], id: &str) -> bool {
-    let fits = |asked: &String| {
+fn is_selected(only: &[String], id: &str) -> bool {
+    let fits = |requested: &String| {
         let kind = id.split('-').next().unwrap_or(id);
-        id.eq_ignore_ascii_case(asked) || kind.eq_ignore_ascii_case(asked)
+        id.eq_ignore_ascii_case(requested) || kind.eq_ignore_ascii_case(requested)
     };
     only.is_empty() || only.iter().any(fits)
 }
@@ -39,7 +39,8 @@ pub async fn run(app: &App, args: &Doctor) -> Result<Exit> {
         app.out.describe(COLUMNS, "Checkup", &fields)?;
         return Ok(Exit::Ok);
     }
-    let unknown = |asked: &&String| !CHECKS.iter().any(|check| is_asked_for(std::slice::from_ref(*asked), check.id));
+    let unknown =
+        |requested: &&String| !CHECKS.iter().any(|check| is_selected(std::slice::from_ref(*requested), check.id));
     if let Some(unknown) = args.only.iter().find(unknown) {
         return Err(CliError::usage(format!("there is no check {unknown:?}")).hint("see all: dcache doctor --list"));
     }
@@ -56,7 +57,7 @@ pub async fn run(app: &App, args: &Doctor) -> Result<Exit> {
         }
         Err(error) => return Err(error.into()),
     };
-    checkup.findings.retain(|finding| is_asked_for(&args.only, &finding.check));
+    checkup.findings.retain(|finding| is_selected(&args.only, &finding.check));
     let gravest = checkup.findings.iter().map(|finding| finding.level).max();
     if args.nagios {
         app.out.line(&nagios_line(&checkup, gravest))?;
@@ -72,7 +73,7 @@ pub async fn run(app: &App, args: &Doctor) -> Result<Exit> {
 }
 
 fn list(app: &App, only: &[String]) -> Result<Exit> {
-    let checks: Vec<&Check> = CHECKS.iter().filter(|check| is_asked_for(only, check.id)).collect();
+    let checks: Vec<&Check> = CHECKS.iter().filter(|check| is_selected(only, check.id)).collect();
     if app.out.is_machine() {
         let row = |check: &&Check| {
             serde_json::json!({
@@ -93,7 +94,7 @@ fn list(app: &App, only: &[String]) -> Result<Exit> {
 fn print(app: &App, args: &Doctor, checkup: &Checkup) -> Result<()> {
     let name = clean(&checkup.cluster);
     if checkup.findings.is_empty() {
-        let made = CHECKS.iter().filter(|check| is_asked_for(&args.only, check.id)).count();
+        let made = CHECKS.iter().filter(|check| is_selected(&args.only, check.id)).count();
         app.out.line(&format!("{} {name}: {made} checks found nothing", paint(Style::Green, "✔")))?;
     } else {
         app.out.line(&paint(Style::Bold, &name))?;
@@ -166,8 +167,11 @@ mod tests {
 
     #[test]
     fn checks_are_asked_for_by_id_or_kind() {
-        let asked = |words: &[&str], id| is_asked_for(&words.iter().map(|word| (*word).into()).collect::<Vec<_>>(), id);
-        assert!(asked(&[], "MEM-01") && asked(&["mem"], "MEM-04") && asked(&["copy-01", "MEM-01"], "MEM-01"));
-        assert!(!asked(&["mem-01"], "MEM-04") && !asked(&["me"], "MEM-04"));
+        let requested =
+            |words: &[&str], id| is_selected(&words.iter().map(|word| (*word).into()).collect::<Vec<_>>(), id);
+        assert!(
+            requested(&[], "MEM-01") && requested(&["mem"], "MEM-04") && requested(&["copy-01", "MEM-01"], "MEM-01")
+        );
+        assert!(!requested(&["mem-01"], "MEM-04") && !requested(&["me"], "MEM-04"));
     }
 }

@@ -62,11 +62,11 @@ pub async fn run(app: &App, args: &SlowLog) -> Result<Exit> {
     let limit = if is_filtered { ALL } else { args.limit };
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
     let from_ms = args.since.map_or(0, |since| now_ms.saturating_sub(since.as_millis() as u64));
-    let is_asked_for = |request: &SlowRequest| {
+    let is_selected = |request: &SlowRequest| {
         request.at_unix_ms >= from_ms && args.node.as_ref().is_none_or(|node| *node == request.node)
     };
     let mut slow = control.slow_requests(which, limit).await?;
-    slow.items.retain(is_asked_for);
+    slow.items.retain(is_selected);
     slow.items.truncate(usize::from(args.limit));
     if app.out.is_machine() {
         app.out.object("SlowLog", &slow)?;
@@ -89,7 +89,7 @@ pub async fn run(app: &App, args: &SlowLog) -> Result<Exit> {
         }
         app.out.table(&table)?;
         if args.by == SlowBy::Time
-            && control.slow_requests(StoodOut::Waited, limit).await?.items.iter().any(is_asked_for)
+            && control.slow_requests(StoodOut::Waited, limit).await?.items.iter().any(is_selected)
         {
             app.out.say("others did not run long and waited: dcache slowlog waited");
         }

@@ -13,7 +13,7 @@ use dcache_protocol::usage::SlowRequest;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// How often nodes are asked what came. They forget a trace after some seconds.
-const ASK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Of all nodes together: each has a bound of its own, too.
 #[derive(Default)]
@@ -65,8 +65,8 @@ pub async fn run(app: &App, args: &Args) -> Result<Exit> {
     let mut silence: Option<String> = None;
     let is_over = || args.lasts.is_some_and(|lasts| begun.elapsed() >= lasts);
     while !is_over() {
-        let left = args.lasts.map_or(ASK_EVERY, |lasts| lasts.saturating_sub(begun.elapsed()));
-        tokio::time::sleep(left.min(ASK_EVERY)).await;
+        let left = args.lasts.map_or(POLL_INTERVAL, |lasts| lasts.saturating_sub(begun.elapsed()));
+        tokio::time::sleep(left.min(POLL_INTERVAL)).await;
         match control.traced(id, &filter).await {
             Ok(found) => {
                 silence = None;

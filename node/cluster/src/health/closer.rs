@@ -232,10 +232,10 @@ fn hot_keys(hot: &Usage, largest: &LargestKeys) -> Vec<Finding> {
             "see which: dcache keys hot; have clients keep it (CLIENT TRACKING), or split it",
         )
     }));
-    let is_asked_for = |key: &&dcache_protocol::usage::StoredKey| {
+    let is_selected = |key: &&dcache_protocol::usage::StoredKey| {
         hot.items.iter().any(|row| row.name == key.name && row.requests_a_second >= 1.0)
     };
-    let big = largest.items.iter().filter(|key| key.bytes > BIG_BYTES).find(is_asked_for);
+    let big = largest.items.iter().filter(|key| key.bytes > BIG_BYTES).find(is_selected);
     findings.extend(big.map(|key| {
         let message = format!("a value of {} is asked for every second", format_size(key.bytes));
         finding("BIG-01", key.node.as_deref(), message, "see which: dcache keys big; split it, or ask for parts of it")

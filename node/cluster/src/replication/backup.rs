@@ -132,7 +132,7 @@ impl Replica {
         }
         if index > due {
             // One between was lost or overtaken, and none is sent twice.
-            return self.ask_anew(out);
+            return self.request_new_sync(out);
         }
         if index == 0 {
             self.clear(out);
@@ -141,7 +141,7 @@ impl Replica {
         }
         if as_of < self.applied && !broken!(self, LoadsOldChunk) {
             // Entries that came after it was read are in the store, and would give way to what was before them.
-            return self.ask_anew(out);
+            return self.request_new_sync(out);
         }
         out.push(ReplicaOutput::Load(state));
         self.data = ReplicaData::Some { next: index + 1, end };
@@ -160,7 +160,7 @@ impl Replica {
     }
 
     /// The sync that is awaited or runs will not be finished.
-    pub(super) fn ask_anew(&mut self, out: &mut Vec<ReplicaOutput>) -> Option<Body> {
+    pub(super) fn request_new_sync(&mut self, out: &mut Vec<ReplicaOutput>) -> Option<Body> {
         match self.data {
             ReplicaData::Some { .. } => self.clear(out),
             _ if self.awaits_sync => self.attempt += 1,

@@ -615,10 +615,10 @@ fn a_chunk_older_than_what_is_applied_or_after_a_gap_ends_the_attempt() {
         learner.append(10, 11..13, 12);
         let out = learner.chunk(index, as_of, None);
         assert_eq!(out[0], ReplicaOutput::Clear);
-        let asked = Body::Behind { known: None, attempt: learner.attempt + 1 };
-        assert_eq!(bodies(&out), [&asked]);
+        let request = Body::Behind { known: None, attempt: learner.attempt + 1 };
+        assert_eq!(bodies(&out), [&request]);
         assert!(learner.chunk(index, 13, None).is_empty(), "of that attempt nothing is taken");
-        assert_eq!(bodies(&learner.append(12, 13..14, 12)), [&asked]);
+        assert_eq!(bodies(&learner.append(12, 13..14, 12)), [&request]);
     }
 }
 

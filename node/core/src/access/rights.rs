@@ -508,7 +508,7 @@ mod tests {
         Rights::new("u", Arc::new(Account::new(7, rules)))
     }
 
-    fn ask(rights: &Rights, line: &str) -> Result<(), Denied> {
+    fn check_line(rights: &Rights, line: &str) -> Result<(), Denied> {
         let input = format!("{line}\r\n");
         let mut parser = Parser::new(parse::Limits::default());
         assert!(matches!(parser.parse(input.as_bytes()), Ok(Progress::Request { .. })));
@@ -541,8 +541,8 @@ mod tests {
             ("~* -@all", "AUTH x", "PING"),
         ] {
             let rights = rights(rules);
-            assert_eq!(ask(&rights, allowed), Ok(()), "{rules}: {allowed}");
-            assert_eq!(ask(&rights, denied), Err(Denied::Command), "{rules}: {denied}");
+            assert_eq!(check_line(&rights, allowed), Ok(()), "{rules}: {allowed}");
+            assert_eq!(check_line(&rights, denied), Err(Denied::Command), "{rules}: {denied}");
         }
         assert!(rights("~* &* +@all").are_unlimited && !rights("~* +@all").are_unlimited);
     }
@@ -567,7 +567,7 @@ mod tests {
             "WATCH r w",
             "GEORADIUS r 1 2 3 M STOREDIST w",
         ] {
-            assert_eq!(ask(&one, line), Ok(()), "{line}");
+            assert_eq!(check_line(&one, line), Ok(()), "{line}");
         }
         for (line, place) in [
             ("GET w", 1),
@@ -582,16 +582,16 @@ mod tests {
             ("EVAL x 1 r", 3),
             ("WATCH r x", 2),
         ] {
-            assert_eq!(ask(&one, line), Err(Denied::Key(place)), "{line}");
+            assert_eq!(check_line(&one, line), Err(Denied::Key(place)), "{line}");
         }
     }
 
     #[test]
     fn one_selector_must_allow_all_of_a_request() {
         let one = rights("+mget ~key (~key ~other +mget) (%R~read* +@all) (%W~write* +@all)");
-        assert_eq!(ask(&one, "MGET key other"), Ok(()));
-        assert_eq!(ask(&one, "MGET key other third"), Err(Denied::Key(3)));
-        assert_eq!(ask(&one, "COPY read write"), Err(Denied::Key(2)));
+        assert_eq!(check_line(&one, "MGET key other"), Ok(()));
+        assert_eq!(check_line(&one, "MGET key other third"), Err(Denied::Key(3)));
+        assert_eq!(check_line(&one, "COPY read write"), Err(Denied::Key(2)));
     }
 
     #[test]
@@ -600,11 +600,11 @@ mod tests {
         for line in
             ["PUBLISH news:a x", "SUBSCRIBE one news:b", "PSUBSCRIBE news:*", "SUNSUBSCRIBE x", "SPUBLISH one x"]
         {
-            assert_eq!(ask(&one, line), Ok(()), "{line}");
+            assert_eq!(check_line(&one, line), Ok(()), "{line}");
         }
-        assert_eq!(ask(&one, "PSUBSCRIBE news:a*"), Err(Denied::Channel(1)));
-        assert_eq!(ask(&one, "SSUBSCRIBE one two"), Err(Denied::Channel(2)));
-        assert_eq!(ask(&one, "PUBLISH two x"), Err(Denied::Channel(1)));
+        assert_eq!(check_line(&one, "PSUBSCRIBE news:a*"), Err(Denied::Channel(1)));
+        assert_eq!(check_line(&one, "SSUBSCRIBE one two"), Err(Denied::Channel(2)));
+        assert_eq!(check_line(&one, "PUBLISH two x"), Err(Denied::Channel(1)));
     }
 
     #[test]

@@ -38,7 +38,7 @@ const WALK_KEYS: usize = 64;
 const WALK_EVERY: Duration = Duration::from_millis(500);
 
 /// Waiters of other nodes.
-const ASKERS_MAX: usize = 1 << 17;
+const REQUESTERS_MAX: usize = 1 << 17;
 
 /// A client that waits for keys of this node at a gateway.
 pub(super) struct Registration {
@@ -57,7 +57,7 @@ pub(super) struct Registration {
 
 /// Who asks: a gateway's process, and which of its clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Asker {
+pub(crate) struct Requester {
     pub node: NodeId,
     pub incarnation: Incarnation,
     pub token: u64,
@@ -76,7 +76,7 @@ impl KeyQueues {
     pub(super) fn comes(&self, who: &Who, now: Duration) -> bool {
         match who {
             Who::Own(waiter) => waiter.is_free(),
-            Who::Asker(node, token) => self.askers.get(&(*node, *token)).is_some_and(|registration| {
+            Who::Remote(node, token) => self.requesters.get(&(*node, *token)).is_some_and(|registration| {
                 let in_time = |at| now.saturating_sub(at) < COMES_WITHIN;
                 !registration.is_late && registration.notified_at.is_none_or(in_time)
             }),
@@ -84,7 +84,7 @@ impl KeyQueues {
     }
 
     fn withdraw(&mut self, registry: &Waiters, at: (NodeId, u64)) -> Option<Registration> {
-        let registration = self.askers.remove(&at)?;
+        let registration = self.requesters.remove(&at)?;
         for key in &registration.keys {
             self.take_out(registry, (registration.database, key), registration.age);
         }
@@ -95,7 +95,7 @@ impl KeyQueues {
     pub(super) fn is_gone(&mut self, node: NodeId, token: u64) {
         let gone = self.gone.entry(node).or_default();
         // Of more it does not hear, and forgets them in time.
-        if gone.len() < ASKERS_MAX {
+        if gone.len() < REQUESTERS_MAX {
             gone.push(token);
         }
     }
@@ -114,35 +114,35 @@ impl KeyQueues {
     ) {
         let is_over =
             |(at, registration): (&(NodeId, u64), &Registration)| is_over(self, at, registration).then_some(*at);
-        let over: Vec<(NodeId, u64)> = self.askers.iter().filter_map(is_over).collect();
+        let over: Vec<(NodeId, u64)> = self.requesters.iter().filter_map(is_over).collect();
         over.into_iter().for_each(|at| drop(self.withdraw(registry, at)));
     }
 }
 
 impl Waiters {
     /// The age of an asker, which is that of a client that comes now if it has no place yet.
-    pub fn age_of(&self, asker: Asker) -> u64 {
+    pub fn age_of(&self, requester: Requester) -> u64 {
         let queues = self.queues.lock();
-        queues.askers.get(&(asker.node, asker.token)).map_or(u64::MAX, |registration| registration.age)
+        queues.requesters.get(&(requester.node, requester.token)).map_or(u64::MAX, |registration| registration.age)
     }
 
     /// The asker found nothing: it has a place for each key from now on, or keeps the one it has. `is_early`: there may have been
     /// something, for clients that have waited longer.
     pub fn register(
         &self,
-        asker: Asker,
+        requester: Requester,
         database: u16,
         waits_for: &WaitsFor,
         is_early: bool,
         now: Duration,
     ) -> Result<(), WireError> {
-        let at = (asker.node, asker.token);
+        let at = (requester.node, requester.token);
         let mut queues = self.queues.lock();
-        if queues.askers.len() >= ASKERS_MAX && !queues.askers.contains_key(&at) {
+        if queues.requesters.len() >= REQUESTERS_MAX && !queues.requesters.contains_key(&at) {
             return Err(WireError::Other("ERR too many clients wait for keys".into()));
         }
-        let mut registration = queues.askers.remove(&at).unwrap_or_else(|| Registration {
-            incarnation: asker.incarnation,
+        let mut registration = queues.requesters.remove(&at).unwrap_or_else(|| Registration {
+            incarnation: requester.incarnation,
             age: self.next.fetch_add(1, Relaxed),
             database,
             keys: BTreeSet::new(),
@@ -158,14 +158,14 @@ impl Waiters {
             if put.is_err() || registration.keys.contains(key) {
                 continue;
             }
-            let who = Who::Asker(asker.node, asker.token);
+            let who = Who::Remote(requester.node, requester.token);
             let place = QueuePlace { who, kind: waits_for.kind, when_gone: waits_for.when_gone };
             put = queues.put(self, (database, key), registration.age, place);
             if put.is_ok() {
                 registration.keys.insert(key.clone());
             }
         }
-        queues.askers.insert(at, registration);
+        queues.requesters.insert(at, registration);
         if put.is_err() {
             queues.withdraw(self, at);
         }
@@ -181,7 +181,7 @@ impl Waiters {
     /// first.
     fn record_notification(&self, node: NodeId, token: u64, is_behind: bool, now: Duration) -> (bool, bool) {
         let mut queues = self.queues.lock();
-        let Some(registration) = queues.askers.get_mut(&(node, token)) else { return (false, false) };
+        let Some(registration) = queues.requesters.get_mut(&(node, token)) else { return (false, false) };
         match registration.notified_at.map(|at| now.saturating_sub(at)) {
             None if registration.is_early && is_behind => (false, true),
             Some(since) if since < COMES_WITHIN => (false, !registration.is_late),
@@ -197,7 +197,7 @@ impl Waiters {
     pub fn has_turn(&self, token: u64, at: NodeId) {
         let mut queues = self.queues.lock();
         match queues.own.get(&token) {
-            Some(waiter) => waiter.ask_again(),
+            Some(waiter) => waiter.retry(),
             None => queues.is_gone(at, token),
         }
     }
@@ -205,7 +205,7 @@ impl Waiters {
     /// Something that node said was lost.
     pub fn may_have_turns(&self, at: NodeId) {
         let queues = self.queues.lock();
-        queues.own.values().filter(|waiter| waiter.known_at.lock().contains(&at)).for_each(|waiter| waiter.ask_again());
+        queues.own.values().filter(|waiter| waiter.known_at.lock().contains(&at)).for_each(|waiter| waiter.retry());
     }
 
     /// Waiters that are gone, of which that node is to hear.
@@ -234,7 +234,7 @@ impl Waiters {
         let mut queues = self.queues.lock();
         let mut missing = Vec::new();
         for token in tokens_of(tokens) {
-            match queues.askers.get_mut(&(node, token)).filter(|known| known.incarnation == incarnation) {
+            match queues.requesters.get_mut(&(node, token)).filter(|known| known.incarnation == incarnation) {
                 Some(registration) => registration.seen_at = now,
                 None => missing.extend(token.to_le_bytes()),
             }
@@ -247,12 +247,12 @@ impl Waiters {
         let queues = self.queues.lock();
         for waiter in tokens_of(tokens).filter_map(|token| queues.own.get(&token)) {
             waiter.known_at.lock().remove(&at);
-            waiter.ask_again();
+            waiter.retry();
         }
     }
 
     /// Askers whose node is another process now, or whose keys are not here any more, ask where they are.
-    pub(super) fn follow_askers(&self, next: &View) {
+    pub(super) fn prune_requesters(&self, next: &View) {
         self.queues.lock().withdraw_each(self, |_, at, registration| {
             let is_other = at.0 != next.me && next.process_of(at.0) != Some(registration.incarnation);
             is_other || registration.keys.iter().any(|key| !next.is_mine(slot_in(registration.database, key)))

@@ -177,7 +177,7 @@ impl Node {
                 Who::Own(_) if is_behind => kept += 1,
                 Who::Own(waiter) if waiter.claim() => self.serve_one(view, worker, waiter, ready),
                 Who::Own(_) => {}
-                Who::Asker(node, token) => kept += usize::from(self.notify_requester(*node, *token, is_behind)),
+                Who::Remote(node, token) => kept += usize::from(self.notify_requester(*node, *token, is_behind)),
             }
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 /// A client that waits for what it said.
 fn waiting<'a>(cluster: &'a Cluster, line: &str) -> Caller<'a> {
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(client.ask(line), "", "{line}");
+    assert_eq!(client.request(line), "", "{line}");
     assert!(client.blocked.is_some(), "{line}");
     client
 }
@@ -29,11 +29,11 @@ fn who_came_first_is_served_first() {
         ("4".into(), "1".into())
     );
     assert_eq!(pusher.say("CLIENT LIST").matches(" flags=b ").count(), 4);
-    assert_eq!(pusher.ask("RPUSH k a b"), ":2|", "the length before anybody is served");
-    assert_eq!(pusher.ask("LLEN k"), ":0|");
+    assert_eq!(pusher.request("RPUSH k a b"), ":2|", "the length before anybody is served");
+    assert_eq!(pusher.request("LLEN k"), ":0|");
     let heard: Vec<String> = clients.iter_mut().map(Caller::heard).collect();
     assert_eq!(heard, ["*2|$1|k|$1|a|", "*2|$1|k|$1|b|", "", ""]);
-    assert_eq!(pusher.ask("RPUSH k c"), ":1|");
+    assert_eq!(pusher.request("RPUSH k c"), ":1|");
     assert_eq!(clients[2].heard(), "*2|$1|k|$1|c|");
     assert_eq!(clients[3].heard(), "");
     drop(clients);
@@ -42,16 +42,16 @@ fn who_came_first_is_served_first() {
         ("0".into(), "0".into())
     );
     assert!(!pusher.node.blocking.has_waiters());
-    assert_eq!(pusher.ask("RPUSH k d"), ":1|", "who is gone takes nothing");
-    assert_eq!(pusher.ask("LLEN k"), ":1|");
-    assert_eq!(pusher.ask("BLPOP k 0"), "*2|$1|k|$1|d|", "what is there is answered at once");
+    assert_eq!(pusher.request("RPUSH k d"), ":1|", "who is gone takes nothing");
+    assert_eq!(pusher.request("LLEN k"), ":1|");
+    assert_eq!(pusher.request("BLPOP k 0"), "*2|$1|k|$1|d|", "what is there is answered at once");
 }
 
 #[test]
 fn what_is_said_behind_a_request_that_waits_is_answered_behind_it() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(client.ask("PING\r\nBLPOP k 0\r\nPING\r\nBLPOP k 0\r\nPING"), "+PONG|");
+    assert_eq!(client.request("PING\r\nBLPOP k 0\r\nPING\r\nBLPOP k 0\r\nPING"), "+PONG|");
     cluster.client(0, ListenerKind::Gateway).say("RPUSH k a");
     assert_eq!(client.heard(), "*2|$1|k|$1|a|+PONG|");
     assert!(client.blocked.is_some());
@@ -74,7 +74,7 @@ fn each_command_answers_as_its_like_and_in_both_protocols() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         client.say(&format!("HELLO {version}"));
-        assert_eq!(client.ask(line), "");
+        assert_eq!(client.request(line), "");
         cluster.client(0, ListenerKind::Gateway).say(push);
         assert_eq!(client.heard(), heard, "{line}");
     }
@@ -116,10 +116,10 @@ fn arguments_are_looked_at_before_anybody_waits() {
         ("BLMPOP 0 1 k LEFT COUNT 0", "-ERR count should be greater than 0|"),
         ("BZMPOP 0 1 k LEFT", "-ERR syntax error|"),
     ] {
-        assert_eq!(client.ask(line), answer, "{line}");
+        assert_eq!(client.request(line), answer, "{line}");
     }
     let many: String = (0..=super::KEYS_MAX).map(|n| format!(" k{n}")).collect();
-    assert_eq!(client.ask(&format!("BLPOP{many} 0")), "-ERR a client may wait for 4096 keys|");
+    assert_eq!(client.request(&format!("BLPOP{many} 0")), "-ERR a client may wait for 4096 keys|");
     assert!(!client.node.blocking.has_waiters());
 }
 
@@ -158,7 +158,7 @@ fn every_way_a_list_comes_to_be_serves() {
         let mut client = waiting(&cluster, "BRPOP none k 0");
         let mut other = cluster.client(0, ListenerKind::Gateway);
         other.say("SELECT 5");
-        assert_eq!(other.ask("BRPOP k 0"), "", "another database");
+        assert_eq!(other.request("BRPOP k 0"), "", "another database");
         let mut pusher = cluster.client(0, ListenerKind::Gateway);
         script.split('|').for_each(|line| drop(pusher.say(line)));
         assert_eq!(client.heard(), "*2|$1|k|$1|a|", "{script}");
@@ -195,7 +195,7 @@ fn a_transaction_serves_when_it_is_over() {
     for line in ["MULTI", "LPUSH k a", "DEL k"] {
         pusher.say(line);
     }
-    assert_eq!(pusher.ask("EXEC"), "*2|:1|:1|");
+    assert_eq!(pusher.request("EXEC"), "*2|:1|:1|");
     assert_eq!(client.heard(), "", "nothing is left");
     for line in ["MULTI", "LPUSH k a", "DEL k", "LPUSH k b"] {
         pusher.say(line);
@@ -206,7 +206,7 @@ fn a_transaction_serves_when_it_is_over() {
     for line in ["MULTI", "LPUSH k a", "LPUSH k b", "LPUSH k c"] {
         pusher.say(line);
     }
-    assert_eq!(pusher.ask("EXEC"), "*3|:1|:2|:3|");
+    assert_eq!(pusher.request("EXEC"), "*3|:1|:2|:3|");
     assert_eq!(client.heard(), "*2|$1|k|$1|c|", "the first as it is then");
 }
 
@@ -225,10 +225,10 @@ fn nobody_waits_in_a_transaction() {
         "BZPOPMIN z 0",
     ];
     lines.iter().for_each(|line| drop(client.say(line)));
-    assert_eq!(client.ask("EXEC"), "*6|*2|$1|x|$1|a|$1|b|*-1|$-1|*-1|*-1|");
+    assert_eq!(client.request("EXEC"), "*6|*2|$1|x|$1|a|$1|b|*-1|$-1|*-1|*-1|");
     assert!(!client.node.blocking.has_waiters());
     assert!(client.blocked.is_none());
-    assert_eq!(client.ask("LRANGE t 0 -1"), "*1|$1|b|");
+    assert_eq!(client.request("LRANGE t 0 -1"), "*1|$1|b|");
 }
 
 #[test]
@@ -243,7 +243,7 @@ fn the_first_of_a_client_s_keys_wins() {
     let mut client = waiting(&cluster, "BLPOP a a b 0");
     pusher.say("RPUSH a x y");
     assert_eq!(client.heard(), "*2|$1|a|$1|x|", "the same key twice");
-    assert_eq!(pusher.ask("LLEN a"), ":1|");
+    assert_eq!(pusher.request("LLEN a"), ":1|");
 }
 
 #[test]
@@ -276,19 +276,19 @@ fn moves_that_wait_for_each_other_follow() {
     let mut two = waiting(&cluster, "BLMOVE l2 l3 LEFT RIGHT 0");
     pusher.say("RPUSH l1 foo");
     assert_eq!((one.heard(), two.heard()), ("$3|foo|".into(), "$3|foo|".into()));
-    assert_eq!(pusher.ask("LRANGE l3 0 -1"), "*1|$3|foo|");
-    assert_eq!(pusher.ask("EXISTS l1 l2"), ":0|");
+    assert_eq!(pusher.request("LRANGE l3 0 -1"), "*1|$3|foo|");
+    assert_eq!(pusher.request("EXISTS l1 l2"), ":0|");
     // In a circle.
     let mut one = waiting(&cluster, "BRPOPLPUSH c1 c2 0");
     let mut two = waiting(&cluster, "BRPOPLPUSH c2 c1 0");
     pusher.say("RPUSH c1 foo");
     assert_eq!((one.heard(), two.heard()), ("$3|foo|".into(), "$3|foo|".into()));
-    assert_eq!(pusher.ask("LRANGE c1 0 -1"), "*1|$3|foo|");
+    assert_eq!(pusher.request("LRANGE c1 0 -1"), "*1|$3|foo|");
     // To itself.
     let mut one = waiting(&cluster, "BRPOPLPUSH s s 0");
     pusher.say("RPUSH s foo");
     assert_eq!(one.heard(), "$3|foo|");
-    assert_eq!(pusher.ask("LRANGE s 0 -1"), "*1|$3|foo|");
+    assert_eq!(pusher.request("LRANGE s 0 -1"), "*1|$3|foo|");
 }
 
 #[test]
@@ -301,7 +301,7 @@ fn a_move_to_a_value_of_another_kind_fails_and_leaves_what_is_there() {
     pusher.say("RPUSH k a b c");
     assert_eq!(one.heard(), "-WRONGTYPE Operation against a key holding the wrong kind of value|");
     assert_eq!(two.heard(), "$1|c|");
-    assert_eq!(pusher.ask("LRANGE k 0 -1"), "*2|$1|a|$1|b|");
+    assert_eq!(pusher.request("LRANGE k 0 -1"), "*2|$1|a|$1|b|");
 }
 
 #[test]
@@ -310,21 +310,21 @@ fn clients_are_unblocked_by_others() {
     let mut other = cluster.client(0, ListenerKind::Gateway);
     let mut client = waiting(&cluster, "BLPOP k 0");
     let id = client.session.id();
-    assert_eq!(other.ask(&format!("CLIENT UNBLOCK {id}")), ":1|");
-    assert_eq!(other.ask(&format!("CLIENT UNBLOCK {id}")), ":0|", "it is over already");
+    assert_eq!(other.request(&format!("CLIENT UNBLOCK {id}")), ":1|");
+    assert_eq!(other.request(&format!("CLIENT UNBLOCK {id}")), ":0|", "it is over already");
     assert_eq!(client.heard(), "*-1|");
     client.say("BLPOP k 0");
-    assert_eq!(other.ask(&format!("CLIENT UNBLOCK {id} ERROR")), ":1|");
+    assert_eq!(other.request(&format!("CLIENT UNBLOCK {id} ERROR")), ":1|");
     assert_eq!(client.heard(), "-UNBLOCKED client unblocked via CLIENT UNBLOCK|");
-    assert_eq!(other.ask(&format!("CLIENT UNBLOCK {id} TIMEOUT")), ":0|");
-    assert_eq!(other.ask("CLIENT UNBLOCK x"), "-ERR value is not an integer or out of range|");
+    assert_eq!(other.request(&format!("CLIENT UNBLOCK {id} TIMEOUT")), ":0|");
+    assert_eq!(other.request("CLIENT UNBLOCK x"), "-ERR value is not an integer or out of range|");
     client.say("BLPOP k 0");
     other.say(&format!("CLIENT KILL ID {id}"));
     assert!(client.session.is_killed());
     drop(client);
     assert!(!other.node.blocking.has_waiters());
     other.say("RPUSH k a");
-    assert_eq!(other.ask("LLEN k"), ":1|");
+    assert_eq!(other.request("LLEN k"), ":1|");
 }
 
 #[test]
@@ -340,7 +340,7 @@ fn watched_keys_change_when_a_waiter_is_served_and_not_before() {
         if pushes {
             pusher.say("LPUSH src x");
         }
-        assert_eq!(watcher.ask("EXEC"), answer);
+        assert_eq!(watcher.request("EXEC"), answer);
         drop(client);
     }
 }
@@ -350,11 +350,11 @@ fn silent_clients_wait_too_and_hear_nothing() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("CLIENT REPLY OFF");
-    assert_eq!(client.ask("BLPOP k 0\r\nCLIENT REPLY ON"), "");
+    assert_eq!(client.request("BLPOP k 0\r\nCLIENT REPLY ON"), "");
     assert!(client.blocked.is_some());
     cluster.client(0, ListenerKind::Gateway).say("RPUSH k a");
     assert_eq!(client.heard(), "+OK|");
-    assert_eq!(client.ask("LLEN k"), ":0|");
+    assert_eq!(client.request("LLEN k"), ":0|");
 }
 
 #[test]

@@ -31,10 +31,10 @@ impl AnsweredFanout<'_> {
     /// This node acts on the change.
     pub(super) fn spread(&self, reply: Vec<u8>) -> Option<Fanout> {
         let until = self.node.now() + self.node.failure_timeout().apply();
-        self.ask_all(Spread { reply, until, again_after: AGAIN_AFTER }, Duration::ZERO)
+        self.query_all(Spread { reply, until, again_after: AGAIN_AFTER }, Duration::ZERO)
     }
 
-    fn ask_all(&self, spread: Spread, delay: Duration) -> Option<Fanout> {
+    fn query_all(&self, spread: Spread, delay: Duration) -> Option<Fanout> {
         let epoch = self.view.epoch().0.to_string();
         let others = self.view.nodes().iter().filter(|node| node.is_up && node.id != self.view.me);
         let origin = self.retried();
@@ -56,7 +56,7 @@ impl AnsweredFanout<'_> {
         if is_late && self.node.now() < spread.until {
             let delay = spread.again_after;
             spread.again_after = (delay * 2).min(AGAIN_AFTER_MAX);
-            return self.ask_all(spread, delay);
+            return self.query_all(spread, delay);
         }
         out.extend_from_slice(&spread.reply);
         None

@@ -4,7 +4,7 @@
 use super::serve::serve;
 use super::split::Split;
 use super::{
-    ASK_AGAIN_EVERY, Fanout, FanoutPlan, ForwardError, Origin, Part, Piece, PieceAnswer, merge, own_request, scripts,
+    Fanout, FanoutPlan, ForwardError, Origin, Part, Piece, PieceAnswer, RETRY_INTERVAL, merge, own_request, scripts,
 };
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Merge};
@@ -39,7 +39,7 @@ impl AnsweredFanout<'_> {
     ) -> Result<Option<Fanout>, WireError> {
         match replies.into_iter().next().unwrap_or(Err(ForwardError::Unreachable)) {
             // The other node does not act yet on what was agreed on before the client asked.
-            Ok(reply) if self.knows_function(&reply) => self.ask_whole_again(out, holds),
+            Ok(reply) if self.knows_function(&reply) => self.retry_whole(out, holds),
             Ok(reply) => {
                 if scripts::is_unknown(&reply)
                     && let Some(search) = self.search_for(self.script_request())
@@ -49,12 +49,12 @@ impl AnsweredFanout<'_> {
                 out.extend_from_slice(&reply);
                 Ok(None)
             }
-            Err(error) if self.may_ask_again(0, error) => self.ask_whole_again(out, holds),
+            Err(error) if self.may_retry(0, error) => self.retry_whole(out, holds),
             Err(error) => Err(self.explain(0, error)),
         }
     }
 
-    fn ask_whole_again(&self, out: &mut Vec<u8>, holds: &mut Vec<Hold>) -> Result<Option<Fanout>, WireError> {
+    fn retry_whole(&self, out: &mut Vec<u8>, holds: &mut Vec<Hold>) -> Result<Option<Fanout>, WireError> {
         let request = &self.parts[0].request;
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, request);
@@ -89,7 +89,7 @@ impl AnsweredFanout<'_> {
 
     fn whole_in_a_moment(&self) -> Fanout {
         let parts = vec![self.in_a_moment(0)];
-        Fanout { parts, barrier: true, delay: ASK_AGAIN_EVERY, ..Fanout::new(self.retried(), FanoutPlan::Whole) }
+        Fanout { parts, barrier: true, delay: RETRY_INTERVAL, ..Fanout::new(self.retried(), FanoutPlan::Whole) }
     }
 
     /// The same part for this node itself, which is to serve it and does not at this moment.
@@ -121,7 +121,7 @@ impl AnsweredFanout<'_> {
             let reply = replies.get_mut(index).and_then(Option::take).unwrap_or(Err(ForwardError::Unreachable));
             match reply {
                 Ok(reply) => again.pieces.push(Piece { places: piece.places, answer: PieceAnswer::Have(reply) }),
-                Err(error) if self.may_ask_again(index, error) => {
+                Err(error) if self.may_retry(index, error) => {
                     let mut parser = Parser::new(Limits::default());
                     let args = own_request(&mut parser, &self.parts[index].request);
                     let Origin { worker, database, command, .. } = self.origin;
@@ -132,11 +132,11 @@ impl AnsweredFanout<'_> {
                         again.parts.push(self.in_a_moment(index));
                         let answer = PieceAnswer::OfPart(again.parts.len() - 1);
                         again.pieces.push(Piece { places: piece.places, answer });
-                        delay = ASK_AGAIN_EVERY;
+                        delay = RETRY_INTERVAL;
                         continue;
                     };
                     if again.add(self.node, self.view, args, &piece.places)? {
-                        delay = ASK_AGAIN_EVERY;
+                        delay = RETRY_INTERVAL;
                     }
                 }
                 Err(error) => return Err(self.explain(index, error)),
@@ -170,7 +170,7 @@ impl AnsweredFanout<'_> {
     }
 
     /// Whether a part without an answer can be planned anew.
-    fn may_ask_again(&self, part: usize, error: ForwardError) -> bool {
+    fn may_retry(&self, part: usize, error: ForwardError) -> bool {
         let Some(part) = self.parts.get(part).filter(|part| !part.request.is_empty()) else { return false };
         if !self.has_time() {
             return false;
@@ -211,7 +211,7 @@ impl AnsweredFanout<'_> {
 
     /// News about who owns what are acted on at once.
     fn delay(&self) -> Duration {
-        if self.view.epoch() == self.origin.epoch { ASK_AGAIN_EVERY } else { Duration::ZERO }
+        if self.view.epoch() == self.origin.epoch { RETRY_INTERVAL } else { Duration::ZERO }
     }
 
     pub(super) fn retried(&self) -> Origin {

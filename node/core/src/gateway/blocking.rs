@@ -11,8 +11,8 @@
 //! asked wins.
 
 use super::merge::{malformed, read_length};
-use super::{ASK_AGAIN_EVERY, Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, Part, hold_whole};
-use crate::blocking::{Asker, Blocked, WaitEnd, Waited};
+use super::{Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, Part, RETRY_INTERVAL, hold_whole};
+use crate::blocking::{Blocked, Requester, WaitEnd, Waited};
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command, Find, Flags, key_indexes};
 use crate::handlers::ClientState;
@@ -65,7 +65,7 @@ struct WaitingPart {
 /// What comes next.
 #[derive(Debug)]
 pub(crate) enum NextAttempt {
-    Ask(Fanout),
+    Forward(Fanout),
     Wait(Blocked),
     Done,
 }
@@ -120,7 +120,7 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
     };
     let trying = Trying { blocked: Some(blocked), request: request.to_vec(), pieces, found: Vec::new() };
     match trying.go_on(node, &view, origin, &mut out, &mut holds) {
-        Ok(NextAttempt::Ask(fanout)) => Waited::Ask(fanout),
+        Ok(NextAttempt::Forward(fanout)) => Waited::Forward(fanout),
         Ok(NextAttempt::Wait(blocked)) => Waited::Still(blocked),
         Ok(NextAttempt::Done) => finished(node, origin, out, holds),
         Err(error) => {
@@ -260,12 +260,12 @@ impl Trying {
                 join_streams(&self.found, origin.version, out)?;
                 return Ok(NextAttempt::Done);
             };
-            let asker = self.asker(node);
+            let requester = self.requester(node);
             if let Some(owner) = piece.owner {
-                let request = asked(asker, &piece.request);
+                let request = peer_request(requester, &piece.request);
                 let part = Part::new(owner, origin.database, origin.version.number(), request);
                 let (plan, holds) = (FanoutPlan::Blocking(Box::new(self)), std::mem::take(holds));
-                return Ok(NextAttempt::Ask(Fanout {
+                return Ok(NextAttempt::Forward(Fanout {
                     parts: vec![part],
                     barrier: true,
                     holds,
@@ -280,7 +280,7 @@ impl Trying {
                     origin.worker,
                     origin.database,
                     origin.version,
-                    asker,
+                    requester,
                     (command, args),
                     out,
                     holds,
@@ -315,11 +315,11 @@ impl Trying {
         }
     }
 
-    fn asker(&self, node: &Node) -> Asker {
+    fn requester(&self, node: &Node) -> Requester {
         let config = node.config();
         // With something to answer, the client does not wait.
         let waits = self.blocked.as_ref().filter(|_| self.found.is_empty());
-        Asker { node: config.id, incarnation: config.incarnation, token: waits.map_or(0, Blocked::token) }
+        Requester { node: config.id, incarnation: config.incarnation, token: waits.map_or(0, Blocked::token) }
     }
 
     /// Whether an answer has something. Streams without BLOCK say by a null that they have not.
@@ -376,7 +376,7 @@ impl Trying {
                 // Planned anew in a moment: a fan-out of nothing, which is settled then.
                 let trying = Trying { blocked, request: self.request, pieces: VecDeque::new(), found: Vec::new() };
                 let plan = FanoutPlan::Blocking(Box::new(trying));
-                Ok(NextAttempt::Ask(Fanout { barrier: true, delay: ASK_AGAIN_EVERY, ..Fanout::new(origin, plan) }))
+                Ok(NextAttempt::Forward(Fanout { barrier: true, delay: RETRY_INTERVAL, ..Fanout::new(origin, plan) }))
             }
         }
     }
@@ -428,8 +428,8 @@ impl Trying {
 }
 
 /// The request of a piece, as another node takes it.
-fn asked(asker: Asker, request: &[u8]) -> Vec<u8> {
-    let numbers = [asker.node.to_string(), asker.incarnation.to_string(), asker.token.to_string()];
+fn peer_request(requester: Requester, request: &[u8]) -> Vec<u8> {
+    let numbers = [requester.node.to_string(), requester.incarnation.to_string(), requester.token.to_string()];
     let mut bytes = Vec::with_capacity(request.len() + 128);
     with_request(request, |_, args| {
         let words: Vec<&[u8]> = std::iter::once(PeerCommand::Block.word())
@@ -455,7 +455,7 @@ pub(super) fn hear(
 ) -> Result<(), WireError> {
     let malformed = || WireError::Other("ERR malformed request of a node".into());
     let text = |index: usize| std::str::from_utf8(args.get(index).unwrap_or_default()).unwrap_or_default();
-    let asker = Asker {
+    let requester = Requester {
         node: text(1).parse().map_err(|_| malformed())?,
         incarnation: text(2).parse().map_err(|_| malformed())?,
         token: text(3).parse().map_err(|_| malformed())?,
@@ -468,7 +468,7 @@ pub(super) fn hear(
     if !route::is_all_mine(view, command, args, database) {
         return Err(WireError::NotServing);
     }
-    try_or_wait(node, view, worker, database, version, asker, (command, args), out, holds)
+    try_or_wait(node, view, worker, database, version, requester, (command, args), out, holds)
 }
 
 /// Runs a request here; when there is nothing, its client's place is kept.
@@ -479,24 +479,24 @@ fn try_or_wait(
     worker: usize,
     database: u16,
     version: Version,
-    asker: Asker,
+    requester: Requester,
     (command, args): (&'static Command, Args<'_>),
     out: &mut Vec<u8>,
     holds: &mut Vec<Hold>,
 ) -> Result<(), WireError> {
     let slots: Vec<u16> = command::keys_of(command, args).map(|key| slot_in(database, key).number()).collect();
     let Some(_turn) = node.scripts.queue.enter_within(worker, &slots) else { return Err(WireError::NotServing) };
-    let may_wait = asker.token != 0;
+    let may_wait = requester.token != 0;
     let mut state = ClientState::of_peer(database, version);
     if may_wait {
-        state.promised = node.promised(database, command, args, node.blocking.age_of(asker));
+        state.promised = node.promised(database, command, args, node.blocking.age_of(requester));
     }
     let mark = out.len();
     let mut run = |command: &'static Command, args: Args<'_>, out: &mut Vec<u8>, holds: &mut Vec<Hold>| {
         let ran = super::run_served(node, view, worker, command, args, &mut state, out, holds);
         let waits_for = state.waits_for.take().filter(|_| ran.is_ok());
         if waits_for.is_none() && !matches!(ran, Err(WireError::NotServing | WireError::NoLease)) {
-            node.blocking.withdraw(asker.node, asker.token);
+            node.blocking.withdraw(requester.node, requester.token);
             // After an error, too: what it did not take is the next one's.
             node.after_write(view, worker, command, args);
         }
@@ -505,7 +505,7 @@ fn try_or_wait(
     let (Some(waits_for), is_early) = run(command, args, out, holds)? else { return Ok(()) };
     out.truncate(mark);
     if may_wait {
-        node.blocking.register(asker, database, &waits_for, is_early, node.now())?;
+        node.blocking.register(requester, database, &waits_for, is_early, node.now())?;
         // What came between its look and its place nobody has told it. Of a stream, only another look tells what is new.
         if waits_for.kind == Kind::Stream {
             let mut again = |command, args: Args<'_>| run(command, args, out, holds);

@@ -4,7 +4,7 @@
 //! have heard yet that it serves more than before. So the gateway names the epoch that it plans by; a node that acts by an earlier one
 //! runs nothing, and all are asked again.
 
-use super::{ASK_AGAIN_EVERY, AnsweredFanout, Fanout, FanoutPlan, ForwardError, Origin, merge, own_request, scan};
+use super::{AnsweredFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, merge, own_request, scan};
 use crate::command::Gather;
 use crate::node::Node;
 use crate::replication::hold::Hold;
@@ -98,11 +98,11 @@ fn plan(
     };
     let mut parser = Parser::new(Limits::default());
     let words: Vec<&[u8]> = own_request(&mut parser, &request).iter().collect();
-    let is_asked = |owner: &&&ViewNode| Some(owner.id) != answered && view.answers(owner);
-    let others = owners.iter().filter(is_asked).filter(|owner| owner.id != view.me);
+    let is_requested = |owner: &&&ViewNode| Some(owner.id) != answered && view.answers(owner);
+    let others = owners.iter().filter(is_requested).filter(|owner| owner.id != view.me);
     let part = |to| if is_of_slots { origin.part_of_slots(view, to, &words) } else { origin.part(to, &words) };
     let mut parts: Vec<_> = others.map(|owner| part(owner.id)).collect();
-    if owners.iter().filter(is_asked).any(|owner| owner.id == view.me) {
+    if owners.iter().filter(is_requested).any(|owner| owner.id == view.me) {
         match run_here(&words, &mut holds)? {
             Some(reply) => here.push(reply),
             None => parts.push(part(view.me)),
@@ -137,13 +137,13 @@ impl AnsweredFanout<'_> {
         holds: &mut Vec<Hold>,
     ) -> Result<Option<Fanout>, WireError> {
         let is_of_slots = is_of_slots(&self.origin, all.gather);
-        let asked_for = self.node.now().saturating_sub(self.origin.started);
-        let is_old = is_of_slots && self.origin.epoch != self.view.epoch() && asked_for < ONE_EPOCH_WITHIN;
+        let elapsed = self.node.now().saturating_sub(self.origin.started);
+        let is_old = is_of_slots && self.origin.epoch != self.view.epoch() && elapsed < ONE_EPOCH_WITHIN;
         let failed = replies.iter().enumerate().find_map(|(index, reply)| Some((index, *reply.as_ref().err()?)));
         match failed {
-            Some((_, error)) if self.may_ask_all_again(error, is_of_slots) => return self.ask_all_again(all, holds),
+            Some((_, error)) if self.may_retry_all(error, is_of_slots) => return self.retry_all(all, holds),
             Some((index, error)) => return Err(self.explain(index, error)),
-            None if is_old && !replies.is_empty() => return self.ask_all_again(all, holds),
+            None if is_old && !replies.is_empty() => return self.retry_all(all, holds),
             None => {}
         }
         let answers: Vec<Vec<u8>> = all.here.into_iter().chain(replies.into_iter().flatten()).collect();
@@ -162,12 +162,12 @@ impl AnsweredFanout<'_> {
     }
 
     /// Whether a node that did not answer may, or another one for its slots. To flush twice before the client hears of it is to flush.
-    fn may_ask_all_again(&self, error: ForwardError, is_of_slots: bool) -> bool {
+    fn may_retry_all(&self, error: ForwardError, is_of_slots: bool) -> bool {
         let may_fail_over = is_of_slots && self.view.has_replicas();
         self.has_time() && (error == ForwardError::NotOwner || error != ForwardError::Overloaded && may_fail_over)
     }
 
-    fn ask_all_again(&self, all: Everywhere, holds: &mut Vec<Hold>) -> Result<Option<Fanout>, WireError> {
+    fn retry_all(&self, all: Everywhere, holds: &mut Vec<Hold>) -> Result<Option<Fanout>, WireError> {
         holds.clear();
         let origin = self.retried();
         let run_here = |words: &[&[u8]], holds: &mut Vec<Hold>| {
@@ -183,6 +183,6 @@ impl AnsweredFanout<'_> {
             }
         };
         let again = plan(self.view, origin, all.gather, all.request.clone(), all.first, run_here)?;
-        Ok(Some(again.with_barrier(ASK_AGAIN_EVERY)))
+        Ok(Some(again.with_barrier(RETRY_INTERVAL)))
     }
 }

@@ -15,7 +15,7 @@ mod scratch;
 use crate::node::ScratchNode;
 
 use super::asked::AnsweredFanout;
-use super::{ASK_AGAIN_EVERY, Fanout, FanoutPlan, ForwardError, Origin, hold_whole, own_request};
+use super::{Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, hold_whole, own_request};
 use crate::command::{Command, Marks, keys_of, string};
 use crate::node::Node;
 use crate::replication::hold::Hold;
@@ -199,7 +199,7 @@ impl AnsweredFanout<'_> {
             let is_known = matches!(error, ForwardError::NotOwner | ForwardError::Unreachable);
             return match fetched.made {
                 _ if is_late => Err(self.explain(index, error)),
-                Some(made) if is_known => self.write(made, &fetched.request, ASK_AGAIN_EVERY, out, holds),
+                Some(made) if is_known => self.write(made, &fetched.request, RETRY_INTERVAL, out, holds),
                 Some(_) => Err(self.explain(index, error)),
                 None => self.begin_anew(&fetched.request, Some((index, error)), out, holds),
             };
@@ -262,7 +262,7 @@ impl AnsweredFanout<'_> {
                     }
                     // It is to serve it in a moment, and is asked again then.
                     Err(WireError::NotServing | WireError::NoLease) => {
-                        delay = ASK_AGAIN_EVERY;
+                        delay = RETRY_INTERVAL;
                         self.view.me
                     }
                     Err(error) => return Err(error),
@@ -303,9 +303,9 @@ impl AnsweredFanout<'_> {
                 let parts = requests.map(|words| origin.part(self.view.me, &words)).collect();
                 let request = request.to_vec();
                 let again = Fetched { request, keys, is_complete: false, made: None }.with(origin, parts, Vec::new());
-                Ok(Some(Fanout { delay: ASK_AGAIN_EVERY, ..again }))
+                Ok(Some(Fanout { delay: RETRY_INTERVAL, ..again }))
             }
-            planned => planned.map(|planned| planned.map(|fanout| Fanout { delay: ASK_AGAIN_EVERY, ..fanout })),
+            planned => planned.map(|planned| planned.map(|fanout| Fanout { delay: RETRY_INTERVAL, ..fanout })),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! One memcached command: its keys' answers one behind the other, wherever the keys are, and its last line.
 
-use super::{ASK_AGAIN_EVERY, AnsweredFanout, Fanout, FanoutPlan, ForwardError, Origin, own_request};
+use super::{AnsweredFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, own_request};
 use crate::memcached;
 use crate::node::Node;
 use crate::replication::hold::Hold;
@@ -70,7 +70,7 @@ impl Fanout {
                     Ok(reply) => Ok(OrderedAnswer::Have(reply)),
                     Err(error) if is_first => Err(error),
                     Err(WireError::NotServing | WireError::NoLease) => {
-                        (self.barrier, self.delay) = (true, ASK_AGAIN_EVERY);
+                        (self.barrier, self.delay) = (true, RETRY_INTERVAL);
                         self.parts.push(self.origin.part(view.me, request));
                         Ok(OrderedAnswer::OfPart(self.parts.len() - 1))
                     }
@@ -109,7 +109,7 @@ impl AnsweredFanout<'_> {
         let held = std::mem::take(holds);
         let mut again = Fanout {
             barrier: true,
-            delay: ASK_AGAIN_EVERY,
+            delay: RETRY_INTERVAL,
             holds: held,
             ..Fanout::new(self.retried(), FanoutPlan::Whole)
         };

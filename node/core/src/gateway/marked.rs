@@ -42,7 +42,7 @@ pub(super) struct Marking {
     members: u64,
     confirmed: BTreeSet<NodeId>,
     /// Whom each part is about, in their order.
-    asked: Vec<NodeId>,
+    queried: Vec<NodeId>,
     /// Nodes that this one does not reach, and which other one tells them.
     via: BTreeMap<NodeId, NodeId>,
     until: Duration,
@@ -97,7 +97,7 @@ impl Fanout {
             highest: 0,
             members: 0,
             confirmed: BTreeSet::new(),
-            asked: Vec::new(),
+            queried: Vec::new(),
             via: BTreeMap::new(),
             until: now + node.failure_timeout().invalidation(),
             again_after: AGAIN_AFTER,
@@ -111,13 +111,13 @@ impl Fanout {
             node.note_done(id);
         }
         // What is invalidated behind it may go along.
-        Ok(marking.ask(view, origin, Duration::ZERO).map(|fanout| Fanout { barrier: false, ..fanout }))
+        Ok(marking.send_round(view, origin, Duration::ZERO).map(|fanout| Fanout { barrier: false, ..fanout }))
     }
 }
 
 impl Marking {
     /// Those that have not confirmed this round. None: there is nobody to ask.
-    fn ask(mut self, view: &View, origin: Origin, delay: Duration) -> Option<Fanout> {
+    fn send_round(mut self, view: &View, origin: Origin, delay: Duration) -> Option<Fanout> {
         let numbers = [self.era.to_string(), u8::from(self.is_last).to_string()];
         let mut subjects = words_of(&self.subjects);
         if let Some(id) = self.id.as_ref().filter(|_| self.is_done) {
@@ -127,9 +127,9 @@ impl Marking {
             .chain(numbers.iter().map(String::as_bytes))
             .chain(subjects.iter().map(Vec::as_slice))
             .collect();
-        let is_asked = |id: NodeId| id != view.me && !self.confirmed.contains(&id);
-        let others = view.nodes().iter().filter(|node| node.is_up && is_asked(node.id)).map(|node| node.id);
-        let asked: Vec<NodeId> = others.collect();
+        let is_requested = |id: NodeId| id != view.me && !self.confirmed.contains(&id);
+        let others = view.nodes().iter().filter(|node| node.is_up && is_requested(node.id)).map(|node| node.id);
+        let queried: Vec<NodeId> = others.collect();
         let part = |id: &NodeId| match self.via.get(id) {
             None => origin.part(*id, &words),
             Some(via) => {
@@ -138,8 +138,8 @@ impl Marking {
                 origin.part(*via, &[PeerCommand::MarkVia.word(), id.0.to_string().as_bytes(), &request])
             }
         };
-        let parts: Vec<_> = asked.iter().map(part).collect();
-        self.asked = asked;
+        let parts: Vec<_> = queried.iter().map(part).collect();
+        self.queried = queried;
         let plan = FanoutPlan::Marked(Box::new(self));
         (!parts.is_empty()).then(|| Fanout { parts, barrier: true, delay, ..Fanout::new(origin, plan) })
     }
@@ -163,9 +163,9 @@ impl AnsweredFanout<'_> {
         }
         let ignores_changes = is_broken(Rule::MarksOutliveChanges);
         let mut is_same = marking.members == node.members() || ignores_changes;
-        let asked = std::mem::take(&mut marking.asked);
+        let queried = std::mem::take(&mut marking.queried);
         let mut unreached = Vec::new();
-        for ((id, part), reply) in asked.into_iter().zip(*parts).zip(replies) {
+        for ((id, part), reply) in queried.into_iter().zip(*parts).zip(replies) {
             let Ok(reply) = reply else {
                 marking.via.remove(&id);
                 unreached.extend((part.to == id).then_some(id));
@@ -200,7 +200,7 @@ impl AnsweredFanout<'_> {
         if is_same && (missing.is_empty() || is_broken(Rule::MarksAreEverywhere)) {
             if marking.highest > marking.era && !marking.is_last && !is_broken(Rule::MarksPassAllEras) {
                 marking.next_round(node, true)?;
-                return self.ask_or_answer(marking, Duration::ZERO, out);
+                return self.next_round_or_reply(marking, Duration::ZERO, out);
             }
             if !node.has_lease(now) {
                 return Err(WireError::Other(lost()));
@@ -209,7 +209,7 @@ impl AnsweredFanout<'_> {
                 node.note_done(id);
                 marking.is_done = true;
                 marking.confirmed.clear();
-                return self.ask_or_answer(marking, Duration::ZERO, out);
+                return self.next_round_or_reply(marking, Duration::ZERO, out);
             }
             Reply::new(out, self.origin.version).ok();
             return Ok(None);
@@ -224,11 +224,16 @@ impl AnsweredFanout<'_> {
         if !is_same {
             marking.next_round(node, false)?;
         }
-        self.ask_or_answer(marking, delay, out)
+        self.next_round_or_reply(marking, delay, out)
     }
 
-    fn ask_or_answer(&self, marking: Marking, delay: Duration, out: &mut Vec<u8>) -> Result<Option<Fanout>, WireError> {
-        match marking.ask(self.view, self.retried(), delay) {
+    fn next_round_or_reply(
+        &self,
+        marking: Marking,
+        delay: Duration,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Fanout>, WireError> {
+        match marking.send_round(self.view, self.retried(), delay) {
             Some(fanout) => Ok(Some(fanout)),
             None if !self.node.has_lease(self.node.now()) => Err(WireError::Other(lost())),
             // All others are gone.

@@ -39,7 +39,7 @@ pub(super) struct AwaitedReplicas {
     again_after: Duration,
     partitions: BTreeMap<PartitionId, Reached>,
     /// What each part of the fan-out asks about.
-    asked: Vec<Vec<PartitionId>>,
+    queried: Vec<Vec<PartitionId>>,
 }
 
 /// Plans a `WAIT numreplicas timeout`.
@@ -64,7 +64,7 @@ pub(crate) fn wait(
         until: node.now() + timeout,
         again_after: AGAIN_AFTER,
         partitions,
-        asked: Vec::new(),
+        queried: Vec::new(),
     };
     Ok(awaited.into_fanout(view, origin, Duration::ZERO))
 }
@@ -79,7 +79,7 @@ impl AwaitedReplicas {
             }
         }
         let mut parts = Vec::new();
-        self.asked.clear();
+        self.queried.clear();
         for (owner, numbers) in by_owner {
             let words = numbers.iter().flat_map(|number| {
                 let Reached { term, seq, .. } = self.partitions[number];
@@ -87,7 +87,7 @@ impl AwaitedReplicas {
             });
             let words: Vec<Vec<u8>> = std::iter::once(PeerCommand::ReplicaAcks.word().to_vec()).chain(words).collect();
             parts.push(origin.part(owner, &words.iter().map(Vec::as_slice).collect::<Vec<_>>()));
-            self.asked.push(numbers);
+            self.queried.push(numbers);
         }
         Fanout { parts, barrier: true, delay, ..Fanout::new(origin, FanoutPlan::WaitForReplicas(self)) }
     }
@@ -107,7 +107,7 @@ impl AwaitedReplicas {
                 *reached = node.replication().reached(*number, reached.term, reached.seq);
             }
         }
-        for (numbers, reply) in self.asked.iter().zip(replies) {
+        for (numbers, reply) in self.queried.iter().zip(replies) {
             let Some(counts) = reply.ok().as_deref().and_then(numbers_of) else { continue };
             for (number, counts) in numbers.iter().zip(counts.chunks_exact(3)) {
                 self.partitions.insert(*number, Reached { term: counts[0], seq: counts[1], replicas: counts[2] });

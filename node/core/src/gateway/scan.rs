@@ -3,7 +3,7 @@
 //! A page that a node cannot fill goes on at the next one, so that a few keys come in one reply, whoever has them.
 
 use super::merge::{malformed, read_length};
-use super::{ASK_AGAIN_EVERY, AnsweredFanout, Fanout, FanoutPlan, ForwardError, Origin};
+use super::{AnsweredFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL};
 use crate::node::Node;
 use crate::view::{View, ViewNode};
 use dcache_keyspace::number::parse_integer;
@@ -149,7 +149,7 @@ impl AnsweredFanout<'_> {
             Err(ForwardError::NotOwner) if self.has_time() => {
                 let cursor = page.cursor;
                 let again = page.go_on(self.node, self.view, self.retried(), cursor, out)?;
-                return Ok(again.map(|again| again.with_barrier(ASK_AGAIN_EVERY)));
+                return Ok(again.map(|again| again.with_barrier(RETRY_INTERVAL)));
             }
             Err(error) => return Err(self.explain(0, error)),
         };

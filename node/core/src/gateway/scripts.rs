@@ -6,7 +6,7 @@
 //! ```
 
 use super::{
-    ASK_AGAIN_EVERY, AnsweredFanout, Fanout, FanoutPlan, ForwardError, LINE_SHIFT, Origin, SCRIPTS, own_request,
+    AnsweredFanout, Fanout, FanoutPlan, ForwardError, LINE_SHIFT, Origin, RETRY_INTERVAL, SCRIPTS, own_request,
 };
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command, Gateway, Marks};
@@ -137,10 +137,10 @@ impl AnsweredFanout<'_> {
         };
         let among = (database, command.first_key(args).map(|key| slot_in(database, key)));
         match route::route(self.view, ListenerKind::Gateway, command, args, among, self.node.now())? {
-            Route::There(to) => Ok(Fanout::whole(origin, to, args).may_take_long(true).with_barrier(ASK_AGAIN_EVERY)),
+            Route::There(to) => Ok(Fanout::whole(origin, to, args).may_take_long(true).with_barrier(RETRY_INTERVAL)),
             _ => {
                 let again = job_of(self.node, request.clone(), command, args);
-                Ok(Fanout { delay: ASK_AGAIN_EVERY, ..Fanout::script(origin, again, true) })
+                Ok(Fanout { delay: RETRY_INTERVAL, ..Fanout::script(origin, again, true) })
             }
         }
     }

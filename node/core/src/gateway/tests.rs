@@ -292,42 +292,42 @@ fn what_writes_one_key_runs_on_values_of_several_nodes() {
         client.say(&format!("SADD {b} 2 3 4"));
         for target in [&c, &d, &e] {
             client.say(&format!("SET {target} old PX 100000"));
-            assert_eq!(client.ask(&format!("SINTERSTORE {target} {a} {b}")), ":2|", "from {at} to {target}");
-            assert_eq!(client.ask(&format!("SMISMEMBER {target} 1 2 3 4")), "*4|:0|:1|:1|:0|");
-            assert_eq!(client.ask(&format!("TTL {target}")), ":-1|");
+            assert_eq!(client.request(&format!("SINTERSTORE {target} {a} {b}")), ":2|", "from {at} to {target}");
+            assert_eq!(client.request(&format!("SMISMEMBER {target} 1 2 3 4")), "*4|:0|:1|:1|:0|");
+            assert_eq!(client.request(&format!("TTL {target}")), ":-1|");
         }
-        assert_eq!(client.ask(&format!("SDIFFSTORE {c} {a} {a} {b}")), ":0|");
-        assert_eq!(client.ask(&format!("EXISTS {c}")), ":0|", "it is empty, so it is gone");
-        assert_eq!(client.ask(&format!("SINTERCARD 2 {a} {b}")), ":2|");
+        assert_eq!(client.request(&format!("SDIFFSTORE {c} {a} {a} {b}")), ":0|");
+        assert_eq!(client.request(&format!("EXISTS {c}")), ":0|", "it is empty, so it is gone");
+        assert_eq!(client.request(&format!("SINTERCARD 2 {a} {b}")), ":2|");
         client.say(&format!("SET {c} text"));
-        assert!(client.ask(&format!("SUNIONSTORE {d} {a} {c}")).starts_with("-WRONGTYPE "));
-        assert_eq!(client.ask(&format!("SCARD {d}")), ":2|", "an error changes nothing");
-        assert_eq!(client.ask(&format!("BITOP NOT {b} {c}")), ":4|");
-        assert_eq!(client.ask(&format!("PEXPIRE {c} 5000")), ":1|");
-        assert_eq!(client.ask(&format!("COPY {c} {b}")), ":0|");
-        assert_eq!(client.ask(&format!("COPY {c} {b} REPLACE")), ":1|");
-        assert_eq!(client.ask(&format!("PTTL {b}")), ":5000|");
-        assert_eq!(client.ask(&format!("LCS {b} {c}")), "$4|text|");
-        assert_eq!(client.ask(&format!("RENAMENX {c} {b}")), ":0|");
-        assert_eq!(client.ask(&format!("RENAME {c} {b}")), "+OK|");
-        assert_eq!(client.ask(&format!("EXISTS {c} {b}")), ":1|");
-        assert_eq!(client.ask(&format!("RENAMENX {b} {c}")), ":1|");
-        assert_eq!(client.ask(&format!("GETEX {c} PERSIST")), "$4|text|");
-        assert_eq!(client.ask(&format!("RENAME {b} {c}")), "-ERR no such key|");
+        assert!(client.request(&format!("SUNIONSTORE {d} {a} {c}")).starts_with("-WRONGTYPE "));
+        assert_eq!(client.request(&format!("SCARD {d}")), ":2|", "an error changes nothing");
+        assert_eq!(client.request(&format!("BITOP NOT {b} {c}")), ":4|");
+        assert_eq!(client.request(&format!("PEXPIRE {c} 5000")), ":1|");
+        assert_eq!(client.request(&format!("COPY {c} {b}")), ":0|");
+        assert_eq!(client.request(&format!("COPY {c} {b} REPLACE")), ":1|");
+        assert_eq!(client.request(&format!("PTTL {b}")), ":5000|");
+        assert_eq!(client.request(&format!("LCS {b} {c}")), "$4|text|");
+        assert_eq!(client.request(&format!("RENAMENX {c} {b}")), ":0|");
+        assert_eq!(client.request(&format!("RENAME {c} {b}")), "+OK|");
+        assert_eq!(client.request(&format!("EXISTS {c} {b}")), ":1|");
+        assert_eq!(client.request(&format!("RENAMENX {b} {c}")), ":1|");
+        assert_eq!(client.request(&format!("GETEX {c} PERSIST")), "$4|text|");
+        assert_eq!(client.request(&format!("RENAME {b} {c}")), "-ERR no such key|");
         client.say(&format!("PFADD {d}x 1 2"));
         client.say(&format!("PFADD {e}x 2 3"));
-        assert_eq!(client.ask(&format!("PFCOUNT {d}x {e}x")), ":3|");
+        assert_eq!(client.request(&format!("PFCOUNT {d}x {e}x")), ":3|");
         client.say(&format!("DEL {a} {b} {c}"));
-        assert_eq!(client.ask(&format!("LMPOP 3 {a} {b} {c} LEFT")), "*-1|");
+        assert_eq!(client.request(&format!("LMPOP 3 {a} {b} {c} LEFT")), "*-1|");
         client.say(&format!("RPUSH {c} 1 2"));
-        assert_eq!(client.ask(&format!("LMPOP 3 {a} {b} {c} LEFT")), format!("*2|${}|{c}|*1|$1|1|", c.len()));
+        assert_eq!(client.request(&format!("LMPOP 3 {a} {b} {c} LEFT")), format!("*2|${}|{c}|*1|$1|1|", c.len()));
         client.say(&format!("ZADD {b} 1 x"));
-        assert_eq!(client.ask(&format!("ZMPOP 2 {a} {b} MAX")), format!("*2|${}|{b}|*1|*2|$1|x|$1|1|", b.len()));
+        assert_eq!(client.request(&format!("ZMPOP 2 {a} {b} MAX")), format!("*2|${}|{b}|*1|*2|$1|x|$1|1|", b.len()));
         client.say(&format!("DEL {c}"));
         client.say(&format!("SADD {a} 1"));
         // What takes from one key and gives to another is refused.
         for request in [format!("LMOVE {c} {a} LEFT LEFT"), format!("SMOVE {a} {b} 1"), format!("MSETNX {a} 1 {b} 1")] {
-            assert!(client.ask(&request).starts_with("-CROSSSLOT "), "{request}");
+            assert!(client.request(&request).starts_with("-CROSSSLOT "), "{request}");
         }
     }
 }
@@ -343,16 +343,16 @@ fn sort_looks_at_keys_of_all_nodes() {
             client.say(&format!("SET weight_{element} {weight}"));
             client.say(&format!("HSET hash_{element} f v{element}"));
         }
-        assert_eq!(client.ask("SORT list BY weight_*"), "*3|$1|2|$1|3|$1|1|");
-        assert_eq!(client.ask("SORT_RO list BY weight_* LIMIT 0 1 GET hash_*->f GET #"), "*2|$2|v2|$1|2|");
-        assert_eq!(client.ask("SORT list GET weight_* DESC STORE stored"), ":3|");
-        assert_eq!(client.ask("LRANGE stored 0 -1"), "*3|$2|20|$2|10|$2|30|");
-        assert_eq!(client.ask("SORT none BY weight_*"), "*0|");
-        assert_eq!(client.ask("SORT list GET constant LIMIT 0 1"), "*1|$-1|");
+        assert_eq!(client.request("SORT list BY weight_*"), "*3|$1|2|$1|3|$1|1|");
+        assert_eq!(client.request("SORT_RO list BY weight_* LIMIT 0 1 GET hash_*->f GET #"), "*2|$2|v2|$1|2|");
+        assert_eq!(client.request("SORT list GET weight_* DESC STORE stored"), ":3|");
+        assert_eq!(client.request("LRANGE stored 0 -1"), "*3|$2|20|$2|10|$2|30|");
+        assert_eq!(client.request("SORT none BY weight_*"), "*0|");
+        assert_eq!(client.request("SORT list GET constant LIMIT 0 1"), "*1|$-1|");
         // The beginning of these keys is the sorted key, which says nothing of their slots.
-        assert_eq!(client.ask("MSET list-1 one list-2 two list-3 three"), "+OK|");
-        assert_eq!(client.ask("SORT list GET list-*"), "*3|$3|one|$3|two|$5|three|");
-        assert!(client.ask("SORT weight_1 BY weight_*").starts_with("-WRONGTYPE "));
+        assert_eq!(client.request("MSET list-1 one list-2 two list-3 three"), "+OK|");
+        assert_eq!(client.request("SORT list GET list-*"), "*3|$3|one|$3|two|$5|three|");
+        assert!(client.request("SORT weight_1 BY weight_*").starts_with("-WRONGTYPE "));
     }
 }
 
@@ -363,5 +363,7 @@ fn a_slow_request_is_in_the_log_wherever_it_ran() {
     client.say("CONFIG SET slowlog-log-slower-than 0");
     let there = key_of(2, 3, 0);
     client.say(&format!("GET {there}"));
-    assert!(client.ask("SLOWLOG GET 10").contains(&format!("*2|$3|GET|${}|{there}|$15|192.0.2.1:40000|", there.len())));
+    assert!(
+        client.request("SLOWLOG GET 10").contains(&format!("*2|$3|GET|${}|{there}|$15|192.0.2.1:40000|", there.len()))
+    );
 }

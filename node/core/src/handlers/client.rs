@@ -237,7 +237,7 @@ pub fn monitor(context: &mut Context<'_>) -> Result<(), WireError> {
 /// `CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`
 pub fn client_tracking(context: &mut Context<'_>) -> Result<(), WireError> {
     let Some(client) = context.client.client.clone() else { return Err(WireError::Syntax) };
-    let mut asked = parse_tracking(context)?;
+    let mut requested = parse_tracking(context)?;
     let on = context.arg(2);
     if is(on, "off") {
         context.client.set_tracking(None);
@@ -250,40 +250,40 @@ pub fn client_tracking(context: &mut Context<'_>) -> Result<(), WireError> {
     if !is(on, "on") {
         return Err(WireError::Syntax);
     }
-    if !asked.broadcasts && !asked.prefixes.is_empty() {
+    if !requested.broadcasts && !requested.prefixes.is_empty() {
         return Err(other("ERR PREFIX option requires BCAST mode to be enabled"));
     }
     let before = context.client.tracking.as_deref();
     const SWITCH: &str = "before disabling tracking for this client, and then re-enabling it with a different mode.";
-    if before.is_some_and(|before| before.broadcasts != asked.broadcasts) {
+    if before.is_some_and(|before| before.broadcasts != requested.broadcasts) {
         return Err(other(format!("ERR You can't switch BCAST mode on/off {SWITCH}")));
     }
-    if asked.broadcasts && (asked.opts_in || asked.opts_out) {
+    if requested.broadcasts && (requested.opts_in || requested.opts_out) {
         return Err(other("ERR OPTIN and OPTOUT are not compatible with BCAST"));
     }
-    if asked.opts_in && asked.opts_out {
+    if requested.opts_in && requested.opts_out {
         return Err(other("ERR You can't specify both OPTIN mode and OPTOUT mode"));
     }
-    if before.is_some_and(|before| asked.opts_in && before.opts_out || asked.opts_out && before.opts_in) {
+    if before.is_some_and(|before| requested.opts_in && before.opts_out || requested.opts_out && before.opts_in) {
         return Err(other(format!("ERR You can't switch OPTIN/OPTOUT mode {SWITCH}")));
     }
     let known = before.map(|before| before.prefixes.clone()).unwrap_or_default();
-    check_prefixes(&asked.prefixes, &known)?;
-    asked.prefixes.extend(known);
-    asked.prefixes.cold_sort();
-    if asked.prefixes.len() > PREFIXES_MAX {
+    check_prefixes(&requested.prefixes, &known)?;
+    requested.prefixes.extend(known);
+    requested.prefixes.cold_sort();
+    if requested.prefixes.len() > PREFIXES_MAX {
         return Err(other(format!("ERR a client may name {PREFIXES_MAX} prefixes")));
     }
-    if asked.no_loop && context.view.level() >= WRITERS {
+    if requested.no_loop && context.view.level() >= WRITERS {
         let seed = context.node.config().incarnation.0 ^ context.node.random();
-        asked.writer = SplitMix::new(seed).draw() | WRITER_MIN;
+        requested.writer = SplitMix::new(seed).draw() | WRITER_MIN;
     }
     client.tracks.store(true, Relaxed);
-    client.broadcasts.store(asked.broadcasts, Relaxed);
-    client.redirect.store(asked.redirect.unwrap_or(0), Relaxed);
+    client.broadcasts.store(requested.broadcasts, Relaxed);
+    client.redirect.store(requested.redirect.unwrap_or(0), Relaxed);
     client.redirect_broken.store(false, Relaxed);
-    context.node.interests.tracking.lock().begin(&client, &asked);
-    context.client.set_tracking(Some(asked));
+    context.node.interests.tracking.lock().begin(&client, &requested);
+    context.client.set_tracking(Some(requested));
     context.client.is_special = true;
     context.reply.ok();
     // Before the client is told that it tracks, so that no change is missed.
@@ -322,7 +322,7 @@ fn parse_tracking(context: &Context<'_>) -> Result<Mode, WireError> {
     Ok(mode)
 }
 
-fn check_prefixes(asked: &[Box<[u8]>], known: &[Box<[u8]>]) -> Result<(), WireError> {
+fn check_prefixes(requested: &[Box<[u8]>], known: &[Box<[u8]>]) -> Result<(), WireError> {
     let overlaps = |one: &[u8], two: &[u8]| one.starts_with(two) || two.starts_with(one);
     let text = |one: &[u8], with: &str, two: &[u8]| {
         let (one, two) = (shown(one), shown(two));
@@ -330,11 +330,11 @@ fn check_prefixes(asked: &[Box<[u8]>], known: &[Box<[u8]>]) -> Result<(), WireEr
             "ERR Prefix '{one}' overlaps with {with} prefix '{two}'. Prefixes for a single client must not overlap."
         ))
     };
-    for (index, prefix) in asked.iter().enumerate() {
+    for (index, prefix) in requested.iter().enumerate() {
         if let Some(clash) = known.iter().find(|known| overlaps(known, prefix)) {
             return Err(text(prefix, "an existing", clash));
         }
-        if let Some(clash) = asked[index + 1..].iter().find(|later| overlaps(later, prefix)) {
+        if let Some(clash) = requested[index + 1..].iter().find(|later| overlaps(later, prefix)) {
             return Err(text(prefix, "another provided", clash));
         }
     }

@@ -104,10 +104,10 @@ fn password_of(view: &View) -> String {
 
 /// `CONFIG GET pattern [pattern ...]`
 pub fn config_get(context: &mut Context<'_>) -> Result<(), WireError> {
-    let is_asked = |setting: &ConfigParameter| {
+    let is_requested = |setting: &ConfigParameter| {
         context.args.iter().skip(2).any(|pattern| glob::matches(pattern, setting.name.as_bytes(), Case::Insensitive))
     };
-    let found: Vec<ConfigParameter> = settings(context).into_iter().filter(is_asked).collect();
+    let found: Vec<ConfigParameter> = settings(context).into_iter().filter(is_requested).collect();
     context.reply.map(found.len());
     for setting in &found {
         context.reply.bulk(setting.name.as_bytes());
@@ -294,7 +294,7 @@ fn namespace_with(node: &Node, database: u16, words: &[&[u8]]) -> Result<Option<
 fn is_already(setting: &ConfigParameter, value: &[u8]) -> bool {
     let Ok(value) = std::str::from_utf8(value) else { return false };
     let same_size = || match (setting.value.parse::<u64>(), parse_size(value)) {
-        (Ok(now), Ok(asked)) => now == asked,
+        (Ok(now), Ok(requested)) => now == requested,
         _ => false,
     };
     // LRU and FIFO read as the same policy of Redis; asking for it leaves either as it is.
@@ -356,7 +356,7 @@ mod tests {
         let mut subscriber = cluster.client(0, ListenerKind::Gateway);
         subscriber.say("SUBSCRIBE a");
         idle.say("PING");
-        assert_eq!(client.ask("CONFIG SET timeout 10 slowlog-max-len 5"), "+OK|");
+        assert_eq!(client.request("CONFIG SET timeout 10 slowlog-max-len 5"), "+OK|");
         fixture::pass(Duration::from_secs(9));
         client.say("PING");
         fixture::pass(Duration::from_secs(3));
@@ -389,7 +389,7 @@ mod tests {
             ("CONFIG GET timeout", "*2|$7|timeout|$1|0|"),
             ("CONFIG REWRITE", "-ERR The server is running without a config file|"),
         ] {
-            assert_eq!(client.ask(line), reply, "{line}");
+            assert_eq!(client.request(line), reply, "{line}");
         }
         let unbounded = client.call(&["CONFIG", "SET", "client-output-buffer-limit", "pubsub 0 0 0"]);
         assert!(unbounded.contains("no client may have memory without bound"), "{unbounded}");
@@ -412,8 +412,8 @@ mod tests {
         client.say("HELLO 3");
         assert_eq!(client.say("CONFIG GET port"), "%1\r\n$4\r\nport\r\n$4\r\n6379\r\n");
         assert!(client.say("CONFIG GET *").starts_with("%5"));
-        assert_eq!(client.ask("CONFIG GET *max-*-entries* maxmem*y").matches("-entries|").count(), 6);
-        assert_eq!(client.ask("CONFIG GET hash-max-listpack-entries"), "%1|$25|hash-max-listpack-entries|$3|128|");
+        assert_eq!(client.request("CONFIG GET *max-*-entries* maxmem*y").matches("-entries|").count(), 6);
+        assert_eq!(client.request("CONFIG GET hash-max-listpack-entries"), "%1|$25|hash-max-listpack-entries|$3|128|");
         let mut client = cluster.client(0, ListenerKind::Cluster);
         assert_eq!(client.say("CONFIG GET port"), "*2\r\n$4\r\nport\r\n$4\r\n7400\r\n");
         assert_eq!(client.say("CONFIG GET bind"), "*2\r\n$4\r\nbind\r\n$8\r\n10.0.0.1\r\n");
@@ -452,34 +452,34 @@ mod tests {
         // Trimming to about a length takes a hundred nodes.
         client.say("CONFIG SET stream-node-max-entries 1");
         (0..102).for_each(|_| drop(client.say("XADD s * f v")));
-        assert_eq!(client.ask("XTRIM s MAXLEN ~ 1"), ":100|");
+        assert_eq!(client.request("XTRIM s MAXLEN ~ 1"), ":100|");
         // As near as there is.
         client.say("CONFIG SET hash-max-listpack-entries 1000000 stream-node-max-entries 0");
-        assert!(client.ask("CONFIG GET hash-max-listpack-entries").contains("|65535|"));
-        assert!(client.ask("CONFIG GET stream-node-max-entries").contains("|100|"));
+        assert!(client.request("CONFIG GET hash-max-listpack-entries").contains("|65535|"));
+        assert!(client.request("CONFIG GET stream-node-max-entries").contains("|100|"));
     }
 
     #[test]
     fn memory_and_policy_are_those_of_the_namespace() {
         let cluster = Cluster::new(2);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        assert_eq!(client.ask("CONFIG SET maxmemory 1mb maxmemory-policy noeviction"), "+OK|");
+        assert_eq!(client.request("CONFIG SET maxmemory 1mb maxmemory-policy noeviction"), "+OK|");
         let mut other = cluster.client(1, ListenerKind::Gateway);
-        assert_eq!(other.ask("CONFIG GET maxmemory"), "*2|$9|maxmemory|$7|1048576|");
-        assert_eq!(other.ask("CONFIG GET maxmemory-policy"), "*2|$16|maxmemory-policy|$10|noeviction|");
-        assert_eq!(client.ask("CONFIG SET maxmemory 0"), "+OK|");
-        assert_eq!(other.ask("CONFIG GET maxmemory"), "*2|$9|maxmemory|$8|67108864|");
+        assert_eq!(other.request("CONFIG GET maxmemory"), "*2|$9|maxmemory|$7|1048576|");
+        assert_eq!(other.request("CONFIG GET maxmemory-policy"), "*2|$16|maxmemory-policy|$10|noeviction|");
+        assert_eq!(client.request("CONFIG SET maxmemory 0"), "+OK|");
+        assert_eq!(other.request("CONFIG GET maxmemory"), "*2|$9|maxmemory|$8|67108864|");
         // Beside settings of the node, and within a transaction.
-        assert_eq!(client.ask("CONFIG SET timeout 10 maxmemory 2mb maxmemory-policy allkeys-lfu"), "+OK|");
+        assert_eq!(client.request("CONFIG SET timeout 10 maxmemory 2mb maxmemory-policy allkeys-lfu"), "+OK|");
         cluster.agree();
-        assert_eq!(client.ask("CONFIG GET timeout"), "*2|$7|timeout|$2|10|");
-        assert_eq!(other.ask("CONFIG GET maxmemory"), "*2|$9|maxmemory|$7|2097152|");
-        assert_eq!(other.ask("CONFIG GET maxmemory-policy"), "*2|$16|maxmemory-policy|$11|allkeys-lfu|");
+        assert_eq!(client.request("CONFIG GET timeout"), "*2|$7|timeout|$2|10|");
+        assert_eq!(other.request("CONFIG GET maxmemory"), "*2|$9|maxmemory|$7|2097152|");
+        assert_eq!(other.request("CONFIG GET maxmemory-policy"), "*2|$16|maxmemory-policy|$11|allkeys-lfu|");
         client.say("MULTI");
-        assert_eq!(client.ask("CONFIG SET maxmemory 3mb"), "+QUEUED|");
-        assert_eq!(client.ask("EXEC"), "*1|+OK|");
+        assert_eq!(client.request("CONFIG SET maxmemory 3mb"), "+QUEUED|");
+        assert_eq!(client.request("EXEC"), "*1|+OK|");
         cluster.agree();
-        assert_eq!(other.ask("CONFIG GET maxmemory"), "*2|$9|maxmemory|$7|3145728|");
+        assert_eq!(other.request("CONFIG GET maxmemory"), "*2|$9|maxmemory|$7|3145728|");
         for (line, why) in [
             ("CONFIG SET maxmemory x", "argument must be a memory value"),
             ("CONFIG SET maxmemory 1mb MAXMEMORY 2mb", "duplicate parameter"),
@@ -490,7 +490,7 @@ mod tests {
             ("CONFIG SET maxmemory-policy volatile-lru", "use an allkeys policy"),
             ("CONFIG SET maxmemory-policy nosuch", "argument(s) must be one of"),
         ] {
-            let refused = client.ask(line);
+            let refused = client.request(line);
             assert!(refused.starts_with("-ERR CONFIG SET failed") && refused.contains(why), "{line}: {refused}");
         }
     }

@@ -34,9 +34,9 @@ fn is(arg: &[u8], word: &str) -> bool {
 pub fn hello(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut version = context.client.version;
     if context.args.len() > 1 {
-        let asked = number::parse_integer(context.arg(1))
+        let requested = number::parse_integer(context.arg(1))
             .ok_or_else(|| other("ERR Protocol version is not an integer or out of range"))?;
-        version = u8::try_from(asked).ok().and_then(Version::from_number).ok_or(WireError::NoProto)?;
+        version = u8::try_from(requested).ok().and_then(Version::from_number).ok_or(WireError::NoProto)?;
     }
     let (mut name, mut login) = (None, None);
     let mut index = 2;

@@ -98,22 +98,22 @@ mod tests {
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let refused = "-ERR DEBUG command not allowed: start the node with --debug-commands to allow it|";
         for line in ["DEBUG SLEEP 1", "DEBUG OBJECT k", "DEBUG SET-ACTIVE-EXPIRE 0", "DEBUG JMAP"] {
-            assert_eq!(client.ask(line), refused);
+            assert_eq!(client.request(line), refused);
         }
         client.node.allow_debug();
         let begun = client.node.now();
-        assert_eq!(client.ask("DEBUG SLEEP 0.5"), "+OK|");
+        assert_eq!(client.request("DEBUG SLEEP 0.5"), "+OK|");
         assert!(client.node.now() - begun >= Duration::from_millis(500));
         client.say("SET k v PX 10");
-        assert!(client.ask("DEBUG OBJECT k").starts_with("+Value at:0x0 refcount:1 encoding:embstr "));
-        assert_eq!(client.ask("DEBUG SET-ACTIVE-EXPIRE 0"), "+OK|");
+        assert!(client.request("DEBUG OBJECT k").starts_with("+Value at:0x0 refcount:1 encoding:embstr "));
+        assert_eq!(client.request("DEBUG SET-ACTIVE-EXPIRE 0"), "+OK|");
         fixture::pass(Duration::from_secs(5));
         client.node.maintain(0, 1);
         assert_eq!(client.node.items(), 1);
         client.say("DEBUG SET-ACTIVE-EXPIRE 1");
         client.node.maintain(0, 1);
         assert_eq!(client.node.items(), 0);
-        assert!(client.ask("DEBUG JMAP").starts_with("-ERR DEBUG JMAP is not there"));
-        assert_eq!(client.ask("DEBUG SLEEP x"), "-ERR value is not a valid float|");
+        assert!(client.request("DEBUG JMAP").starts_with("-ERR DEBUG JMAP is not there"));
+        assert_eq!(client.request("DEBUG SLEEP x"), "-ERR value is not a valid float|");
     }
 }

@@ -32,12 +32,12 @@ pub fn list(context: &mut Context<'_>) -> Result<(), WireError> {
             return Err(other(format!("ERR Unknown argument {}", String::from_utf8_lossy(word))));
         }
     }
-    let is_asked =
+    let is_requested =
         |name: &str| pattern.is_none_or(|pattern| glob::matches(pattern, name.as_bytes(), Case::Insensitive));
     let metadata = context.view.metadata.clone();
-    let asked: Vec<_> = metadata.libraries.iter().filter(|(name, _)| is_asked(name)).collect();
-    context.reply.array(asked.len());
-    for (name, library) in asked {
+    let requested: Vec<_> = metadata.libraries.iter().filter(|(name, _)| is_requested(name)).collect();
+    context.reply.array(requested.len());
+    for (name, library) in requested {
         write_library(context, name, library, has_code);
     }
     Ok(())

@@ -53,13 +53,13 @@ impl InfoLines {
 
 /// `INFO [section ...]`; `all` and `everything` show every section, unknown names none.
 pub fn info(context: &mut Context<'_>) -> Result<(), WireError> {
-    let asked: Vec<&[u8]> = context.args.iter().skip(1).collect();
-    let asks = |name: &str| asked.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
-    let everything = asks("all") || asks("everything");
-    let defaults = asked.is_empty() || asks("default");
+    let requested: Vec<&[u8]> = context.args.iter().skip(1).collect();
+    let wants = |name: &str| requested.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
+    let everything = wants("all") || wants("everything");
+    let defaults = requested.is_empty() || wants("default");
     let mut lines = InfoLines(String::new());
     for (name, is_default, write) in SECTIONS {
-        if everything || defaults && *is_default || asks(name) {
+        if everything || defaults && *is_default || wants(name) {
             let separator = if lines.0.is_empty() { "" } else { "\r\n" };
             write!(lines.0, "{separator}# {name}\r\n").expect("a String takes everything");
             write(context, &mut lines);
@@ -645,7 +645,7 @@ pub(super) mod tests {
         client.say("SELECT 3");
         let info = info_of(&mut client, "memory");
         assert_eq!((&*info["maxmemory_policy"], &*info["maxmemory"]), ("noeviction", "1048576"));
-        assert_eq!(client.ask("CONFIG GET maxmemory-policy"), "*2|$16|maxmemory-policy|$10|noeviction|");
+        assert_eq!(client.request("CONFIG GET maxmemory-policy"), "*2|$16|maxmemory-policy|$10|noeviction|");
         client.say("SELECT 0");
         assert_eq!(info_of(&mut client, "memory")["maxmemory_policy"], "allkeys-lru");
     }

@@ -126,8 +126,8 @@ pub fn latency_latest(context: &mut Context<'_>) -> Result<(), WireError> {
 
 pub fn latency_history(context: &mut Context<'_>) -> Result<(), WireError> {
     let latencies = context.node.slow.latencies();
-    let asked = latencies.iter().find(|(kind, _)| kind.as_bytes() == context.arg(2));
-    let samples = asked.map(|(_, latency)| latency.samples.clone()).unwrap_or_default();
+    let requested = latencies.iter().find(|(kind, _)| kind.as_bytes() == context.arg(2));
+    let samples = requested.map(|(_, latency)| latency.samples.clone()).unwrap_or_default();
     context.reply.array(samples.len());
     for (at, ms) in samples {
         context.reply.array(2);
@@ -147,8 +147,8 @@ pub fn latency_reset(context: &mut Context<'_>) -> Result<(), WireError> {
 pub fn latency_graph(context: &mut Context<'_>) -> Result<(), WireError> {
     const WIDTH: u64 = 60;
     let latencies = context.node.slow.latencies();
-    let asked = latencies.iter().find(|(kind, _)| kind.as_bytes() == context.arg(2));
-    let Some((kind, latency)) = asked else {
+    let requested = latencies.iter().find(|(kind, _)| kind.as_bytes() == context.arg(2));
+    let Some((kind, latency)) = requested else {
         let name = String::from_utf8_lossy(context.arg(2)).into_owned();
         return Err(other(format!("ERR No samples available for event '{name}'")));
     };
@@ -189,7 +189,7 @@ pub fn latency_doctor(context: &mut Context<'_>) -> Result<(), WireError> {
 /// `LATENCY HISTOGRAM [command ...]`: for each command that was called, its calls by powers of two of microseconds.
 pub fn latency_histogram(context: &mut Context<'_>) -> Result<(), WireError> {
     let names: Vec<&[u8]> = context.args.iter().skip(2).collect();
-    let is_asked = |command: &Command| {
+    let is_requested = |command: &Command| {
         names.is_empty()
             || names.iter().any(|name| {
                 let mut parts = name.splitn(2, |byte| *byte == b'|');
@@ -214,9 +214,10 @@ pub fn latency_histogram(context: &mut Context<'_>) -> Result<(), WireError> {
         };
         (since.count() > 0).then_some((command, since))
     };
-    let asked: Vec<(&Command, Latencies)> = COMMANDS.iter().filter(|row| is_asked(row)).filter_map(of).collect();
-    context.reply.map(asked.len());
-    for (command, latencies) in asked {
+    let requested: Vec<(&Command, Latencies)> =
+        COMMANDS.iter().filter(|row| is_requested(row)).filter_map(of).collect();
+    context.reply.map(requested.len());
+    for (command, latencies) in requested {
         let bounds: Vec<Duration> = (0..36).map(|power| Duration::from_micros(1 << power)).collect();
         let mut cumulative: Vec<(u64, u64)> =
             (0..36).map(|power| 1 << power).zip(latencies.cumulative(&bounds)).collect();

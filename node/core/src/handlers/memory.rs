@@ -140,7 +140,7 @@ mod tests {
         let cluster = Cluster::new(1);
         let client = &mut cluster.client(0, ListenerKind::Gateway);
         client.say("MSET a 1 b 2");
-        let stats = client.ask("MEMORY STATS");
+        let stats = client.request("MEMORY STATS");
         assert!(stats.contains("$4|db.0|*4|$23|overhead.hashtable.main|:34|"), "{stats}");
         assert!(!stats.contains("db.1|"));
     }

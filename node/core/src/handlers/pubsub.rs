@@ -134,7 +134,7 @@ fn names(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireEr
     }
     let pattern = context.args.get(2);
     context.node.subscribed_names(kind, pattern, &mut context.reply);
-    ask_all(context, &[b"names", kind.words().0.as_bytes()], pattern, Answers::Names);
+    query_all(context, &[b"names", kind.words().0.as_bytes()], pattern, Answers::Names);
     Ok(())
 }
 
@@ -149,7 +149,7 @@ pub fn pubsub_shardnumsub(context: &mut Context<'_>) -> Result<(), WireError> {
 fn counts(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     let names = context.args.iter().skip(2);
     context.node.subscribed_counts(kind, names.clone(), &mut context.reply);
-    ask_all(context, &[b"counts", kind.words().0.as_bytes()], names, Answers::Counts);
+    query_all(context, &[b"counts", kind.words().0.as_bytes()], names, Answers::Counts);
     Ok(())
 }
 
@@ -165,7 +165,7 @@ pub fn pubsub_numpat(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Has other nodes tell of their subscribers, too.
-fn ask_all<'a>(
+fn query_all<'a>(
     context: &mut Context<'_>,
     question: &[&'a [u8]],
     more: impl IntoIterator<Item = &'a [u8]>,
@@ -182,7 +182,7 @@ fn requests_for_all<'a>(
 ) -> PartRequests {
     // Within a transaction or a script nobody asks others.
     match context.listener_kind == ListenerKind::Gateway && context.client.client.is_some() {
-        true => context.node.ask_of_subscribers(context.view, question, more),
+        true => context.node.subscriber_queries(context.view, question, more),
         false => PartRequests::new(),
     }
 }

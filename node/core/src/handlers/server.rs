@@ -217,18 +217,18 @@ mod tests {
         let keys: Vec<String> = (0..3).map(|node| key_of(node, 3, 0)).collect();
         for key in &keys {
             client.say(&format!("SET {key} zero"));
-            assert_eq!(client.ask(&format!("MOVE {key} 2")), ":1|");
-            assert_eq!(client.ask(&format!("MOVE {key} 2")), ":0|");
+            assert_eq!(client.request(&format!("MOVE {key} 2")), ":1|");
+            assert_eq!(client.request(&format!("MOVE {key} 2")), ":0|");
         }
-        assert_eq!(client.ask("DBSIZE"), ":0|");
+        assert_eq!(client.request("DBSIZE"), ":0|");
         client.say("SELECT 2");
-        assert_eq!(client.ask("DBSIZE"), ":3|");
-        assert_eq!(client.ask("FLUSHDB"), "+OK|");
-        assert_eq!(client.ask("DBSIZE"), ":0|");
-        assert_eq!(client.ask("SWAPDB 0 0"), "+OK|");
-        assert!(client.ask("SWAPDB 0 1").starts_with("-ERR SWAPDB is not there: "));
+        assert_eq!(client.request("DBSIZE"), ":3|");
+        assert_eq!(client.request("FLUSHDB"), "+OK|");
+        assert_eq!(client.request("DBSIZE"), ":0|");
+        assert_eq!(client.request("SWAPDB 0 0"), "+OK|");
+        assert!(client.request("SWAPDB 0 1").starts_with("-ERR SWAPDB is not there: "));
         let mut cluster_aware = cluster.client(0, ListenerKind::Cluster);
-        assert_eq!(cluster_aware.ask(&format!("MOVE {} 1", keys[0])), "-ERR MOVE is not allowed in cluster mode|");
+        assert_eq!(cluster_aware.request(&format!("MOVE {} 1", keys[0])), "-ERR MOVE is not allowed in cluster mode|");
     }
 
     #[test]

@@ -57,7 +57,7 @@ pub struct ClientState {
     pub(crate) invalidates: Option<Invalidates>,
     pub(crate) transaction: Option<Box<Transaction>>,
     /// What is to be asked of other nodes for the request that ran last.
-    pub(crate) ask: Option<Box<WatchedKeys>>,
+    pub(crate) watch_request: Option<Box<WatchedKeys>>,
     /// Keys whose elements are not for the request about to run, since other clients have waited for them longer.
     pub(crate) promised: Vec<Box<[u8]>>,
     /// What the request that ran last would wait for.
@@ -124,7 +124,7 @@ impl ClientState {
             broadcast: None,
             invalidates: None,
             transaction: None,
-            ask: None,
+            watch_request: None,
             promised: Vec::new(),
             waits_for: None,
             may_wait: false,

@@ -82,7 +82,8 @@ pub fn watch(context: &mut Context<'_>) -> Result<(), WireError> {
     };
     context.client.is_special = true;
     if !elsewhere.is_empty() {
-        context.client.ask = Some(Box::new(WatchedKeys { keys: elsewhere, into: Arc::clone(&transaction.watched) }));
+        context.client.watch_request =
+            Some(Box::new(WatchedKeys { keys: elsewhere, into: Arc::clone(&transaction.watched) }));
     }
     note_watched(context, count);
     context.reply.ok();

@@ -31,7 +31,7 @@ pub(super) struct Relays(Mutex<BTreeMap<RelayedRequest, Relay>>);
 
 impl Relays {
     /// The answer to a request, if it has come; else it is on its way from now on.
-    pub fn ask(&self, to: NodeId, request: &[u8], now: Duration) -> Option<Vec<u8>> {
+    pub fn request(&self, to: NodeId, request: &[u8], now: Duration) -> Option<Vec<u8>> {
         let mut relays = self.0.lock();
         relays.retain(|_, relay| now.saturating_sub(relay.since) < KEPT_FOR);
         let place = (to, Box::from(request));
@@ -72,16 +72,16 @@ mod tests {
     fn a_request_is_sent_once_and_its_answer_told_once() {
         let (relays, to) = (Relays::default(), NodeId(3));
         let at = Duration::from_secs;
-        assert_eq!(relays.ask(to, b"a", at(1)), None);
-        assert_eq!(relays.ask(to, b"a", at(2)), None);
+        assert_eq!(relays.request(to, b"a", at(1)), None);
+        assert_eq!(relays.request(to, b"a", at(2)), None);
         assert_eq!((relays.next(NodeId(4)), relays.next(to)), (None, Some(b"a"[..].into())));
         assert_eq!(relays.next(to), None);
         relays.answered(to, b"a"[..].into(), Some(b"+1"));
-        assert_eq!(relays.ask(to, b"a", at(3)).as_deref(), Some(&b"+1"[..]));
-        assert_eq!(relays.ask(to, b"a", at(3)), None);
+        assert_eq!(relays.request(to, b"a", at(3)).as_deref(), Some(&b"+1"[..]));
+        assert_eq!(relays.request(to, b"a", at(3)), None);
         relays.next(to);
         relays.answered(to, b"a"[..].into(), None);
-        assert_eq!((relays.ask(to, b"a", at(4)), relays.next(to)), (None, Some(b"a"[..].into())), "once more");
-        assert_eq!((relays.ask(to, b"b", at(20)), relays.0.lock().len()), (None, 1));
+        assert_eq!((relays.request(to, b"a", at(4)), relays.next(to)), (None, Some(b"a"[..].into())), "once more");
+        assert_eq!((relays.request(to, b"b", at(20)), relays.0.lock().len()), (None, 1));
     }
 }

@@ -98,9 +98,9 @@ fn keys_are_those_of_redis_s_clients() {
     redis.say("SET a hello EX 100");
     assert_eq!(client.memcached("get a|"), "VALUE a 0 5|hello|END|");
     client.memcached("set b 9 100 2|hi|");
-    assert_eq!(redis.ask("GET b"), "$2|hi|");
-    assert_eq!(redis.ask("TTL b"), ":100|");
-    assert_eq!(redis.ask("DBSIZE"), ":2|", "what is kept beside a value is no key");
+    assert_eq!(redis.request("GET b"), "$2|hi|");
+    assert_eq!(redis.request("TTL b"), ":100|");
+    assert_eq!(redis.request("DBSIZE"), ":2|", "what is kept beside a value is no key");
     redis.say("SET b other");
     assert_eq!(client.memcached("get b|"), "VALUE b 0 5|other|END|", "flags were of another value");
     client.memcached("set b 9 0 2|hi|");
@@ -108,9 +108,9 @@ fn keys_are_those_of_redis_s_clients() {
     assert_eq!(client.node.items(), 0);
     let month = 60 * 60 * 24 * 30;
     client.memcached(&format!("set c 0 {month} 1|x|"));
-    assert_eq!(redis.ask("TTL c"), format!(":{month}|"));
+    assert_eq!(redis.request("TTL c"), format!(":{month}|"));
     client.memcached("set c 0 1800000000 1|x|");
-    assert_eq!(redis.ask("EXPIRETIME c"), ":1800000000|");
+    assert_eq!(redis.request("EXPIRETIME c"), ":1800000000|");
 }
 
 #[test]
@@ -439,7 +439,10 @@ fn the_memory_limit_can_be_changed() {
     let mut client = cluster.client(0, ListenerKind::Memcached);
     assert_eq!(client.memcached("cache_memlimit 16|"), "OK|");
     assert_eq!(stats_of(&mut client, "")["limit_maxbytes"], (16 << 20).to_string());
-    assert_eq!(cluster.client(0, ListenerKind::Gateway).ask("CONFIG GET maxmemory"), "*2|$9|maxmemory|$8|16777216|");
+    assert_eq!(
+        cluster.client(0, ListenerKind::Gateway).request("CONFIG GET maxmemory"),
+        "*2|$9|maxmemory|$8|16777216|"
+    );
     assert_eq!(client.memcached("cache_memlimit 4|"), "MEMLIMIT_TOO_SMALL cannot set maxbytes to less than 8m|");
     let answer = client.memcached("cache_memlimit 100000|");
     assert!(answer.starts_with("MEMLIMIT_ADJUST_FAILED this node has 67108864 bytes"), "{answer}");

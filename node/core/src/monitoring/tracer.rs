@@ -29,7 +29,7 @@ pub(crate) struct Tracer {
 struct TraceSession {
     id: u64,
     filter: TraceFilter,
-    asked_at: Duration,
+    requested_at: Duration,
     /// The second of which so many are kept.
     second: u64,
     of_second: u32,
@@ -47,17 +47,17 @@ impl Tracer {
         let mut traces = self.traces.lock();
         self.is_on.store(true, Relaxed);
         if let Some(trace) = traces.iter_mut().find(|trace| trace.id == id) {
-            trace.asked_at = now;
+            trace.requested_at = now;
             return std::mem::take(&mut trace.found);
         }
         if traces.len() == TRACES_MAX {
-            let oldest = traces.iter().enumerate().min_by_key(|(_, trace)| trace.asked_at).map(|(place, _)| place);
+            let oldest = traces.iter().enumerate().min_by_key(|(_, trace)| trace.requested_at).map(|(place, _)| place);
             oldest.into_iter().for_each(|place| drop(traces.swap_remove(place)));
         }
         traces.push(TraceSession {
             id,
             filter,
-            asked_at: now,
+            requested_at: now,
             second: 0,
             of_second: 0,
             found: TracedRequests::default(),
@@ -69,7 +69,7 @@ impl Tracer {
     pub fn end_forgotten(&self, now: Duration) {
         if self.is_on() {
             let mut traces = self.traces.lock();
-            traces.retain(|trace| trace.asked_at + KEPT > now);
+            traces.retain(|trace| trace.requested_at + KEPT > now);
             self.is_on.store(!traces.is_empty(), Relaxed);
         }
     }

@@ -65,13 +65,12 @@ pub fn answer(
     // The same for each request: a key that was sampled while few were passed over may have been asked for more often later.
     let variance = nodes.iter().map(|usage| usage.variance).sum::<f64>() / all.max(1.0);
     let error = |requests: f64| (requests * variance).sqrt() * ERRORS;
-    let is_asked_for = |namespace: &str| question.namespace.as_ref().is_none_or(|asked| asked == namespace);
+    let is_selected = |namespace: &str| question.namespace.as_ref().is_none_or(|requested| requested == namespace);
     let mut rows = RowsByName::default();
-    for row in nodes.into_iter().flat_map(|usage| usage.rows).filter(|row| is_asked_for(&row.namespace)) {
+    for row in nodes.into_iter().flat_map(|usage| usage.rows).filter(|row| is_selected(&row.namespace)) {
         rows.merge(row);
     }
-    let stored: Vec<(StoredKey, f64)> =
-        keys::weighted(stored).filter(|(key, _)| is_asked_for(&key.namespace)).collect();
+    let stored: Vec<(StoredKey, f64)> = keys::weighted(stored).filter(|(key, _)| is_selected(&key.namespace)).collect();
     let (mut rows, groups) = match question.by {
         UsageBy::Groups => group(rows, &stored),
         UsageBy::Keys | UsageBy::Clients => (rows.0.into_values().collect(), StoredGroups::new()),
@@ -116,8 +115,8 @@ type StoredGroups = BTreeMap<(String, String), Vec<(StoredKey, f64)>>;
 
 /// Rows of keys as rows of their groups, which also have keys that nobody asked for.
 fn group(rows: RowsByName, stored: &[(StoredKey, f64)]) -> (Vec<SampledRow>, StoredGroups) {
-    let asked = rows.0.keys().map(|(_, name)| name.as_str());
-    let names: BTreeSet<&str> = asked.chain(stored.iter().map(|(key, _)| key.name.as_str())).collect();
+    let requested = rows.0.keys().map(|(_, name)| name.as_str());
+    let names: BTreeSet<&str> = requested.chain(stored.iter().map(|(key, _)| key.name.as_str())).collect();
     let names: Vec<&str> = names.into_iter().collect();
     let groups: BTreeMap<&str, String> = names.iter().copied().zip(groups::groups(&names)).collect();
     let (mut grouped, mut stored_groups) = (RowsByName::default(), StoredGroups::new());

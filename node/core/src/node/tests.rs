@@ -330,7 +330,7 @@ fn clients_beyond_the_limit_are_not_admitted() {
     assert!(!node.clients().admits());
     assert_eq!(node.report(0, 0).connections_rejected, 1);
     drop(sessions);
-    assert!(cluster.client(0, ListenerKind::Gateway).ask("INFO stats").contains("|rejected_connections:1|"));
+    assert!(cluster.client(0, ListenerKind::Gateway).request("INFO stats").contains("|rejected_connections:1|"));
 }
 
 #[test]

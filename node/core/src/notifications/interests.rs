@@ -133,7 +133,7 @@ impl Node {
     }
 
     /// What to ask other nodes about their subscribers.
-    pub(crate) fn ask_of_subscribers<'a>(
+    pub(crate) fn subscriber_queries<'a>(
         &self,
         view: &View,
         question: &[&'a [u8]],
@@ -249,7 +249,7 @@ impl Node {
             let Some(process) = view.process_of(id).filter(|_| peer.sending.is_none() && now >= peer.not_before) else {
                 continue;
             };
-            let request = if let Some(question) = self.question_for_marks(id) {
+            let request = if let Some(question) = self.invalidations_request(id) {
                 peer.sending = Some(Sending::Marks);
                 question
             } else if let Some(marks) = self.next_relay(id) {

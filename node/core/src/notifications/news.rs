@@ -127,28 +127,28 @@ mod tests {
     fn who_asked_is_told_once_where_the_slots_of_a_lost_node_went() {
         let cluster = Cluster::new(3);
         let node = cluster.nodes[0].clone();
-        let mut asked = cluster.client(0, ListenerKind::Cluster);
+        let mut client = cluster.client(0, ListenerKind::Cluster);
         let mut silent = cluster.client(0, ListenerKind::Cluster);
-        asked.say("HELLO 3");
+        client.say("HELLO 3");
         silent.say("HELLO 3");
-        assert_eq!(asked.say(ON), "+OK\r\n");
-        assert_eq!(read_pushes(&mut asked, &node), "");
+        assert_eq!(client.say(ON), "+OK\r\n");
+        assert_eq!(read_pushes(&mut client, &node), "");
         cluster.publish(&after_node_1(NodeState::Down));
-        assert_eq!((asked.woken.load(Relaxed), silent.woken.load(Relaxed)), (1, 0));
+        assert_eq!((client.woken.load(Relaxed), silent.woken.load(Relaxed)), (1, 0));
         let push = ">3\r\n$9\r\nSMIGRATED\r\n:6\r\n*2\r\n\
                     *3\r\n$13\r\n10.0.0.2:7400\r\n$13\r\n10.0.0.1:7400\r\n$9\r\n6144-7167\r\n\
                     *3\r\n$13\r\n10.0.0.2:7400\r\n$13\r\n10.0.0.3:7400\r\n$10\r\n7168-11263\r\n";
-        assert_eq!(read_pushes(&mut asked, &node), push);
-        assert_eq!(read_pushes(&mut asked, &node), "", "once");
+        assert_eq!(read_pushes(&mut client, &node), push);
+        assert_eq!(read_pushes(&mut client, &node), "", "once");
         assert_eq!(read_pushes(&mut silent, &node), "");
         let mut late = cluster.client(0, ListenerKind::Cluster);
         late.say("HELLO 3");
         late.say(ON);
         assert_eq!(read_pushes(&mut late, &node), "", "it has seen the topology since");
-        asked.say("CLIENT MAINT_NOTIFICATIONS OFF");
+        client.say("CLIENT MAINT_NOTIFICATIONS OFF");
         cluster.publish(&fixture::metadata(3));
         cluster.publish(&after_node_1(NodeState::Down));
-        assert_eq!(read_pushes(&mut asked, &node), "");
+        assert_eq!(read_pushes(&mut client, &node), "");
         assert_eq!(read_pushes(&mut late, &node), push);
     }
 

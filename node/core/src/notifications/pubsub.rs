@@ -116,8 +116,8 @@ impl Subscriptions {
     /// Names with subscribers that match a pattern.
     pub fn names(&self, kind: SubscriptionKind, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
         let tables = self.tables.read();
-        let is_asked = |name: &[u8]| pattern.is_none_or(|pattern| glob::matches(pattern, name, Case::Sensitive));
-        tables.by_name[kind as usize].keys().filter(|name| is_asked(name)).cloned().collect()
+        let is_requested = |name: &[u8]| pattern.is_none_or(|pattern| glob::matches(pattern, name, Case::Sensitive));
+        tables.by_name[kind as usize].keys().filter(|name| is_requested(name)).cloned().collect()
     }
 
     pub fn count(&self, kind: SubscriptionKind, name: &[u8]) -> usize {

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// How often a node is asked.
-const ASK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An answer that does not come for so long was lost.
 const ANSWER_WITHIN: Duration = Duration::from_millis(100);
@@ -36,7 +36,7 @@ pub(super) struct ReplicaFreshness {
     /// When a read from a copy was asked for last, in microseconds, and 1.
     wanted_at: AtomicU64,
     /// When each node was asked last, and whether it answered.
-    asked: Mutex<BTreeMap<NodeId, (Duration, bool)>>,
+    last_queries: Mutex<BTreeMap<NodeId, (Duration, bool)>>,
 }
 
 /// What one partition's log ended with at its primary.
@@ -54,8 +54,8 @@ pub(super) fn micros(moment: Duration) -> u64 {
 
 impl Partition {
     /// The store has everything that its primary's had at a moment, unless it has lost some of it since.
-    pub(super) fn note_fresh(&self, asked_at: u64) {
-        self.fresh_at.fetch_max(asked_at, Relaxed);
+    pub(super) fn note_fresh(&self, requested_at: u64) {
+        self.fresh_at.fetch_max(requested_at, Relaxed);
     }
 }
 
@@ -75,29 +75,29 @@ impl Node {
     }
 
     /// Asks the nodes whose answers are due. Whether somebody wants to know.
-    pub(super) fn ask_how_fresh(&self) -> bool {
+    pub(super) fn query_freshness(&self) -> bool {
         let (freshness, now) = (&self.replication.freshness, self.now());
         let wanted_at = freshness.wanted_at.load(Relaxed);
         if wanted_at == 0 || micros(now) > wanted_at.saturating_add(micros(WANTED_FOR)) {
             return false;
         }
         let view = self.view();
-        let mut asked = freshness.asked.lock();
-        asked.retain(|node, _| view.node(*node).is_some());
+        let mut last_queries = freshness.last_queries.lock();
+        last_queries.retain(|node, _| view.node(*node).is_some());
         for node in view.nodes().iter().filter(|node| node.is_up && node.id != self.config.id) {
-            let is_due = asked.get(&node.id).is_none_or(|(at, is_answered)| {
-                now.saturating_sub(*at) >= if *is_answered { ASK_EVERY } else { ANSWER_WITHIN }
+            let is_due = last_queries.get(&node.id).is_none_or(|(at, is_answered)| {
+                now.saturating_sub(*at) >= if *is_answered { POLL_INTERVAL } else { ANSWER_WITHIN }
             });
             if is_due {
-                asked.insert(node.id, (now, false));
-                self.replication.queues.of(node.id).push(|out| super::wire::encode_ask(micros(now), out));
+                last_queries.insert(node.id, (now, false));
+                self.replication.queues.of(node.id).push(|out| super::wire::encode_freshness_query(micros(now), out));
             }
         }
         true
     }
 
     /// Tells another node what the logs of this node's partitions end with of which it has a copy in sync.
-    pub(super) fn report_freshness(&self, from: Member, asked_at: u64) {
+    pub(super) fn report_freshness(&self, from: Member, requested_at: u64) {
         // Looked at after the question came: nobody else had taken over before.
         let Some(partitions) = self.replication.partitions.get() else { return };
         let mut levels = Vec::new();
@@ -114,18 +114,18 @@ impl Node {
             }
         }
         if self.has_lease(self.now()) {
-            self.replication.queues.of(from.node).push(|out| super::wire::encode_levels(asked_at, &levels, out));
+            self.replication.queues.of(from.node).push(|out| super::wire::encode_levels(requested_at, &levels, out));
         }
     }
 
     /// What another node answered to a question of this one.
-    pub(super) fn hear_how_fresh(&self, from: Member, asked_at: u64, levels: &[Level]) {
-        if let Some((at, is_answered)) = self.replication.freshness.asked.lock().get_mut(&from.node) {
+    pub(super) fn hear_how_fresh(&self, from: Member, requested_at: u64, levels: &[Level]) {
+        if let Some((at, is_answered)) = self.replication.freshness.last_queries.lock().get_mut(&from.node) {
             // Of a life before this one it may be anything.
-            if asked_at > micros(*at) {
+            if requested_at > micros(*at) {
                 return;
             }
-            *is_answered |= asked_at == micros(*at);
+            *is_answered |= requested_at == micros(*at);
         } else {
             return;
         }
@@ -140,9 +140,9 @@ impl Node {
             }
             if replica.applied().seq < level.seq {
                 // The first one that is waited for is reached first.
-                state.awaited_level.get_or_insert((asked_at, level.seq));
+                state.awaited_level.get_or_insert((requested_at, level.seq));
             } else if !partition.is_applying.load(Relaxed) {
-                partition.note_fresh(asked_at);
+                partition.note_fresh(requested_at);
             }
         }
     }

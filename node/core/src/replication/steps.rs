@@ -235,7 +235,8 @@ impl Node {
             *awaited_level = None;
             partition.fresh_at.store(0, Relaxed);
         }
-        let fresh_at = awaited_level.take_if(|(_, seq)| replica.applied().seq >= *seq).map(|(asked_at, _)| asked_at);
+        let fresh_at =
+            awaited_level.take_if(|(_, seq)| replica.applied().seq >= *seq).map(|(requested_at, _)| requested_at);
         if !is_same {
             marks.clear();
             std::mem::take(waiters).into_iter().for_each(|(_, wake)| wake());
@@ -266,7 +267,7 @@ impl Node {
         let role = if is_primary { PRIMARY } else { BACKUP };
         let is_new_role = partition.role.load(Relaxed) != role;
         if changes.is_empty() && !is_new_role && (!serves || partition.serving.load(Relaxed) == term) {
-            fresh_at.into_iter().for_each(|asked_at| partition.note_fresh(asked_at));
+            fresh_at.into_iter().for_each(|requested_at| partition.note_fresh(requested_at));
             return Some(result);
         }
         partition.is_applying.store(true, Relaxed);
@@ -304,7 +305,7 @@ impl Node {
         if let Some(replica) = state.replica.as_mut() {
             match lossy {
                 true => replica.note_lossy(),
-                false => fresh_at.into_iter().for_each(|asked_at| partition.note_fresh(asked_at)),
+                false => fresh_at.into_iter().for_each(|requested_at| partition.note_fresh(requested_at)),
             }
             if replica.serves(Duration::ZERO) {
                 partition.serving.store(replica.configuration().term, Release);
@@ -317,8 +318,8 @@ impl Node {
         wire::era_of(frame).into_iter().for_each(|era| self.engine().marks().raise(era));
         let Some((number, message)) = wire::decode(from, frame) else {
             match wire::decode_of_all(frame) {
-                Some(OfAll::Ask { asked_at }) => self.report_freshness(from, asked_at),
-                Some(OfAll::Levels { asked_at, levels }) => self.hear_how_fresh(from, asked_at, &levels),
+                Some(OfAll::FreshnessQuery { requested_at }) => self.report_freshness(from, requested_at),
+                Some(OfAll::Levels { requested_at, levels }) => self.hear_how_fresh(from, requested_at, &levels),
                 None => return self.receive_inventory(from, frame),
             }
             return true;
@@ -382,7 +383,7 @@ impl Node {
         self.read_pieces();
         self.read_rests();
         if worker == 0 {
-            is_busy |= self.ask_how_fresh();
+            is_busy |= self.query_freshness();
         }
         is_busy
     }

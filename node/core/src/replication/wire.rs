@@ -44,20 +44,20 @@ const ALL: u16 = u16::MAX;
 /// A message about all partitions between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OfAll {
-    Ask { asked_at: u64 },
-    Levels { asked_at: u64, levels: Vec<Level> },
+    FreshnessQuery { requested_at: u64 },
+    Levels { requested_at: u64, levels: Vec<Level> },
 }
 
-pub fn encode_ask(asked_at: u64, out: &mut Vec<u8>) {
+pub fn encode_freshness_query(requested_at: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(&ALL.to_le_bytes());
     out.push(8);
-    out.extend_from_slice(&asked_at.to_le_bytes());
+    out.extend_from_slice(&requested_at.to_le_bytes());
 }
 
-pub fn encode_levels(asked_at: u64, levels: &[Level], out: &mut Vec<u8>) {
+pub fn encode_levels(requested_at: u64, levels: &[Level], out: &mut Vec<u8>) {
     out.extend_from_slice(&ALL.to_le_bytes());
     out.push(9);
-    out.extend_from_slice(&asked_at.to_le_bytes());
+    out.extend_from_slice(&requested_at.to_le_bytes());
     out.extend_from_slice(&(levels.len() as u32).to_le_bytes());
     for level in levels {
         out.extend_from_slice(&level.partition.0.to_le_bytes());
@@ -72,9 +72,9 @@ pub fn decode_of_all(bytes: &[u8]) -> Option<OfAll> {
     if u16::from_le_bytes(rest.take()?) != ALL {
         return None;
     }
-    let ([kind], asked_at) = (rest.take()?, rest.number()?);
+    let ([kind], requested_at) = (rest.take()?, rest.number()?);
     let message = match kind {
-        8 => OfAll::Ask { asked_at },
+        8 => OfAll::FreshnessQuery { requested_at },
         9 => {
             let count = u32::from_le_bytes(rest.take()?) as usize;
             // Each takes 18 bytes: no memory for what is not there.
@@ -83,7 +83,7 @@ pub fn decode_of_all(bytes: &[u8]) -> Option<OfAll> {
                 let partition = PartitionId(u16::from_le_bytes(rest.take()?));
                 levels.push(Level { partition, term: rest.number()?, seq: rest.number()? });
             }
-            OfAll::Levels { asked_at, levels }
+            OfAll::Levels { requested_at, levels }
         }
         _ => return None,
     };
@@ -356,14 +356,14 @@ mod tests {
     fn messages_about_all_read_back_and_no_part_of_one_is_one() {
         let level = |partition, seq| Level { partition: PartitionId(partition), term: 3, seq };
         let levels = vec![level(0, 1), level(1023, u64::MAX)];
-        let (mut ask, mut response) = (Vec::new(), Vec::new());
-        encode_ask(7, &mut ask);
+        let (mut request, mut response) = (Vec::new(), Vec::new());
+        encode_freshness_query(7, &mut request);
         encode_levels(8, &levels, &mut response);
-        assert_eq!(decode_of_all(&ask), Some(OfAll::Ask { asked_at: 7 }));
-        assert_eq!(decode_of_all(&response), Some(OfAll::Levels { asked_at: 8, levels }));
+        assert_eq!(decode_of_all(&request), Some(OfAll::FreshnessQuery { requested_at: 7 }));
+        assert_eq!(decode_of_all(&response), Some(OfAll::Levels { requested_at: 8, levels }));
         assert!((0..response.len()).all(|length| decode_of_all(&response[..length]).is_none()));
         let from = some()[0].from;
-        assert!([&ask, &response].iter().all(|bytes| decode(from, bytes).is_none() && commit_of(bytes).is_none()));
+        assert!([&request, &response].iter().all(|bytes| decode(from, bytes).is_none() && commit_of(bytes).is_none()));
     }
 
     #[test]

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Before a request is asked again that somebody keeps waiting elsewhere.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 type RemoteReply = Result<Vec<u8>, ForwardError>;
 
@@ -68,15 +68,15 @@ impl ScriptHost {
         let began = self.node.now();
         loop {
             let (view, mark) = (self.node.view(), reply.len());
-            let asked = match self.route_elsewhere(&view, command, args, running)? {
-                Some(route) => self.ask(&view, route, command, args, running, reply),
+            let request = match self.route_elsewhere(&view, command, args, running)? {
+                Some(route) => self.call_remote(&view, route, command, args, running, reply),
                 // The keys have come here meanwhile.
                 None => match self.reach(Some(&view), command, args, running) {
                     Ok(()) => return self.run(command, args, running, reply),
                     Err(_) => Err(WireError::NotServing),
                 },
             };
-            let has_not_run = match &asked {
+            let has_not_run = match &request {
                 Ok(()) => [&b"-TRYAGAIN "[..], b"-BUSY "].iter().any(|word| reply[mark..].starts_with(word)),
                 Err(error) => matches!(error, WireError::NotServing | WireError::NoLease),
             };
@@ -87,15 +87,15 @@ impl ScriptHost {
             let may_wait = job.has_written()
                 || self.node.now().saturating_sub(began) < self.node.failure_timeout().gateway_retry();
             if !has_not_run || !may_wait || job.end() != AbortReason::Not {
-                return asked;
+                return request;
             }
             reply.truncate(mark);
-            self.rest(&job, |host| host.pause(ASK_AGAIN_AFTER));
+            self.rest(&job, |host| host.pause(RETRY_DELAY));
         }
     }
 
     /// Asks other nodes, and waits for them.
-    fn ask(
+    fn call_remote(
         &self,
         view: &View,
         route: Route<'_>,
@@ -161,7 +161,7 @@ impl ScriptHost {
                     (part.to != me).then(|| Arc::new(RemoteCall { part: part.clone(), reply: Mutex::default() }))
                 })
                 .collect();
-            host.node.scripts.ask(calls.iter().flatten().cloned());
+            host.node.scripts.enqueue_calls(calls.iter().flatten().cloned());
             host.node.interests.wake();
             let mut replies = Vec::with_capacity(calls.len());
             for call in calls {

@@ -85,7 +85,7 @@ fn errors_tell_where_they_come_from() {
         eval(&mut client, "x x", &[]),
         "-ERR Error compiling script (new function): user_script:1: '=' expected near 'x'|"
     );
-    assert_eq!(client.ask("EVALSHA none 0"), "-NOSCRIPT No matching script. Please use EVAL.|");
+    assert_eq!(client.request("EVALSHA none 0"), "-NOSCRIPT No matching script. Please use EVAL.|");
     assert_eq!(
         client.call(&["EVAL", "return 1", "2", "a"]),
         "-ERR Number of keys can't be greater than number of args\r\n"
@@ -175,12 +175,12 @@ fn a_sum_is_known_to_every_node() {
     let script = "return {KEYS[1], redis.call('incr', KEYS[1])}";
     assert_eq!(eval(&mut first, script, &[&here]), format!("*2|${}|{here}|:1|", here.len()));
     let sum = String::from_utf8(super::cache::sum_of(script.as_bytes()).to_vec()).expect("hexadecimal");
-    assert_eq!(other.ask(&format!("EVALSHA {sum} 1 {there}")), format!("*2|${}|{there}|:1|", there.len()));
-    assert_eq!(other.ask(&format!("SCRIPT EXISTS {sum} ffff")), "*2|:1|:0|");
-    assert_eq!(first.ask("SCRIPT FLUSH"), "+OK|");
-    assert!(other.ask(&format!("EVALSHA {sum} 1 {there}")).starts_with("-NOSCRIPT"));
+    assert_eq!(other.request(&format!("EVALSHA {sum} 1 {there}")), format!("*2|${}|{there}|:1|", there.len()));
+    assert_eq!(other.request(&format!("SCRIPT EXISTS {sum} ffff")), "*2|:1|:0|");
+    assert_eq!(first.request("SCRIPT FLUSH"), "+OK|");
+    assert!(other.request(&format!("EVALSHA {sum} 1 {there}")).starts_with("-NOSCRIPT"));
     assert_eq!(first.call(&["SCRIPT", "LOAD", script]), format!("$40\r\n{sum}\r\n"));
-    assert_eq!(other.ask(&format!("EVALSHA {sum} 1 {there}")), format!("*2|${}|{there}|:2|", there.len()));
+    assert_eq!(other.request(&format!("EVALSHA {sum} 1 {there}")), format!("*2|${}|{there}|:2|", there.len()));
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn transactions_may_have_scripts() {
     client.say("SET {a} 1");
     client.call(&["EVAL", "return redis.call('incrby', KEYS[1], ARGV[1])", "1", "{a}", "5"]);
     client.say("GET {a}");
-    assert_eq!(client.ask("EXEC"), "*3|+OK|:6|$1|6|");
+    assert_eq!(client.request("EXEC"), "*3|+OK|:6|$1|6|");
 }
 
 /// One request of a session, whose script nobody has run yet.
@@ -255,7 +255,7 @@ fn what_meets_a_scripts_slot_waits_its_turn_and_is_told_busy_in_the_end() {
     let taken = node.scripts().queue.take().expect("it is ready");
     assert!(taken.start());
     node.scripts().begin(0, &taken, node.now());
-    assert_eq!(two.ask("SCRIPT KILL"), "-NOTBUSY No scripts in execution right now.|");
+    assert_eq!(two.request("SCRIPT KILL"), "-NOTBUSY No scripts in execution right now.|");
     let (rest, step, _) = begin(&mut two, &["GET", "k"]);
     assert!(matches!(step, Step::BlockedByScript), "{step:?}");
     pass(Duration::from_secs(6));
@@ -263,11 +263,11 @@ fn what_meets_a_scripts_slot_waits_its_turn_and_is_told_busy_in_the_end() {
     let mut out = Vec::new();
     two.session.advance(&node, &rest, &mut out);
     assert_eq!(String::from_utf8_lossy(&out), format!("-{}\r\n", super::BUSY));
-    assert_eq!(two.ask("SCRIPT KILL"), "+OK|");
+    assert_eq!(two.request("SCRIPT KILL"), "+OK|");
     assert_eq!(taken.end(), super::job::AbortReason::Killed);
     node.scripts().end(0);
     node.scripts().finish(&taken);
-    assert_eq!(two.ask("GET k"), "$11|by a script|");
+    assert_eq!(two.request("GET k"), "$11|by a script|");
 }
 
 #[test]
@@ -288,7 +288,7 @@ fn an_endless_script_ends_at_the_time_limit_whatever_it_catches() {
     cluster.finish(&node, fanout, &mut out);
     let reply = String::from_utf8_lossy(&out);
     assert!(reply.starts_with("-ERR Script stopped: it ran longer than script-time-max"), "{reply}");
-    assert_eq!(client.ask("GET k"), "$1|1|");
+    assert_eq!(client.request("GET k"), "$1|1|");
     assert_eq!(node.config().workers, fixture::config(0).workers);
 }
 

@@ -65,7 +65,7 @@ impl Request<'_> {
             begin(self.node, self.view, self.origin(waiting, state), None, args, out, holds)
         });
         match begun.unwrap_or(Err(WireError::Syntax))? {
-            NextAttempt::Ask(fanout) => Ok(Some(fanout)),
+            NextAttempt::Forward(fanout) => Ok(Some(fanout)),
             NextAttempt::Wait(_) | NextAttempt::Done => Ok(None),
         }
     }
@@ -95,7 +95,7 @@ impl Request<'_> {
         }
         let blocked = if state.may_wait { self.blocked(command, state)? } else { None };
         match begin(self.node, self.view, origin, blocked, self.args, out, holds)? {
-            NextAttempt::Ask(fanout) => {
+            NextAttempt::Forward(fanout) => {
                 self.stats.forwarded.add(fanout.parts.len() as u64);
                 Ok(Executed::Forwarded(fanout))
             }
@@ -148,8 +148,8 @@ impl Request<'_> {
         let Some(client) = &state.client else { return Ok(None) };
         let request = self.args.encoded();
         let me = self.node.config().id;
-        let asked =
+        let call =
             WaitRequest { me, client, listener_kind: self.listener_kind, keys: keys_of(command, self.args), request };
-        self.node.blocking.begin(self.origin(command, state), asked).map(Some)
+        self.node.blocking.begin(self.origin(command, state), call).map(Some)
     }
 }

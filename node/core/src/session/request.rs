@@ -262,9 +262,9 @@ impl Request<'_> {
         }
         let mark = out.len();
         self.invocation(command, state).run_unguarded(state, out)?;
-        if let Some(ask) = state.ask.take() {
+        if let Some(watch_request) = state.watch_request.take() {
             out.truncate(mark);
-            return Fanout::watched(self.view, self.origin(command, state), *ask).map(Some);
+            return Fanout::watched(self.view, self.origin(command, state), *watch_request).map(Some);
         }
         if let Some(invalidates) = state.invalidates.take() {
             let reply = out.split_off(mark);
@@ -275,7 +275,7 @@ impl Request<'_> {
             return Ok(fanout);
         }
         if command.gateway == Gateway::Figures {
-            state.broadcast = self.ask_for_figures();
+            state.broadcast = self.request_cluster_stats();
         }
         let Some(broadcast) = state.broadcast.take() else { return Ok(None) };
         let reply = out.split_off(mark);
@@ -283,7 +283,7 @@ impl Request<'_> {
     }
 
     /// Asks all other nodes the same, if the client is to be answered for the whole cluster.
-    fn ask_for_figures(&self) -> Option<Box<Broadcast>> {
+    fn request_cluster_stats(&self) -> Option<Box<Broadcast>> {
         if self.listener_kind != ListenerKind::Gateway || self.view.level() < FIGURES {
             return None;
         }

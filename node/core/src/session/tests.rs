@@ -289,11 +289,11 @@ fn what_takes_long_and_fails_is_in_the_slow_log_and_no_secret_is() {
     client.say("CONFIG SET slowlog-log-slower-than 0");
     client.say("CONFIG SET commandlog-request-larger-than 0");
     client.say("SET text words");
-    assert_eq!(client.ask("INCR text"), "-ERR value is not an integer or out of range|");
+    assert_eq!(client.request("INCR text"), "-ERR value is not an integer or out of range|");
     client.say("AUTH default secret");
-    let slow = client.ask("SLOWLOG GET 10");
+    let slow = client.request("SLOWLOG GET 10");
     assert!(slow.contains("|$4|INCR|$4|text|"), "{slow}");
-    let large = client.ask("COMMANDLOG GET 10 large-request");
+    let large = client.request("COMMANDLOG GET 10 large-request");
     assert!(large.contains("|$4|AUTH|"), "{large}");
     assert!(!format!("{slow}{large}").contains("secret"), "{slow}{large}");
 }

@@ -374,7 +374,7 @@ impl<'a> Caller<'a> {
                     out.extend(reply);
                     break;
                 }
-                Waited::Ask(fanout) => match self.cluster.finish(&self.node, fanout, &mut out) {
+                Waited::Forward(fanout) => match self.cluster.finish(&self.node, fanout, &mut out) {
                     Some(blocked) => blocked,
                     None => break,
                 },
@@ -395,7 +395,7 @@ impl<'a> Caller<'a> {
     }
 
     /// Sends a line; answers its reply with `|` for the ends of lines.
-    pub fn ask(&mut self, line: &str) -> String {
+    pub fn request(&mut self, line: &str) -> String {
         self.say(line).replace("\r\n", "|")
     }
 

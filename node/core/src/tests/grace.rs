@@ -100,7 +100,7 @@ fn transactions_and_scripts_read_as_others_do() {
     let cluster = cluster(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     play(&mut client, "SET p:k old PX 1000 => +OK\n ~ 1000\n GET p:k => $-1\n MULTI => +OK\n GET p:k => +QUEUED");
-    assert_eq!(client.ask("EXEC"), "*1|$3|old|");
+    assert_eq!(client.request("EXEC"), "*1|$3|old|");
     assert_eq!(client.call(&["EVAL", "return redis.call('GET', KEYS[1])", "1", "p:k"]), "$3\r\nold\r\n");
     assert_eq!(client.call(&["EVAL", "return redis.call('INCR', KEYS[1])", "1", "p:k"]), ":1\r\n");
 }
@@ -119,8 +119,8 @@ fn clients_that_keep_copies_ask_again_once_a_value_is_old() {
     cluster.talk();
     let expected = ">2|$10|invalidate|*1|$3|p:k|";
     assert_eq!(reader.news(), expected, "the time of what it keeps is over");
-    assert_eq!(refresher.ask("GET p:k"), "$-1|");
-    assert_eq!(reader.ask("GET p:k"), "$3|old|");
+    assert_eq!(refresher.request("GET p:k"), "$-1|");
+    assert_eq!(reader.request("GET p:k"), "$3|old|");
     cluster.talk();
     assert_eq!(reader.news(), expected, "an old value is not to be kept");
     reader.say("GET p:k");
@@ -129,7 +129,7 @@ fn clients_that_keep_copies_ask_again_once_a_value_is_old() {
     pass(Duration::from_secs(60));
     cluster.talk();
     assert_eq!(subscriber.news(), "*3|$7|message|$22|__keyevent@0__:expired|$3|p:k|");
-    assert_eq!(reader.ask("GET p:k"), "_|");
+    assert_eq!(reader.request("GET p:k"), "_|");
 }
 
 #[test]

@@ -21,16 +21,16 @@ fn one_client_has_the_lease_of_a_missing_key() {
     for owner in [0, 1] {
         let key = key_of(owner, 2, 0);
         let [mut one, mut other] = pair(&cluster);
-        let reply = one.ask(&format!("LEASE GET {key}"));
+        let reply = one.request(&format!("LEASE GET {key}"));
         let token = token_of(&reply);
         assert!(token > 0);
         assert_eq!(reply, format!("*4|$-1|$7|missing|:{token}|:10000|"));
         pass(Duration::from_secs(1));
-        assert_eq!(other.ask(&format!("LEASE GET {key}")), "*4|$-1|$7|missing|:0|:9000|");
-        assert_eq!(other.ask(&format!("SET {key} mine LEASE {}", token ^ 2)), "$-1|");
-        assert_eq!(one.ask(&format!("SET {key} new EX 60 LEASE {token}")), "+OK|");
-        assert_eq!(one.ask(&format!("SET {key} again LEASE {token}")), "$-1|", "it was used");
-        assert_eq!(other.ask(&format!("LEASE GET {key}")), "*4|$3|new|$5|fresh|:0|:60000|");
+        assert_eq!(other.request(&format!("LEASE GET {key}")), "*4|$-1|$7|missing|:0|:9000|");
+        assert_eq!(other.request(&format!("SET {key} mine LEASE {}", token ^ 2)), "$-1|");
+        assert_eq!(one.request(&format!("SET {key} new EX 60 LEASE {token}")), "+OK|");
+        assert_eq!(one.request(&format!("SET {key} again LEASE {token}")), "$-1|", "it was used");
+        assert_eq!(other.request(&format!("LEASE GET {key}")), "*4|$3|new|$5|fresh|:0|:60000|");
     }
 }
 
@@ -40,11 +40,11 @@ fn what_was_read_before_a_deletion_is_not_written_after_it() {
     let [mut one, mut other] = pair(&cluster);
     for change in ["DEL k", "SET k newer", "FLUSHALL", "HSET k f v", "EXPIRE k 100"] {
         other.say("DEL k");
-        let token = token_of(&one.ask("LEASE GET k"));
+        let token = token_of(&one.request("LEASE GET k"));
         assert!(token > 0);
         other.say(change);
         let is_void = change != "EXPIRE k 100";
-        assert_eq!(one.ask(&format!("SET k old LEASE {token}")) == "$-1|", is_void, "{change}");
+        assert_eq!(one.request(&format!("SET k old LEASE {token}")) == "$-1|", is_void, "{change}");
     }
 }
 
@@ -52,16 +52,16 @@ fn what_was_read_before_a_deletion_is_not_written_after_it() {
 fn a_lease_that_is_over_holds_until_another_client_has_the_next() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    let first = token_of(&client.ask("LEASE GET k"));
+    let first = token_of(&client.request("LEASE GET k"));
     pass(Duration::from_secs(11));
-    assert_eq!(client.ask(&format!("SET k late LEASE {first}")), "+OK|");
+    assert_eq!(client.request(&format!("SET k late LEASE {first}")), "+OK|");
     client.say("DEL k");
-    let second = token_of(&client.ask("LEASE GET k"));
+    let second = token_of(&client.request("LEASE GET k"));
     pass(Duration::from_secs(11));
-    let third = token_of(&client.ask("LEASE GET k"));
+    let third = token_of(&client.request("LEASE GET k"));
     assert!(third > 0 && third != second);
-    assert_eq!(client.ask(&format!("SET k old LEASE {second}")), "$-1|");
-    assert_eq!(client.ask(&format!("SET k new LEASE {third}")), "+OK|");
+    assert_eq!(client.request(&format!("SET k old LEASE {second}")), "$-1|");
+    assert_eq!(client.request(&format!("SET k new LEASE {third}")), "+OK|");
 }
 
 #[test]
@@ -71,23 +71,23 @@ fn who_waits_hears_of_the_new_value() {
     for owner in [0, 1] {
         let key = key_of(owner, 2, 0);
         let [mut one, mut other] = pair(&cluster);
-        let token = token_of(&one.ask(&format!("LEASE GET {key} WAIT 500")));
+        let token = token_of(&one.request(&format!("LEASE GET {key} WAIT 500")));
         assert!(token > 0, "who has the lease does not wait");
-        assert_eq!(other.ask(&format!("LEASE GET {key} WAIT 500")), "");
+        assert_eq!(other.request(&format!("LEASE GET {key} WAIT 500")), "");
         assert_eq!(other.heard(), "");
-        assert_eq!(one.ask(&format!("SET {key} new LEASE {token}")), "+OK|");
+        assert_eq!(one.request(&format!("SET {key} new LEASE {token}")), "+OK|");
         cluster.talk();
         assert_eq!(other.heard(), "*4|$3|new|$5|fresh|:0|:-1|", "of node {owner}");
 
         one.say(&format!("DEL {key}"));
-        assert!(token_of(&one.ask(&format!("LEASE GET {key}"))) > 0);
-        assert_eq!(other.ask(&format!("LEASE GET {key} WAIT 500")), "");
+        assert!(token_of(&one.request(&format!("LEASE GET {key}"))) > 0);
+        assert_eq!(other.request(&format!("LEASE GET {key} WAIT 500")), "");
         pass(Duration::from_millis(501));
         assert_eq!(other.heard(), "*-1|", "nothing came");
-        assert_eq!(other.ask(&format!("LEASE GET {key} WAIT 60000")), "");
+        assert_eq!(other.request(&format!("LEASE GET {key} WAIT 60000")), "");
         pass(Duration::from_millis(9_500));
         assert_eq!(other.heard(), "*-1|", "the lease is over");
-        assert!(token_of(&other.ask(&format!("LEASE GET {key} WAIT 500"))) > 0, "and it is its turn");
+        assert!(token_of(&other.request(&format!("LEASE GET {key} WAIT 500"))) > 0, "and it is its turn");
     }
 }
 

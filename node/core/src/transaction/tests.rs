@@ -7,7 +7,7 @@ use crate::tests::fixture::{self, Caller, Cluster, key_of};
 
 fn play(client: &mut Caller<'_>, script: &[(&str, &str)]) {
     for (said, answer) in script {
-        assert_eq!(client.ask(said), *answer, "{said}");
+        assert_eq!(client.request(said), *answer, "{said}");
     }
 }
 
@@ -31,7 +31,7 @@ fn requests_are_kept_and_run_together() {
                 ("INCRBYFLOAT {a}x", "-ERR wrong number of arguments for 'incrbyfloat' command|"),
             ],
         );
-        assert_eq!(other.ask("GET {a}"), "$-1|");
+        assert_eq!(other.request("GET {a}"), "$-1|");
         assert!(other.say("CLIENT LIST").contains(" multi=2 "));
         play(
             &mut client,
@@ -77,25 +77,25 @@ fn watched_keys_that_changed_keep_everything_from_running() {
         ("PING", false),
     ] {
         client.say("SET k 1");
-        assert_eq!(client.ask("WATCH k none"), "+OK|");
+        assert_eq!(client.request("WATCH k none"), "+OK|");
         other.say(touch);
         client.say("MULTI");
         client.say("SET k 3");
-        assert_eq!(client.ask("EXEC"), if changed { "*-1|" } else { "*1|+OK|" }, "{touch}");
+        assert_eq!(client.request("EXEC"), if changed { "*-1|" } else { "*1|+OK|" }, "{touch}");
     }
     client.say("WATCH k");
-    assert_eq!(client.ask("UNWATCH"), "+OK|");
+    assert_eq!(client.request("UNWATCH"), "+OK|");
     other.say("SET k 9");
     client.say("MULTI");
-    assert_eq!(client.ask("EXEC"), "*0|");
+    assert_eq!(client.request("EXEC"), "*0|");
     client.say("WATCH new");
     other.say("SET new 1");
     client.say("HELLO 3");
     client.say("MULTI");
-    assert_eq!(client.ask("EXEC"), "_|");
+    assert_eq!(client.request("EXEC"), "_|");
     client.say("MULTI");
     client.say("GET k");
-    assert_eq!(client.ask("EXEC"), "*1|$1|9|", "EXEC forgets what was watched");
+    assert_eq!(client.request("EXEC"), "*1|$1|9|", "EXEC forgets what was watched");
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn what_a_transaction_publishes_is_told_behind_its_reply() {
     client.say("MULTI");
     client.say("PUBLISH c 1");
     client.say("PING");
-    assert_eq!(client.ask("EXEC"), "*2|:1|+PONG|");
+    assert_eq!(client.request("EXEC"), "*2|:1|+PONG|");
     assert_eq!(client.news(), ">3|$7|message|$1|c|$1|1|");
 }
 
@@ -117,14 +117,14 @@ fn the_cluster_door_takes_keys_of_one_slot_of_its_own() {
     let (one, two, elsewhere) = (key_of(0, 2, 0), key_of(0, 2, 1), key_of(1, 2, 0));
     let mut client = cluster.client(0, ListenerKind::Cluster);
     client.say("MULTI");
-    assert!(client.ask(&format!("GET {elsewhere}")).starts_with("-MOVED "));
-    assert_eq!(client.ask("EXEC"), "-EXECABORT Transaction discarded because of previous errors.|");
+    assert!(client.request(&format!("GET {elsewhere}")).starts_with("-MOVED "));
+    assert_eq!(client.request("EXEC"), "-EXECABORT Transaction discarded because of previous errors.|");
     client.say("MULTI");
     client.say(&format!("SET {one} 1"));
     client.say(&format!("SET {two} 1"));
-    assert_eq!(client.ask("EXEC"), "-CROSSSLOT Keys in request don't hash to the same slot|");
-    assert_eq!(client.ask(&format!("GET {one}")), "$-1|");
-    assert!(client.ask(&format!("WATCH {elsewhere}")).starts_with("-MOVED "));
+    assert_eq!(client.request("EXEC"), "-CROSSSLOT Keys in request don't hash to the same slot|");
+    assert_eq!(client.request(&format!("GET {one}")), "$-1|");
+    assert!(client.request(&format!("WATCH {elsewhere}")).starts_with("-MOVED "));
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn a_gateway_runs_it_where_the_keys_are() {
     client.say("MULTI");
     client.say(&format!("SET {there} 1"));
     client.say(&format!("INCR {there}"));
-    assert_eq!(client.ask("EXEC"), "*2|+OK|:2|");
+    assert_eq!(client.request("EXEC"), "*2|+OK|:2|");
     assert_eq!(cluster.carried.get() - before, 1, "one request, whole");
     client.say("MULTI");
     client.say(&format!("MSET {here} 1 {there} 1 {third} 1"));
@@ -145,7 +145,7 @@ fn a_gateway_runs_it_where_the_keys_are() {
     client.say(&format!("MGET {here} {there} {third}"));
     client.say("DBSIZE");
     client.say("ECHO end");
-    assert_eq!(client.ask("EXEC"), "*5|+OK|:2|*3|$1|1|$1|2|$1|1|:3|$3|end|", "split, in order");
+    assert_eq!(client.request("EXEC"), "*5|+OK|:2|*3|$1|1|$1|2|$1|1|:3|$3|end|", "split, in order");
     let calls = |name| {
         let figures = client.node.command_figures();
         figures.iter().find(|figures| figures.name == name).map(|figures| (figures.calls, figures.errors))
@@ -155,25 +155,25 @@ fn a_gateway_runs_it_where_the_keys_are() {
         (Some((1, 0)), Some((1, 0))),
         "what runs here is counted as what goes elsewhere"
     );
-    assert_eq!(client.ask(&format!("WATCH {there}")), "+OK|");
+    assert_eq!(client.request(&format!("WATCH {there}")), "+OK|");
     client.say("MULTI");
     client.say(&format!("INCR {there}"));
-    assert_eq!(client.ask("EXEC"), "*1|:3|");
+    assert_eq!(client.request("EXEC"), "*1|:3|");
     client.say(&format!("WATCH {there}"));
     cluster.client(2, ListenerKind::Gateway).say(&format!("SET {there} 9"));
     client.say("MULTI");
     client.say(&format!("INCR {there}"));
-    assert_eq!(client.ask("EXEC"), "*-1|");
+    assert_eq!(client.request("EXEC"), "*-1|");
     client.say(&format!("WATCH {there}"));
     client.say("MULTI");
     client.say(&format!("SET {here} 5"));
-    assert!(client.ask("EXEC").starts_with("-EXECABORT Transaction discarded because of: watched keys"));
+    assert!(client.request("EXEC").starts_with("-EXECABORT Transaction discarded because of: watched keys"));
     let mut subscriber = cluster.client(2, ListenerKind::Gateway);
     subscriber.say("SUBSCRIBE done");
     client.say("MULTI");
     client.say(&format!("SET {here} 7"));
     client.say("PUBLISH done x");
-    assert_eq!(client.ask("EXEC"), "*2|+OK|:1|");
+    assert_eq!(client.request("EXEC"), "*2|+OK|:1|");
     assert_eq!(subscriber.news(), "*3|$7|message|$4|done|$1|x|");
 }
 
@@ -197,7 +197,7 @@ fn a_transaction_is_whole_while_its_slot_moves() {
     cluster.nodes[0].publish(std::sync::Arc::new(moved), None);
     cluster.finish(&node, fanout, &mut out);
     assert_eq!(String::from_utf8_lossy(&out), "*2\r\n+OK\r\n:2\r\n");
-    assert_eq!(client.ask(&format!("GET {key}")), "$1|2|");
+    assert_eq!(client.request(&format!("GET {key}")), "$1|2|");
 }
 
 /// A request that makes a large collection of 2000 elements at `big`.
@@ -243,11 +243,11 @@ fn changes_of_collections_are_noticed_large_or_small() {
         other.say(&filled(fill));
         other.say("SADD small a b");
         other.say("HSET hash f 1");
-        assert_eq!(client.ask("WATCH big small hash none"), "+OK|");
+        assert_eq!(client.request("WATCH big small hash none"), "+OK|");
         other.say(touch);
         client.say("MULTI");
         client.say("SCARD small");
-        assert_eq!(client.ask("EXEC") == "*-1|", changed, "{fill} {touch}");
+        assert_eq!(client.request("EXEC") == "*-1|", changed, "{fill} {touch}");
     }
 }
 
@@ -261,18 +261,18 @@ fn requests_on_collections_run_together() {
     listener.say("PSUBSCRIBE __keyspace@*");
     client.say("MULTI");
     for request in ["RPUSH l a b", "LMOVE l m LEFT LEFT", "SADD l x", "ZADD z 1 a", "ZPOPMIN z", "HINCRBY h f 2"] {
-        assert_eq!(client.ask(request), "+QUEUED|");
+        assert_eq!(client.request(request), "+QUEUED|");
     }
-    assert_eq!(other.ask("EXISTS l m z h"), ":0|");
+    assert_eq!(other.request("EXISTS l m z h"), ":0|");
     assert_eq!(listener.news(), "");
     assert_eq!(
-        client.ask("EXEC"),
+        client.request("EXEC"),
         "*6|:2|$1|a|-WRONGTYPE Operation against a key holding the wrong kind of value|:1|*2|$1|a|$1|1|:2|"
     );
     let news = listener.news();
     let names: Vec<&str> = news.split("*4|").skip(1).filter_map(|event| event.split('|').nth(7)).collect();
     assert_eq!(names, ["rpush", "lpush", "lpop", "zadd", "zpopmin", "del", "hincrby"]);
-    assert_eq!(other.ask("LRANGE m 0 -1"), "*1|$1|a|");
+    assert_eq!(other.request("LRANGE m 0 -1"), "*1|$1|a|");
     other.say("SADD slow a b c");
     let slow = other.say("SLOWLOG GET 3");
     assert!(slow.contains("SADD\r\n$4\r\nslow\r\n") && slow.contains("LRANGE\r\n$1\r\nm\r\n"), "{slow}");

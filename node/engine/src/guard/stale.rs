@@ -64,7 +64,7 @@ impl Guard<'_> {
         }
         let stays = now_ms < expires_at_ms.saturating_add(refresh.grace_ms);
         match look {
-            LookupPurpose::Read if stays => match self.ask(hash, &refresh, now_ms, !is_over) {
+            LookupPurpose::Read if stays => match self.acquire(hash, &refresh, now_ms, !is_over) {
                 LeaseRole::Refresher { .. } => {
                     self.stripe.figures_of(namespace).leases += 1;
                     Some((hash, Some(found), false))
@@ -108,7 +108,7 @@ impl Guard<'_> {
         };
         let is_ahead = freshness == Freshness::Fresh;
         let is_due = !is_ahead || expires_at_ms.is_some_and(|at| at <= now_ms.saturating_add(refresh.ahead_ms));
-        let (token, until_ms) = match is_due.then(|| self.ask(hash, &refresh, now_ms, is_ahead)) {
+        let (token, until_ms) = match is_due.then(|| self.acquire(hash, &refresh, now_ms, is_ahead)) {
             Some(LeaseRole::Refresher { token, until_ms }) => (Some(token), Some(until_ms)),
             Some(LeaseRole::Other { until_ms }) if !is_ahead => (None, Some(until_ms)),
             _ => (None, expires_at_ms),
@@ -129,10 +129,10 @@ impl Guard<'_> {
     }
 
     /// Has a reader make a value anew that is due by a rule of its own, unless somebody else does it already.
-    pub fn ask_for_lease(&mut self, database: u16, key: &[u8], namespace: NamespaceId, now_ms: u64) -> bool {
+    pub fn acquire_refresh_lease(&mut self, database: u16, key: &[u8], namespace: NamespaceId, now_ms: u64) -> bool {
         let hash = self.hash(database, key);
         let refresh = self.stripe.leases.refresh_of(namespace);
-        let turn = self.ask(hash, &refresh, now_ms, false);
+        let turn = self.acquire(hash, &refresh, now_ms, false);
         let is_own = matches!(turn, LeaseRole::Refresher { .. });
         self.stripe.figures_of(namespace).leases += u64::from(is_own);
         is_own
@@ -144,9 +144,9 @@ impl Guard<'_> {
         self.stripe.leases.is_held(hash, now_ms)
     }
 
-    fn ask(&mut self, hash: u64, refresh: &Refresh, now_ms: u64, is_ahead: bool) -> LeaseRole {
+    fn acquire(&mut self, hash: u64, refresh: &Refresh, now_ms: u64, is_ahead: bool) -> LeaseRole {
         let era = self.stripe.marks().era();
-        self.stripe.leases.ask(hash, refresh, now_ms, is_ahead, era)
+        self.stripe.leases.acquire(hash, refresh, now_ms, is_ahead, era)
     }
 
     /// The era in which this token was given out for a key ([`Guard::lease`]), if nothing has happened to the key since.

@@ -101,7 +101,7 @@ pub enum Fate {
 
 const FATE: u32 = 7;
 /// It was asked for since it went.
-const ASKED: u32 = 8;
+const REQUESTED: u32 = 8;
 /// Its last miss would have been a hit with twice the time to live. Then the next would not: the key would have expired meanwhile.
 const SPARED: u32 = 16;
 const LIFE_SHIFT: u32 = 5;
@@ -197,7 +197,7 @@ impl Fates {
         self.turn(now, reads);
         let before = self.find(hash).map_or(0, |record| record.bits);
         match fate {
-            Some(fate) => self.put(hash, before & !(FATE | ASKED) | fate as u32, at, now, room),
+            Some(fate) => self.put(hash, before & !(FATE | REQUESTED) | fate as u32, at, now, room),
             None => _ = self.find(hash).map(|record| *record = FateRecord::default()),
         }
         if fate == Some(Fate::Evicted) && is_sampled(tag_of(hash), self.counted) {
@@ -220,8 +220,8 @@ impl Fates {
             };
         };
         let record = *found;
-        let is_first = record.bits & ASKED == 0;
-        found.bits |= ASKED;
+        let is_first = record.bits & REQUESTED == 0;
+        found.bits |= REQUESTED;
         match record.fate() {
             Some(Fate::Evicted) => {
                 self.count(hash, 2, |total| &mut total.evicted);

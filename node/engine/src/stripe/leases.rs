@@ -84,7 +84,7 @@ impl FillLeases {
 
     /// A reader wants a value that is due: who is it? `is_ahead`: the value is still good, and a write since the last lease counts
     /// as a refresh. `era`: the present one, as marks have it.
-    pub fn ask(&mut self, hash: u64, refresh: &Refresh, now_ms: u64, is_ahead: bool, era: u64) -> LeaseRole {
+    pub fn acquire(&mut self, hash: u64, refresh: &Refresh, now_ms: u64, is_ahead: bool, era: u64) -> LeaseRole {
         self.make_table();
         let first = refresh.lease_ms();
         self.count += 1;
@@ -201,17 +201,17 @@ mod tests {
     fn a_lease_that_ran_out_makes_the_next_one_twice_as_long() {
         let mut leases = FillLeases::new(1 << 20);
         for (at_ms, ends_ms) in [(1_000, 6_000), (6_000, 16_000), (16_000, 36_000), (36_000, 76_000)] {
-            assert_eq!(until(leases.ask(7, &REFRESH, at_ms, false, 3)), Some(ends_ms));
-            assert_eq!(leases.ask(7, &REFRESH, ends_ms - 1, false, 3), LeaseRole::Other { until_ms: ends_ms });
+            assert_eq!(until(leases.acquire(7, &REFRESH, at_ms, false, 3)), Some(ends_ms));
+            assert_eq!(leases.acquire(7, &REFRESH, ends_ms - 1, false, 3), LeaseRole::Other { until_ms: ends_ms });
         }
-        assert_eq!(until(leases.ask(7, &REFRESH, 76_000, false, 3)), Some(136_000), "no longer than the grace");
-        assert_eq!(until(leases.ask(7, &REFRESH, 500_000, false, 3)), Some(505_000), "long ago");
+        assert_eq!(until(leases.acquire(7, &REFRESH, 76_000, false, 3)), Some(136_000), "no longer than the grace");
+        assert_eq!(until(leases.acquire(7, &REFRESH, 500_000, false, 3)), Some(505_000), "long ago");
     }
 
     #[test]
     fn a_token_holds_until_something_happens_to_the_key() {
         let mut leases = FillLeases::new(1 << 20);
-        let LeaseRole::Refresher { token, .. } = leases.ask(7, &REFRESH, 1_000, false, 3) else {
+        let LeaseRole::Refresher { token, .. } = leases.acquire(7, &REFRESH, 1_000, false, 3) else {
             panic!("nobody else asks")
         };
         assert!(
@@ -222,19 +222,19 @@ mod tests {
         );
         leases.end(7);
         assert_eq!(leases.era_of(7, token), None);
-        assert_eq!(until(leases.ask(7, &REFRESH, 1_001, true, 3)), None, "it was written a moment ago");
-        assert_eq!(until(leases.ask(7, &REFRESH, 1_001, false, 3)), Some(6_001));
+        assert_eq!(until(leases.acquire(7, &REFRESH, 1_001, true, 3)), None, "it was written a moment ago");
+        assert_eq!(until(leases.acquire(7, &REFRESH, 1_001, false, 3)), Some(6_001));
     }
 
     #[test]
     fn a_full_table_gives_up_what_ends_first() {
         let mut leases = FillLeases::new(0);
         for hash in 1..=10 * LEASES_MIN {
-            let turn = leases.ask(hash << 20, &REFRESH, 1_000 + hash, false, 3);
+            let turn = leases.acquire(hash << 20, &REFRESH, 1_000 + hash, false, 3);
             assert_eq!(until(turn), Some(6_000 + hash));
         }
         assert_eq!(leases.table.len() as u64, LEASES_MIN);
-        assert_eq!(until(leases.ask((10 * LEASES_MIN) << 20, &REFRESH, 2_000, false, 3)), None);
-        assert_eq!(until(leases.ask(1 << 20, &REFRESH, 2_000, false, 3)), Some(7_000), "forgotten");
+        assert_eq!(until(leases.acquire((10 * LEASES_MIN) << 20, &REFRESH, 2_000, false, 3)), None);
+        assert_eq!(until(leases.acquire(1 << 20, &REFRESH, 2_000, false, 3)), Some(7_000), "forgotten");
     }
 }

@@ -232,25 +232,25 @@ fn a_value_is_made_anew_ahead_of_its_end() {
 #[test]
 fn a_lease_says_how_old_a_value_is_and_whose_turn_it_is() {
     let engine = new(REFRESH);
-    let ask = |now_ms| {
+    let request = |now_ms| {
         let mut guard = engine.lock(0);
         let leased = guard.lease(0, b"k", NS0, now_ms);
         let value = leased.entry.map(|entry| entry.value().as_string().unwrap().to_vec());
         (value, leased.freshness, leased.token, leased.until_ms)
     };
-    let (value, freshness, first, until_ms) = ask(0);
+    let (value, freshness, first, until_ms) = request(0);
     assert_eq!((value, freshness, until_ms), (None, Freshness::Missing, Some(5_000)));
-    assert_eq!(ask(100), (None, Freshness::Missing, None, Some(5_000)));
+    assert_eq!(request(100), (None, Freshness::Missing, None, Some(5_000)));
     let first = first.expect("nobody else has asked");
     assert!(engine.lock(0).lease_era(0, b"k", first).is_some());
     assert_eq!(engine.lock(0).remove(0, b"k", 200), Ok(false));
     assert!(engine.lock(0).lease_era(0, b"k", first).is_none(), "what it has read may be old");
     set(&engine, b"k", b"old", 1_000, 300);
-    assert_eq!(ask(400), (Some(b"old".to_vec()), Freshness::Fresh, None, Some(1_000)));
-    let (value, freshness, second, until_ms) = ask(1_000);
+    assert_eq!(request(400), (Some(b"old".to_vec()), Freshness::Fresh, None, Some(1_000)));
+    let (value, freshness, second, until_ms) = request(1_000);
     assert_eq!((value, freshness, until_ms), (Some(b"old".to_vec()), Freshness::Stale, Some(6_000)));
     assert!(second.is_some_and(|second| second != first));
-    assert_eq!(ask(1_001), (Some(b"old".to_vec()), Freshness::Stale, None, Some(6_000)));
+    assert_eq!(request(1_001), (Some(b"old".to_vec()), Freshness::Stale, None, Some(6_000)));
     assert_eq!(get(&engine, b"k", 1_002), Some(b"old".to_vec()), "a plain read knows of the lease");
 }
 

@@ -64,12 +64,12 @@ async fn carry(worker: &Rc<Worker>, mut fanout: Fanout, out: &mut Vec<u8>) -> Re
     loop {
         sleep(fanout.delay).await;
         let line = fanout.client();
-        let ask = async |part: &Part| match part.to == worker.shared.id {
+        let request = async |part: &Part| match part.to == worker.shared.id {
             // It is planned anew: this node may serve it by now.
             true => Err(ForwardError::NotOwner),
-            false => worker.links.ask(part, line, worker).await,
+            false => worker.links.request(part, line, worker).await,
         };
-        let replies = join_all(fanout.parts.iter().map(ask)).await;
+        let replies = join_all(fanout.parts.iter().map(request)).await;
         let outcome = fanout.finish(&worker.shared.core, replies, out);
         worker.flush_replication();
         match outcome {

@@ -154,7 +154,7 @@ impl Links {
     }
 
     /// Sends one request of a `line`, 0 for the node's own, and returns its reply.
-    pub async fn ask(&self, part: &Part, line: u64, worker: &Rc<Worker>) -> PartReply {
+    pub async fn request(&self, part: &Part, line: u64, worker: &Rc<Worker>) -> PartReply {
         let nudge = Arc::new(Nudge::default());
         let open = Rc::new(RefCell::new(OpenFanout {
             fanout: None,

@@ -22,7 +22,9 @@ pub async fn run(worker: Rc<Worker>) {
         }
         for call in core.scripts().take_calls() {
             let worker = worker.clone();
-            tokio::task::spawn_local(async move { call.settle(worker.links.ask(&call.part, SCRIPTS, &worker).await) });
+            tokio::task::spawn_local(
+                async move { call.settle(worker.links.request(&call.part, SCRIPTS, &worker).await) },
+            );
         }
         tokio::select! {
             () = due.notified() => {}
@@ -33,7 +35,7 @@ pub async fn run(worker: Rc<Worker>) {
 }
 
 async fn send(part: Part, worker: Rc<Worker>, due: Arc<Notify>) {
-    let reply = worker.links.ask(&part, 0, &worker).await;
+    let reply = worker.links.request(&part, 0, &worker).await;
     worker.shared.core.interests_answered(part.to, &reply);
     due.notify_one();
 }

@@ -47,11 +47,11 @@ pub async fn send(wire: &mut Wire, worker: &Rc<Worker>, is_over: impl Fn() -> bo
     write(wire, format!("$EOF:{mark}\r\n").as_bytes()).await?;
     let before = owners(&worker.shared.core.view());
     let mut export = Export::streamed((0..DATABASES).collect());
-    while let Some(ask) = export.next_ask() {
+    while let Some(batch) = export.next_batch() {
         if is_over() {
             return Ok(());
         }
-        let replies = ask_all(worker, &ask).await;
+        let replies = request_all(worker, &batch).await;
         if let Err(why) = export.take_replies(replies) {
             return give_up(&why);
         }
@@ -76,16 +76,16 @@ fn owners(view: &View) -> Vec<(NodeId, Vec<SlotRange>)> {
     view.nodes().iter().filter(|node| !node.slots.is_empty()).map(|node| (node.id, node.slots.clone())).collect()
 }
 
-async fn ask_all(worker: &Rc<Worker>, ask: &RequestBatch) -> Vec<Value> {
-    let mut replies = Vec::with_capacity(ask.requests.len());
-    for requests in ask.requests.chunks(REQUESTS_A_TURN) {
-        replies.extend(join_all(requests.iter().map(|request| ask_one(worker, ask.database, request))).await);
+async fn request_all(worker: &Rc<Worker>, batch: &RequestBatch) -> Vec<Value> {
+    let mut replies = Vec::with_capacity(batch.requests.len());
+    for requests in batch.requests.chunks(REQUESTS_A_TURN) {
+        replies.extend(join_all(requests.iter().map(|request| request_one(worker, batch.database, request))).await);
         tokio::task::yield_now().await;
     }
     replies
 }
 
-async fn ask_one(worker: &Rc<Worker>, database: u16, request: &[Vec<u8>]) -> Value {
+async fn request_one(worker: &Rc<Worker>, database: u16, request: &[Vec<u8>]) -> Value {
     let mut bytes = Vec::new();
     encode_request(&[b"SELECT", database.to_string().as_bytes()], &mut bytes);
     encode_request(request, &mut bytes);

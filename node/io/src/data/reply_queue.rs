@@ -303,7 +303,7 @@ impl Outbox {
                             self.answer(index, bytes, (holds, Vec::new()), worker, wake);
                             continue;
                         }
-                        Waited::Ask(fanout) => {
+                        Waited::Forward(fanout) => {
                             self.forwarded += 1;
                             OutboxEntry::Open(worker.links.send(fanout, nudge.clone(), wake, worker))
                         }

@@ -116,11 +116,11 @@ impl ListenerTls {
     }
 
     /// Takes the files over if they changed and can serve. An operator who asks is told again what is wrong with them.
-    fn look(&self, is_asked: bool) -> FileCheck {
+    fn look(&self, is_requested: bool) -> FileCheck {
         let (digest, serving) = match TlsFileContents::read(&self.settings) {
             Ok(files) if self.seen.lock().digest == files.digest() => {
                 let refused = self.seen.lock().refused.clone();
-                return refused.filter(|_| is_asked).map_or(FileCheck::Unchanged, FileCheck::Refused);
+                return refused.filter(|_| is_requested).map_or(FileCheck::Unchanged, FileCheck::Refused);
             }
             Ok(files) => (files.digest(), Serving::new(&files, &self.settings, Some(&self.serving.read()))),
             Err(error) => (0, Err(error)),
@@ -136,7 +136,7 @@ impl ListenerTls {
                 *self.serving.write() = serving;
                 FileCheck::Renewed
             }
-            Err(error) if is_asked || before.refused != refused => FileCheck::Refused(error),
+            Err(error) if is_requested || before.refused != refused => FileCheck::Refused(error),
             Err(_) => FileCheck::Unchanged,
         }
     }
@@ -162,11 +162,11 @@ pub async fn watch(tls: Arc<ListenerTls>, core: Arc<dcache_core::Node>) {
     timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut warned = tls.warning();
     loop {
-        let is_asked = tokio::select! {
+        let is_requested = tokio::select! {
             () = tls.hangup.notified() => true,
             _ = timer.tick() => false,
         };
-        match tls.look(is_asked) {
+        match tls.look(is_requested) {
             FileCheck::Renewed => {
                 core.set_certificate(tls.certificate());
                 tracing::info!(certificate = %tls.settings.cert.display(), "new connections have the new certificate");
@@ -176,7 +176,7 @@ pub async fn watch(tls: Arc<ListenerTls>, core: Arc<dcache_core::Node>) {
                 let why = error.why.map(|why| format!(": {why}")).unwrap_or_default();
                 tracing::warn!(%cert, %key, "{}{why}; the certificate from before stays", error.message);
             }
-            FileCheck::Unchanged if is_asked => tracing::info!("the certificate's files are as they were"),
+            FileCheck::Unchanged if is_requested => tracing::info!("the certificate's files are as they were"),
             FileCheck::Unchanged => {}
         }
         let warning = tls.warning();

@@ -110,12 +110,12 @@ mod tests {
     }
 
     fn restore(keys: &Keys, key: &str, payload: &[u8]) -> String {
-        let reply = keys.ask(&[b"RESTORE", key.as_bytes(), b"0", payload, b"REPLACE"]);
+        let reply = keys.request(&[b"RESTORE", key.as_bytes(), b"0", payload, b"REPLACE"]);
         String::from_utf8(reply).expect("a status or an error")
     }
 
     fn dump(keys: &Keys, key: &str) -> Vec<u8> {
-        let reply = keys.ask(&[b"DUMP", key.as_bytes()]);
+        let reply = keys.request(&[b"DUMP", key.as_bytes()]);
         let start = reply.iter().position(|byte| *byte == b'\n').expect("a length") + 1;
         reply[start..reply.len() - 2].to_vec()
     }
@@ -154,8 +154,8 @@ mod tests {
             seal(&mut body, RdbVersion::REDIS_7);
             let reply = restore(&keys, "s", &body);
             if reply == "+OK\r\n" {
-                keys.ask(&[b"XINFO", b"STREAM", b"s", b"FULL", b"COUNT", b"0"]);
-                keys.ask(&[b"XREVRANGE", b"s", b"+", b"-"]);
+                keys.request(&[b"XINFO", b"STREAM", b"s", b"FULL", b"COUNT", b"0"]);
+                keys.request(&[b"XREVRANGE", b"s", b"+", b"-"]);
                 let dumped = dump(&keys, "s");
                 assert_eq!(restore(&keys, "t", &dumped), reply, "{body:02x?}");
             } else {

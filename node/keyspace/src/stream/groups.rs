@@ -448,8 +448,11 @@ pub fn xautoclaim(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut words = context.args.iter().skip(6);
     while let Some(word) = words.next() {
         if is(word, "count") && words.len() > 0 {
-            let asked = words.next().and_then(parse_integer).filter(|asked| (1..=i64::MAX / 16).contains(asked));
-            count = asked.and_then(|asked| usize::try_from(asked).ok()).ok_or_else(|| error("COUNT must be > 0"))?;
+            let requested =
+                words.next().and_then(parse_integer).filter(|requested| (1..=i64::MAX / 16).contains(requested));
+            count = requested
+                .and_then(|requested| usize::try_from(requested).ok())
+                .ok_or_else(|| error("COUNT must be > 0"))?;
         } else if is(word, "justid") {
             only_ids = true;
         } else {

@@ -77,8 +77,8 @@ impl Cluster {
 
     /// Every node of the spec, in its order, fit to be taken in.
     async fn identify_all(&self, spec: &ClusterSpec, drop_keys: bool) -> Result<Vec<PeerIdentity>, ApiError> {
-        let asked = join_all(spec.nodes.iter().map(|node| self.identify_at(&node.peers, spec.failure_timeout))).await;
-        let silent: Vec<String> = asked.iter().filter_map(|answer| answer.as_ref().err().cloned()).collect();
+        let calls = join_all(spec.nodes.iter().map(|node| self.identify_at(&node.peers, spec.failure_timeout))).await;
+        let silent: Vec<String> = calls.iter().filter_map(|answer| answer.as_ref().err().cloned()).collect();
         if !silent.is_empty() {
             return Err(ApiError {
                 code: ErrorCode::Unavailable,
@@ -87,7 +87,7 @@ impl Cluster {
                 hints: vec!["start them first: dcache node start; the list gives their peers doors".into()],
             });
         }
-        let nodes: Vec<PeerIdentity> = asked.into_iter().flatten().collect();
+        let nodes: Vec<PeerIdentity> = calls.into_iter().flatten().collect();
         check_nodes(spec, &nodes, self.shared.id, drop_keys)?;
         Ok(nodes)
     }
@@ -120,9 +120,9 @@ impl Cluster {
         let membership = KnownMembership { cluster_id, cluster_name: cluster_name.clone(), failure_timeout };
         let call = Call::Adopt { cluster_id, cluster_name, known: known.clone(), drop_keys, failure_timeout };
         let others = known.iter().filter(|(id, _)| **id != self.shared.id);
-        let asked = others
+        let calls = others
             .map(|(id, addresses)| self.peers.call_node(*id, &addresses.peers, &call, failure_timeout.disk_request()));
-        for answer in join_all(asked).await {
+        for answer in join_all(calls).await {
             match answer {
                 Ok(Answer::Adopted) => {}
                 Ok(Answer::Failed(error)) => return Err(error),
@@ -203,9 +203,9 @@ impl Cluster {
     async fn await_formed(&self, spec: &ClusterSpec) -> Result<(), ApiError> {
         let until = Instant::now() + spec.failure_timeout.bootstrap();
         loop {
-            let asked =
+            let calls =
                 join_all(spec.nodes.iter().map(|node| self.identify_at(&node.peers, spec.failure_timeout))).await;
-            let late: Vec<&str> = asked
+            let late: Vec<&str> = calls
                 .iter()
                 .zip(&spec.nodes)
                 .filter(|(answer, _)| !answer.as_ref().is_ok_and(|node| node.formed))
@@ -232,12 +232,12 @@ impl Cluster {
         let mut said = String::new();
         loop {
             for address in &endpoints {
-                let asked = match dial::resolve(address).await {
+                let calls = match dial::resolve(address).await {
                     // A name may stand for all nodes, this one included.
                     Ok(addresses) => self.try_each(&addresses).await,
                     Err(error) => Err(format!("{address} cannot be looked up: {error}")),
                 };
-                match asked {
+                match calls {
                     Ok(()) if self.is_member() && self.lead().leader.is_some() => return,
                     Ok(()) => {}
                     Err(error) if error != said => {
@@ -287,9 +287,9 @@ impl Cluster {
             return Err(format!("{} at {address} is in no cluster yet; run: dcache cluster init", identity.node.name));
         }
         let node = self.me.read().clone();
-        let mut ask = address.to_string();
+        let mut target = address.to_string();
         for _ in 0..5 {
-            match self.peers.call(&ask, &Call::Join { node: node.clone() }, timeout.proposal()).await {
+            match self.peers.call(&target, &Call::Join { node: node.clone() }, timeout.proposal()).await {
                 Ok(Answer::Joined { cluster_id, cluster_name, known, failure_timeout }) => {
                     let membership = KnownMembership { cluster_id, cluster_name, failure_timeout };
                     let adopted = self.adopt(membership, known, false).await;
@@ -297,7 +297,7 @@ impl Cluster {
                 }
                 Ok(Answer::NotLeader { leader: Some(leader) }) => {
                     let addresses = identity.known.get(&leader).ok_or("the leader's address is unknown")?;
-                    ask = addresses.peers.clone();
+                    target = addresses.peers.clone();
                 }
                 Ok(Answer::Failed(error)) => return Err(error.message),
                 Ok(_) => return Err("the cluster has no leader now".into()),

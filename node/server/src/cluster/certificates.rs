@@ -72,14 +72,14 @@ impl Cluster {
     /// `GET /v1/certificates`.
     pub async fn certificates(self: &Arc<Cluster>) -> Vec<CertificateStatus> {
         let metadata = self.metadata();
-        let asked = metadata.nodes.values().map(|node| async move {
+        let calls = metadata.nodes.values().map(|node| async move {
             let (certificate, error) = match self.report_of(node).await {
                 Ok(report) => (report.links.certificate, None),
                 Err(why) => (None, Some(why)),
             };
             CertificateStatus { node: node.name.clone(), certificate, error }
         });
-        sorted(join_all(asked).await)
+        sorted(join_all(calls).await)
     }
 
     /// `POST /v1/certificates/rotate`: every node makes itself a new one now.
@@ -88,7 +88,7 @@ impl Cluster {
         if metadata.links() == TlsMode::Off {
             return Err(not_encrypted());
         }
-        let asked = metadata.nodes.values().map(|node| async move {
+        let calls = metadata.nodes.values().map(|node| async move {
             let answer = match node.id == self.shared.id {
                 true => self.renew_certificate(),
                 false => self
@@ -103,7 +103,7 @@ impl Cluster {
             };
             CertificateStatus { node: node.name.clone(), certificate, error }
         });
-        Ok(sorted(join_all(asked).await))
+        Ok(sorted(join_all(calls).await))
     }
 
     fn note_renewed(&self) {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How often it asks; a lease must not run out over it.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How often it is tried whether the disk takes the log again.
 const REOPEN_EVERY: Duration = Duration::from_secs(2);
@@ -40,12 +40,12 @@ impl Cluster {
             let metadata = self.metadata();
             let others: Vec<NodeId> = metadata.peers_besides(self.shared.id).map(|(node, _)| node).collect();
             let hearsay = *self.hearsay.lock();
-            let asked = hearsay
+            let target = hearsay
                 .filter(|leader| *leader != self.shared.id)
                 .or_else(|| others.get(turn % others.len().max(1)).copied());
             turn += 1;
             let call = Call::Metadata { epoch: metadata.epoch };
-            let answer = match asked {
+            let answer = match target {
                 Some(node) => self.call(node, &call, self.shared.failure_timeout().metadata_poll()).await.ok(),
                 None => None,
             };
@@ -59,7 +59,7 @@ impl Cluster {
                 self.feed(newer.as_ref().unwrap_or(&metadata), leader);
                 self.beat(heartbeat::Input::Leadership { leader, lead: None });
             }
-            tokio::time::sleep(ASK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -21,7 +21,7 @@ pub async fn decide(cluster: &Arc<Cluster>, log: &MetadataLog, waiting: &mut Los
         return;
     }
     let up = metadata.nodes.values().filter(|node| node.state == NodeState::Up);
-    let asked = up.map(|node| async move {
+    let calls = up.map(|node| async move {
         let member = Member { node: node.id, incarnation: node.incarnation };
         if node.id == cluster.shared.id {
             return Some((member, cluster.shared.store.stored()));
@@ -31,7 +31,7 @@ pub async fn decide(cluster: &Arc<Cluster>, log: &MetadataLog, waiting: &mut Los
             _ => None,
         }
     });
-    let files: BTreeMap<Member, Vec<StoredPartition>> = join_all(asked).await.into_iter().flatten().collect();
+    let files: BTreeMap<Member, Vec<StoredPartition>> = join_all(calls).await.into_iter().flatten().collect();
     if let Some(command) = waiting.step(process::monotonic(), &metadata, &files)
         && let Err(error) = log.propose(command, cluster.shared.failure_timeout().quick_request()).await
     {

@@ -62,8 +62,8 @@ pub fn enter(addresses: &[String], token: &JoinSecret, node: NodeId) -> Result<A
         let mut said = String::new();
         loop {
             for address in addresses {
-                let asked = tokio::time::timeout(ANSWER_WITHIN, ask(address, &config, token, node)).await;
-                match asked.unwrap_or_else(|_| Err(Failed::NotYet("no answer in time".into()))) {
+                let call = tokio::time::timeout(ANSWER_WITHIN, request(address, &config, token, node)).await;
+                match call.unwrap_or_else(|_| Err(Failed::NotYet("no answer in time".into()))) {
                     Ok(admission) => return Ok(admission),
                     Err(Failed::Refused(error)) => return Err(error),
                     Err(Failed::NotYet(why)) if why != said => {
@@ -78,7 +78,12 @@ pub fn enter(addresses: &[String], token: &JoinSecret, node: NodeId) -> Result<A
     })
 }
 
-async fn ask(address: &str, config: &Arc<ClientConfig>, token: &JoinSecret, node: NodeId) -> Result<Admission, Failed> {
+async fn request(
+    address: &str,
+    config: &Arc<ClientConfig>,
+    token: &JoinSecret,
+    node: NodeId,
+) -> Result<Admission, Failed> {
     let later = |error: io::Error| Failed::NotYet(error.to_string());
     // A node learns the cluster's failure timeout only when it joins.
     let stream = dial::connect(address, FailureTimeout::DEFAULT).await.map_err(later)?;

@@ -63,8 +63,8 @@ impl Cluster {
             }
             let others = metadata.nodes.keys().filter(|node| served.contains(node));
             // Who does not answer is asked again.
-            let ask = Call::GiveBack { to: me };
-            join_all(others.map(|node| self.call(*node, &ask, self.shared.failure_timeout().quick_request()))).await;
+            let call = Call::GiveBack { to: me };
+            join_all(others.map(|node| self.call(*node, &call, self.shared.failure_timeout().quick_request()))).await;
         }
     }
 

@@ -30,8 +30,8 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
     let mut acting = cluster.watch_metadata();
     let me = cluster.me.read().clone();
     let mut machine = Heartbeats::new(me, acting.borrow_and_update().clone());
-    let asked = RefCell::new(BTreeMap::<u64, oneshot::Sender<Option<Epoch>>>::new());
-    let (mut next_ask, mut outputs) = (0, Vec::new());
+    let pending = RefCell::new(BTreeMap::<u64, oneshot::Sender<Option<Epoch>>>::new());
+    let (mut next_request_id, mut outputs) = (0, Vec::new());
     loop {
         let wait = machine.next_tick().saturating_sub(process::monotonic());
         let due = timers::before(Instant::now() + wait, machine.early());
@@ -49,17 +49,17 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
                 None => return,
                 Some(HeartbeatInput::Machine(input)) => input,
                 Some(HeartbeatInput::Heard { cluster_id, node, answer }) => {
-                    next_ask += 1;
-                    asked.borrow_mut().insert(next_ask, answer);
-                    Input::Heard { ask: next_ask, cluster_id, node }
+                    next_request_id += 1;
+                    pending.borrow_mut().insert(next_request_id, answer);
+                    Input::Heard { request_id: next_request_id, cluster_id, node }
                 }
             },
         };
         machine.step(process::monotonic(), input, &mut outputs);
         for output in outputs.drain(..) {
             match output {
-                HeartbeatOutput::Answer { ask, lease } => {
-                    if let Some(answer) = asked.borrow_mut().remove(&ask) {
+                HeartbeatOutput::Answer { request_id, lease } => {
+                    if let Some(answer) = pending.borrow_mut().remove(&request_id) {
                         // Who asked may be gone; it asks again.
                         let _ = answer.send(lease);
                     }

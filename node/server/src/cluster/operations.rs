@@ -114,8 +114,8 @@ impl Cluster {
     async fn reports(self: &Arc<Cluster>) -> Vec<NodeReport> {
         let metadata = self.metadata();
         let up = metadata.nodes.values().filter(|node| node.state == NodeState::Up);
-        let asked = up.map(|node| self.report_of(node));
-        join_all(asked).await.into_iter().flatten().collect()
+        let calls = up.map(|node| self.report_of(node));
+        join_all(calls).await.into_iter().flatten().collect()
     }
 
     /// Whose time is over is not being worked on any more.

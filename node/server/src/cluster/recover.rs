@@ -75,7 +75,7 @@ impl Cluster {
     /// Which other nodes answer, and up to which epoch they know the cluster.
     async fn who_is_there(&self, metadata: &Metadata) -> Vec<(NodeId, Epoch)> {
         let before = &Call::Metadata { epoch: metadata.epoch };
-        let asked = metadata.peers_besides(self.shared.id).map(|(node, _)| async move {
+        let calls = metadata.peers_besides(self.shared.id).map(|(node, _)| async move {
             match self.call(node, before, self.shared.failure_timeout().quick_request()).await {
                 Ok(Answer::Metadata { metadata: newer, .. }) => {
                     Some((node, newer.map_or(metadata.epoch, |newer| newer.epoch)))
@@ -83,7 +83,7 @@ impl Cluster {
                 _ => None,
             }
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(calls).await.into_iter().flatten().collect()
     }
 }
 

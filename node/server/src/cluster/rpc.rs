@@ -323,7 +323,7 @@ impl Peers {
 
     /// Asks whatever node is behind `address`, a peers door.
     pub async fn call(&self, address: &str, call: &Call, deadline: Duration) -> Result<Answer, CallError> {
-        self.ask(address, None, call, deadline).await
+        self.request(address, None, call, deadline).await
     }
 
     /// Asks this node, which is behind `address` as far as is known, and no other.
@@ -334,10 +334,10 @@ impl Peers {
         call: &Call,
         deadline: Duration,
     ) -> Result<Answer, CallError> {
-        self.ask(address, Some(node), call, deadline).await
+        self.request(address, Some(node), call, deadline).await
     }
 
-    async fn ask(
+    async fn request(
         &self,
         address: &str,
         to: Option<NodeId>,
@@ -345,24 +345,24 @@ impl Peers {
         deadline: Duration,
     ) -> Result<Answer, CallError> {
         let body = serde_json::to_vec(call).expect("calls have only string keys");
-        let ask = async {
+        let exchange = async {
             let (answer, answered) = oneshot::channel();
             let unreachable = |why: &str| CallError::Unreachable { address: address.into(), why: why.into() };
-            let mut asked = OutgoingCall { id: 0, to, body, answer };
+            let mut outgoing = OutgoingCall { id: 0, to, body, answer };
             for is_last in [false, true] {
                 let link = self.link(address);
-                asked.id = link.next_id.fetch_add(1, Ordering::Relaxed);
-                asked = match link.frames.try_send(asked) {
+                outgoing.id = link.next_id.fetch_add(1, Ordering::Relaxed);
+                outgoing = match link.frames.try_send(outgoing) {
                     Ok(()) => break,
                     Err(mpsc::error::TrySendError::Full(_)) => return Err(unreachable("too many calls are waiting")),
                     Err(mpsc::error::TrySendError::Closed(_)) if is_last => return Err(unreachable("the link broke")),
                     // It ended just now; there is another one next.
-                    Err(mpsc::error::TrySendError::Closed(asked)) => asked,
+                    Err(mpsc::error::TrySendError::Closed(outgoing)) => outgoing,
                 };
             }
             answered.await.map_err(|_| unreachable("connection refused or lost"))?
         };
-        match tokio::time::timeout(deadline, ask).await {
+        match tokio::time::timeout(deadline, exchange).await {
             Ok(answer) => answer,
             Err(_) => Err(CallError::TimedOut { address: address.into(), deadline }),
         }
@@ -453,7 +453,7 @@ async fn carry(
 async fn next_call(outgoing: &mut mpsc::Receiver<OutgoingCall>, opened: &OpenLink) -> Option<OutgoingCall> {
     if !opened.is_outdated() {
         tokio::select! {
-            asked = outgoing.recv() => return asked,
+            call = outgoing.recv() => return call,
             () = opened.outdated() => {}
         }
     }

@@ -9,7 +9,7 @@ use dcache_node_io::data::tls_acceptor::TLS_ONLY;
 use dcache_protocol::control::{ApiError, ErrorBody, ErrorCode};
 
 /// What a caller can log in with, as RFC 9110 wants it said.
-const ASKS_FOR: HeaderValue = HeaderValue::from_static("Basic realm=\"dcache\", charset=\"UTF-8\"");
+const AUTH_CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"dcache\", charset=\"UTF-8\"");
 
 /// An error on its way out.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl IntoResponse for Failure {
         // For the audit log.
         response.extensions_mut().insert(code);
         if status == StatusCode::UNAUTHORIZED {
-            response.headers_mut().insert(header::WWW_AUTHENTICATE, ASKS_FOR);
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, AUTH_CHALLENGE);
         }
         response
     }

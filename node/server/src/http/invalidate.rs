@@ -17,7 +17,7 @@ const NAMES_MAX: usize = 10_000;
 const TEMPLATES_MAX: usize = 64;
 
 pub fn routes() -> Routes {
-    Routes::default().ask(Role::Operate, "/v1/invalidate", invalidate).ask(
+    Routes::default().query(Role::Operate, "/v1/invalidate", invalidate).query(
         Role::Operate,
         "/v1/invalidate/change",
         invalidate_change,
@@ -41,18 +41,18 @@ async fn carry_out(cluster: &Cluster, request: &InvalidateRequest) -> Result<Inv
             words.extend(request.soft.then_some(&b"SOFT"[..]));
             words.push(kind.as_bytes());
             words.extend(names.iter().map(String::as_bytes));
-            ask(cluster, &database, &words).await?;
+            execute(cluster, &database, &words).await?;
         }
     }
     if !id.is_empty() {
-        ask(cluster, &database, &[b"INVALIDATE", b"ID", id]).await?;
+        execute(cluster, &database, &[b"INVALIDATE", b"ID", id]).await?;
     }
     let (tags, prefixes, keys) = (request.tags.len(), request.prefixes.len(), request.keys.len());
     Ok(Invalidation { tags, prefixes, keys, was_done: false })
 }
 
-async fn ask(cluster: &Cluster, database: &str, words: &[&[u8]]) -> Result<(), Failure> {
-    let reply = cluster.shared.requests.ask(database, words).await;
+async fn execute(cluster: &Cluster, database: &str, words: &[&[u8]]) -> Result<(), Failure> {
+    let reply = cluster.shared.requests.request(database, words).await;
     let reply =
         reply.ok_or_else(|| Failure::new(ErrorCode::Unavailable, "too many invalidations wait already".into()))?;
     let Some(error) = reply.strip_prefix(b"-") else { return Ok(()) };

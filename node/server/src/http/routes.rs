@@ -43,7 +43,7 @@ impl Routes {
     }
 
     /// A question that does not fit into a path.
-    pub fn ask<T: 'static>(self, needs: Role, path: &'static str, handler: impl Handler<T, RouterState>) -> Routes {
+    pub fn query<T: 'static>(self, needs: Role, path: &'static str, handler: impl Handler<T, RouterState>) -> Routes {
         self.with("POST", needs, path, None, post(handler))
     }
 

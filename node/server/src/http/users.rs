@@ -22,7 +22,7 @@ pub fn routes() -> Routes {
     Routes::default()
         .get(Role::View, "/v1/users", user_list)
         .get(Role::View, "/v1/users/{name}", user_show)
-        .ask(Role::View, "/v1/users/{name}/can", user_can)
+        .query(Role::View, "/v1/users/{name}/can", user_can)
         .get(Role::View, "/v1/user-log", user_log)
         .post(Role::Admin, "/v1/users", "user.set", user_change)
         .delete(Role::Admin, "/v1/users/{name}", "user.delete", user_delete)

@@ -20,8 +20,8 @@ pub async fn run(world: Rc<World>) {
     }
 }
 
-async fn ask(world: &Rc<World>, node: usize, words: &[&str]) -> Option<String> {
-    let reply = Connection::open(world.process(node)?).ask(world, words, MS * 5000).await;
+async fn request(world: &Rc<World>, node: usize, words: &[&str]) -> Option<String> {
+    let reply = Connection::open(world.process(node)?).request(world, words, MS * 5000).await;
     world.note(&format!("{words:?} at node {node}: {reply:?}"));
     reply
 }
@@ -29,7 +29,7 @@ async fn ask(world: &Rc<World>, node: usize, words: &[&str]) -> Option<String> {
 async fn assert_gone(world: &Rc<World>, keys: &[String]) {
     for (node, key) in world.nodes().flat_map(|node| keys.iter().map(move |key| (node, key))) {
         world.invalidated.borrow_mut().reads += 1;
-        if ask(world, node, &["GET", key]).await.is_some_and(|reply| reply == "$3\r\nold\r\n") {
+        if request(world, node, &["GET", key]).await.is_some_and(|reply| reply == "$3\r\nold\r\n") {
             world.violate(format!("{key} was read at node {node} after its invalidation"));
         }
     }
@@ -44,15 +44,15 @@ async fn attempt(world: &Rc<World>) -> Option<()> {
     let primary = world.index_of(agreed.primary?.node)?;
     let replica =
         agreed.in_sync.iter().filter_map(|member| world.index_of(member.node)).find(|node| *node != primary)?;
-    let asked = world.nodes().find(|node| ![primary, replica].contains(node))?;
+    let target = world.nodes().find(|node| ![primary, replica].contains(node))?;
 
     // Misses whose writes come after the invalidation; every second key is deleted instead.
     let filled: Vec<String> = (0..FILLED_KEYS).map(|number| format!("f:{name}:{number}")).collect();
     for key in &filled {
-        ask(world, asked, &["GET", key]).await?;
+        request(world, target, &["GET", key]).await?;
     }
     for key in filled.iter().step_by(2) {
-        ask(world, replica, &["DEL", key]).await.filter(|reply| reply == ":0\r\n")?;
+        request(world, replica, &["DEL", key]).await.filter(|reply| reply == ":0\r\n")?;
     }
 
     let era = world.process(primary)?.core.engine().marks().era() + 1000;
@@ -60,9 +60,9 @@ async fn attempt(world: &Rc<World>) -> Option<()> {
     if world.dice(0..3) > 0 {
         cut(world, |from, to| (from, to) == (primary, replica), MS * 100);
     }
-    ask(world, primary, &["SET", &key, "old", "TAGS", "1", "t"]).await.filter(|reply| reply == OK)?;
+    request(world, primary, &["SET", &key, "old", "TAGS", "1", "t"]).await.filter(|reply| reply == OK)?;
     match world.dice(0..3) {
-        0 => cut(world, |from, to| (from, to) == (asked, primary), MS * 2500),
+        0 => cut(world, |from, to| (from, to) == (target, primary), MS * 2500),
         1 => cut(world, |_, to| to == primary, MS * 500),
         _ => {}
     }
@@ -72,9 +72,9 @@ async fn attempt(world: &Rc<World>) -> Option<()> {
     let page = format!("e:page:{name}");
     let compose = async {
         sleep(MS * world.dice(0..4) as u32).await;
-        ask(world, replica, &["SET", &page, "old", "TAGSOF", "1", &key]).await
+        request(world, replica, &["SET", &page, "old", "TAGSOF", "1", &key]).await
     };
-    let (invalidated, _) = tokio::join!(ask(world, asked, &["INVALIDATE", "TAG", "t"]), compose);
+    let (invalidated, _) = tokio::join!(request(world, target, &["INVALIDATE", "TAG", "t"]), compose);
     invalidated.filter(|reply| reply == OK)?;
     world.invalidated.borrow_mut().answered += 1;
     // A read at the primary would have the entry removed from its copy, too.
@@ -82,7 +82,7 @@ async fn attempt(world: &Rc<World>) -> Option<()> {
     assert_gone(world, &[key, page]).await;
 
     for (key, tag) in filled.iter().zip(["other", "t"].iter().cycle()) {
-        ask(world, replica, &["SET", key, "old", "TAGS", "1", tag]).await.filter(|reply| reply == OK)?;
+        request(world, replica, &["SET", key, "old", "TAGS", "1", tag]).await.filter(|reply| reply == OK)?;
     }
     // What is in doubt lives 2 s, by clocks that may run slow.
     sleep(MS * 2200).await;

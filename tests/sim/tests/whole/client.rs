@@ -47,7 +47,7 @@ impl Connection {
     }
 
     /// None: no answer came, and the connection is of no use any more.
-    pub async fn ask(&mut self, world: &Rc<World>, words: &[&str], patience: Duration) -> Option<String> {
+    pub async fn request(&mut self, world: &Rc<World>, words: &[&str], patience: Duration) -> Option<String> {
         let mut request = Vec::new();
         encode_request(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>(), &mut request);
         let answered = timeout(patience, self.process.answer(world, &mut self.session, &request)).await;
@@ -92,9 +92,11 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize, is_s
     let ttl = world.dice(50..800).to_string();
     let (known, at) = (world.acknowledged(&key), connection.process.index);
     let reply = match value {
-        Some(value) if has_ttl => connection.ask(world, &["SET", &key, &value.to_string(), "PX", &ttl], patience).await,
-        Some(value) => connection.ask(world, &["SET", &key, &value.to_string()], patience).await,
-        None => connection.ask(world, &["GET", &key], patience).await,
+        Some(value) if has_ttl => {
+            connection.request(world, &["SET", &key, &value.to_string(), "PX", &ttl], patience).await
+        }
+        Some(value) => connection.request(world, &["SET", &key, &value.to_string()], patience).await,
+        None => connection.request(world, &["GET", &key], patience).await,
     };
     let end = micros(now());
     world.note(&format!("{number} at node {at} {key} {value:?} {reply:?} since {begin}"));
@@ -138,8 +140,8 @@ async fn any_replica(world: &Rc<World>, connection: &mut Connection, number: usi
     let value = (world.dice(0..3) == 0).then(|| world.next_value());
     let (begin, term, at) = (micros(now()), world.term_of(&key), connection.process.index);
     let reply = match value {
-        Some(value) => connection.ask(world, &["SET", &key, &value.to_string()], patience).await,
-        None => connection.ask(world, &["GET", &key], patience).await,
+        Some(value) => connection.request(world, &["SET", &key, &value.to_string()], patience).await,
+        None => connection.request(world, &["GET", &key], patience).await,
     };
     let end = micros(now());
     world.note(&format!("{number} at node {at} {key} {value:?} {reply:?} since {begin}"));
@@ -174,7 +176,7 @@ pub async fn check_calm(world: Rc<World>) {
         let (writer, reader) = (turn % connections.len(), (turn + 1) % connections.len());
         let value = world.next_value().to_string();
         let left = END.saturating_sub(now());
-        let reply = connections[writer].ask(&world, &["SET", &key, &value], left).await;
+        let reply = connections[writer].request(&world, &["SET", &key, &value], left).await;
         if reply.as_deref() != Some("+OK\r\n") {
             return world.violate(format!("{key} cannot be written after all faults are over: {reply:?}"));
         }
@@ -182,14 +184,14 @@ pub async fn check_calm(world: Rc<World>) {
             // A copy may be as far behind.
             sleep(MAX_STALENESS * 2).await;
         }
-        let reply = connections[reader].ask(&world, &["GET", &key], left).await;
+        let reply = connections[reader].request(&world, &["GET", &key], left).await;
         if reply != Some(format!("${}\r\n{value}\r\n", value.len())) {
             return world.violate(format!("{key} is not what was written after all faults are over: {reply:?}"));
         }
     }
     // What expires goes from all copies.
     let (key, left) = (strong_key(STRONG_KEYS - 1), END.saturating_sub(now()));
-    let reply = connections[0].ask(&world, &["SET", &key, "0", "PX", "20"], left).await;
+    let reply = connections[0].request(&world, &["SET", &key, "0", "PX", "20"], left).await;
     if reply.as_deref() != Some("+OK\r\n") {
         return world.violate(format!("{key} cannot be written with a time to live: {reply:?}"));
     }

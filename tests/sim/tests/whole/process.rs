@@ -38,8 +38,8 @@ pub struct Process {
     beats: RefCell<Heartbeats>,
     control: RefCell<ControlMachine>,
     /// Of heartbeats of other nodes that are not answered yet.
-    asked: RefCell<BTreeMap<u64, oneshot::Sender<Option<Epoch>>>>,
-    next_ask: Cell<u64>,
+    pending: RefCell<BTreeMap<u64, oneshot::Sender<Option<Epoch>>>>,
+    next_request_id: Cell<u64>,
     is_proposing: Cell<bool>,
     links: Vec<Link>,
     world: Weak<World>,
@@ -120,8 +120,8 @@ impl Process {
             is_alive: Cell::new(true),
             beats: RefCell::new(Heartbeats::new(record.clone(), metadata.clone())),
             control: RefCell::new(ControlMachine::new(metadata)),
-            asked: RefCell::default(),
-            next_ask: Cell::new(0),
+            pending: RefCell::default(),
+            next_request_id: Cell::new(0),
             is_proposing: Cell::new(false),
             links: world.nodes().map(|_| Link::default()).collect(),
             world: Rc::downgrade(world),
@@ -213,8 +213,8 @@ impl Process {
         self.with(|_| self.beats.borrow_mut().step(net::monotonic(), input, &mut out));
         for output in out {
             match output {
-                HeartbeatOutput::Answer { ask, lease } => {
-                    if let Some(answer) = self.asked.borrow_mut().remove(&ask) {
+                HeartbeatOutput::Answer { request_id, lease } => {
+                    if let Some(answer) = self.pending.borrow_mut().remove(&request_id) {
                         // Who asked may be gone.
                         let _ = answer.send(lease);
                     }
@@ -464,11 +464,11 @@ async fn send_heartbeat(process: Rc<Process>, world: Rc<World>, to: NodeId) {
         let there = world.process(to)?;
         there.with(|core| core.hear_clock(process.record.id, &reading));
         let (answer, lease) = oneshot::channel();
-        there.next_ask.set(there.next_ask.get() + 1);
-        let ask = there.next_ask.get();
-        there.asked.borrow_mut().insert(ask, answer);
+        there.next_request_id.set(there.next_request_id.get() + 1);
+        let request_id = there.next_request_id.get();
+        there.pending.borrow_mut().insert(request_id, answer);
         let cluster_id = process.core.view().metadata.cluster_id?;
-        there.beat(Input::Heard { ask, cluster_id, node: process.record.clone() });
+        there.beat(Input::Heard { request_id, cluster_id, node: process.record.clone() });
         let lease = lease.await.ok()?;
         let leads = there.log.leadership().borrow().is_me;
         let clock = there.with(|core| core.clock_answer());

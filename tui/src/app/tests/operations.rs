@@ -295,7 +295,7 @@ fn a_running_operation_is_paused_a_paused_one_resumed_and_either_cancelled_once_
     let seen = frame(&app, 80, 24);
     assert!(seen.contains("drain 0b57 of cache-2 is paused now") && seen.contains("PAUSED"), "{seen}");
     press(&mut app, "x");
-    assert_eq!(app.ask, None);
+    assert_eq!(app.prompt, None);
 
     press(&mut app, "p");
     assert!(frame(&app, 80, 24).contains("same as: dcache op resume 0b57"));
@@ -322,7 +322,7 @@ fn without_an_operation_there_is_nothing_to_pause() {
     let mut app = app_of(last());
     for key in ["p", "c"] {
         assert_eq!(press(&mut app, key), LoopEffect::None);
-        assert!(app.ask.is_none() && frame(&app, 80, 24).contains("no operation is under way"));
+        assert!(app.prompt.is_none() && frame(&app, 80, 24).contains("no operation is under way"));
     }
 }
 
@@ -332,7 +332,7 @@ fn enter_changes_nothing_unless_the_change_is_marked() {
     press(&mut app, "\nD");
     planned(&mut app, Ok(plan(&[])));
     assert_eq!(press(&mut app, "\n"), LoopEffect::None, "enter is what opened the node");
-    assert_eq!(app.ask, None);
+    assert_eq!(app.prompt, None);
     press(&mut app, "D");
     planned(&mut app, Ok(plan(&[])));
     assert!(frame(&app, 80, 24).contains("[ Leave it ]"));
@@ -351,13 +351,13 @@ fn declined_is_not_done() {
         let mut app = app_with(running());
         assert_eq!(press(&mut app, "c"), LoopEffect::None);
         assert_eq!(press(&mut app, no), LoopEffect::None);
-        assert_eq!(app.ask, None);
+        assert_eq!(app.prompt, None);
         assert_eq!(press(&mut app, "y\n"), LoopEffect::None, "nothing is asked any more");
     }
     let mut app = app_with(running());
     press(&mut app, "c");
     assert_eq!(press(&mut app, "x123 ?"), LoopEffect::None);
-    assert!(app.ask.is_some() && app.screen == Screen::Rebalance && !app.help, "other keys mean nothing meanwhile");
+    assert!(app.prompt.is_some() && app.screen == Screen::Rebalance && !app.help, "other keys mean nothing meanwhile");
     let leave = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
     assert_eq!(app.update(Event::Key(leave)), LoopEffect::Quit);
 }
@@ -378,7 +378,7 @@ fn a_drain_shows_its_plan_and_carries_out_that_one() {
     assert_eq!(press(&mut app, "y"), LoopEffect::Call(ApiCall::Drain { node: "cache-2".into(), plan }));
     let begun = OperationStatus { id: OperationId(0xb58), ..running() };
     assert_eq!(changed(&mut app, ClusterChange::Drain { node: "cache-2".into() }, done(begun)), LoopEffect::FetchNow);
-    assert_eq!((app.screen, app.ask.is_none()), (Screen::Rebalance, true), "to where it goes on");
+    assert_eq!((app.screen, app.prompt.is_none()), (Screen::Rebalance, true), "to where it goes on");
     assert!(frame(&app, 80, 24).contains("drain 0b58 of cache-2 began"));
 }
 
@@ -387,10 +387,10 @@ fn a_plan_for_whoever_left_or_asks_about_another_node_is_not_asked_about() {
     let mut app = at_cache_2();
     press(&mut app, "D\x1b");
     planned(&mut app, Ok(plan(&[])));
-    assert_eq!(app.ask, None);
+    assert_eq!(app.prompt, None);
     press(&mut app, "jD");
     planned(&mut app, Ok(plan(&[])));
-    assert!(app.ask.as_ref().is_some_and(|ask| ask.stage == Stage::Planning), "{:?}", app.ask);
+    assert!(app.prompt.as_ref().is_some_and(|prompt| prompt.stage == Stage::Planning), "{:?}", app.prompt);
 }
 
 #[test]
@@ -403,7 +403,7 @@ fn why_it_could_not_be_planned_or_begun_is_shown_and_what_to_do() {
     );
     golden("ask-refused-80x24", &frame(&app, 80, 24));
     assert_eq!(press(&mut app, "y"), LoopEffect::None);
-    assert_eq!(app.ask, None);
+    assert_eq!(app.prompt, None);
     press(&mut app, "D");
     planned(&mut app, Ok(plan(&[])));
     press(&mut app, "y");
@@ -436,7 +436,7 @@ fn failover_of_the_opened_node_and_what_came_of_it() {
     press(&mut app, " ");
     app.update(fetched(32, Ok(serves_nothing), None));
     press(&mut app, "F");
-    assert!(app.ask.is_none() && frame(&app, 80, 24).contains("cache-2 serves nothing"));
+    assert!(app.prompt.is_none() && frame(&app, 80, 24).contains("cache-2 serves nothing"));
 }
 
 #[test]
@@ -448,7 +448,7 @@ fn a_dashboard_that_only_looks_says_how_to_do_it_elsewhere() {
             assert_eq!(press(&mut app, keys), LoopEffect::None);
             let last = frame(&app, 120, 24).lines().last().map(str::to_string).expect("a footer");
             let why = if protected { "this context is protected" } else { "--read-only" };
-            assert!(app.ask.is_none() && last.contains(command) && last.contains(why), "{last}");
+            assert!(app.prompt.is_none() && last.contains(command) && last.contains(why), "{last}");
         }
         press(&mut app, "\x1b");
         assert!(!frame(&app, 120, 24).contains("D drain"), "keys that do nothing are not offered");
@@ -467,7 +467,11 @@ fn what_cannot_be_shown_is_not_confirmed() {
     assert_eq!(press(&mut app, "y"), LoopEffect::None);
     press(&mut app, "\x1b");
     press(&mut app, "c");
-    assert!(app.ask.is_none() && app.notice.as_ref().is_some_and(|why| why.contains("too small")), "{:?}", app.notice);
+    assert!(
+        app.prompt.is_none() && app.notice.as_ref().is_some_and(|why| why.contains("too small")),
+        "{:?}",
+        app.notice
+    );
 }
 
 #[test]

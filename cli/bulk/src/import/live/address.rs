@@ -62,14 +62,14 @@ impl SourceServer {
         if let Some((user, password)) = &self.login {
             let words = [Some("AUTH"), user.as_deref(), Some(password)];
             let words: Vec<&str> = words.into_iter().flatten().collect();
-            self.ask(&mut data, &words).await?;
+            self.request(&mut data, &words).await?;
         }
-        self.ask(&mut data, &["PING"]).await?;
+        self.request(&mut data, &["PING"]).await?;
         Ok(data)
     }
 
     /// What the server answers; its refusal is an error that tells whose it is.
-    pub async fn ask(&self, data: &mut Data, words: &[&str]) -> Result<Value> {
+    pub async fn request(&self, data: &mut Data, words: &[&str]) -> Result<Value> {
         match data.call(words).await.map_err(|error| self.away(&error.of_read()))? {
             Value::Error(text) => Err(self.refused(words[0], &text)),
             value => Ok(value),

@@ -64,12 +64,12 @@ pub async fn settle(live: &mut Live<'_>, commands: Vec<SourceWrite>) -> Result<(
 
 /// The keys of each command.
 async fn keys(live: &mut Live<'_>, commands: &[SourceWrite]) -> Result<Vec<Vec<SourceKey>>> {
-    let ask = |command: &SourceWrite| {
+    let request = |command: &SourceWrite| {
         let mut words = owned_words(&[b"COMMAND", b"GETKEYS"]);
         words.extend(command.words.iter().cloned());
         words
     };
-    let questions: Vec<_> = commands.iter().map(ask).collect();
+    let questions: Vec<_> = commands.iter().map(request).collect();
     let replies = again(live, &questions).await?;
     let of = |(command, reply): (&SourceWrite, &Value)| {
         keys_in(reply).into_iter().map(|key| (command.database, key)).collect()
@@ -106,7 +106,7 @@ async fn read(live: &Live<'_>, keys: &BTreeSet<SourceKey>) -> Result<(u64, Vec<R
     let server = &live.server;
     let mut source = server.connect(live.app.global.timeout).await?;
     // Servers before 7 only tell how long it is until then.
-    let knows_moments = server.ask(&mut source, &["PEXPIRETIME", "dcache"]).await.is_ok();
+    let knows_moments = server.request(&mut source, &["PEXPIRETIME", "dcache"]).await.is_ok();
     let expiry: &[u8] = if knows_moments { b"PEXPIRETIME" } else { b"PTTL" };
     let mut requests = vec![owned_words(&[b"MULTI"])];
     for (database, key) in keys {

@@ -169,7 +169,7 @@ impl ReplicaConnection {
     }
 
     /// Asks for all that comes after that place; the connection, and the source's answer.
-    async fn ask(&self, id: &str, after: &str) -> Result<(SourceStream, String)> {
+    async fn psync(&self, id: &str, after: &str) -> Result<(SourceStream, String)> {
         let mut data = self.server.connect(self.timeout).await?;
         for options in [&["ip-address", NAME][..], &["capa", "eof", "capa", "psync2"], &["version", KNOWS]] {
             let words = [&["REPLCONF"], options].concat();
@@ -190,7 +190,7 @@ impl ReplicaConnection {
 
     /// Takes the source's file.
     async fn begin(&mut self) -> Result<SourceStream> {
-        let (mut wire, line) = self.ask("?", "-1").await?;
+        let (mut wire, line) = self.psync("?", "-1").await?;
         let strange = |line: &str| {
             CliError::failed(format!("{} does not answer as a Redis server does", self.server.name))
                 .why(format!("{line:?}"))
@@ -281,7 +281,7 @@ impl ReplicaConnection {
             received.begin + received.commands + 1
         };
         loop {
-            let error = match self.ask(&self.id, &next.to_string()).await {
+            let error = match self.psync(&self.id, &next.to_string()).await {
                 Ok((wire, line)) if line.starts_with("+CONTINUE") => {
                     if let Some(id) = line.split(' ').nth(1) {
                         self.id = id.into();

@@ -21,7 +21,7 @@ pub async fn switch(app: &App, server: &SourceServer, time: Duration) -> Result<
         return Err(error.hint(format!("dcache import redis://{} --live", server.name)));
     }
     let (begun, ms) = (Instant::now(), time.as_millis().to_string());
-    server.ask(&mut source, &["CLIENT", "PAUSE", &ms, "WRITE"]).await.map_err(|error| {
+    server.request(&mut source, &["CLIENT", "PAUSE", &ms, "WRITE"]).await.map_err(|error| {
         error.hint(
             "a server before 6.2 cannot do that: stop what writes there, and wait until the import is behind by 0 B",
         )
@@ -32,7 +32,7 @@ pub async fn switch(app: &App, server: &SourceServer, time: Duration) -> Result<
             Some(has) if has >= written => break,
             Some(_) if begun.elapsed() < time => tokio::time::sleep(LOOK_EVERY).await,
             has => {
-                server.ask(&mut source, &["CLIENT", "UNPAUSE"]).await?;
+                server.request(&mut source, &["CLIENT", "UNPAUSE"]).await?;
                 let message = match has {
                     Some(has) => format!("the import of {} is still behind by {} bytes", server.name, written - has),
                     None => format!("the import of {} ended", server.name),
@@ -52,7 +52,7 @@ pub async fn switch(app: &App, server: &SourceServer, time: Duration) -> Result<
 
 /// How many bytes of commands the source wrote, and how many of them the import has done; none: there is no import.
 async fn replication(server: &SourceServer, source: &mut Data) -> Result<(u64, Option<u64>)> {
-    let Value::Bulk(info) = server.ask(source, &["INFO", "replication"]).await? else {
+    let Value::Bulk(info) = server.request(source, &["INFO", "replication"]).await? else {
         return Err(CliError::failed(format!("{} does not answer as a Redis server does", server.name)));
     };
     Ok(read(&info))

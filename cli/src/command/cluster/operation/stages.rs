@@ -53,11 +53,11 @@ impl OperationStages<'_> {
             return Err(is_under_way(&running));
         }
         let target = app.target()?;
-        let ask = |made: &Plan| {
+        let confirm = |made: &Plan| {
             show(made);
             app.confirm(self.question, Danger::Moderate, &target)
         };
         let request = StartRequest { plan: made, pace: Pace::default(), force: Vec::new() };
-        start(app, control, request, wait, Agreement::new(self.wanted, &ask)).await
+        start(app, control, request, wait, Agreement::new(self.wanted, &confirm)).await
     }
 }

@@ -20,14 +20,14 @@ pub struct Agreement<'a> {
     /// What the plan was made from; none: the operator wrote it, and another one is not what was meant.
     pub wanted: Option<PlanRequest>,
     /// Shows a plan and asks.
-    pub ask: &'a dyn Fn(&Plan) -> Result<()>,
+    pub confirm: &'a dyn Fn(&Plan) -> Result<()>,
     /// What a success adds to its line.
     pub after: &'a dyn Fn(&Plan) -> Option<String>,
 }
 
 impl<'a> Agreement<'a> {
-    pub fn new(wanted: PlanRequest, ask: &'a dyn Fn(&Plan) -> Result<()>) -> Agreement<'a> {
-        Agreement { wanted: Some(wanted), ask, after: &|_| None }
+    pub fn new(wanted: PlanRequest, confirm: &'a dyn Fn(&Plan) -> Result<()>) -> Agreement<'a> {
+        Agreement { wanted: Some(wanted), confirm, after: &|_| None }
     }
 }
 
@@ -48,7 +48,7 @@ pub async fn start(
     wait: &WaitFlags,
     agreement: Agreement<'_>,
 ) -> Result<Exit> {
-    (agreement.ask)(&request.plan)?;
+    (agreement.confirm)(&request.plan)?;
     let mut signals = CliSignals::listen()?;
     let mut plans = 1;
     let (started, is_leaving) = loop {
@@ -66,7 +66,7 @@ pub async fn start(
         plans += 1;
         if !app.global.yes {
             app.out.say("the cluster has changed since: this is the plan now");
-            (agreement.ask)(&next)?;
+            (agreement.confirm)(&next)?;
         } else if !does_the_same(&next, &request.plan) {
             return Err(refused.hint("the plan is another one now: look at it with --dry-run, then run this again"));
         }
@@ -107,11 +107,11 @@ enum StartOutcome {
 
 async fn begin(control: &Control, request: &StartRequest, signals: &mut CliSignals) -> Result<StartOutcome> {
     let mut is_leaving = None;
-    let asked = control.start_operation(request);
-    tokio::pin!(asked);
+    let call = control.start_operation(request);
+    tokio::pin!(call);
     let answer = loop {
         tokio::select! {
-            answer = &mut asked => break answer,
+            answer = &mut call => break answer,
             // The first waits for the answer, as without it nobody could tell what was begun.
             exit = signals.next() => match is_leaving {
                 None => is_leaving = Some(exit),

@@ -70,7 +70,7 @@ pub async fn to_end(
                 reporter.clear();
                 return Err(too_late(&status, flags.wait_timeout.unwrap_or_default()));
             }
-            answer = ask(control, status.id) => answer,
+            answer = fetch_status(control, status.id) => answer,
         };
         match answer {
             Ok(next) => {
@@ -101,7 +101,7 @@ pub async fn to_end(
     Ok(WatchEnd::Over(Box::new(status)))
 }
 
-async fn ask(control: &Control, id: OperationId) -> std::result::Result<OperationStatus, ClientError> {
+async fn fetch_status(control: &Control, id: OperationId) -> std::result::Result<OperationStatus, ClientError> {
     tokio::time::sleep(POLL_EVERY).await;
     control.operation(id, false).await
 }

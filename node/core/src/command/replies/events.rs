@@ -9,9 +9,9 @@ fn commands_tell_what_they_did_to_a_key() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut listener = cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(client.ask("CONFIG SET notify-keyspace-events KEAmn"), "+OK|");
+    assert_eq!(client.request("CONFIG SET notify-keyspace-events KEAmn"), "+OK|");
     assert_eq!(
-        client.ask("CONFIG GET notify-keyspace-events"),
+        client.request("CONFIG GET notify-keyspace-events"),
         "*2|$22|notify-keyspace-events|$5|AKEm|".replace("$5", "$4")
     );
     listener.say("PSUBSCRIBE __keyspace@*");
@@ -120,7 +120,7 @@ fn events_of_every_node_are_told_at_every_node() {
     let mut listener = cluster.client(1, ListenerKind::Gateway);
     client.say("CONFIG SET notify-keyspace-events Ex$");
     cluster.talk();
-    assert_eq!(listener.ask("CONFIG GET notify-keyspace-events"), "*2|$22|notify-keyspace-events|$3|$xE|");
+    assert_eq!(listener.request("CONFIG GET notify-keyspace-events"), "*2|$22|notify-keyspace-events|$3|$xE|");
     listener.say("PSUBSCRIBE __keyevent@0__:*");
     let keys: Vec<String> = (0..3).map(|node| key_of(node, 3, 0)).collect();
     for key in &keys {

@@ -171,7 +171,7 @@ fn how_a_value_is_kept_depends_on_the_policy_of_its_namespace() {
     client.say("GET lfu:a");
     assert!(frequency(client).expect("a number") > before);
     client.say("SET lfu:b 1");
-    assert_eq!(client.ask("OBJECT FREQ lfu:b"), ":5|", "where Redis begins");
+    assert_eq!(client.request("OBJECT FREQ lfu:b"), ":5|", "where Redis begins");
     // What comes from another server has been used there.
     let dumped = client.send(b"DUMP a\r\n");
     let start = dumped.iter().position(|byte| *byte == b'\n').expect("a length") + 1;
@@ -185,7 +185,7 @@ fn how_a_value_is_kept_depends_on_the_policy_of_its_namespace() {
         let words = [b"RESTORE", key.as_bytes(), b"0", dumped, option.as_bytes(), value.as_bytes()];
         dcache_protocol::resp::value::encode_request(&words, &mut request);
         assert_eq!(client.send(&request), b"+OK\r\n");
-        assert_eq!(client.ask(shown), format!(":{value}|"));
+        assert_eq!(client.request(shown), format!(":{value}|"));
     }
 }
 

@@ -120,7 +120,7 @@ fn a_dump_brings_a_stream_back_whole() {
 /// A client that waits for what it said.
 fn waiting<'a>(cluster: &'a Cluster, line: &str) -> Caller<'a> {
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(client.ask(line), "", "{line}");
+    assert_eq!(client.request(line), "", "{line}");
     assert!(client.blocked.is_some(), "{line}");
     client
 }
@@ -137,14 +137,14 @@ fn who_waits_for_a_stream_hears_what_is_new() {
         waiting(&cluster, "XREADGROUP GROUP g a BLOCK 0 STREAMS s >"),
         waiting(&cluster, "XREADGROUP GROUP g b BLOCK 0 STREAMS s >"),
     ];
-    assert_eq!(writer.ask("XADD s 1-2 f 2"), "$3|1-2|");
+    assert_eq!(writer.request("XADD s 1-2 f 2"), "$3|1-2|");
     let heard = "*1|*2|$1|s|*1|*2|$3|1-2|*2|$1|f|$1|2|";
     assert_eq!(readers.each_mut().map(|reader| reader.heard()), [heard, heard], "each of them");
     assert_eq!(given.each_mut().map(|consumer| consumer.heard()), [heard, ""], "one of a group");
     writer.say("XADD s 1-3 f 3");
     assert_eq!(given[1].heard(), "*1|*2|$1|s|*1|*2|$3|1-3|*2|$1|f|$1|3|");
     assert_eq!(
-        writer.ask("XREAD BLOCK 0 STREAMS s 0-9"),
+        writer.request("XREAD BLOCK 0 STREAMS s 0-9"),
         "*1|*2|$1|s|*3|*2|$3|1-1|*2|$1|f|$1|1|*2|$3|1-2|*2|$1|f|$1|2|*2|$3|1-3|*2|$1|f|$1|3|"
     );
     let gone = "-NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option|";
@@ -169,7 +169,7 @@ fn who_waits_for_a_stream_hears_what_is_new() {
             "-ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.|",
         ),
     ] {
-        assert_eq!(writer.ask(line), error, "{line}");
+        assert_eq!(writer.request(line), error, "{line}");
     }
 }
 
@@ -224,7 +224,7 @@ fn streams_of_several_nodes_make_one_reply() {
     let keys: Vec<String> = (0..3).map(|node| key_of(node, 3, 0)).collect();
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let names = keys.join(" ");
-    assert_eq!(client.ask(&format!("XREAD STREAMS {names} 0 0 0")), "*-1|");
+    assert_eq!(client.request(&format!("XREAD STREAMS {names} 0 0 0")), "*-1|");
     for key in [&keys[2], &keys[0]] {
         client.say(&format!("XADD {key} 1-1 f v"));
         client.say(&format!("XADD {key} 2-1 f w"));
@@ -234,29 +234,29 @@ fn streams_of_several_nodes_make_one_reply() {
         format!("${}|{key}|*{}|{}", key.len(), ids.len(), ids.iter().map(entry).collect::<String>())
     };
     let (first, last) = (of(&keys[0], &["1-1", "2-1"]), of(&keys[2], &["1-1", "2-1"]));
-    assert_eq!(client.ask(&format!("XREAD STREAMS {names} 0 0 0")), format!("*2|*2|{first}*2|{last}"));
+    assert_eq!(client.request(&format!("XREAD STREAMS {names} 0 0 0")), format!("*2|*2|{first}*2|{last}"));
     let newest = of(&keys[2], &["2-1"]);
-    assert_eq!(client.ask(&format!("XREAD BLOCK 0 STREAMS {names} $ $ 1-1")), format!("*1|*2|{newest}"));
-    assert_eq!(client.ask(&format!("XREAD COUNT 5 STREAMS {names} 2-1 0 +")), format!("*1|*2|{newest}"));
+    assert_eq!(client.request(&format!("XREAD BLOCK 0 STREAMS {names} $ $ 1-1")), format!("*1|*2|{newest}"));
+    assert_eq!(client.request(&format!("XREAD COUNT 5 STREAMS {names} 2-1 0 +")), format!("*1|*2|{newest}"));
     client.say("HELLO 3");
-    assert_eq!(client.ask(&format!("XREAD STREAMS {names} 0 0 0")), format!("%2|{first}{last}"));
+    assert_eq!(client.request(&format!("XREAD STREAMS {names} 0 0 0")), format!("%2|{first}{last}"));
     // Behind the ones that were the last when the client began to wait.
     let mut waiting = cluster.client(1, ListenerKind::Gateway);
-    assert_eq!(waiting.ask(&format!("XREAD BLOCK 0 STREAMS {names} $ $ $")), "");
+    assert_eq!(waiting.request(&format!("XREAD BLOCK 0 STREAMS {names} $ $ $")), "");
     cluster.talk();
     client.say(&format!("XADD {} 1-1 f v", keys[1]));
     cluster.talk();
     assert_eq!(waiting.heard(), format!("*1|*2|{}", of(&keys[1], &["1-1"])));
-    assert_eq!(waiting.ask(&format!("XREAD BLOCK 0 STREAMS {names} $ $ $")), "");
+    assert_eq!(waiting.request(&format!("XREAD BLOCK 0 STREAMS {names} $ $ $")), "");
     client.say(&format!("XADD {} 3-1 f w", keys[0]));
     cluster.talk();
     assert!(waiting.heard().contains("3-1"));
     for key in &keys {
         client.say(&format!("XGROUP CREATE {key} g 0 MKSTREAM"));
     }
-    let given = client.ask(&format!("XREADGROUP GROUP g c STREAMS {names} > > >"));
+    let given = client.request(&format!("XREADGROUP GROUP g c STREAMS {names} > > >"));
     assert!(given.starts_with("%3|") && given.contains("3-1"), "{given}");
-    assert_eq!(client.ask(&format!("XREADGROUP GROUP g c STREAMS {names} > > >")), "_|");
-    let refused = client.ask(&format!("XREADGROUP GROUP none c STREAMS {names} > > >"));
+    assert_eq!(client.request(&format!("XREADGROUP GROUP g c STREAMS {names} > > >")), "_|");
+    let refused = client.request(&format!("XREADGROUP GROUP none c STREAMS {names} > > >"));
     assert!(refused.starts_with("-NOGROUP "), "{refused}");
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 /// A client of a node that waits for what it said.
 fn waiting<'a>(cluster: &'a Cluster, number: usize, line: &str) -> Caller<'a> {
     let mut client = cluster.client(number, ListenerKind::Gateway);
-    assert_eq!(client.ask(line), "", "{line}");
+    assert_eq!(client.request(line), "", "{line}");
     assert!(client.blocked.is_some(), "{line}");
     client
 }
@@ -44,7 +44,7 @@ fn a_client_waits_at_any_node_for_keys_of_any() {
             let key = key_of(1, 3, 0);
             let mut client = waiting(&cluster, at, &format!("BLPOP {key} 0"));
             assert!(cluster.nodes[1].blocking.has_waiters(), "its owner knows");
-            assert_eq!(cluster.client(pusher, ListenerKind::Gateway).ask(&format!("RPUSH {key} a")), ":1|");
+            assert_eq!(cluster.client(pusher, ListenerKind::Gateway).request(&format!("RPUSH {key} a")), ":1|");
             cluster.talk();
             assert_eq!(client.heard(), popped(&key, "a"), "waits at {at}, pushed at {pusher}");
         }
@@ -79,14 +79,14 @@ fn streams_of_other_nodes_are_waited_for_from_what_is_there_now() {
     cluster.talk();
     let heard = format!("*1|*2|${}|{key}|*1|*2|$3|1-2|*2|$1|f|$3|new|", key.len());
     assert_eq!((reader.heard(), consumer.heard()), (heard.clone(), heard));
-    assert!(writer.ask(&format!("XPENDING {key} g")).starts_with("*4|:1|$3|1-2|$3|1-2|"));
+    assert!(writer.request(&format!("XPENDING {key} g")).starts_with("*4|:1|$3|1-2|$3|1-2|"));
     let mut consumer = waiting(&cluster, 0, &format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {key} >"));
     writer.say(&format!("DEL {key}"));
     cluster.talk();
     assert!(consumer.heard().starts_with("-NOGROUP No such key"));
     assert!(nobody_waits(&cluster));
     let other = key_of(2, 3, 0);
-    assert_eq!(writer.ask(&format!("XREAD STREAMS {key} {other} 0 0")), "*-1|");
+    assert_eq!(writer.request(&format!("XREAD STREAMS {key} {other} 0 0")), "*-1|");
 }
 
 #[test]
@@ -99,17 +99,17 @@ fn clients_wait_for_keys_of_a_pinned_database_as_on_one_server() {
     for at in 0..3 {
         let mut client = cluster.client(at, ListenerKind::Gateway);
         client.say("SELECT 3");
-        assert_eq!(client.ask(&format!("BRPOP {a} {b} {c} 0")), "");
+        assert_eq!(client.request(&format!("BRPOP {a} {b} {c} 0")), "");
         let mut other = cluster.client((at + 1) % 3, ListenerKind::Gateway);
         other.say(&format!("RPUSH {b} of-database-0"));
         other.say("SELECT 3");
         other.say("MULTI");
         other.say(&format!("RPUSH {c} third"));
         other.say(&format!("RPUSH {a} first"));
-        assert_eq!(other.ask("EXEC"), "*2|:1|:1|");
+        assert_eq!(other.request("EXEC"), "*2|:1|:1|");
         cluster.talk();
         assert_eq!(client.heard(), popped(&a, "first"), "the first of its keys, as all came at once");
-        assert_eq!(other.ask(&format!("LRANGE {c} 0 -1")), "*1|$5|third|");
+        assert_eq!(other.request(&format!("LRANGE {c} 0 -1")), "*1|$5|third|");
         other.say("FLUSHALL");
     }
     assert!(nobody_waits(&cluster));
@@ -162,7 +162,7 @@ fn who_comes_later_takes_nothing_of_those_on_their_way() {
         let heard = [first.heard(), here.heard()];
         cluster.talk();
         assert_eq!([&heard[..], &[elsewhere.heard()]].concat(), answer, "{line}");
-        assert_eq!(pusher.ask(&format!("EXISTS {key}")), ":0|", "{line}");
+        assert_eq!(pusher.request(&format!("EXISTS {key}")), ":0|", "{line}");
         pusher.say(&format!("DEL {target}"));
     }
     assert!(nobody_waits(&cluster));
@@ -222,7 +222,7 @@ fn nothing_is_taken_for_a_client_that_is_gone() {
     cluster.talk();
     pusher.say(&format!("RPUSH {key} b"));
     cluster.talk();
-    assert_eq!(pusher.ask(&format!("LLEN {key}")), ":1|");
+    assert_eq!(pusher.request(&format!("LLEN {key}")), ":1|");
     assert!(nobody_waits(&cluster));
 }
 
@@ -272,23 +272,27 @@ fn keys_of_several_nodes_are_tried_in_their_order() {
             // That the client before is gone.
             cluster.talk();
             let mut client = cluster.client(at, ListenerKind::Gateway);
-            assert_eq!(client.ask(&line), answer(&keys[1]), "what is there is answered at once, the first key's first");
-            assert_eq!(client.ask(&line), answer(&keys[3]));
-            assert_eq!(client.ask(&format!("LLEN {}", keys[3])), ":0|");
+            assert_eq!(
+                client.request(&line),
+                answer(&keys[1]),
+                "what is there is answered at once, the first key's first"
+            );
+            assert_eq!(client.request(&line), answer(&keys[3]));
+            assert_eq!(client.request(&format!("LLEN {}", keys[3])), ":0|");
         }
     }
     assert!(nobody_waits(&cluster));
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let (one, other) = (&keys[1], &keys[2]);
     let crossed = "-CROSSSLOT Keys in request don't hash to the same slot|";
-    assert_eq!(client.ask(&format!("BRPOPLPUSH {one} {other} 0")), crossed, "an element cannot move between nodes");
+    assert_eq!(client.request(&format!("BRPOPLPUSH {one} {other} 0")), crossed, "an element cannot move between nodes");
     client.say("MULTI");
     client.say(&format!("BLPOP {one} {other} 0"));
     client.say(&format!("BLPOP {other} 0"));
-    assert_eq!(client.ask("EXEC"), "*2|*-1|*-1|", "nobody waits in a transaction, split or not");
+    assert_eq!(client.request("EXEC"), "*2|*-1|*-1|", "nobody waits in a transaction, split or not");
     client.say("MULTI");
     client.say(&format!("BLPOP {other} 0"));
-    assert_eq!(client.ask("EXEC"), "*1|*-1|");
+    assert_eq!(client.request("EXEC"), "*1|*-1|");
     assert!(client.blocked.is_none() && nobody_waits(&cluster));
 }
 
@@ -303,14 +307,14 @@ fn waiting_elsewhere_ends_as_it_does_here() {
     assert_eq!(client.heard(), "");
     fixture::pass(Duration::from_millis(1));
     assert_eq!(client.heard(), "*-1|");
-    assert_eq!(client.ask(&format!("BLPOP {key} x")), "-ERR timeout is not a float or out of range|");
+    assert_eq!(client.request(&format!("BLPOP {key} x")), "-ERR timeout is not a float or out of range|");
     client.say(&format!("BLPOP {key} 0"));
-    assert_eq!(other.ask(&format!("CLIENT UNBLOCK {} ERROR", client.session.id())), ":1|");
+    assert_eq!(other.request(&format!("CLIENT UNBLOCK {} ERROR", client.session.id())), ":1|");
     assert_eq!(client.heard(), "-UNBLOCKED client unblocked via CLIENT UNBLOCK|");
     assert!(nobody_waits(&cluster));
     other.say(&format!("SET {key} x"));
     assert_eq!(
-        client.ask(&format!("BLPOP {key} 0")),
+        client.request(&format!("BLPOP {key} 0")),
         "-WRONGTYPE Operation against a key holding the wrong kind of value|"
     );
     assert!(nobody_waits(&cluster));
@@ -363,7 +367,7 @@ fn a_client_waits_on_where_its_slot_goes() {
     let line = format!("BLPOP {key} 0");
     let mut clients = [0, 1, 2].map(|at| waiting(&cluster, at, &line));
     let mut direct = cluster.client(1, ListenerKind::Cluster);
-    assert_eq!(direct.ask(&line), "");
+    assert_eq!(direct.request(&line), "");
     hand_over(&cluster, 1, 2);
     let moved = direct.heard();
     assert!(moved.starts_with("-MOVED ") && moved.ends_with(" 10.0.0.3:7400|"), "{moved}");
@@ -401,7 +405,7 @@ fn a_client_waits_on_while_nobody_serves_its_key() {
     assert_eq!(client.heard(), "");
     assert!(client.blocked.is_some());
     let mut other = cluster.client(0, ListenerKind::Gateway);
-    assert!(other.ask(&line).starts_with("-CLUSTERDOWN "), "who comes now is told");
+    assert!(other.request(&line).starts_with("-CLUSTERDOWN "), "who comes now is told");
     hand_over(&cluster, 1, 0);
     cluster.client(2, ListenerKind::Gateway).say(&format!("RPUSH {key} a"));
     fixture::pass(RETRY_AFTER);
@@ -426,9 +430,9 @@ fn a_client_whose_answer_is_lost_is_hung_up_on() {
     let key = key_of(1, 2, 0);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     cluster.broken.borrow_mut().insert(id(1), ForwardError::LinkLost);
-    assert_eq!(client.ask(&format!("BLPOP {key} 0")), "");
+    assert_eq!(client.request(&format!("BLPOP {key} 0")), "");
     assert!(client.blocked.is_none());
-    client.ask("PING");
+    client.request("PING");
     assert!(client.closed, "as by a server that goes");
 }
 
@@ -436,7 +440,7 @@ fn a_client_whose_answer_is_lost_is_hung_up_on() {
 fn what_nodes_say_of_waiters_is_no_client_s_to_say() {
     let cluster = Cluster::new(2);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    assert!(client.ask("dcache.block 1 2 3 BLPOP k 0").starts_with("-ERR unknown command"));
+    assert!(client.request("dcache.block 1 2 3 BLPOP k 0").starts_with("-ERR unknown command"));
     let key = key_of(1, 2, 0);
     let node = cluster.nodes[1].config();
     let (me, process) = (node.id.to_string(), node.incarnation.to_string());

@@ -55,7 +55,7 @@ impl ScratchNode {
         for known @ FetchedKey { key, .. } in &fetched.keys {
             let Some((payload, expires_at)) = known.held() else { continue };
             let expires_at = expires_at.max(0).to_string();
-            let answer = scratch.ask(&[b"RESTORE", key, expires_at.as_bytes(), &payload, b"ABSTTL"]);
+            let answer = scratch.request(&[b"RESTORE", key, expires_at.as_bytes(), &payload, b"ABSTTL"]);
             if answer.starts_with(b"-") {
                 let why = String::from_utf8_lossy(&answer[1..]).trim_end().to_string();
                 return Err(WireError::Other(format!("{why} (values of several nodes are brought together for this)")));
@@ -63,7 +63,7 @@ impl ScratchNode {
         }
         if command.marks.has(Marks::BY_PATTERN) && !fetched.is_complete {
             let elements =
-                match parse_value(&scratch.ask(&[b"SORT_RO", &args[1], b"BY", b"nosort"]), &Limits::default()) {
+                match parse_value(&scratch.request(&[b"SORT_RO", &args[1], b"BY", b"nosort"]), &Limits::default()) {
                     Ok(Some((Value::Array(elements), _))) => elements,
                     // Of another type: it says so itself.
                     _ => Vec::new(),
@@ -85,7 +85,7 @@ impl ScratchNode {
                 return Ok(ScratchOutcome::Wants(wanted));
             }
         }
-        let reply = scratch.ask_as(request, version);
+        let reply = scratch.request_as(request, version);
         // A dump without a colon has an era and no tags.
         let tags = fetched.keys.iter().find_map(FetchedKey::tag_dump).filter(|dump| dump.contains(&b':'));
         let mut changes = Vec::new();
@@ -94,7 +94,7 @@ impl ScratchNode {
             for key in written {
                 let known = fetched.keys.iter().find(|known| known.key == key);
                 let mut after = FetchedKey::new(key, VALUE);
-                after.replies = after.requests().map(|words| scratch.ask(&words)).collect();
+                after.replies = after.requests().map(|words| scratch.request(&words)).collect();
                 let after = after.held();
                 // A value that is replaced by an equal one still gets the other's tags.
                 let is_retagged = tags.is_some() && after.is_some() && reply != b":0\r\n";
@@ -123,13 +123,13 @@ fn write_of(key: Vec<u8>, held: DumpedValue, tag_dump: Option<&[u8]>) -> Vec<Vec
 struct Cleared<'a>(&'a Node);
 
 impl Cleared<'_> {
-    fn ask(&self, words: &[&[u8]]) -> Vec<u8> {
+    fn request(&self, words: &[&[u8]]) -> Vec<u8> {
         let mut request = Vec::new();
         encode_request(words, &mut request);
-        self.ask_as(&request, Version::Resp2)
+        self.request_as(&request, Version::Resp2)
     }
 
-    fn ask_as(&self, request: &[u8], version: Version) -> Vec<u8> {
+    fn request_as(&self, request: &[u8], version: Version) -> Vec<u8> {
         let mut reply = Vec::new();
         let header = DataHeader::new(0, version.number());
         serve(self.0, &self.0.view(), 0, header, request, &mut reply, &mut Vec::new());
@@ -139,7 +139,7 @@ impl Cleared<'_> {
 
 impl Drop for Cleared<'_> {
     fn drop(&mut self) {
-        self.ask(&[b"FLUSHALL"]);
+        self.request(&[b"FLUSHALL"]);
         for stripe in 0..self.0.engine().stripes() {
             while !self.0.engine().free_step(stripe) {}
         }

@@ -156,7 +156,7 @@ fn a_request_that_did_not_run_is_asked_again_for_as_long_as_a_failover_takes() {
     };
     let fanout = open(&mut cluster.client(0, ListenerKind::Gateway), &["SET", &key, "v"]);
     let fanout = again(fanout, ForwardError::NotOwner, &mut out).expect("it certainly did not run");
-    assert_eq!((fanout.delay, fanout.barrier), (ASK_AGAIN_EVERY, true));
+    assert_eq!((fanout.delay, fanout.barrier), (RETRY_INTERVAL, true));
     cluster.publish(&moved(2));
     let fanout = again(fanout, ForwardError::NotOwner, &mut out).expect("once more");
     assert_eq!((fanout.delay, fanout.parts[0].to), (std::time::Duration::ZERO, id(2)), "there is news");
@@ -198,7 +198,7 @@ fn a_request_that_comes_back_to_a_node_that_does_not_serve_its_slot_yet_waits_fo
                 _ => panic!("{line:?}, attempt {attempt}: {}", String::from_utf8_lossy(&out)),
             };
             assert!(fanout.barrier, "{line:?}");
-            assert!(attempt == 0 || fanout.delay == ASK_AGAIN_EVERY, "{line:?}: nothing is new");
+            assert!(attempt == 0 || fanout.delay == RETRY_INTERVAL, "{line:?}: nothing is new");
         }
         fixture::lease(&client.node);
         client.node.tick_replicas(0, 1);
@@ -280,7 +280,7 @@ fn what_another_node_may_take_over_is_waited_for_unless_a_write_may_have_run_and
         let key = key_of(1, 3, 0);
         // Of the same slot.
         let strong = format!("s:{{{key}}}");
-        let asks_again = |args: &str, error: ForwardError| {
+        let retries = |args: &str, error: ForwardError| {
             let args: Vec<&str> = args.split(' ').collect();
             let fanout = open(&mut cluster.client(0, ListenerKind::Gateway), &args);
             matches!(fanout.finish(&client.node, vec![Err(error)], &mut Vec::new()), FanoutOutcome::Again(_))
@@ -303,10 +303,10 @@ fn what_another_node_may_take_over_is_waited_for_unless_a_write_may_have_run_and
             (format!("FCALL name 1 {key}"), false),
             (format!("EVAL_RO return(1) 1 {key}"), true),
         ] {
-            assert_eq!(asks_again(&request, ForwardError::Unreachable), replicas, "{request}");
-            assert!(!asks_again(&request, ForwardError::Overloaded), "{request}");
+            assert_eq!(retries(&request, ForwardError::Unreachable), replicas, "{request}");
+            assert!(!retries(&request, ForwardError::Overloaded), "{request}");
             for error in [ForwardError::LinkLost, ForwardError::TimedOut] {
-                assert_eq!(asks_again(&request, error), replicas && may_run_twice, "{request}");
+                assert_eq!(retries(&request, error), replicas && may_run_twice, "{request}");
             }
         }
     }

@@ -154,8 +154,8 @@ fn of_a_pinned_database_as_a_whole_its_owner_alone_is_asked() {
     let cluster = Cluster::new(3);
     cluster.publish(&pinning());
     let owner = holder(&cluster, "3");
-    let (asker, other) = ((owner + 1) % 3, (owner + 2) % 3);
-    let mut client = cluster.client(asker, ListenerKind::Gateway);
+    let (requester, other) = ((owner + 1) % 3, (owner + 2) % 3);
+    let mut client = cluster.client(requester, ListenerKind::Gateway);
     client.call(&["SELECT", "3"]);
     for key in ["a", "b"] {
         client.call(&["SET", key, "v"]);

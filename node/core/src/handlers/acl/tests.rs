@@ -9,7 +9,7 @@ use std::time::Duration;
 const SECRET: &str = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
 
 fn set(client: &mut Caller<'_>, user: &str) {
-    assert_eq!(client.ask(&format!("ACL SETUSER {user}")), "+OK|", "{user}");
+    assert_eq!(client.request(&format!("ACL SETUSER {user}")), "+OK|", "{user}");
 }
 
 #[test]
@@ -17,7 +17,7 @@ fn passwords_have_the_bits_that_are_asked_for_and_do_not_repeat() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut password = |request: &str| {
-        let reply = client.ask(request);
+        let reply = client.request(request);
         let password = reply.split('|').nth(1).unwrap_or(&reply).to_string();
         assert!(password.bytes().all(|byte| byte.is_ascii_hexdigit()), "{reply}");
         password
@@ -27,7 +27,7 @@ fn passwords_have_the_bits_that_are_asked_for_and_do_not_repeat() {
     assert_eq!(password("ACL GENPASS 4096").len(), 1024);
     assert_ne!(password("ACL GENPASS"), password("ACL GENPASS"));
     for bits in ["0", "-5", "4097", "x"] {
-        let refused = client.ask(&format!("ACL GENPASS {bits}"));
+        let refused = client.request(&format!("ACL GENPASS {bits}"));
         assert!(refused.starts_with("-ERR ACL GENPASS argument must be the number of bits"), "{refused}");
     }
 }
@@ -39,10 +39,10 @@ fn a_user_set_at_one_node_logs_in_at_another_and_may_do_what_its_rules_say() {
     set(&mut admin, "app on >secret ~app:* +@all -@dangerous");
     let mut app = cluster.client(1, ListenerKind::Gateway);
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.|";
-    assert_eq!(app.ask("AUTH app nosuch"), wrong);
-    assert_eq!(app.ask("ACL WHOAMI"), "$7|default|", "it stays who it was");
-    assert_eq!(app.ask("AUTH app secret"), "+OK|");
-    assert_eq!(app.ask("ACL WHOAMI"), "$3|app|");
+    assert_eq!(app.request("AUTH app nosuch"), wrong);
+    assert_eq!(app.request("ACL WHOAMI"), "$7|default|", "it stays who it was");
+    assert_eq!(app.request("AUTH app secret"), "+OK|");
+    assert_eq!(app.request("ACL WHOAMI"), "$3|app|");
     assert!(app.say("CLIENT INFO").contains(" user=app "));
     for (line, reply) in [
         ("SET app:1 x", "+OK|"),
@@ -52,14 +52,14 @@ fn a_user_set_at_one_node_logs_in_at_another_and_may_do_what_its_rules_say() {
         ("CONFIG GET x", "-NOPERM User app has no permissions to run the 'config|get' command|"),
         ("GET", "-ERR wrong number of arguments for 'get' command|"),
     ] {
-        assert_eq!(app.ask(line), reply, "{line}");
+        assert_eq!(app.request(line), reply, "{line}");
     }
     // New rules hold from the next request on, and after `off` it stays logged in.
     set(&mut admin, "app ~x off >other <secret");
-    assert_eq!(app.ask("GET x"), "$-1|");
-    assert_eq!(app.ask("AUTH app other"), wrong);
-    assert_eq!(admin.ask("ACL DELUSER app nosuch"), ":1|");
-    assert_eq!(app.ask("GET x"), "");
+    assert_eq!(app.request("GET x"), "$-1|");
+    assert_eq!(app.request("AUTH app other"), wrong);
+    assert_eq!(admin.request("ACL DELUSER app nosuch"), ":1|");
+    assert_eq!(app.request("GET x"), "");
     assert!(app.closed);
 }
 
@@ -88,7 +88,7 @@ fn requests_pay_for_scripts_only_while_there_are_some() {
 fn users_are_told_in_redis_s_words() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(client.ask("ACL LIST"), "*1|$51|user default on nopass sanitize-payload ~* &* +@all|");
+    assert_eq!(client.request("ACL LIST"), "*1|$51|user default on nopass sanitize-payload ~* &* +@all|");
     let rules = "on >secret ~app:* %R~ro:* &ch* +@all -@admin +config|get (~tmp:* +del)";
     assert_eq!(client.call(&["ACL", "SETUSER", "u"]), "+OK\r\n");
     set(&mut client, &format!("u {rules}"));
@@ -99,15 +99,15 @@ fn users_are_told_in_redis_s_words() {
     );
     assert!(list.contains(&line), "{list}");
     assert_eq!(
-        client.ask("ACL GETUSER u"),
+        client.request("ACL GETUSER u"),
         format!(
             "*12|$5|flags|*2|$2|on|$16|sanitize-payload|$9|passwords|*1|$64|{SECRET}|$8|commands|$25|+@all -@admin +config|get|\
              $4|keys|$14|~app:* %R~ro:*|$8|channels|$4|&ch*|$9|selectors|*1|*6|$8|commands|$10|-@all +del|$4|keys|$6|~tmp:*|\
              $8|channels|$0||"
         )
     );
-    assert_eq!(client.ask("ACL GETUSER nobody"), "*-1|".replace("*", "$"));
-    assert_eq!(client.ask("ACL USERS"), "*2|$7|default|$1|u|");
+    assert_eq!(client.request("ACL GETUSER nobody"), "*-1|".replace("*", "$"));
+    assert_eq!(client.request("ACL USERS"), "*2|$7|default|$1|u|");
     for (line, reply) in [
         ("ACL SETUSER u foo", "-ERR Error in ACL SETUSER modifier 'foo': Syntax error|"),
         (
@@ -120,7 +120,7 @@ fn users_are_told_in_redis_s_words() {
         ("ACL SAVE", "+OK|"),
         ("ACL LOAD", "+OK|"),
     ] {
-        assert_eq!(client.ask(line), reply, "{line}");
+        assert_eq!(client.request(line), reply, "{line}");
     }
     assert!(client.say("ACL LIST").contains(&line), "nothing has changed");
 }
@@ -143,7 +143,7 @@ fn a_dry_run_tells_what_would_be_refused() {
         ("u MIGRATE host 1 \"\" 0 5 COPY AUTH2 KEYS b KEYS a", "+OK|"),
         ("u MIGRATE host 1 \"\" 0 5 AUTH KEYS KEYS a b", "$55|User u has no permissions to access the 'b' key|"),
     ] {
-        let text = client.ask(&format!("ACL DRYRUN {line}"));
+        let text = client.request(&format!("ACL DRYRUN {line}"));
         let shown =
             |reply: &str| reply.split_once('|').filter(|_| reply.starts_with('$')).map(|(_, text)| text.to_string());
         assert_eq!(shown(&text).unwrap_or(text), shown(reply).unwrap_or(reply.into()), "{line}");
@@ -154,12 +154,12 @@ fn a_dry_run_tells_what_would_be_refused() {
 fn who_may_not_debug_is_told_that_whatever_follows() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    assert!(client.ask("DEBUG NOSUCH").starts_with("-ERR unknown subcommand"));
+    assert!(client.request("DEBUG NOSUCH").starts_with("-ERR unknown subcommand"));
     set(&mut client, "u on >secret +@all -debug ~*");
     client.say("AUTH u secret");
     let denied = "-NOPERM User u has no permissions to run the 'debug' command|";
-    assert_eq!([client.ask("DEBUG NOSUCH"), client.ask("DEBUG")], [denied, denied]);
-    assert!(client.ask("CONFIG NOSUCH").starts_with("-ERR unknown subcommand"));
+    assert_eq!([client.request("DEBUG NOSUCH"), client.request("DEBUG")], [denied, denied]);
+    assert!(client.request("CONFIG NOSUCH").starts_with("-ERR unknown subcommand"));
 }
 
 #[test]
@@ -167,30 +167,30 @@ fn with_a_password_nobody_is_served_before_it_is_given() {
     let cluster = Cluster::new(2);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
     let mut before = cluster.client(1, ListenerKind::Gateway);
-    assert_eq!(admin.ask("CONFIG GET requirepass"), "*2|$11|requirepass|$0||");
-    assert_eq!(admin.ask("CONFIG SET requirepass secret"), "+OK|");
-    assert_eq!(admin.ask("CONFIG GET requirepass"), "*2|$11|requirepass|$5|(set)|");
-    assert_eq!(before.ask("PING"), "+PONG|", "who was there stays logged in");
+    assert_eq!(admin.request("CONFIG GET requirepass"), "*2|$11|requirepass|$0||");
+    assert_eq!(admin.request("CONFIG SET requirepass secret"), "+OK|");
+    assert_eq!(admin.request("CONFIG GET requirepass"), "*2|$11|requirepass|$5|(set)|");
+    assert_eq!(before.request("PING"), "+PONG|", "who was there stays logged in");
     for listener_kind in [ListenerKind::Gateway, ListenerKind::Cluster] {
         let mut client = cluster.client(1, listener_kind);
         let no_login = "-NOAUTH Authentication required.|";
         for line in ["PING", "GET a", "MULTI", "ACL WHOAMI", "CONFIG SET timeout 1"] {
-            assert_eq!(client.ask(line), no_login, "{line}");
+            assert_eq!(client.request(line), no_login, "{line}");
         }
         assert!(
-            client.ask("HELLO 3").starts_with("-NOAUTH HELLO must be called with the client already authenticated")
+            client.request("HELLO 3").starts_with("-NOAUTH HELLO must be called with the client already authenticated")
         );
-        assert!(client.ask("HELLO 3 AUTH default nosuch SETNAME me").starts_with("-WRONGPASS"));
-        assert!(client.ask("HELLO 3 AUTH default secret").starts_with("%7|"));
-        assert_eq!(client.ask("PING"), "+PONG|");
-        assert_eq!(client.ask("RESET"), "+RESET|");
-        assert_eq!(client.ask("PING"), no_login);
-        assert_eq!(client.ask("AUTH secret"), "+OK|");
-        assert_eq!(client.ask("PING"), "+PONG|");
+        assert!(client.request("HELLO 3 AUTH default nosuch SETNAME me").starts_with("-WRONGPASS"));
+        assert!(client.request("HELLO 3 AUTH default secret").starts_with("%7|"));
+        assert_eq!(client.request("PING"), "+PONG|");
+        assert_eq!(client.request("RESET"), "+RESET|");
+        assert_eq!(client.request("PING"), no_login);
+        assert_eq!(client.request("AUTH secret"), "+OK|");
+        assert_eq!(client.request("PING"), "+PONG|");
     }
-    assert_eq!(admin.ask("CONFIG SET requirepass \"\""), "+OK|");
-    assert_eq!(cluster.client(1, ListenerKind::Gateway).ask("PING"), "+PONG|");
-    assert!(admin.ask("AUTH x").contains("without any password configured for the default user"));
+    assert_eq!(admin.request("CONFIG SET requirepass \"\""), "+OK|");
+    assert_eq!(cluster.client(1, ListenerKind::Gateway).request("PING"), "+PONG|");
+    assert!(admin.request("AUTH x").contains("without any password configured for the default user"));
 }
 
 #[test]
@@ -203,20 +203,20 @@ fn exec_runs_what_is_still_allowed_and_says_why_not_the_rest() {
         let mut client = cluster.client(0, ListenerKind::Gateway);
         client.say("AUTH u x");
         client.say("MULTI");
-        assert!(client.ask("PUBLISH c x").starts_with("-NOPERM"));
-        assert!(client.ask("EXEC").starts_with("-EXECABORT"));
+        assert!(client.request("PUBLISH c x").starts_with("-NOPERM"));
+        assert!(client.request("EXEC").starts_with("-EXECABORT"));
         client.say("MULTI");
         for line in [format!("SET {key} 1"), format!("INCR {key}"), format!("GET {key}")] {
-            assert_eq!(client.ask(&line), "+QUEUED|");
+            assert_eq!(client.request(&line), "+QUEUED|");
         }
         set(&mut admin, "u -incr");
         let why = "ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is no \
                    longer allowed for the following reason: no permission to execute the command or subcommand";
-        assert_eq!(client.ask("EXEC"), format!("*3|+OK|-NOPERM {why}|$1|1|"), "{key}");
+        assert_eq!(client.request("EXEC"), format!("*3|+OK|-NOPERM {why}|$1|1|"), "{key}");
         set(&mut admin, "u +incr -exec");
         client.say("MULTI");
         assert_eq!(
-            client.ask("EXEC"),
+            client.request("EXEC"),
             "-EXECABORT Transaction discarded because of: NOPERM User u has no permissions to run the 'exec' command|"
         );
         set(&mut admin, "u +exec");
@@ -237,13 +237,13 @@ fn scripts_have_the_rights_of_their_caller_wherever_they_run() {
             refused.starts_with("-ERR ACL failure in script: No permissions to access a key script: "),
             "{refused}"
         );
-        let asked = "return redis.acl_check_cmd('get','x') == false and redis.acl_check_cmd('get',KEYS[1])";
-        assert_eq!(client.call(&["EVAL", asked, "1", &key]), ":1\r\n");
+        let script = "return redis.acl_check_cmd('get','x') == false and redis.acl_check_cmd('get',KEYS[1])";
+        assert_eq!(client.call(&["EVAL", script, "1", &key]), ":1\r\n");
         assert_eq!(client.call(&["EVAL", "return redis.call('set',KEYS[1],'x')", "1", &key]), "+OK\r\n");
         client.say("MULTI");
         client.call(&["EVAL", "return redis.call('get','x')", "1", &key]);
-        assert!(client.ask("EXEC").contains("ACL failure in script"));
-        let log = cluster.client(number, ListenerKind::Gateway).ask("ACL LOG 1");
+        assert!(client.request("EXEC").contains("ACL failure in script"));
+        let log = cluster.client(number, ListenerKind::Gateway).request("ACL LOG 1");
         assert!(log.contains("|$3|lua|$6|object|$1|x|$8|username|$1|u|"), "{log}");
     }
 }
@@ -278,11 +278,11 @@ fn whoever_waits_for_a_key_that_it_loses_is_told_and_takes_nothing() {
         let key = key_of(number, 2, 0);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         client.say("AUTH u x");
-        assert_eq!(client.ask(&format!("BLPOP {key} 0")), "");
+        assert_eq!(client.request(&format!("BLPOP {key} 0")), "");
         set(&mut admin, "u resetkeys");
         assert_eq!(client.heard(), "-NOPERM No permissions to access a key|");
-        assert_eq!(admin.ask(&format!("RPUSH {key} x")), ":1|");
-        assert_eq!(client.ask("PING"), "+PONG|");
+        assert_eq!(admin.request(&format!("RPUSH {key} x")), ":1|");
+        assert_eq!(client.request("PING"), "+PONG|");
     }
 }
 
@@ -295,14 +295,14 @@ fn what_is_refused_is_logged_once_with_its_count() {
     for line in ["AUTH u y", "AUTH u x", "GET b", "GET b", "SET a 1", "MULTI", "SET a 1"] {
         client.say(line);
     }
-    let log = admin.ask("ACL LOG");
+    let log = admin.request("ACL LOG");
     assert!(log.starts_with("*4|*20|$5|count|:1|$6|reason|$7|command|$7|context|$5|multi|$6|object|$3|set|"), "{log}");
     assert!(log.contains("|:2|$6|reason|$3|key|$7|context|$8|toplevel|$6|object|$1|b|$8|username|$1|u|"), "{log}");
     assert!(log.contains("|$4|auth|$7|context|$8|toplevel|$6|object|$4|AUTH|") && log.contains(" user=u "), "{log}");
     assert!(admin.say("INFO stats").contains("acl_access_denied_key:2\r\n"));
-    assert_eq!(admin.ask("ACL LOG 2").matches("|$6|reason|").count(), 2);
-    assert_eq!(admin.ask("ACL LOG RESET"), "+OK|");
-    assert_eq!(admin.ask("ACL LOG"), "*0|");
+    assert_eq!(admin.request("ACL LOG 2").matches("|$6|reason|").count(), 2);
+    assert_eq!(admin.request("ACL LOG RESET"), "+OK|");
+    assert_eq!(admin.request("ACL LOG"), "*0|");
 }
 
 #[test]
@@ -315,11 +315,11 @@ fn sort_reads_no_keys_by_patterns_for_who_may_not_read_all() {
     client.say("AUTH u x");
     for option in ["BY", "GET"] {
         let refused = format!("-ERR {option} option of SORT denied due to insufficient ACL permissions.|");
-        assert_eq!(client.ask(&format!("SORT l {option} w_*")), refused);
+        assert_eq!(client.request(&format!("SORT l {option} w_*")), refused);
     }
-    assert_eq!(client.ask("SORT l"), "*2|$1|1|$1|2|");
+    assert_eq!(client.request("SORT l"), "*2|$1|1|$1|2|");
     set(&mut admin, "u (+sort ~l %R~*)");
-    assert_eq!(client.ask("SORT l BY w_*"), "*2|$1|1|$1|2|");
+    assert_eq!(client.request("SORT l BY w_*"), "*2|$1|1|$1|2|");
 }
 
 #[test]

@@ -85,30 +85,30 @@ fn a_pause_holds_requests_back_until_it_ends() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut other = cluster.client(0, ListenerKind::Gateway);
     let begun = client.node.now();
-    assert_eq!(client.ask("CLIENT PAUSE 100 WRITE"), "+OK|");
-    assert_eq!(other.ask("GET k"), "$-1|");
-    let output = other.ask("INFO clients");
+    assert_eq!(client.request("CLIENT PAUSE 100 WRITE"), "+OK|");
+    assert_eq!(other.request("GET k"), "$-1|");
+    let output = other.request("INFO clients");
     assert!(
         output.contains("|paused_reason:client_pause|paused_actions:write|paused_timeout_milliseconds:100|"),
         "{output}"
     );
     assert_eq!(client.node.now(), begun, "reads go on");
-    assert_eq!(other.ask("SET k v"), "+OK|");
+    assert_eq!(other.request("SET k v"), "+OK|");
     assert!((client.node.now() - begun).as_millis() >= 100);
     for passed_on in ["PFCOUNT none", "PUBLISH c m"] {
         let begun = client.node.now();
-        assert_eq!(client.ask("CLIENT PAUSE 20 WRITE"), "+OK|");
-        assert_eq!(other.ask(passed_on), ":0|");
+        assert_eq!(client.request("CLIENT PAUSE 20 WRITE"), "+OK|");
+        assert_eq!(other.request(passed_on), ":0|");
         assert!((client.node.now() - begun).as_millis() >= 20, "{passed_on}");
     }
     let begun = client.node.now();
-    assert_eq!(client.ask("CLIENT PAUSE 50"), "+OK|");
-    assert_eq!(other.ask("GET k"), "$1|v|");
+    assert_eq!(client.request("CLIENT PAUSE 50"), "+OK|");
+    assert_eq!(other.request("GET k"), "$1|v|");
     assert!((client.node.now() - begun).as_millis() >= 50);
     client.say("CLIENT PAUSE 10000");
     let begun = client.node.now();
-    assert_eq!(client.ask("CLIENT UNPAUSE"), "+OK|");
-    assert_eq!(client.ask("GET k"), "$1|v|");
+    assert_eq!(client.request("CLIENT UNPAUSE"), "+OK|");
+    assert_eq!(client.request("GET k"), "$1|v|");
     assert_eq!(client.node.now(), begun);
     for (line, reply) in [
         ("CLIENT PAUSE x", "-ERR timeout is not an integer or out of range|"),
@@ -117,7 +117,7 @@ fn a_pause_holds_requests_back_until_it_ends() {
         ("CLIENT UNBLOCK 5", ":0|"),
         ("CLIENT UNBLOCK 5 x", "-ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR|"),
     ] {
-        assert_eq!(client.ask(line), reply, "{line}");
+        assert_eq!(client.request(line), reply, "{line}");
     }
 }
 
@@ -130,12 +130,12 @@ fn a_pause_of_writes_lets_transactions_and_scripts_pass_that_only_read() {
     client.say("CLIENT PAUSE 5000 WRITE");
     other.say("MULTI");
     other.say("GET k");
-    assert_eq!(other.ask("EXEC"), "*1|$-1|");
-    assert_eq!(other.ask(r##"EVAL "#!lua flags=no-writes\nreturn 7" 0"##), ":7|");
+    assert_eq!(other.request("EXEC"), "*1|$-1|");
+    assert_eq!(other.request(r##"EVAL "#!lua flags=no-writes\nreturn 7" 0"##), ":7|");
     assert!((client.node.now() - begun).as_millis() < 5000, "the node's clock is the test's");
     other.say("MULTI");
     other.say("SET k v");
-    assert_eq!(other.ask("EXEC"), "*1|+OK|");
+    assert_eq!(other.request("EXEC"), "*1|+OK|");
     assert!((client.node.now() - begun).as_millis() >= 5000);
 }
 
@@ -143,8 +143,8 @@ fn a_pause_of_writes_lets_transactions_and_scripts_pass_that_only_read() {
 fn waitaof_answers_as_a_server_without_that_file() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(client.ask("WAITAOF 0 0 0"), "*2|:0|:0|");
-    assert!(client.ask("WAITAOF 1 0 0").starts_with("-ERR WAITAOF cannot be used when numlocal is set"));
+    assert_eq!(client.request("WAITAOF 0 0 0"), "*2|:0|:0|");
+    assert!(client.request("WAITAOF 1 0 0").starts_with("-ERR WAITAOF cannot be used when numlocal is set"));
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn a_monitor_is_shown_what_others_run_and_no_secrets() {
     let cluster = Cluster::new(1);
     let mut monitor = cluster.client(0, ListenerKind::Gateway);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(monitor.ask("MONITOR"), "+OK|");
+    assert_eq!(monitor.request("MONITOR"), "+OK|");
     client.call(&["SET", "k\n", "a\"b\x01"]);
     client.say("AUTH default secret");
     client.say("CONFIG GET port");
@@ -176,7 +176,7 @@ fn a_monitor_is_shown_what_others_run_and_no_secrets() {
             ""
         ]
     );
-    assert_eq!(monitor.ask("RESET"), "+RESET|");
+    assert_eq!(monitor.request("RESET"), "+RESET|");
     assert_eq!(monitor.news(), "");
     client.say("GET k");
     assert_eq!(monitor.news(), "");
@@ -193,8 +193,8 @@ fn a_monitor_is_shown_a_request_once_however_often_it_is_tried() {
     cluster.publish(&metadata);
     let mut monitor = cluster.client(0, ListenerKind::Gateway);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(monitor.ask("MONITOR"), "+OK|");
-    assert!(client.ask("SET k v").starts_with('-'), "its patience ends");
+    assert_eq!(monitor.request("MONITOR"), "+OK|");
+    assert!(client.request("SET k v").starts_with('-'), "its patience ends");
     assert_eq!(monitor.news().matches("\"SET\" \"k\" \"v\"").count(), 1);
 }
 
@@ -208,10 +208,10 @@ fn who_tracks_is_told_once_of_each_key_it_read() {
     let mut reader = cluster.client(0, ListenerKind::Gateway);
     let mut writer = cluster.client(0, ListenerKind::Gateway);
     reader.say("HELLO 3");
-    assert_eq!(reader.ask("CLIENT TRACKINGINFO"), "%3|$5|flags|~1|$3|off|$8|redirect|:-1|$8|prefixes|*0|");
-    assert_eq!(reader.ask("CLIENT TRACKING ON"), "+OK|");
-    assert_eq!(reader.ask("CLIENT TRACKINGINFO"), "%3|$5|flags|~1|$2|on|$8|redirect|:0|$8|prefixes|*0|");
-    assert_eq!(reader.ask("CLIENT GETREDIR"), ":0|");
+    assert_eq!(reader.request("CLIENT TRACKINGINFO"), "%3|$5|flags|~1|$3|off|$8|redirect|:-1|$8|prefixes|*0|");
+    assert_eq!(reader.request("CLIENT TRACKING ON"), "+OK|");
+    assert_eq!(reader.request("CLIENT TRACKINGINFO"), "%3|$5|flags|~1|$2|on|$8|redirect|:0|$8|prefixes|*0|");
+    assert_eq!(reader.request("CLIENT GETREDIR"), ":0|");
     reader.say("GET a");
     reader.say("MGET b c");
     writer.say("SET a 1");
@@ -229,7 +229,7 @@ fn who_tracks_is_told_once_of_each_key_it_read() {
     writer.say("SET c 1 NX");
     assert_eq!(reader.news(), invalidated("c"));
     reader.say("GET a");
-    assert_eq!(reader.ask("DEL a"), ":1|");
+    assert_eq!(reader.request("DEL a"), ":1|");
     assert_eq!(reader.news(), invalidated("a"), "its own changes too");
     reader.say("GET t");
     writer.say("SET t 1 PX 10");
@@ -294,8 +294,8 @@ fn modes_of_tracking_are_redis_s() {
     reader.say("HELLO 3");
     reader.say("CLIENT TRACKING ON OPTIN NOLOOP");
     reader.say("GET a");
-    assert_eq!(reader.ask("CLIENT CACHING YES"), "+OK|");
-    assert!(reader.ask("CLIENT TRACKINGINFO").contains("|$2|on|$5|optin|$11|caching-yes|$6|noloop|"));
+    assert_eq!(reader.request("CLIENT CACHING YES"), "+OK|");
+    assert!(reader.request("CLIENT TRACKINGINFO").contains("|$2|on|$5|optin|$11|caching-yes|$6|noloop|"));
     reader.say("GET b");
     reader.say("GET c");
     reader.say("CLIENT CACHING YES");
@@ -311,7 +311,7 @@ fn modes_of_tracking_are_redis_s() {
     ["a", "b"].iter().for_each(|key| drop(writer.say(&format!("SET {key} 1"))));
     assert_eq!(reader.news(), invalidated("a"));
     reader.say("CLIENT TRACKING OFF");
-    assert_eq!(reader.ask("CLIENT TRACKING ON BCAST PREFIX user: PREFIX item:"), "+OK|");
+    assert_eq!(reader.request("CLIENT TRACKING ON BCAST PREFIX user: PREFIX item:"), "+OK|");
     writer.say("SET user:1 x");
     writer.say("SET other x");
     assert_eq!(reader.news(), invalidated("user:1"));
@@ -345,7 +345,7 @@ fn modes_of_tracking_are_redis_s() {
             "-ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled|",
         ),
     ] {
-        assert_eq!(reader.ask(line), reply, "{line}");
+        assert_eq!(reader.request(line), reply, "{line}");
     }
 }
 
@@ -356,8 +356,8 @@ fn changes_are_told_to_another_connection_that_speaks_resp2() {
     let mut reader = cluster.client(0, ListenerKind::Gateway);
     let id = listener.session.id();
     listener.say("SUBSCRIBE __redis__:invalidate");
-    assert_eq!(reader.ask(&format!("CLIENT TRACKING ON REDIRECT {id}")), "+OK|");
-    assert_eq!(reader.ask("CLIENT GETREDIR"), format!(":{id}|"));
+    assert_eq!(reader.request(&format!("CLIENT TRACKING ON REDIRECT {id}")), "+OK|");
+    assert_eq!(reader.request("CLIENT GETREDIR"), format!(":{id}|"));
     reader.say("GET k");
     reader.say("SET k v");
     assert_eq!(listener.news(), "*3|$7|message|$20|__redis__:invalidate|*1|$1|k|");
@@ -368,7 +368,7 @@ fn changes_are_told_to_another_connection_that_speaks_resp2() {
     reader.say("GET k");
     reader.say("SET k v");
     assert_eq!(reader.news(), format!(">2|$21|tracking-redir-broken|:{id}|"));
-    assert!(reader.ask("CLIENT TRACKINGINFO").contains("broken_redirect"));
+    assert!(reader.request("CLIENT TRACKINGINFO").contains("broken_redirect"));
 }
 
 #[test]
@@ -398,7 +398,7 @@ fn keys_of_other_nodes_are_tracked_through_any_gateway() {
     assert_eq!(reader.news(), invalidated(&key), "its slot has moved");
     cluster.broken.borrow_mut().insert(fixture::id(1), crate::part::ForwardError::TimedOut);
     let mut late = cluster.client(2, ListenerKind::Gateway);
-    assert_eq!(late.ask("CLIENT TRACKING ON"), "-TRYAGAIN not all nodes of the cluster were told in time|");
+    assert_eq!(late.request("CLIENT TRACKING ON"), "-TRYAGAIN not all nodes of the cluster were told in time|");
 }
 
 #[test]

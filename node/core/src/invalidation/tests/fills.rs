@@ -31,10 +31,10 @@ fn a_value_is_as_old_as_its_miss() {
             let (cluster, key) = (cluster(fills_ms, None), key_of(owner, 3, 0));
             // Connections of a pool, each at another node.
             let [mut reader, mut other, mut writer] = [0, 1, 2].map(|node| cluster.client(node, ListenerKind::Gateway));
-            assert_eq!(reader.ask(&format!("GET {key}")), "$-1|");
-            assert!(!other.ask(&end.replace('$', &key)).starts_with('-'));
-            assert_eq!(writer.ask(&format!("SET {key} old TAGS 1 t")), "+OK|");
-            assert_eq!(reader.ask(&format!("GET {key}")), left, "{end} at {owner}");
+            assert_eq!(reader.request(&format!("GET {key}")), "$-1|");
+            assert!(!other.request(&end.replace('$', &key)).starts_with('-'));
+            assert_eq!(writer.request(&format!("SET {key} old TAGS 1 t")), "+OK|");
+            assert_eq!(reader.request(&format!("GET {key}")), left, "{end} at {owner}");
             play(&mut writer, &format!("SET {key} new TAGS 1 t => +OK\nPTTL {key} => :-1"));
         }
     }
@@ -50,15 +50,15 @@ fn every_way_to_write_a_string_is_judged() {
     for node in 0..3 {
         let mut client = cluster.client(node, ListenerKind::Gateway);
         for write in writes {
-            client.ask("MGET k x y z");
-            client.ask("UNLINK k");
-            assert!(!client.ask(write).contains('-'), "{write}");
-            assert_eq!(client.ask("EXISTS k"), ":0|", "{write} at {node}");
+            client.request("MGET k x y z");
+            client.request("UNLINK k");
+            assert!(!client.request(write).contains('-'), "{write}");
+            assert_eq!(client.request("EXISTS k"), ":0|", "{write} at {node}");
         }
         let mut memcached = cluster.client(node, ListenerKind::Memcached);
         assert_eq!(memcached.memcached("get k|delete k|set k 5 0 1|v|"), "END|NOT_FOUND|STORED|");
         assert_eq!(memcached.memcached("mg k v|md k|ms k 1|v|"), "EN|NF|HD|");
-        assert_eq!(client.ask("EXISTS k"), ":0|");
+        assert_eq!(client.request("EXISTS k"), ":0|");
     }
 }
 

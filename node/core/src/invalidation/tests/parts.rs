@@ -37,8 +37,8 @@ fn a_page_ends_with_any_tag_of_any_part() {
         play(&mut client, &transcript);
         // Requests of one shape in a row, and in a transaction.
         let pipeline = format!("SET {page} a TAGS 1 t\r\nSET {page} a TAGSOF 1 {product}\r\nTAG HAS {page} p42");
-        assert_eq!(client.ask(&pipeline), "+OK|+OK|:1|");
-        assert!(client.ask(&format!("MULTI\r\n{pipeline}\r\nEXEC")).ends_with("*3|+OK|+OK|:1|"));
+        assert_eq!(client.request(&pipeline), "+OK|+OK|:1|");
+        assert!(client.request(&format!("MULTI\r\n{pipeline}\r\nEXEC")).ends_with("*3|+OK|+OK|:1|"));
     }
 }
 
@@ -48,7 +48,7 @@ fn parts_are_keys_for_rights_slots_and_bounds() {
     let mut client = cluster.client(0, ListenerKind::Cluster);
     let tags = |from: usize| (from..from + 100).map(|tag| format!(" t{tag}")).collect::<String>();
     for (part, from) in [("a", 0), ("b", 28), ("c", 29)] {
-        assert_eq!(client.ask(&format!("SET {{p}}{part} v TAGS 100{}", tags(from))), "+OK|");
+        assert_eq!(client.request(&format!("SET {{p}}{part} v TAGS 100{}", tags(from))), "+OK|");
     }
     play(
         &mut client,
@@ -67,11 +67,11 @@ fn a_dump_is_as_old_as_the_look_at_its_key() {
     let (cluster, part) = (leased(3), key_of(2, 3, 0));
     let mut client = cluster.client(0, ListenerKind::Gateway);
     cluster.nodes[2].engine().marks().raise(100);
-    client.ask(&format!("SET {part} v TAGS 1 t"));
-    let dump = client.ask(&format!("TAG DUMP {part}")).split('|').nth(1).expect("a text").to_owned();
+    client.request(&format!("SET {part} v TAGS 1 t"));
+    let dump = client.request(&format!("TAG DUMP {part}")).split('|').nth(1).expect("a text").to_owned();
     // The first round of an invalidation by a node whose era is behind.
     assert_eq!(cluster.nodes[2].put_marks(&[MarkSubject::Tag(TagHash::of(b"t"))], 2, false), Ok(101));
-    assert_eq!(client.ask(&format!("TAG DUMP {part}")), "$-1|");
+    assert_eq!(client.request(&format!("TAG DUMP {part}")), "$-1|");
     play(&mut client, &format!("INVALIDATE TAG t => +OK\nSET page v TAGDUMP {dump} => $-1"));
 }
 

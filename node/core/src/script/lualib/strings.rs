@@ -83,8 +83,8 @@ fn find(lua: &Lua, host: &Rc<ScriptHost>, args: &MultiValue, is_find: bool) -> R
         from @ ..0 => text.len().saturating_sub(usize::try_from(from.unsigned_abs()).unwrap_or(usize::MAX)),
         from => usize::try_from(from - 1).unwrap_or(0).min(text.len()),
     };
-    let is_asked_plain = || args.get(3).is_some_and(|plain| !matches!(plain, Value::Nil | Value::Boolean(false)));
-    if is_find && (is_asked_plain() || is_plain(whole(&pattern))) {
+    let wants_plain = || args.get(3).is_some_and(|plain| !matches!(plain, Value::Nil | Value::Boolean(false)));
+    if is_find && (wants_plain() || is_plain(whole(&pattern))) {
         let found = memmem::find(&text[start..], &pattern).map(|at| start + at);
         let place = found.map(|at| [at + 1, at + pattern.len()].map(|place| Value::Number(place as f64)));
         return Ok(place.map_or_else(|| MultiValue::from_vec(vec![Value::Nil]), |place| place.into_iter().collect()));

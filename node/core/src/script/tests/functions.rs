@@ -39,9 +39,9 @@ fn what_one_node_loads_all_call() {
         let mut there = cluster.client(owner, ListenerKind::Cluster);
         assert_eq!(there.call(&["FCALL", "get", "1", &key, "a"]).replace("\r\n", "|"), read);
     }
-    assert_eq!(other.ask("FUNCTION DELETE lib"), "+OK|");
-    assert_eq!(first.ask("FCALL get 0"), "-ERR Function not found|");
-    assert_eq!(first.ask("FUNCTION DELETE lib"), "-ERR Library not found|");
+    assert_eq!(other.request("FUNCTION DELETE lib"), "+OK|");
+    assert_eq!(first.request("FCALL get 0"), "-ERR Function not found|");
+    assert_eq!(first.request("FUNCTION DELETE lib"), "-ERR Library not found|");
 }
 
 #[test]
@@ -55,14 +55,14 @@ fn what_a_cluster_client_says_to_every_node_counts_once() {
         }
         for client in &mut clients {
             assert_eq!(load(client, &one), "-ERR Library 'one' already exists|", "a second time at the same node");
-            assert_eq!(client.ask("FCALL f 0"), "$3|one|");
+            assert_eq!(client.request("FCALL f 0"), "$3|one|");
         }
         assert_eq!(load(&mut clients[1], &one.replace("'one'", "'other'")), "-ERR Library 'one' already exists|");
         for client in &mut clients {
-            assert_eq!(client.ask("FUNCTION DELETE one"), "+OK|");
+            assert_eq!(client.request("FUNCTION DELETE one"), "+OK|");
         }
         for client in &mut clients {
-            assert_eq!(client.ask("FUNCTION DELETE one"), "-ERR Library not found|");
+            assert_eq!(client.request("FUNCTION DELETE one"), "-ERR Library not found|");
         }
     }
     // Dumped, flushed and restored everywhere.
@@ -70,9 +70,9 @@ fn what_a_cluster_client_says_to_every_node_counts_once() {
     let dump = clients[0].send(b"*2\r\n$8\r\nFUNCTION\r\n$4\r\nDUMP\r\n");
     let dump = &dump[dump.iter().position(|byte| *byte == b'\n').expect("a bulk") + 1..dump.len() - 2];
     for client in &mut clients {
-        assert_eq!(client.ask("FUNCTION FLUSH"), "+OK|");
+        assert_eq!(client.request("FUNCTION FLUSH"), "+OK|");
     }
-    assert_eq!(clients[2].ask("FUNCTION DELETE one"), "-ERR Library not found|", "they were flushed there, too");
+    assert_eq!(clients[2].request("FUNCTION DELETE one"), "-ERR Library not found|", "they were flushed there, too");
     let mut restore = b"*3\r\n$8\r\nFUNCTION\r\n$7\r\nRESTORE\r\n$".to_vec();
     restore.extend_from_slice(format!("{}\r\n", dump.len()).as_bytes());
     restore.extend_from_slice(dump);
@@ -84,7 +84,7 @@ fn what_a_cluster_client_says_to_every_node_counts_once() {
         clients[0].send(&restore).starts_with(b"-ERR Library one already exists")
             || clients[0].send(&restore).starts_with(b"-ERR Library 'one' already exists")
     );
-    assert_eq!(clients[1].ask("FCALL f 0"), "$3|one|");
+    assert_eq!(clients[1].request("FCALL f 0"), "$3|one|");
 }
 
 #[test]
@@ -116,12 +116,12 @@ fn a_library_that_is_replaced_is_another_one_at_once() {
     let cluster = Cluster::new(2);
     let (mut first, mut other) = (cluster.client(0, ListenerKind::Gateway), cluster.client(1, ListenerKind::Gateway));
     load(&mut first, &library("one", "f"));
-    assert_eq!(other.ask("FCALL f 0"), "$3|one|");
+    assert_eq!(other.request("FCALL f 0"), "$3|one|");
     assert_eq!(load(&mut other, &library("one", "f")), "-ERR Library 'one' already exists|");
     assert_eq!(load(&mut other, &library("two", "F")), "-ERR Function F already exists|");
     let new = library("one", "f").replace("return 'one'", "return 'new'");
     assert_eq!(first.call(&["FUNCTION", "LOAD", "REPLACE", &new]), "$3\r\none\r\n");
-    assert_eq!((first.ask("FCALL f 0"), other.ask("FCALL f 0")), ("$3|new|".into(), "$3|new|".into()));
+    assert_eq!((first.request("FCALL f 0"), other.request("FCALL f 0")), ("$3|new|".into(), "$3|new|".into()));
     // The same again changes nothing, and is no error.
     assert_eq!(other.call(&["FUNCTION", "LOAD", "REPLACE", &new]), "$3\r\none\r\n");
 }
@@ -150,7 +150,7 @@ fn functions_fail_as_those_of_redis() {
         ("FUNCTION RESTORE x", "-ERR DUMP payload version or checksum are wrong|"),
         ("FUNCTION KILL", "-NOTBUSY No scripts in execution right now.|"),
     ] {
-        assert_eq!(client.ask(line), reply, "{line}");
+        assert_eq!(client.request(line), reply, "{line}");
     }
 }
 
@@ -186,10 +186,10 @@ fn code_that_is_no_library_is_refused_before_anything_is_agreed_on() {
     ] {
         assert_eq!(load(&mut client, code), format!("-ERR {why}|"), "{code}");
     }
-    assert_eq!(client.ask("FUNCTION LIST"), "*0|");
+    assert_eq!(client.request("FUNCTION LIST"), "*0|");
     let late = "#!lua name=a\nredis.register_function('f', function() return redis.register_function('g', 1) end)";
     load(&mut client, late);
-    assert!(client.ask("FCALL f 0").contains("attempt to call field 'register_function' (a nil value)"));
+    assert!(client.request("FCALL f 0").contains("attempt to call field 'register_function' (a nil value)"));
 }
 
 #[test]
@@ -200,10 +200,10 @@ fn what_is_told_of_libraries_and_dumped_is_all_of_them() {
     let named = "redis.register_function{function_name='f', callback=function() return 1 end, flags={'no-writes'}}";
     load(&mut first, &format!("#!lua name=a\n{named}"));
     let listed = "*6|$12|library_name|$1|a|$6|engine|$3|LUA|$9|functions|*1|*6|$4|name|$1|f|$11|description|$-1|$5|flags|*1|+no-writes|";
-    assert_eq!(other.ask("FUNCTION LIST LIBRARYNAME A*"), format!("*1|{listed}"));
-    assert!(other.ask("FUNCTION LIST WITHCODE").contains("|$12|library_code|$"));
+    assert_eq!(other.request("FUNCTION LIST LIBRARYNAME A*"), format!("*1|{listed}"));
+    assert!(other.request("FUNCTION LIST WITHCODE").contains("|$12|library_code|$"));
     let stats = "*4|$14|running_script|$-1|$7|engines|*2|$3|LUA|*4|$15|libraries_count|:2|$15|functions_count|:2|";
-    assert_eq!(other.ask("FUNCTION STATS"), stats);
+    assert_eq!(other.request("FUNCTION STATS"), stats);
     let info = other.say("INFO memory");
     assert!(info.contains("number_of_functions:2\r\nnumber_of_libraries:2\r\n"), "{info}");
 
@@ -221,13 +221,16 @@ fn what_is_told_of_libraries_and_dumped_is_all_of_them() {
     assert_eq!(restore(&mut other, "APPEND"), "-ERR Library a already exists|");
     let wrong = "-ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.|";
     assert_eq!(restore(&mut other, "AGAIN"), wrong);
-    assert_eq!(first.ask("FUNCTION FLUSH ASYNC"), "+OK|");
-    assert_eq!(other.ask("FUNCTION LIST"), "*0|");
+    assert_eq!(first.request("FUNCTION FLUSH ASYNC"), "+OK|");
+    assert_eq!(other.request("FUNCTION LIST"), "*0|");
     load(&mut first, &library("c", "h"));
     assert_eq!(restore(&mut other, "REPLACE"), "+OK|");
-    assert_eq!((first.ask("FCALL f 0"), first.ask("FCALL h 0")), (":1|".into(), "$1|c|".into()));
+    assert_eq!((first.request("FCALL f 0"), first.request("FCALL h 0")), (":1|".into(), "$1|c|".into()));
     assert_eq!(restore(&mut other, "FLUSH"), "+OK|");
-    assert_eq!((first.ask("FCALL g 0"), first.ask("FCALL h 0")), ("$1|b|".into(), "-ERR Function not found|".into()));
+    assert_eq!(
+        (first.request("FCALL g 0"), first.request("FCALL h 0")),
+        ("$1|b|".into(), "-ERR Function not found|".into())
+    );
 }
 
 #[test]
@@ -238,16 +241,16 @@ fn transactions_call_functions_and_change_libraries() {
     client.say("MULTI");
     client.say("FCALL set 1 {a} 5");
     client.say("INCR {a}");
-    assert_eq!(client.ask("EXEC"), "*2|+OK|:6|");
+    assert_eq!(client.request("EXEC"), "*2|+OK|:6|");
     client.say("MULTI");
     client.say("FUNCTION FLUSH");
-    assert_eq!(client.ask("EXEC"), "*1|+OK|");
-    assert_eq!(client.ask("FUNCTION LIST"), "*0|");
+    assert_eq!(client.request("EXEC"), "*1|+OK|");
+    assert_eq!(client.request("FUNCTION LIST"), "*0|");
     load(&mut client, LIBRARY);
     let refused = "-ERR This Redis command is not allowed from script";
     assert!(client.call(&["EVAL", "return redis.call('function', 'flush')", "0"]).starts_with(refused));
     assert!(client.call(&["EVAL", "return redis.call('fcall', 'get', 0)", "0"]).starts_with(refused));
-    assert!(client.ask("FUNCTION STATS").ends_with("|functions_count|:5|"));
+    assert!(client.request("FUNCTION STATS").ends_with("|functions_count|:5|"));
 }
 
 /// The job of a request that nobody has run yet.
@@ -277,16 +280,16 @@ fn a_function_that_runs_long_is_told_of_and_killed_as_one() {
     taken.set_function("endless");
     pass(Duration::from_secs(6));
     node.scripts().sweep(node.now());
-    assert_eq!(two.ask("GET k"), format!("-{BUSY_WITH_FUNCTION}|"));
-    assert_eq!(two.ask("SCRIPT KILL"), format!("-{BUSY_WITH_FUNCTION}|"));
-    let stats = two.ask("FUNCTION STATS");
+    assert_eq!(two.request("GET k"), format!("-{BUSY_WITH_FUNCTION}|"));
+    assert_eq!(two.request("SCRIPT KILL"), format!("-{BUSY_WITH_FUNCTION}|"));
+    let stats = two.request("FUNCTION STATS");
     let running = "running_script|*6|$4|name|$7|endless|$7|command|*4|$5|FCALL|$7|endless|$1|1|$1|k|$11|duration_ms|:6";
     assert!(stats.contains(running), "{stats}");
-    assert_eq!(two.ask("FUNCTION KILL"), "+OK|");
+    assert_eq!(two.request("FUNCTION KILL"), "+OK|");
     assert_eq!(taken.end(), AbortReason::Killed);
     node.scripts().end(0);
     node.scripts().finish(&taken);
-    assert_eq!(two.ask("GET k"), "$-1|");
+    assert_eq!(two.request("GET k"), "$-1|");
 }
 
 #[test]

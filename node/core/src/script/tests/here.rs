@@ -133,7 +133,7 @@ fn no_time_passes_for_what_a_script_calls() {
     let script = "redis.call('set', KEYS[1], 'v', 'px', 1000) redis.log(redis.LOG_WARNING, 'slow') return redis.call('get', KEYS[1])";
     let job = job_of(&cluster, &["EVAL", script, "1", "k"]);
     assert_eq!(run_on_a_thread(&cluster, &job), "$1\r\nv\r\n");
-    assert_eq!(cluster.client(0, ListenerKind::Gateway).ask("GET k"), "$-1|");
+    assert_eq!(cluster.client(0, ListenerKind::Gateway).request("GET k"), "$-1|");
 }
 
 thread_local! {

@@ -82,7 +82,7 @@ fn a_script_without_keys_follows_its_pinned_database() {
     assert_eq!(cluster.nodes[owner].engine().count(inside), 0, "nothing is written where nobody looks");
     assert_eq!(cluster.nodes[next].engine().count(inside), 2);
     // A node that is asked for it by one that does not know yet says so.
-    let ask = |database| {
+    let request = |database| {
         let header = DataHeader::new(database, 2);
         let request = encoded(&["EVAL", "return redis.call('incr', 'k')", "0"]);
         let node = &cluster.nodes[owner];
@@ -99,13 +99,13 @@ fn a_script_without_keys_follows_its_pinned_database() {
             Served::Now(status) => status,
         }
     };
-    assert_eq!(ask(inside), DataStatus::NotOwner);
-    assert_eq!(ask(3), DataStatus::NotOwner, "as it was called before it was pinned");
+    assert_eq!(request(inside), DataStatus::NotOwner);
+    assert_eq!(request(3), DataStatus::NotOwner, "as it was called before it was pinned");
     // In a transaction, from a node that has it not.
     client.call(&["MULTI"]);
     client.call(&["EVAL", "return redis.call('incr', 'k')", "0"]);
     client.call(&["DBSIZE"]);
-    assert_eq!(client.ask("EXEC"), "*2|:2|:2|");
+    assert_eq!(client.request("EXEC"), "*2|:2|:2|");
 }
 
 #[test]

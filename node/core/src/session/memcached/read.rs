@@ -56,13 +56,13 @@ pub(super) fn next<'a>(input: &'a [u8], searched: &mut usize) -> NextInInput<'a>
     }
     let from = std::mem::take(searched).min(input.len());
     let end = input[from..].iter().position(|byte| *byte == b'\n').map(|at| from + at);
-    let asks = asks_for_values(input);
-    let bytes_max = if asks { RETRIEVAL_BYTES_MAX } else { LINE_BYTES_MAX };
+    let is_retrieval = is_retrieval_command(input);
+    let bytes_max = if is_retrieval { RETRIEVAL_BYTES_MAX } else { LINE_BYTES_MAX };
     if end.unwrap_or(input.len()) >= bytes_max {
         return NextInInput::Closed(b"CLIENT_ERROR line too long\r\n".to_vec());
     }
     let Some(end) = end else {
-        if !asks && input.len() > UNFINISHED_BYTES_MAX {
+        if !is_retrieval && input.len() > UNFINISHED_BYTES_MAX {
             return NextInInput::Closed(Vec::new());
         }
         *searched = input.len();
@@ -101,7 +101,7 @@ pub(super) fn next<'a>(input: &'a [u8], searched: &mut usize) -> NextInInput<'a>
     NextInInput::Request(MemcachedRequest { words, data: Some(&input[at..at + length]), excess: 0 }, whole)
 }
 
-fn asks_for_values(input: &[u8]) -> bool {
+fn is_retrieval_command(input: &[u8]) -> bool {
     let line = input.trim_ascii_start();
     [&b"get "[..], b"gets ", b"gat ", b"gats "].iter().any(|verb| line.starts_with(verb))
 }

@@ -76,5 +76,5 @@ fn what_is_asked_again_is_not_overtaken() {
     assert!(fanouts.is_empty(), "{fanouts:?}");
     cluster.finish(&node, again, &mut Vec::new());
     client.send(left.as_bytes());
-    assert_eq!(client.ask(&format!("GET {key}")), "$1|2|");
+    assert_eq!(client.request(&format!("GET {key}")), "$1|2|");
 }

@@ -54,7 +54,7 @@ fn a_row_of_requests_is_answered_and_counted_as_each_of_them_alone() {
 fn each_request_of_a_row_is_held_against_the_rights_of_its_user() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.ask("ACL SETUSER ana on nopass +get +set ~app:* %R~ro:* %W~wo:* (+incr ~n:*)\r\nAUTH ana x");
+    client.request("ACL SETUSER ana on nopass +get +set ~app:* %R~ro:* %W~wo:* (+incr ~n:*)\r\nAUTH ana x");
     let denied = "-NOPERM No permissions to access a key|";
     for (row, replies) in [
         ("SET app:1 v|SET apx v|SET ro:1 v|SET wo:1 v|SET wo:1 v GET|SET n:1 v", "+OK|!!+OK|!!"),
@@ -62,6 +62,6 @@ fn each_request_of_a_row_is_held_against_the_rights_of_its_user() {
         ("INCR n:1|INCR app:3|INCR n:1", ":1|!:2|"),
         ("STRLEN app:1", "-NOPERM User ana has no permissions to run the 'strlen' command|"),
     ] {
-        assert_eq!(client.ask(&row.replace('|', "\r\n")), replies.replace('!', denied), "{row}");
+        assert_eq!(client.request(&row.replace('|', "\r\n")), replies.replace('!', denied), "{row}");
     }
 }

@@ -55,9 +55,9 @@ fn a_request_that_subscribers_may_not_send_has_the_transaction_fail() {
     client.say("MULTI");
     client.say("SUBSCRIBE c");
     client.say("EXEC");
-    assert!(client.ask("EXEC").starts_with("-ERR Can't execute 'exec'"));
+    assert!(client.request("EXEC").starts_with("-ERR Can't execute 'exec'"));
     client.say("UNSUBSCRIBE c");
-    assert_eq!(client.ask("PING"), "+PONG|");
+    assert_eq!(client.request("PING"), "+PONG|");
 }
 
 #[test]

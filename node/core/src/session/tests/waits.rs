@@ -75,7 +75,7 @@ fn what_ran_long_at_another_node_is_told_from_what_only_waited() {
     let node = &cluster.nodes[0];
     let key = key_of(1, 2, 0);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    let mut ask = |times: Option<ServedTimes>| {
+    let mut request = |times: Option<ServedTimes>| {
         let mut out = Vec::new();
         let advance = client.session.advance(node, format!("GET {key}\r\n").as_bytes(), &mut out);
         let Step::Forward(mut fanout) = advance.step else { panic!("{:?}", advance.step) };
@@ -83,8 +83,8 @@ fn what_ran_long_at_another_node_is_told_from_what_only_waited() {
         times.into_iter().for_each(|times| fanout.served_in(times));
         fanout.finish(node, vec![Ok(b"$-1\r\n".to_vec())], &mut out);
     };
-    ask(None);
-    ask(Some(ServedTimes { run_us: 20_000, ..ServedTimes::default() }));
+    request(None);
+    request(Some(ServedTimes { run_us: 20_000, ..ServedTimes::default() }));
     assert_eq!(waited(node, "get"), (2, ms(60)));
     let stages = |which| slow(node, which).iter().filter_map(|found| found.stages).collect::<Vec<_>>();
     assert_eq!(stages(StoodOut::Waited), [StageTimes { node_us: 30_000, ..StageTimes::default() }]);

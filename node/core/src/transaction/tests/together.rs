@@ -5,11 +5,11 @@ use crate::tests::fixture::{self, Caller, Cluster, key_of};
 use dcache_protocol::NodeState;
 
 fn exec(client: &mut Caller<'_>, requests: &[&str]) -> String {
-    assert_eq!(client.ask("MULTI"), "+OK|");
+    assert_eq!(client.request("MULTI"), "+OK|");
     for request in requests {
-        assert_eq!(client.ask(request), "+QUEUED|", "{request}");
+        assert_eq!(client.request(request), "+QUEUED|", "{request}");
     }
-    client.ask("EXEC")
+    client.request("EXEC")
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn requests_without_keys_take_no_transaction_apart() {
             ("PUBSUB NUMPAT", ":0"),
         ] {
             client.say("FLUSHALL");
-            assert_eq!(client.ask(&format!("WATCH {key}")), "+OK|");
+            assert_eq!(client.request(&format!("WATCH {key}")), "+OK|");
             let reply = exec(&mut client, &[&format!("SET {key} 1"), request, &format!("INCR {key}")]);
             assert_eq!(reply, format!("*3|+OK|{answer}|:2|"), "{request} at node {owner}");
             client.say(&format!("WATCH {key}"));
@@ -55,8 +55,8 @@ fn what_is_for_all_nodes_has_its_place_among_the_others() {
         (0..3).for_each(|node| drop(client.say(&format!("SET {} old", key_of(node, 3, 1)))));
         let reply = exec(&mut client, &["DBSIZE", "FLUSHALL", &format!("SET {key} new"), "ECHO x"]);
         assert_eq!(reply, "*4|:3|+OK|+OK|$1|x|", "node {owner}");
-        assert_eq!(client.ask(&format!("GET {key}")), "$3|new|", "what was written behind the flush stays");
-        assert_eq!(client.ask("DBSIZE"), ":1|");
+        assert_eq!(client.request(&format!("GET {key}")), "$3|new|", "what was written behind the flush stays");
+        assert_eq!(client.request("DBSIZE"), ":1|");
         client.say("FLUSHALL");
     }
 }
@@ -87,16 +87,16 @@ fn select_holds_from_its_place_on() {
         let mut client = cluster.client(0, ListenerKind::Gateway);
         client.say(&format!("SET {key} zero"));
         assert_eq!(exec(&mut client, &["SELECT 3", &format!("SET {key} three"), "ECHO x"]), "*3|+OK|+OK|$1|x|");
-        assert_eq!(client.ask(&format!("GET {key}")), "$5|three|");
+        assert_eq!(client.request(&format!("GET {key}")), "$5|three|");
         let reply = exec(&mut client, &["EVAL 'return 1' 0", "SELECT 0", &format!("GET {key}")]);
         assert_eq!(reply, "*3|:1|+OK|$4|zero|");
-        assert_eq!(client.ask(&format!("GET {key}")), "$4|zero|", "the client is there, too");
+        assert_eq!(client.request(&format!("GET {key}")), "$4|zero|", "the client is there, too");
     }
     let (mut client, mut other) = (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
     let key = key_of(0, 2, 1);
     client.say(&format!("WATCH {key}"));
     client.say("SELECT 1");
-    assert_eq!(client.ask(&format!("WATCH {key}")), "+OK|", "keys of two databases");
+    assert_eq!(client.request(&format!("WATCH {key}")), "+OK|", "keys of two databases");
     other.say(&format!("SET {key} 1"));
     assert_eq!(exec(&mut client, &["PING"]), "*-1|");
 }
@@ -119,8 +119,8 @@ fn without_memory_left_nothing_runs_wherever_the_keys_are() {
             }
             operator.say("CONFIG SET maxmemory 1 maxmemory-policy noeviction");
             let refused = format!("-EXECABORT Transaction discarded because of: {oom}|");
-            assert_eq!(client.ask("EXEC"), refused, "node {owner}, with a script: {script}");
-            assert_eq!(client.ask(&format!("GET {key}")), "$1|v|");
+            assert_eq!(client.request("EXEC"), refused, "node {owner}, with a script: {script}");
+            assert_eq!(client.request(&format!("GET {key}")), "$1|v|");
             operator.say("CONFIG SET maxmemory 0");
         }
     }
@@ -141,7 +141,7 @@ fn multi_asks_the_memory_of_the_node_that_has_the_key() {
     }
     assert_eq!(exec(&mut client, &[&format!("SET {there} 1")]), "*1|+OK|");
     client.say("MULTI");
-    assert!(client.ask(&format!("SET {here} 1")).starts_with("-OOM"));
+    assert!(client.request(&format!("SET {here} 1")).starts_with("-OOM"));
 }
 
 #[test]
@@ -197,10 +197,10 @@ fn a_slot_that_nobody_serves_refuses_all_of_it() {
         client.say(&format!("SET {written} 1"));
         client.say(&format!("SET {lost} 1"));
         cluster.publish(&metadata);
-        assert_eq!(client.ask("EXEC"), "-CLUSTERDOWN Hash slot not served: node n2 is down|");
-        assert_eq!(client.ask("EXEC"), "-ERR EXEC without MULTI|");
+        assert_eq!(client.request("EXEC"), "-CLUSTERDOWN Hash slot not served: node n2 is down|");
+        assert_eq!(client.request("EXEC"), "-ERR EXEC without MULTI|");
     }
-    assert_eq!(cluster.client(0, ListenerKind::Gateway).ask(&format!("EXISTS {here}")), ":0|", "nothing ran");
+    assert_eq!(cluster.client(0, ListenerKind::Gateway).request(&format!("EXISTS {here}")), ":0|", "nothing ran");
 }
 
 #[test]
@@ -211,9 +211,9 @@ fn a_script_without_keys_is_of_its_own_database() {
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let script = format!("EVAL \"return redis.call('SET', '{other}', 1)\" 0");
         assert_eq!(exec(&mut client, &[&script, "SELECT 3", &format!("SET {key} 1")]), "*3|+OK|+OK|+OK|");
-        assert_eq!(client.ask(&format!("EXISTS {other}")), ":0|");
+        assert_eq!(client.request(&format!("EXISTS {other}")), ":0|");
         client.say("SELECT 0");
-        assert_eq!(client.ask(&format!("EXISTS {other}")), ":1|", "node {owner}");
+        assert_eq!(client.request(&format!("EXISTS {other}")), ":1|", "node {owner}");
     }
 }
 

@@ -59,7 +59,7 @@ impl LoadedSnapshot {
     }
 
     /// Replies to requests of one database, in their order.
-    pub fn ask(&mut self, database: u16, requests: &[Vec<Vec<u8>>]) -> Vec<Value> {
+    pub fn request(&mut self, database: u16, requests: &[Vec<Vec<u8>>]) -> Vec<Value> {
         let mut input = Vec::new();
         encode_request(&[&b"SELECT"[..], database.to_string().as_bytes()], &mut input);
         requests.iter().for_each(|request| encode_request(request, &mut input));

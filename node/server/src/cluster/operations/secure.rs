@@ -156,14 +156,14 @@ async fn hand_over_key(
     id: NodeId,
 ) -> Result<(), String> {
     let others = metadata.nodes.values().filter(|node| node.id != cluster.shared.id);
-    let asked = others.map(|node| async move {
+    let calls = others.map(|node| async move {
         match hand_over_to(cluster, node.id, key, id).await {
             true => None,
             false if node.state == NodeState::Down => Some(format!("{} (down)", node.name)),
             false => Some(node.name.clone()),
         }
     });
-    let lacking: Vec<String> = join_all(asked).await.into_iter().flatten().collect();
+    let lacking: Vec<String> = join_all(calls).await.into_iter().flatten().collect();
     match lacking.is_empty() {
         true => cluster.follow_links(metadata),
         false => Err(format!("no certificate yet: {}", lacking.join(", "))),
@@ -194,11 +194,11 @@ async fn all_reports(
     metadata: &Metadata,
     left: impl Fn(&LinkFigures) -> Option<String>,
 ) -> Result<(), String> {
-    let asked = metadata.nodes.values().map(|node| async move { (node, cluster.report_of(node).await) });
+    let calls = metadata.nodes.values().map(|node| async move { (node, cluster.report_of(node).await) });
     let describe = |(node, report): (&NodeRecord, Result<NodeReport, String>)| {
         let left = report.map_or_else(|_| Some("does not answer".into()), |report| left(&report.links));
         left.map(|left| format!("{} {left}", node.name))
     };
-    let left: Vec<String> = join_all(asked).await.into_iter().filter_map(describe).collect();
+    let left: Vec<String> = join_all(calls).await.into_iter().filter_map(describe).collect();
     if left.is_empty() { Ok(()) } else { Err(left.join(", ")) }
 }

@@ -32,7 +32,7 @@ impl Cluster {
             Answer::Log(lines) => Some(lines),
             _ => None,
         };
-        let (nodes, missing) = self.ask_named(node, Call::Log(query), extract).await?;
+        let (nodes, missing) = self.query_named(node, Call::Log(query), extract).await?;
         let of_node = |(node, lines): (String, Vec<LogLine>)| {
             lines.into_iter().map(move |line| LogLine { node: node.clone(), ..line })
         };
@@ -53,7 +53,7 @@ impl Cluster {
             Answer::LogFilter(filter) => Some(filter),
             _ => None,
         };
-        let (nodes, missing) = self.ask_named(node, Call::LogFilter { change }, extract).await?;
+        let (nodes, missing) = self.query_named(node, Call::LogFilter { change }, extract).await?;
         let mut items: Vec<LogFilter> = nodes.into_iter().map(|(node, filter)| LogFilter { node, ..filter }).collect();
         items.cold_sort_by(|one, other| one.node.cmp(&other.node));
         Ok(LogFilters { items, missing })

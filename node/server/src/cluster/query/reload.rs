@@ -20,7 +20,7 @@ impl Cluster {
             Answer::Reloading { has_files } => Some(has_files),
             _ => None,
         };
-        let (nodes, missing) = self.ask_named(node, Call::Reload, extract).await?;
+        let (nodes, missing) = self.query_named(node, Call::Reload, extract).await?;
         let mut items: Vec<Reload> = nodes.into_iter().map(|(node, has_files)| Reload { node, has_files }).collect();
         items.cold_sort_by(|one, other| one.node.cmp(&other.node));
         Ok(Reloads { items, missing })

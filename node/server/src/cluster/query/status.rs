@@ -68,8 +68,8 @@ impl Cluster {
         let metadata = self.metadata();
         let lead = self.lead();
         let mut nodes = Vec::new();
-        let asked = metadata.nodes.values().map(|node| async move { (node, self.report_of(node).await) });
-        for (node, report) in join_all(asked).await {
+        let calls = metadata.nodes.values().map(|node| async move { (node, self.report_of(node).await) });
+        for (node, report) in join_all(calls).await {
             let is_leader = lead.leader == Some(node.id);
             nodes.push(node_status(&metadata, node, report, is_leader, lead.voters.contains(&node.id)));
         }
@@ -138,7 +138,7 @@ impl Cluster {
     pub async fn partition_table(self: &Arc<Cluster>) -> PartitionTable {
         let metadata = self.metadata();
         let records: Vec<&NodeRecord> = metadata.nodes.values().collect();
-        let asked = records.iter().map(|node| async move {
+        let calls = records.iter().map(|node| async move {
             if node.id == self.shared.id {
                 return Some(self.own_partitions());
             }
@@ -148,7 +148,7 @@ impl Cluster {
                 _ => None,
             }
         });
-        let columns: Vec<Option<PartitionColumns>> = join_all(asked).await;
+        let columns: Vec<Option<PartitionColumns>> = join_all(calls).await;
         let index: BTreeMap<NodeId, usize> = records.iter().enumerate().map(|(i, node)| (node.id, i)).collect();
         let mut table = PartitionTable {
             epoch: metadata.epoch,
@@ -181,8 +181,8 @@ impl Cluster {
     pub async fn checkup(self: &Arc<Cluster>) -> Checkup {
         let question = Question { by: UsageBy::Keys, namespace: None, rows: KEYS_LOOKED_AT };
         let (hot, largest) = (self.usage(question), self.largest_keys(KEYS_LOOKED_AT, None));
-        let asked = join5(self.status(), self.partition_table(), hot, largest, self.misses());
-        let (status, partitions, hot, largest, misses) = asked.await;
+        let calls = join5(self.status(), self.partition_table(), hot, largest, self.misses());
+        let (status, partitions, hot, largest, misses) = calls.await;
         let evidence =
             Evidence { status: &status, partitions: &partitions, hot: &hot, largest: &largest, misses: &misses };
         let missing = status.nodes.iter().filter(|node| node.report.is_none()).map(|node| node.name.clone());
@@ -197,8 +197,8 @@ impl Cluster {
     /// `GET /v1/namespaces`: every namespace with its figures summed over the nodes that answered.
     pub async fn namespaces(self: &Arc<Cluster>) -> Vec<NamespaceStatus> {
         let metadata = self.metadata();
-        let asked = metadata.nodes.values().map(|node| async move { (node.name.clone(), self.report_of(node).await) });
-        let reports = join_all(asked).await;
+        let calls = metadata.nodes.values().map(|node| async move { (node.name.clone(), self.report_of(node).await) });
+        let reports = join_all(calls).await;
         let missing: Vec<String> = reports.iter().filter(|(_, r)| r.is_err()).map(|(name, _)| name.clone()).collect();
         let of = |name: &str| {
             let figures = reports.iter().flat_map(|(_, report)| report).flat_map(|report| &report.namespaces);

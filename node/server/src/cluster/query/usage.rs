@@ -46,20 +46,20 @@ impl Cluster {
         looking.await.unwrap_or_else(|error| Answer::Failed(crate::cluster::internal(error.to_string())))
     }
 
-    async fn ask_all<T>(self: &Arc<Cluster>, call: Call, extract: impl Fn(Answer) -> Option<T>) -> NodeAnswers<T> {
-        self.ask_those(|_| true, call, extract).await
+    async fn query_all<T>(self: &Arc<Cluster>, call: Call, extract: impl Fn(Answer) -> Option<T>) -> NodeAnswers<T> {
+        self.query_nodes(|_| true, call, extract).await
     }
 
     /// Asks one node, or all.
-    pub(crate) async fn ask_named<T>(
+    pub(crate) async fn query_named<T>(
         self: &Arc<Cluster>,
         node: Option<&str>,
         call: Call,
         extract: impl Fn(Answer) -> Option<T>,
     ) -> Result<NodeAnswers<T>, ApiError> {
         let metadata = self.metadata();
-        let is_asked = |record: &NodeRecord| node.is_none_or(|name| record.name == name);
-        if let (Some(name), false) = (node, metadata.nodes.values().any(is_asked)) {
+        let is_requested = |record: &NodeRecord| node.is_none_or(|name| record.name == name);
+        if let (Some(name), false) = (node, metadata.nodes.values().any(is_requested)) {
             return Err(ApiError {
                 code: ErrorCode::NotFound,
                 message: format!("no node named {name:?}"),
@@ -67,20 +67,20 @@ impl Cluster {
                 hints: vec!["see them all: dcache node list".into()],
             });
         }
-        Ok(self.ask_those(is_asked, call, extract).await)
+        Ok(self.query_nodes(is_requested, call, extract).await)
     }
 
-    pub(crate) async fn ask_those<T>(
+    pub(crate) async fn query_nodes<T>(
         self: &Arc<Cluster>,
-        is_asked: impl Fn(&NodeRecord) -> bool,
+        is_requested: impl Fn(&NodeRecord) -> bool,
         call: Call,
         extract: impl Fn(Answer) -> Option<T>,
     ) -> NodeAnswers<T> {
         let metadata = self.metadata();
-        let nodes = metadata.nodes.values().filter(|node| is_asked(node));
-        let asked = nodes.map(|node| async { (node.name.clone(), self.ask_one(node, &call).await) });
+        let nodes = metadata.nodes.values().filter(|node| is_requested(node));
+        let calls = nodes.map(|node| async { (node.name.clone(), self.query_one(node, &call).await) });
         let (mut answers, mut missing) = (Vec::new(), Vec::new());
-        for (name, answer) in join_all(asked).await {
+        for (name, answer) in join_all(calls).await {
             match answer.and_then(&extract) {
                 Some(answer) => answers.push((name, answer)),
                 None => missing.push(name),
@@ -90,7 +90,7 @@ impl Cluster {
         (answers, missing)
     }
 
-    async fn ask_one(self: &Arc<Cluster>, node: &NodeRecord, call: &Call) -> Option<Answer> {
+    async fn query_one(self: &Arc<Cluster>, node: &NodeRecord, call: &Call) -> Option<Answer> {
         if node.id == self.shared.id {
             return Some(self.answer(call.clone()).await);
         }
@@ -104,7 +104,7 @@ impl Cluster {
 
     /// `GET /v1/keys/hot`, `/v1/keys/groups`, `/v1/clients/traffic`.
     pub async fn usage(self: &Arc<Cluster>, question: Question) -> Usage {
-        let usage = self.ask_all(Call::Usage { by: question.by }, |answer| match answer {
+        let usage = self.query_all(Call::Usage { by: question.by }, |answer| match answer {
             Answer::Usage(usage) => Some(usage),
             _ => None,
         });
@@ -147,7 +147,7 @@ impl Cluster {
             Answer::Misses(misses) => Some(misses),
             _ => None,
         };
-        self.ask_all(Call::Misses, extract).await
+        self.query_all(Call::Misses, extract).await
     }
 
     /// `GET /v1/misses`.
@@ -162,7 +162,7 @@ impl Cluster {
             Answer::Errors(errors) => Some(errors),
             _ => None,
         };
-        let (nodes, missing) = self.ask_all(Call::Errors, extract).await;
+        let (nodes, missing) = self.query_all(Call::Errors, extract).await;
         errors::answer(unnamed(nodes), missing, most)
     }
 
@@ -172,7 +172,7 @@ impl Cluster {
             Answer::Traced(requests) => Some(requests),
             _ => None,
         };
-        let (nodes, missing) = self.ask_all(Call::Trace { id, filter }, extract).await;
+        let (nodes, missing) = self.query_all(Call::Trace { id, filter }, extract).await;
         let mut all = TracedRequests { missing, ..TracedRequests::default() };
         for (node, requests) in nodes {
             all.left_out += requests.left_out;
@@ -197,7 +197,7 @@ impl Cluster {
             Answer::SampledKeys(keys) => Some(keys),
             _ => None,
         };
-        self.ask_all(Call::SampledKeys, extract).await
+        self.query_all(Call::SampledKeys, extract).await
     }
 
     /// `GET /v1/keys/sample`.
@@ -212,7 +212,7 @@ impl Cluster {
             Answer::SlowLog(requests) => Some(requests),
             _ => None,
         };
-        let (nodes, missing) = self.ask_all(Call::SlowLog { which, count }, extract).await;
+        let (nodes, missing) = self.query_all(Call::SlowLog { which, count }, extract).await;
         let of_node = |(node, requests): (String, SlowRequests)| {
             requests.items.into_iter().map(move |request| SlowRequest { node: node.clone(), ..request })
         };
@@ -230,7 +230,7 @@ impl Cluster {
         };
         // Those of one namespace are among more of all.
         let of_each = if namespace.is_some() { LIMIT_MAX } else { count };
-        let (nodes, missing) = self.ask_all(Call::LargestKeys { count: of_each }, extract).await;
+        let (nodes, missing) = self.query_all(Call::LargestKeys { count: of_each }, extract).await;
         let mut largest = keys::largest(nodes, missing, count, namespace);
         self.hide(largest.items.iter_mut().map(|key| &mut key.name));
         largest

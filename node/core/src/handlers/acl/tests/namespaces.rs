@@ -28,7 +28,11 @@ fn keys_have_to_be_in_a_namespace_of_the_user() {
     let cluster = cluster(2);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
     set(&mut admin, "u on nopass ~* +@all namespace=carts,seven");
-    assert!(admin.ask("ACL GETUSER u").ends_with("|$10|namespaces|$11|carts,seven|"), "{}", admin.ask("ACL GETUSER u"));
+    assert!(
+        admin.request("ACL GETUSER u").ends_with("|$10|namespaces|$11|carts,seven|"),
+        "{}",
+        admin.request("ACL GETUSER u")
+    );
     for number in [0, 1] {
         let mut client = cluster.client(number, ListenerKind::Gateway);
         client.say("AUTH u x");
@@ -59,13 +63,13 @@ fn keys_have_to_be_in_a_namespace_of_the_user() {
             ("SELECT 0", "+OK|"),
             ("SORT_RO c:l BY w_*", "-ERR BY option of SORT denied due to insufficient ACL permissions.|"),
         ] {
-            assert_eq!(client.ask(line), reply, "{line}");
+            assert_eq!(client.request(line), reply, "{line}");
         }
         let refused = client.call(&["EVAL", "return redis.call('get', ARGV[1])", "1", &cart, "x"]);
         assert!(refused.starts_with("-ERR ACL failure in script: No permissions to access a key"), "{refused}");
     }
     set(&mut admin, "u allnamespaces");
-    assert!(!admin.ask("ACL LIST").contains("namespace"));
+    assert!(!admin.request("ACL LIST").contains("namespace"));
 }
 
 #[test]
@@ -79,29 +83,29 @@ fn a_whole_database_is_what_the_user_may_use_of_it() {
         let carts: Vec<String> = (0..nodes).map(|node| cart_of(node, nodes)).collect();
         let others: Vec<String> = (0..nodes).map(|node| key_of(node, nodes, 1)).collect();
         for key in carts.iter().chain(&others) {
-            assert_eq!(admin.ask(&format!("SET {key} 1")), "+OK|");
+            assert_eq!(admin.request(&format!("SET {key} 1")), "+OK|");
         }
         let mut client = cluster.client(nodes - 1, listener_kind);
         client.say("AUTH u x");
-        let count = |client: &mut Caller<'_>| client.ask("DBSIZE");
+        let count = |client: &mut Caller<'_>| client.request("DBSIZE");
         assert_eq!(count(&mut client), format!(":{nodes}|"));
-        let shown = client.ask("KEYS *");
+        let shown = client.request("KEYS *");
         assert!(
             carts.iter().all(|key| shown.contains(key)) && !others.iter().any(|key| shown.contains(key)),
             "{shown}"
         );
-        assert!((0..20).all(|_| client.ask("RANDOMKEY").contains("|c:{")));
+        assert!((0..20).all(|_| client.request("RANDOMKEY").contains("|c:{")));
         let in_script = client.call(&["EVAL", "return #redis.call('keys', '*')", "1", &carts[0]]);
         assert_eq!(in_script, format!(":{nodes}\r\n"));
         client.say("MULTI");
         client.say("DBSIZE");
-        assert_eq!(client.ask("EXEC"), format!("*1|:{nodes}|"));
+        assert_eq!(client.request("EXEC"), format!("*1|:{nodes}|"));
 
         let mut scans = |user: &str| {
             client.say(&format!("AUTH {user} x"));
             let (mut cursor, mut seen) = (String::from("0"), String::new());
             loop {
-                let page = client.ask(&format!("SCAN {cursor} COUNT 100"));
+                let page = client.request(&format!("SCAN {cursor} COUNT 100"));
                 cursor = page.split('|').nth(2).expect("a cursor").into();
                 seen += &page;
                 if cursor == "0" {
@@ -113,12 +117,12 @@ fn a_whole_database_is_what_the_user_may_use_of_it() {
         assert!(others.iter().chain(&carts).all(|key| scans("v").contains(key)));
 
         client.say("AUTH v x");
-        assert!(client.ask("FLUSHALL").starts_with("-NOPERM"));
-        assert_eq!(client.ask("FLUSHDB"), "+OK|");
+        assert!(client.request("FLUSHALL").starts_with("-NOPERM"));
+        assert_eq!(client.request("FLUSHDB"), "+OK|");
         assert_eq!((count(&mut client), count(&mut admin)), (":0|".into(), format!(":{nodes}|")));
-        admin.ask(&format!("SET {} 1", carts[0]));
+        admin.request(&format!("SET {} 1", carts[0]));
         client.say("AUTH u x");
-        assert_eq!(client.ask("FLUSHALL"), "+OK|");
+        assert_eq!(client.request("FLUSHALL"), "+OK|");
         assert_eq!(count(&mut admin), format!(":{nodes}|"), "what is not the user's stays");
     }
 }

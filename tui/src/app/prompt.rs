@@ -1,5 +1,5 @@
 //! Changes of the cluster: which one a key asks for, the question before it, and what came of it. Nothing is changed that was
-//! not shown and confirmed; a dashboard that only looks says how to do it elsewhere. The question is drawn by `tab/ask.rs`.
+//! not shown and confirmed; a dashboard that only looks says how to do it elsewhere. The question is drawn by `tab/prompt.rs`.
 
 use super::{App, Screen};
 use crate::change::{self, Accepted, ClusterChange, Notice};
@@ -13,7 +13,7 @@ use dcache_protocol::operation::{OperationState, OperationStatus, Plan};
 use ratatui::layout::Size;
 
 /// A smaller terminal has no room for the screens, nor for what would happen, so nothing is asked in it.
-const ASK_MIN: Size = Size { width: 60, height: 15 };
+const PROMPT_MIN_SIZE: Size = Size { width: 60, height: 15 };
 
 /// A change on its way: from what it would do to what came of it.
 #[derive(Clone, Debug, PartialEq)]
@@ -30,7 +30,7 @@ pub enum Stage {
     /// The cluster is asked what it would do.
     Planning,
     /// Waits for yes or no; on yes this goes out.
-    Asking(ApiCall),
+    Confirming(ApiCall),
     /// Confirmed, not answered yet.
     Doing,
     Done,
@@ -38,7 +38,7 @@ pub enum Stage {
 }
 
 impl App {
-    pub(super) fn ask(&mut self, action: Action) -> LoopEffect {
+    pub(super) fn begin_change(&mut self, action: Action) -> LoopEffect {
         let change = match self.wanted(action) {
             Ok(change) => change,
             Err(why) => return self.refuse(why),
@@ -47,13 +47,13 @@ impl App {
             let why = if self.protected { "this context is protected" } else { "--read-only" };
             return self.refuse(format!("only looking here, {why}; do it with: {}", change.command()));
         }
-        if self.is_too_small_to_ask() {
+        if self.is_too_small_to_prompt() {
             return self.refuse(format!("too small to ask here; do it with: {}", change.command()));
         }
         let notice = self.preview(&change);
         let call = match change.clone() {
             ClusterChange::Drain { node } => {
-                self.ask = Some(PendingChange { change, stage: Stage::Planning, notice, is_yes_marked: false });
+                self.prompt = Some(PendingChange { change, stage: Stage::Planning, notice, is_yes_marked: false });
                 return LoopEffect::Call(ApiCall::Plan { node });
             }
             ClusterChange::Failover { node } => ApiCall::Failover { node },
@@ -61,30 +61,31 @@ impl App {
             ClusterChange::Resume { id } => ApiCall::Resume { id },
             ClusterChange::Cancel { id } => ApiCall::Cancel { id },
         };
-        self.ask = Some(PendingChange { change, stage: Stage::Asking(call), notice, is_yes_marked: false });
+        self.prompt = Some(PendingChange { change, stage: Stage::Confirming(call), notice, is_yes_marked: false });
         LoopEffect::None
     }
 
     /// A key while a change is on its way.
-    pub(super) fn ask_key(&mut self, mut ask: PendingChange, key: KeyEvent) -> LoopEffect {
-        let is_enter = key.code == KeyCode::Enter && matches!(ask.stage, Stage::Asking(_));
-        let is_yes = matches!(key.code, KeyCode::Char('y' | 'Y')) || is_enter && ask.is_yes_marked;
-        let is_no = matches!(key.code, KeyCode::Esc | KeyCode::Char('n' | 'N' | 'q')) || is_enter && !ask.is_yes_marked;
+    pub(super) fn handle_prompt_key(&mut self, mut prompt: PendingChange, key: KeyEvent) -> LoopEffect {
+        let is_enter = key.code == KeyCode::Enter && matches!(prompt.stage, Stage::Confirming(_));
+        let is_yes = matches!(key.code, KeyCode::Char('y' | 'Y')) || is_enter && prompt.is_yes_marked;
+        let is_no =
+            matches!(key.code, KeyCode::Esc | KeyCode::Char('n' | 'N' | 'q')) || is_enter && !prompt.is_yes_marked;
         let is_turn = matches!(key.code, KeyCode::Left | KeyCode::Right | KeyCode::Tab | KeyCode::BackTab);
-        match ask.stage {
+        match prompt.stage {
             Stage::Done | Stage::Failed => return LoopEffect::None,
-            Stage::Asking(call) if is_yes && !self.is_too_small_to_ask() => {
-                ask.stage = Stage::Doing;
-                self.ask = Some(ask);
+            Stage::Confirming(call) if is_yes && !self.is_too_small_to_prompt() => {
+                prompt.stage = Stage::Doing;
+                self.prompt = Some(prompt);
                 return LoopEffect::Call(call);
             }
             Stage::Doing if is_no => {
-                self.notice = Some(format!("{}: what comes of it is said here", ask.change.name()));
+                self.notice = Some(format!("{}: what comes of it is said here", prompt.change.name()));
             }
             _ if is_no => {}
             _ => {
-                ask.is_yes_marked ^= is_turn;
-                self.ask = Some(ask);
+                prompt.is_yes_marked ^= is_turn;
+                self.prompt = Some(prompt);
             }
         }
         LoopEffect::None
@@ -101,20 +102,20 @@ impl App {
     }
 
     fn planned(&mut self, node: &str, result: Result<Box<Plan>, Vec<String>>) {
-        let is_awaited = |ask: &&mut PendingChange| {
-            ask.stage == Stage::Planning
-                && matches!(&ask.change, ClusterChange::Drain { node: awaited } if awaited == node)
+        let is_awaited = |prompt: &&mut PendingChange| {
+            prompt.stage == Stage::Planning
+                && matches!(&prompt.change, ClusterChange::Drain { node: awaited } if awaited == node)
         };
         // Whoever left meanwhile wants it no more.
-        let Some(ask) = self.ask.as_mut().filter(is_awaited) else { return };
+        let Some(prompt) = self.prompt.as_mut().filter(is_awaited) else { return };
         match result {
             Ok(plan) => {
-                ask.notice = change::plan_notice(&plan);
-                ask.stage = Stage::Asking(ApiCall::Drain { node: node.into(), plan });
+                prompt.notice = change::plan_notice(&plan);
+                prompt.stage = Stage::Confirming(ApiCall::Drain { node: node.into(), plan });
             }
             Err(why) => {
-                ask.notice = failure(why);
-                ask.stage = Stage::Failed;
+                prompt.notice = failure(why);
+                prompt.stage = Stage::Failed;
             }
         }
     }
@@ -134,13 +135,13 @@ impl App {
         {
             self.learn(*status);
         }
-        match &mut self.ask {
-            Some(ask) if ask.change == change && ask.stage == Stage::Doing && !begun => {
-                (ask.stage, ask.notice) = (stage, notice);
+        match &mut self.prompt {
+            Some(prompt) if prompt.change == change && prompt.stage == Stage::Doing && !begun => {
+                (prompt.stage, prompt.notice) = (stage, notice);
             }
-            Some(ask) if ask.change == change && ask.stage == Stage::Doing => {
+            Some(prompt) if prompt.change == change && prompt.stage == Stage::Doing => {
                 // From here on it is looked at where it goes on.
-                self.ask = None;
+                self.prompt = None;
                 self.show(Screen::Rebalance);
                 self.notice = first.map(|(_, text)| text);
             }
@@ -156,8 +157,8 @@ impl App {
         LoopEffect::None
     }
 
-    fn is_too_small_to_ask(&self) -> bool {
-        self.size.width < ASK_MIN.width || self.size.height < ASK_MIN.height
+    fn is_too_small_to_prompt(&self) -> bool {
+        self.size.width < PROMPT_MIN_SIZE.width || self.size.height < PROMPT_MIN_SIZE.height
     }
 
     /// The change a key asks for now, or why there is none.

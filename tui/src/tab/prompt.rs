@@ -12,13 +12,13 @@ use ratatui::widgets::{Clear, Paragraph};
 
 const WIDTH_MAX: u16 = 72;
 
-pub fn draw(app: &App, ask: &PendingChange, frame: &mut Frame<'_>, area: Rect) {
+pub fn draw(app: &App, prompt: &PendingChange, frame: &mut Frame<'_>, area: Rect) {
     let width = WIDTH_MAX.min(area.width.saturating_sub(2)).max(1);
     // Borders, and a cell at each side.
     let room = usize::from(width.saturating_sub(4)).max(1);
-    let below = below(ask, room);
+    let below = below(prompt, room);
     let mut lines: Vec<(Meaning, String)> = Vec::new();
-    for (meaning, text) in &above(app, ask) {
+    for (meaning, text) in &above(app, prompt) {
         let mark = match meaning {
             Meaning::Plain => String::new(),
             marked => format!("{} ", app.theme.mark(*marked)),
@@ -36,9 +36,9 @@ pub fn draw(app: &App, ask: &PendingChange, frame: &mut Frame<'_>, area: Rect) {
     let place = centre(area, width, height);
     let lines: Vec<Line<'_>> =
         lines.into_iter().map(|(meaning, text)| Line::styled(format!(" {text}"), app.theme.style(meaning))).collect();
-    let name = ask.change.name();
-    let title = match ask.stage {
-        Stage::Planning | Stage::Asking(_) => format!("{}?", capitalised(&name)),
+    let name = prompt.change.name();
+    let title = match prompt.stage {
+        Stage::Planning | Stage::Confirming(_) => format!("{}?", capitalised(&name)),
         Stage::Doing => format!("{} ...", capitalised(&name)),
         Stage::Done | Stage::Failed => capitalised(&name),
     };
@@ -46,47 +46,47 @@ pub fn draw(app: &App, ask: &PendingChange, frame: &mut Frame<'_>, area: Rect) {
     frame.render_widget(Paragraph::new(lines).block(app.theme.block(title)), place);
 }
 
-fn above(app: &App, ask: &PendingChange) -> Vec<(Meaning, String)> {
-    let mut lines = ask.notice.clone();
-    match ask.stage {
+fn above(app: &App, prompt: &PendingChange) -> Vec<(Meaning, String)> {
+    let mut lines = prompt.notice.clone();
+    match prompt.stage {
         Stage::Planning => lines.push((Meaning::Plain, "asking the cluster what that would do ...".into())),
         Stage::Doing => lines.push((Meaning::Plain, "asked; waiting for the answer ...".into())),
         // A plan is fresh, whatever the screen below shows.
-        Stage::Asking(crate::event::ApiCall::Drain { .. }) | Stage::Done | Stage::Failed => {}
-        Stage::Asking(_) if app.error.is_some() || app.paused || is_stale(app) => {
+        Stage::Confirming(crate::event::ApiCall::Drain { .. }) | Stage::Done | Stage::Failed => {}
+        Stage::Confirming(_) if app.error.is_some() || app.paused || is_stale(app) => {
             let text = format!("by figures that are {} s old", age(app).as_secs());
             lines.push((Meaning::Look, text));
         }
-        Stage::Asking(_) => {}
+        Stage::Confirming(_) => {}
     }
     lines
 }
 
-fn below(ask: &PendingChange, room: usize) -> Vec<(Meaning, String)> {
+fn below(prompt: &PendingChange, room: usize) -> Vec<(Meaning, String)> {
     let mut lines = vec![(Meaning::Plain, String::new())];
-    if !matches!(ask.stage, Stage::Done) {
-        let same = format!("same as: {}", ask.change.command());
+    if !matches!(prompt.stage, Stage::Done) {
+        let same = format!("same as: {}", prompt.change.command());
         lines.extend(wrap(&same, room, 2).into_iter().map(|line| (Meaning::Plain, line)));
     }
-    lines.push((Meaning::Selected, answers(ask)));
+    lines.push((Meaning::Selected, answers(prompt)));
     lines
 }
 
 /// The two answers, in brackets the one that enter takes; where nothing is asked, the keys.
-fn answers(ask: &PendingChange) -> String {
-    let name = capitalised(&ask.change.name());
-    match (&ask.stage, ask.is_yes_marked) {
-        (Stage::Asking(_), false) => format!("[ Leave it ]    {name}"),
-        (Stage::Asking(_), true) => format!("  Leave it    [ {name} ]"),
-        _ => keys(ask).into(),
+fn answers(prompt: &PendingChange) -> String {
+    let name = capitalised(&prompt.change.name());
+    match (&prompt.stage, prompt.is_yes_marked) {
+        (Stage::Confirming(_), false) => format!("[ Leave it ]    {name}"),
+        (Stage::Confirming(_), true) => format!("  Leave it    [ {name} ]"),
+        _ => keys(prompt).into(),
     }
 }
 
 /// The keys that mean something now.
-pub fn keys(ask: &PendingChange) -> &'static str {
-    match ask.stage {
+pub fn keys(prompt: &PendingChange) -> &'static str {
+    match prompt.stage {
         Stage::Planning => "n or esc leaves",
-        Stage::Asking(_) => "y does it  n or esc leaves  arrows and enter choose",
+        Stage::Confirming(_) => "y does it  n or esc leaves  arrows and enter choose",
         Stage::Doing => "esc leaves this box, not what was asked",
         Stage::Done | Stage::Failed => "any key closes",
     }
