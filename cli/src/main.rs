@@ -25,7 +25,7 @@ fn main() -> ExitCode {
 }
 
 fn run() -> Exit {
-    if complete::answer(help::tree) {
+    if complete::handle_request(help::tree) {
         return Exit::Ok;
     }
     bug::on_demand();

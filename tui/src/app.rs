@@ -264,7 +264,7 @@ impl App {
                 self.fetched(*fetched);
                 LoopEffect::None
             }
-            Event::Answered(answer) => self.answered(answer),
+            Event::Response(response) => self.on_response(response),
         }
     }
 
@@ -564,12 +564,12 @@ impl App {
             }
         }
         // Sums over other sets of nodes cannot be subtracted.
-        let set_changed = self.status.as_ref().is_some_and(|before| answering(before) != answering(status));
+        let set_changed = self.status.as_ref().is_some_and(|before| responding(before) != responding(status));
         if set_changed {
             self.cluster.restart();
         }
         // One sample a poll, so that all series share one time axis.
-        if answering(status).is_empty() {
+        if responding(status).is_empty() {
             self.cluster.gap();
         } else {
             self.cluster.push(at, sum, worst_p99, if limit == 0 { 0.0 } else { used as f64 / limit as f64 });
@@ -577,7 +577,7 @@ impl App {
     }
 }
 
-fn answering(status: &ClusterStatus) -> Vec<&str> {
+fn responding(status: &ClusterStatus) -> Vec<&str> {
     status.nodes.iter().filter(|node| node.report.is_some()).map(|node| node.name.as_str()).collect()
 }
 

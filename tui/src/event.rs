@@ -24,12 +24,12 @@ pub enum Event {
         unix_ms: u64,
     },
     Fetched(Box<PollResult>),
-    Answered(ApiAnswer),
+    Response(ApiResponse),
 }
 
 /// What the cluster answered to an [`ApiCall`]. A failure is lines to be read, the first of them what failed.
 #[derive(Clone, Debug)]
-pub enum ApiAnswer {
+pub enum ApiResponse {
     Planned { node: String, result: Result<Box<Plan>, Vec<String>> },
     Changed { change: ClusterChange, result: Result<Accepted, Vec<String>> },
 }
@@ -131,7 +131,7 @@ pub enum LoopEffect {
     FetchNow,
     /// So many seconds on in the recording, or back.
     Skip(i64),
-    /// Ask the cluster; the answer is an [`Event::Answered`].
+    /// Ask the cluster; the answer is an [`Event::Response`].
     Call(ApiCall),
     Suspend,
     Quit,
@@ -164,7 +164,7 @@ pub enum ApiCall {
 }
 
 impl ApiCall {
-    pub fn answer(self, result: Result<Accepted, Vec<String>>) -> ApiAnswer {
+    pub fn into_response(self, result: Result<Accepted, Vec<String>>) -> ApiResponse {
         let change = match self {
             ApiCall::Plan { node } | ApiCall::Drain { node, .. } => ClusterChange::Drain { node },
             ApiCall::Failover { node } => ClusterChange::Failover { node },
@@ -172,13 +172,13 @@ impl ApiCall {
             ApiCall::Resume { id } => ClusterChange::Resume { id },
             ApiCall::Cancel { id } => ClusterChange::Cancel { id },
         };
-        ApiAnswer::Changed { change, result }
+        ApiResponse::Changed { change, result }
     }
 
-    pub fn failed(self, why: Vec<String>) -> ApiAnswer {
+    pub fn failed(self, why: Vec<String>) -> ApiResponse {
         match self {
-            ApiCall::Plan { node } => ApiAnswer::Planned { node, result: Err(why) },
-            other => other.answer(Err(why)),
+            ApiCall::Plan { node } => ApiResponse::Planned { node, result: Err(why) },
+            other => other.into_response(Err(why)),
         }
     }
 }

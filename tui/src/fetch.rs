@@ -3,7 +3,7 @@
 //! waits for any of it; HTTP itself is the client's.
 
 use crate::change::Accepted;
-use crate::event::{ApiAnswer, ApiCall, KeyUsage, PollResult, Wants};
+use crate::event::{ApiCall, ApiResponse, KeyUsage, PollResult, Wants};
 use dcache_client::{Control, Error};
 use dcache_protocol::control::ErrorCode;
 use dcache_protocol::operation::{OperationKind, Pace, PlanRequest, StartRequest};
@@ -21,7 +21,7 @@ const KEYS_SHOWN: u16 = 60;
 /// One poll.
 pub async fn poll(control: Control, wants: Wants, opened: tokio::time::Instant) -> PollResult {
     let mut cluster = control.cluster().await;
-    let answered = tokio::time::Instant::now();
+    let responded_at = tokio::time::Instant::now();
     let partitions = match wants.partitions && cluster.is_ok() {
         true => Some(control.partitions().await.map_err(|error| error.to_string())),
         false => None,
@@ -39,7 +39,7 @@ pub async fn poll(control: Control, wants: Wants, opened: tokio::time::Instant) 
         true => Some(control.advice().await.map_err(|error| error.to_string())),
         false => None,
     };
-    if answered.elapsed() > STATUS_AGE_MAX {
+    if responded_at.elapsed() > STATUS_AGE_MAX {
         cluster = control.cluster().await;
     }
     let needs_login = cluster.as_ref().is_err_and(is_refusal);
@@ -63,16 +63,16 @@ fn is_refusal(error: &Error) -> bool {
 }
 
 /// Asks the cluster something, or has it change something.
-pub async fn call(control: Control, call: ApiCall) -> ApiAnswer {
+pub async fn call(control: Control, call: ApiCall) -> ApiResponse {
     let operation = match &call {
         ApiCall::Plan { node } => {
             let request = PlanRequest { nodes: vec![node.clone()], ..PlanRequest::of(OperationKind::Drain) };
             let result = control.plan(&request).await.map(Box::new).map_err(|error| error_lines(&error));
-            return ApiAnswer::Planned { node: node.clone(), result };
+            return ApiResponse::Planned { node: node.clone(), result };
         }
         ApiCall::Failover { node } => {
             let result = control.failover(node).await.map(Accepted::Failover).map_err(|error| error_lines(&error));
-            return call.answer(result);
+            return call.into_response(result);
         }
         ApiCall::Drain { plan, .. } => {
             let plan = plan.as_ref().clone();
@@ -83,7 +83,7 @@ pub async fn call(control: Control, call: ApiCall) -> ApiAnswer {
         ApiCall::Cancel { id } => control.cancel_operation(*id).await,
     };
     let result = operation.map(|status| Accepted::Operation(Box::new(status))).map_err(|error| error_lines(&error));
-    call.answer(result)
+    call.into_response(result)
 }
 
 /// What failed, why, what to do next; and whether it may have happened all the same.

@@ -32,7 +32,7 @@ use app::App;
 use crossterm::event::{Event as TerminalEvent, EventStream, KeyEventKind};
 use dcache_client::Control;
 use dcache_protocol::control::{ClusterStatus, PartitionTable};
-use event::{ApiAnswer, ApiCall, Event, LoopEffect, PollResult, Wants};
+use event::{ApiCall, ApiResponse, Event, LoopEffect, PollResult, Wants};
 use futures_util::StreamExt;
 use recording::Recorder;
 use serde::Serialize;
@@ -67,7 +67,7 @@ pub struct Options {
 pub struct Left {
     pub by: LeftBy,
     /// Why the cluster did not answer when that happened.
-    pub unanswered: Option<String>,
+    pub last_error: Option<String>,
     /// It answered that whoever asks has to log in.
     pub needs_login: bool,
     pub recorded: Option<Recorded>,
@@ -136,7 +136,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
     let mut poll_at = Instant::now();
     // What is asked for while a poll is under way may not be in it.
     let mut is_repeated = false;
-    let mut calls: JoinSet<ApiAnswer> = JoinSet::new();
+    let mut calls: JoinSet<ApiResponse> = JoinSet::new();
     loop {
         let event = tokio::select! {
             biased;
@@ -160,7 +160,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
                     continue;
                 }
             },
-            fetched = answer(&mut poll) => {
+            fetched = poll_result(&mut poll) => {
                 // The screen changed while the poll was under way: what it needs now is not in it.
                 let lacks = std::mem::take(&mut is_repeated) || fetched.lacks(app.wants());
                 poll_at = if lacks { Instant::now() } else { Instant::now() + fetch::pause(options.refresh, app.failures + u32::from(fetched.cluster.is_err())).saturating_sub(Duration::from_millis(1)) };
@@ -170,7 +170,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
                 }
                 Event::Fetched(Box::new(fetched))
             }
-            Some(Ok(answer)) = calls.join_next() => Event::Answered(answer),
+            Some(Ok(response)) = calls.join_next() => Event::Response(response),
             _ = frames.tick() => Event::Tick { now: opened.elapsed(), unix_ms: unix_ms() },
         };
         match app.update(event) {
@@ -194,7 +194,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
 
 fn left(app: &App, by: LeftBy, recorder: Option<Recorder>) -> Left {
     let recorded = recorder.map(|recorder| recorder.done);
-    Left { by, unanswered: app.error.clone(), needs_login: app.needs_login, recorded }
+    Left { by, last_error: app.error.clone(), needs_login: app.needs_login, recorded }
 }
 
 fn begin_recording(options: &Options) -> anyhow::Result<Option<Recorder>> {
@@ -214,14 +214,14 @@ pub async fn record(options: Options) -> anyhow::Result<Left> {
     let mut recorder = begin_recording(&options)?.context("there is no file to record into")?;
     let mut signals = Signals::listen().context("listening for signals")?;
     let (opened, mut failures) = (Instant::now(), 0);
-    let (mut unanswered, mut needs_login) = (None, false);
+    let (mut last_error, mut needs_login) = (None, false);
     let by = loop {
         let wants = recorder.wants(Wants::default(), opened.elapsed());
         let next = async {
             let fetched = fetch::poll(options.control.clone(), wants, opened).await;
             failures = if fetched.cluster.is_ok() { 0 } else { failures + 1 };
             recorder.note(&fetched);
-            (unanswered, needs_login) = (fetched.cluster.err(), fetched.needs_login);
+            (last_error, needs_login) = (fetched.cluster.err(), fetched.needs_login);
             tokio::time::sleep(fetch::pause(options.refresh, failures)).await;
         };
         tokio::select! {
@@ -237,17 +237,17 @@ pub async fn record(options: Options) -> anyhow::Result<Left> {
             break LeftBy::Key;
         }
     };
-    Ok(Left { by, unanswered, needs_login, recorded: Some(recorder.done) })
+    Ok(Left { by, last_error, needs_login, recorded: Some(recorder.done) })
 }
 
 /// Its answer, also where the task that asks ends before it has one.
-async fn carry_out(control: Control, call: ApiCall) -> ApiAnswer {
+async fn carry_out(control: Control, call: ApiCall) -> ApiResponse {
     let action = tokio::spawn(fetch::call(control, call.clone()));
     action.await.unwrap_or_else(|error| call.failed(vec![error.to_string()]))
 }
 
 /// The poll under way; never, when there is none.
-async fn answer(poll: &mut Option<JoinHandle<PollResult>>) -> PollResult {
+async fn poll_result(poll: &mut Option<JoinHandle<PollResult>>) -> PollResult {
     let Some(handle) = poll else { return std::future::pending().await };
     let fetched = handle.await;
     *poll = None;

@@ -122,7 +122,7 @@ fn silence(app: &App, width: u16) -> Vec<Line<'static>> {
         false => format!("nobody has answered for {seconds} s"),
     };
     let text =
-        format!("{} {what}{why}. What is below is of {at}Z, by {}", app.theme.mark(Meaning::Act), status.answered_by);
+        format!("{} {what}{why}. What is below is of {at}Z, by {}", app.theme.mark(Meaning::Act), status.reported_by);
     let room = usize::from(width).saturating_sub(2);
     let lines = wrap(&text, room, 2).into_iter();
     lines.map(|line| Line::styled(format!(" {line}"), app.theme.style(Meaning::Act))).collect()

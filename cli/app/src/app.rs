@@ -49,14 +49,14 @@ impl App {
 
 fn trace(out: &Output, exchange: &Exchange<'_>) {
     let ms = exchange.took.as_secs_f64() * 1000.0;
-    let result = match exchange.answer {
+    let result = match exchange.response {
         Ok((status, body)) => format!("{status}, {} bytes", body.len()),
         Err(why) => why.to_string(),
     };
     out.trace(&format!("{} {}: {result}, {ms:.1} ms", exchange.method, exchange.url));
     // The answer to whoever makes a token, for a user or for a new node, has the token.
     if out.verbose > 1 && !exchange.url.ends_with("tokens") {
-        let received = exchange.answer.map_or(&[][..], |(_, body)| body);
+        let received = exchange.response.map_or(&[][..], |(_, body)| body);
         for (arrow, body) in [(">", exchange.sent), ("<", received)] {
             if !body.is_empty() {
                 out.trace(&format!("{arrow} {}", show_bytes(body)));

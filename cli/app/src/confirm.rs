@@ -33,8 +33,8 @@ pub fn confirm(
         (Danger::Severe(name), None) => Some(name),
         (Danger::Moderate, None) => None,
     };
-    let answered = global.yes && name.is_none_or(|name| global.confirm.as_deref() == Some(name));
-    if answered {
+    let is_confirmed = global.yes && name.is_none_or(|name| global.confirm.as_deref() == Some(name));
+    if is_confirmed {
         return Ok(());
     }
     if let (Some(name), Some(given)) = (name, &global.confirm)

@@ -18,7 +18,7 @@ const VARIABLE: &str = "COMPLETE";
 const SHELLS: &[&dyn EnvCompleter] = &[&ColonBash, &Elvish, &Fish, &Powershell, &Zsh];
 
 /// Answers a shell that asks for completions. `true`: this run is over.
-pub fn answer(tree: fn() -> Command) -> bool {
+pub fn handle_request(tree: fn() -> Command) -> bool {
     let complete = CompleteEnv::with_factory(tree).var(VARIABLE).shells(Shells(SHELLS));
     let is_requested = std::env::var_os(VARIABLE).is_some_and(|value| !value.is_empty() && value != "0");
     // A completion that fails offers nothing; telling why would garble the line being typed.

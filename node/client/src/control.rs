@@ -52,7 +52,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const MAX_CONCURRENT_ATTEMPTS: usize = 8;
 
 /// For how long an endpoint that answered is taken to be one that answers.
-const ANSWERS_FOR: Duration = Duration::from_secs(1);
+const RESPONSIVE_PERIOD: Duration = Duration::from_secs(1);
 
 /// How long one connection may take to come about.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -75,7 +75,7 @@ pub struct Exchange<'a> {
     pub url: &'a str,
     pub sent: &'a [u8],
     /// HTTP status and body, or why there is none.
-    pub answer: Result<(u16, &'a [u8]), &'a str>,
+    pub response: Result<(u16, &'a [u8]), &'a str>,
     pub took: Duration,
 }
 
@@ -98,13 +98,13 @@ struct KnownEndpoints {
     /// Index of the one that answered last.
     last: usize,
     /// When that was; none: no answer yet.
-    answered_at: Option<Instant>,
+    responded_at: Option<Instant>,
     /// The cluster's failure timeout, once a response has reported it.
     failure_timeout: Option<FailureTimeout>,
 }
 
 /// An endpoint's base URL, the HTTP status and the body.
-type HttpAnswer = (String, u16, Vec<u8>);
+type HttpResponse = (String, u16, Vec<u8>);
 
 /// How one try went: the endpoint's base URL, and the HTTP status with the body or why there is none.
 type Tried = (String, Result<(u16, Vec<u8>), reqwest::Error>);
@@ -145,7 +145,7 @@ impl Control {
             endpoints: urls,
             given,
             last: 0,
-            answered_at: None,
+            responded_at: None,
             failure_timeout: None,
         }));
         Ok(Control { http, timeout, scales_timeout: false, known, watcher: None, login: None })
@@ -482,13 +482,13 @@ impl Control {
         path: &str,
         body: Option<Vec<u8>>,
         is_read: bool,
-    ) -> Result<HttpAnswer, Error> {
+    ) -> Result<HttpResponse, Error> {
         let deadline = Instant::now() + self.timeout;
         let mut expired = pin!(self.expire(deadline));
         if is_read {
             return self.hedged_get(path, deadline, expired).await;
         }
-        if !self.is_answered_lately() {
+        if !self.responded_recently() {
             // Finds an endpoint that answers, without anything being changed.
             self.hedged_get("/healthz", deadline, expired.as_mut()).await?;
         }
@@ -525,7 +525,7 @@ impl Control {
         path: &str,
         deadline: Instant,
         expired: impl Future<Output = ()>,
-    ) -> Result<HttpAnswer, Error> {
+    ) -> Result<HttpResponse, Error> {
         let mut expired = pin!(expired);
         let begun = Instant::now();
         let patience = PATIENCE.min(deadline.saturating_duration_since(begun) / 3);
@@ -550,7 +550,7 @@ impl Control {
             tokio::select! {
                 tried = tries.join_next() => match tried {
                     Some(Ok((endpoint, Ok((status, body))))) => {
-                        self.answered(&endpoint);
+                        self.record_success(&endpoint);
                         return Ok((endpoint, status, body));
                     }
                     Some(Ok((endpoint, Err(error)))) => {
@@ -588,7 +588,7 @@ impl Control {
         body: Vec<u8>,
         deadline: Instant,
         expired: impl Future<Output = ()>,
-    ) -> Result<HttpAnswer, Error> {
+    ) -> Result<HttpResponse, Error> {
         let mut expired = pin!(expired);
         let begun = Instant::now();
         let mut tried = Vec::new();
@@ -601,7 +601,7 @@ impl Control {
             };
             match result {
                 Some(Ok((status, body))) => {
-                    self.answered(&endpoint);
+                    self.record_success(&endpoint);
                     return Ok((endpoint, status, body));
                 }
                 Some(Err(error)) if error.is_connect() => match Distrust::behind(&error) {
@@ -656,9 +656,9 @@ impl Control {
         result
     }
 
-    fn is_answered_lately(&self) -> bool {
+    fn responded_recently(&self) -> bool {
         let known = self.known();
-        known.endpoints.len() == 1 || known.answered_at.is_some_and(|at| at.elapsed() < ANSWERS_FOR)
+        known.endpoints.len() == 1 || known.responded_at.is_some_and(|at| at.elapsed() < RESPONSIVE_PERIOD)
     }
 
     /// Endpoints in the order to ask: last answered, then as known.
@@ -669,11 +669,11 @@ impl Control {
         order
     }
 
-    fn answered(&self, endpoint: &str) {
+    fn record_success(&self, endpoint: &str) {
         let mut known = self.known();
         if let Some(index) = known.endpoints.iter().position(|known| known == endpoint) {
             known.last = index;
-            known.answered_at = Some(Instant::now());
+            known.responded_at = Some(Instant::now());
         }
     }
 
@@ -695,9 +695,9 @@ struct ExchangeReport<'a> {
 }
 
 impl ExchangeReport<'_> {
-    fn report(&mut self, answer: Result<(u16, &[u8]), &str>) {
+    fn report(&mut self, response: Result<(u16, &[u8]), &str>) {
         let (method, took) = (self.method.as_str(), self.begun.elapsed());
-        (self.watch)(&Exchange { method, url: &self.url, sent: &self.sent, answer, took });
+        (self.watch)(&Exchange { method, url: &self.url, sent: &self.sent, response, took });
         self.is_reported = true;
     }
 }
@@ -787,12 +787,12 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    /// A door that gives each connection the next of `answers`, and the address it listens on.
-    async fn mock_listener(answers: Vec<(u16, &'static str)>) -> String {
+    /// A door that gives each connection the next of `responses`, and the address it listens on.
+    async fn mock_listener(responses: Vec<(u16, &'static str)>) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         tokio::spawn(async move {
-            for (status, body) in answers {
+            for (status, body) in responses {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut request = [0; 4096];
                 let _ = stream.read(&mut request).await.unwrap();
@@ -836,14 +836,14 @@ mod tests {
 
     #[tokio::test]
     async fn another_version_is_told_apart_from_garbage() {
-        let answers = vec![
+        let responses = vec![
             (200, r#"{"apiVersion":"dcache/v9","kind":"Node"}"#),
             (200, "<html>"),
             (200, r#"{"apiVersion":"dcache/v1","kind":"Node"}"#),
             (500, "oops"),
             (404, r#"{"error":{"code":"NOT_FOUND","message":"no namespace named \"x\""}}"#),
         ];
-        let control = control(&[mock_listener(answers).await]);
+        let control = control(&[mock_listener(responses).await]);
         assert!(matches!(control.node().await, Err(Error::Version { theirs, .. }) if theirs == "dcache/v9"));
         for _ in 0..3 {
             assert!(matches!(control.node().await, Err(Error::Malformed { .. })));

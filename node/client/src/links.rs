@@ -17,7 +17,7 @@ impl Control {
 
     /// Has every node make itself a new one.
     pub async fn rotate_certificates(&self) -> Result<Vec<CertificateStatus>, Error> {
-        let answer = self.change::<_, List<CertificateStatus>>(Method::POST, "/v1/certificates/rotate", None::<&()>);
-        Ok(answer.await?.items)
+        let response = self.change::<_, List<CertificateStatus>>(Method::POST, "/v1/certificates/rotate", None::<&()>);
+        Ok(response.await?.items)
     }
 }

@@ -1,7 +1,9 @@
 //! The control API about users.
 
 use crate::{Control, Error};
-use dcache_protocol::control::{List, UserAnswer, UserChange, UserExport, UserQuestion, UserRefusal, UserStatus};
+use dcache_protocol::control::{
+    List, UserChange, UserCheckRequest, UserCheckResult, UserExport, UserRefusal, UserStatus,
+};
 use reqwest::Method;
 
 impl Control {
@@ -20,8 +22,8 @@ impl Control {
     }
 
     /// Whether a user may run a command, which is not run.
-    pub async fn can(&self, name: &str, command: &[String]) -> Result<UserAnswer, Error> {
-        let question = UserQuestion { command: command.to_vec() };
+    pub async fn can(&self, name: &str, command: &[String]) -> Result<UserCheckResult, Error> {
+        let question = UserCheckRequest { command: command.to_vec() };
         self.change(Method::POST, &format!("{}/can", path(name)), Some(&question)).await
     }
 

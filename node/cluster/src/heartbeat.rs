@@ -69,7 +69,7 @@ pub enum Input {
     /// that was agreed before.
     Confirmed { round: u64, upon: Option<Arc<Metadata>> },
     /// The leader answered a heartbeat sent at that moment, with a lease granted upon that state or without.
-    Answered { sent: Duration, leads: bool, lease: Option<Epoch> },
+    Response { sent: Duration, leads: bool, lease: Option<Epoch> },
 }
 
 /// This node leads.
@@ -92,7 +92,7 @@ pub enum HeartbeatOutput {
     Confirm {
         round: u64,
     },
-    Answer {
+    Respond {
         request_id: u64,
         lease: Option<Epoch>,
     },
@@ -115,7 +115,7 @@ pub struct Heartbeats {
     ticked_at: Duration,
     /// At that tick a node was silent that is up.
     misses_somebody: bool,
-    answered_at: Duration,
+    responded_at: Duration,
     /// Came since the last confirmation began, and before it.
     waiting: Vec<PendingBeat>,
     confirming: Vec<PendingBeat>,
@@ -155,7 +155,7 @@ impl Heartbeats {
             beat_at: None,
             ticked_at: Duration::ZERO,
             misses_somebody: false,
-            answered_at: Duration::ZERO,
+            responded_at: Duration::ZERO,
             waiting: Vec::new(),
             confirming: Vec::new(),
             round: 0,
@@ -181,13 +181,13 @@ impl Heartbeats {
                 if is_ours && self.waiting.len() < WAITING_MAX {
                     self.heard(now, &node, Whose::Another { request_id }, out);
                 } else {
-                    out.push(HeartbeatOutput::Answer { request_id, lease: None });
+                    out.push(HeartbeatOutput::Respond { request_id, lease: None });
                 }
             }
             Input::Confirmed { round, upon } => self.confirmed(now, round, upon, out),
-            Input::Answered { sent, leads, lease } => {
+            Input::Response { sent, leads, lease } => {
                 if leads {
-                    self.answered_at = now;
+                    self.responded_at = now;
                 }
                 if lease.is_some() && now.saturating_sub(sent) <= HEARTBEAT_EVERY {
                     self.beat_at = Some(now.saturating_sub(AHEAD));
@@ -271,12 +271,12 @@ impl Heartbeats {
 
     fn beat(&mut self, now: Duration, out: &mut Vec<HeartbeatOutput>) {
         if self.membership.is_leading() {
-            self.answered_at = now;
+            self.responded_at = now;
             let me = self.me.clone();
             return self.heard(now, &me, Whose::Mine { sent: now }, out);
         }
-        let leader_answers = now.saturating_sub(self.answered_at) <= BROADCAST_AFTER;
-        match self.leader.filter(|leader| *leader != self.me.id && leader_answers) {
+        let leader_responds = now.saturating_sub(self.responded_at) <= BROADCAST_AFTER;
+        match self.leader.filter(|leader| *leader != self.me.id && leader_responds) {
             Some(to) => out.push(HeartbeatOutput::Send { to }),
             // Nobody is known to lead, or it may have moved: whoever leads will hear it.
             None => out.extend(self.metadata.peers_besides(self.me.id).map(|(to, _)| HeartbeatOutput::Send { to })),
@@ -294,11 +294,11 @@ impl Heartbeats {
     fn confirm(&mut self, now: Duration, out: &mut Vec<HeartbeatOutput>) {
         if !self.membership.is_leading() {
             let refused = std::mem::take(&mut self.waiting);
-            return self.answer(&refused, None, out);
+            return self.respond(&refused, None, out);
         }
         if is_broken(Rule::GrantsAreConfirmed) {
             let (waiting, upon) = (std::mem::take(&mut self.waiting), self.metadata.clone());
-            return self.answer(&waiting, Some(&upon), out);
+            return self.respond(&waiting, Some(&upon), out);
         }
         let gathers =
             now.saturating_sub(self.round_at) + EARLY < GATHER && now.saturating_sub(self.led_since) > UNBATCHED_PERIOD;
@@ -320,19 +320,19 @@ impl Heartbeats {
             }
             self.confirmed_at = self.round_at;
         }
-        let answered = std::mem::take(&mut self.confirming);
-        self.answer(&answered, upon.as_deref(), out);
+        let completed = std::mem::take(&mut self.confirming);
+        self.respond(&completed, upon.as_deref(), out);
         self.confirm(now, out);
     }
 
     /// `upon`: the newest agreed state, while this node leads.
-    fn answer(&mut self, heartbeats: &[PendingBeat], upon: Option<&Metadata>, out: &mut Vec<HeartbeatOutput>) {
+    fn respond(&mut self, heartbeats: &[PendingBeat], upon: Option<&Metadata>, out: &mut Vec<HeartbeatOutput>) {
         for PendingBeat { node, incarnation, whose } in heartbeats {
             let may = |upon: &&Metadata| self.membership.may_grant(*node, *incarnation, upon);
             let lease = upon.filter(may).map(|upon| upon.epoch);
             match (whose, lease) {
                 (Whose::Another { request_id }, lease) => {
-                    out.push(HeartbeatOutput::Answer { request_id: *request_id, lease })
+                    out.push(HeartbeatOutput::Respond { request_id: *request_id, lease })
                 }
                 (Whose::Mine { sent }, Some(epoch)) => self.granted(epoch, *sent, out),
                 (Whose::Mine { .. }, None) => {}
@@ -359,7 +359,7 @@ impl Heartbeats {
         }
         if leader != self.leader {
             self.leader = leader;
-            self.answered_at = now;
+            self.responded_at = now;
             // Leases are asked of it at once: what the one before granted is running out.
             self.beat_at = None;
         }
@@ -417,8 +417,8 @@ mod tests {
         step(&mut heartbeats, 150, Input::Leadership { leader: Some(NodeId(3)), lead: None });
         assert_eq!(step(&mut heartbeats, 160, TICKED), leads, "at once");
         assert_eq!(step(&mut heartbeats, 1000, TICKED), everyone, "a leader that does not answer may have moved");
-        let answered = Input::Answered { sent: at(1000), leads: true, lease: Some(Epoch(1)) };
-        assert_eq!(step(&mut heartbeats, 1050, answered), [HeartbeatOutput::Lease { until: at(2500) }]);
+        let completed = Input::Response { sent: at(1000), leads: true, lease: Some(Epoch(1)) };
+        assert_eq!(step(&mut heartbeats, 1050, completed), [HeartbeatOutput::Lease { until: at(2500) }]);
         assert_eq!(step(&mut heartbeats, 1160, TICKED), []);
         assert_eq!(
             step(&mut heartbeats, 1220, TICKED),
@@ -451,7 +451,7 @@ mod tests {
         let mut heartbeats = leader();
         assert_eq!(step(&mut heartbeats, 10, heard(1, 2)), [HeartbeatOutput::Confirm { round: 1 }]);
         assert_eq!(step(&mut heartbeats, 11, heard(2, 3)), [], "it came after the question");
-        let granted = |request_id| HeartbeatOutput::Answer { request_id, lease: Some(Epoch(1)) };
+        let granted = |request_id| HeartbeatOutput::Respond { request_id, lease: Some(Epoch(1)) };
         let out = step(&mut heartbeats, 12, Input::Confirmed { round: 1, upon: Some(cluster()) });
         assert_eq!(out, [granted(1), HeartbeatOutput::Confirm { round: 2 }]);
         assert_eq!(
@@ -466,7 +466,7 @@ mod tests {
     fn heartbeats_that_come_soon_after_one_another_are_confirmed_together() {
         let mut heartbeats = leader();
         let confirmed = |round| Input::Confirmed { round, upon: Some(cluster()) };
-        let granted = |request_id| HeartbeatOutput::Answer { request_id, lease: Some(Epoch(1)) };
+        let granted = |request_id| HeartbeatOutput::Respond { request_id, lease: Some(Epoch(1)) };
         assert_eq!(step(&mut heartbeats, 5000, heard(1, 2)), [HeartbeatOutput::Confirm { round: 1 }]);
         assert_eq!(step(&mut heartbeats, 5001, confirmed(1)), [granted(1)]);
         assert_eq!(step(&mut heartbeats, 5010, heard(2, 3)), []);
@@ -504,24 +504,24 @@ mod tests {
         assert_eq!(step(&mut heartbeats, 20, heard(1, 2)), []);
         let out = step(&mut heartbeats, 1500, TICKED);
         assert_eq!(out, [HeartbeatOutput::Confirm { round: 2 }], "no answer is a no");
-        let refused = [HeartbeatOutput::Answer { request_id: 1, lease: None }];
+        let refused = [HeartbeatOutput::Respond { request_id: 1, lease: None }];
         assert_eq!(step(&mut heartbeats, 1510, Input::Confirmed { round: 2, upon: None })[..1], refused);
         step(&mut heartbeats, 1520, Input::Leadership { leader: None, lead: None });
-        assert_eq!(step(&mut heartbeats, 1530, heard(2, 2)), [HeartbeatOutput::Answer { request_id: 2, lease: None }]);
+        assert_eq!(step(&mut heartbeats, 1530, heard(2, 2)), [HeartbeatOutput::Respond { request_id: 2, lease: None }]);
     }
 
     #[test]
     fn a_lease_counts_once_the_node_acts_on_what_it_was_granted_upon() {
         let mut heartbeats = Heartbeats::new(node(2), cluster());
         let newer = |epoch| Arc::new(Metadata { epoch: Epoch(epoch), ..(*cluster()).clone() });
-        let answered = |ms, epoch| Input::Answered { sent: at(ms), leads: true, lease: Some(Epoch(epoch)) };
-        assert_eq!(step(&mut heartbeats, 5000, answered(4990, 7)), [], "it was replaced, perhaps, in between");
-        assert_eq!(step(&mut heartbeats, 5001, answered(5000, 8)), []);
+        let completed = |ms, epoch| Input::Response { sent: at(ms), leads: true, lease: Some(Epoch(epoch)) };
+        assert_eq!(step(&mut heartbeats, 5000, completed(4990, 7)), [], "it was replaced, perhaps, in between");
+        assert_eq!(step(&mut heartbeats, 5001, completed(5000, 8)), []);
         assert_eq!(step(&mut heartbeats, 5002, Input::Committed(newer(6))), []);
         let lease = |sent| HeartbeatOutput::Lease { until: lease_end(at(sent), FailureTimeout::DEFAULT) };
         assert_eq!(step(&mut heartbeats, 5003, Input::Committed(newer(7))), [lease(4990)]);
         assert_eq!(step(&mut heartbeats, 5004, Input::Committed(newer(9))), [lease(5000)]);
-        assert_eq!(step(&mut heartbeats, 5200, answered(5190, 9)), [lease(5190)]);
+        assert_eq!(step(&mut heartbeats, 5200, completed(5190, 9)), [lease(5190)]);
 
         let mut heartbeats = leader();
         assert_eq!(step(&mut heartbeats, 10, TICKED), [HeartbeatOutput::Confirm { round: 1 }], "its own heartbeat");
@@ -535,7 +535,7 @@ mod tests {
         step(&mut heartbeats, 1000, heard(1, 2));
         step(&mut heartbeats, 1000, Input::Confirmed { round: 1, upon: Some(cluster()) });
         let stranger = Input::Heard { request_id: 2, cluster_id: NodeId(98), node: node(3) };
-        assert_eq!(step(&mut heartbeats, 1000, stranger), [HeartbeatOutput::Answer { request_id: 2, lease: None }]);
+        assert_eq!(step(&mut heartbeats, 1000, stranger), [HeartbeatOutput::Respond { request_id: 2, lease: None }]);
         let out = step(&mut heartbeats, 1600, TICKED);
         let expire = HeartbeatOutput::Propose(Command::Expire { node: NodeId(3), incarnation: Incarnation(3) });
         assert!(out.contains(&expire), "{out:?}");

@@ -135,7 +135,7 @@ pub fn topology_of(metadata: &Metadata) -> Epoch {
 pub fn plan(metadata: &Metadata, load: &Load, request: &PlanRequest) -> Result<Plan, PlanError> {
     let situation = Situation::of(metadata, request)?;
     let mut warnings = situation.warnings(metadata);
-    warnings.extend(shares::unanswered(metadata, load, &situation));
+    warnings.extend(shares::unreported_nodes(metadata, load, &situation));
     let name = |node: &NodeId| metadata.nodes.get(node).map(|node| node.name.clone()).unwrap_or_default();
     let after = match request.by {
         Balance::Count => count::place(&situation),

@@ -242,8 +242,8 @@ mod tests {
         assert_eq!(repair.step(secs(11), &metadata, &both), [], "the other does not take part either");
         let elected = Task::Elect([1, 3, 4].map(NodeId).into());
         assert_eq!(repair.step(secs(11), &metadata, &silent), [elected], "its copies stay where they are");
-        let answers = members(&[1, 2, 3], &[1, 2, 3, 4]);
-        assert_eq!(repair.step(secs(12), &metadata, &answers), []);
+        let responses = members(&[1, 2, 3], &[1, 2, 3, 4]);
+        assert_eq!(repair.step(secs(12), &metadata, &responses), []);
         assert_eq!(repair.step(secs(13), &metadata, &silent), [], "it counts anew");
         repair.follow();
         assert_eq!(repair.step(secs(30), &metadata, &silent), [], "another node led");

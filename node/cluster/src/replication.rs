@@ -616,17 +616,17 @@ impl Replica {
         let is_primarys = self.configuration.primary == Some(from);
         match body {
             Body::Append { previous, entries, commit, term_start } if is_primarys => {
-                let answer = self.append(previous, entries, commit, term_start, out);
-                out.push(ReplicaOutput::Send(from, self.message(answer)));
+                let response = self.append(previous, entries, commit, term_start, out);
+                out.push(ReplicaOutput::Send(from, self.message(response)));
             }
             Body::Chunk { attempt, index, start, as_of, state, end } if is_primarys => {
-                if let Some(answer) = self.load(attempt, index, start, as_of, state, end, out) {
-                    out.push(ReplicaOutput::Send(from, self.message(answer)));
+                if let Some(response) = self.load(attempt, index, start, as_of, state, end, out) {
+                    out.push(ReplicaOutput::Send(from, self.message(response)));
                 }
             }
             Body::GivenUp { attempt } if is_primarys && attempt == self.attempt => {
-                if let Some(answer) = self.request_new_sync(out) {
-                    out.push(ReplicaOutput::Send(from, self.message(answer)));
+                if let Some(response) = self.request_new_sync(out) {
+                    out.push(ReplicaOutput::Send(from, self.message(response)));
                 }
             }
             Body::Ack { seq, applied, attempt, has_data, agreed } if self.is_primary() => {

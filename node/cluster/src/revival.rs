@@ -127,7 +127,7 @@ fn choose(
     agreed: &Configuration,
     registry: &Registry,
     found: &[(Member, &StoredPartition)],
-    answered: &BTreeMap<Member, Vec<StoredPartition>>,
+    responses: &BTreeMap<Member, Vec<StoredPartition>>,
     is_over: bool,
 ) -> Option<Option<(Reviving, u64)>> {
     let is_complete = |(member, file): &&(Member, &StoredPartition)| {
@@ -142,7 +142,7 @@ fn choose(
     if let Some(reviving) = agreed.reviving.filter(|reviving| registry.is_alive(reviving.member)) {
         let is_reading = |(member, _): &(Member, &StoredPartition)| *member == reviving.member;
         // One that cannot read its file has it no more.
-        if !answered.contains_key(&reviving.member) || found.iter().filter(is_usable).any(is_reading) {
+        if !responses.contains_key(&reviving.member) || found.iter().filter(is_usable).any(is_reading) {
             return None;
         }
     }
@@ -151,7 +151,7 @@ fn choose(
         return Some(Some((Reviving { member: *member, is_complete: true }, file.age_ms)));
     }
     let was_in_sync = |node: &NodeId| agreed.in_sync.iter().any(|member| member.node == *node);
-    let there = |node: NodeId| registry.alive(node).is_some_and(|member| answered.contains_key(&member));
+    let there = |node: NodeId| registry.alive(node).is_some_and(|member| responses.contains_key(&member));
     let returned = agreed.in_sync.iter().filter(|member| there(member.node)).count();
     if returned < agreed.in_sync.len() && !is_over {
         return None;

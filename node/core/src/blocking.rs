@@ -561,13 +561,13 @@ impl Blocked {
             node.record_error(origin.worker, &reply, Some(origin.command), origin.client(node).as_deref());
         }
         if let Some(mut traced) = self.waiter.client.traced.lock().take() {
-            traced.answered(&reply);
+            traced.on_reply(&reply);
             node.end_span(&traced, Stages::default());
         }
         let outcome = match is_error {
             _ if is_refused => CommandOutcome::Rejected,
             true => CommandOutcome::Failed,
-            false => CommandOutcome::Answered,
+            false => CommandOutcome::Replied,
         };
         // How long it waited is not how long it took.
         stats.record(usize::from(origin.command.id), Duration::ZERO, outcome, 1);

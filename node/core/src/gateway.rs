@@ -63,7 +63,7 @@ use crate::replication::hold::Hold;
 use crate::transaction::WatchedKeys;
 use crate::view::{View, ViewNode};
 use crate::{memcached, transaction};
-use asked::AnsweredFanout;
+use asked::CompletedFanout;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::peer::{DataHeader, DataStatus, PeerCommand, ServedTimes};
@@ -190,11 +190,11 @@ enum FanoutPlan {
 struct Piece {
     /// Their places among the request's keys, ascending.
     places: Vec<usize>,
-    answer: PieceAnswer,
+    reply: FragmentReply,
 }
 
 #[derive(Debug)]
-enum PieceAnswer {
+enum FragmentReply {
     Have(Vec<u8>),
     /// That of the part with this index.
     OfPart(usize),
@@ -202,10 +202,10 @@ enum PieceAnswer {
 
 impl Piece {
     /// Its keys' places and its reply, once there is one.
-    fn answered(&self) -> Option<(&[usize], &[u8])> {
-        match &self.answer {
-            PieceAnswer::Have(reply) => Some((&self.places, reply)),
-            PieceAnswer::OfPart(_) => None,
+    fn completed_reply(&self) -> Option<(&[usize], &[u8])> {
+        match &self.reply {
+            FragmentReply::Have(reply) => Some((&self.places, reply)),
+            FragmentReply::OfPart(_) => None,
         }
     }
 }
@@ -315,12 +315,12 @@ impl Fanout {
             outcome => outcome,
         };
         if let (Some(audited), FanoutOutcome::Done(..)) = (audited, &outcome) {
-            let answer = if kept.is_some() { &reply[..] } else { out.get(mark..).unwrap_or_default() };
-            audited.end(answer.starts_with(b"-"));
+            let response = if kept.is_some() { &reply[..] } else { out.get(mark..).unwrap_or_default() };
+            audited.end(response.starts_with(b"-"));
         }
         match (outcome, kept) {
             (FanoutOutcome::Done(holds, held), Some(kept)) => {
-                node.answered(held);
+                node.on_requests_completed(held);
                 *kept.lock() = Some((reply, holds));
                 FanoutOutcome::Done(Vec::new(), Vec::new())
             }
@@ -384,7 +384,7 @@ impl Fanout {
             origin.trace(node, &words, stages);
         }
         if let Some(sampled) = sampled {
-            sampler.keep(sampled.answered(origin.command, out.get(mark..).unwrap_or_default()));
+            sampler.keep(sampled.on_reply(origin.command, out.get(mark..).unwrap_or_default()));
         }
         done(node, origin, stages, mark, out, &mut holds, traced.take())
     }
@@ -438,7 +438,7 @@ impl Fanout {
         };
         *holds = held;
         let view = node.view();
-        let completed = AnsweredFanout { node, view: &view, parts: &parts, origin };
+        let completed = CompletedFanout { node, view: &view, parts: &parts, origin };
         let reply = replies.into_iter().next();
         trying.settle(node, origin, reply, |error| completed.explain(0, error), out, holds)
     }
@@ -453,7 +453,7 @@ impl Fanout {
     ) -> Result<Option<Fanout>, WireError> {
         let view = node.view();
         let Fanout { parts, plan, origin, holds: held, .. } = self;
-        let completed = AnsweredFanout { node, view: &view, parts: &parts, origin };
+        let completed = CompletedFanout { node, view: &view, parts: &parts, origin };
         *holds = held;
         match plan {
             FanoutPlan::Whole => completed.settle_whole(replies, out, holds),
@@ -464,7 +464,7 @@ impl Fanout {
                 completed.settle_page(page, reply, out)
             }
             FanoutPlan::WaitForReplicas(awaited) => Ok(awaited.settle(node, &view, origin, replies, out)),
-            FanoutPlan::InOrder(answers) => Ok(completed.settle_in_order(answers, replies, out, holds)),
+            FanoutPlan::InOrder(responses) => Ok(completed.settle_in_order(responses, replies, out, holds)),
             FanoutPlan::Acted(spread) => Ok(completed.settle_spread(spread, &replies, out, holds)),
             FanoutPlan::Script(running) => completed.settle_script(running, out, holds),
             FanoutPlan::Search(search) => completed.settle_search(search, replies, out),
@@ -493,8 +493,8 @@ fn done(
         node.record_error(origin.worker, &out[mark..], Some(origin.command), origin.client(node).as_deref());
     }
     let mut traced = traced.or_else(|| origin.waited(node));
-    traced.iter_mut().for_each(|traced| traced.answered(&out[mark..]));
-    let counted = if failed { CommandOutcome::Failed } else { CommandOutcome::Answered };
+    traced.iter_mut().for_each(|traced| traced.on_reply(&out[mark..]));
+    let counted = if failed { CommandOutcome::Failed } else { CommandOutcome::Replied };
     let stages = timed::completed(stages, node.now().saturating_sub(origin.started) + origin.queue);
     stats.count(usize::from(origin.command.id), counted, 1);
     if origin.is_silent {
@@ -562,7 +562,7 @@ impl Origin {
         encode_request(args, &mut request);
         let mut reply = Vec::new();
         match serve(node, view, self.worker, self.header(), &request, &mut reply, holds) {
-            DataStatus::Answered => Ok(reply),
+            DataStatus::Replied => Ok(reply),
             DataStatus::NotOwner => Err(WireError::NotServing),
         }
     }

@@ -262,7 +262,7 @@ impl Node {
     /// What this node says to one that lacks marks.
     pub(crate) fn write_invalidations(&self, version: Version, out: &mut Vec<u8>) {
         let catching_up = self.marks.catching_up.lock();
-        let answer = MarksAnswer {
+        let response = MarksAnswer {
             epoch: self.epoch_in_force().0,
             knows_from: catching_up.knows_from,
             // A process that has begun and had no lease yet knows nothing either.
@@ -271,7 +271,7 @@ impl Node {
             known: self.engine().marks().all(),
         };
         drop(catching_up);
-        Reply::new(out, version).bulk(answer.encode());
+        Reply::new(out, version).bulk(response.encode());
     }
 
     /// Another node's request that is a [`PeerCommand::Mark`]: the era, whether it is the last round, and the subjects.
@@ -333,7 +333,7 @@ impl Node {
     }
 
     pub(crate) fn relayed(&self, to: NodeId, request: Box<[u8]>, reply: &Result<Vec<u8>, ForwardError>) {
-        self.marks.relays.answered(to, request, reply.as_ref().ok().map(Vec::as_slice));
+        self.marks.relays.on_reply(to, request, reply.as_ref().ok().map(Vec::as_slice));
     }
 
     pub(crate) fn members(&self) -> u64 {
@@ -470,10 +470,11 @@ mod answer_tests {
         ];
         let known = KnownMarks { era: 9, floor: 2, marks };
         for (knows_from, is_behind) in [(Some(5), false), (None, true)] {
-            let answer = MarksAnswer { epoch: 11, knows_from, is_behind, were_kept: !is_behind, known: known.clone() };
-            let (bytes, mut reply) = (answer.encode(), Vec::new());
+            let response =
+                MarksAnswer { epoch: 11, knows_from, is_behind, were_kept: !is_behind, known: known.clone() };
+            let (bytes, mut reply) = (response.encode(), Vec::new());
             Reply::new(&mut reply, Version::Resp2).bulk(&bytes);
-            assert_eq!(MarksAnswer::decode(&reply), Some(answer));
+            assert_eq!(MarksAnswer::decode(&reply), Some(response));
             for length in (33..bytes.len()).filter(|length| ![33, 50, 70, 85, 102].contains(length)) {
                 let mut reply = Vec::new();
                 Reply::new(&mut reply, Version::Resp2).bulk(&bytes[..length]);

@@ -158,7 +158,7 @@ pub(crate) fn error_line(error: &WireError) -> String {
 }
 
 /// What `cache_memlimit` answers, by the reply to the `CONFIG SET` it stands for.
-pub(crate) fn limit_answer(reply: &[u8]) -> String {
+pub(crate) fn memlimit_reply(reply: &[u8]) -> String {
     if reply.starts_with(b"+") {
         return "OK\r\n".into();
     }
@@ -450,7 +450,7 @@ impl<'a> Item<'a> {
             _ => None,
         };
         let mut guard = self.lock_with_room(data.len())?;
-        let answer = match verb {
+        let reply = match verb {
             b"append" | b"prepend" => match self.find(&mut guard, false)? {
                 Some(found) => {
                     let value = joined(verb == b"append", &found.value, data)?;
@@ -463,7 +463,7 @@ impl<'a> Item<'a> {
             b"add" if self.is_there(&mut guard) => "NOT_STORED\r\n",
             b"replace" if !self.is_there(&mut guard) => "NOT_STORED\r\n",
             _ => match self.outdated(&mut guard, wanted)? {
-                Some(answer) => answer,
+                Some(reply) => reply,
                 None => {
                     let expires_at_ms = self.context.expiry_of_write(self.namespace, expires_at_ms);
                     let expires_at_ms = self.context.expiry_of_fill(&mut guard, self.key, expires_at_ms);
@@ -473,20 +473,20 @@ impl<'a> Item<'a> {
             },
         };
         drop(guard);
-        self.say(answer);
+        self.say(reply);
         Ok(())
     }
 
     /// What `cas` answers when the value is not the one that the client read.
     fn outdated(&self, guard: &mut Guard<'_>, wanted: Option<u64>) -> MemcachedResult<Option<&'static str>> {
         let Some(wanted) = wanted else { return Ok(None) };
-        let (what, answer) = match self.find(guard, false)? {
+        let (what, reply) = match self.find(guard, false)? {
             None => (MemcachedCounter::CasMisses, Some("NOT_FOUND\r\n")),
             Some(found) if found.note.id != wanted => (MemcachedCounter::CasBadValues, Some("EXISTS\r\n")),
             Some(_) => (MemcachedCounter::CasHits, None),
         };
         self.count(what);
-        Ok(answer)
+        Ok(reply)
     }
 
     fn add(&mut self, is_less: bool) -> MemcachedResult {

@@ -66,11 +66,11 @@ pub(crate) type PartRequests = Vec<(NodeId, Vec<u8>)>;
 #[derive(Clone, Debug)]
 pub(crate) struct Broadcast {
     pub requests: PartRequests,
-    pub answers: Answers,
+    pub policy: ReplyPolicy,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Answers {
+pub(crate) enum ReplyPolicy {
     /// Integers are added to the reply's.
     Added,
     /// The reply is what it is; later requests of the client need not wait for it.

@@ -31,7 +31,7 @@ pub(crate) mod straight;
 
 pub use change::Proposal;
 pub use elsewhere::RemoteCall;
-pub use job::{Job, JobAnswer};
+pub use job::{Job, JobReply};
 pub use machine::{Machine, Outside};
 
 use crate::clients::Wake;
@@ -79,7 +79,7 @@ pub struct Scripts {
     flushes: Arc<AtomicU64>,
     /// What each thread runs, and behind those each worker.
     running: Box<[Mutex<Option<Arc<Job>>>]>,
-    answered: Box<[Mutex<AnsweredJobs>]>,
+    completed: Box<[Mutex<CompletedJobs>]>,
     /// What scripts ask of other nodes, and nobody has sent yet.
     calls: Mutex<Vec<Arc<RemoteCall>>>,
     wake: WakeCell,
@@ -93,7 +93,7 @@ pub struct Scripts {
 
 /// Jobs of one thread that are answered, whose clients are woken together.
 #[derive(Debug, Default)]
-struct AnsweredJobs {
+struct CompletedJobs {
     jobs: Vec<Arc<Job>>,
     /// Since when the first of them waits.
     since: Duration,
@@ -128,7 +128,7 @@ impl Scripts {
             flushes: Arc::clone(cache.flushes()),
             cache: Mutex::new(cache),
             running: (0..workers).map(|_| Mutex::default()).collect(),
-            answered: (0..THREADS_MAX).map(|_| Mutex::default()).collect(),
+            completed: (0..THREADS_MAX).map(|_| Mutex::default()).collect(),
             calls: Mutex::default(),
             wake: WakeCell::default(),
             agreements: change::Agreements::default(),
@@ -160,7 +160,7 @@ impl Scripts {
         if self.queue.is_used()
             && let Some(text) = job.slots.iter().find_map(|slot| self.overdue(*slot))
         {
-            job.answer.settle(JobState::Busy(text));
+            job.reply.settle(JobState::Busy(text));
             job.wake();
             return;
         }
@@ -210,31 +210,31 @@ impl Scripts {
     }
 
     /// The client of a thread's job is woken, soon.
-    pub(crate) fn note_answered(&self, thread: usize, job: Arc<Job>, now: Duration) {
-        let Some(answered) = self.answered.get(thread) else { return job.wake() };
+    pub(crate) fn note_completed(&self, thread: usize, job: Arc<Job>, now: Duration) {
+        let Some(completed) = self.completed.get(thread) else { return job.wake() };
         let is_due = {
-            let mut answered = answered.lock();
-            if answered.jobs.is_empty() {
-                answered.since = now;
+            let mut completed = completed.lock();
+            if completed.jobs.is_empty() {
+                completed.since = now;
             }
-            answered.jobs.push(job);
-            answered.jobs.len() >= WAKES_GATHERED_MAX || now.saturating_sub(answered.since) >= WAKES_GATHERED_FOR
+            completed.jobs.push(job);
+            completed.jobs.len() >= WAKES_GATHERED_MAX || now.saturating_sub(completed.since) >= WAKES_GATHERED_FOR
         };
         if is_due {
-            self.wake_answered(thread);
+            self.wake_completed(thread);
         }
     }
 
-    pub(crate) fn wake_answered(&self, thread: usize) {
-        let Some(answered) = self.answered.get(thread) else { return };
-        let jobs = std::mem::take(&mut answered.lock().jobs);
+    pub(crate) fn wake_completed(&self, thread: usize) {
+        let Some(completed) = self.completed.get(thread) else { return };
+        let jobs = std::mem::take(&mut completed.lock().jobs);
         jobs.iter().for_each(|job| job.wake());
     }
 
     /// Wakes those whose thread is in the middle of something else that takes long. Every worker looks, since one may be, too.
     pub(crate) fn wake_forgotten(&self) {
         if self.queue.is_used() {
-            (0..THREADS_MAX).for_each(|thread| self.wake_answered(thread));
+            (0..THREADS_MAX).for_each(|thread| self.wake_completed(thread));
         }
     }
 
@@ -281,7 +281,7 @@ impl Scripts {
             // One that begins at this moment is answered by who runs it.
             if job.withdraw() {
                 self.finish(&job);
-                job.answer.settle(state);
+                job.reply.settle(state);
                 job.wake();
             }
         }

@@ -217,7 +217,7 @@ impl Session {
                     Executed::BlockedByScript => break Step::BlockedByScript,
                     Executed::Forwarded(fanout) => break Step::Forward(fanout.followed(&self.state.order)),
                     Executed::Waits(blocked) => break Step::Wait(blocked),
-                    Executed::Refused | Executed::Queued | Executed::Answered { .. } | Executed::Traced { .. } => {
+                    Executed::Refused | Executed::Queued | Executed::Replied { .. } | Executed::Traced { .. } => {
                         span.skip();
                         continue;
                     }
@@ -311,7 +311,7 @@ impl Session {
                 Executed::Forwarded(fanout) => break Step::Forward(fanout.followed(&self.state.order)),
                 Executed::Waits(blocked) => break Step::Wait(blocked),
                 Executed::Refused => span.skip(),
-                Executed::Answered { .. } | Executed::Traced { .. } | Executed::Queued => {
+                Executed::Replied { .. } | Executed::Traced { .. } | Executed::Queued => {
                     let reply_bytes = out.len().saturating_sub(reply_at);
                     let is_large = ahead.bytes() >= bounds.request_bytes || reply_bytes >= bounds.reply_bytes;
                     if is_large {
@@ -321,7 +321,7 @@ impl Session {
                         request.keep_sampled(&self.state, weight, out.get(reply_at..).unwrap_or_default());
                     }
                     match executed {
-                        Executed::Answered { command, outcome } => {
+                        Executed::Replied { command, outcome } => {
                             span.after(command, outcome, consumed - ahead.bytes()..consumed, holds.len());
                         }
                         Executed::Traced { command, outcome, request } => {

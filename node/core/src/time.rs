@@ -166,12 +166,12 @@ impl Time {
     }
 
     /// For a heartbeat, with what this node's own clock says; or for the answer to one.
-    pub fn reading(&self, now: Duration, is_answer: bool) -> ClockReading {
+    pub fn reading(&self, now: Duration, is_response: bool) -> ClockReading {
         let clocks = self.clocks.lock();
         ClockReading {
             now_ms: self.entry_ms(now),
             kept_ms: (millis(now) - clocks.kept_since_ms).max(0) as u64,
-            unix_ahead_ms: match is_answer {
+            unix_ahead_ms: match is_response {
                 true => self.unix.ahead_ms(),
                 false => clocks.wall_ms - self.offset_ms.load(Relaxed),
             },
@@ -363,9 +363,9 @@ mod tests {
                     let (sent, reading) = (now(), time.reading(now(), false));
                     pass(Duration::from_millis(1));
                     self.nodes[leader].0.hear(fixture::id(number), &reading, now());
-                    let answer = self.nodes[leader].0.reading(now(), true);
+                    let response = self.nodes[leader].0.reading(now(), true);
                     pass(Duration::from_millis(1));
-                    time.follow(&answer, sent, now());
+                    time.follow(&response, sent, now());
                 }
             }
             set_clock_ahead(0);

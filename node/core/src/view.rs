@@ -312,7 +312,7 @@ impl View {
     }
 
     /// Whether a node can be asked, as far as this one knows.
-    pub fn answers(&self, node: &ViewNode) -> bool {
+    pub fn is_reachable(&self, node: &ViewNode) -> bool {
         node.is_up || node.id == self.me
     }
 
@@ -324,7 +324,7 @@ impl View {
     /// Slots whose owner is up.
     pub fn slots_served(&self) -> u16 {
         let count = |node: &ViewNode| node.slots.iter().map(SlotRange::len).sum::<usize>();
-        let served: usize = self.nodes.iter().filter(|node| self.answers(node)).map(count).sum();
+        let served: usize = self.nodes.iter().filter(|node| self.is_reachable(node)).map(count).sum();
         u16::try_from(served).expect("at most SLOTS slots, each owned once")
     }
 

@@ -377,7 +377,7 @@ fn act_on_fields(context: &mut Context<'_>, only_gets: bool) -> Result<(), WireE
     if writes.is_some_and(|bytes| bytes > STRING_BYTES_MAX) {
         return Err(error("bit offset is not an integer or out of range"));
     }
-    let answers: Vec<Option<i128>> = match writes {
+    let results: Vec<Option<i128>> = match writes {
         None => {
             let mut guard = context.lock(key);
             let bytes = match context.value(&mut guard, key) {
@@ -393,7 +393,7 @@ fn act_on_fields(context: &mut Context<'_>, only_gets: bool) -> Result<(), WireE
                 let act = |(field, act, overflow): &(Field, Act, Overflow)| {
                     let field = Field { offset: field.offset - first as u64 * 8, ..*field };
                     let before = field.get(bytes);
-                    let (value, answers_before) = match act {
+                    let (value, returns_previous) = match act {
                         Act::Get => return Some(before),
                         // What is unsigned takes a negative number for the large one of the same bits.
                         Act::Set(number) if !field.is_signed => (i128::from(*number as u64), true),
@@ -402,15 +402,15 @@ fn act_on_fields(context: &mut Context<'_>, only_gets: bool) -> Result<(), WireE
                     };
                     let after = field.fitted(value, *overflow)?;
                     field.set(bytes, after);
-                    Some(if answers_before { before } else { after })
+                    Some(if returns_previous { before } else { after })
                 };
                 acts.iter().map(act).collect()
             })?
         }
     };
-    context.reply.array(answers.len());
-    for answer in answers {
-        match answer {
+    context.reply.array(results.len());
+    for result in results {
+        match result {
             Some(value) => context.reply.integer(value as i64),
             None => context.reply.null(),
         }

@@ -386,7 +386,7 @@ impl<'a> ScanOptions<'a> {
     }
 
     /// Answers the next cursor and what was met.
-    pub fn answer(&self, reply: &mut Reply<'_>, step: impl FnOnce(&ScanOptions<'a>, &mut dyn FnMut(Met<'_>)) -> u64) {
+    pub fn reply(&self, reply: &mut Reply<'_>, step: impl FnOnce(&ScanOptions<'a>, &mut dyn FnMut(Met<'_>)) -> u64) {
         let (mut found, mut count) = (Vec::new(), 0);
         let mut items = Reply::new(&mut found, reply.version());
         let next = step(self, &mut |met| {

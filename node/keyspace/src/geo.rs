@@ -144,7 +144,7 @@ pub fn geoadd(context: &mut Context<'_>) -> Result<(), WireError> {
         match () {
             _ if is(word, "nx") => adding.if_absent = true,
             _ if is(word, "xx") => adding.if_present = true,
-            _ if is(word, "ch") => adding.answers_changed = true,
+            _ if is(word, "ch") => adding.returns_changed = true,
             _ => break,
         }
         at += 1;
@@ -161,7 +161,7 @@ pub fn geoadd(context: &mut Context<'_>) -> Result<(), WireError> {
     let room = room(elements.iter().map(|element| element.1));
     let (new, changed) = context
         .edit(context.arg(1), Kind::SortedSet, room, Adding::event_names, |set| adding.put_all(set, &elements))?;
-    context.reply.integer((new + if adding.answers_changed { changed } else { 0 }) as i64);
+    context.reply.integer((new + if adding.returns_changed { changed } else { 0 }) as i64);
     Ok(())
 }
 
@@ -528,7 +528,7 @@ impl<'a> GeoSearch<'a> {
         found
     }
 
-    fn answer(self, context: &mut Context<'_>, key: &[u8]) -> Result<(), WireError> {
+    fn reply(self, context: &mut Context<'_>, key: &[u8]) -> Result<(), WireError> {
         if self.target.is_some() && (self.with_distance || self.with_hash || self.with_place) {
             let option = if is_by_radius(context) { "STORE option in GEORADIUS" } else { "GEOSEARCHSTORE" };
             return Err(error(format!("{option} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")));
@@ -611,7 +611,7 @@ fn search(context: &mut Context<'_>, key_at: usize, target: Option<usize>) -> Re
     if search.shape.is_none() {
         return Err(error(format!("exactly one of BYRADIUS and BYBOX can be specified for {name}")));
     }
-    search.answer(context, key)
+    search.reply(context, key)
 }
 
 pub fn geosearch(context: &mut Context<'_>) -> Result<(), WireError> {
@@ -628,7 +628,7 @@ fn around_place(context: &mut Context<'_>, may_store: bool) -> Result<(), WireEr
     let mut search = GeoSearch { center: Some(parse_place(context.arg(2), context.arg(3))?), ..GeoSearch::new() };
     search.radius(context.arg(4), context.arg(5))?;
     search.options(context.args.from(6), false, may_store, &|_| Ok(None))?;
-    search.answer(context, key)
+    search.reply(context, key)
 }
 
 fn around_member(context: &mut Context<'_>, may_store: bool) -> Result<(), WireError> {
@@ -638,7 +638,7 @@ fn around_member(context: &mut Context<'_>, may_store: bool) -> Result<(), WireE
         search.radius(context.arg(3), context.arg(4))?;
     }
     search.options(context.args.from(5), false, may_store, &|_| Ok(None))?;
-    search.answer(context, key)
+    search.reply(context, key)
 }
 
 pub fn georadius(context: &mut Context<'_>) -> Result<(), WireError> {

@@ -211,7 +211,7 @@ pub fn hscan(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut guard = context.lock(key);
     let hash = context.hash(&mut guard, key)?;
     let walk = if hash.is_some() { walk.with_options(context.args, true)? } else { walk };
-    walk.answer(&mut context.reply, |walk, visit| hash.map_or(0, |hash| hash.walk(walk.cursor, walk.count, visit)));
+    walk.reply(&mut context.reply, |walk, visit| hash.map_or(0, |hash| hash.walk(walk.cursor, walk.count, visit)));
     Ok(())
 }
 
@@ -497,11 +497,11 @@ pub fn hgetex(context: &mut Context<'_>) -> Result<(), WireError> {
         };
         Ok((fields.iter().map(get).collect(), names))
     })?;
-    answer_values(context, values);
+    reply_values(context, values);
     Ok(())
 }
 
-fn answer_values(context: &mut Context<'_>, values: Vec<Option<Vec<u8>>>) {
+fn reply_values(context: &mut Context<'_>, values: Vec<Option<Vec<u8>>>) {
     context.reply.array(values.len());
     for value in values {
         match value {
@@ -554,6 +554,6 @@ pub fn hgetdel(context: &mut Context<'_>) -> Result<(), WireError> {
         };
         Ok(fields.iter().map(take).collect())
     })?;
-    answer_values(context, values);
+    reply_values(context, values);
     Ok(())
 }

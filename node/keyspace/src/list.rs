@@ -403,7 +403,7 @@ pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -
             context.notify_change(source, Kind::List, to.pushed(), left);
             context.notify_change(source, Kind::List, from.popped(), KeyChange::Same);
         }
-        return Ok(answer(context, moved));
+        return Ok(write_reply(context, moved));
     }
     if context.slot_of(source) == context.slot_of(target) {
         let (moved, left) =
@@ -429,7 +429,7 @@ pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -
             }
             context.notify_change(source, Kind::List, from.popped(), left);
         }
-        return Ok(answer(context, moved));
+        return Ok(write_reply(context, moved));
     }
     drop(guard);
     let (moved, left) = context
@@ -454,10 +454,10 @@ pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -
             return Err(why);
         }
     }
-    Ok(answer(context, moved))
+    Ok(write_reply(context, moved))
 }
 
-fn answer(context: &mut Context<'_>, item: Option<Vec<u8>>) -> bool {
+fn write_reply(context: &mut Context<'_>, item: Option<Vec<u8>>) -> bool {
     match &item {
         Some(item) => context.reply.bulk(item),
         None => context.reply.null(),

@@ -176,7 +176,7 @@ fn sort_as(context: &mut Context<'_>, may_store: bool) -> Result<(), WireError> 
     let offset = usize::try_from(options.offset).unwrap_or(0).min(elements.len());
     let count = options.count.and_then(|count| usize::try_from(count).ok()).unwrap_or(elements.len());
     let shown: Vec<Vec<u8>> = elements.into_iter().skip(offset).take(count).collect();
-    let answers: Vec<Option<Vec<u8>>> = match options.gets.is_empty() {
+    let values: Vec<Option<Vec<u8>>> = match options.gets.is_empty() {
         true => shown.into_iter().map(Some).collect(),
         false => {
             let of = |element: &Vec<u8>| {
@@ -187,16 +187,16 @@ fn sort_as(context: &mut Context<'_>, may_store: bool) -> Result<(), WireError> 
     };
     if let Some(target) = options.target {
         let value = context.build(Kind::List, |list| {
-            answers.iter().for_each(|item| list.push_back(item.as_deref().unwrap_or_default()));
+            values.iter().for_each(|item| list.push_back(item.as_deref().unwrap_or_default()));
         });
         context.store_collection(target, value, "sortstore")?;
-        context.reply.integer(answers.len() as i64);
+        context.reply.integer(values.len() as i64);
         return Ok(());
     }
-    context.reply.array(answers.len());
-    for answer in answers {
-        match answer {
-            Some(answer) => context.reply.bulk(answer),
+    context.reply.array(values.len());
+    for value in values {
+        match value {
+            Some(value) => context.reply.bulk(value),
             None => context.reply.null(),
         }
     }

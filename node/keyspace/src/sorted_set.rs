@@ -28,7 +28,7 @@ pub(super) struct Adding {
     pub if_present: bool,
     pub if_greater: bool,
     pub if_less: bool,
-    pub answers_changed: bool,
+    pub returns_changed: bool,
     adds_up: bool,
 }
 
@@ -98,7 +98,7 @@ pub fn zadd(context: &mut Context<'_>) -> Result<(), WireError> {
         match () {
             _ if is(word, "nx") => adding.if_absent = true,
             _ if is(word, "xx") => adding.if_present = true,
-            _ if is(word, "ch") => adding.answers_changed = true,
+            _ if is(word, "ch") => adding.returns_changed = true,
             _ if is(word, "incr") => adding.adds_up = true,
             _ if is(word, "gt") => adding.if_greater = true,
             _ if is(word, "lt") => adding.if_less = true,
@@ -146,7 +146,7 @@ fn add(context: &mut Context<'_>, adding: Adding, elements: &[(f64, &[u8])]) -> 
     }
     let (new, changed) =
         context.edit(key, Kind::SortedSet, room, Adding::event_names, |set| adding.put_all(set, elements))?;
-    context.reply.integer((new + if adding.answers_changed { changed } else { 0 }) as i64);
+    context.reply.integer((new + if adding.returns_changed { changed } else { 0 }) as i64);
     Ok(())
 }
 
@@ -690,6 +690,6 @@ pub fn zscan(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut guard = context.lock(key);
     let set = context.sorted_set(&mut guard, key)?;
     let walk = if set.is_some() { walk.with_options(context.args, false)? } else { walk };
-    walk.answer(&mut context.reply, |walk, visit| set.map_or(0, |set| set.walk(walk.cursor, walk.count, visit)));
+    walk.reply(&mut context.reply, |walk, visit| set.map_or(0, |set| set.walk(walk.cursor, walk.count, visit)));
     Ok(())
 }

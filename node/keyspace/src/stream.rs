@@ -328,7 +328,7 @@ pub fn xsetid(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-fn answer_range(context: &mut Context<'_>, ids: RangeInclusive<StreamId>, is_back: bool) -> Result<(), WireError> {
+fn reply_range(context: &mut Context<'_>, ids: RangeInclusive<StreamId>, is_back: bool) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut count = None;
     let mut words = context.args.iter().skip(4);
@@ -356,10 +356,10 @@ fn answer_range(context: &mut Context<'_>, ids: RangeInclusive<StreamId>, is_bac
 
 pub fn xrange(context: &mut Context<'_>) -> Result<(), WireError> {
     let ids = parse_start(context.arg(2))?..=parse_end(context.arg(3))?;
-    answer_range(context, ids, false)
+    reply_range(context, ids, false)
 }
 
 pub fn xrevrange(context: &mut Context<'_>) -> Result<(), WireError> {
     let ids = parse_start(context.arg(3))?..=parse_end(context.arg(2))?;
-    answer_range(context, ids, true)
+    reply_range(context, ids, true)
 }

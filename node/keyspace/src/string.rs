@@ -111,7 +111,7 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
         Some(Some(era)) if context.level >= TAGS => tags.dated(era).give(context, &mut guard, key),
         _ => tags.give(context, &mut guard, key),
     };
-    let before = if options.answers_old {
+    let before = if options.returns_old {
         context.read(&mut guard, key, namespace)
     } else if matches!(options.condition, Condition::None) && !matches!(options.expiry, Expiry::Keep) {
         None
@@ -124,7 +124,7 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
         _ => false,
     } && is_valid;
     let kept_ms = before.as_ref().map(|entry| entry.expires_at_ms());
-    if options.answers_old {
+    if options.returns_old {
         match &before {
             Some(entry) => context.reply.bulk(string(entry.value())?),
             None => context.reply.null(),
@@ -144,7 +144,7 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
             context.notify(EventClass::GENERIC, "expire", key);
         }
     }
-    match (options.answers_old, is_met) {
+    match (options.returns_old, is_met) {
         (true, _) => {}
         (false, true) => context.reply.ok(),
         (false, false) => context.reply.null(),
@@ -533,7 +533,7 @@ enum OptionsOf {
 struct SetOptions<'a> {
     condition: Condition<'a>,
     /// The reply is the value before.
-    answers_old: bool,
+    returns_old: bool,
     expiry: Expiry<'a>,
     tags: NewTags,
     /// Where among the options the keys of TAGSOF are.
@@ -574,7 +574,7 @@ impl<'a> SetOptions<'a> {
     fn parse(args: Args<'a>, form: OptionsOf) -> Result<SetOptions<'a>, WireError> {
         let (condition, tags) = (Condition::None, NewTags::default());
         let mut options =
-            SetOptions { condition, answers_old: false, expiry: Expiry::None, tags, parts: 0..0, lease: None };
+            SetOptions { condition, returns_old: false, expiry: Expiry::None, tags, parts: 0..0, lease: None };
         let (total, mut args) = (args.len(), args.iter());
         while let Some(word) = args.next() {
             let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
@@ -589,7 +589,7 @@ impl<'a> SetOptions<'a> {
             } else if is("ifeq") && conditions_free {
                 options.condition = Condition::Equal(args.next().ok_or(WireError::Syntax)?);
             } else if is("get") && is_set {
-                options.answers_old = true;
+                options.returns_old = true;
             } else if is("lease") && is_set && options.lease.is_none() {
                 let token = parse_integer(args.next().ok_or(WireError::Syntax)?).ok_or(WireError::NotInteger)?;
                 // No lease has a token that is 0 or less.

@@ -136,7 +136,8 @@ pub struct ClusterStatus {
     pub slots_unserved: Vec<SlotRange>,
     pub nodes: Vec<NodeStatus>,
     /// Name of the node that made this answer.
-    pub answered_by: String,
+    #[serde(rename = "answeredBy")]
+    pub reported_by: String,
     /// Wall clock of that node, milliseconds since 1970.
     pub at_unix_ms: u64,
     /// How long collecting from all nodes took.

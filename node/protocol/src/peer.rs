@@ -319,7 +319,7 @@ impl PeerCommand {
 /// Outcome of a forwarded request, before its RESP reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DataStatus {
-    Answered,
+    Replied,
     /// The receiver does not own the slot under its view; nothing was executed.
     NotOwner,
 }
@@ -351,7 +351,7 @@ impl ServedTimes {
 
 /// A data reply's status where [`ServedTimes`] follow the RESP reply. Said from level [`crate::level::SERVED_TIMES`] on, of requests that
 /// took long.
-const ANSWERED_WITH_TIMES: u8 = 2;
+const REPLIED_WITH_TIMES: u8 = 2;
 
 /// Bytes before the RESP reply in a data reply's content.
 pub const DATA_REPLY_HEADER_BYTES: usize = 9;
@@ -372,11 +372,11 @@ pub fn decode_data_reply(frame: &[u8]) -> Option<DataReply<'_>> {
     let (&status, resp) = rest.split_first()?;
     let id = u64::from_le_bytes(*id);
     let (status, resp, times) = match status {
-        0 => (DataStatus::Answered, resp, None),
+        0 => (DataStatus::Replied, resp, None),
         1 => (DataStatus::NotOwner, resp, None),
-        ANSWERED_WITH_TIMES => {
+        REPLIED_WITH_TIMES => {
             let (resp, times) = resp.split_last_chunk()?;
-            (DataStatus::Answered, resp, Some(ServedTimes::decode(times)))
+            (DataStatus::Replied, resp, Some(ServedTimes::decode(times)))
         }
         _ => return None,
     };
@@ -397,7 +397,7 @@ pub fn close_data_reply(mark: usize, status: DataStatus, out: &mut [u8]) {
     let length = (out.len() - mark - 4) as u32;
     out[mark..mark + 4].copy_from_slice(&length.to_le_bytes());
     out[mark + 12] = match status {
-        DataStatus::Answered => 0,
+        DataStatus::Replied => 0,
         DataStatus::NotOwner => 1,
     };
 }
@@ -405,8 +405,8 @@ pub fn close_data_reply(mark: usize, status: DataStatus, out: &mut [u8]) {
 /// As [`close_data_reply`], of a request that was answered and took long.
 pub fn close_timed_reply(mark: usize, times: ServedTimes, out: &mut Vec<u8>) {
     out.extend_from_slice(&times.encode());
-    close_data_reply(mark, DataStatus::Answered, out);
-    out[mark + 12] = ANSWERED_WITH_TIMES;
+    close_data_reply(mark, DataStatus::Replied, out);
+    out[mark + 12] = REPLIED_WITH_TIMES;
 }
 
 #[cfg(test)]
@@ -481,7 +481,7 @@ mod tests {
         out.extend_from_slice(b"+PONG\r\n");
         let times = ServedTimes { queue_us: 1, run_us: 70_000, replication_us: u32::MAX };
         close_timed_reply(mark, times, &mut out);
-        let timed = DataReply { status: DataStatus::Answered, times: Some(times), ..reply };
+        let timed = DataReply { status: DataStatus::Replied, times: Some(times), ..reply };
         assert_eq!(decode_data_reply(&out[mark + 4..]), Some(timed));
         assert_eq!(decode_data_reply(&out[mark + 4..mark + 20]), None, "too short for its times");
     }

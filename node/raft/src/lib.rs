@@ -196,7 +196,7 @@ pub struct MetadataLog {
     leadership: watch::Receiver<Leadership>,
     heard: Arc<Mutex<Heard>>,
     standing: Arc<VoterStanding>,
-    answered: LastAnswers,
+    last_responses: LastResponses,
     /// When openraft was last told to say that it leads.
     beaten_at: Arc<Mutex<Instant>>,
     unix_ms: fn() -> u64,
@@ -205,7 +205,7 @@ pub struct MetadataLog {
 }
 
 /// When each member last answered an append of this node's.
-type LastAnswers = Arc<Mutex<BTreeMap<RaftId, Instant>>>;
+type LastResponses = Arc<Mutex<BTreeMap<RaftId, Instant>>>;
 
 /// The leader that spoke last, and when.
 type Heard = Option<(NodeId, Instant)>;
@@ -243,9 +243,12 @@ impl MetadataLog {
         let committed = state.watch();
         let is_restart = store.has_voted();
         let standing = Arc::new(VoterStanding::new(is_restart));
-        let answered = LastAnswers::default();
-        let network =
-            network::Network { transport: transport.clone(), standing: standing.clone(), answered: answered.clone() };
+        let last_responses = LastResponses::default();
+        let network = network::Network {
+            transport: transport.clone(),
+            standing: standing.clone(),
+            last_responses: last_responses.clone(),
+        };
         let raft = Raft::new(id.0, config, network, store, state).await.map_err(|error| stopped(&error))?;
         let heard: Arc<Mutex<Heard>> = Arc::default();
         let detector = LeaderDetector {
@@ -266,7 +269,7 @@ impl MetadataLog {
             leadership,
             heard,
             standing,
-            answered,
+            last_responses,
             beaten_at,
             unix_ms,
             failure_timeout,
@@ -306,10 +309,11 @@ impl MetadataLog {
         let reached = metrics.replication?;
         let last = metrics.last_log_index.unwrap_or(0);
         let is_current = |at: &Option<LogId>| at.is_some_and(|at| at.index + NEARLY_ALL >= last);
-        let answered = self.answered.lock().clone();
+        let last_responses = self.last_responses.lock().clone();
         let is_silent = |node: &NodeId| {
-            let answers = answered.get(&node.0).is_some_and(|at| at.elapsed() <= self.failure_timeout.raft_silence());
-            *node != self.id && !answers
+            let is_responsive =
+                last_responses.get(&node.0).is_some_and(|at| at.elapsed() <= self.failure_timeout.raft_silence());
+            *node != self.id && !is_responsive
         };
         let known = self.leadership.borrow();
         Some(Members {
@@ -421,11 +425,11 @@ impl MetadataLog {
 
     /// Answers another node's log.
     pub async fn handle(&self, rpc: &[u8]) -> Vec<u8> {
-        let (answer, leader) = network::answer(&self.raft, self.id, &self.standing, &self.detector, rpc).await;
+        let (response, leader) = network::respond(&self.raft, self.id, &self.standing, &self.detector, rpc).await;
         if let Some(leader) = leader {
             *self.heard.lock() = Some((leader, Instant::now()));
         }
-        answer
+        response
     }
 
     /// Stops the log; whatever waits for it fails. What was agreed stays on disk.

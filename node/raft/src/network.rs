@@ -13,7 +13,7 @@
 use super::election::LeaderDetector;
 use super::standing::VoterStanding;
 use super::state_machine::AppliedState;
-use super::{LastAnswers, LogId, RaftEntry, RaftId, RaftNode, TypeConfig, Vote};
+use super::{LastResponses, LogId, RaftEntry, RaftId, RaftNode, TypeConfig, Vote};
 use dcache_protocol::NodeId;
 use openraft::error::{
     Fatal, InstallSnapshotError, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
@@ -84,8 +84,9 @@ pub(super) enum LogMessage {
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-enum LogAnswer<T> {
-    Answered(T),
+enum LogResponse<T> {
+    #[serde(rename = "answered")]
+    Success(T),
     /// The log there did not take the message.
     Failed(String),
 }
@@ -102,33 +103,34 @@ struct Voted {
 pub struct Network {
     pub transport: Arc<dyn Transport>,
     pub standing: Arc<VoterStanding>,
-    pub answered: LastAnswers,
+    pub last_responses: LastResponses,
 }
 
 pub struct RaftConnection {
     transport: Arc<dyn Transport>,
     standing: Arc<VoterStanding>,
-    answered: LastAnswers,
+    last_responses: LastResponses,
     target: NodeId,
     /// Entries that one message takes: what the member cannot take in time, here or there, would be sent again and again. Fewer
     /// after each message without an answer, more after each with one.
     at_once: usize,
     /// The last message with entries has no answer; openraft may have given it up.
-    is_unanswered: bool,
+    awaits_response: bool,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = RaftConnection;
 
     async fn new_client(&mut self, target: RaftId, _node: &RaftNode) -> RaftConnection {
-        let (transport, standing, answered) = (self.transport.clone(), self.standing.clone(), self.answered.clone());
+        let (transport, standing, last_responses) =
+            (self.transport.clone(), self.standing.clone(), self.last_responses.clone());
         RaftConnection {
             transport,
             standing,
-            answered,
+            last_responses,
             target: NodeId(target),
             at_once: FIRST_AT_ONCE,
-            is_unanswered: false,
+            awaits_response: false,
         }
     }
 }
@@ -147,10 +149,10 @@ pub(super) async fn call<T: DeserializeOwned>(
         rpc.push(b'\n');
         rpc.extend_from_slice(attached);
     }
-    let answer = transport.call(to, rpc, deadline).await.map_err(|error| Unreachable::new(&error))?;
-    match serde_json::from_slice(&answer) {
-        Ok(LogAnswer::Answered(answer)) => Ok(answer),
-        Ok(LogAnswer::Failed(why)) => Err(unreachable(why)),
+    let response = transport.call(to, rpc, deadline).await.map_err(|error| Unreachable::new(&error))?;
+    match serde_json::from_slice(&response) {
+        Ok(LogResponse::Success(response)) => Ok(response),
+        Ok(LogResponse::Failed(why)) => Err(unreachable(why)),
         Err(error) => Err(unreachable(format!("the answer cannot be read: {error}"))),
     }
 }
@@ -173,18 +175,18 @@ impl RaftNetwork<TypeConfig> for RaftConnection {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<RaftId>, RPCError<RaftId, RaftNode, RaftError<RaftId>>> {
         let has_entries = !rpc.entries.is_empty();
-        if has_entries && std::mem::replace(&mut self.is_unanswered, true) {
+        if has_entries && std::mem::replace(&mut self.awaits_response, true) {
             self.at_once = (self.at_once / 4).max(1);
         }
         let sent = cut(&mut rpc.entries, self.at_once).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
-        let answer = self.call(LogMessage::Append(rpc), b"", option.hard_ttl()).await?;
+        let response = self.call(LogMessage::Append(rpc), b"", option.hard_ttl()).await?;
         if has_entries {
-            (self.is_unanswered, self.at_once) = (false, (self.at_once * 2).min(ENTRIES_AT_ONCE));
+            (self.awaits_response, self.at_once) = (false, (self.at_once * 2).min(ENTRIES_AT_ONCE));
         }
-        self.answered.lock().insert(self.target.0, Instant::now());
-        Ok(match (answer, sent) {
+        self.last_responses.lock().insert(self.target.0, Instant::now());
+        Ok(match (response, sent) {
             (AppendEntriesResponse::Success, Some(last)) => AppendEntriesResponse::PartialSuccess(Some(last)),
-            (answer, _) => answer,
+            (response, _) => response,
         })
     }
 
@@ -212,7 +214,7 @@ impl RaftNetwork<TypeConfig> for RaftConnection {
         let json = snapshot.snapshot.into_inner();
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            answer = self.call(message, &json, option.hard_ttl()) => Ok(SnapshotResponse::new(answer?)),
+            response = self.call(message, &json, option.hard_ttl()) => Ok(SnapshotResponse::new(response?)),
         }
     }
 
@@ -249,7 +251,7 @@ fn cut(entries: &mut Vec<RaftEntry>, most: usize) -> serde_json::Result<Option<L
 }
 
 /// Answers another node's message to `me`. Gives the answer and, when it was the leader who spoke and was heard, who that is.
-pub async fn answer(
+pub async fn respond(
     raft: &Raft<TypeConfig>,
     me: NodeId,
     standing: &VoterStanding,
@@ -269,12 +271,13 @@ pub async fn answer(
         LogMessage::Append(rpc) => {
             let leader = rpc.vote.leader_id().voted_for().map(NodeId);
             let _hearing = standing.hear().await;
-            let answer = raft.append_entries(rpc).await;
-            let is_heard = matches!(&answer, Ok(answer) if !matches!(answer, AppendEntriesResponse::HigherVote(_)));
+            let response = raft.append_entries(rpc).await;
+            let is_heard =
+                matches!(&response, Ok(response) if !matches!(response, AppendEntriesResponse::HigherVote(_)));
             if is_heard {
                 standing.note_confirmed();
             }
-            (said(answer), leader.filter(|_| is_heard))
+            (said(response), leader.filter(|_| is_heard))
         }
         LogMessage::Vote(rpc) => {
             let Some((_alone, quiet)) = standing.vote().await else {
@@ -294,22 +297,22 @@ pub async fn answer(
             }
             let leader = vote.leader_id().voted_for().map(NodeId);
             let snapshot = Snapshot { meta, snapshot: Box::new(Cursor::new(attached.to_vec())) };
-            let answer = raft.install_full_snapshot(vote, snapshot).await.map(|response| response.vote);
-            let is_heard = answer.as_ref().is_ok_and(|theirs| *theirs == vote);
-            (said(answer), leader.filter(|_| is_heard))
+            let response = raft.install_full_snapshot(vote, snapshot).await.map(|response| response.vote);
+            let is_heard = response.as_ref().is_ok_and(|theirs| *theirs == vote);
+            (said(response), leader.filter(|_| is_heard))
         }
     }
 }
 
-fn said<T: Serialize>(answer: Result<T, impl std::fmt::Display>) -> Vec<u8> {
-    match answer {
-        Ok(answer) => serde_json::to_vec(&LogAnswer::Answered(answer)).expect("answers have only string keys"),
+fn said<T: Serialize>(response: Result<T, impl std::fmt::Display>) -> Vec<u8> {
+    match response {
+        Ok(response) => serde_json::to_vec(&LogResponse::Success(response)).expect("answers have only string keys"),
         Err(error) => failed(error.to_string()),
     }
 }
 
 fn failed(why: String) -> Vec<u8> {
-    serde_json::to_vec(&LogAnswer::<()>::Failed(why)).expect("a string is JSON")
+    serde_json::to_vec(&LogResponse::<()>::Failed(why)).expect("a string is JSON")
 }
 
 #[cfg(test)]

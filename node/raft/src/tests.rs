@@ -418,8 +418,8 @@ fn what_a_cut_off_leader_wrote_gives_way_to_what_the_others_agreed() {
         nodes.propose(set("kept")).await.expect("two of three agree");
         nodes.wires.cut.lock().clear();
         nodes.sees(leader, "kept").await;
-        let answer = in_time(lost).await.expect("it ran");
-        let forward = answer.expect_err("it was not agreed");
+        let response = in_time(lost).await.expect("it ran");
+        let forward = response.expect_err("it was not agreed");
         assert!(forward.forward_to_leader::<RaftNode>().is_some(), "{forward}");
         assert!(!nodes.log(leader).committed().borrow().namespaces.contains_key("lost"));
     });
@@ -513,8 +513,8 @@ fn what_is_no_message_is_answered_with_why() {
             (to_me(&format!(r#""snapshot":{snapshot}"#)) + "\n{\"applied\":null}", "the snapshot cannot be used"),
             (to_me(&format!(r#""snapshot":{snapshot}"#)).replace("01\"", "02\""), "this is node 0000000000000001"),
         ] {
-            let answer = String::from_utf8(nodes.log(1).handle(rpc.as_bytes()).await).expect("text");
-            assert!(answer.contains("\"failed\":") && answer.contains(why), "{rpc:.200} got {answer}");
+            let response = String::from_utf8(nodes.log(1).handle(rpc.as_bytes()).await).expect("text");
+            assert!(response.contains("\"failed\":") && response.contains(why), "{rpc:.200} got {response}");
         }
         nodes.propose(set("b")).await.expect("it still leads");
     });

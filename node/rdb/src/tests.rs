@@ -371,7 +371,7 @@ fn large_collections_are_read_in_parts() {
     let bulk = |text: &str| Value::Bulk(text.as_bytes().to_vec());
     let array = |texts: &[&str]| Value::Array(texts.iter().map(|text| bulk(text)).collect());
     let page = |next: &str, texts: &[&str]| Value::Array(vec![bulk(next), array(texts)]);
-    let answers = |request: &[Vec<u8>]| {
+    let replies = |request: &[Vec<u8>]| {
         let line: Vec<&str> = request.iter().map(|word| std::str::from_utf8(word).unwrap()).collect();
         match line[..] {
             ["SCAN", ..] => page("0", &["hash", "list", "set", "gone"]),
@@ -397,7 +397,7 @@ fn large_collections_are_read_in_parts() {
     export.take_replies(vec![Value::Bulk(of_libraries(std::iter::empty()))]).unwrap();
     let mut file = export.take_bytes();
     while let Some(RequestBatch { requests, .. }) = export.next_batch() {
-        export.take_replies(requests.iter().map(|request| answers(request)).collect()).unwrap();
+        export.take_replies(requests.iter().map(|request| replies(request)).collect()).unwrap();
         file.extend(export.take_bytes());
     }
     file.extend(export.finish().0);

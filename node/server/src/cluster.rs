@@ -36,7 +36,7 @@ use dcache_protocol::{Addresses, Epoch, Incarnation, LEVEL, NodeId, NodeRecord};
 use parking_lot::{Mutex, RwLock};
 use query::logs;
 use readiness::FirstSync;
-use rpc::{Answer, Call, CallError, PartitionColumns, PeerIdentity, Peers};
+use rpc::{Call, CallError, PartitionColumns, PeerIdentity, Peers, Response};
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -323,9 +323,9 @@ impl Cluster {
             match leader.filter(|leader| *leader != self.shared.id) {
                 None => {}
                 Some(leader) => match self.call(leader, &Call::Propose { command: command.clone() }, left).await {
-                    Ok(Answer::Proposed { epoch }) => return Ok(Ok(epoch)),
-                    Ok(Answer::Refused { refusal }) => return Ok(Err(refusal)),
-                    Ok(Answer::Failed(error)) => reason = error.message,
+                    Ok(Response::Proposed { epoch }) => return Ok(Ok(epoch)),
+                    Ok(Response::Refused { refusal }) => return Ok(Err(refusal)),
+                    Ok(Response::Failed(error)) => reason = error.message,
                     Ok(_) => reason = "the leader is changing".into(),
                     Err(error) => reason = error.to_string(),
                 },
@@ -335,13 +335,13 @@ impl Cluster {
     }
 
     /// Only on the leader: what another node's [`Call::Propose`] gets.
-    async fn propose_here(&self, command: Command) -> Answer {
-        let Some(log) = self.log() else { return Answer::NotLeader { leader: None } };
+    async fn propose_here(&self, command: Command) -> Response {
+        let Some(log) = self.log() else { return Response::NotLeader { leader: None } };
         match log.propose(command, self.shared.failure_timeout().proposal()).await {
-            Ok(Ok(epoch)) => Answer::Proposed { epoch },
-            Ok(Err(refusal)) => Answer::Refused { refusal },
-            Err(ProposeError::NotLeader { leader }) => Answer::NotLeader { leader },
-            Err(error) => Answer::Failed(unavailable(error.to_string())),
+            Ok(Ok(epoch)) => Response::Proposed { epoch },
+            Ok(Err(refusal)) => Response::Refused { refusal },
+            Err(ProposeError::NotLeader { leader }) => Response::NotLeader { leader },
+            Err(error) => Response::Failed(unavailable(error.to_string())),
         }
     }
 
@@ -363,24 +363,24 @@ impl Cluster {
     }
 
     /// Asks a node by its id.
-    pub async fn call(&self, node: NodeId, call: &Call, deadline: Duration) -> Result<Answer, CallError> {
+    pub async fn call(&self, node: NodeId, call: &Call, deadline: Duration) -> Result<Response, CallError> {
         let address = self.shared.book.peer_address(node).ok_or(CallError::NoAddress)?;
-        let answer = self.peers.call_node(node, &address, call, deadline).await;
-        if answer.is_err() {
+        let response = self.peers.call_node(node, &address, call, deadline).await;
+        if response.is_err() {
             self.shared.book.missed(node, &address);
         }
-        answer
+        response
     }
 
     /// Answers another node's call.
-    pub async fn answer(self: &Arc<Cluster>, call: Call) -> Answer {
+    pub async fn handle_call(self: &Arc<Cluster>, call: Call) -> Response {
         match call {
             Call::Raft { rpc } => match self.log() {
                 Some(log) => match String::from_utf8(log.handle(rpc.as_bytes()).await) {
-                    Ok(rpc) => Answer::Raft { rpc },
-                    Err(error) => Answer::Failed(internal(format!("the metadata log answered no text: {error}"))),
+                    Ok(rpc) => Response::Raft { rpc },
+                    Err(error) => Response::Failed(internal(format!("the metadata log answered no text: {error}"))),
                 },
-                None => Answer::Failed(unavailable("this node takes part in no cluster".into())),
+                None => Response::Failed(unavailable("this node takes part in no cluster".into())),
             },
             Call::Heartbeat { cluster_id, node, clock } => {
                 if let Some(clock) = clock.filter(|_| self.cluster_id() == Some(cluster_id)) {
@@ -389,66 +389,66 @@ impl Cluster {
                 self.heard(cluster_id, node).await
             }
             Call::Propose { command } => self.propose_here(command).await,
-            Call::Identify => Answer::Identity(self.identify()),
+            Call::Identify => Response::Identity(self.identify()),
             Call::Adopt { cluster_id, cluster_name, known, drop_keys, failure_timeout } => {
                 match self.adopt(KnownMembership { cluster_id, cluster_name, failure_timeout }, known, drop_keys).await
                 {
-                    Ok(()) => Answer::Adopted,
-                    Err(error) => Answer::Failed(error),
+                    Ok(()) => Response::Adopted,
+                    Err(error) => Response::Failed(error),
                 }
             }
             Call::Join { node } => self.take_in(node).await,
-            Call::Report => Answer::Report(Box::new(self.report())),
-            Call::Partitions => Answer::Partitions(self.own_partitions()),
+            Call::Report => Response::Report(Box::new(self.report())),
+            Call::Partitions => Response::Partitions(self.own_partitions()),
             call @ (Call::Usage { .. }
             | Call::LargestKeys { .. }
             | Call::SampledKeys
             | Call::SlowLog { .. }
             | Call::Misses
             | Call::Errors
-            | Call::Trace { .. }) => self.answer_usage(call).await,
-            Call::Log(query) => Answer::Log(telemetry::recent::lines(&query)),
+            | Call::Trace { .. }) => self.handle_usage_call(call).await,
+            Call::Log(query) => Response::Log(telemetry::recent::lines(&query)),
             Call::LogFilter { change } => logs::change_filter(change),
-            Call::HandOver => Answer::HandedOver(self.hand_over().await),
-            Call::Reload => Answer::Reloading { has_files: self.look_at_files() },
+            Call::HandOver => Response::HandedOver(self.hand_over().await),
+            Call::Reload => Response::Reloading { has_files: self.look_at_files() },
             Call::Restart { process } => {
                 self.start_again(process);
-                Answer::Restarting
+                Response::Restarting
             }
             Call::GiveBack { to } => {
                 self.give_back(to);
-                Answer::GivingBack
+                Response::GivingBack
             }
             Call::Metadata { epoch } => self.metadata_after(epoch),
             Call::Receiver => match self.shared.links.receiver() {
-                Ok(public) => Answer::Receiver { public },
-                Err(why) => Answer::Failed(internal(why)),
+                Ok(public) => Response::Receiver { public },
+                Err(why) => Response::Failed(internal(why)),
             },
             Call::TakeKey { sealed } => self.take_key(&sealed),
             Call::Renew => self.renew_certificate(),
             Call::Enter { .. } => {
-                Answer::Failed(unavailable("only a node without a certificate needs to enter".into()))
+                Response::Failed(unavailable("only a node without a certificate needs to enter".into()))
             }
             Call::TryFolder { dir } => match self.shared.store.try_folder(&dir, self.shared.id) {
-                Ok(()) => Answer::CanWrite,
-                Err(error) => Answer::Failed(error),
+                Ok(()) => Response::CanWrite,
+                Err(error) => Response::Failed(error),
             },
-            Call::Rise => Answer::Rise { p99_us: *self.p99_rise_us.lock() },
+            Call::Rise => Response::Rise { p99_us: *self.p99_rise_us.lock() },
             Call::Stored => {
                 let incarnation = self.shared.core.config().incarnation;
-                Answer::Stored { incarnation, files: self.shared.store.stored() }
+                Response::Stored { incarnation, files: self.shared.store.stored() }
             }
         }
     }
 
-    async fn heard(&self, cluster_id: NodeId, node: NodeRecord) -> Answer {
+    async fn heard(&self, cluster_id: NodeId, node: NodeRecord) -> Response {
         let mut lease = None;
         if self.cluster_id() == Some(cluster_id) {
             self.shared.book.meet(node.id, &node.addresses);
-            let (answer, answered) = oneshot::channel();
+            let (responder, receiver) = oneshot::channel();
             // The heartbeat thread ends only with the process.
-            let _ = self.beats.send(heartbeat::HeartbeatInput::Heard { cluster_id, node, answer });
-            lease = answered.await.unwrap_or(None);
+            let _ = self.beats.send(heartbeat::HeartbeatInput::Heard { cluster_id, node, responder });
+            lease = receiver.await.unwrap_or(None);
         }
         let lead = self.lead();
         let leader = lead.leader.filter(|_| lead.quorum);
@@ -462,7 +462,7 @@ impl Cluster {
             // all of them were told of.
             None => self.known_of(self.shared.book.met()),
         };
-        Answer::Heartbeat { leader, known, lease, clock: Some(self.shared.core.clock_answer()) }
+        Response::Heartbeat { leader, known, lease, clock: Some(self.shared.core.clock_response()) }
     }
 
     /// Tells the heartbeat thread.
@@ -571,8 +571,8 @@ impl Transport for RaftTransport {
             let address = endpoint.ok_or_else(|| failed("no address is known".into()))?;
             let rpc = String::from_utf8(rpc).map_err(|error| failed(error.to_string()))?;
             let why = match peers.call_node(to, &address, &Call::Raft { rpc }, deadline).await {
-                Ok(Answer::Raft { rpc }) => return Ok(rpc.into_bytes()),
-                Ok(Answer::Failed(error)) => error.message,
+                Ok(Response::Raft { rpc }) => return Ok(rpc.into_bytes()),
+                Ok(Response::Failed(error)) => error.message,
                 Ok(_) => "not an answer of a metadata log".into(),
                 Err(error) => error.to_string(),
             };

@@ -75,15 +75,15 @@ fn bounds_are_told_before_anything_is_sent() {
 const STILL: Duration = Duration::from_secs(1);
 
 /// Answers each request with 0, and once, at the fiftieth, nobody for a while.
-fn answer(mut stream: TcpStream, answered: &Mutex<u32>) {
+fn respond(mut stream: TcpStream, completed: &Mutex<u32>) {
     let (mut received, mut buffer) = (Vec::new(), [0; 4096]);
     while let Ok(read @ 1..) = stream.read(&mut buffer) {
         received.extend_from_slice(&buffer[..read]);
         while let Some(request) = skip_value(&received).unwrap() {
             received.drain(..request);
-            let mut answered = answered.lock().unwrap();
-            *answered += 1;
-            if *answered == 50 {
+            let mut completed = completed.lock().unwrap();
+            *completed += 1;
+            if *completed == 50 {
                 std::thread::sleep(STILL);
             }
             // A client that has gone is its own business.
@@ -95,10 +95,10 @@ fn answer(mut stream: TcpStream, answered: &Mutex<u32>) {
 #[test]
 fn a_cluster_that_stands_still_has_long_latencies_at_a_fixed_rate() {
     let home = Home::new();
-    let answered = Arc::new(Mutex::new(0));
+    let completed = Arc::new(Mutex::new(0));
     let gateway = fake::listen(move |stream| {
-        let answered = answered.clone();
-        std::thread::spawn(move || answer(stream, &answered));
+        let completed = completed.clone();
+        std::thread::spawn(move || respond(stream, &completed));
     });
     let control = fake::control_of(&gateway, "0.1.0");
     let load = ["--workload", "write", "--clients", "4", "--pipeline", "16", "--rate", "200", "--duration", "3s"];

@@ -122,9 +122,9 @@ fn in_the_foreground_logs_are_relayed_and_ctrl_c_leaves_nothing() {
     let mut lines = BufReader::new(process.0.stderr.take().unwrap()).lines().map(Result::unwrap);
     let said: Vec<String> = lines.by_ref().take_while(|line| !line.starts_with("Running in this terminal")).collect();
     assert!(said.iter().any(|line| line.contains("formed, 1024/1024")), "{said:?}");
-    let mut answer = String::new();
-    BufReader::new(process.0.stdout.take().unwrap()).read_line(&mut answer).unwrap();
-    let outcome = dcache_harness::Outcome { code: 0, stdout: answer.into_bytes(), stderr: String::new() };
+    let mut response = String::new();
+    BufReader::new(process.0.stdout.take().unwrap()).read_line(&mut response).unwrap();
+    let outcome = dcache_harness::Outcome { code: 0, stdout: response.into_bytes(), stderr: String::new() };
     let nodes = nodes_of(&outcome);
     home.ok(&["set", "k", "v"]);
 

@@ -134,7 +134,7 @@ fn a_recovery_is_asked_of_the_node_that_was_named_and_of_no_other() {
     });
     let (listener, body) = (TcpListener::bind("127.0.0.1:0").unwrap(), status.to_string());
     let named = listener.local_addr().unwrap().to_string();
-    let answers_once = std::thread::spawn(move || {
+    let one_shot_server = std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
         let _ = stream.read(&mut [0; 4096]).unwrap();
         drop(listener);
@@ -156,7 +156,7 @@ fn a_recovery_is_asked_of_the_node_that_was_named_and_of_no_other() {
         "--endpoint",
         &other,
     ]);
-    answers_once.join().unwrap();
+    one_shot_server.join().unwrap();
     assert!(outcome.stderr.contains("n1 goes on alone"), "{outcome:?}");
     // Whether the second connection was still taken decides if it may have happened.
     assert!([4, 5].contains(&outcome.code) && !is_requested.load(Relaxed), "{outcome:?}");

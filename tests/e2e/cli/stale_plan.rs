@@ -17,7 +17,7 @@ fn with_change_before_start<T>(endpoint: &str, change: impl FnOnce() + Send, req
             for client in listener.incoming().map(Result::unwrap).take_while(|_| !is_over.load(SeqCst)) {
                 let (mut requests, mut client, change) = (client.try_clone().unwrap(), client, &change);
                 let mut node = TcpStream::connect(endpoint).unwrap();
-                let mut answers = node.try_clone().unwrap();
+                let mut replies = node.try_clone().unwrap();
                 scope.spawn(move || {
                     let mut bytes = vec![0; 1 << 16];
                     while let Ok(length @ 1..) = requests.read(&mut bytes) {
@@ -29,13 +29,13 @@ fn with_change_before_start<T>(endpoint: &str, change: impl FnOnce() + Send, req
                     }
                     let _ = node.shutdown(Shutdown::Both);
                 });
-                scope.spawn(move || std::io::copy(&mut answers, &mut client));
+                scope.spawn(move || std::io::copy(&mut replies, &mut client));
             }
         });
-        let answer = request(&address);
+        let reply = request(&address);
         is_over.store(true, SeqCst);
         drop(TcpStream::connect(&address));
-        answer
+        reply
     })
 }
 

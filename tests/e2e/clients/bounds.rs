@@ -81,19 +81,15 @@ fn broken_requests_are_answered_and_closed_without_harm() {
         let mut stream = TcpStream::connect(&node.gateway).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         stream.write_all(bytes).unwrap();
-        let mut answer = Vec::new();
+        let mut reply = Vec::new();
         // A connection that is reset is closed too.
-        let _ = stream.read_to_end(&mut answer);
-        assert!(
-            String::from_utf8_lossy(&answer).ends_with(expected),
-            "{bytes:?}: {}",
-            String::from_utf8_lossy(&answer)
-        );
+        let _ = stream.read_to_end(&mut reply);
+        assert!(String::from_utf8_lossy(&reply).ends_with(expected), "{bytes:?}: {}", String::from_utf8_lossy(&reply));
     }
     let mut peers = TcpStream::connect(&node.peers).unwrap();
     peers.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
-    let mut answer = Vec::new();
-    let _ = peers.read_to_end(&mut answer);
-    assert!(answer.is_empty(), "strangers at the peers door are told nothing");
+    let mut reply = Vec::new();
+    let _ = peers.read_to_end(&mut reply);
+    assert!(reply.is_empty(), "strangers at the peers door are told nothing");
     assert_eq!(Wire::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
 }

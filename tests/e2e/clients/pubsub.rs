@@ -26,16 +26,16 @@ pub mod wire {
         }
 
         /// Says a line and reads an answer of exactly this form.
-        pub fn request(&mut self, line: &str, answer: &str) {
+        pub fn request(&mut self, line: &str, expected: &str) {
             self.say(&format!("{line}|"));
-            self.hear(answer, line);
+            self.hear(expected, line);
         }
 
-        pub fn hear(&mut self, answer: &str, why: &str) {
-            let mut bytes = vec![0; answer.replace('|', "\r\n").len()];
+        pub fn hear(&mut self, expected: &str, why: &str) {
+            let mut bytes = vec![0; expected.replace('|', "\r\n").len()];
             let read = self.0.read_exact(&mut bytes);
             let heard = String::from_utf8_lossy(&bytes).replace("\r\n", "|");
-            assert!(read.is_ok() && heard == answer, "{why}: heard {heard:?}, wanted {answer:?}");
+            assert!(read.is_ok() && heard == expected, "{why}: heard {heard:?}, wanted {expected:?}");
         }
 
         /// The rest of an array of two numbers, behind its first colon.

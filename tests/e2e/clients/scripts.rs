@@ -177,13 +177,13 @@ redis.register_function('one', function() return 1 end)";
 fn a_pipeline_of_short_scripts_and_other_requests_is_answered_in_order() {
     let home = Home::new();
     let alone = Node::start(&home, "alone", &[]);
-    answers_in_order(&alone.gateway, &["a", "b", "c"].map(String::from));
+    assert_replies_in_order(&alone.gateway, &["a", "b", "c"].map(String::from));
     let nodes = ["n1", "n2", "n3"].map(|name| Node::start(&home, name, &[]));
     let nodes = formed(&home, nodes.into(), 1);
     let status = status(&home, &nodes[0]);
     let keys = ["n1", "n2", "n3"].map(|name| key_of(&status, name, "s:ordered"));
     for node in &nodes {
-        answers_in_order(&node.gateway, &keys);
+        assert_replies_in_order(&node.gateway, &keys);
     }
 }
 
@@ -213,7 +213,7 @@ fn clients_whose_short_scripts_meet_on_a_few_keys_get_all_their_replies() {
     assert_eq!(Wire::connect(&node.gateway).request(&["GET", "k0"]), format!("$4\r\n{}\r\n", CLIENTS * PIPELINES * 2));
 }
 
-fn answers_in_order(address: &str, keys: &[String; 3]) {
+fn assert_replies_in_order(address: &str, keys: &[String; 3]) {
     let mut client = Wire::connect(address);
     let up = "return redis.call('incrby', KEYS[1], ARGV[1])";
     let shown = "return {KEYS[1], ARGV[1]}";

@@ -69,22 +69,22 @@ fn every_route_is_for_its_role_and_those_above_it() {
         // Names of nothing, and a body that is none: a caller who may ask changes nothing.
         let path = route.path.replace("{name}", "nosuch").replace("{id}", "op-9999").replace("{verb}", "nosuch");
         let what = format!("{} {path}", route.method);
-        let (status, answer) = http(&node, route.method, &path, "");
+        let (status, response) = http(&node, route.method, &path, "");
         let Some(needs) = route.needs else {
-            assert_eq!(status, 200, "{what} is open: {answer}");
+            assert_eq!(status, 200, "{what} is open: {response}");
             continue;
         };
-        assert!(status == 401 && answer.contains("\"UNAUTHENTICATED\""), "{what}: {answer}");
-        assert!(answer.to_ascii_lowercase().contains("www-authenticate: basic"), "{answer}");
+        assert!(status == 401 && response.contains("\"UNAUTHENTICATED\""), "{what}: {response}");
+        assert!(response.to_ascii_lowercase().contains("www-authenticate: basic"), "{response}");
         for role in Role::ALL {
-            let (status, answer) =
+            let (status, response) =
                 http(&node, route.method, &path, &basic(role.name(), &format!("password of {role}")));
-            let is_refused = status == 403 && answer.contains("\"FORBIDDEN\"");
-            assert_eq!(is_refused, role < needs, "{what} as {role}: {answer}");
-            assert_ne!(status, 401, "{what} as {role}: {answer}");
+            let is_refused = status == 403 && response.contains("\"FORBIDDEN\"");
+            assert_eq!(is_refused, role < needs, "{what} as {role}: {response}");
+            assert_ne!(status, 401, "{what} as {role}: {response}");
             if is_refused {
                 let says = [format!("needs the role {needs}"), format!("user {role} has the role {role}")];
-                assert!(says.iter().all(|part| answer.contains(part)), "{answer}");
+                assert!(says.iter().all(|part| response.contains(part)), "{response}");
             }
         }
     }
@@ -99,12 +99,12 @@ fn only_an_admin_may_give_keys_up() {
         let body = format!(r#"{{"plan":{plan},"force":[{force}]}}"#);
         http_with(&node, "POST", "/v1/operations", &basic(role, &format!("password of {role}")), &body)
     };
-    let (status, answer) = start("operate", r#""last-replica""#);
-    assert!(status == 403 && answer.contains("override a safety check"), "{answer}");
+    let (status, response) = start("operate", r#""last-replica""#);
+    assert!(status == 403 && response.contains("override a safety check"), "{response}");
     // These get as far as the plan, which is none of this cluster's.
     for (role, force) in [("operate", ""), ("admin", r#""last-replica""#)] {
-        let (status, answer) = start(role, force);
-        assert!((400..500).contains(&status) && ![401, 403].contains(&status), "{role}: {answer}");
+        let (status, response) = start(role, force);
+        assert!((400..500).contains(&status) && ![401, 403].contains(&status), "{role}: {response}");
     }
 }
 

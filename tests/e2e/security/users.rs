@@ -173,11 +173,11 @@ fn memcached_clients_log_in_with_their_first_set() {
     let mut admin = login(&node, "default", "first of all");
     assert_eq!(admin.request(&["ACL", "SETUSER", "mc", "on", ">pw of mc", "~m:*", "+@all", "-@dangerous"]), "+OK\r\n");
     let mut stream = std::net::TcpStream::connect(&port).unwrap();
-    let mut request = |line: &str, answer: &str| {
+    let mut request = |line: &str, expected: &str| {
         stream.write_all(line.as_bytes()).unwrap();
-        let mut heard = vec![0; answer.len()];
+        let mut heard = vec![0; expected.len()];
         stream.read_exact(&mut heard).unwrap();
-        assert_eq!(String::from_utf8_lossy(&heard), answer, "{line}");
+        assert_eq!(String::from_utf8_lossy(&heard), expected, "{line}");
     };
     request(
         "get m:1\r\n",

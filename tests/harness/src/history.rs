@@ -233,8 +233,8 @@ impl History {
         );
         let mut texts = BTreeMap::<String, usize>::new();
         for error in self.errors.lock().unwrap().iter() {
-            let (request, answer) = error.split_once(": ").unwrap();
-            *texts.entry(format!("{} {answer}", &request[..3])).or_default() += 1;
+            let (request, reply) = error.split_once(": ").unwrap();
+            *texts.entry(format!("{} {reply}", &request[..3])).or_default() += 1;
         }
         texts.iter().for_each(|(text, count)| println!("  {count} times: {text}"));
     }
@@ -261,8 +261,8 @@ impl Drop for FailureReporter<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let request = |control: &String| run(self.home.dcache().env("DCACHE_ENDPOINTS", control).arg("events"));
-            let answer = self.controls.iter().map(request).find(|answer| answer.code == 0);
-            println!("{}", answer.map_or("no node tells what happened".into(), |answer| answer.text().to_string()));
+            let reply = self.controls.iter().map(request).find(|reply| reply.code == 0);
+            println!("{}", reply.map_or("no node tells what happened".into(), |reply| reply.text().to_string()));
         }
     }
 }

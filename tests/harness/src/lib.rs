@@ -98,8 +98,8 @@ pub fn wait_until<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     let until = start + DEADLINE;
     loop {
-        if let Some(answer) = probe() {
-            return answer;
+        if let Some(response) = probe() {
+            return response;
         }
         assert!(Instant::now() < until, "waited in vain: {what}");
         // Many checks start a process. Backing off leaves the CPU to the nodes that the test is waiting for.
@@ -224,8 +224,8 @@ impl Node {
     pub fn readiness(&self) -> (u16, String) {
         let mut stream = std::net::TcpStream::connect(&self.control).unwrap();
         write!(stream, "GET /readyz HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").unwrap();
-        let answer = read_all(stream);
-        let (head, why) = answer.split_once("\r\n\r\n").unwrap();
+        let response = read_all(stream);
+        let (head, why) = response.split_once("\r\n\r\n").unwrap();
         (head.split(' ').nth(1).unwrap().parse().unwrap(), why.trim().into())
     }
 
@@ -308,14 +308,14 @@ impl<'a> Local<'a> {
 }
 
 pub fn nodes_of(outcome: &Outcome) -> Vec<LocalNode> {
-    let answer = outcome.json();
+    let response = outcome.json();
     let node = |node: &serde_json::Value| LocalNode {
         name: node["name"].as_str().unwrap().into(),
         pid: node["pid"].as_u64().unwrap() as u32,
         gateway: node["ports"]["gateway"].as_u64().unwrap() as u16,
         control: node["ports"]["control"].as_u64().unwrap() as u16,
     };
-    answer["nodes"].as_array().unwrap().iter().map(node).collect()
+    response["nodes"].as_array().unwrap().iter().map(node).collect()
 }
 
 impl Drop for Local<'_> {

@@ -3,7 +3,7 @@
 
 use super::{App, Screen};
 use crate::change::{self, Accepted, ClusterChange, Notice};
-use crate::event::{ApiAnswer, ApiCall, LoopEffect};
+use crate::event::{ApiCall, ApiResponse, LoopEffect};
 use crate::keymap::Action;
 use crate::theme::Meaning;
 use crossterm::event::{KeyCode, KeyEvent};
@@ -91,13 +91,13 @@ impl App {
         LoopEffect::None
     }
 
-    pub(super) fn answered(&mut self, answer: ApiAnswer) -> LoopEffect {
-        match answer {
-            ApiAnswer::Planned { node, result } => {
+    pub(super) fn on_response(&mut self, response: ApiResponse) -> LoopEffect {
+        match response {
+            ApiResponse::Planned { node, result } => {
                 self.planned(&node, result);
                 LoopEffect::None
             }
-            ApiAnswer::Changed { change, result } => self.changed(change, result),
+            ApiResponse::Changed { change, result } => self.changed(change, result),
         }
     }
 

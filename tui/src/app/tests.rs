@@ -121,7 +121,7 @@ fn status(second: u64) -> ClusterStatus {
         links: Default::default(),
         slots_unserved: Vec::new(),
         nodes: (1..=3).map(|number| node(number, second)).collect(),
-        answered_by: "cache-1".into(),
+        reported_by: "cache-1".into(),
         at_unix_ms: OPENED + second * 1000,
         collected_in_ms: 3,
     }

@@ -181,7 +181,7 @@ fn draw_attention(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area
     let leader = status.leader.as_deref().unwrap_or("unknown");
     let quorum = if status.quorum { "quorum" } else { "NO QUORUM" };
     summary.push((Meaning::Plain, format!("{served}/{all} partitions served, leader {leader}, {quorum}")));
-    let (name, took) = (&status.answered_by, status.collected_in_ms);
+    let (name, took) = (&status.reported_by, status.collected_in_ms);
     summary.push((Meaning::Plain, format!("answered by {name} in {took} ms")));
     let room = usize::from(area.width).saturating_sub(4);
     let lines = |(meaning, text): (Meaning, String)| {

@@ -68,12 +68,12 @@ fn below(prompt: &PendingChange, room: usize) -> Vec<(Meaning, String)> {
         let same = format!("same as: {}", prompt.change.command());
         lines.extend(wrap(&same, room, 2).into_iter().map(|line| (Meaning::Plain, line)));
     }
-    lines.push((Meaning::Selected, answers(prompt)));
+    lines.push((Meaning::Selected, choices(prompt)));
     lines
 }
 
 /// The two answers, in brackets the one that enter takes; where nothing is asked, the keys.
-fn answers(prompt: &PendingChange) -> String {
+fn choices(prompt: &PendingChange) -> String {
     let name = capitalised(&prompt.change.name());
     match (&prompt.stage, prompt.is_yes_marked) {
         (Stage::Confirming(_), false) => format!("[ Leave it ]    {name}"),

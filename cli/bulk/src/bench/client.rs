@@ -52,7 +52,7 @@ impl BenchClient {
                 reads.push(shared.requests.borrow_mut().add(&shared.data, &mut bytes));
             }
             shared.tally.borrow_mut().bytes_sent += bytes.len() as u64;
-            let mut sent = Sent { tally: &shared.tally, due: &due, reads: &reads, answered: 0, word: NO_REPLY };
+            let mut sent = Sent { tally: &shared.tally, due: &due, reads: &reads, completed: 0, word: NO_REPLY };
             let result = self.connection.pipeline_encoded(&bytes, due.len(), |reply| sent.take_reply(reply)).await;
             if let Err(error) = result {
                 sent.word = word_of(&error);
@@ -90,20 +90,20 @@ struct Sent<'a> {
     tally: &'a RefCell<Tally>,
     due: &'a [Instant],
     reads: &'a [bool],
-    answered: usize,
+    completed: usize,
     word: &'static str,
 }
 
 impl Sent<'_> {
     fn take_reply(&mut self, reply: &[u8]) {
-        self.tally.borrow_mut().answered(self.reads[self.answered], self.due[self.answered], reply);
-        self.answered += 1;
+        self.tally.borrow_mut().on_reply(self.reads[self.completed], self.due[self.completed], reply);
+        self.completed += 1;
     }
 }
 
 impl Drop for Sent<'_> {
     fn drop(&mut self) {
         let mut tally = self.tally.borrow_mut();
-        self.due[self.answered..].iter().for_each(|due| tally.unanswered(self.word, *due));
+        self.due[self.completed..].iter().for_each(|due| tally.on_no_reply(self.word, *due));
     }
 }

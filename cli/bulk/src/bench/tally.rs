@@ -60,7 +60,7 @@ impl ResponseTimes {
 
 impl Tally {
     /// A whole reply, as it was received.
-    pub fn answered(&mut self, is_read: bool, due: Instant, reply: &[u8]) {
+    pub fn on_reply(&mut self, is_read: bool, due: Instant, reply: &[u8]) {
         let now = Instant::now();
         self.bytes_received += reply.len() as u64;
         self.last_reply = Some(now);
@@ -78,7 +78,7 @@ impl Tally {
         }
     }
 
-    pub fn unanswered(&mut self, word: &str, due: Instant) {
+    pub fn on_no_reply(&mut self, word: &str, due: Instant) {
         self.waits.add(due.elapsed());
         self.failed(word, 1);
     }
@@ -140,9 +140,9 @@ mod tests {
         for (is_read, reply) in
             [(true, &b"$1\r\nx\r\n"[..]), (true, b"$-1\r\n"), (false, b"+OK\r\n"), (false, b"-OOM no room\r\n")]
         {
-            tally.answered(is_read, now, reply);
+            tally.on_reply(is_read, now, reply);
         }
-        tally.answered(true, now, b"-\r\n");
+        tally.on_reply(true, now, b"-\r\n");
         assert_eq!((tally.reads, tally.hits, tally.writes, tally.done()), (2, 1, 1, 3));
         assert_eq!(tally.errors, BTreeMap::from([("OOM".into(), 1), ("ERR".into(), 1)]));
         let mut all = tally.clone();
@@ -155,7 +155,7 @@ mod tests {
         let mut tally = Tally::default();
         for number in 0..1_000u32 {
             let letters: String = (0..4).map(|at| char::from(b'A' + (number >> (4 * at) & 15) as u8)).collect();
-            tally.answered(true, Instant::now(), format!("-{letters}{} x\r\n", "X".repeat(100)).as_bytes());
+            tally.on_reply(true, Instant::now(), format!("-{letters}{} x\r\n", "X".repeat(100)).as_bytes());
         }
         assert!(tally.errors.len() <= ERRORS_MAX + 1 && tally.errors.keys().all(|word| word.len() <= WORD_BYTES_MAX));
         assert_eq!(tally.errors.values().sum::<u64>(), 1_000);

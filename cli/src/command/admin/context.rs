@@ -215,8 +215,8 @@ async fn test(app: &App, profiles: &Profiles, name: Option<&str>) -> Result<Exit
     let target = target(app, profiles, name)?;
     let (mut table, mut rows, mut failures) = (Table::new(TEST_COLUMNS), Vec::new(), Vec::new());
     for endpoint in &target.endpoints {
-        let answer = app.control_of(&target, std::slice::from_ref(endpoint), app.global.timeout)?.node().await;
-        let (node, error) = match answer {
+        let response = app.control_of(&target, std::slice::from_ref(endpoint), app.global.timeout)?.node().await;
+        let (node, error) = match response {
             Ok(node) => (Some(node), None),
             Err(error) => {
                 let text = error.to_string();

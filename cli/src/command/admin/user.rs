@@ -238,13 +238,13 @@ fn generated(path: &Path) -> Result<String> {
 }
 
 async fn can(app: &App, control: &Control, name: &str, command: &[String]) -> Result<Exit> {
-    let answer = control.can(name, command).await?;
+    let response = control.can(name, command).await?;
     if app.out.is_machine() {
-        app.out.object("UserAnswer", &answer)?;
+        app.out.object("UserAnswer", &response)?;
     } else {
-        app.out.line(&clean(answer.why.as_deref().unwrap_or("yes")))?;
+        app.out.line(&clean(response.why.as_deref().unwrap_or("yes")))?;
     }
-    Ok(if answer.allowed { Exit::Ok } else { Exit::Auth })
+    Ok(if response.allowed { Exit::Ok } else { Exit::Auth })
 }
 
 /// Each node keeps a log of its own; here they are one, the newest first.

@@ -52,7 +52,7 @@ const PORT_SPREAD: u32 = 16;
 /// The answer for programs.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct LocalAnswer<'a> {
+struct LocalOutput<'a> {
     name: &'a str,
     outcome: &'a str,
     nodes: &'a [LocalNode],
@@ -104,7 +104,7 @@ pub async fn init(app: &App, args: &ClusterInit, count: u16) -> Result<Exit> {
     app.out.say(&format!("  {} context {name:?} saved and selected", paint(Style::Green, "✔")));
     if app.out.is_machine() {
         let outcome = if is_new { "formed" } else { "restarted" };
-        app.out.object("LocalCluster", &LocalAnswer { name, outcome, nodes: &cluster.nodes })?;
+        app.out.object("LocalCluster", &LocalOutput { name, outcome, nodes: &cluster.nodes })?;
     }
     drop(guard);
     if in_foreground {
@@ -211,7 +211,7 @@ fn check_same(cluster: &LocalCluster, args: &ClusterInit, count: u16) -> Result<
 fn print_plan(app: &App, args: &ClusterInit, cluster: &LocalCluster, missing: &[usize]) -> Result<Exit> {
     if app.out.is_machine() {
         app.out
-            .object("LocalCluster", &LocalAnswer { name: &cluster.name, outcome: "planned", nodes: &cluster.nodes })?;
+            .object("LocalCluster", &LocalOutput { name: &cluster.name, outcome: "planned", nodes: &cluster.nodes })?;
     }
     for &index in missing {
         app.out.say(&format!("would start  {}", describe(&cluster.nodes[index])));
@@ -261,8 +261,8 @@ async fn already_running(app: &App, cluster: &LocalCluster) -> Result<Exit> {
     cluster.save_context()?;
     app.out.say(&format!("{} is already running, nothing to do", cluster.name));
     if app.out.is_machine() {
-        let answer = LocalAnswer { name: &cluster.name, outcome: "alreadyRunning", nodes: &cluster.nodes };
-        app.out.object("LocalCluster", &answer)?;
+        let response = LocalOutput { name: &cluster.name, outcome: "alreadyRunning", nodes: &cluster.nodes };
+        app.out.object("LocalCluster", &response)?;
     }
     Ok(Exit::Ok)
 }
@@ -400,8 +400,8 @@ async fn await_node(
     let mut tries = 1;
     let result = loop {
         let node = &cluster.nodes[index];
-        let answer = control(app, node, Duration::from_secs(1))?.node().await;
-        if let Ok(identity) = answer
+        let response = control(app, node, Duration::from_secs(1))?.node().await;
+        if let Ok(identity) = response
             && Some(identity.pid) == node.pid
         {
             break Ok(identity);
@@ -525,7 +525,7 @@ pub async fn destroy(app: &App, args: &ClusterDestroy) -> Result<Exit> {
     cluster.remove()?;
     app.out.say(&format!("{} {name} stopped, data dropped, context removed", paint(Style::Green, "✔")));
     if app.out.is_machine() {
-        app.out.object("LocalCluster", &LocalAnswer { name, outcome: "destroyed", nodes: &[] })?;
+        app.out.object("LocalCluster", &LocalOutput { name, outcome: "destroyed", nodes: &[] })?;
     }
     Ok(Exit::Ok)
 }

@@ -173,7 +173,7 @@ fn cells(node: &NodeStatus, now_ms: u64) -> Vec<String> {
             format!("{} / {}", format_size(report.memory_used_bytes), format_size(node.memory_limit_bytes))
         }),
         window("now")
-            .map_or_else(unknown, |window| format_count(window.answered_per_second.unwrap_or(window.ops_per_second))),
+            .map_or_else(unknown, |window| format_count(window.served_per_second.unwrap_or(window.ops_per_second))),
         recent.and_then(Window::hit_ratio).map_or_else(unknown, |ratio| format!("{:.1}%", ratio * 100.0)),
         report.filter(|r| r.latency.count > 0).map_or_else(unknown, |report| format_us(report.latency.p99_us)),
         report.map_or_else(unknown, |report| format_duration_ms(report.uptime_ms)),

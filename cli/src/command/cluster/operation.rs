@@ -25,7 +25,7 @@ pub use words::{how_far, named, took, upgrade_step};
 use words::{moves_nothing, next, outcome, steps};
 
 /// How long one node may take to answer somebody who watches, before another one is asked.
-const ANSWER_WITHIN: Duration = Duration::from_secs(4);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 
 const COLUMNS: &[Column] = &[
     Column::new("ID", "its number"),
@@ -404,7 +404,7 @@ fn not_waited_for(app: &App, status: &OperationStatus) -> Result<Exit> {
 /// only when nobody else is known, as it will not hear of the end.
 async fn watching(app: &App, status: &OperationStatus) -> Result<Control> {
     let mut endpoints = app.target()?.endpoints;
-    let timeout = app.global.timeout.min(ANSWER_WITHIN);
+    let timeout = app.global.timeout.min(RESPONSE_TIMEOUT);
     let control = app.control_at(&endpoints, timeout)?;
     let learned = match control.cluster().await {
         Ok(cluster) => cluster.nodes,

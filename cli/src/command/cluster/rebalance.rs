@@ -69,7 +69,7 @@ async fn show(
     if let Some(path) = path {
         plan::save(app, &made, path)?;
     }
-    answer(app, &made, &pace.on(Pace::default()))?;
+    print_plan(app, &made, &pace.on(Pace::default()))?;
     match path {
         _ if made.moves.is_empty() => {}
         Some(path) => app.out.next(&format!("dcache rebalance apply {}", clean(&path.display().to_string()))),
@@ -79,7 +79,7 @@ async fn show(
 }
 
 /// A plan as data. With `--quiet` and no other form asked for, only the exit code is wanted.
-fn answer(app: &App, made: &Plan, pace: &Pace) -> Result<()> {
+fn print_plan(app: &App, made: &Plan, pace: &Pace) -> Result<()> {
     if app.out.is_machine() {
         return app.out.object("Plan", made);
     }
@@ -121,7 +121,7 @@ async fn apply(app: &App, args: &RebalanceApply) -> Result<Exit> {
     };
     let pace = pace.on(Pace::default());
     if *dry_run {
-        answer(app, &made, &pace)?;
+        print_plan(app, &made, &pace)?;
         app.out.say("no changes made");
         return Ok(Exit::Ok);
     }

@@ -20,7 +20,7 @@ pub async fn recover(app: &App, args: &ClusterRecover) -> Result<Exit> {
         if names.is_empty() { "none".into() } else { names.join(", ") }
     };
     let lost = names(|node| !node.reachable);
-    let here = clean(&status.answered_by);
+    let here = clean(&status.reported_by);
     app.out.say(&format!(
         "{here} goes on alone with what it knows of the cluster; the other nodes that are left follow it."
     ));

@@ -126,13 +126,13 @@ pub fn print_failover(app: &App, result: &FailoverResult) -> Exit {
 /// Draws again and again until a signal ends it; a round that fails says so and the next one follows.
 async fn watch(app: &App, control: &Control, every: Duration) -> Result<Exit> {
     loop {
-        let answer = control.cluster().await;
+        let response = control.cluster().await;
         let is_drawing = app.out.is_terminal && !app.out.is_machine();
         if is_drawing {
             // Home, and everything below it cleared.
             app.out.data(b"\x1b[H\x1b[2J")?;
         }
-        match answer {
+        match response {
             Ok(status) if app.out.is_machine() && app.out.format != Format::Yaml => {
                 app.out.json_line(&Envelope::new("ClusterStatus", &status))?;
             }
@@ -197,13 +197,13 @@ fn head(status: &ClusterStatus) -> String {
         Health::Degraded => paint(Style::Yellow, "▲ DEGRADED"),
         Health::Critical => paint(Style::Red, "✖ CRITICAL"),
     };
-    let answering = status.nodes.iter().filter(|node| node.reachable).count();
+    let responding = status.nodes.iter().filter(|node| node.reachable).count();
     let moving = match status.partitions_moving {
         0 => String::new(),
         count => format!("   {count} moving"),
     };
     format!(
-        "{}   {health}   {answering}/{} nodes   {}/{} partitions{moving}   epoch {}",
+        "{}   {health}   {responding}/{} nodes   {}/{} partitions{moving}   epoch {}",
         paint(Style::Bold, &clean(&status.name)),
         status.nodes.len(),
         status.partitions_served,
@@ -295,7 +295,7 @@ mod tests {
                 links: Default::default(),
                 slots_unserved: Vec::new(),
                 nodes: Vec::new(),
-                answered_by: "n1".into(),
+                reported_by: "n1".into(),
                 at_unix_ms: 0,
                 collected_in_ms: 0,
             };

@@ -68,7 +68,7 @@ async fn show_plan(app: &App, args: &UpgradePlan) -> Result<Exit> {
     }
     let control = app.control()?;
     let (made, status) = (make(&control, &args.to).await?, control.cluster().await?);
-    answer(app, &made, &status, &args.to)?;
+    print_plan(app, &made, &status, &args.to)?;
     if !made.nodes.is_empty() {
         app.out.next(&format!("dcache cluster upgrade start --to {}", clean(&args.to)));
     }
@@ -76,7 +76,7 @@ async fn show_plan(app: &App, args: &UpgradePlan) -> Result<Exit> {
 }
 
 /// A plan as data. With `--quiet` and no other form asked for, only the exit code is wanted.
-fn answer(app: &App, made: &Plan, status: &ClusterStatus, to: &str) -> Result<()> {
+fn print_plan(app: &App, made: &Plan, status: &ClusterStatus, to: &str) -> Result<()> {
     if app.out.is_machine() {
         return app.out.object("Plan", made);
     }
@@ -146,7 +146,7 @@ async fn start(app: &App, args: &UpgradeStart) -> Result<Exit> {
     }
     let (made, status) = (make(&control, &args.to).await?, control.cluster().await?);
     if args.dry_run {
-        answer(app, &made, &status, &args.to)?;
+        print_plan(app, &made, &status, &args.to)?;
         app.out.say("no changes made");
         return Ok(Exit::Ok);
     }

@@ -479,7 +479,7 @@ pub async fn ttl(app: &App, args: &Ttl) -> Result<Exit> {
     if app.out.is_machine() {
         #[derive(Serialize)]
         #[serde(rename_all = "camelCase")]
-        struct KeyAnswer {
+        struct KeyOutput {
             key: String,
             ttl_ms: Option<u64>,
             #[serde(skip_serializing_if = "Option::is_none")]
@@ -487,7 +487,7 @@ pub async fn ttl(app: &App, args: &Ttl) -> Result<Exit> {
         }
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
         let expires_at = ttl_ms.map(|ms| rfc3339(now_ms.saturating_add(ms)));
-        app.out.object("Ttl", &KeyAnswer { key: Encoded::new(&key).text, ttl_ms, expires_at })?;
+        app.out.object("Ttl", &KeyOutput { key: Encoded::new(&key).text, ttl_ms, expires_at })?;
     } else {
         app.out.line(&ttl_ms.map_or_else(|| "none".into(), format_duration_ms))?;
     }

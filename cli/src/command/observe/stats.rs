@@ -262,8 +262,8 @@ fn rates(reports: &[&NodeReport]) -> Vec<Window> {
             let window = report.windows.iter().find(|window| window.name == name)?;
             sum.seconds = sum.seconds.max(window.seconds);
             sum.ops_per_second += window.ops_per_second;
-            let answered = window.answered_per_second.unwrap_or(window.ops_per_second);
-            sum.answered_per_second = Some(sum.answered_per_second.unwrap_or_default() + answered);
+            let served = window.served_per_second.unwrap_or(window.ops_per_second);
+            sum.served_per_second = Some(sum.served_per_second.unwrap_or_default() + served);
             sum.hits_per_second += window.hits_per_second;
             sum.misses_per_second += window.misses_per_second;
             sum.errors_per_second += window.errors_per_second;
@@ -369,7 +369,7 @@ fn print_rates(out: &Output, summary: &Summary) -> Result<()> {
         ("", |w| w.name.clone()),
         // Of a node what it answers, of the cluster what clients sent.
         match summary.node {
-            Some(_) => ("ops/s", |w| format_count(w.answered_per_second.unwrap_or(w.ops_per_second))),
+            Some(_) => ("ops/s", |w| format_count(w.served_per_second.unwrap_or(w.ops_per_second))),
             None => ("ops/s", |w| format_count(w.ops_per_second)),
         },
         ("hit ratio", |w| w.hit_ratio().map_or_else(|| "-".into(), |ratio| format!("{:.1}%", ratio * 100.0))),

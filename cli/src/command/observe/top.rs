@@ -75,7 +75,7 @@ pub async fn top(app: &App, args: &Top) -> Result<Exit> {
         }
         app.out.next(&format!("dcache top --replay {path}"));
     }
-    match (left.by, left.unanswered) {
+    match (left.by, left.last_error) {
         (LeftBy::Interrupt, _) => Ok(Exit::Interrupted),
         (LeftBy::Terminate, _) => Ok(Exit::Terminated),
         (LeftBy::Key, Some(why)) if left.needs_login => {

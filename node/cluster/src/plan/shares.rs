@@ -54,7 +54,7 @@ pub(super) fn memory_warning(share: &PlannedShare) -> Option<String> {
 }
 
 /// Nodes of which nothing is known though they are up.
-pub(super) fn unanswered(metadata: &Metadata, load: &Load, situation: &Situation) -> Vec<String> {
+pub(super) fn unreported_nodes(metadata: &Metadata, load: &Load, situation: &Situation) -> Vec<String> {
     let mut silent: Vec<&NodeRecord> = metadata
         .nodes
         .values()

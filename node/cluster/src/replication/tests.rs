@@ -691,11 +691,11 @@ fn a_read_is_confirmed_by_an_entry_that_nobody_had_been_sent_before_it() {
     pair.tick(1, ms(102));
     assert_eq!((pair.of(1).commit(), pair.store(2)), (3, &[7][..]), "it changes nothing");
     // The other one has taken over, and this one has not heard of it.
-    let (mut out, mut answers) = (Vec::new(), Vec::new());
+    let (mut out, mut responses) = (Vec::new(), Vec::new());
     pair.of(2).configure(ms(103), &agreed(1, 2, 2, Some(2), &[1, 2]), Vec::new(), &mut out);
     let seq = pair.of(1).confirm(ms(0)).expect("knows no better");
-    pair.of(1).flush(ms(103), &mut answers);
-    for output in answers {
+    pair.of(1).flush(ms(103), &mut responses);
+    for output in responses {
         if let ReplicaOutput::Send(_, message) = output {
             pair.of(2).receive(ms(103), message, &mut out);
         }

@@ -102,7 +102,7 @@ fn arguments_are_looked_at_before_anybody_waits() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.say("SET s x");
-    for (line, answer) in [
+    for (line, expected) in [
         ("BLPOP k", "-ERR wrong number of arguments for 'blpop' command|"),
         ("BLPOP k x", "-ERR timeout is not a float or out of range|"),
         ("BLPOP k -1", "-ERR timeout is negative|"),
@@ -116,7 +116,7 @@ fn arguments_are_looked_at_before_anybody_waits() {
         ("BLMPOP 0 1 k LEFT COUNT 0", "-ERR count should be greater than 0|"),
         ("BZMPOP 0 1 k LEFT", "-ERR syntax error|"),
     ] {
-        assert_eq!(client.request(line), answer, "{line}");
+        assert_eq!(client.request(line), expected, "{line}");
     }
     let many: String = (0..=super::KEYS_MAX).map(|n| format!(" k{n}")).collect();
     assert_eq!(client.request(&format!("BLPOP{many} 0")), "-ERR a client may wait for 4096 keys|");
@@ -332,7 +332,7 @@ fn watched_keys_change_when_a_waiter_is_served_and_not_before() {
     let cluster = Cluster::new(1);
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
     let mut watcher = cluster.client(0, ListenerKind::Gateway);
-    for (pushes, answer) in [(false, "*1|$1|v|"), (true, "*-1|")] {
+    for (pushes, expected) in [(false, "*1|$1|v|"), (true, "*-1|")] {
         let client = waiting(&cluster, "BRPOPLPUSH src dst 0");
         for line in ["SET s v", "WATCH dst", "MULTI", "GET s"] {
             watcher.say(line);
@@ -340,7 +340,7 @@ fn watched_keys_change_when_a_waiter_is_served_and_not_before() {
         if pushes {
             pusher.say("LPUSH src x");
         }
-        assert_eq!(watcher.request("EXEC"), answer);
+        assert_eq!(watcher.request("EXEC"), expected);
         drop(client);
     }
 }

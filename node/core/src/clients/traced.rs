@@ -70,7 +70,7 @@ impl TracedRequest {
     }
 
     /// Looks whether its reply is an error.
-    pub fn answered(&mut self, reply: &[u8]) {
+    pub fn on_reply(&mut self, reply: &[u8]) {
         self.error = reply.starts_with(b"-").then(|| error_kind(reply).into());
     }
 }

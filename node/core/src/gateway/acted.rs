@@ -6,7 +6,7 @@
 //! answered  1: this node acts on it; 0: not yet, and it is asked again. A node that does not know the question is not waited for.
 //! ```
 
-use super::{AnsweredFanout, Fanout, FanoutPlan, ForwardError};
+use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError};
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use dcache_protocol::error::WireError;
@@ -27,7 +27,7 @@ pub(super) struct Spread {
     again_after: Duration,
 }
 
-impl AnsweredFanout<'_> {
+impl CompletedFanout<'_> {
     /// This node acts on the change.
     pub(super) fn spread(&self, reply: Vec<u8>) -> Option<Fanout> {
         let until = self.node.now() + self.node.failure_timeout().apply();
@@ -64,7 +64,7 @@ impl AnsweredFanout<'_> {
 }
 
 /// The answer to [`PeerCommand::Acts`].
-pub(super) fn answer(node: &Node, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
+pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
     let epoch = args.get(1).and_then(dcache_keyspace::key::parse_cursor).ok_or(WireError::Syntax)?;
     Reply::new(out, version).integer(i64::from(node.epoch_in_force().0 >= epoch));
     Ok(())

@@ -4,7 +4,7 @@
 use super::serve::serve;
 use super::split::Split;
 use super::{
-    Fanout, FanoutPlan, ForwardError, Origin, Part, Piece, PieceAnswer, RETRY_INTERVAL, merge, own_request, scripts,
+    Fanout, FanoutPlan, ForwardError, FragmentReply, Origin, Part, Piece, RETRY_INTERVAL, merge, own_request, scripts,
 };
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Merge};
@@ -23,14 +23,14 @@ use scripts::RunOrder;
 use std::time::Duration;
 
 /// A fan-out whose answers are being looked at.
-pub(super) struct AnsweredFanout<'a> {
+pub(super) struct CompletedFanout<'a> {
     pub(super) node: &'a Node,
     pub(super) view: &'a View,
     pub(super) parts: &'a [Part],
     pub(super) origin: Origin,
 }
 
-impl AnsweredFanout<'_> {
+impl CompletedFanout<'_> {
     pub(super) fn settle_whole(
         &self,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
@@ -80,7 +80,7 @@ impl AnsweredFanout<'_> {
                     self.node.scripts.queue.leave(worker);
                 }
                 match status {
-                    DataStatus::Answered => Ok(None),
+                    DataStatus::Replied => Ok(None),
                     DataStatus::NotOwner => Ok(Some(self.whole_in_a_moment())),
                 }
             }
@@ -111,16 +111,16 @@ impl AnsweredFanout<'_> {
         let mut again = Split { origin, is_again: true, parts: Vec::new(), pieces: Vec::new(), holds: held };
         let mut delay = self.delay();
         for piece in pieces {
-            let index = match piece.answer {
-                PieceAnswer::Have(reply) => {
-                    again.pieces.push(Piece { places: piece.places, answer: PieceAnswer::Have(reply) });
+            let index = match piece.reply {
+                FragmentReply::Have(reply) => {
+                    again.pieces.push(Piece { places: piece.places, reply: FragmentReply::Have(reply) });
                     continue;
                 }
-                PieceAnswer::OfPart(index) => index,
+                FragmentReply::OfPart(index) => index,
             };
             let reply = replies.get_mut(index).and_then(Option::take).unwrap_or(Err(ForwardError::Unreachable));
             match reply {
-                Ok(reply) => again.pieces.push(Piece { places: piece.places, answer: PieceAnswer::Have(reply) }),
+                Ok(reply) => again.pieces.push(Piece { places: piece.places, reply: FragmentReply::Have(reply) }),
                 Err(error) if self.may_retry(index, error) => {
                     let mut parser = Parser::new(Limits::default());
                     let args = own_request(&mut parser, &self.parts[index].request);
@@ -130,8 +130,8 @@ impl AnsweredFanout<'_> {
                     let Some(_within) = self.node.scripts.queue.enter_within(worker, &slots) else {
                         // Scripts are before it here, if it is here.
                         again.parts.push(self.in_a_moment(index));
-                        let answer = PieceAnswer::OfPart(again.parts.len() - 1);
-                        again.pieces.push(Piece { places: piece.places, answer });
+                        let response = FragmentReply::OfPart(again.parts.len() - 1);
+                        again.pieces.push(Piece { places: piece.places, reply: response });
                         delay = RETRY_INTERVAL;
                         continue;
                     };
@@ -143,7 +143,7 @@ impl AnsweredFanout<'_> {
             }
         }
         if again.parts.is_empty() {
-            let pieces: Vec<(&[usize], &[u8])> = again.pieces.iter().filter_map(Piece::answered).collect();
+            let pieces: Vec<(&[usize], &[u8])> = again.pieces.iter().filter_map(Piece::completed_reply).collect();
             merge::merged(merge, &pieces, self.origin.version, out)?;
             *holds = again.holds;
             return Ok(None);

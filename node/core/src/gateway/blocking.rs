@@ -133,7 +133,7 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
 fn finished(node: &Node, origin: Origin, mut out: Vec<u8>, mut holds: Vec<Hold>) -> Waited {
     match super::done(node, origin, Stages::default(), 0, &mut out, &mut holds, None) {
         FanoutOutcome::Done(holds, held) => {
-            node.answered(held);
+            node.on_requests_completed(held);
             Waited::Done(out, holds)
         }
         FanoutOutcome::Again(_) | FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => Waited::Done(out, Vec::new()),
@@ -300,17 +300,17 @@ impl Trying {
                 }
                 Err(error) => return Err(error),
             }
-            let answer = out.split_off(mark);
-            match self.has_found(origin, &answer) {
+            let reply = out.split_off(mark);
+            match self.has_found(origin, &reply) {
                 true if reads_streams(origin.command) => {
                     self.pieces.pop_front();
-                    self.found.push(answer);
+                    self.found.push(reply);
                 }
                 true => {
-                    out.extend_from_slice(&answer);
+                    out.extend_from_slice(&reply);
                     return Ok(NextAttempt::Done);
                 }
-                false => self.note_nothing(node, None, &answer),
+                false => self.note_nothing(node, None, &reply),
             }
         }
     }
@@ -323,21 +323,21 @@ impl Trying {
     }
 
     /// Whether an answer has something. Streams without BLOCK say by a null that they have not.
-    fn has_found(&self, origin: Origin, answer: &[u8]) -> bool {
-        let is_null = || [&b"*-1"[..], b"_"].iter().any(|null| answer.starts_with(null));
-        !(answer.starts_with(NOTHING) || reads_streams(origin.command) && is_null())
+    fn has_found(&self, origin: Origin, reply: &[u8]) -> bool {
+        let is_null = || [&b"*-1"[..], b"_"].iter().any(|null| reply.starts_with(null));
+        !(reply.starts_with(NOTHING) || reads_streams(origin.command) && is_null())
     }
 
     /// Somebody has nothing.
-    fn note_nothing(&mut self, node: &Node, at: Option<NodeId>, answer: &[u8]) {
+    fn note_nothing(&mut self, node: &Node, at: Option<NodeId>, reply: &[u8]) {
         self.pieces.pop_front();
-        if !answer.starts_with(NOTHING) {
+        if !reply.starts_with(NOTHING) {
             // It does not want to wait.
             return self.blocked = None;
         }
         let Some(blocked) = self.blocked.as_mut().filter(|_| self.found.is_empty()) else { return };
         blocked.is_known_at(at.unwrap_or(node.config().id));
-        let line = answer.get(NOTHING.len()..).unwrap_or_default();
+        let line = reply.get(NOTHING.len()..).unwrap_or_default();
         let end = line.iter().position(|byte| *byte == b'\r').unwrap_or(line.len());
         if let Some(rewritten) = line.get(end + 2..).filter(|rest| !rest.is_empty()) {
             self.request = with_ids_of(&self.request, rewritten);

@@ -4,12 +4,12 @@
 //! have heard yet that it serves more than before. So the gateway names the epoch that it plans by; a node that acts by an earlier one
 //! runs nothing, and all are asked again.
 
-use super::{AnsweredFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, merge, own_request, scan};
+use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, merge, own_request, scan};
 use crate::command::Gather;
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use crate::route;
-use crate::transaction::rest::FirstAnswer;
+use crate::transaction::rest::FirstReply;
 use crate::view::{View, ViewNode};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
@@ -25,7 +25,7 @@ const ONE_EPOCH_WITHIN: Duration = Duration::from_millis(250);
 pub(super) struct Everywhere {
     gather: Gather,
     request: Vec<u8>,
-    first: Option<FirstAnswer>,
+    first: Option<FirstReply>,
     /// Answers that are there already.
     here: Vec<Vec<u8>>,
     /// Why some keys are left out.
@@ -39,7 +39,7 @@ pub(crate) fn everywhere(
     origin: Origin,
     gather: Gather,
     args: Args<'_>,
-    first: Option<FirstAnswer>,
+    first: Option<FirstReply>,
     out: &mut Vec<u8>,
 ) -> Result<Option<Fanout>, WireError> {
     if gather == Gather::Cursor {
@@ -60,7 +60,7 @@ fn begin(
     origin: Origin,
     gather: Gather,
     words: &[&[u8]],
-    first: Option<FirstAnswer>,
+    first: Option<FirstReply>,
     out: &mut Vec<u8>,
 ) -> Result<Option<Fanout>, WireError> {
     let mut request = Vec::new();
@@ -79,12 +79,12 @@ fn plan(
     origin: Origin,
     gather: Gather,
     request: Vec<u8>,
-    first: Option<FirstAnswer>,
+    first: Option<FirstReply>,
     run_here: impl FnOnce(&[&[u8]], &mut Vec<Hold>) -> Result<Option<Vec<u8>>, WireError>,
 ) -> Result<Fanout, WireError> {
     let owners = view.owners_by_tag();
     let is_of_slots = is_of_slots(&origin, gather);
-    let lacking = owners.iter().find(|owner| !view.answers(owner) || is_of_slots && owner.is_waited_for);
+    let lacking = owners.iter().find(|owner| !view.is_reachable(owner) || is_of_slots && owner.is_waited_for);
     let unreached = match (gather, lacking) {
         (Gather::Sum | Gather::Concat, Some(owner)) => {
             return Err(WireError::ClusterDown { reason: format!("{}: its keys cannot be told", why(owner)) });
@@ -92,13 +92,13 @@ fn plan(
         (Gather::Any, _) => None,
         (_, lacking) => lacking.map(|owner| format!("{}: done on all other nodes, but not for its keys", why(owner))),
     };
-    let (answered, mut here, mut holds) = match &first {
+    let (completed, mut here, mut holds) = match &first {
         Some(first) => (Some(first.from), vec![first.reply.clone()], first.holds.clone()),
         None => (None, Vec::new(), Vec::new()),
     };
     let mut parser = Parser::new(Limits::default());
     let words: Vec<&[u8]> = own_request(&mut parser, &request).iter().collect();
-    let is_requested = |owner: &&&ViewNode| Some(owner.id) != answered && view.answers(owner);
+    let is_requested = |owner: &&&ViewNode| Some(owner.id) != completed && view.is_reachable(owner);
     let others = owners.iter().filter(is_requested).filter(|owner| owner.id != view.me);
     let part = |to| if is_of_slots { origin.part_of_slots(view, to, &words) } else { origin.part(to, &words) };
     let mut parts: Vec<_> = others.map(|owner| part(owner.id)).collect();
@@ -128,7 +128,7 @@ fn why(owner: &ViewNode) -> String {
     }
 }
 
-impl AnsweredFanout<'_> {
+impl CompletedFanout<'_> {
     pub(super) fn settle_everywhere(
         &self,
         all: Everywhere,
@@ -146,14 +146,14 @@ impl AnsweredFanout<'_> {
             None if is_old && !replies.is_empty() => return self.retry_all(all, holds),
             None => {}
         }
-        let answers: Vec<Vec<u8>> = all.here.into_iter().chain(replies.into_iter().flatten()).collect();
+        let responses: Vec<Vec<u8>> = all.here.into_iter().chain(replies.into_iter().flatten()).collect();
         if self.origin.is_memcached {
-            if let Some(error) = answers.iter().find(|answer| answer.starts_with(b"-")) {
+            if let Some(error) = responses.iter().find(|reply| reply.starts_with(b"-")) {
                 return Err(WireError::Other(String::from_utf8_lossy(&error[1..]).trim_end().into()));
             }
             out.extend_from_slice(b"OK\r\n");
         } else {
-            merge::gathered(self.node, all.gather, &answers, self.origin.version, out)?;
+            merge::gathered(self.node, all.gather, &responses, self.origin.version, out)?;
         }
         match all.unreached {
             Some(reason) => Err(WireError::ClusterDown { reason }),

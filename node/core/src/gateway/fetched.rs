@@ -14,7 +14,7 @@ mod scratch;
 
 use crate::node::ScratchNode;
 
-use super::asked::AnsweredFanout;
+use super::asked::CompletedFanout;
 use super::{Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, hold_whole, own_request};
 use crate::command::{Command, Marks, keys_of, string};
 use crate::node::Node;
@@ -67,7 +67,7 @@ const TAGS_AND_VALUE: Questions = &[TAGS[0], VALUE[0], VALUE[1]];
 
 impl Made {
     /// Takes the reply to the last of the writes. An error ends them all.
-    fn answered(&mut self, reply: Vec<u8>) {
+    fn on_reply(&mut self, reply: Vec<u8>) {
         self.writes.pop();
         if self.reply.is_none() || reply.starts_with(b"-") {
             (self.reply, self.writes) = (Some(reply), Vec::new());
@@ -183,7 +183,7 @@ impl Fetched {
     }
 }
 
-impl AnsweredFanout<'_> {
+impl CompletedFanout<'_> {
     pub(super) fn settle_fetched(
         &self,
         mut fetched: Fetched,
@@ -206,7 +206,7 @@ impl AnsweredFanout<'_> {
         }
         let mut replies = replies.into_iter().flatten();
         if let Some(mut made) = fetched.made {
-            made.answered(replies.next().unwrap_or_default());
+            made.on_reply(replies.next().unwrap_or_default());
             return self.write(made, &fetched.request, Duration::ZERO, out, holds);
         }
         for brought in fetched.keys.iter_mut().filter(|brought| brought.replies.is_empty()) {
@@ -257,7 +257,7 @@ impl AnsweredFanout<'_> {
             let to = match self.view.owner(slot_in(origin.database, words[1])) {
                 Owner::Me => match origin.run_here(self.node, self.view, &words, holds) {
                     Ok(reply) => {
-                        made.answered(reply);
+                        made.on_reply(reply);
                         continue;
                     }
                     // It is to serve it in a moment, and is asked again then.

@@ -18,7 +18,7 @@ impl Node {
         let (mut reply, mut holds) = (Vec::new(), Vec::new());
         let header = DataHeader::new(0, 2);
         let status = serve(self, &view, worker, header, &flush_request(), &mut reply, &mut holds);
-        if status == DataStatus::Answered {
+        if status == DataStatus::Replied {
             self.delayed_flush.cancel();
             self.have_others_flush(&view);
         }

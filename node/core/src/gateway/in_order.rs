@@ -1,6 +1,6 @@
 //! One memcached command: its keys' answers one behind the other, wherever the keys are, and its last line.
 
-use super::{AnsweredFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, own_request};
+use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, own_request};
 use crate::memcached;
 use crate::node::Node;
 use crate::replication::hold::Hold;
@@ -13,12 +13,12 @@ use dcache_protocol::slot_of;
 /// Answers in the order of the keys.
 #[derive(Debug)]
 pub(crate) struct InOrder {
-    pieces: Vec<OrderedAnswer>,
+    pieces: Vec<OrderedReply>,
     tail: &'static str,
 }
 
 #[derive(Debug)]
-enum OrderedAnswer {
+enum OrderedReply {
     Have(Vec<u8>),
     /// That of the part with this index.
     OfPart(usize),
@@ -37,7 +37,7 @@ impl Fanout {
         out: &mut Vec<u8>,
     ) -> Result<Option<Fanout>, WireError> {
         let mut fanout = Fanout::new(origin, FanoutPlan::Whole);
-        let mut pieces: Vec<OrderedAnswer> = Vec::new();
+        let mut pieces: Vec<OrderedReply> = Vec::new();
         // Nothing runs of what cannot run as a whole.
         for key in keys {
             match view.owner(slot_of(key)) {
@@ -50,7 +50,7 @@ impl Fanout {
             frame[1] = key;
             // Answers that are there already become one: a client may ask for a million keys.
             match (fanout.place(node, view, &frame)?, pieces.last_mut()) {
-                (OrderedAnswer::Have(more), Some(OrderedAnswer::Have(bytes))) => bytes.extend_from_slice(&more),
+                (OrderedReply::Have(more), Some(OrderedReply::Have(bytes))) => bytes.extend_from_slice(&more),
                 (piece, _) => pieces.push(piece),
             }
         }
@@ -62,24 +62,24 @@ impl Fanout {
         Ok(Some(Fanout { plan: FanoutPlan::InOrder(InOrder { pieces, tail }), ..fanout }))
     }
 
-    fn place(&mut self, node: &Node, view: &View, request: &[&[u8]]) -> Result<OrderedAnswer, WireError> {
+    fn place(&mut self, node: &Node, view: &View, request: &[&[u8]]) -> Result<OrderedReply, WireError> {
         match view.owner(slot_of(request[1])) {
             Owner::Me => {
                 let is_first = self.parts.is_empty() && self.holds.is_empty();
                 match self.origin.run_here(node, view, request, &mut self.holds) {
-                    Ok(reply) => Ok(OrderedAnswer::Have(reply)),
+                    Ok(reply) => Ok(OrderedReply::Have(reply)),
                     Err(error) if is_first => Err(error),
                     Err(WireError::NotServing | WireError::NoLease) => {
                         (self.barrier, self.delay) = (true, RETRY_INTERVAL);
                         self.parts.push(self.origin.part(view.me, request));
-                        Ok(OrderedAnswer::OfPart(self.parts.len() - 1))
+                        Ok(OrderedReply::OfPart(self.parts.len() - 1))
                     }
-                    Err(error) => Ok(OrderedAnswer::Have(memcached::error_line(&error).into_bytes())),
+                    Err(error) => Ok(OrderedReply::Have(memcached::error_line(&error).into_bytes())),
                 }
             }
             Owner::Other(owner) => {
                 self.parts.push(self.origin.part(owner.id, request));
-                Ok(OrderedAnswer::OfPart(self.parts.len() - 1))
+                Ok(OrderedReply::OfPart(self.parts.len() - 1))
             }
             Owner::Down(owner) => Err(route::down(owner)),
             Owner::Nobody => Err(route::nobody()),
@@ -87,25 +87,25 @@ impl Fanout {
     }
 }
 
-impl OrderedAnswer {
+impl OrderedReply {
     fn bytes(&self) -> &[u8] {
         match self {
-            OrderedAnswer::Have(bytes) => bytes,
-            OrderedAnswer::OfPart(_) => b"",
+            OrderedReply::Have(bytes) => bytes,
+            OrderedReply::OfPart(_) => b"",
         }
     }
 }
 
-impl AnsweredFanout<'_> {
+impl CompletedFanout<'_> {
     /// An error is one line in place of the whole answer.
     pub(super) fn settle_in_order(
         &self,
-        answers: InOrder,
+        responses: InOrder,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
         holds: &mut Vec<Hold>,
     ) -> Option<Fanout> {
-        let InOrder { pieces, tail } = answers;
+        let InOrder { pieces, tail } = responses;
         let held = std::mem::take(holds);
         let mut again = Fanout {
             barrier: true,
@@ -116,23 +116,23 @@ impl AnsweredFanout<'_> {
         let may_wait =
             self.node.now().saturating_sub(self.origin.started) < self.node.failure_timeout().gateway_retry();
         let mut replies: Vec<_> = replies.into_iter().map(Some).collect();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         let mut failure = None;
         for piece in pieces {
             let index = match piece {
-                OrderedAnswer::Have(_) => {
-                    answers.push(piece);
+                OrderedReply::Have(_) => {
+                    responses.push(piece);
                     continue;
                 }
-                OrderedAnswer::OfPart(index) => index,
+                OrderedReply::OfPart(index) => index,
             };
             match replies.get_mut(index).and_then(Option::take).unwrap_or(Err(ForwardError::Unreachable)) {
                 // What waited for other copies in vain is said in Redis's words.
                 Ok(reply) if reply.starts_with(b"-") => {
                     let text = String::from_utf8_lossy(&reply[1..]).trim_end().to_string();
-                    answers.push(OrderedAnswer::Have(memcached::error_line(&WireError::Other(text)).into_bytes()));
+                    responses.push(OrderedReply::Have(memcached::error_line(&WireError::Other(text)).into_bytes()));
                 }
-                Ok(reply) => answers.push(OrderedAnswer::Have(reply)),
+                Ok(reply) => responses.push(OrderedReply::Have(reply)),
                 Err(ForwardError::NotOwner) if may_wait => {
                     let mut parser = Parser::new(Limits::default());
                     let args: Vec<&[u8]> = own_request(&mut parser, &self.parts[index].request).iter().collect();
@@ -141,14 +141,14 @@ impl AnsweredFanout<'_> {
                     let Some(_within) = self.node.scripts.queue.enter_within(self.origin.worker, &[slot]) else {
                         // Scripts are before it here, if it is here.
                         again.parts.push(self.in_a_moment(index));
-                        answers.push(OrderedAnswer::OfPart(again.parts.len() - 1));
+                        responses.push(OrderedReply::OfPart(again.parts.len() - 1));
                         continue;
                     };
                     match again.place(self.node, self.view, &args) {
-                        Ok(piece) => answers.push(piece),
+                        Ok(piece) => responses.push(piece),
                         Err(WireError::NotServing | WireError::NoLease) => {
                             again.parts.push(self.in_a_moment(index));
-                            answers.push(OrderedAnswer::OfPart(again.parts.len() - 1));
+                            responses.push(OrderedReply::OfPart(again.parts.len() - 1));
                         }
                         Err(error) => {
                             out.extend_from_slice(memcached::error_line(&error).as_bytes());
@@ -164,11 +164,11 @@ impl AnsweredFanout<'_> {
             }
         }
         if again.parts.is_empty() {
-            answers.iter().for_each(|piece| out.extend_from_slice(piece.bytes()));
+            responses.iter().for_each(|piece| out.extend_from_slice(piece.bytes()));
             out.extend_from_slice(tail.as_bytes());
             *holds = again.holds;
             return None;
         }
-        Some(Fanout { plan: FanoutPlan::InOrder(InOrder { pieces: answers, tail }), ..again })
+        Some(Fanout { plan: FanoutPlan::InOrder(InOrder { pieces: responses, tail }), ..again })
     }
 }

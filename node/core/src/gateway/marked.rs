@@ -1,7 +1,7 @@
 //! `INVALIDATE`, as the node does it that was asked: marks go to every node, and again with a higher era where one was ahead, until all that
 //! are up have them. What the rounds are for is in [`crate::invalidation`].
 
-use super::{AnsweredFanout, Fanout, FanoutPlan, ForwardError, Origin, own_request, split};
+use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, own_request, split};
 use crate::command::{self, Merge};
 use crate::handlers::invalidate::Invalidates;
 use crate::invalidation::words_of;
@@ -149,14 +149,14 @@ fn lost() -> String {
     "CLUSTERDOWN this node lost touch with the cluster meanwhile; say it again at another node".into()
 }
 
-impl AnsweredFanout<'_> {
+impl CompletedFanout<'_> {
     pub(super) fn settle_marked(
         &self,
         mut marking: Marking,
         replies: &[Result<Vec<u8>, ForwardError>],
         out: &mut Vec<u8>,
     ) -> Result<Option<Fanout>, WireError> {
-        let AnsweredFanout { node, view, parts, .. } = self;
+        let CompletedFanout { node, view, parts, .. } = self;
         if marking.is_done {
             Reply::new(out, self.origin.version).ok();
             return Ok(None);

@@ -16,13 +16,13 @@ pub(super) fn merged(
     version: Version,
     out: &mut Vec<u8>,
 ) -> Result<(), WireError> {
-    let answers = pieces.iter().map(|(_, reply)| *reply);
-    if let Some(error) = answers.clone().find(|reply| reply.first() == Some(&b'-')) {
+    let replies = pieces.iter().map(|(_, reply)| *reply);
+    if let Some(error) = replies.clone().find(|reply| reply.first() == Some(&b'-')) {
         out.extend_from_slice(error);
         return Ok(());
     }
     match merge {
-        Merge::Sum => write_sum(answers, version, out),
+        Merge::Sum => write_sum(replies, version, out),
         Merge::Ok => {
             Reply::new(out, version).ok();
             Ok(())
@@ -50,23 +50,23 @@ pub(super) fn merged(
 pub(super) fn gathered(
     node: &Node,
     gather: Gather,
-    answers: &[Vec<u8>],
+    replies: &[Vec<u8>],
     version: Version,
     out: &mut Vec<u8>,
 ) -> Result<(), WireError> {
     if gather == Gather::AnyOk {
         let is_ok = |reply: &&Vec<u8>| reply.starts_with(b"+");
         let is_most_specific = |reply: &&Vec<u8>| reply.starts_with(b"-UNKILLABLE");
-        let found = answers.iter().find(is_ok).or_else(|| answers.iter().find(is_most_specific)).or(answers.first());
+        let found = replies.iter().find(is_ok).or_else(|| replies.iter().find(is_most_specific)).or(replies.first());
         out.extend_from_slice(found.ok_or_else(malformed)?);
         return Ok(());
     }
-    if let Some(error) = answers.iter().find(|reply| reply.first() == Some(&b'-')) {
+    if let Some(error) = replies.iter().find(|reply| reply.first() == Some(&b'-')) {
         out.extend_from_slice(error);
         return Ok(());
     }
     match gather {
-        Gather::Sum => write_sum(answers.iter().map(Vec::as_slice), version, out),
+        Gather::Sum => write_sum(replies.iter().map(Vec::as_slice), version, out),
         Gather::Ok => {
             Reply::new(out, version).ok();
             Ok(())
@@ -74,16 +74,16 @@ pub(super) fn gathered(
         Gather::Concat => {
             let is_whole = |reply: &[u8]| skip_value(reply) == Ok(Some(reply.len()));
             let counted = |reply: &Vec<u8>| read_length(reply, b'*').filter(|_| is_whole(reply));
-            let counts: Option<Vec<(usize, usize)>> = answers.iter().map(counted).collect();
+            let counts: Option<Vec<(usize, usize)>> = replies.iter().map(counted).collect();
             let counts = counts.ok_or_else(malformed)?;
             Reply::new(out, version).array(counts.iter().map(|(count, _)| count).sum());
-            for (reply, (_, header)) in answers.iter().zip(counts) {
+            for (reply, (_, header)) in replies.iter().zip(counts) {
                 out.extend_from_slice(&reply[header..]);
             }
             Ok(())
         }
         Gather::Any => {
-            let found: Vec<&Vec<u8>> = answers.iter().filter(|reply| !is_null(reply)).collect();
+            let found: Vec<&Vec<u8>> = replies.iter().filter(|reply| !is_null(reply)).collect();
             match found.len() {
                 0 => Reply::new(out, version).null(),
                 count => out.extend_from_slice(found[(node.random() % count as u64) as usize]),
@@ -102,7 +102,7 @@ pub(super) fn gathered(
                 }
                 Some(numbers)
             };
-            let columns: Option<Vec<Vec<usize>>> = answers.iter().map(of).collect();
+            let columns: Option<Vec<Vec<usize>>> = replies.iter().map(of).collect();
             let columns = columns.ok_or_else(malformed)?;
             let count = columns.first().map_or(0, Vec::len);
             let mut reply = Reply::new(out, version);
@@ -118,11 +118,11 @@ pub(super) fn gathered(
 }
 
 fn write_sum<'a>(
-    answers: impl Iterator<Item = &'a [u8]>,
+    replies: impl Iterator<Item = &'a [u8]>,
     version: Version,
     out: &mut Vec<u8>,
 ) -> Result<(), WireError> {
-    let numbers: Option<Vec<usize>> = answers.map(|reply| Some(read_length(reply, b':')?.0)).collect();
+    let numbers: Option<Vec<usize>> = replies.map(|reply| Some(read_length(reply, b':')?.0)).collect();
     let sum: usize = numbers.ok_or_else(malformed)?.iter().sum();
     Reply::new(out, version).integer(i64::try_from(sum).unwrap_or(i64::MAX));
     Ok(())

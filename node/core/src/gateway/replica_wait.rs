@@ -131,7 +131,7 @@ impl AwaitedReplicas {
 }
 
 /// Answers another node's question.
-pub(super) fn answer(node: &Node, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
+pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
     let words: Option<Vec<u64>> =
         args.iter().skip(1).map(|word| std::str::from_utf8(word).ok()?.parse().ok()).collect();
     let words = words.filter(|words| words.len().is_multiple_of(3)).ok_or(WireError::Syntax)?;

@@ -3,7 +3,7 @@
 //! A page that a node cannot fill goes on at the next one, so that a few keys come in one reply, whoever has them.
 
 use super::merge::{malformed, read_length};
-use super::{AnsweredFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL};
+use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL};
 use crate::node::Node;
 use crate::view::{View, ViewNode};
 use dcache_keyspace::number::parse_integer;
@@ -73,7 +73,7 @@ impl Page {
                 self.write(0, origin.version, out);
                 return Ok(None);
             };
-            if !view.answers(owner) || owner.is_waited_for {
+            if !view.is_reachable(owner) || owner.is_waited_for {
                 if self.found > 0 {
                     self.write(cursor, origin.version, out);
                     return Ok(None);
@@ -136,7 +136,7 @@ impl Page {
     }
 }
 
-impl AnsweredFanout<'_> {
+impl CompletedFanout<'_> {
     /// A node has answered, or not.
     pub(super) fn settle_page(
         &self,

@@ -6,7 +6,7 @@
 //! ```
 
 use super::{
-    AnsweredFanout, Fanout, FanoutPlan, ForwardError, LINE_SHIFT, Origin, RETRY_INTERVAL, SCRIPTS, own_request,
+    CompletedFanout, Fanout, FanoutPlan, ForwardError, LINE_SHIFT, Origin, RETRY_INTERVAL, SCRIPTS, own_request,
 };
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command, Gateway, Marks};
@@ -51,7 +51,7 @@ impl Fanout {
 
     /// Whether nothing but its parts is missing for [`Fanout::finish`].
     pub fn is_ready(&self) -> bool {
-        self.job().is_none_or(|job| job.answer.is_settled())
+        self.job().is_none_or(|job| job.reply.is_settled())
     }
 
     /// What a script thread is to do before this is answered. Give it to [`crate::script::Scripts::submit`].
@@ -66,7 +66,7 @@ impl Fanout {
 /// How much longer a forwarded script may take than other requests. One that runs longer yet is not confirmed.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
-impl AnsweredFanout<'_> {
+impl CompletedFanout<'_> {
     pub(super) fn settle_script(
         &self,
         running: Running,
@@ -74,7 +74,7 @@ impl AnsweredFanout<'_> {
         holds: &mut Vec<Hold>,
     ) -> Result<Option<Fanout>, WireError> {
         let Running { job } = running;
-        match job.answer.take() {
+        match job.reply.take() {
             JobState::Made(made) => {
                 if is_unknown(&made.bytes)
                     && let Some(fanout) = self.search(&job)
@@ -86,7 +86,7 @@ impl AnsweredFanout<'_> {
                     self.origin.command.gateway == Gateway::Agreed || self.origin.command.name == "config|set";
                 let is_spread = is_agreed && !made.bytes.starts_with(b"-");
                 let reply = match self.origin.is_memcached {
-                    true => memcached::limit_answer(&made.bytes).as_bytes().to_vec(),
+                    true => memcached::memlimit_reply(&made.bytes).as_bytes().to_vec(),
                     false => made.bytes,
                 };
                 if is_spread && let Some(spread) = self.spread(reply.clone()) {
@@ -199,7 +199,7 @@ pub(super) fn is_unknown(reply: &[u8]) -> bool {
 }
 
 /// The answer to [`PeerCommand::Script`].
-pub(super) fn answer(node: &Node, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
+pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
     let script = args.get(1).and_then(cache::parse_sum).and_then(|sum| node.scripts.cache.lock().find(&sum));
     let mut reply = Reply::new(out, version);
     match script {
@@ -295,7 +295,7 @@ fn may_be_script(bytes: &[u8]) -> bool {
 /// What came of a job for another node's request.
 #[derive(Debug)]
 pub enum Settled {
-    Answered(DataStatus, Vec<u8>, Vec<Hold>),
+    Replied(DataStatus, Vec<u8>, Vec<Hold>),
     /// This job is to be run in its place.
     Again(Arc<Job>),
 }
@@ -306,12 +306,12 @@ impl Node {
         let fails = |error: WireError| {
             let mut out = Vec::new();
             Reply::new(&mut out, Version::Resp2).error(&error);
-            Settled::Answered(DataStatus::Answered, out, Vec::new())
+            Settled::Replied(DataStatus::Replied, out, Vec::new())
         };
-        match job.answer.take() {
-            JobState::Made(made) => Settled::Answered(DataStatus::Answered, made.bytes, made.holds),
+        match job.reply.take() {
+            JobState::Made(made) => Settled::Replied(DataStatus::Replied, made.bytes, made.holds),
             JobState::Refused(WireError::NotServing | WireError::NoLease) | JobState::Waiting | JobState::Granted => {
-                Settled::Answered(DataStatus::NotOwner, Vec::new(), Vec::new())
+                Settled::Replied(DataStatus::NotOwner, Vec::new(), Vec::new())
             }
             JobState::Refused(error) => fails(error),
             JobState::Busy(text) => fails(busy(text)),

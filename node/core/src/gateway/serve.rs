@@ -111,10 +111,10 @@ pub(crate) fn serve(
         Ok(Progress::Request { consumed }) if consumed == request.len() => {
             let args = parser.args(request);
             match args.get(0).and_then(PeerCommand::of) {
-                Some(PeerCommand::ReplicaAcks) => replica_wait::answer(node, version, args, out),
-                Some(PeerCommand::Acts) => acted::answer(node, version, args, out),
-                Some(PeerCommand::Script) => scripts::answer(node, version, args, out),
-                Some(PeerCommand::Watch) => match watched::answer(node, view, database, args) {
+                Some(PeerCommand::ReplicaAcks) => replica_wait::respond(node, version, args, out),
+                Some(PeerCommand::Acts) => acted::respond(node, version, args, out),
+                Some(PeerCommand::Script) => scripts::respond(node, version, args, out),
+                Some(PeerCommand::Watch) => match watched::respond(node, view, database, args) {
                     Some(number) => {
                         Reply::new(out, version).simple(&number);
                         Ok(())
@@ -171,7 +171,7 @@ pub(crate) fn serve(
             Reply::new(out, version).error(&error);
         }
     }
-    DataStatus::Answered
+    DataStatus::Replied
 }
 
 /// Runs a whole transaction of another node's client: all of it, or nothing when not all its keys are ours or another one runs.

@@ -1,6 +1,6 @@
 //! Plans of requests whose keys several nodes have: split by their owners. Left out: requests for every node (`everywhere.rs`).
 
-use super::{Destination, Fanout, FanoutPlan, Origin, Part, Piece, PieceAnswer, brief};
+use super::{Destination, Fanout, FanoutPlan, FragmentReply, Origin, Part, Piece, brief};
 use crate::command::{self, Merge};
 use crate::node::Node;
 use crate::replication::hold::Hold;
@@ -68,15 +68,15 @@ impl Split {
             let name = std::iter::once(args.get(0).unwrap_or_default());
             let of_key = |index: &usize| (1 + index * width..1 + (index + 1) * width).filter_map(|i| args.get(i));
             let request: Vec<&[u8]> = name.chain(indexes.iter().flat_map(of_key)).collect();
-            let answer = match target {
+            let reply = match target {
                 Destination::Here => {
-                    let is_first = self.pieces.iter().all(|piece| piece.answered().is_none());
+                    let is_first = self.pieces.iter().all(|piece| piece.completed_reply().is_none());
                     match self.origin.run_here(node, view, &request, &mut self.holds) {
-                        Ok(reply) => PieceAnswer::Have(reply),
+                        Ok(reply) => FragmentReply::Have(reply),
                         Err(WireError::NotServing | WireError::NoLease) if self.is_again => {
                             is_late = true;
                             self.parts.push(self.origin.part(view.me, &request));
-                            PieceAnswer::OfPart(self.parts.len() - 1)
+                            FragmentReply::OfPart(self.parts.len() - 1)
                         }
                         Err(error) if is_first && !self.origin.is_shared => return Err(error),
                         Err(error) => {
@@ -87,10 +87,10 @@ impl Split {
                 }
                 Destination::There(id) => {
                     self.parts.push(self.origin.part(id, &request));
-                    PieceAnswer::OfPart(self.parts.len() - 1)
+                    FragmentReply::OfPart(self.parts.len() - 1)
                 }
             };
-            self.pieces.push(Piece { places: indexes.iter().map(|&index| places[index]).collect(), answer });
+            self.pieces.push(Piece { places: indexes.iter().map(|&index| places[index]).collect(), reply });
         }
         Ok(is_late)
     }

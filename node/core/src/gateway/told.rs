@@ -2,7 +2,7 @@
 
 use super::{Fanout, FanoutPlan, ForwardError, Origin};
 use crate::handlers::info::joined;
-use crate::part::{Answers, Broadcast};
+use crate::part::{Broadcast, ReplyPolicy};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::reply::{Reply, Version};
@@ -14,23 +14,23 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(super) struct BroadcastReply {
     reply: Vec<u8>,
-    answers: Answers,
+    policy: ReplyPolicy,
 }
 
 impl Fanout {
     /// A reply that the client is to wait for.
     pub(crate) fn late(origin: Origin, reply: Vec<u8>, delay: Duration) -> Fanout {
-        let plan = FanoutPlan::Broadcast(BroadcastReply { reply, answers: Answers::Awaited });
+        let plan = FanoutPlan::Broadcast(BroadcastReply { reply, policy: ReplyPolicy::Awaited });
         Fanout { barrier: true, delay, ..Fanout::new(origin, plan) }
     }
 
     pub(crate) fn notify(origin: Origin, broadcast: Broadcast, reply: Vec<u8>) -> Fanout {
         // Some figures are about the client's database.
-        let database = if broadcast.answers == Answers::Figures { origin.database } else { 0 };
+        let database = if broadcast.policy == ReplyPolicy::Figures { origin.database } else { 0 };
         let part = |(to, request)| super::Part::new(to, database, Version::Resp2.number(), request);
         let parts = broadcast.requests.into_iter().map(part);
-        let plan = FanoutPlan::Broadcast(BroadcastReply { reply, answers: broadcast.answers });
-        let barrier = !matches!(broadcast.answers, Answers::Added | Answers::Ignored);
+        let plan = FanoutPlan::Broadcast(BroadcastReply { reply, policy: broadcast.policy });
+        let barrier = !matches!(broadcast.policy, ReplyPolicy::Added | ReplyPolicy::Ignored);
         Fanout { parts: parts.collect(), barrier, ..Fanout::new(origin, plan) }
     }
 }
@@ -69,18 +69,18 @@ impl BroadcastReply {
             let others = replies.iter().flatten().map(Vec::as_slice);
             std::iter::once(&self.reply[..]).chain(others).filter_map(elements_of)
         };
-        match self.answers {
-            Answers::Names | Answers::NamesCounted => {
+        match self.policy {
+            ReplyPolicy::Names | ReplyPolicy::NamesCounted => {
                 let names: BTreeSet<Vec<u8>> = arrays().flatten().filter_map(name_of).collect();
                 let mut reply = Reply::new(out, origin.version);
-                if self.answers == Answers::NamesCounted {
+                if self.policy == ReplyPolicy::NamesCounted {
                     reply.integer(names.len() as i64);
                     return Ok(());
                 }
                 reply.array(names.len());
                 names.iter().for_each(|name| reply.bulk(name));
             }
-            Answers::Counts => {
+            ReplyPolicy::Counts => {
                 let arrays: Vec<Vec<Value>> = arrays().collect();
                 let names: Vec<&Value> = arrays.first().into_iter().flatten().step_by(2).collect();
                 let mut reply = Reply::new(out, origin.version);
@@ -91,7 +91,7 @@ impl BroadcastReply {
                     reply.integer(counts.map(|count| if let Value::Integer(count) = count { *count } else { 0 }).sum());
                 }
             }
-            Answers::Figures => {
+            ReplyPolicy::Figures => {
                 let others = replies.iter().flatten().filter_map(|reply| text_of(reply));
                 match text_of(&self.reply) {
                     Some(own) => {
@@ -102,17 +102,17 @@ impl BroadcastReply {
                     None => out.extend_from_slice(&self.reply),
                 }
             }
-            Answers::Added => {
+            ReplyPolicy::Added => {
                 let others: i64 = replies.iter().flatten().filter_map(|reply| integer(reply)).sum();
                 let here = integer(&self.reply).unwrap_or(0);
                 Reply::new(out, origin.version).integer(here + others);
             }
-            Answers::Needed
+            ReplyPolicy::Needed
                 if replies.iter().any(|reply| reply.as_ref().map_or(true, |reply| reply.starts_with(b"-"))) =>
             {
                 return Err(WireError::TryAgain { reason: "not all nodes of the cluster were told in time".into() });
             }
-            Answers::Ignored | Answers::Awaited | Answers::Needed => out.extend_from_slice(&self.reply),
+            ReplyPolicy::Ignored | ReplyPolicy::Awaited | ReplyPolicy::Needed => out.extend_from_slice(&self.reply),
         }
         Ok(())
     }

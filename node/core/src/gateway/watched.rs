@@ -46,7 +46,7 @@ impl WatchedKeys {
 }
 
 /// The answer to [`PeerCommand::Watch`]; none when the key is not this node's.
-pub(super) fn answer(node: &Node, view: &View, database: u16, args: Args<'_>) -> Option<String> {
+pub(super) fn respond(node: &Node, view: &View, database: u16, args: Args<'_>) -> Option<String> {
     let key = args.get(1).filter(|key| view.is_mine(slot_in(database, key)))?;
     node.keyspace.changes.watch(&node.keyspace);
     Some(number_of(node, database, key).to_string())

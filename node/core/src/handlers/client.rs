@@ -11,8 +11,8 @@ use crate::clients::traced::TraceParent;
 use crate::command::name_of;
 use crate::node::pause::Pause;
 use crate::notifications::tracking::{Mode, PREFIXES_MAX, WRITER_MIN};
-use crate::part::Answers;
 use crate::part::Broadcast;
+use crate::part::ReplyPolicy;
 use dcache_keyspace::events::WatchReason;
 use dcache_keyspace::number::parse_integer;
 use dcache_keyspace::{SplitMix, help, unknown_subcommand_or_arity};
@@ -289,7 +289,7 @@ pub fn client_tracking(context: &mut Context<'_>) -> Result<(), WireError> {
     // Before the client is told that it tracks, so that no change is missed.
     if let Some(addition) = context.node.review_tracking() {
         let requests = context.node.announce(context.view, &[addition]);
-        broadcast(context, Broadcast { requests, answers: Answers::Needed });
+        broadcast(context, Broadcast { requests, policy: ReplyPolicy::Needed });
     }
     Ok(())
 }

@@ -7,8 +7,8 @@ use super::pubsub::broadcast;
 use crate::command::{COMMANDS, Command};
 use crate::node::Node;
 use crate::node::settings::{self, New, SettingKind, SettingRow, bytes_of};
-use crate::part::Answers;
 use crate::part::Broadcast;
+use crate::part::ReplyPolicy;
 use crate::view::View;
 use dcache_cluster::metadata::Command as Agreed;
 use dcache_keyspace::glob::{self, Case};
@@ -163,7 +163,7 @@ pub fn config_set(context: &mut Context<'_>) -> Result<(), WireError> {
             New::Events(wanted) => {
                 let addition = node.want_events(wanted);
                 let requests = node.announce(context.view, &[addition]);
-                broadcast(context, Broadcast { requests, answers: Answers::Awaited });
+                broadcast(context, Broadcast { requests, policy: ReplyPolicy::Awaited });
             }
             change => node.set(change),
         }

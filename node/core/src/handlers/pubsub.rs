@@ -9,9 +9,9 @@ use crate::clients::listener_kind::ListenerKind;
 use crate::clients::subscribed::SubscriptionKind;
 use crate::command::Command;
 use crate::notifications::pubsub::{SubscriptionChange, confirmation};
-use crate::part::Answers;
 use crate::part::Broadcast;
 use crate::part::PartRequests;
+use crate::part::ReplyPolicy;
 use dcache_keyspace::{help, unknown_subcommand_or_arity};
 use dcache_protocol::error::WireError;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ fn begin(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireEr
     context.client.is_special = true;
     if !additions.is_empty() {
         let requests = node.announce(context.view, &additions);
-        broadcast(context, Broadcast { requests, answers: Answers::Awaited });
+        broadcast(context, Broadcast { requests, policy: ReplyPolicy::Awaited });
     }
     Ok(())
 }
@@ -108,8 +108,8 @@ fn spread(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireE
     let (channel, message) = (context.arg(1), context.arg(2));
     let (count, requests) = context.node.publish_message(context.view, kind, channel, message);
     context.reply.integer(count as i64);
-    let answers = if context.listener_kind == ListenerKind::Gateway { Answers::Added } else { Answers::Ignored };
-    broadcast(context, Broadcast { requests, answers });
+    let policy = if context.listener_kind == ListenerKind::Gateway { ReplyPolicy::Added } else { ReplyPolicy::Ignored };
+    broadcast(context, Broadcast { requests, policy });
     Ok(())
 }
 
@@ -134,7 +134,7 @@ fn names(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireEr
     }
     let pattern = context.args.get(2);
     context.node.subscribed_names(kind, pattern, &mut context.reply);
-    query_all(context, &[b"names", kind.words().0.as_bytes()], pattern, Answers::Names);
+    query_all(context, &[b"names", kind.words().0.as_bytes()], pattern, ReplyPolicy::Names);
     Ok(())
 }
 
@@ -149,7 +149,7 @@ pub fn pubsub_shardnumsub(context: &mut Context<'_>) -> Result<(), WireError> {
 fn counts(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     let names = context.args.iter().skip(2);
     context.node.subscribed_counts(kind, names.clone(), &mut context.reply);
-    query_all(context, &[b"counts", kind.words().0.as_bytes()], names, Answers::Counts);
+    query_all(context, &[b"counts", kind.words().0.as_bytes()], names, ReplyPolicy::Counts);
     Ok(())
 }
 
@@ -160,7 +160,7 @@ pub fn pubsub_numpat(context: &mut Context<'_>) -> Result<(), WireError> {
         return Ok(());
     }
     context.node.subscribed_names(SubscriptionKind::Pattern, None, &mut context.reply);
-    broadcast(context, Broadcast { requests, answers: Answers::NamesCounted });
+    broadcast(context, Broadcast { requests, policy: ReplyPolicy::NamesCounted });
     Ok(())
 }
 
@@ -169,10 +169,10 @@ fn query_all<'a>(
     context: &mut Context<'_>,
     question: &[&'a [u8]],
     more: impl IntoIterator<Item = &'a [u8]>,
-    answers: Answers,
+    policy: ReplyPolicy,
 ) {
     let requests = requests_for_all(context, question, more);
-    broadcast(context, Broadcast { requests, answers });
+    broadcast(context, Broadcast { requests, policy });
 }
 
 fn requests_for_all<'a>(

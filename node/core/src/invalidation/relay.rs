@@ -54,7 +54,7 @@ impl Relays {
     }
 
     /// None: it did not get there.
-    pub fn answered(&self, to: NodeId, request: Box<[u8]>, reply: Option<&[u8]>) {
+    pub fn on_reply(&self, to: NodeId, request: Box<[u8]>, reply: Option<&[u8]>) {
         let mut relays = self.0.lock();
         let place = (to, request);
         match (relays.get_mut(&place), reply) {
@@ -76,11 +76,11 @@ mod tests {
         assert_eq!(relays.request(to, b"a", at(2)), None);
         assert_eq!((relays.next(NodeId(4)), relays.next(to)), (None, Some(b"a"[..].into())));
         assert_eq!(relays.next(to), None);
-        relays.answered(to, b"a"[..].into(), Some(b"+1"));
+        relays.on_reply(to, b"a"[..].into(), Some(b"+1"));
         assert_eq!(relays.request(to, b"a", at(3)).as_deref(), Some(&b"+1"[..]));
         assert_eq!(relays.request(to, b"a", at(3)), None);
         relays.next(to);
-        relays.answered(to, b"a"[..].into(), None);
+        relays.on_reply(to, b"a"[..].into(), None);
         assert_eq!((relays.request(to, b"a", at(4)), relays.next(to)), (None, Some(b"a"[..].into())), "once more");
         assert_eq!((relays.request(to, b"b", at(20)), relays.0.lock().len()), (None, 1));
     }

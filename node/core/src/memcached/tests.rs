@@ -7,8 +7,8 @@ use std::time::Duration;
 
 /// Lines said one after the other, each with its answer; `|` ends a line.
 fn play(client: &mut Caller<'_>, script: &[(&str, &str)]) {
-    for (said, answer) in script {
-        assert_eq!(client.memcached(said), *answer, "{said}");
+    for (said, expected) in script {
+        assert_eq!(client.memcached(said), *expected, "{said}");
     }
 }
 
@@ -444,8 +444,8 @@ fn the_memory_limit_can_be_changed() {
         "*2|$9|maxmemory|$8|16777216|"
     );
     assert_eq!(client.memcached("cache_memlimit 4|"), "MEMLIMIT_TOO_SMALL cannot set maxbytes to less than 8m|");
-    let answer = client.memcached("cache_memlimit 100000|");
-    assert!(answer.starts_with("MEMLIMIT_ADJUST_FAILED this node has 67108864 bytes"), "{answer}");
+    let expected = client.memcached("cache_memlimit 100000|");
+    assert!(expected.starts_with("MEMLIMIT_ADJUST_FAILED this node has 67108864 bytes"), "{expected}");
     assert_eq!(client.memcached("cache_memlimit x|"), "ERROR|");
 }
 

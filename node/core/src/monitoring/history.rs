@@ -147,7 +147,7 @@ fn window(name: &str, before: &TotalsAt, now: &TotalsAt) -> Window {
         seconds,
         ops_per_second: rate(a.commands, b.commands),
         // A request in parts is forwarded more than once.
-        answered_per_second: Some(
+        served_per_second: Some(
             (rate(a.commands, b.commands) + rate(a.served_for_peers, b.served_for_peers)
                 - rate(a.forwarded, b.forwarded))
             .max(0.0),
@@ -232,14 +232,14 @@ mod tests {
     #[test]
     fn what_is_passed_on_counts_where_it_is_answered() {
         let stats = Stats::new(1, 1);
-        let answered = |totals: CounterTotals| {
+        let served = |totals: CounterTotals| {
             let mut history = History::new(at(0), 1);
             history.push(at(1), totals, &stats);
-            history.windows()[0].answered_per_second
+            history.windows()[0].served_per_second
         };
-        assert_eq!(answered(CounterTotals { commands: 90, forwarded: 60, ..CounterTotals::default() }), Some(30.0));
-        assert_eq!(answered(CounterTotals { served_for_peers: 60, ..CounterTotals::default() }), Some(60.0));
-        assert_eq!(answered(CounterTotals { commands: 1, forwarded: 3, ..CounterTotals::default() }), Some(0.0));
+        assert_eq!(served(CounterTotals { commands: 90, forwarded: 60, ..CounterTotals::default() }), Some(30.0));
+        assert_eq!(served(CounterTotals { served_for_peers: 60, ..CounterTotals::default() }), Some(60.0));
+        assert_eq!(served(CounterTotals { commands: 1, forwarded: 3, ..CounterTotals::default() }), Some(0.0));
     }
 
     #[test]
@@ -270,9 +270,9 @@ mod tests {
     fn latencies_forget_after_ten_samples() {
         let stats = Stats::new(1, 2);
         let mut history = History::new(at(0), 2);
-        stats.worker(0).record(0, Duration::from_micros(100), CommandOutcome::Answered, 1);
+        stats.worker(0).record(0, Duration::from_micros(100), CommandOutcome::Replied, 1);
         history.push(at(1), CounterTotals::default(), &stats);
-        stats.worker(0).record(0, Duration::from_micros(1), CommandOutcome::Answered, 1);
+        stats.worker(0).record(0, Duration::from_micros(1), CommandOutcome::Replied, 1);
         for second in 2..=10 {
             history.push(at(second), CounterTotals::default(), &stats);
         }

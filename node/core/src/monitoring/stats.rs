@@ -48,7 +48,7 @@ impl Counter {
 /// How a command ended, as far as counting goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandOutcome {
-    Answered,
+    Replied,
     /// It ran and answered an error.
     Failed,
     /// It was refused before it ran: not this node's slot, or nobody's.
@@ -257,7 +257,7 @@ impl WorkerStats {
     pub(crate) fn count(&self, command: usize, outcome: CommandOutcome, count: u64) -> bool {
         let one = &self.commands[command];
         match outcome {
-            CommandOutcome::Answered => one.calls.add(count),
+            CommandOutcome::Replied => one.calls.add(count),
             CommandOutcome::Failed => {
                 one.calls.add(count);
                 one.failed.add(count);
@@ -457,7 +457,7 @@ mod tests {
     fn quantiles_are_those_of_the_sample() {
         let stats = Stats::new(2, 1);
         for us in 1..=1000u64 {
-            stats.worker((us % 2) as usize).record(0, Duration::from_micros(us), CommandOutcome::Answered, 1);
+            stats.worker((us % 2) as usize).record(0, Duration::from_micros(us), CommandOutcome::Replied, 1);
         }
         let latencies = stats.latencies(0).expect("called");
         for (quantile, expected) in [(0.5, 500.0), (0.99, 990.0), (0.999, 999.0), (1.0, 1000.0), (0.001, 1.0)] {
@@ -472,7 +472,7 @@ mod tests {
     #[test]
     fn workers_are_summed_and_rejections_kept_apart() {
         let stats = Stats::new(2, 3);
-        stats.worker(0).record(1, Duration::from_micros(5), CommandOutcome::Answered, 1);
+        stats.worker(0).record(1, Duration::from_micros(5), CommandOutcome::Replied, 1);
         stats.worker(1).record(1, Duration::from_micros(7), CommandOutcome::Failed, 1);
         stats.worker(1).record(1, Duration::ZERO, CommandOutcome::Rejected, 1);
         stats.worker(1).refused.add(1);

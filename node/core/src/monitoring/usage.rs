@@ -50,7 +50,7 @@ fn keep_most(rows: &mut Vec<SampledRow>, most: usize) {
 
 /// The cluster's answer from the samples of its nodes. `stored`: for groups, keys that they looked at. `serving`: the name of the node that
 /// serves a partition.
-pub fn answer(
+pub fn merge(
     question: &Question,
     nodes: Vec<SampledUsage>,
     stored: Vec<SampledKeys>,

@@ -33,7 +33,7 @@ impl Node {
     }
 
     /// What Unix time is as far as this node knows, for the answer to a heartbeat.
-    pub fn clock_answer(&self) -> ClockReading {
+    pub fn clock_response(&self) -> ClockReading {
         self.time.reading(self.now(), true)
     }
 

@@ -64,7 +64,7 @@ impl Node {
     }
 
     /// The replies of these requests may go now.
-    pub fn answered(&self, requests: Vec<HeldRequest>) {
+    pub fn on_requests_completed(&self, requests: Vec<HeldRequest>) {
         for held in requests {
             let replication = self.now().saturating_sub(held.since);
             let stages = Stages { replication, ..held.stages };
@@ -80,7 +80,7 @@ impl Node {
             }
             if let Some(mut traced) = held.traced {
                 if unconfirmed > 0 {
-                    traced.answered(text);
+                    traced.on_reply(text);
                 }
                 self.end_span(&traced, stages);
             }

@@ -294,7 +294,7 @@ impl Node {
     }
 
     /// What came of a part of [`Node::interest_parts`].
-    pub fn interests_answered(&self, to: NodeId, reply: &Result<Vec<u8>, ForwardError>) {
+    pub fn on_interests_reply(&self, to: NodeId, reply: &Result<Vec<u8>, ForwardError>) {
         let now = self.now();
         let mut peers = self.interests.peers.lock();
         let Some(peer) = peers.get_mut(&to) else { return };

@@ -26,7 +26,7 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An answer that does not come for so long was lost.
-const ANSWER_WITHIN: Duration = Duration::from_millis(100);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Nodes are asked for so long after the last read from a copy.
 const WANTED_FOR: Duration = Duration::from_secs(5);
@@ -85,8 +85,8 @@ impl Node {
         let mut last_queries = freshness.last_queries.lock();
         last_queries.retain(|node, _| view.node(*node).is_some());
         for node in view.nodes().iter().filter(|node| node.is_up && node.id != self.config.id) {
-            let is_due = last_queries.get(&node.id).is_none_or(|(at, is_answered)| {
-                now.saturating_sub(*at) >= if *is_answered { POLL_INTERVAL } else { ANSWER_WITHIN }
+            let is_due = last_queries.get(&node.id).is_none_or(|(at, has_response)| {
+                now.saturating_sub(*at) >= if *has_response { POLL_INTERVAL } else { RESPONSE_TIMEOUT }
             });
             if is_due {
                 last_queries.insert(node.id, (now, false));
@@ -120,12 +120,12 @@ impl Node {
 
     /// What another node answered to a question of this one.
     pub(super) fn hear_how_fresh(&self, from: Member, requested_at: u64, levels: &[Level]) {
-        if let Some((at, is_answered)) = self.replication.freshness.last_queries.lock().get_mut(&from.node) {
+        if let Some((at, has_response)) = self.replication.freshness.last_queries.lock().get_mut(&from.node) {
             // Of a life before this one it may be anything.
             if requested_at > micros(*at) {
                 return;
             }
-            *is_answered |= requested_at == micros(*at);
+            *has_response |= requested_at == micros(*at);
         } else {
             return;
         }

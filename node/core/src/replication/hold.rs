@@ -67,7 +67,7 @@ impl HeldReplies {
         HeldReplies { requests, ..self }
     }
 
-    /// The requests, for [`crate::Node::answered`] once the replies may go.
+    /// The requests, for [`crate::Node::completed`] once the replies may go.
     pub fn take_requests(&mut self) -> Vec<HeldRequest> {
         std::mem::take(&mut self.requests)
     }

@@ -110,16 +110,16 @@ impl Scripts {
             && matches!(proposal.change, Change::DeleteLibrary { .. })
             && matches!(error, WireError::Other(text) if text.ends_with("Library not found"))
         {
-            return self.answer(proposal);
+            return self.respond(proposal);
         }
         let mut bytes = Vec::new();
         Reply::new(&mut bytes, proposal.version).error(error);
-        self.answer(Proposal { reply: bytes, ..proposal });
+        self.respond(Proposal { reply: bytes, ..proposal });
     }
 
-    fn answer(&self, proposal: Proposal) {
+    fn respond(&self, proposal: Proposal) {
         self.agreements.open.fetch_sub(1, Relaxed);
-        proposal.job.answer.settle(JobState::Made(ScriptReply { bytes: proposal.reply, holds: Vec::new() }));
+        proposal.job.reply.settle(JobState::Made(ScriptReply { bytes: proposal.reply, holds: Vec::new() }));
         proposal.job.wake();
     }
 
@@ -135,7 +135,7 @@ impl Scripts {
             self.agreements.is_awaited.store(!awaited.is_empty(), Relaxed);
             due
         };
-        due.into_iter().for_each(|proposal| self.answer(proposal));
+        due.into_iter().for_each(|proposal| self.respond(proposal));
     }
 }
 

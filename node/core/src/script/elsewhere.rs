@@ -135,7 +135,7 @@ impl ScriptHost {
             match fanout.finish(node, replies, out) {
                 FanoutOutcome::Done(holds, held) => {
                     // The script waits for copies, not the request.
-                    node.answered(held);
+                    node.on_requests_completed(held);
                     running.holds.extend(holds);
                     return Ok(());
                 }
@@ -186,7 +186,7 @@ impl ScriptHost {
 
     /// Meanwhile what other scripts ask of this one's slots goes before it.
     pub(super) fn rest<T>(&self, job: &Arc<Job>, wait: impl FnOnce(&ScriptHost) -> T) -> T {
-        self.wake_answered();
+        self.wake_completed();
         job.set_resting(true);
         let done = wait(self);
         job.set_resting(false);

@@ -68,7 +68,7 @@ pub struct Job {
     /// At how many of its slots others stand before it.
     pub(super) missing: AtomicUsize,
     pub(crate) submitted: Duration,
-    pub answer: JobAnswer,
+    pub reply: JobReply,
     wake: Mutex<Option<Wake>>,
     phase: AtomicU8,
     /// Nanoseconds of the monotonic clock.
@@ -109,12 +109,12 @@ pub(crate) enum JobState {
 }
 
 #[derive(Debug, Default)]
-pub struct JobAnswer {
+pub struct JobReply {
     is_settled: AtomicBool,
     state: Mutex<JobState>,
 }
 
-impl JobAnswer {
+impl JobReply {
     #[inline]
     pub fn is_settled(&self) -> bool {
         self.is_settled.load(Acquire)
@@ -160,7 +160,7 @@ impl Job {
             acquired: Mutex::default(),
             missing: AtomicUsize::new(0),
             submitted: now,
-            answer: JobAnswer::default(),
+            reply: JobReply::default(),
             wake: Mutex::default(),
             phase: AtomicU8::new(WAITING),
             began: AtomicU64::new(0),
@@ -229,7 +229,7 @@ impl Job {
 
     pub(super) fn grant(&self) {
         if self.start() {
-            self.answer.settle(JobState::Granted);
+            self.reply.settle(JobState::Granted);
             self.wake();
         }
     }
@@ -356,9 +356,9 @@ impl Ticket {
     }
 
     pub fn standing(&self) -> TicketState {
-        match self.job.answer.is_settled() {
+        match self.job.reply.is_settled() {
             false => TicketState::Waiting,
-            true => self.job.answer.refusal().map_or(TicketState::Granted, TicketState::Busy),
+            true => self.job.reply.refusal().map_or(TicketState::Granted, TicketState::Busy),
         }
     }
 }

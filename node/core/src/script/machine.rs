@@ -145,12 +145,12 @@ impl ScriptHost {
     }
 
     /// The job's client is woken, soon.
-    pub fn note_answered(&self, job: Arc<Job>) {
-        self.node.scripts.note_answered(self.thread, job, self.node.now());
+    pub fn note_completed(&self, job: Arc<Job>) {
+        self.node.scripts.note_completed(self.thread, job, self.node.now());
     }
 
-    pub fn wake_answered(&self) {
-        self.node.scripts.wake_answered(self.thread);
+    pub fn wake_completed(&self) {
+        self.node.scripts.wake_completed(self.thread);
     }
 
     pub(super) fn pause(&self, time: Duration) {
@@ -245,7 +245,7 @@ impl ScriptHost {
             _ => self.run(command, args, running, reply),
         };
         if !is_elsewhere {
-            let outcome = if result.is_ok() { CommandOutcome::Answered } else { CommandOutcome::Failed };
+            let outcome = if result.is_ok() { CommandOutcome::Replied } else { CommandOutcome::Failed };
             self.node.stats().worker(self.worker).record(usize::from(command.id), Duration::ZERO, outcome, 1);
         }
         if let Some(begun) = begun
@@ -428,7 +428,7 @@ impl ScriptHost {
             }
         }
         // This script takes longer than most.
-        self.wake_answered();
+        self.wake_completed();
         if self.is_worker() && !self.is_gc_changed.replace(true) {
             collect_at(lua, GC_PAUSE);
         }

@@ -126,7 +126,7 @@ impl Machine {
         let node = Arc::clone(&self.host.node);
         let scripts = &node.scripts;
         let Some(job) = scripts.queue.take() else {
-            self.host.wake_answered();
+            self.host.wake_completed();
             return false;
         };
         if !job.start() {
@@ -143,7 +143,7 @@ impl Machine {
         match self.run_work(&node, &job) {
             Came::Replied(bytes, holds) => {
                 self.give_back(&node, &job);
-                job.answer.settle(JobState::Made(ScriptReply { bytes, holds }));
+                job.reply.settle(JobState::Made(ScriptReply { bytes, holds }));
             }
             Came::Proposed(change, reply) => {
                 self.give_back(&node, &job);
@@ -153,11 +153,11 @@ impl Machine {
             came => {
                 let why = if let Came::Refused(why) = came { why } else { WireError::NotServing };
                 // Said before others have its slots: it may run again, and its client's later requests are to wait for that.
-                job.answer.settle(JobState::Refused(why));
+                job.reply.settle(JobState::Refused(why));
                 self.give_back(&node, &job);
             }
         }
-        self.host.note_answered(job);
+        self.host.note_completed(job);
         true
     }
 
@@ -184,7 +184,7 @@ impl Machine {
                 return false;
             }
         };
-        job.answer.settle(state);
+        job.reply.settle(state);
         true
     }
 
@@ -247,7 +247,7 @@ impl Machine {
         if request.is_of_peer
             && let Came::Replied(bytes, _) = came
         {
-            let outcome = if bytes.starts_with(b"-") { CommandOutcome::Failed } else { CommandOutcome::Answered };
+            let outcome = if bytes.starts_with(b"-") { CommandOutcome::Failed } else { CommandOutcome::Replied };
             node.stats().worker(self.host.worker).record(usize::from(command.id), took, outcome, 1);
         }
         if took >= node.slow.bounds().took {
@@ -268,7 +268,7 @@ impl Machine {
         let (database, resp, user) = (request.database, request.version.number(), request.user());
         let header = DataHeader { user, host: request.host, writer: request.writer, ..DataHeader::new(database, resp) };
         match gateway::serve(node, &view, self.host.worker, header, &request.bytes, &mut out, &mut holds) {
-            DataStatus::Answered => Came::Replied(out, holds),
+            DataStatus::Replied => Came::Replied(out, holds),
             DataStatus::NotOwner => Came::Refused(WireError::NotServing),
         }
     }

@@ -443,7 +443,7 @@ fn a_search_that_would_take_years_is_ended() {
         std::thread::scope(|scope| {
             let scripts = node.scripts();
             let sweeper = scope.spawn(move || {
-                while !job.answer.is_settled() {
+                while !job.reply.is_settled() {
                     scripts.sweep(Duration::from_secs(1_000_000));
                     std::thread::yield_now();
                 }
@@ -451,7 +451,7 @@ fn a_search_that_would_take_years_is_ended() {
             while machine.run_next() {}
             sweeper.join().expect("it ends");
         });
-        let crate::Settled::Answered(_, reply, _) = node.settled(job) else { panic!("it is answered") };
+        let crate::Settled::Replied(_, reply, _) = node.settled(job) else { panic!("it is answered") };
         let reply = String::from_utf8_lossy(&reply);
         assert!(reply.contains("ran longer than script-time-max"), "{call}: {reply}");
     }

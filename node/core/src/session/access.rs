@@ -56,8 +56,8 @@ impl Request<'_> {
         let user = state.access.user().map(|user| &*user.name).unwrap_or_default();
         let audited = || AuditedRequest::new(&self.node.audit, command, self.args, user, state.client.clone());
         match executed {
-            Executed::Answered { outcome, .. } | Executed::Traced { outcome, .. } => match outcome {
-                CommandOutcome::Answered => audited().end(false),
+            Executed::Replied { outcome, .. } | Executed::Traced { outcome, .. } => match outcome {
+                CommandOutcome::Replied => audited().end(false),
                 CommandOutcome::Failed => audited().end(true),
                 // It did not run.
                 CommandOutcome::Rejected => {}

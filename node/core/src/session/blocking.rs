@@ -43,7 +43,7 @@ impl Request<'_> {
             Err(why @ (WireError::NotServing | WireError::NoLease)) => Executed::NotServing(why),
             Err(error) => {
                 self.fail(&error, state, out);
-                Executed::Answered { command, outcome: CommandOutcome::Failed }
+                Executed::Replied { command, outcome: CommandOutcome::Failed }
             }
         }
     }
@@ -100,7 +100,7 @@ impl Request<'_> {
                 Ok(Executed::Forwarded(fanout))
             }
             NextAttempt::Wait(blocked) => Ok(Executed::Waits(blocked)),
-            NextAttempt::Done => Ok(Executed::Answered { command, outcome: CommandOutcome::Answered }),
+            NextAttempt::Done => Ok(Executed::Replied { command, outcome: CommandOutcome::Replied }),
         }
     }
 
@@ -129,7 +129,7 @@ impl Request<'_> {
         };
         let (Some(waits_for), Some(mut blocked)) = (waits_for, blocked) else {
             self.node.after_write(self.view, self.worker, command, self.args);
-            return Ok(Executed::Answered { command, outcome: CommandOutcome::Answered });
+            return Ok(Executed::Replied { command, outcome: CommandOutcome::Replied });
         };
         out.truncate(mark);
         holds.truncate(held);

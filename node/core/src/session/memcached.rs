@@ -29,7 +29,7 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::reply::Version;
 use read::{MemcachedRequest, NextInInput, is_silent};
-use shown::AnsweredRequest;
+use shown::CompletedRequest;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -164,13 +164,13 @@ impl Session {
         out: &mut Vec<u8>,
     ) -> Ran {
         if !matches!(self.state.access.limits, AccessChecks::None)
-            && let Some(answer) = self.refuse_memcached(node, view, request)
+            && let Some(reply) = self.refuse_memcached(node, view, request)
         {
-            if answer == login::WRONG_PASSWORD {
+            if reply == login::WRONG_PASSWORD {
                 let origin = self.origin(row_of(b"get", std::iter::empty()), view, begun, false);
-                return Ran::Forward(Fanout::late(origin, answer.into_bytes(), WRONG_PASSWORD_TAKES));
+                return Ran::Forward(Fanout::late(origin, reply.into_bytes(), WRONG_PASSWORD_TAKES));
             }
-            out.extend_from_slice(answer.as_bytes());
+            out.extend_from_slice(reply.as_bytes());
             return Ran::Done;
         }
         let words = &request.words;
@@ -261,17 +261,17 @@ impl Session {
             let bytes_in = before.iter().chain(keys).chain(&request.data).map(|word| word.len()).sum();
             let key = keys.first().map(|key| (0, *key));
             let sampled = node.sampled(view, weight, key, self.client.id, bytes_in);
-            sampler.keep(sampled.answered(row, out.get(mark..).unwrap_or_default()));
+            sampler.keep(sampled.on_reply(row, out.get(mark..).unwrap_or_default()));
         }
         if is_silent {
             out.truncate(mark);
         }
         let stages = Stages { queue: origin.queue, ..Stages::run(node.now().saturating_sub(begun)) };
         let (stats, row) = (node.stats().worker(self.worker), usize::from(row.id));
-        stats.count(row, CommandOutcome::Answered, 1);
+        stats.count(row, CommandOutcome::Replied, 1);
         stats.time(row, &stages, 1);
         if node.tracer.is_on() || stages.total() >= node.slow.bounds().took {
-            self.show(node, &AnsweredRequest { verb: words[0], keys, data: request.data, stages });
+            self.show(node, &CompletedRequest { verb: words[0], keys, data: request.data, stages });
         }
         Ran::Done
     }

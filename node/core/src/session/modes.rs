@@ -68,8 +68,8 @@ impl Request<'_> {
         let (mark, held) = (out.len(), holds.len());
         let mut request = Box::new(TracedRequest::new(*parent, command, client, self.started));
         match self.run(state, out, holds) {
-            Executed::Answered { command, outcome } => {
-                request.answered(out.get(mark..).unwrap_or_default());
+            Executed::Replied { command, outcome } => {
+                request.on_reply(out.get(mark..).unwrap_or_default());
                 if outcome == CommandOutcome::Failed {
                     // As for any request: the error stands where the reply would.
                     holds[held..].iter_mut().for_each(|hold| (hold.start, hold.end) = (mark, out.len()));

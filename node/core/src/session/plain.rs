@@ -127,10 +127,10 @@ impl Session {
             };
             node.after_write(view, self.worker, command, args);
             let outcome = match result {
-                Ok(()) => CommandOutcome::Answered,
+                Ok(()) => CommandOutcome::Replied,
                 Err(error) => {
                     out.truncate(reply_at);
-                    let Executed::Answered { outcome, .. } = request().answer_error(command, error, state, out) else {
+                    let Executed::Replied { outcome, .. } = request().reply_error(command, error, state, out) else {
                         // Nothing ran. The general way knows how long it may be tried again, and has it until then.
                         holds.truncate(held);
                         return false;

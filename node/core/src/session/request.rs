@@ -14,7 +14,7 @@ use crate::handlers::ClientState;
 use crate::handlers::run::Invocation;
 use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::node::Node;
-use crate::part::{Answers, Broadcast};
+use crate::part::{Broadcast, ReplyPolicy};
 use crate::replication::hold::Hold;
 use crate::replication::written::WrittenPartitions;
 use crate::route::{self, Route};
@@ -48,11 +48,11 @@ pub(super) struct Request<'a> {
 }
 
 pub(super) enum Executed {
-    Answered {
+    Replied {
         command: &'static Command,
         outcome: CommandOutcome,
     },
-    /// As `Answered`, and it has a span.
+    /// As `Replied`, and it has a span.
     Traced {
         command: &'static Command,
         outcome: CommandOutcome,
@@ -95,7 +95,7 @@ impl Request<'_> {
             holds.truncate(held);
             return executed;
         }
-        if matches!(executed, Executed::Answered { outcome: CommandOutcome::Failed, .. }) {
+        if matches!(executed, Executed::Replied { outcome: CommandOutcome::Failed, .. }) {
             // The error stands where the reply would.
             holds[held..].iter_mut().for_each(|hold| (hold.start, hold.end) = (mark, out.len()));
         }
@@ -137,14 +137,14 @@ impl Request<'_> {
         let route = match route::route(self.view, self.listener_kind, command, self.args, among, self.started) {
             Ok(route @ Route::There(_)) => match self.replica_read_partition(command, state) {
                 Some(partition) if self.read_from_replica(command, state, partition, out) => {
-                    return Executed::Answered { command, outcome: CommandOutcome::Answered };
+                    return Executed::Replied { command, outcome: CommandOutcome::Replied };
                 }
                 _ => route,
             },
             Ok(route) => route,
             Err(error) => match self.replica_read_partition(command, state) {
                 Some(partition) if self.read_from_replica(command, state, partition, out) => {
-                    return Executed::Answered { command, outcome: CommandOutcome::Answered };
+                    return Executed::Replied { command, outcome: CommandOutcome::Replied };
                 }
                 // On the cluster door, too: the client asked this node on purpose.
                 Some(partition) if matches!(error, WireError::Moved { .. }) => {
@@ -198,18 +198,18 @@ impl Request<'_> {
         };
         self.node.after_write(self.view, self.worker, command, self.args);
         match result {
-            Ok(None) => Executed::Answered { command, outcome: CommandOutcome::Answered },
+            Ok(None) => Executed::Replied { command, outcome: CommandOutcome::Replied },
             Ok(Some(fanout)) => {
                 self.stats.forwarded.add(fanout.parts.len() as u64);
                 Executed::Forwarded(fanout)
             }
-            Err(error) => self.answer_error(command, error, state, out),
+            Err(error) => self.reply_error(command, error, state, out),
         }
     }
 
     /// It ran and came to an error.
     #[cold]
-    pub(super) fn answer_error(
+    pub(super) fn reply_error(
         &self,
         command: &'static Command,
         error: WireError,
@@ -225,7 +225,7 @@ impl Request<'_> {
             let reply = out.split_off(mark);
             return Executed::Forwarded(Fanout::late(self.origin(command, state), reply, WRONG_PASSWORD_TAKES));
         }
-        Executed::Answered { command, outcome: CommandOutcome::Failed }
+        Executed::Replied { command, outcome: CommandOutcome::Failed }
     }
 
     /// What `WAIT` is about from now on. `among`: the database, and the first key's slot.
@@ -290,7 +290,7 @@ impl Request<'_> {
         let request = self.args.encoded();
         let others = self.view.nodes().iter().filter(|node| node.is_up && node.id != self.view.me);
         let requests: Vec<_> = others.map(|node| (node.id, request.clone())).collect();
-        (!requests.is_empty()).then(|| Box::new(Broadcast { requests, answers: Answers::Figures }))
+        (!requests.is_empty()).then(|| Box::new(Broadcast { requests, policy: ReplyPolicy::Figures }))
     }
 
     pub(super) fn reject(
@@ -302,7 +302,7 @@ impl Request<'_> {
     ) -> Executed {
         state.note_refused(command);
         self.fail(error, state, out);
-        Executed::Answered { command, outcome: CommandOutcome::Rejected }
+        Executed::Replied { command, outcome: CommandOutcome::Rejected }
     }
 
     /// The request has waited long enough for whoever is to serve it: says why, and it will not run.
@@ -323,7 +323,7 @@ impl Request<'_> {
         let Some(command) = self.ahead.command else { return };
         let key = command.first_key(self.args).map(|key| (state.database, key));
         let sampled = self.node.sampled(self.view, weight, key, state.id, self.ahead.bytes());
-        self.node.sampler.worker(self.worker).keep(sampled.answered(command, reply));
+        self.node.sampler.worker(self.worker).keep(sampled.on_reply(command, reply));
     }
 
     /// Runs the request on this node.

@@ -7,7 +7,7 @@ use crate::gateway::{self};
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use crate::session::batch::Ahead;
-use crate::transaction::rest::{ExecStep, FirstAnswer};
+use crate::transaction::rest::{ExecStep, FirstReply};
 use crate::transaction::{self};
 use crate::view::View;
 use dcache_keyspace::KeyPlace;
@@ -29,7 +29,7 @@ impl Session {
                 }
                 return Executed::Queued;
             }
-            Some(ExecStep::Answered(reply, held)) => {
+            Some(ExecStep::Replied(reply, held)) => {
                 if !replies.is_silent() {
                     let at = out.len();
                     out.extend_from_slice(&reply);
@@ -55,7 +55,7 @@ impl Session {
         node: &Node,
         view: &View,
         queued: &[u8],
-        first: Option<&FirstAnswer>,
+        first: Option<&FirstReply>,
         out: &mut Vec<u8>,
         holds: &mut Vec<Hold>,
     ) -> Executed {
@@ -110,8 +110,7 @@ impl Session {
                 Executed::NotServing(why) => Executed::NotServing(why),
                 executed => {
                     self.paused_since = None;
-                    if let Executed::Answered { command, outcome } | Executed::Traced { command, outcome, .. } =
-                        executed
+                    if let Executed::Replied { command, outcome } | Executed::Traced { command, outcome, .. } = executed
                     {
                         stats.record(usize::from(command.id), node.now().saturating_sub(started), outcome, 1);
                     }

@@ -99,7 +99,7 @@ impl<'a> Span<'a> {
     /// A request of this command has run. `holds`: how many there are now.
     #[inline]
     pub(super) fn after(&mut self, command: &'static Command, outcome: CommandOutcome, at: Range<usize>, holds: usize) {
-        if outcome != CommandOutcome::Answered {
+        if outcome != CommandOutcome::Replied {
             let took = self.look() / (self.count + 1);
             self.record(took);
             self.holds = holds;
@@ -147,7 +147,7 @@ impl<'a> Span<'a> {
 
     pub(super) fn record(&mut self, took: Duration) {
         if let Some(command) = self.command.take() {
-            self.count_one(command, took, CommandOutcome::Answered, self.count, self.at.clone());
+            self.count_one(command, took, CommandOutcome::Replied, self.count, self.at.clone());
         }
         self.count = 0;
     }

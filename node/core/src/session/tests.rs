@@ -145,10 +145,10 @@ fn requests_of_one_command_share_their_time_and_others_do_not() {
         span.after(command, outcome, 0..0, 0);
     };
     for command in [get, get, get, set, get, ping, ping] {
-        run(command, CommandOutcome::Answered);
+        run(command, CommandOutcome::Replied);
     }
     run(ping, CommandOutcome::Failed);
-    run(get, CommandOutcome::Answered);
+    run(get, CommandOutcome::Replied);
     run(get, CommandOutcome::Failed);
     span.end();
     for (command, calls) in [(get, 6), (set, 1), (ping, 3)] {

@@ -148,7 +148,7 @@ fn carry_calls() {
         let mut reply = Vec::new();
         let served = to.serve_peer(0, header, &call.part.request, &mut reply, &mut Vec::new());
         call.settle(match served {
-            Served::Now(DataStatus::Answered) => Ok(reply),
+            Served::Now(DataStatus::Replied) => Ok(reply),
             Served::Now(DataStatus::NotOwner) => Err(ForwardError::NotOwner),
             Served::Later(_) => panic!("nobody keeps what a script asks waiting here"),
         });
@@ -234,10 +234,10 @@ impl Cluster {
             Served::Now(status) => status,
             Served::Later(mut job) => loop {
                 run_job(node, &job);
-                assert!(job.answer.is_settled(), "nothing keeps it waiting");
+                assert!(job.reply.is_settled(), "nothing keeps it waiting");
                 match node.settled(&job) {
                     Settled::Again(again) => job = again,
-                    Settled::Answered(status, bytes, _) => {
+                    Settled::Replied(status, bytes, _) => {
                         reply = bytes;
                         break status;
                     }
@@ -245,7 +245,7 @@ impl Cluster {
             },
         };
         match served {
-            DataStatus::Answered => Ok(reply),
+            DataStatus::Replied => Ok(reply),
             DataStatus::NotOwner => {
                 assert!(reply.is_empty());
                 Err(ForwardError::NotOwner)
@@ -271,7 +271,7 @@ impl Cluster {
                 return;
             }
             for (node, part) in parts {
-                node.interests_answered(part.to, &self.carry(&part));
+                node.on_interests_reply(part.to, &self.carry(&part));
             }
         }
     }
@@ -286,10 +286,10 @@ impl Cluster {
                 is_late || fanout.parts.iter().all(|part| part.to != node.config().id),
                 "a part for the node itself"
             );
-            if let Some(job) = fanout.job().filter(|job| !job.answer.is_settled()) {
+            if let Some(job) = fanout.job().filter(|job| !job.reply.is_settled()) {
                 run_job(node, job);
                 agree(&self.nodes, node);
-                assert!(job.answer.is_settled(), "nothing keeps it waiting");
+                assert!(job.reply.is_settled(), "nothing keeps it waiting");
             }
             let replies = fanout.parts.iter().map(|part| self.carry(part)).collect();
             match fanout.finish(node, replies, out) {

@@ -137,8 +137,8 @@ fn memcached_s_clients_are_told_whose_turn_it_is() {
     let cluster = cluster(1);
     let mut client = cluster.client(0, ListenerKind::Memcached);
     let mut play = |script: &[(&str, &str)]| {
-        for (said, answer) in script {
-            assert_eq!(client.memcached(said), *answer, "{said}");
+        for (said, expected) in script {
+            assert_eq!(client.memcached(said), *expected, "{said}");
         }
     };
     play(&[("set p:a 5 1 3|old|", "STORED|"), ("set p:b 5 1 3|old|", "STORED|")]);

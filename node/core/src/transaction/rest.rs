@@ -16,7 +16,7 @@ pub(crate) type PartialReply = Arc<Mutex<Option<(Vec<u8>, Vec<Hold>)>>>;
 
 /// What the one node has answered that was asked before all others, and what that waits for.
 #[derive(Clone, Debug)]
-pub(crate) struct FirstAnswer {
+pub(crate) struct FirstReply {
     pub from: NodeId,
     pub reply: Vec<u8>,
     pub holds: Vec<Hold>,
@@ -42,9 +42,9 @@ struct AtomicRun {
 #[derive(Debug)]
 pub(crate) enum ExecStep {
     /// A piece of the reply, and what it waits for.
-    Answered(Vec<u8>, Vec<Hold>),
+    Replied(Vec<u8>, Vec<Hold>),
     /// A request by itself, and what one node has answered to it already, where it is for all nodes.
-    Run(Vec<u8>, Option<FirstAnswer>),
+    Run(Vec<u8>, Option<FirstReply>),
 }
 
 impl UnfinishedExec {
@@ -63,7 +63,7 @@ impl UnfinishedExec {
 
     /// Every request by itself.
     pub fn of_requests(requests: Vec<Vec<u8>>, state: &ClientState) -> Box<UnfinishedExec> {
-        let header = ExecStep::Answered(header(requests.len(), state.version), Vec::new());
+        let header = ExecStep::Replied(header(requests.len(), state.version), Vec::new());
         let steps = std::iter::once(header).chain(requests.into_iter().map(|request| ExecStep::Run(request, None)));
         Box::new(UnfinishedExec { together: None, steps: steps.collect(), replies: state.replies })
     }
@@ -95,16 +95,16 @@ impl AtomicRun {
         let (reply, holds) = self.reply.lock().take().unwrap_or_default();
         let count = self.requests.iter().filter(|(_, share)| *share != RequestPlace::Apart).count();
         let Some(elements) = elements_of(&reply, &holds, count, version) else {
-            return VecDeque::from([ExecStep::Answered(reply, holds)]);
+            return VecDeque::from([ExecStep::Replied(reply, holds)]);
         };
         let mut elements = elements.into_iter();
-        let mut steps = VecDeque::from([ExecStep::Answered(header(self.requests.len(), version), Vec::new())]);
+        let mut steps = VecDeque::from([ExecStep::Replied(header(self.requests.len(), version), Vec::new())]);
         for (request, share) in self.requests {
-            let answered = if share == RequestPlace::Apart { None } else { elements.next() };
-            steps.push_back(match (share, answered) {
-                (RequestPlace::Together, Some((reply, holds))) => ExecStep::Answered(reply, holds),
+            let completed = if share == RequestPlace::Apart { None } else { elements.next() };
+            steps.push_back(match (share, completed) {
+                (RequestPlace::Together, Some((reply, holds))) => ExecStep::Replied(reply, holds),
                 (RequestPlace::Everywhere, Some((reply, holds))) => {
-                    ExecStep::Run(request, Some(FirstAnswer { from: self.node, reply, holds }))
+                    ExecStep::Run(request, Some(FirstReply { from: self.node, reply, holds }))
                 }
                 _ => ExecStep::Run(request, None),
             });

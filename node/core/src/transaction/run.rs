@@ -115,7 +115,7 @@ impl LocalTransaction<'_> {
         if has_failed {
             self.node.record_error(self.worker, &out[at..], Some(queued.command), self.client.as_deref());
         }
-        let outcome = if has_failed { CommandOutcome::Failed } else { CommandOutcome::Answered };
+        let outcome = if has_failed { CommandOutcome::Failed } else { CommandOutcome::Replied };
         stats.record(usize::from(queued.command.id), took, outcome, 1);
         if took >= self.node.slow.bounds().took {
             self.note_slow(queued, took);

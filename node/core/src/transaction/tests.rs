@@ -6,8 +6,8 @@ use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 
 fn play(client: &mut Caller<'_>, script: &[(&str, &str)]) {
-    for (said, answer) in script {
-        assert_eq!(client.request(said), *answer, "{said}");
+    for (said, expected) in script {
+        assert_eq!(client.request(said), *expected, "{said}");
     }
 }
 

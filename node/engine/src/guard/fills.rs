@@ -65,7 +65,7 @@ impl Guard<'_> {
         let hash = self.hash(fill.database, fill.key);
         let given = if let Tagging::As(tags) = &self.tagging { Tags::of_own(tags) } else { Tags::NONE };
         let (given_era, tags): (_, Vec<TagHash>) = (given.era(), given.hashes().collect());
-        let misses = self.stripe.fills.answer_miss(hash, fill.host, fill.window_ms, fill.now_ms);
+        let misses = self.stripe.fills.resolve_miss(hash, fill.host, fill.window_ms, fill.now_ms);
         if let Some(KeyMisses { newest, .. }) = misses
             && (self.stripe.fills.was_deleted_since(hash, newest.stamp)
                 || self.verdict_since(fill, &tags, newest) == MarkVerdict::Dead)
@@ -97,7 +97,7 @@ impl Guard<'_> {
         let Some(entry) = self.peek(database, key, now_ms) else { return Ok(()) };
         let (expires_at_ms, tags): (_, Vec<TagHash>) = (entry.expires_at_ms(), entry.tags().hashes().collect());
         let misses = match is_new {
-            true => self.stripe.fills.answer_miss(hash, host, window_ms, now_ms),
+            true => self.stripe.fills.resolve_miss(hash, host, window_ms, now_ms),
             false => self.stripe.fills.misses(hash, host, window_ms, now_ms),
         };
         let begun = self.earliest_start(fill, misses);

@@ -131,7 +131,7 @@ impl FillLog {
     }
 
     /// Counts a write as the answer to one of the open misses, and returns these.
-    pub fn answer_miss(&mut self, hash: u64, host: u64, window_ms: u64, now_ms: u64) -> Option<KeyMisses> {
+    pub fn resolve_miss(&mut self, hash: u64, host: u64, window_ms: u64, now_ms: u64) -> Option<KeyMisses> {
         let misses = self.misses(hash, host, window_ms, now_ms).filter(|misses| misses.open > 0)?;
         self.misses.put(hash ^ host, KeyMisses { open: misses.open - 1, ..misses }, self.last);
         Some(misses)

@@ -25,14 +25,14 @@ pub async fn run(worker: Rc<Worker>) {
         let worker = worker.clone();
         tokio::task::spawn_local(async move {
             // Whoever asked may have gone.
-            let _ = reply.send(answer(&worker, &request).await);
+            let _ = reply.send(execute(&worker, &request).await);
             drop(place);
         });
     }
 }
 
 /// Runs requests of one client, the last of which may be other nodes' to answer; the replies.
-pub async fn answer(worker: &Rc<Worker>, request: &[u8]) -> Vec<u8> {
+pub async fn execute(worker: &Rc<Worker>, request: &[u8]) -> Vec<u8> {
     let core = &worker.shared.core;
     let news = Arc::new(Notify::new());
     let wake: Wake = {
@@ -94,6 +94,6 @@ async fn confirmed(
             held.give_up();
         }
     }
-    worker.shared.core.answered(held.take_requests());
+    worker.shared.core.on_requests_completed(held.take_requests());
     held.bytes
 }

@@ -66,7 +66,7 @@ pub struct OpenFanout {
 }
 
 impl OpenFanout {
-    pub fn is_answered(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.missing == 0 && self.fanout.as_ref().is_some_and(Fanout::is_ready)
     }
 
@@ -90,7 +90,7 @@ impl OpenFanout {
     /// Nobody else would wake its client then.
     fn sent(&mut self, fanout: Fanout) {
         self.fanout = Some(fanout);
-        if self.is_answered() {
+        if self.is_complete() {
             self.nudge.nudge();
         }
     }
@@ -99,7 +99,7 @@ impl OpenFanout {
         self.fanout.iter_mut().for_each(|fanout| fanout.served_in(times));
     }
 
-    fn answer(&mut self, index: usize, reply: PartReply) {
+    fn set_reply(&mut self, index: usize, reply: PartReply) {
         if let Some(place) = self.replies.get_mut(index)
             && place.is_none()
         {
@@ -135,7 +135,7 @@ impl Links {
             tokio::task::spawn_local(async move {
                 tokio::time::sleep(timeout).await;
                 if let Some(open) = open.upgrade() {
-                    (0..count).for_each(|index| open.borrow_mut().answer(index, Err(ForwardError::TimedOut)));
+                    (0..count).for_each(|index| open.borrow_mut().set_reply(index, Err(ForwardError::TimedOut)));
                 }
             });
         }
@@ -181,7 +181,7 @@ impl Links {
         for (index, part) in fanout.parts.iter().enumerate() {
             match part.to == worker.shared.id {
                 // It is planned anew: it may serve it by now.
-                true => open.borrow_mut().answer(index, Err(ForwardError::NotOwner)),
+                true => open.borrow_mut().set_reply(index, Err(ForwardError::NotOwner)),
                 false => self.link(part.to, worker).send(part, index, open, fanout.client()),
             }
         }
@@ -240,14 +240,14 @@ impl Link {
     /// Requests of one `line` run there in the order in which they are sent; 0 is none.
     fn send(&self, part: &Part, index: usize, fanout: &Rc<RefCell<OpenFanout>>, line: u64) {
         if self.failed_at.get().is_some() {
-            fanout.borrow_mut().answer(index, Err(ForwardError::Unreachable));
+            fanout.borrow_mut().set_reply(index, Err(ForwardError::Unreachable));
             return;
         }
         let mut unsent = self.unsent.borrow_mut();
         let mut open = if part.patience.is_zero() { self.open.borrow_mut() } else { self.patient.borrow_mut() };
         let too_much = unsent.len() + part.request.len() > UNSENT_BYTES_MAX || open.len() >= OPEN_MAX;
         if too_much || part.request.len() + DataHeader::BYTES > FRAME_BYTES_MAX {
-            fanout.borrow_mut().answer(index, Err(ForwardError::Overloaded));
+            fanout.borrow_mut().set_reply(index, Err(ForwardError::Overloaded));
             return;
         }
         let id = self.next_id.get() & ((1 << LINE_SHIFT) - 1) | line << LINE_SHIFT;
@@ -264,7 +264,7 @@ impl Link {
         self.wake.notify_one();
     }
 
-    fn answer(&self, id: u64, reply: PartReply, times: Option<ServedTimes>) {
+    fn set_reply(&self, id: u64, reply: PartReply, times: Option<ServedTimes>) {
         for queue in [&self.open, &self.patient] {
             let mut open = queue.borrow_mut();
             let place = open.iter().position(|part| part.id == id);
@@ -272,7 +272,7 @@ impl Link {
             if let Some(part) = place.and_then(|place| open.remove(place)) {
                 let mut fanout = part.fanout.borrow_mut();
                 times.into_iter().for_each(|times| fanout.served_in(times));
-                fanout.answer(part.index, reply);
+                fanout.set_reply(part.index, reply);
                 return;
             }
         }
@@ -306,7 +306,7 @@ impl Link {
         for part in parts {
             let certain = part.ends_at > self.written.get();
             let error = if certain { ForwardError::Unreachable } else { ForwardError::LinkLost };
-            part.fanout.borrow_mut().answer(part.index, Err(error));
+            part.fanout.borrow_mut().set_reply(part.index, Err(error));
         }
     }
 }
@@ -318,7 +318,7 @@ fn expire_in(open: &mut VecDeque<OpenPart>, written: u64, now: Instant) -> bool 
         let Some(part) = open.pop_front() else { break };
         is_none = false;
         let error = if part.ends_at > written { ForwardError::Unreachable } else { ForwardError::TimedOut };
-        part.fanout.borrow_mut().answer(part.index, Err(error));
+        part.fanout.borrow_mut().set_reply(part.index, Err(error));
     }
     is_none
 }
@@ -382,10 +382,10 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
                     input.each(|frame| {
                         let DataReply { id, status, resp, times } = decode_data_reply(frame).ok_or_else(malformed)?;
                         let reply = match status {
-                            DataStatus::Answered => Ok(resp.to_vec()),
+                            DataStatus::Replied => Ok(resp.to_vec()),
                             DataStatus::NotOwner => Err(ForwardError::NotOwner),
                         };
-                        link.answer(id, reply, times);
+                        link.set_reply(id, reply, times);
                         Ok(())
                     })?;
                 }

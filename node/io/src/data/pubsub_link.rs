@@ -36,6 +36,6 @@ pub async fn run(worker: Rc<Worker>) {
 
 async fn send(part: Part, worker: Rc<Worker>, due: Arc<Notify>) {
     let reply = worker.links.request(&part, 0, &worker).await;
-    worker.shared.core.interests_answered(part.to, &reply);
+    worker.shared.core.on_interests_reply(part.to, &reply);
     due.notify_one();
 }

@@ -7,7 +7,7 @@
 //! What is asked of the nodes, and what becomes of the answers, is [`dcache_rdb::export`]'s. Memory is that of one batch of values;
 //! the next one is asked for once the client has taken it. Without the mark at the end a client knows that the file is not whole.
 
-use crate::data::api_requests::answer;
+use crate::data::api_requests::execute;
 use crate::data::worker::Worker;
 use crate::net::stream::Wire;
 use crate::sys::process::random_u64;
@@ -89,7 +89,7 @@ async fn request_one(worker: &Rc<Worker>, database: u16, request: &[Vec<u8>]) ->
     let mut bytes = Vec::new();
     encode_request(&[b"SELECT", database.to_string().as_bytes()], &mut bytes);
     encode_request(request, &mut bytes);
-    let replies = answer(worker, &bytes).await;
+    let replies = execute(worker, &bytes).await;
     let reply = replies.strip_prefix(b"+OK\r\n").unwrap_or(&replies);
     match parse_value(reply, &Limits::default()) {
         Ok(Some((value, _))) => value,

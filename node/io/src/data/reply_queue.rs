@@ -247,12 +247,12 @@ impl Outbox {
                         held.bytes = bytes;
                         return;
                     }
-                    worker.shared.core.answered(held.take_requests());
+                    worker.shared.core.on_requests_completed(held.take_requests());
                     self.open -= 1;
                     self.queue[index] = OutboxEntry::Bytes(bytes);
                 }
                 OutboxEntry::Open(open) => {
-                    if !open.borrow().is_answered() {
+                    if !open.borrow().is_complete() {
                         return;
                     }
                     let came = open.borrow().held_bytes();
@@ -271,7 +271,7 @@ impl Outbox {
                             if !is_last {
                                 self.sealed_bytes += bytes.len();
                             }
-                            self.answer(index, bytes, (holds, held), worker, wake);
+                            self.set_reply(index, bytes, (holds, held), worker, wake);
                         }
                         FanoutOutcome::Again(fanout) => {
                             let is_script = fanout.job().is_some();
@@ -300,7 +300,7 @@ impl Outbox {
                     let entry = match blocked.look(&worker.shared.core) {
                         Waited::Done(bytes, holds) => {
                             self.queue.push_back(OutboxEntry::Bytes(Vec::new()));
-                            self.answer(index, bytes, (holds, Vec::new()), worker, wake);
+                            self.set_reply(index, bytes, (holds, Vec::new()), worker, wake);
                             continue;
                         }
                         Waited::Forward(fanout) => {
@@ -337,7 +337,7 @@ impl Outbox {
     }
 
     /// The place at `index` has its reply.
-    fn answer(
+    fn set_reply(
         &mut self,
         index: usize,
         bytes: Vec<u8>,

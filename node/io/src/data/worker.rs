@@ -284,7 +284,7 @@ fn run(
             tokio::task::spawn_local(api_requests::run(worker.clone()));
         }
         let bell = worker.bell.clone();
-        tokio::task::spawn_local(async move { bell.answer().await });
+        tokio::task::spawn_local(async move { bell.run().await });
         let sender = worker.clone();
         tokio::task::spawn_local(async move {
             loop {

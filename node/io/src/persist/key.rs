@@ -54,7 +54,7 @@ impl KeySource {
             KeySource::Environment(name) => {
                 (name.clone(), std::env::var(name).map_err(|error| format!("{name}: {error}"))?)
             }
-            KeySource::Command(line) => (format!("{line:?}"), answer_of(line)?),
+            KeySource::Command(line) => (format!("{line:?}"), command_output(line)?),
         };
         let key = from_hex(text.trim()).and_then(|bytes| SecretKey::of(&bytes));
         let wanted = 2 * KEY_BYTES;
@@ -65,7 +65,7 @@ impl KeySource {
 }
 
 /// What a command prints.
-fn answer_of(line: &str) -> Result<String, String> {
+fn command_output(line: &str) -> Result<String, String> {
     let failed = |why: String| format!("{line:?}: {why}");
     let mut command = Command::new("sh");
     command.args(["-c", line]).stdin(Stdio::null()).stdout(Stdio::piped());
@@ -87,8 +87,8 @@ fn answer_of(line: &str) -> Result<String, String> {
         return Err(failed(status.to_string()));
     }
     let mut text = String::new();
-    let answer = child.stdout.take().map(|out| out.take(TEXT_BYTES_MAX).read_to_string(&mut text));
-    answer.transpose().map_err(|error| failed(error.to_string()))?;
+    let response = child.stdout.take().map(|out| out.take(TEXT_BYTES_MAX).read_to_string(&mut text));
+    response.transpose().map_err(|error| failed(error.to_string()))?;
     Ok(text)
 }
 

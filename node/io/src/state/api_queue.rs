@@ -32,9 +32,9 @@ impl ApiRequests {
         let mut request = Vec::new();
         encode_request(&[b"SELECT", database.as_bytes()], &mut request);
         encode_request(words, &mut request);
-        let (reply, answered) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         self.sender.try_send(ApiRequest { request, reply }).ok()?;
-        let replies = answered.await.ok()?;
+        let replies = receiver.await.ok()?;
         Some(replies.strip_prefix(b"+OK\r\n").map(<[u8]>::to_vec).unwrap_or(replies))
     }
 }

@@ -58,7 +58,7 @@ impl Bell {
     }
 
     /// Runs on the worker's thread for as long as that does.
-    pub async fn answer(&self) {
+    pub async fn run(&self) {
         loop {
             self.notify.notified().await;
             let rung = std::mem::take(&mut *self.rung.lock());

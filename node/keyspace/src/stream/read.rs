@@ -203,11 +203,11 @@ pub fn xread(context: &mut Context<'_>) -> Result<(), WireError> {
         put_entries(&mut reply, stream.range(start..=StreamId::MAX).take(options.count));
         found.push((*key, bytes));
     }
-    answer(context, &options, &froms, &found);
+    write_reply(context, &options, &froms, &found);
     Ok(())
 }
 
-fn answer(context: &mut Context<'_>, options: &ReadOptions<'_>, froms: &[From], found: &[(&[u8], Vec<u8>)]) {
+fn write_reply(context: &mut Context<'_>, options: &ReadOptions<'_>, froms: &[From], found: &[(&[u8], Vec<u8>)]) {
     if found.is_empty() {
         context.reply.null_array();
         if let Some(until) = options.until {
@@ -268,7 +268,7 @@ pub fn xreadgroup(context: &mut Context<'_>) -> Result<(), WireError> {
         })?;
         found.extend(entries.map(|entries| (*key, entries)));
     }
-    answer(context, &options, &froms, &found);
+    write_reply(context, &options, &froms, &found);
     Ok(())
 }
 

@@ -281,8 +281,8 @@ pub struct Window {
     /// Of the node's own clients.
     pub ops_per_second: f64,
     /// Requests that the node answered itself, its clients' or those that others passed on to it; none: it does not say.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub answered_per_second: Option<f64>,
+    #[serde(rename = "answeredPerSecond", skip_serializing_if = "Option::is_none")]
+    pub served_per_second: Option<f64>,
     pub hits_per_second: f64,
     pub misses_per_second: f64,
     pub errors_per_second: f64,

@@ -55,14 +55,14 @@ pub struct UserExport {
 /// `POST /v1/users/{name}/can`: a request that is not run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct UserQuestion {
+pub struct UserCheckRequest {
     pub command: Vec<String>,
 }
 
-/// Its answer. Kind `UserAnswer`.
+/// Its answer. Kind `UserCheckResult`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct UserAnswer {
+pub struct UserCheckResult {
     pub allowed: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,

@@ -4,7 +4,7 @@
 //! first voters elect a leader, and commit `Form` as the log's first entry. Every step may be repeated: a run that died
 //! half-way is finished by running it again. What is refused is refused before anything was changed.
 
-use crate::cluster::rpc::{Answer, Call, PeerIdentity};
+use crate::cluster::rpc::{Call, PeerIdentity, Response};
 use crate::cluster::{Cluster, internal, unavailable};
 use crate::config::data_dir::KnownMembership;
 use dcache_cluster::control::ControlInput;
@@ -78,7 +78,7 @@ impl Cluster {
     /// Every node of the spec, in its order, fit to be taken in.
     async fn identify_all(&self, spec: &ClusterSpec, drop_keys: bool) -> Result<Vec<PeerIdentity>, ApiError> {
         let calls = join_all(spec.nodes.iter().map(|node| self.identify_at(&node.peers, spec.failure_timeout))).await;
-        let silent: Vec<String> = calls.iter().filter_map(|answer| answer.as_ref().err().cloned()).collect();
+        let silent: Vec<String> = calls.iter().filter_map(|response| response.as_ref().err().cloned()).collect();
         if !silent.is_empty() {
             return Err(ApiError {
                 code: ErrorCode::Unavailable,
@@ -94,7 +94,7 @@ impl Cluster {
 
     async fn identify_at(&self, address: &str, timeout: FailureTimeout) -> Result<PeerIdentity, String> {
         match self.peers.call(address, &Call::Identify, timeout.handshake()).await {
-            Ok(Answer::Identity(identity)) => Ok(identity),
+            Ok(Response::Identity(identity)) => Ok(identity),
             Ok(_) => Err(format!("{address} does not say who it is")),
             Err(error) => Err(error.to_string()),
         }
@@ -122,10 +122,10 @@ impl Cluster {
         let others = known.iter().filter(|(id, _)| **id != self.shared.id);
         let calls = others
             .map(|(id, addresses)| self.peers.call_node(*id, &addresses.peers, &call, failure_timeout.disk_request()));
-        for answer in join_all(calls).await {
-            match answer {
-                Ok(Answer::Adopted) => {}
-                Ok(Answer::Failed(error)) => return Err(error),
+        for response in join_all(calls).await {
+            match response {
+                Ok(Response::Adopted) => {}
+                Ok(Response::Failed(error)) => return Err(error),
                 Ok(_) => return Err(unavailable("a node gave no answer to being taken in".into())),
                 Err(error) => return Err(error.to_api()),
             }
@@ -208,7 +208,7 @@ impl Cluster {
             let late: Vec<&str> = calls
                 .iter()
                 .zip(&spec.nodes)
-                .filter(|(answer, _)| !answer.as_ref().is_ok_and(|node| node.formed))
+                .filter(|(response, _)| !response.as_ref().is_ok_and(|node| node.formed))
                 .map(|(_, node)| node.peers.as_str())
                 .collect();
             if late.is_empty() {
@@ -290,16 +290,16 @@ impl Cluster {
         let mut target = address.to_string();
         for _ in 0..5 {
             match self.peers.call(&target, &Call::Join { node: node.clone() }, timeout.proposal()).await {
-                Ok(Answer::Joined { cluster_id, cluster_name, known, failure_timeout }) => {
+                Ok(Response::Joined { cluster_id, cluster_name, known, failure_timeout }) => {
                     let membership = KnownMembership { cluster_id, cluster_name, failure_timeout };
                     let adopted = self.adopt(membership, known, false).await;
                     return adopted.map(|()| Contact::Other).map_err(|error| error.message);
                 }
-                Ok(Answer::NotLeader { leader: Some(leader) }) => {
+                Ok(Response::NotLeader { leader: Some(leader) }) => {
                     let addresses = identity.known.get(&leader).ok_or("the leader's address is unknown")?;
                     target = addresses.peers.clone();
                 }
-                Ok(Answer::Failed(error)) => return Err(error.message),
+                Ok(Response::Failed(error)) => return Err(error.message),
                 Ok(_) => return Err("the cluster has no leader now".into()),
                 Err(error) => return Err(error.to_string()),
             }
@@ -308,27 +308,27 @@ impl Cluster {
     }
 
     /// On the leader: a fresh node becomes a member without slots.
-    pub async fn take_in(self: &Arc<Cluster>, node: NodeRecord) -> Answer {
+    pub async fn take_in(self: &Arc<Cluster>, node: NodeRecord) -> Response {
         let lead = self.lead();
         let metadata = self.metadata();
         let (Some(cluster_id), Some(_)) = (metadata.cluster_id, self.log()) else {
-            return Answer::Failed(conflict("this node is in no cluster".into()));
+            return Response::Failed(conflict("this node is in no cluster".into()));
         };
         if lead.leader != Some(self.shared.id) {
-            return Answer::NotLeader { leader: lead.leader };
+            return Response::NotLeader { leader: lead.leader };
         }
         self.shared.book.learn(node.id, &node.addresses);
         // It holds nothing before it is added.
         let node = NodeRecord { share: Share::Joined, ..node };
         match self.propose(Command::Register { node }).await {
-            Ok(Ok(_) | Err(ChangeRefused::NoChange)) => Answer::Joined {
+            Ok(Ok(_) | Err(ChangeRefused::NoChange)) => Response::Joined {
                 cluster_id,
                 cluster_name: metadata.name.clone(),
                 known: self.known(),
                 failure_timeout: metadata.failure_timeout(),
             },
-            Ok(Err(refusal)) => Answer::Failed(conflict(refusal.to_string())),
-            Err(error) => Answer::Failed(error),
+            Ok(Err(refusal)) => Response::Failed(conflict(refusal.to_string())),
+            Err(error) => Response::Failed(error),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The certificate by which this node proves to others who it is: made, renewed, and handed the key it is made with. What it is made of is in
 //! `tls/authority.rs`, how links use it in `tls/links.rs`.
 
-use crate::cluster::rpc::{Answer, Call};
+use crate::cluster::rpc::{Call, Response};
 use crate::cluster::{Cluster, internal, unavailable};
 use dcache_cluster::metadata::Metadata;
 use dcache_node_io::net::tls::handover::SealedKey;
@@ -52,20 +52,22 @@ impl Cluster {
     }
 
     /// Another node hands over the cluster key.
-    pub fn take_key(&self, sealed: &SealedKey) -> Answer {
+    pub fn take_key(&self, sealed: &SealedKey) -> Response {
         let metadata = self.metadata();
         let (Some(cluster), Some(authority)) = (metadata.cluster_id, &metadata.authority) else {
-            return Answer::Failed(unavailable("this node has not heard of the authority yet".into()));
+            return Response::Failed(unavailable("this node has not heard of the authority yet".into()));
         };
         let links = &self.shared.links;
         let Some(key) = links.open_sealed(sealed, cluster).filter(|key| key.opens(authority.newest_key(), cluster))
         else {
-            return Answer::Failed(unavailable("this node knows another authority, or started again meanwhile".into()));
+            return Response::Failed(unavailable(
+                "this node knows another authority, or started again meanwhile".into(),
+            ));
         };
         let taken = links.take_key(key).map_err(|error| format!("cluster.key cannot be written: {error}"));
         match taken.and_then(|()| self.follow_links(&metadata)) {
-            Ok(()) => Answer::HoldsKey,
-            Err(why) => Answer::Failed(internal(why)),
+            Ok(()) => Response::HoldsKey,
+            Err(why) => Response::Failed(internal(why)),
         }
     }
 
@@ -89,16 +91,16 @@ impl Cluster {
             return Err(not_encrypted());
         }
         let calls = metadata.nodes.values().map(|node| async move {
-            let answer = match node.id == self.shared.id {
+            let response = match node.id == self.shared.id {
                 true => self.renew_certificate(),
                 false => self
                     .call(node.id, &Call::Renew, self.shared.failure_timeout().request())
                     .await
-                    .unwrap_or_else(|error| Answer::Failed(error.to_api())),
+                    .unwrap_or_else(|error| Response::Failed(error.to_api())),
             };
-            let (certificate, error) = match answer {
-                Answer::Renewed { certificate } => (Some(certificate), None),
-                Answer::Failed(error) => (None, Some(error.message)),
+            let (certificate, error) = match response {
+                Response::Renewed { certificate } => (Some(certificate), None),
+                Response::Failed(error) => (None, Some(error.message)),
                 _ => (None, Some("it gave another answer".into())),
             };
             CertificateStatus { node: node.name.clone(), certificate, error }
@@ -115,13 +117,13 @@ impl Cluster {
         self.shared.audit.record(event);
     }
 
-    pub fn renew_certificate(&self) -> Answer {
+    pub fn renew_certificate(&self) -> Response {
         let links = &self.shared.links;
         let renewed = links.renew(&hosts_of(&self.me.read().addresses)).inspect(|()| self.note_renewed());
         match (renewed, links.figures().certificate) {
-            (Ok(()), Some(certificate)) => Answer::Renewed { certificate },
-            (Err(why), _) => Answer::Failed(unavailable(why)),
-            (Ok(()), None) => Answer::Failed(internal("there is no certificate".into())),
+            (Ok(()), Some(certificate)) => Response::Renewed { certificate },
+            (Err(why), _) => Response::Failed(unavailable(why)),
+            (Ok(()), None) => Response::Failed(internal("there is no certificate".into())),
         }
     }
 }

@@ -7,7 +7,7 @@
 //! when that works: disks that were full at the same time may have cost the cluster its majority.
 
 use crate::cluster::Cluster;
-use crate::cluster::rpc::{Answer, Call};
+use crate::cluster::rpc::{Call, Response};
 use dcache_cluster::heartbeat;
 use dcache_node_raft::MetadataLog;
 use dcache_protocol::{Epoch, NodeId};
@@ -45,12 +45,12 @@ impl Cluster {
                 .or_else(|| others.get(turn % others.len().max(1)).copied());
             turn += 1;
             let call = Call::Metadata { epoch: metadata.epoch };
-            let answer = match target {
+            let response = match target {
                 Some(node) => self.call(node, &call, self.shared.failure_timeout().metadata_poll()).await.ok(),
                 None => None,
             };
-            let (leader, newer) = match answer {
-                Some(Answer::Metadata { leader, metadata }) => (leader, metadata.map(|newer| Arc::new(*newer))),
+            let (leader, newer) = match response {
+                Some(Response::Metadata { leader, metadata }) => (leader, metadata.map(|newer| Arc::new(*newer))),
                 _ => (None, None),
             };
             let newer = newer.filter(|newer| newer.cluster_id == metadata.cluster_id);
@@ -64,9 +64,9 @@ impl Cluster {
     }
 
     /// What a [`Call::Metadata`] gets.
-    pub(crate) fn metadata_after(&self, epoch: Epoch) -> Answer {
+    pub(crate) fn metadata_after(&self, epoch: Epoch) -> Response {
         let (lead, metadata) = (self.lead(), self.metadata());
         let newer = (metadata.is_formed() && metadata.epoch > epoch).then(|| Box::new((*metadata).clone()));
-        Answer::Metadata { leader: lead.leader.filter(|_| lead.quorum), metadata: newer }
+        Response::Metadata { leader: lead.leader.filter(|_| lead.quorum), metadata: newer }
     }
 }

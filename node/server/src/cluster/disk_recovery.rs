@@ -2,7 +2,7 @@
 //! (`revival` in `cluster`).
 
 use crate::cluster::Cluster;
-use crate::cluster::rpc::{Answer, Call};
+use crate::cluster::rpc::{Call, Response};
 use dcache_cluster::failover::Member;
 use dcache_cluster::revival::{LostSince, StoredPartition, lost};
 use dcache_node_io::sys::process;
@@ -27,7 +27,7 @@ pub async fn decide(cluster: &Arc<Cluster>, log: &MetadataLog, waiting: &mut Los
             return Some((member, cluster.shared.store.stored()));
         }
         match cluster.call(node.id, &Call::Stored, cluster.shared.failure_timeout().quick_request()).await {
-            Ok(Answer::Stored { incarnation, files }) if incarnation == node.incarnation => Some((member, files)),
+            Ok(Response::Stored { incarnation, files }) if incarnation == node.incarnation => Some((member, files)),
             _ => None,
         }
     });

@@ -12,7 +12,7 @@
 //! Until then the newcomer has written nothing, so a node that is refused leaves nothing behind.
 
 use crate::cluster::Cluster;
-use crate::cluster::rpc::{Answer, CONTROL_FRAME_BYTES_MAX, Call, read_frame, write_frame};
+use crate::cluster::rpc::{CONTROL_FRAME_BYTES_MAX, Call, Response, read_frame, write_frame};
 use dcache_cluster::metadata::join_tokens::JoinTokenChange;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_node_io::data::dial;
@@ -33,7 +33,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
 
 /// How long one door may take, the agreement in the log included.
-const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long a token may take to be known at the node that is asked, once it was made at another one.
 const HEAR_WITHIN: Duration = Duration::from_secs(2);
@@ -62,7 +62,7 @@ pub fn enter(addresses: &[String], token: &JoinSecret, node: NodeId) -> Result<A
         let mut said = String::new();
         loop {
             for address in addresses {
-                let call = tokio::time::timeout(ANSWER_WITHIN, request(address, &config, token, node)).await;
+                let call = tokio::time::timeout(RESPONSE_TIMEOUT, request(address, &config, token, node)).await;
                 match call.unwrap_or_else(|_| Err(Failed::NotYet("no answer in time".into()))) {
                     Ok(admission) => return Ok(admission),
                     Err(Failed::Refused(error)) => return Err(error),
@@ -100,36 +100,36 @@ async fn request(
         _ => Failed::NotYet(format!("no encrypted link: {error}")),
     })?;
     let question = Call::Enter { secret: token.secret.clone(), node };
-    let answered = async {
+    let respond = async {
         stream.write_all(&Hello { kind: LinkKind::Control, is_addressed: false }.encode()).await?;
         write_frame(&mut stream, QUESTION_ID, &serde_json::to_vec(&question)?).await?;
         let (_, body) = read_frame(&mut stream, CONTROL_FRAME_BYTES_MAX).await?;
         Ok(serde_json::from_slice(&body)?)
     };
-    match answered.await.map_err(later)? {
-        Answer::Entered(admission) => Ok(*admission),
-        Answer::Failed(error) if error.code == ErrorCode::Forbidden => {
+    match respond.await.map_err(later)? {
+        Response::Entered(admission) => Ok(*admission),
+        Response::Failed(error) if error.code == ErrorCode::Forbidden => {
             let refused = ConfigError::failed(format!("the cluster does not let this node in: {}", error.message));
             Err(Failed::Refused(
                 refused.hint("make another token at a node of the cluster: dcache cluster token create"),
             ))
         }
-        Answer::Failed(error) => Err(Failed::NotYet(error.message)),
+        Response::Failed(error) => Err(Failed::NotYet(error.message)),
         _ => Err(Failed::NotYet("it gave another answer".into())),
     }
 }
 
 /// Answers the one question that a node without a certificate may ask.
-pub async fn answer(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), cluster: &Arc<Cluster>) -> io::Result<()> {
+pub async fn respond(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), cluster: &Arc<Cluster>) -> io::Result<()> {
     let (id, body) = read_frame(stream, QUESTION_BYTES_MAX).await?;
-    let answer = match serde_json::from_slice(&body)? {
+    let response = match serde_json::from_slice(&body)? {
         Call::Enter { secret, node } => match cluster.let_in(&secret, node).await {
-            Ok(admission) => Answer::Entered(Box::new(admission)),
-            Err(error) => Answer::Failed(error),
+            Ok(admission) => Response::Entered(Box::new(admission)),
+            Err(error) => Response::Failed(error),
         },
         _ => return Err(io::Error::other("it has no certificate, and asks for more than one")),
     };
-    write_frame(stream, id, &serde_json::to_vec(&answer)?).await?;
+    write_frame(stream, id, &serde_json::to_vec(&response)?).await?;
     stream.shutdown().await
 }
 

@@ -2,7 +2,7 @@
 //! hold a heartbeat up. What an answer means is decided in the machine; here it is carried.
 
 use crate::cluster::Cluster;
-use crate::cluster::rpc::{Answer, Call, Peers};
+use crate::cluster::rpc::{Call, Peers, Response};
 use dcache_cluster::heartbeat::{HeartbeatOutput, Heartbeats, Input, LeadingTerm};
 use dcache_node_io::state::watchdog::Thread;
 use dcache_node_io::sys::{process, timers};
@@ -21,7 +21,7 @@ pub enum HeartbeatInput {
     Heard {
         cluster_id: NodeId,
         node: NodeRecord,
-        answer: oneshot::Sender<Option<Epoch>>,
+        responder: oneshot::Sender<Option<Epoch>>,
     },
 }
 
@@ -48,9 +48,9 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
             message = messages.recv() => match message {
                 None => return,
                 Some(HeartbeatInput::Machine(input)) => input,
-                Some(HeartbeatInput::Heard { cluster_id, node, answer }) => {
+                Some(HeartbeatInput::Heard { cluster_id, node, responder }) => {
                     next_request_id += 1;
-                    pending.borrow_mut().insert(next_request_id, answer);
+                    pending.borrow_mut().insert(next_request_id, responder);
                     Input::Heard { request_id: next_request_id, cluster_id, node }
                 }
             },
@@ -58,10 +58,10 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
         machine.step(process::monotonic(), input, &mut outputs);
         for output in outputs.drain(..) {
             match output {
-                HeartbeatOutput::Answer { request_id, lease } => {
-                    if let Some(answer) = pending.borrow_mut().remove(&request_id) {
+                HeartbeatOutput::Respond { request_id, lease } => {
+                    if let Some(responder) = pending.borrow_mut().remove(&request_id) {
                         // Who asked may be gone; it asks again.
-                        let _ = answer.send(lease);
+                        let _ = responder.send(lease);
                     }
                 }
                 HeartbeatOutput::Lease { until } => cluster.shared.core.renew_lease(until),
@@ -104,8 +104,8 @@ async fn send(cluster: Arc<Cluster>, peers: Arc<Peers>, to: NodeId) {
     let sent = process::monotonic();
     let clock = Some(cluster.shared.core.clock_reading());
     let call = Call::Heartbeat { cluster_id, node: cluster.me.read().clone(), clock };
-    let answer = peers.call_node(to, &address, &call, cluster.shared.failure_timeout().heartbeat_reply()).await;
-    if let Ok(Answer::Heartbeat { leader, known, lease, clock }) = answer
+    let response = peers.call_node(to, &address, &call, cluster.shared.failure_timeout().heartbeat_reply()).await;
+    if let Ok(Response::Heartbeat { leader, known, lease, clock }) = response
         && known.contains_key(&to)
     {
         for (node, addresses) in known.iter().filter(|(node, _)| **node != cluster.shared.id) {
@@ -117,7 +117,7 @@ async fn send(cluster: Arc<Cluster>, peers: Arc<Peers>, to: NodeId) {
         if let Some(clock) = clock.filter(|_| leader == Some(to)) {
             cluster.shared.core.follow_clock(&clock, sent);
         }
-        cluster.beat(Input::Answered { sent, leads: leader == Some(to), lease });
+        cluster.beat(Input::Response { sent, leads: leader == Some(to), lease });
     } else {
         cluster.shared.book.missed(to, &address);
     }

@@ -15,7 +15,7 @@
 
 use crate::cluster::Cluster;
 use crate::cluster::enroll;
-use crate::cluster::rpc::{Answer, CALLS_MAX, CONTROL_FRAME_BYTES_MAX, Call, read_frame, write_frame};
+use crate::cluster::rpc::{CALLS_MAX, CONTROL_FRAME_BYTES_MAX, Call, Response, read_frame, write_frame};
 use dcache_node_io::data::tls_acceptor::is_encrypted;
 use dcache_node_io::data::worker::{Arrival, Hands};
 use dcache_node_io::net::stream::{Incoming, Wire};
@@ -195,16 +195,16 @@ async fn serve(
             let _permit = ENTERING.try_acquire().map_err(io::Error::other)?;
             let entered = async {
                 hear_hello(&mut encrypted, &cluster).await?;
-                enroll::answer(&mut encrypted, &cluster).await
+                enroll::respond(&mut encrypted, &cluster).await
             };
             return tokio::time::timeout(cluster.shared.failure_timeout().bootstrap(), entered).await?;
         }
     };
     match kind {
-        LinkKind::Control => answer_calls(incoming, cluster, stop).await,
+        LinkKind::Control => serve_calls(incoming, cluster, stop).await,
         LinkKind::Heartbeat => {
             let runtime = cluster.heartbeats.clone();
-            runtime.spawn(answer_calls(incoming, cluster, stop)).await.map_err(io::Error::other)?
+            runtime.spawn(serve_calls(incoming, cluster, stop)).await.map_err(io::Error::other)?
         }
         // A node that stops takes no more links; the socket closes with the arrival.
         LinkKind::Replication => hands.give(Arrival::Replication(incoming)).map_err(|_| io::Error::other("stopping")),
@@ -221,7 +221,7 @@ async fn refuse(stream: &mut TcpStream, why: &str) -> io::Result<()> {
     {
         let (id, _) = read_frame(stream, QUESTION_BYTES_MAX).await?;
         let message = why.into();
-        let refusal = Answer::Failed(ApiError { code: ErrorCode::Forbidden, message, why: None, hints: Vec::new() });
+        let refusal = Response::Failed(ApiError { code: ErrorCode::Forbidden, message, why: None, hints: Vec::new() });
         write_frame(stream, id, &serde_json::to_vec(&refusal)?).await?;
         stream.shutdown().await?;
     }
@@ -246,7 +246,7 @@ async fn hear_hello(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), cluster:
     Ok(kind)
 }
 
-async fn answer_calls(
+async fn serve_calls(
     incoming: Incoming,
     cluster: Arc<Cluster>,
     mut stop: watch::Receiver<dcache_node_io::state::StopPhase>,
@@ -255,21 +255,21 @@ async fn answer_calls(
     sockets::tune_link(wire.stream(), cluster.shared.failure_timeout())?;
     let peer = wire.node();
     let (mut reader, mut writer) = tokio::io::split(wire);
-    let (answers, mut ready) = mpsc::channel::<(u64, Vec<u8>)>(CALLS_MAX);
+    let (responses, mut ready) = mpsc::channel::<(u64, Vec<u8>)>(CALLS_MAX);
     let under_way = Arc::new(Semaphore::new(CALLS_MAX));
     let reading = async {
         loop {
             let (id, body) = read_frame(&mut reader, CONTROL_FRAME_BYTES_MAX).await?;
             cluster.shared.still_admits(peer)?;
             let call: Call = serde_json::from_slice(&body)?;
-            let (cluster, answers) = (cluster.clone(), answers.clone());
+            let (cluster, responses) = (cluster.clone(), responses.clone());
             let permit = under_way.clone().acquire_owned().await.map_err(io::Error::other)?;
             tokio::spawn(async move {
                 let _permit = permit;
-                let answer = cluster.answer(call).await;
-                let body = serde_json::to_vec(&answer).expect("answers have only string keys");
+                let response = cluster.handle_call(call).await;
+                let body = serde_json::to_vec(&response).expect("answers have only string keys");
                 // The link may have closed meanwhile; the caller notices by itself.
-                let _ = answers.send((id, body)).await;
+                let _ = responses.send((id, body)).await;
             });
         }
     };

@@ -7,7 +7,7 @@ pub mod secure;
 pub mod snapshots;
 pub mod upgrade;
 
-use crate::cluster::rpc::{Answer, Call};
+use crate::cluster::rpc::{Call, Response};
 use crate::cluster::{Cluster, unavailable};
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata, OperationStep, Start};
 use dcache_cluster::operation::{Operations, Pressure};
@@ -400,7 +400,7 @@ impl Cluster {
         match self.lead().leader {
             Some(leader) if leader != self.shared.id => {
                 match self.call(leader, &Call::Rise, self.shared.failure_timeout().operation_stats()).await {
-                    Ok(Answer::Rise { p99_us }) => p99_us,
+                    Ok(Response::Rise { p99_us }) => p99_us,
                     _ => 0,
                 }
             }

@@ -1,7 +1,7 @@
 //! Going on after a majority of the metadata's voters is gone for good, as an operator decides: one node that is left votes alone
 //! from then on, and the cluster grows around it again. What only the lost nodes had is lost.
 
-use crate::cluster::rpc::{Answer, Call};
+use crate::cluster::rpc::{Call, Response};
 use crate::cluster::{Cluster, internal, unavailable};
 use dcache_cluster::metadata::Metadata;
 use dcache_node_raft;
@@ -35,8 +35,8 @@ impl Cluster {
             ));
         }
         let there = self.who_is_there(&metadata).await;
-        let answers = |voter: &&NodeId| **voter == self.shared.id || there.iter().any(|(node, _)| node == *voter);
-        let up = lead.voters.iter().filter(answers).count();
+        let is_responsive = |voter: &&NodeId| **voter == self.shared.id || there.iter().any(|(node, _)| node == *voter);
+        let up = lead.voters.iter().filter(is_responsive).count();
         if up > lead.voters.len() / 2 {
             return Err(unavailable(format!("{up} of {} voters answer and will agree in a moment", lead.voters.len())));
         }
@@ -48,7 +48,7 @@ impl Cluster {
                 Some(format!("have it go on: dcache cluster recover --endpoint {}", known.addresses.control)),
             ));
         }
-        let is_lost = |voter: &&NodeId| !answers(voter);
+        let is_lost = |voter: &&NodeId| !is_responsive(voter);
         let name = |node: &NodeId| metadata.nodes.get(node).map_or(node.to_string(), |node| node.name.clone());
         let lost: Vec<String> = lead.voters.iter().filter(is_lost).map(name).collect();
         tracing::warn!(lost = lost.join(", "), "an operator has this node go on alone: most voters are gone for good");
@@ -77,7 +77,7 @@ impl Cluster {
         let before = &Call::Metadata { epoch: metadata.epoch };
         let calls = metadata.peers_besides(self.shared.id).map(|(node, _)| async move {
             match self.call(node, before, self.shared.failure_timeout().quick_request()).await {
-                Ok(Answer::Metadata { metadata: newer, .. }) => {
+                Ok(Response::Metadata { metadata: newer, .. }) => {
                     Some((node, newer.map_or(metadata.epoch, |newer| newer.epoch)))
                 }
                 _ => None,

@@ -141,7 +141,7 @@ pub enum Call {
 /// What the other node says.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Answer {
+pub enum Response {
     Raft {
         rpc: String,
     },
@@ -283,12 +283,12 @@ pub const CONTROL_FRAME_BYTES_MAX: usize = 16 << 20;
 const BODY_BYTES_FIRST: usize = 4 << 10;
 
 /// How often it is looked whether a link that ends has its last answer.
-const ANSWERED_EVERY: Duration = Duration::from_millis(5);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Calls waiting on one link; more fail at once.
 pub const CALLS_MAX: usize = 1024;
 
-type PendingCalls = Arc<Mutex<Option<HashMap<u64, oneshot::Sender<Result<Answer, CallError>>>>>>;
+type PendingCalls = Arc<Mutex<Option<HashMap<u64, oneshot::Sender<Result<Response, CallError>>>>>>;
 
 /// The calling side, shared by everything that asks other nodes. Links live on the runtime it was made with.
 pub struct Peers {
@@ -304,7 +304,7 @@ struct OutgoingCall {
     /// Whom it is meant for; none: whoever answers.
     to: Option<NodeId>,
     body: Vec<u8>,
-    answer: oneshot::Sender<Result<Answer, CallError>>,
+    responder: oneshot::Sender<Result<Response, CallError>>,
 }
 
 /// The id of the question who answers; those of calls follow.
@@ -322,7 +322,7 @@ impl Peers {
     }
 
     /// Asks whatever node is behind `address`, a peers door.
-    pub async fn call(&self, address: &str, call: &Call, deadline: Duration) -> Result<Answer, CallError> {
+    pub async fn call(&self, address: &str, call: &Call, deadline: Duration) -> Result<Response, CallError> {
         self.request(address, None, call, deadline).await
     }
 
@@ -333,7 +333,7 @@ impl Peers {
         address: &str,
         call: &Call,
         deadline: Duration,
-    ) -> Result<Answer, CallError> {
+    ) -> Result<Response, CallError> {
         self.request(address, Some(node), call, deadline).await
     }
 
@@ -343,12 +343,12 @@ impl Peers {
         to: Option<NodeId>,
         call: &Call,
         deadline: Duration,
-    ) -> Result<Answer, CallError> {
+    ) -> Result<Response, CallError> {
         let body = serde_json::to_vec(call).expect("calls have only string keys");
         let exchange = async {
-            let (answer, answered) = oneshot::channel();
+            let (responder, receiver) = oneshot::channel();
             let unreachable = |why: &str| CallError::Unreachable { address: address.into(), why: why.into() };
-            let mut outgoing = OutgoingCall { id: 0, to, body, answer };
+            let mut outgoing = OutgoingCall { id: 0, to, body, responder };
             for is_last in [false, true] {
                 let link = self.link(address);
                 outgoing.id = link.next_id.fetch_add(1, Ordering::Relaxed);
@@ -360,10 +360,10 @@ impl Peers {
                     Err(mpsc::error::TrySendError::Closed(outgoing)) => outgoing,
                 };
             }
-            answered.await.map_err(|_| unreachable("connection refused or lost"))?
+            receiver.await.map_err(|_| unreachable("connection refused or lost"))?
         };
         match tokio::time::timeout(deadline, exchange).await {
-            Ok(answer) => answer,
+            Ok(responder) => responder,
             Err(_) => Err(CallError::TimedOut { address: address.into(), deadline }),
         }
     }
@@ -403,21 +403,21 @@ async fn carry(
             Ok(there) => there,
             Err(why) => {
                 outgoing.close();
-                while let Some(OutgoingCall { answer, .. }) = outgoing.recv().await {
+                while let Some(OutgoingCall { responder, .. }) = outgoing.recv().await {
                     // A caller past its deadline is gone.
-                    let _ = answer.send(Err(CallError::Refused { address: address.into(), why: why.clone() }));
+                    let _ = responder.send(Err(CallError::Refused { address: address.into(), why: why.clone() }));
                 }
                 return Err(io::Error::other(why));
             }
         };
     let pending: PendingCalls = Arc::new(Mutex::new(Some(HashMap::new())));
-    let reading = read_answers(reader, pending.clone());
+    let reading = read_responses(reader, pending.clone());
     let writing = async {
-        while let Some(OutgoingCall { id, to, body, answer }) = next_call(&mut outgoing, &opened).await {
+        while let Some(OutgoingCall { id, to, body, responder }) = next_call(&mut outgoing, &opened).await {
             if to.is_some_and(|node| node != there.id) {
                 let stranger = CallError::Stranger { address: address.into(), name: there.name.clone() };
                 // A caller past its deadline is gone.
-                let _ = answer.send(Err(stranger));
+                let _ = responder.send(Err(stranger));
                 // Others do mean this node, which may have the address of one that is gone. When it goes itself, the link ends.
                 continue;
             }
@@ -431,15 +431,15 @@ async fn carry(
                 if pending.len() >= CALLS_MAX {
                     return Err(io::Error::other("the peer does not answer"));
                 }
-                pending.insert(id, answer);
+                pending.insert(id, responder);
             }
             write_frame(&mut writer, id, &body).await?;
         }
         // What was asked is answered before the link ends.
-        let is_answered =
+        let has_response =
             || pending.lock().as_ref().is_none_or(|pending| pending.values().all(|call| call.is_closed()));
-        while !is_answered() {
-            tokio::time::sleep(ANSWERED_EVERY).await;
+        while !has_response() {
+            tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
         Ok(())
     };
@@ -466,20 +466,20 @@ async fn identify(reader: &mut ReadHalf<Wire>, writer: &mut WriteHalf<Wire>) -> 
     write_frame(writer, IDENTIFY_ID, &serde_json::to_vec(&Call::Identify)?).await?;
     let (_, body) = read_frame(reader, CONTROL_FRAME_BYTES_MAX).await?;
     match serde_json::from_slice(&body)? {
-        Answer::Identity(identity) => Ok(Ok(identity.node)),
-        Answer::Failed(error) => Ok(Err(error.message)),
+        Response::Identity(identity) => Ok(Ok(identity.node)),
+        Response::Failed(error) => Ok(Err(error.message)),
         _ => Err(io::Error::new(io::ErrorKind::InvalidData, "it does not say who it is")),
     }
 }
 
-async fn read_answers(mut reader: ReadHalf<Wire>, pending: PendingCalls) -> io::Result<()> {
+async fn read_responses(mut reader: ReadHalf<Wire>, pending: PendingCalls) -> io::Result<()> {
     loop {
         let (id, body) = read_frame(&mut reader, CONTROL_FRAME_BYTES_MAX).await?;
-        let answer: Answer = serde_json::from_slice(&body)?;
+        let response: Response = serde_json::from_slice(&body)?;
         let waiting = pending.lock().as_mut().and_then(|pending| pending.remove(&id));
         if let Some(waiting) = waiting {
             // A caller past its deadline is gone; its answer has no use.
-            let _ = waiting.send(Ok(answer));
+            let _ = waiting.send(Ok(response));
         }
     }
 }

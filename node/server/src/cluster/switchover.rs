@@ -1,7 +1,7 @@
 //! Planned failover: a node hands over what it serves to copies in sync, some partitions at a time, so that each is without a
 //! primary only for a moment. Unplanned failover needs nobody here: it follows from a lease that ran out.
 
-use crate::cluster::rpc::{Answer, Call};
+use crate::cluster::rpc::{Call, Response};
 use crate::cluster::{Cluster, unavailable};
 use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::metadata::{Command, Metadata};
@@ -40,8 +40,8 @@ impl Cluster {
             return Ok(self.hand_over().await);
         }
         match self.call(node.id, &Call::HandOver, self.shared.failure_timeout().switchover() * 2).await {
-            Ok(Answer::HandedOver(result)) => Ok(result),
-            Ok(Answer::Failed(error)) => Err(error),
+            Ok(Response::HandedOver(result)) => Ok(result),
+            Ok(Response::Failed(error)) => Err(error),
             Ok(_) => Err(unavailable(format!("{name} gave no answer to the request"))),
             Err(error) => Err(error.to_api()),
         }
@@ -127,7 +127,7 @@ impl Cluster {
             .filter(|node| node.id != self.shared.id && node.state == NodeState::Up && !node.is_stopping);
         let before = Call::Metadata { epoch: Epoch(epoch.0.saturating_sub(1)) };
         let each = others.map(|node| async {
-            while let Ok(Answer::Metadata { metadata: None, .. }) = self.call(node.id, &before, HEARD_WITHIN).await {
+            while let Ok(Response::Metadata { metadata: None, .. }) = self.call(node.id, &before, HEARD_WITHIN).await {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
         });

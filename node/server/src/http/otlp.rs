@@ -39,8 +39,8 @@ const SPANS_EVERY: Duration = Duration::from_secs(1);
 const METRICS_EVERY: Duration = Duration::from_secs(15);
 
 /// How long the collector may take for an answer, and how much of that is read.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// How long the end of the node waits for what is still to be sent.
 const FINISH_WITHIN: Duration = Duration::from_secs(2);
@@ -109,7 +109,7 @@ fn client(endpoint: &OtlpEndpoint) -> anyhow::Result<reqwest::Client> {
     let mut builder = reqwest::Client::builder()
         .no_proxy()
         .redirect(Policy::none())
-        .timeout(ANSWER_WITHIN)
+        .timeout(RESPONSE_TIMEOUT)
         .default_headers(endpoint.headers.clone())
         .user_agent(concat!("dcache/", env!("CARGO_PKG_VERSION")));
     if endpoint.traces.scheme() == "http" {
@@ -165,7 +165,7 @@ impl Exporter {
             }
             let message = messages::spans(&self.cluster, &self.batch);
             let refused = match self.traces_to.send(&self.http, message.encode_to_vec()).await {
-                Ok(answer) => answer.min(self.batch.len() as u64),
+                Ok(response) => response.min(self.batch.len() as u64),
                 Err(SendFailure::Later) => return,
                 Err(SendFailure::Refused) => self.batch.len() as u64,
             };
@@ -227,15 +227,17 @@ async fn post(http: &reqwest::Client, url: &Url, message: Vec<u8>) -> Result<u64
         | StatusCode::GATEWAY_TIMEOUT) => return Err((format!("it answers {status}"), SendFailure::Later)),
         status => return Err((format!("it answers {status}"), SendFailure::Refused)),
     }
-    let mut answer = Vec::new();
+    let mut response_body = Vec::new();
     while let Ok(Some(bytes)) = response.chunk().await {
-        answer.extend_from_slice(&bytes);
-        if answer.len() > ANSWER_BYTES_MAX {
+        response_body.extend_from_slice(&bytes);
+        if response_body.len() > RESPONSE_BYTES_MAX {
             return Ok(0);
         }
     }
     // That for metrics has the same fields.
-    let partial = ExportTraceServiceResponse::decode(&answer[..]).ok().and_then(|answer| answer.partial_success);
+    let partial = ExportTraceServiceResponse::decode(&response_body[..])
+        .ok()
+        .and_then(|response_body| response_body.partial_success);
     Ok(partial.map_or(0, |partial| u64::try_from(partial.rejected_spans).unwrap_or(0)))
 }
 

@@ -60,25 +60,25 @@ impl UsageQuery {
     }
 }
 
-async fn answer(app: ClusterState, query: UsageQuery, by: UsageBy) -> ApiResult<Usage> {
+async fn respond(app: ClusterState, query: UsageQuery, by: UsageBy) -> ApiResult<Usage> {
     query.check(&app)?;
     let question = Question { by, rows: query.limit()?, namespace: query.namespace };
     wrap("Usage", app.usage(question).await)
 }
 
 async fn hot(app: ClusterState, Query(query): Query<UsageQuery>) -> ApiResult<Usage> {
-    answer(app, query, UsageBy::Keys).await
+    respond(app, query, UsageBy::Keys).await
 }
 
 async fn groups(app: ClusterState, Query(query): Query<UsageQuery>) -> ApiResult<Usage> {
-    answer(app, query, UsageBy::Groups).await
+    respond(app, query, UsageBy::Groups).await
 }
 
 async fn clients(app: ClusterState, Query(query): Query<UsageQuery>) -> ApiResult<Usage> {
     if query.namespace.is_some() {
         return Err(Failure::invalid("clients are not told apart by namespace".into()));
     }
-    answer(app, query, UsageBy::Clients).await
+    respond(app, query, UsageBy::Clients).await
 }
 
 async fn misses(State(cluster): ClusterState) -> ApiResult<Misses> {

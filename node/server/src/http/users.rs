@@ -11,7 +11,7 @@ use dcache_cluster::metadata::Command;
 use dcache_cluster::metadata::users::{Account, all, changed, find};
 use dcache_core::access::rights::check_command;
 use dcache_protocol::control::{
-    ErrorCode, List, UserAnswer, UserChange, UserExport, UserQuestion, UserRefusal, UserStatus,
+    ErrorCode, List, UserChange, UserCheckRequest, UserCheckResult, UserExport, UserRefusal, UserStatus,
 };
 use dcache_protocol::user::{hash_rule, joined_rules};
 use dcache_protocol::{Epoch, Role};
@@ -95,12 +95,12 @@ async fn user_delete(State(cluster): ClusterState, Path(name): Path<String>) -> 
 async fn user_can(
     State(cluster): ClusterState,
     Path(name): Path<String>,
-    Json(question): Json<UserQuestion>,
-) -> ApiResult<UserAnswer> {
+    Json(question): Json<UserCheckRequest>,
+) -> ApiResult<UserCheckResult> {
     named(&cluster, &name)?;
     let words: Vec<&[u8]> = question.command.iter().map(String::as_bytes).collect();
     let why = cluster.shared.core.why_denied(&name, &words).map_err(Failure::invalid)?;
-    wrap("UserAnswer", UserAnswer { allowed: why.is_none(), why })
+    wrap("UserAnswer", UserCheckResult { allowed: why.is_none(), why })
 }
 
 async fn user_export(State(cluster): ClusterState) -> ApiResult<UserExport> {

@@ -32,7 +32,7 @@ fn under_faults_nothing_acknowledged_is_lost_and_every_key_is_linearizable() {
     for (seed, what, outcome) in all {
         wrong.extend(what.map(|what| format!("seed {seed}: {what}")));
         sum.events += outcome.events;
-        sum.answered += outcome.answered;
+        sum.completed += outcome.completed;
         sum.terms += outcome.terms;
         sum.generations += outcome.generations;
         sum.syncs += outcome.syncs;
@@ -45,12 +45,12 @@ fn under_faults_nothing_acknowledged_is_lost_and_every_key_is_linearizable() {
     eprintln!("{} moves begun, {} settled; {} copies read from disk", sum.moves, sum.settled, sum.returned);
     eprintln!(
         "{} events, {} operations answered, {} terms, {} generations, {} full syncs of which {} ended, {} entries lost",
-        sum.events, sum.answered, sum.terms, sum.generations, sum.syncs, sum.synced, sum.lossy
+        sum.events, sum.completed, sum.terms, sum.generations, sum.syncs, sum.synced, sum.lossy
     );
     assert!(wrong.is_empty(), "{} of {seeds} seeds:\n{}", wrong.len(), wrong.join("\n"));
     assert!(sum.settled > seeds / 2, "too little moved to say anything");
     assert!(
-        sum.answered > seeds * 500 && sum.terms > seeds * 2 && sum.synced > seeds * 5,
+        sum.completed > seeds * 500 && sum.terms > seeds * 2 && sum.synced > seeds * 5,
         "too little happened to say anything"
     );
 }

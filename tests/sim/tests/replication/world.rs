@@ -74,7 +74,7 @@ pub struct Outcome {
     pub events: u64,
     pub terms: u64,
     pub generations: u64,
-    pub answered: u64,
+    pub completed: u64,
     /// Full syncs begun and ended, and copies that lost entries by themselves.
     pub syncs: u64,
     pub synced: u64,
@@ -128,10 +128,10 @@ enum Event {
     Fetch {
         from: usize,
     },
-    Answer {
+    Response {
         client: usize,
         number: u64,
-        answer: Answer,
+        response: Response,
     },
     GiveUp {
         client: usize,
@@ -145,7 +145,7 @@ enum Event {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Answer {
+enum Response {
     Done(Option<u64>),
     /// Certainly not executed.
     Refused,
@@ -523,7 +523,7 @@ impl World {
         };
         match held {
             Ok(held) => node.held.push(held),
-            Err(_) => self.reply(index, client, number, Answer::Refused),
+            Err(_) => self.reply(index, client, number, Response::Refused),
         }
     }
 
@@ -560,17 +560,17 @@ impl World {
                         let generation = node.replica.configuration().generation;
                         self.invariants.acknowledge(generation, entry.clone());
                     }
-                    self.reply(index, held.client, held.number, Answer::Done(held.value));
+                    self.reply(index, held.client, held.number, Response::Done(held.value));
                 }
                 Some(_) => node.held.push(held),
-                None => self.reply(index, held.client, held.number, Answer::Unknown),
+                None => self.reply(index, held.client, held.number, Response::Unknown),
             }
         }
     }
 
-    fn reply(&mut self, _index: usize, client: usize, number: u64, answer: Answer) {
+    fn reply(&mut self, _index: usize, client: usize, number: u64, response: Response) {
         let delay = self.random.within(100..2 * MS);
-        self.later(delay, None, Event::Answer { client, number, answer });
+        self.later(delay, None, Event::Response { client, number, response });
     }
 
     fn carry_out(&mut self, index: usize, out: Vec<ReplicaOutput>) {
@@ -805,8 +805,8 @@ impl World {
             }
             Event::Fetch { from } if self.leads(self.leader.node) => self.notify(from, None),
             Event::Think { client } => self.think(client),
-            Event::Answer { client, number, answer } => self.answered(client, number, answer),
-            Event::GiveUp { client, number } => self.answered(client, number, Answer::Unknown),
+            Event::Response { client, number, response } => self.on_response(client, number, response),
+            Event::GiveUp { client, number } => self.on_response(client, number, Response::Unknown),
             Event::Fault => self.fault(),
             _ => {}
         }
@@ -834,19 +834,19 @@ impl World {
         self.later(CLIENT_GIVES_UP, None, Event::GiveUp { client, number });
     }
 
-    fn answered(&mut self, client: usize, number: u64, answer: Answer) {
+    fn on_response(&mut self, client: usize, number: u64, response: Response) {
         let Some((_, key, mut operation)) = self.clients[client].open.take_if(|open| open.0 == number) else { return };
-        let is_known = match answer {
-            Answer::Done(value) => {
+        let is_known = match response {
+            Response::Done(value) => {
                 operation.end = self.now;
                 if let Kind::Read(seen) = &mut operation.kind {
                     *seen = value;
                 }
-                self.outcome.answered += 1;
+                self.outcome.completed += 1;
                 true
             }
-            Answer::Unknown => matches!(operation.kind, Kind::Write(_)),
-            Answer::Refused => false,
+            Response::Unknown => matches!(operation.kind, Kind::Write(_)),
+            Response::Refused => false,
         };
         if is_known {
             self.outcome.histories.entry(key).or_default().push(operation);

@@ -76,7 +76,7 @@ async fn attempt(world: &Rc<World>) -> Option<()> {
     };
     let (invalidated, _) = tokio::join!(request(world, target, &["INVALIDATE", "TAG", "t"]), compose);
     invalidated.filter(|reply| reply == OK)?;
-    world.invalidated.borrow_mut().answered += 1;
+    world.invalidated.borrow_mut().completed += 1;
     // A read at the primary would have the entry removed from its copy, too.
     sleep(MS * 300).await;
     assert_gone(world, &[key, page]).await;

@@ -50,9 +50,9 @@ impl Connection {
     pub async fn request(&mut self, world: &Rc<World>, words: &[&str], patience: Duration) -> Option<String> {
         let mut request = Vec::new();
         encode_request(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>(), &mut request);
-        let answered = timeout(patience, self.process.answer(world, &mut self.session, &request)).await;
+        let completed = timeout(patience, self.process.respond(world, &mut self.session, &request)).await;
         let is_alive = self.process.is_alive.get();
-        answered.ok().filter(|_| is_alive).map(|reply| String::from_utf8_lossy(&reply).into_owned())
+        completed.ok().filter(|_| is_alive).map(|reply| String::from_utf8_lossy(&reply).into_owned())
     }
 }
 

@@ -57,7 +57,7 @@ struct Rpc {
     to: NodeId,
     rpc: Vec<u8>,
     deadline: Duration,
-    answer: oneshot::Sender<Vec<u8>>,
+    responder: oneshot::Sender<Vec<u8>>,
 }
 
 struct Wire(mpsc::UnboundedSender<Rpc>);
@@ -69,12 +69,12 @@ impl Transport for Wire {
         rpc: Vec<u8>,
         deadline: Duration,
     ) -> Pin<Box<dyn Future<Output = Result<Vec<u8>, TransportError>> + Send>> {
-        let (answer, answered) = oneshot::channel();
-        let sent = self.0.send(Rpc { to, rpc, deadline, answer });
+        let (responder, receiver) = oneshot::channel();
+        let sent = self.0.send(Rpc { to, rpc, deadline, responder });
         Box::pin(async move {
             let lost = || TransportError { why: "no answer".into() };
             sent.map_err(|_| lost())?;
-            answered.await.map_err(|_| lost())
+            receiver.await.map_err(|_| lost())
         })
     }
 }
@@ -213,10 +213,10 @@ impl Process {
         self.with(|_| self.beats.borrow_mut().step(net::monotonic(), input, &mut out));
         for output in out {
             match output {
-                HeartbeatOutput::Answer { request_id, lease } => {
-                    if let Some(answer) = self.pending.borrow_mut().remove(&request_id) {
+                HeartbeatOutput::Respond { request_id, lease } => {
+                    if let Some(responder) = self.pending.borrow_mut().remove(&request_id) {
                         // Who asked may be gone.
-                        let _ = answer.send(lease);
+                        let _ = responder.send(lease);
                     }
                 }
                 HeartbeatOutput::Lease { until } => self.core.renew_lease(until),
@@ -285,7 +285,7 @@ impl Process {
     }
 
     /// Answers one request of a client here.
-    pub async fn answer(self: &Rc<Self>, world: &Rc<World>, session: &mut Session, request: &[u8]) -> Vec<u8> {
+    pub async fn respond(self: &Rc<Self>, world: &Rc<World>, session: &mut Session, request: &[u8]) -> Vec<u8> {
         let (mut consumed, mut out) = (0, Vec::new());
         loop {
             world.net.awake(self.index).await;
@@ -294,13 +294,13 @@ impl Process {
             self.flush();
             match advance.step {
                 Step::Pause => sleep(PAUSE).await,
-                Step::Forward(fanout) => return self.answer_forwarded(world, fanout, out).await,
+                Step::Forward(fanout) => return self.finish_forwarded(world, fanout, out).await,
                 _ => return self.settle(world, out, advance.holds).await,
             }
         }
     }
 
-    async fn answer_forwarded(self: &Rc<Self>, world: &Rc<World>, mut fanout: Fanout, mut out: Vec<u8>) -> Vec<u8> {
+    async fn finish_forwarded(self: &Rc<Self>, world: &Rc<World>, mut fanout: Fanout, mut out: Vec<u8>) -> Vec<u8> {
         loop {
             sleep(fanout.delay).await;
             let parts: Vec<Part> = fanout.parts.clone();
@@ -359,7 +359,7 @@ impl Process {
                 std::future::pending::<()>().await;
             }
             match status {
-                DataStatus::Answered => Ok(reply),
+                DataStatus::Replied => Ok(reply),
                 DataStatus::NotOwner => Err(ForwardError::NotOwner),
             }
         };
@@ -403,7 +403,7 @@ async fn send_interests(process: Rc<Process>, world: Rc<World>) {
             process.task(|process, world| async move {
                 let to = part.to;
                 let reply = process.forward(&world, part, world.setting.failure_timeout.forward()).await;
-                process.with(|core| core.interests_answered(to, &reply));
+                process.with(|core| core.on_interests_reply(to, &reply));
             });
         }
     }
@@ -437,48 +437,48 @@ async fn follow_log(process: Rc<Process>) {
     }
 }
 
-async fn carry_rpc(process: Rc<Process>, world: Rc<World>, Rpc { to, rpc, deadline, answer }: Rpc) {
+async fn carry_rpc(process: Rc<Process>, world: Rc<World>, Rpc { to, rpc, deadline, responder }: Rpc) {
     let Some(to) = world.index_of(to) else { return };
-    let answered = timeout(deadline, async {
+    let receiver = timeout(deadline, async {
         if !world.net.carry(process.index, to).await {
             // Nobody answers, as nobody says that it was lost.
             std::future::pending::<()>().await;
         }
         let there = world.process(to)?;
-        let answer = there.log.handle(&rpc).await;
-        (there.is_alive.get() && world.net.carry(to, process.index).await).then_some(answer)
+        let responder = there.log.handle(&rpc).await;
+        (there.is_alive.get() && world.net.carry(to, process.index).await).then_some(responder)
     });
-    if let Ok(Some(bytes)) = answered.await {
+    if let Ok(Some(bytes)) = receiver.await {
         // The log may not wait any more.
-        let _ = answer.send(bytes);
+        let _ = responder.send(bytes);
     }
 }
 
 async fn send_heartbeat(process: Rc<Process>, world: Rc<World>, to: NodeId) {
     let Some(to) = world.index_of(to) else { return };
     let (sent, reading) = process.with(|core| (net::monotonic(), core.clock_reading()));
-    let answered = timeout(Duration::from_secs(1), async {
+    let receiver = timeout(Duration::from_secs(1), async {
         if !world.net.carry(process.index, to).await {
             return None;
         }
         let there = world.process(to)?;
         there.with(|core| core.hear_clock(process.record.id, &reading));
-        let (answer, lease) = oneshot::channel();
+        let (responder, lease) = oneshot::channel();
         there.next_request_id.set(there.next_request_id.get() + 1);
         let request_id = there.next_request_id.get();
-        there.pending.borrow_mut().insert(request_id, answer);
+        there.pending.borrow_mut().insert(request_id, responder);
         let cluster_id = process.core.view().metadata.cluster_id?;
         there.beat(Input::Heard { request_id, cluster_id, node: process.record.clone() });
         let lease = lease.await.ok()?;
         let leads = there.log.leadership().borrow().is_me;
-        let clock = there.with(|core| core.clock_answer());
+        let clock = there.with(|core| core.clock_response());
         world.net.carry(to, process.index).await.then_some((leads, lease, clock))
     });
-    if let Ok(Some((leads, lease, clock))) = answered.await {
+    if let Ok(Some((leads, lease, clock))) = receiver.await {
         if leads {
             process.with(|core| core.follow_clock(&clock, sent));
         }
-        process.beat(Input::Answered { sent, leads, lease });
+        process.beat(Input::Response { sent, leads, lease });
     }
 }
 

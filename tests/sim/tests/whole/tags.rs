@@ -21,7 +21,7 @@ pub struct Invalidated {
     writes: BTreeMap<u64, Span>,
     /// By what was invalidated.
     marks: BTreeMap<String, Vec<Span>>,
-    pub answered: u64,
+    pub completed: u64,
     pub reads: u64,
 }
 
@@ -70,7 +70,7 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize) -> b
             world.note(&format!("{number} invalidates {subject} since {begin}: {reply:?}"));
             if reply.as_deref() == Some("+OK\r\n") {
                 let mut invalidated = world.invalidated.borrow_mut();
-                invalidated.answered += 1;
+                invalidated.completed += 1;
                 invalidated.marks.entry(subject.clone()).or_default().push((begin, micros(now())));
             }
             reply

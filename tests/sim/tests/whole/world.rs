@@ -446,7 +446,7 @@ impl World {
     fn finish(&self) -> Outcome {
         let mut outcome = std::mem::take(&mut *self.outcome.borrow_mut());
         let invalidated = self.invalidated.borrow();
-        (outcome.invalidations, outcome.tagged_reads) = (invalidated.answered, invalidated.reads);
+        (outcome.invalidations, outcome.tagged_reads) = (invalidated.completed, invalidated.reads);
         for (key, history) in &*self.histories.borrow() {
             if let Err(wrong) = linearizable::check(history)
                 && outcome.violation.is_none()

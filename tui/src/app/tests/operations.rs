@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::change::{Accepted, ClusterChange};
-use crate::event::{ApiAnswer, ApiCall};
+use crate::event::{ApiCall, ApiResponse};
 use dcache_protocol::control::{FailoverResult, OperationBrief};
 use dcache_protocol::operation::{
     Balance, MoveState, MoveStatus, Note, OperationId, OperationKind, OperationState, OperationStatus, Pace, Plan,
@@ -176,11 +176,11 @@ fn plan(warnings: &[&str]) -> Box<Plan> {
 }
 
 fn planned(app: &mut App, result: Result<Box<Plan>, Vec<String>>) -> LoopEffect {
-    app.update(Event::Answered(ApiAnswer::Planned { node: "cache-2".into(), result }))
+    app.update(Event::Response(ApiResponse::Planned { node: "cache-2".into(), result }))
 }
 
 fn changed(app: &mut App, change: ClusterChange, result: Result<Accepted, Vec<String>>) -> LoopEffect {
-    app.update(Event::Answered(ApiAnswer::Changed { change, result }))
+    app.update(Event::Response(ApiResponse::Changed { change, result }))
 }
 
 fn done(operation: OperationStatus) -> Result<Accepted, Vec<String>> {

@@ -109,9 +109,9 @@ async fn begin(control: &Control, request: &StartRequest, signals: &mut CliSigna
     let mut is_leaving = None;
     let call = control.start_operation(request);
     tokio::pin!(call);
-    let answer = loop {
+    let response = loop {
         tokio::select! {
-            answer = &mut call => break answer,
+            response = &mut call => break response,
             // The first waits for the answer, as without it nobody could tell what was begun.
             exit = signals.next() => match is_leaving {
                 None => is_leaving = Some(exit),
@@ -119,7 +119,7 @@ async fn begin(control: &Control, request: &StartRequest, signals: &mut CliSigna
             },
         }
     };
-    match answer.map_err(CliError::from) {
+    match response.map_err(CliError::from) {
         Ok(started) => Ok(StartOutcome::Started(Box::new(started), is_leaving)),
         Err(error) if error.exit == Exit::Conflict && is_leaving.is_none() => Ok(StartOutcome::Refused(error)),
         Err(error) => Err(error),

@@ -60,7 +60,7 @@ pub async fn to_end(
                 None => std::future::pending().await,
             }
         };
-        let answer = tokio::select! {
+        let response = tokio::select! {
             exit = signals.next() => {
                 reporter.clear();
                 still_running(app, &status);
@@ -70,9 +70,9 @@ pub async fn to_end(
                 reporter.clear();
                 return Err(too_late(&status, flags.wait_timeout.unwrap_or_default()));
             }
-            answer = fetch_status(control, status.id) => answer,
+            response = fetch_status(control, status.id) => response,
         };
-        match answer {
+        match response {
             Ok(next) => {
                 unknown_since = None;
                 // By the names it began with: who has been removed has none any more. Of an upgrade nodes may join.

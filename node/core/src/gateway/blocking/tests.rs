@@ -143,7 +143,7 @@ fn who_comes_later_takes_nothing_of_those_on_their_way() {
     let key = key_of(1, 3, 0);
     let target = format!("{{{key}}}target");
     let mut pusher = cluster.client(1, ListenerKind::Gateway);
-    for (line, push, answer) in [
+    for (line, push, expected) in [
         (format!("BLPOP {key} 0"), "RPUSH K a b c", ["*2|K|$1|a|", "*2|K|$1|b|", "*2|K|$1|c|"]),
         (format!("BRPOP {key} 0"), "LPUSH K a b c", ["*2|K|$1|a|", "*2|K|$1|b|", "*2|K|$1|c|"]),
         (format!("BLMPOP 0 1 {key} LEFT"), "RPUSH K a b c", ["*2|K|*1|$1|a|", "*2|K|*1|$1|b|", "*2|K|*1|$1|c|"]),
@@ -152,7 +152,7 @@ fn who_comes_later_takes_nothing_of_those_on_their_way() {
         (format!("BZPOPMIN {key} 0"), "ZADD K 1 a 2 b 3 c", ["*3|K|$1|a|$1|1|", "*3|K|$1|b|$1|2|", "*3|K|$1|c|$1|3|"]),
         (format!("BZPOPMAX {key} 0"), "ZADD K 3 a 2 b 1 c", ["*3|K|$1|a|$1|3|", "*3|K|$1|b|$1|2|", "*3|K|$1|c|$1|1|"]),
     ] {
-        let answer = answer.map(|answer| answer.replace('K', &format!("${}|{key}", key.len())));
+        let expected = expected.map(|expected| expected.replace('K', &format!("${}|{key}", key.len())));
         let mut first = waiting(&cluster, 0, &line);
         pusher.say(&push.replace('K', &key));
         // The first is told, and has not come yet.
@@ -161,7 +161,7 @@ fn who_comes_later_takes_nothing_of_those_on_their_way() {
         cluster.talk();
         let heard = [first.heard(), here.heard()];
         cluster.talk();
-        assert_eq!([&heard[..], &[elsewhere.heard()]].concat(), answer, "{line}");
+        assert_eq!([&heard[..], &[elsewhere.heard()]].concat(), expected, "{line}");
         assert_eq!(pusher.request(&format!("EXISTS {key}")), ":0|", "{line}");
         pusher.say(&format!("DEL {target}"));
     }
@@ -255,7 +255,7 @@ fn keys_of_several_nodes_are_tried_in_their_order() {
     for at in 0..3 {
         for (command, behind) in [("BLPOP", " 0"), ("BLMPOP 0 4", " LEFT")] {
             let line = format!("{command} {}{behind}", keys.join(" "));
-            let answer = |key: &String| match behind {
+            let expected = |key: &String| match behind {
                 " 0" => popped(key, "a"),
                 _ => format!("*2|${}|{key}|*1|$1|a|", key.len()),
             };
@@ -265,7 +265,7 @@ fn keys_of_several_nodes_are_tried_in_their_order() {
                 // Twice: the node may have to be told first that the one before is gone.
                 cluster.talk();
                 cluster.talk();
-                assert_eq!(client.heard(), answer(key), "{line} at {at}");
+                assert_eq!(client.heard(), expected(key), "{line} at {at}");
             }
             pusher.say(&format!("RPUSH {} a", keys[3]));
             pusher.say(&format!("RPUSH {} a", keys[1]));
@@ -274,10 +274,10 @@ fn keys_of_several_nodes_are_tried_in_their_order() {
             let mut client = cluster.client(at, ListenerKind::Gateway);
             assert_eq!(
                 client.request(&line),
-                answer(&keys[1]),
+                expected(&keys[1]),
                 "what is there is answered at once, the first key's first"
             );
-            assert_eq!(client.request(&line), answer(&keys[3]));
+            assert_eq!(client.request(&line), expected(&keys[3]));
             assert_eq!(client.request(&format!("LLEN {}", keys[3])), ":0|");
         }
     }

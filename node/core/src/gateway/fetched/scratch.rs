@@ -55,9 +55,9 @@ impl ScratchNode {
         for known @ FetchedKey { key, .. } in &fetched.keys {
             let Some((payload, expires_at)) = known.held() else { continue };
             let expires_at = expires_at.max(0).to_string();
-            let answer = scratch.request(&[b"RESTORE", key, expires_at.as_bytes(), &payload, b"ABSTTL"]);
-            if answer.starts_with(b"-") {
-                let why = String::from_utf8_lossy(&answer[1..]).trim_end().to_string();
+            let reply = scratch.request(&[b"RESTORE", key, expires_at.as_bytes(), &payload, b"ABSTTL"]);
+            if reply.starts_with(b"-") {
+                let why = String::from_utf8_lossy(&reply[1..]).trim_end().to_string();
                 return Err(WireError::Other(format!("{why} (values of several nodes are brought together for this)")));
             }
         }

@@ -356,12 +356,12 @@ fn a_peer_s_request_runs_only_if_all_its_keys_are_here() {
         (status, String::from_utf8(out).expect("text"))
     };
     assert_eq!(serve(&["MSET", &mine, "1", &other, "2"]), (DataStatus::NotOwner, String::new()));
-    assert_eq!(serve(&["GET", &mine]), (DataStatus::Answered, "$-1\r\n".into()), "nothing ran");
-    assert_eq!(serve(&["SET", &mine, "1"]), (DataStatus::Answered, "+OK\r\n".into()));
+    assert_eq!(serve(&["GET", &mine]), (DataStatus::Replied, "$-1\r\n".into()), "nothing ran");
+    assert_eq!(serve(&["SET", &mine, "1"]), (DataStatus::Replied, "+OK\r\n".into()));
     let (status, reply) = serve(&["CLIENT", "KILL", "192.0.2.1:1"]);
-    assert_eq!(status, DataStatus::Answered);
+    assert_eq!(status, DataStatus::Replied);
     assert!(reply.starts_with("-ERR 'client|kill' is answered by the node it is sent to"), "{reply}");
-    assert_eq!(serve(&["NOSUCH"]).0, DataStatus::Answered);
+    assert_eq!(serve(&["NOSUCH"]).0, DataStatus::Replied);
 }
 
 #[test]
@@ -372,7 +372,7 @@ fn a_malformed_frame_is_an_error_and_the_next_one_is_served() {
         let mut out = Vec::new();
         let header = DataHeader::new(0, 2);
         let served = node.serve_peer(0, header, request, &mut out, &mut Vec::new());
-        assert!(matches!(served, Served::Now(DataStatus::Answered)), "{served:?}");
+        assert!(matches!(served, Served::Now(DataStatus::Replied)), "{served:?}");
         String::from_utf8(out).expect("text")
     };
     let one = "-ERR Protocol error: a forwarded frame holds exactly one request\r\n";
@@ -393,17 +393,17 @@ fn an_answer_in_another_form_is_an_error_not_a_panic() {
     let mut client = gateway(&cluster);
     let [mine, there] = [0, 1].map(|n| key_of(n, 3, 0));
     for args in [vec!["MGET", &mine, &there], vec!["DEL", &mine, &there], vec!["DBSIZE"], vec!["KEYS", "*"]] {
-        for answer in [&b""[..], b"*1\r\n", b"*2\r\n$1\r\na", b"$1\r\nx\r\n", b"*99999999\r\n", b"+"] {
+        for expected in [&b""[..], b"*1\r\n", b"*2\r\n$1\r\na", b"$1\r\nx\r\n", b"*99999999\r\n", b"+"] {
             let fanout = open(&mut client, &args);
-            let replies = fanout.parts.iter().map(|_| Ok(answer.to_vec())).collect();
+            let replies = fanout.parts.iter().map(|_| Ok(expected.to_vec())).collect();
             let mut out = Vec::new();
             assert!(matches!(fanout.finish(&client.node, replies, &mut out), FanoutOutcome::Done(..)));
-            assert!(out.starts_with(b"-ERR another node answered"), "{args:?} {answer:?}");
+            assert!(out.starts_with(b"-ERR another node answered"), "{args:?} {expected:?}");
         }
     }
     let elsewhere = client.node.view().owners_by_tag().into_iter().find(|node| node.id != id(0)).map(|node| node.tag);
     let cursor = (u64::from(elsewhere.expect("two other nodes")) << CURSOR_BITS).to_string();
-    for answer in [
+    for expected in [
         &b""[..],
         b"*2\r\n$1\r\n0\r\n",
         b"*2\r\n$13\r\n1099511627776\r\n*0\r\n",
@@ -412,8 +412,8 @@ fn an_answer_in_another_form_is_an_error_not_a_panic() {
     ] {
         let fanout = open(&mut client, &["SCAN", &cursor]);
         let mut out = Vec::new();
-        assert!(matches!(fanout.finish(&client.node, vec![Ok(answer.to_vec())], &mut out), FanoutOutcome::Done(..)));
-        assert!(out.starts_with(b"-ERR another node answered"), "{answer:?}");
+        assert!(matches!(fanout.finish(&client.node, vec![Ok(expected.to_vec())], &mut out), FanoutOutcome::Done(..)));
+        assert!(out.starts_with(b"-ERR another node answered"), "{expected:?}");
     }
     let fanout = open(&mut client, &["MGET", &mine, &there]);
     let mut out = Vec::new();

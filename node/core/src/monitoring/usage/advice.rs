@@ -28,7 +28,7 @@ pub struct ClusterSetup<'a> {
 /// Goes by what nodes counted.
 pub fn advise(nodes: Vec<NodeMisses>, missing: Vec<String>, setting: ClusterSetup<'_>) -> Advice {
     let mut curves = curve::curves(&nodes);
-    let misses = misses::answer(nodes, Vec::new()).items;
+    let misses = misses::merge(nodes, Vec::new()).items;
     let mut found: Vec<(f64, Suggestion)> = Vec::new();
     let mut open = Vec::new();
     for of_one in &misses {

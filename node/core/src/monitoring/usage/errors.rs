@@ -106,7 +106,7 @@ impl ErrorTables {
 }
 
 /// The cluster's answer from those of its nodes.
-pub fn answer(nodes: Vec<ClientErrors>, missing: Vec<String>, most: usize) -> ClientErrors {
+pub fn merge(nodes: Vec<ClientErrors>, missing: Vec<String>, most: usize) -> ClientErrors {
     let table: ErrorTable = nodes.into_iter().flat_map(|node| node.items).collect();
     ClientErrors { items: table.into_rows(most), missing }
 }
@@ -145,8 +145,8 @@ mod tests {
         let node = |items| ClientErrors { items, missing: Vec::new() };
         let nodes =
             vec![node(vec![row("a", 2, 5, 9), row("b", 3, 1, 4)]), node(vec![row("a", 2, 3, 7), row("c", 1, 8, 8)])];
-        let answer = answer(nodes, vec!["n3".into()], 1);
+        let response = merge(nodes, vec!["n3".into()], 1);
         let others = ErrorRow { kind: OTHER.into(), command: String::new(), client: String::new(), ..row("", 4, 1, 8) };
-        assert_eq!(answer, ClientErrors { items: vec![row("a", 4, 3, 9), others], missing: vec!["n3".into()] });
+        assert_eq!(response, ClientErrors { items: vec![row("a", 4, 3, 9), others], missing: vec!["n3".into()] });
     }
 }

@@ -24,7 +24,7 @@ pub fn with_error<P>(parts: &[P], estimate: impl Fn(&mut dyn Iterator<Item = &P>
 }
 
 /// The cluster's answer from those of its nodes.
-pub fn answer(nodes: Vec<NodeMisses>, missing: Vec<String>) -> Misses {
+pub fn merge(nodes: Vec<NodeMisses>, missing: Vec<String>) -> Misses {
     let window_ms = nodes.iter().map(|node| node.window_ms).max().unwrap_or_default();
     let mut by_name: BTreeMap<String, SampledMisses> = BTreeMap::new();
     for namespace in nodes.into_iter().flat_map(|node| node.namespaces) {
@@ -82,8 +82,8 @@ mod tests {
     #[test]
     fn what_was_all_looked_at_has_no_error() {
         let parts = vec![MissCounts { new: 30, expired: 5, ..MissCounts::default() }, MissCounts::default()];
-        let answer = answer(vec![node(35, parts.clone()), node(35, parts)], Vec::new());
-        let of_all = &answer.items[0];
+        let response = merge(vec![node(35, parts.clone()), node(35, parts)], Vec::new());
+        let of_all = &response.items[0];
         assert_eq!((of_all.misses_a_second, of_all.sampled), (7.0, 70));
         assert_eq!((of_all.expired, of_all.evicted), (Fraction { share: 1.0 / 7.0, error: 0.0 }, Fraction::default()));
         assert_eq!((of_all.evicted_soon, of_all.expired_soon), (None, Some(Fraction::default())));
@@ -96,8 +96,8 @@ mod tests {
                 |number: u64| MissCounts { new: 100 + spread * (number % 2), evicted: 100, ..MissCounts::default() };
             (0..16).map(part).collect()
         };
-        let error = |spread| answer(vec![node(10, parts(spread))], Vec::new()).items[0].new.error;
+        let error = |spread| merge(vec![node(10, parts(spread))], Vec::new()).items[0].new.error;
         assert!(error(0) < 1e-9 && error(20) > 0.01 && error(80) > error(20), "{} {}", error(20), error(80));
-        assert!(answer(vec![node(0, vec![MissCounts::default(); 16])], vec!["n2".into()]).items.is_empty());
+        assert!(merge(vec![node(0, vec![MissCounts::default(); 16])], vec!["n2".into()]).items.is_empty());
     }
 }

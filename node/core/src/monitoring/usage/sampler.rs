@@ -160,7 +160,7 @@ impl WorkerSampler {
 }
 
 impl SampledRequest {
-    pub fn answered(self, command: &Command, reply: &[u8]) -> SampledRequest {
+    pub fn on_reply(self, command: &Command, reply: &[u8]) -> SampledRequest {
         let found = match reply {
             [b'-', ..] => LookupResult::Error,
             _ if !command.is_read() || self.key.is_none() => LookupResult::Unknown,

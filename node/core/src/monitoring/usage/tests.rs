@@ -49,7 +49,7 @@ fn query(by: UsageBy) -> Question {
 fn shares_are_right_within_their_error() {
     let counts = [4000, 2000, 1000, 500, 500, 200, 100, 100, 50, 50];
     let all: u32 = counts.iter().sum();
-    let usage = answer(&query(UsageBy::Keys), vec![sampled(&counts)], Vec::new(), Vec::new(), |_| Some("n1".into()));
+    let usage = merge(&query(UsageBy::Keys), vec![sampled(&counts)], Vec::new(), Vec::new(), |_| Some("n1".into()));
     assert!(usage.sampled > 20_000 && usage.sampled < 45_000, "{}", usage.sampled);
     let off = usage.requests as f64 / f64::from(all * 60);
     assert!((0.95..1.05).contains(&off), "{off}");
@@ -64,7 +64,7 @@ fn shares_are_right_within_their_error() {
 
 #[test]
 fn few_requests_are_all_counted() {
-    let usage = answer(&query(UsageBy::Keys), vec![sampled(&[30, 10])], Vec::new(), Vec::new(), |_| None);
+    let usage = merge(&query(UsageBy::Keys), vec![sampled(&[30, 10])], Vec::new(), Vec::new(), |_| None);
     assert_eq!((usage.sampled, usage.requests), (2400, 2400));
     let shares: Vec<(f64, f64)> = usage.items.iter().map(|row| (row.share, row.share_error)).collect();
     assert_eq!(shares, [(0.75, 0.0), (0.25, 0.0)]);
@@ -95,7 +95,7 @@ fn groups_have_what_is_asked_for_and_what_is_stored() {
     let keys = (0..50).map(|n| key(format!("user:{}:profile", n + 1000), 100, Some(5000)));
     let keys: Vec<StoredKey> = keys.chain((0..50).map(|n| key(format!("old:{n}"), 10, None))).collect();
     let stored = vec![SampledKeys { keys, items: 1000 }];
-    let usage = answer(&query(UsageBy::Groups), vec![usage], stored, vec!["n3".into()], |_| None);
+    let usage = merge(&query(UsageBy::Groups), vec![usage], stored, vec!["n3".into()], |_| None);
     let rows: Vec<_> =
         usage.items.iter().map(|row| (row.name.as_str(), row.keys, row.memory_bytes, row.ttl_ms)).collect();
     let expected = [
@@ -121,7 +121,7 @@ fn groups_of_rare_keys_keep_their_shares_when_there_are_more_keys_than_rows() {
     for nodes in [1, 3, 100] {
         let usage = sum(sample.clone(), UsageBy::Groups, Duration::from_secs(60), rows_of_a_node(nodes));
         assert!(usage.rows.len() <= rows_of_a_node(nodes) + 1, "{} rows", usage.rows.len());
-        let usage = answer(&query(UsageBy::Groups), vec![usage], Vec::new(), Vec::new(), |_| None);
+        let usage = merge(&query(UsageBy::Groups), vec![usage], Vec::new(), Vec::new(), |_| None);
         assert!((usage.items.iter().map(|row| row.share).sum::<f64>() - 1.0).abs() < 1e-9, "{:?}", usage.items);
         for (name, share) in [("config", 0.1), ("cart:*", 0.2), ("user:*:avatar", 0.3), ("user:*:profile", 0.4)] {
             let row = usage.items.iter().find(|row| row.name == name).expect("a group");

@@ -122,15 +122,15 @@ fn table(lua: &Lua, settings: Rc<Cell<JsonSettings>>) -> Result<Table> {
     })?;
     set("encode_invalid_numbers", |lua, settings, args| {
         let mut now = settings.get();
-        let answer = invalid(lua, args, "encode_invalid_numbers", &mut now.encode_invalid)?;
+        let setting = invalid(lua, args, "encode_invalid_numbers", &mut now.encode_invalid)?;
         settings.set(now);
-        Ok(answer)
+        Ok(setting)
     })?;
     set("decode_invalid_numbers", |lua, settings, args| {
         let mut now = settings.get();
-        let answer = invalid(lua, args, "decode_invalid_numbers", &mut now.decode_invalid)?;
+        let setting = invalid(lua, args, "decode_invalid_numbers", &mut now.decode_invalid)?;
         settings.set(now);
-        Ok(answer)
+        Ok(setting)
     })?;
     table.raw_set("null", Value::NULL)?;
     table.raw_set("_NAME", "cjson")?;

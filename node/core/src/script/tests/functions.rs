@@ -313,8 +313,8 @@ fn what_was_agreed_on_and_is_not_heard_of_is_answered_in_the_end() {
     let node = &client.node;
     let proposal = node.scripts().take_proposals().pop().expect("it is proposed");
     node.agreed(proposal, dcache_protocol::Epoch(node.view().epoch().0 + 1));
-    assert!(!job.answer.is_settled(), "this node does not act on it yet");
+    assert!(!job.reply.is_settled(), "this node does not act on it yet");
     pass(Duration::from_secs(6));
     node.maintain(0, 1);
-    assert!(job.answer.is_settled());
+    assert!(job.reply.is_settled());
 }

@@ -25,9 +25,9 @@ fn job_of(cluster: &Cluster, words: &[&str]) -> Arc<Job> {
 fn run_here(cluster: &Cluster, job: &Arc<Job>) -> Option<String> {
     let mut machine = Machine::of_worker(&cluster.nodes[0], 0, OUTSIDE);
     let has_run = machine.run_here(job);
-    assert_eq!(has_run, job.answer.is_settled());
+    assert_eq!(has_run, job.reply.is_settled());
     has_run.then(|| match cluster.nodes[0].settled(job) {
-        crate::Settled::Answered(_, reply, _) => String::from_utf8_lossy(&reply).into_owned(),
+        crate::Settled::Replied(_, reply, _) => String::from_utf8_lossy(&reply).into_owned(),
         crate::Settled::Again(_) => panic!("it is answered"),
     })
 }
@@ -39,7 +39,7 @@ fn run_on_a_thread(cluster: &Cluster, job: &Arc<Job>) -> String {
     let mut machine = Machine::new(&cluster.nodes[0], 0, outside);
     while machine.run_next() {}
     match cluster.nodes[0].settled(job) {
-        crate::Settled::Answered(_, reply, _) => String::from_utf8_lossy(&reply).into_owned(),
+        crate::Settled::Replied(_, reply, _) => String::from_utf8_lossy(&reply).into_owned(),
         crate::Settled::Again(again) => run_on_a_thread(cluster, &again),
     }
 }
@@ -157,7 +157,7 @@ fn nothing_that_a_script_uses_expires_while_it_runs() {
     cluster.nodes[0].scripts().submit(&job, Arc::new(|| {}));
     let mut machine = Machine::new(&cluster.nodes[0], 0, Outside { pause: |_| (), log });
     while machine.run_next() {}
-    let crate::Settled::Answered(_, reply, _) = cluster.nodes[0].settled(&job) else { panic!("it is answered") };
+    let crate::Settled::Replied(_, reply, _) = cluster.nodes[0].settled(&job) else { panic!("it is answered") };
     assert_eq!(String::from_utf8_lossy(&reply), "*3\r\n$5\r\nfirst\r\n$1\r\nx\r\n$1\r\ny\r\n");
     client.say("PEXPIRE l 250");
     pass(Duration::from_secs(1));

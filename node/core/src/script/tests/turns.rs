@@ -92,7 +92,7 @@ fn a_script_without_keys_follows_its_pinned_database() {
                 let mut machine = machine(node);
                 while machine.run_next() {}
                 match node.settled(&job) {
-                    crate::Settled::Answered(status, ..) => status,
+                    crate::Settled::Replied(status, ..) => status,
                     crate::Settled::Again(_) => panic!("it has its slot"),
                 }
             }
@@ -197,7 +197,7 @@ fn clients_are_woken_whatever_their_script_s_thread_does_next() {
     drop(Ticket::new(&node.scripts, vec![7], node.now(), Arc::new(|| {})));
     let job = job_with(&[7]);
     job.set_wake(wake);
-    node.scripts().note_answered(0, job, node.now());
+    node.scripts().note_completed(0, job, node.now());
     assert_eq!(woken.load(Relaxed), 0, "told with others");
     node.maintain(1, 2);
     assert_eq!(woken.load(Relaxed), 1);
@@ -281,7 +281,7 @@ fn a_script_that_did_not_run_says_so_before_others_have_its_slot() {
     let settled = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&settled);
     let first = Arc::clone(&job);
-    let wake = Arc::new(move || _ = counter.fetch_add(usize::from(first.answer.is_settled()), Relaxed));
+    let wake = Arc::new(move || _ = counter.fetch_add(usize::from(first.reply.is_settled()), Relaxed));
     let _ticket = Ticket::new(&node.scripts, vec![slot.number()], node.now(), wake);
     cluster.publish(&moved(&fixture::metadata(2), slot, 1));
     let mut machine = machine(&node);

@@ -38,7 +38,7 @@ impl Session {
         out: &mut Vec<u8>,
     ) -> Ran {
         let figures = &node.memcached;
-        let answer: std::borrow::Cow<'_, str> = match (verb, rest) {
+        let reply: std::borrow::Cow<'_, str> = match (verb, rest) {
             (b"flush_all", [] | [_] | [_, _]) => {
                 return self.flush_all(node, view, rest.first(), begun, is_silent, out);
             }
@@ -110,7 +110,7 @@ impl Session {
             _ => "ERROR\r\n".into(),
         };
         if !is_silent {
-            out.extend_from_slice(answer.as_bytes());
+            out.extend_from_slice(reply.as_bytes());
         }
         Ran::Done
     }

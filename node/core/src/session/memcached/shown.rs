@@ -9,7 +9,7 @@ use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_protocol::resp::value::encode_request;
 
 /// A request that was answered here.
-pub(super) struct AnsweredRequest<'r> {
+pub(super) struct CompletedRequest<'r> {
     pub verb: &'r [u8],
     pub keys: &'r [&'r [u8]],
     pub data: Option<&'r [u8]>,
@@ -18,16 +18,16 @@ pub(super) struct AnsweredRequest<'r> {
 
 impl Session {
     #[cold]
-    pub(super) fn show(&self, node: &Node, answered: &AnsweredRequest<'_>) {
-        let (name, more): (&[u8], Option<&[u8]>) = match answered.verb {
-            b"get" | b"gets" | b"mg" if answered.keys.len() > 1 => (b"MGET", None),
+    pub(super) fn show(&self, node: &Node, completed: &CompletedRequest<'_>) {
+        let (name, more): (&[u8], Option<&[u8]>) = match completed.verb {
+            b"get" | b"gets" | b"mg" if completed.keys.len() > 1 => (b"MGET", None),
             b"get" | b"gets" | b"mg" | b"me" => (b"GET", None),
             b"delete" | b"md" => (b"DEL", None),
             b"incr" | b"decr" | b"ma" => (b"INCRBY", Some(b"")),
             b"touch" | b"gat" | b"gats" => (b"EXPIRE", Some(b"")),
-            _ => (b"SET", Some(answered.data.unwrap_or_default())),
+            _ => (b"SET", Some(completed.data.unwrap_or_default())),
         };
-        let keys = if name == b"MGET" { answered.keys } else { &answered.keys[..answered.keys.len().min(1)] };
+        let keys = if name == b"MGET" { completed.keys } else { &completed.keys[..completed.keys.len().min(1)] };
         let words: Vec<&[u8]> = std::iter::once(name).chain(keys.iter().copied()).chain(more).collect();
         let (mut request, mut parser) = (Vec::new(), Parser::new(Limits::default()));
         encode_request(&words, &mut request);
@@ -35,9 +35,9 @@ impl Session {
         let args = parser.args(&request);
         let Some(command) = find(args) else { return };
         if node.tracer.is_on() {
-            node.trace(&self.client, command, args, answered.stages);
+            node.trace(&self.client, command, args, completed.stages);
         }
-        node.note_slow(&self.client, command, args, answered.stages);
+        node.note_slow(&self.client, command, args, completed.stages);
     }
 
     /// Counts what was answered if it is an error.

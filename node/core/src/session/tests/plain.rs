@@ -35,19 +35,19 @@ fn a_row_of_requests_is_answered_and_counted_as_each_of_them_alone() {
         &["GET", "l"],
     ];
     let requests: Vec<Vec<u8>> = rows.iter().map(|words| request(words)).collect();
-    let answers = |pieces: &[Vec<u8>]| {
+    let replies = |pieces: &[Vec<u8>]| {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let replies: Vec<u8> = pieces.iter().flat_map(|piece| client.send(piece)).collect();
         (String::from_utf8_lossy(&replies).into_owned(), client.node.stats().totals())
     };
-    let alone = answers(&requests);
+    let alone = replies(&requests);
     assert!(
         alone.0.starts_with("+OK\r\n+OK\r\n$1\r\n1\r\n$1\r\n2\r\n$-1\r\n:1\r\n$1\r\n1\r\n-WRONGTYPE"),
         "{}",
         alone.0
     );
-    assert_eq!(answers(&[requests.concat()]), alone);
+    assert_eq!(replies(&[requests.concat()]), alone);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// What lines are answered once the session has waited as long as it does, `|` for the ends of lines.
-fn answers(node: &Node, session: &mut Session, lines: &str) -> String {
+fn replies(node: &Node, session: &mut Session, lines: &str) -> String {
     let (input, mut out, mut consumed) = (lines.replace('|', "\r\n"), Vec::new(), 0);
     loop {
         let advance = session.advance(node, &input.as_bytes()[consumed..], &mut out);
@@ -30,11 +30,11 @@ fn exec_ends_its_transaction_whatever_it_is_answered() {
         let mut session =
             Session::new(&node, listener_kind, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
         pass(Duration::from_secs(1000));
-        let refused = answers(&node, &mut session, &format!("MULTI|SET {key} 1|EXEC|"));
+        let refused = replies(&node, &mut session, &format!("MULTI|SET {key} 1|EXEC|"));
         assert!(refused.starts_with("+OK|+QUEUED|-CLUSTERDOWN "), "{refused}");
-        assert_eq!(answers(&node, &mut session, "PING|EXEC|"), "+PONG|-ERR EXEC without MULTI|");
+        assert_eq!(replies(&node, &mut session, "PING|EXEC|"), "+PONG|-ERR EXEC without MULTI|");
         fixture::lease(&node);
-        assert_eq!(answers(&node, &mut session, &format!("EXISTS {key}|")), ":0|", "what was refused never runs");
+        assert_eq!(replies(&node, &mut session, &format!("EXISTS {key}|")), ":0|", "what was refused never runs");
     }
 }
 
@@ -45,7 +45,7 @@ fn replies_that_nobody_wants_are_not_sent_for_refusals_either() {
     let mut session =
         Session::new(&node, ListenerKind::Gateway, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
     pass(Duration::from_secs(1000));
-    assert_eq!(answers(&node, &mut session, &format!("CLIENT REPLY SKIP|SET {key} 1|PING|")), "+PONG|");
+    assert_eq!(replies(&node, &mut session, &format!("CLIENT REPLY SKIP|SET {key} 1|PING|")), "+PONG|");
 }
 
 #[test]
@@ -76,5 +76,5 @@ fn a_transaction_that_has_only_read_begins_anew_when_it_cannot_write() {
     fixture::lease(&node);
     node.tick_replicas(0, 1);
     let rest = &input[advance.consumed..];
-    assert_eq!(answers(&node, &mut session, &rest.replace("\r\n", "|")), "*2|$-1|+OK|");
+    assert_eq!(replies(&node, &mut session, &rest.replace("\r\n", "|")), "*2|$-1|+OK|");
 }

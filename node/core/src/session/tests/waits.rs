@@ -40,7 +40,7 @@ fn a_reply_that_waits_for_copies_is_timed_when_it_may_go() {
     pass(ms(400));
     assert!(!held.settle(node.replication()));
     held.give_up();
-    node.answered(held.take_requests());
+    node.on_requests_completed(held.take_requests());
     assert_eq!(waited(&node, "set"), (2, ms(800)));
     assert_eq!(waited(&node, "ping"), (1, ms(0)));
     let [found] = &slow(&node, StoodOut::Waited)[..] else { panic!("two that were timed together are one") };

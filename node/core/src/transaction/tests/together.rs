@@ -20,7 +20,7 @@ fn requests_without_keys_take_no_transaction_apart() {
         let key = key_of(owner, 3, 0);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let mut other = cluster.client(2, ListenerKind::Gateway);
-        for (request, answer) in [
+        for (request, expected) in [
             ("PING", "+PONG"),
             ("ECHO x", "$1|x"),
             ("SELECT 0", "+OK"),
@@ -38,7 +38,7 @@ fn requests_without_keys_take_no_transaction_apart() {
             client.say("FLUSHALL");
             assert_eq!(client.request(&format!("WATCH {key}")), "+OK|");
             let reply = exec(&mut client, &[&format!("SET {key} 1"), request, &format!("INCR {key}")]);
-            assert_eq!(reply, format!("*3|+OK|{answer}|:2|"), "{request} at node {owner}");
+            assert_eq!(reply, format!("*3|+OK|{expected}|:2|"), "{request} at node {owner}");
             client.say(&format!("WATCH {key}"));
             other.say(&format!("SET {key} 5"));
             assert_eq!(exec(&mut client, &[request, &format!("INCR {key}")]), "*-1|", "{request}: it has changed");

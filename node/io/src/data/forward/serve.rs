@@ -30,12 +30,12 @@ const PREFETCHED_MAX: usize = 32;
 /// Serves one link of another node until it ends.
 pub async fn serve(mut wire: Wire, worker: Rc<Worker>) {
     let peer = wire.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
-    if let Err(error) = answer_requests(&mut wire, &worker).await {
+    if let Err(error) = serve_requests(&mut wire, &worker).await {
         tracing::debug!(peer, "data link from a peer: {error}");
     }
 }
 
-async fn answer_requests(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()> {
+async fn serve_requests(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()> {
     crate::sys::sockets::tune_link(wire.stream(), worker.shared.failure_timeout())?;
     let peer = wire.node();
     let mut input = Frames::default();
@@ -181,7 +181,7 @@ impl Responder<'_> {
     /// Has the reply of a script thread go out, or be held. Answers the job that is still waited for.
     fn settle_job(&mut self, id: u64, job: Arc<Job>) -> Option<Arc<Job>> {
         let core = &self.worker.shared.core;
-        if !job.answer.is_settled() {
+        if !job.reply.is_settled() {
             return Some(job);
         }
         match core.settled(&job) {
@@ -189,17 +189,17 @@ impl Responder<'_> {
                 core.scripts().submit(&again, self.wake.clone());
                 return Some(again);
             }
-            Settled::Answered(status, bytes, holds) if holds.is_empty() => {
+            Settled::Replied(status, bytes, holds) if holds.is_empty() => {
                 let mark = open_data_reply(id, &mut self.replies);
                 self.replies.extend_from_slice(&bytes);
                 match status {
-                    DataStatus::Answered => {
+                    DataStatus::Replied => {
                         close_reply(core.report_threshold(), mark, core.stages_of(&job), &mut self.replies)
                     }
                     DataStatus::NotOwner => close_data_reply(mark, status, &mut self.replies),
                 }
             }
-            Settled::Answered(_, bytes, holds) => self.hold(id, bytes, holds, core.stages_of(&job)),
+            Settled::Replied(_, bytes, holds) => self.hold(id, bytes, holds, core.stages_of(&job)),
         }
         None
     }
@@ -247,7 +247,7 @@ impl RequestTimer {
 fn close_reply(report_threshold: Duration, mark: usize, stages: Stages, replies: &mut Vec<u8>) {
     match stages.total() >= report_threshold {
         true => close_timed_reply(mark, stages.served_times(), replies),
-        false => close_data_reply(mark, DataStatus::Answered, replies),
+        false => close_data_reply(mark, DataStatus::Replied, replies),
     }
 }
 

@@ -19,7 +19,7 @@
 use crate::cluster::Cluster;
 use crate::cluster::certificates::not_encrypted;
 use crate::cluster::operations::upgrade::plan_id;
-use crate::cluster::rpc::{Answer, Call};
+use crate::cluster::rpc::{Call, Response};
 use dcache_cluster::metadata::authority::{Authority, AuthorityChange, Renewal};
 use dcache_cluster::metadata::{Command, Metadata, OperationStep};
 use dcache_node_io::net::tls::authority::{ClusterKey, fingerprint, make_root};
@@ -172,11 +172,11 @@ async fn hand_over_key(
 
 async fn hand_over_to(cluster: &Cluster, node: NodeId, key: &ClusterKey, id: NodeId) -> bool {
     let timeout = cluster.shared.failure_timeout().request();
-    let Ok(Answer::Receiver { public }) = cluster.call(node, &Call::Receiver, timeout).await else {
+    let Ok(Response::Receiver { public }) = cluster.call(node, &Call::Receiver, timeout).await else {
         return false;
     };
     let Ok(sealed) = seal_for(&public, key, id) else { return false };
-    matches!(cluster.call(node, &Call::TakeKey { sealed }, timeout).await, Ok(Answer::HoldsKey))
+    matches!(cluster.call(node, &Call::TakeKey { sealed }, timeout).await, Ok(Response::HoldsKey))
 }
 
 /// What keeps a node from taking encrypted links only.

@@ -3,7 +3,7 @@
 
 use crate::cluster::Cluster;
 use crate::cluster::operations::conflict;
-use crate::cluster::rpc::{Answer, Call};
+use crate::cluster::rpc::{Call, Response};
 use dcache_cluster::metadata::{Metadata, Start};
 use dcache_node_io::sys::process;
 use dcache_protocol::control::{ApiError, ErrorCode};
@@ -98,7 +98,7 @@ impl Cluster {
                 .call(node.id, &Call::TryFolder { dir: dir.into() }, self.shared.failure_timeout().disk_request())
                 .await
             {
-                Ok(Answer::Failed(error)) => Err(error),
+                Ok(Response::Failed(error)) => Err(error),
                 Ok(_) => Ok(()),
                 Err(error) => Err(error.to_api()),
             },

@@ -1,6 +1,6 @@
 //! The logs of all nodes, for whoever has no login on their machines: the newest lines, and what the logs take.
 
-use crate::cluster::rpc::{Answer, Call};
+use crate::cluster::rpc::{Call, Response};
 use crate::cluster::{Cluster, internal};
 use dcache_node_io::telemetry::filter;
 use dcache_protocol::control::ApiError;
@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Changes what this node's log takes, if asked to, and tells it.
-pub(crate) fn change_filter(change: Option<LogFilterChange>) -> Answer {
+pub(crate) fn change_filter(change: Option<LogFilterChange>) -> Response {
     if let Some(change) = change {
         let lasts = Duration::from_millis(change.for_ms);
         if let Err(why) = filter::change(change.filter.as_deref(), lasts) {
-            return Answer::Failed(internal(why));
+            return Response::Failed(internal(why));
         }
         let LogFilter { filter, .. } = filter::in_force();
         match change.filter {
@@ -22,14 +22,14 @@ pub(crate) fn change_filter(change: Option<LogFilterChange>) -> Answer {
             None => tracing::info!(filter, "the log is as it was at the start again"),
         }
     }
-    Answer::LogFilter(filter::in_force())
+    Response::LogFilter(filter::in_force())
 }
 
 impl Cluster {
     /// `GET /v1/log`.
     pub async fn log_lines(self: &Arc<Cluster>, node: Option<&str>, query: LogQuery) -> Result<LogLines, ApiError> {
-        let extract = |answer| match answer {
-            Answer::Log(lines) => Some(lines),
+        let extract = |response| match response {
+            Response::Log(lines) => Some(lines),
             _ => None,
         };
         let (nodes, missing) = self.query_named(node, Call::Log(query), extract).await?;
@@ -49,8 +49,8 @@ impl Cluster {
         node: Option<&str>,
         change: Option<LogFilterChange>,
     ) -> Result<LogFilters, ApiError> {
-        let extract = |answer| match answer {
-            Answer::LogFilter(filter) => Some(filter),
+        let extract = |response| match response {
+            Response::LogFilter(filter) => Some(filter),
             _ => None,
         };
         let (nodes, missing) = self.query_named(node, Call::LogFilter { change }, extract).await?;

@@ -2,7 +2,7 @@
 //! what came of it is in the node's log.
 
 use crate::cluster::Cluster;
-use crate::cluster::rpc::{Answer, Call};
+use crate::cluster::rpc::{Call, Response};
 use dcache_protocol::control::{ApiError, Reload, Reloads};
 use dcache_protocol::sort::ColdSort;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ impl Cluster {
 
     /// `POST /v1/reload`, to one node or to all.
     pub async fn reload(self: &Arc<Cluster>, node: Option<&str>) -> Result<Reloads, ApiError> {
-        let extract = |answer| match answer {
-            Answer::Reloading { has_files } => Some(has_files),
+        let extract = |response| match response {
+            Response::Reloading { has_files } => Some(has_files),
             _ => None,
         };
         let (nodes, missing) = self.query_named(node, Call::Reload, extract).await?;

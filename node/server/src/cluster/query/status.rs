@@ -3,7 +3,7 @@
 
 use crate::cluster::Cluster;
 use crate::cluster::operations::{secure, upgrade};
-use crate::cluster::rpc::{Answer, Call, PartitionColumns};
+use crate::cluster::rpc::{Call, PartitionColumns, Response};
 use dcache_cluster::health::closer::{self, Evidence};
 use dcache_cluster::health::{self, ReplicaHealth, Sight};
 use dcache_cluster::metadata::Metadata;
@@ -108,7 +108,7 @@ impl Cluster {
             links: link_status(metadata.links(), &nodes),
             slots_unserved,
             nodes,
-            answered_by: self.me.read().name.clone(),
+            reported_by: self.me.read().name.clone(),
             at_unix_ms: process::unix_ms(),
             collected_in_ms: begun.elapsed().as_millis() as u64,
         }
@@ -128,7 +128,7 @@ impl Cluster {
         }
         match self.call(node.id, &Call::Report, self.status_timeout(node)).await {
             // Whoever took over that address meanwhile is not the node that was asked for.
-            Ok(Answer::Report(report)) if report.id == node.id => Ok(*report),
+            Ok(Response::Report(report)) if report.id == node.id => Ok(*report),
             Ok(_) => Err("another node answers at its address".into()),
             Err(error) => Err(error.to_string()),
         }
@@ -143,7 +143,7 @@ impl Cluster {
                 return Some(self.own_partitions());
             }
             match self.call(node.id, &Call::Partitions, self.status_timeout(node)).await {
-                Ok(Answer::Partitions(columns)) => Some(columns),
+                Ok(Response::Partitions(columns)) => Some(columns),
                 // Shown as not served.
                 _ => None,
             }

@@ -2,7 +2,7 @@
 //! together (`dcache_core::monitoring::usage`).
 
 use crate::cluster::Cluster;
-use crate::cluster::rpc::{Answer, Call};
+use crate::cluster::rpc::{Call, Response};
 use dcache_core::monitoring::usage::advice::{self, ClusterSetup};
 use dcache_core::monitoring::usage::{self, Question, errors, groups, keys, misses};
 use dcache_protocol::advice::Advice;
@@ -24,29 +24,33 @@ use std::time::Duration;
 const DEADLINE_WHEN_DOWN: Duration = Duration::from_millis(250);
 
 /// Answers by node, and the names of those that gave none.
-pub(crate) type NodeAnswers<T> = (Vec<(String, T)>, Vec<String>);
+pub(crate) type NodeResponses<T> = (Vec<(String, T)>, Vec<String>);
 
-fn unnamed<T>(answers: Vec<(String, T)>) -> Vec<T> {
-    answers.into_iter().map(|(_, answer)| answer).collect()
+fn unnamed<T>(responses: Vec<(String, T)>) -> Vec<T> {
+    responses.into_iter().map(|(_, response)| response).collect()
 }
 
 impl Cluster {
     /// Answers another node's question about keys, or this one's own. Looking at entries takes time that nobody else is to wait for.
-    pub(crate) async fn answer_usage(&self, call: Call) -> Answer {
+    pub(crate) async fn handle_usage_call(&self, call: Call) -> Response {
         let core = self.shared.core.clone();
         let looking = tokio::task::spawn_blocking(move || match call {
-            Call::Usage { by } => Answer::Usage(core.sampled_usage(by)),
-            Call::LargestKeys { count } => Answer::LargestKeys(core.largest_keys(count.min(ROWS_MAX))),
-            Call::SlowLog { which, count } => Answer::SlowLog(core.slow_requests(which, count.min(ROWS_MAX))),
-            Call::Misses => Answer::Misses(core.misses()),
-            Call::Errors => Answer::Errors(core.client_errors()),
-            Call::Trace { id, filter } => Answer::Traced(core.traced(id, filter)),
-            _ => Answer::SampledKeys(core.sampled_keys()),
+            Call::Usage { by } => Response::Usage(core.sampled_usage(by)),
+            Call::LargestKeys { count } => Response::LargestKeys(core.largest_keys(count.min(ROWS_MAX))),
+            Call::SlowLog { which, count } => Response::SlowLog(core.slow_requests(which, count.min(ROWS_MAX))),
+            Call::Misses => Response::Misses(core.misses()),
+            Call::Errors => Response::Errors(core.client_errors()),
+            Call::Trace { id, filter } => Response::Traced(core.traced(id, filter)),
+            _ => Response::SampledKeys(core.sampled_keys()),
         });
-        looking.await.unwrap_or_else(|error| Answer::Failed(crate::cluster::internal(error.to_string())))
+        looking.await.unwrap_or_else(|error| Response::Failed(crate::cluster::internal(error.to_string())))
     }
 
-    async fn query_all<T>(self: &Arc<Cluster>, call: Call, extract: impl Fn(Answer) -> Option<T>) -> NodeAnswers<T> {
+    async fn query_all<T>(
+        self: &Arc<Cluster>,
+        call: Call,
+        extract: impl Fn(Response) -> Option<T>,
+    ) -> NodeResponses<T> {
         self.query_nodes(|_| true, call, extract).await
     }
 
@@ -55,8 +59,8 @@ impl Cluster {
         self: &Arc<Cluster>,
         node: Option<&str>,
         call: Call,
-        extract: impl Fn(Answer) -> Option<T>,
-    ) -> Result<NodeAnswers<T>, ApiError> {
+        extract: impl Fn(Response) -> Option<T>,
+    ) -> Result<NodeResponses<T>, ApiError> {
         let metadata = self.metadata();
         let is_requested = |record: &NodeRecord| node.is_none_or(|name| record.name == name);
         if let (Some(name), false) = (node, metadata.nodes.values().any(is_requested)) {
@@ -74,25 +78,25 @@ impl Cluster {
         self: &Arc<Cluster>,
         is_requested: impl Fn(&NodeRecord) -> bool,
         call: Call,
-        extract: impl Fn(Answer) -> Option<T>,
-    ) -> NodeAnswers<T> {
+        extract: impl Fn(Response) -> Option<T>,
+    ) -> NodeResponses<T> {
         let metadata = self.metadata();
         let nodes = metadata.nodes.values().filter(|node| is_requested(node));
         let calls = nodes.map(|node| async { (node.name.clone(), self.query_one(node, &call).await) });
-        let (mut answers, mut missing) = (Vec::new(), Vec::new());
-        for (name, answer) in join_all(calls).await {
-            match answer.and_then(&extract) {
-                Some(answer) => answers.push((name, answer)),
+        let (mut responses, mut missing) = (Vec::new(), Vec::new());
+        for (name, response) in join_all(calls).await {
+            match response.and_then(&extract) {
+                Some(response) => responses.push((name, response)),
                 None => missing.push(name),
             }
         }
         missing.cold_sort();
-        (answers, missing)
+        (responses, missing)
     }
 
-    async fn query_one(self: &Arc<Cluster>, node: &NodeRecord, call: &Call) -> Option<Answer> {
+    async fn query_one(self: &Arc<Cluster>, node: &NodeRecord, call: &Call) -> Option<Response> {
         if node.id == self.shared.id {
-            return Some(self.answer(call.clone()).await);
+            return Some(self.handle_call(call.clone()).await);
         }
         if node.level < USAGE {
             return None;
@@ -104,8 +108,8 @@ impl Cluster {
 
     /// `GET /v1/keys/hot`, `/v1/keys/groups`, `/v1/clients/traffic`.
     pub async fn usage(self: &Arc<Cluster>, question: Question) -> Usage {
-        let usage = self.query_all(Call::Usage { by: question.by }, |answer| match answer {
-            Answer::Usage(usage) => Some(usage),
+        let usage = self.query_all(Call::Usage { by: question.by }, |response| match response {
+            Response::Usage(usage) => Some(usage),
             _ => None,
         });
         let stored = async {
@@ -128,11 +132,11 @@ impl Cluster {
             self.hide(usage.iter_mut().flat_map(|(_, usage)| &mut usage.rows).map(|row| &mut row.name));
             self.hide(stored.iter_mut().flat_map(|(_, stored)| &mut stored.keys).map(|key| &mut key.name));
         }
-        let mut answer = usage::answer(&question, unnamed(usage), unnamed(stored), missing, serving);
+        let mut response = usage::merge(&question, unnamed(usage), unnamed(stored), missing, serving);
         if question.by == UsageBy::Keys {
-            self.hide(answer.items.iter_mut().map(|row| &mut row.name));
+            self.hide(response.items.iter_mut().map(|row| &mut row.name));
         }
-        answer
+        response
     }
 
     /// Leaves of keys' names what the setting `key-names` lets operators see.
@@ -142,9 +146,9 @@ impl Cluster {
         }
     }
 
-    async fn counted_misses(self: &Arc<Cluster>) -> NodeAnswers<NodeMisses> {
-        let extract = |answer| match answer {
-            Answer::Misses(misses) => Some(misses),
+    async fn counted_misses(self: &Arc<Cluster>) -> NodeResponses<NodeMisses> {
+        let extract = |response| match response {
+            Response::Misses(misses) => Some(misses),
             _ => None,
         };
         self.query_all(Call::Misses, extract).await
@@ -153,23 +157,23 @@ impl Cluster {
     /// `GET /v1/misses`.
     pub async fn misses(self: &Arc<Cluster>) -> Misses {
         let (nodes, missing) = self.counted_misses().await;
-        misses::answer(unnamed(nodes), missing)
+        misses::merge(unnamed(nodes), missing)
     }
 
     /// `GET /v1/errors`.
     pub async fn client_errors(self: &Arc<Cluster>, most: usize) -> ClientErrors {
-        let extract = |answer| match answer {
-            Answer::Errors(errors) => Some(errors),
+        let extract = |response| match response {
+            Response::Errors(errors) => Some(errors),
             _ => None,
         };
         let (nodes, missing) = self.query_all(Call::Errors, extract).await;
-        errors::answer(unnamed(nodes), missing, most)
+        errors::merge(unnamed(nodes), missing, most)
     }
 
     /// `GET /v1/trace`.
     pub async fn traced(self: &Arc<Cluster>, id: u64, filter: TraceFilter) -> TracedRequests {
-        let extract = |answer| match answer {
-            Answer::Traced(requests) => Some(requests),
+        let extract = |response| match response {
+            Response::Traced(requests) => Some(requests),
             _ => None,
         };
         let (nodes, missing) = self.query_all(Call::Trace { id, filter }, extract).await;
@@ -192,9 +196,9 @@ impl Cluster {
         advice::advise(unnamed(nodes), missing, setting)
     }
 
-    async fn sampled_keys(self: &Arc<Cluster>) -> NodeAnswers<SampledKeys> {
-        let extract = |answer| match answer {
-            Answer::SampledKeys(keys) => Some(keys),
+    async fn sampled_keys(self: &Arc<Cluster>) -> NodeResponses<SampledKeys> {
+        let extract = |response| match response {
+            Response::SampledKeys(keys) => Some(keys),
             _ => None,
         };
         self.query_all(Call::SampledKeys, extract).await
@@ -208,8 +212,8 @@ impl Cluster {
 
     /// `GET /v1/slowlog`.
     pub async fn slow_requests(self: &Arc<Cluster>, which: StoodOut, count: usize) -> SlowRequests {
-        let extract = |answer| match answer {
-            Answer::SlowLog(requests) => Some(requests),
+        let extract = |response| match response {
+            Response::SlowLog(requests) => Some(requests),
             _ => None,
         };
         let (nodes, missing) = self.query_all(Call::SlowLog { which, count }, extract).await;
@@ -224,8 +228,8 @@ impl Cluster {
 
     /// `GET /v1/keys/largest`.
     pub async fn largest_keys(self: &Arc<Cluster>, count: usize, namespace: Option<&str>) -> LargestKeys {
-        let extract = |answer| match answer {
-            Answer::LargestKeys(keys) => Some(keys),
+        let extract = |response| match response {
+            Response::LargestKeys(keys) => Some(keys),
             _ => None,
         };
         // Those of one namespace are among more of all.
