@@ -291,7 +291,7 @@ impl App {
                 || node.zone.to_lowercase().contains(&filter)
         };
         let mut nodes: Vec<&NodeStatus> = status.nodes.iter().filter(fits).collect();
-        let figure = |node: &NodeStatus| {
+        let metric = |node: &NodeStatus| {
             let sample = self.nodes.get(&node.name).and_then(SampleRing::latest);
             match self.sort {
                 Sort::Name => None,
@@ -303,7 +303,7 @@ impl App {
         };
         // Highest first; nodes without the figure last; ties by name.
         nodes.sort_by(|a, b| {
-            let (x, y) = (figure(a).unwrap_or(f64::MIN), figure(b).unwrap_or(f64::MIN));
+            let (x, y) = (metric(a).unwrap_or(f64::MIN), metric(b).unwrap_or(f64::MIN));
             y.total_cmp(&x).then_with(|| a.name.cmp(&b.name))
         });
         if self.reverse {

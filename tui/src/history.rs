@@ -106,9 +106,9 @@ impl SampleRing {
     }
 
     /// The last `count` values of one figure, oldest first; gaps are none.
-    pub fn last(&self, count: usize, figure: impl Fn(&Sample) -> Option<f64>) -> Vec<Option<f64>> {
+    pub fn last(&self, count: usize, metric: impl Fn(&Sample) -> Option<f64>) -> Vec<Option<f64>> {
         let skip = self.samples.len().saturating_sub(count);
-        self.samples.iter().skip(skip).map(|sample| sample.as_ref().and_then(&figure)).collect()
+        self.samples.iter().skip(skip).map(|sample| sample.as_ref().and_then(&metric)).collect()
     }
 }
 

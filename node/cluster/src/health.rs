@@ -226,7 +226,7 @@ fn list(ranges: &[SlotRange]) -> String {
 pub(crate) mod tests {
     use super::*;
     use dcache_protocol::Share;
-    use dcache_protocol::control::{NamespaceFigures, NodeReport};
+    use dcache_protocol::control::{NamespaceStats, NodeReport};
     use dcache_protocol::{Addresses, NodeId, NodeState, Slot};
 
     pub(crate) fn node(name: &str, state: NodeState, reachable: bool, slots: u16) -> NodeStatus {
@@ -301,13 +301,13 @@ pub(crate) mod tests {
     #[test]
     fn a_node_that_refuses_writes_is_told_as_long_as_it_is_full() {
         let found = |of_node: u64, of_namespace: u64, memory_max_bytes, refused| {
-            let namespace = NamespaceFigures {
+            let namespace = NamespaceStats {
                 name: "a".into(),
                 eviction: Eviction::None,
                 memory_used_bytes: of_namespace,
                 memory_max_bytes,
                 refused,
-                ..NamespaceFigures::default()
+                ..NamespaceStats::default()
             };
             let report = NodeReport {
                 memory_used_bytes: of_node,

@@ -406,7 +406,7 @@ mod tests {
             let first = |p| ring.candidates(PartitionId(p), partitions).next();
             (0..partitions).map(|p| Assignment { primary: first(p), backups: Vec::new() }).collect()
         };
-        let figures = |today: &[Assignment], next: &[Assignment]| {
+        let stats = |today: &[Assignment], next: &[Assignment]| {
             let load =
                 f64::from(counts(next).into_values().max().expect("nodes")) * after as f64 / f64::from(partitions);
             let share = f64::from(partitions) / before.max(after) as f64;
@@ -414,8 +414,8 @@ mod tests {
             (format!("{load:.3}"), format!("{moved:>5.2}  {:>6}", ranges(next)))
         };
         let placed = place(partitions, &equal(before), &[]);
-        let ring = figures(&bare(before), &bare(after));
-        let this = figures(&placed, &place(partitions, &equal(after), &placed));
+        let ring = stats(&bare(before), &bare(after));
+        let this = stats(&placed, &place(partitions, &equal(after), &placed));
         let change = format!("{before} to {after}");
         format!("{partitions:>10}  {change:<10}  {:>10}  {}   {:>12}  {}", ring.0, ring.1, this.0, this.1)
     }

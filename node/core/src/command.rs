@@ -84,7 +84,7 @@ pub enum Gateway {
     /// At both doors: the node asked does it, and other nodes are told before it is answered.
     Broadcast,
     /// At the gateway every node answers for itself, and the figures are added up. One that does not answer is left out.
-    Figures,
+    Stats,
     /// Runs on a thread for scripts of the node that has all keys; of the node asked, when it names none.
     Script,
     /// At both doors: the node asked has the cluster agree on it.

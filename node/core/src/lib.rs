@@ -45,7 +45,7 @@ pub use monitoring::audited::Audited;
 pub use monitoring::held::HeldRequest;
 pub use monitoring::spans::RequestSpan;
 pub use monitoring::stages::Stages;
-pub use node::{Config, Node, PartitionFigures};
+pub use node::{Config, Node, PartitionStats};
 pub use part::{ForwardError, Part};
 pub use session::{Advance, Session, Step};
 pub use time::Clock;

@@ -31,7 +31,7 @@ pub(crate) mod stats;
 
 use crate::command::{self, Categories, Command, Find, Flags, Gateway, KeySpec, Run};
 use crate::handlers::Context;
-use crate::monitoring::memcached::{Deed, MemcachedCounter, MemcachedFigures};
+use crate::monitoring::memcached::{Deed, MemcachedCounter, MemcachedStats};
 use dcache_engine::{Guard, NamespaceId, ValueRef};
 use dcache_keyspace::events::EventClass;
 use dcache_keyspace::number::parse_integer;
@@ -189,7 +189,7 @@ fn run(context: &mut Context<'_>) -> Result<(), WireError> {
 /// One request about one key.
 struct Item<'a> {
     context: dcache_keyspace::Context<'a>,
-    figures: &'a MemcachedFigures,
+    stats: &'a MemcachedStats,
     key: &'a [u8],
     namespace: NamespaceId,
 }
@@ -216,11 +216,11 @@ struct FoundItem<'a> {
 
 impl<'a> Item<'a> {
     fn new(context: &'a mut Context<'_>) -> Item<'a> {
-        let figures = &context.node.memcached;
+        let stats = &context.node.memcached;
         let context = context.keys();
         let key = context.arg(1);
         let namespace = context.namespace_of(key);
-        Item { context, figures, key, namespace }
+        Item { context, stats, key, namespace }
     }
 
     fn word(&self, index: usize) -> &'a [u8] {
@@ -289,11 +289,11 @@ impl<'a> Item<'a> {
     }
 
     fn count(&self, what: MemcachedCounter) {
-        self.figures.count(what);
+        self.stats.count(what);
     }
 
     fn detail(&self, deed: Deed) {
-        self.figures.detail(self.key, deed);
+        self.stats.detail(self.key, deed);
     }
 
     /// Whether there is an entry, of whatever type. Counts as nothing.

@@ -2,20 +2,20 @@
 
 mod clocks;
 mod delayed_flush;
-mod figures;
 mod observe;
 pub(crate) mod pause;
 mod policies;
 mod rest;
 pub(crate) mod settings;
 pub(crate) mod slow;
+mod stats;
 #[cfg(test)]
 mod tests;
 mod upkeep;
 mod usage;
 mod users;
 
-pub use figures::PartitionFigures;
+pub use stats::PartitionStats;
 
 use crate::access::acl_log::AclLog;
 use crate::clients::{self, Clients};
@@ -23,7 +23,7 @@ use crate::command::Command;
 use crate::invalidation::MarksStanding;
 use crate::monitoring::audited::AuditListener;
 use crate::monitoring::history::{History, InfoBase};
-use crate::monitoring::memcached::MemcachedFigures;
+use crate::monitoring::memcached::MemcachedStats;
 use crate::monitoring::slow::SlowLogs;
 use crate::monitoring::spans::SpanListener;
 use crate::monitoring::stats::Stats;
@@ -103,7 +103,7 @@ pub struct Node {
     news: TopologyNews,
     pub(crate) scripts: Arc<script::Scripts>,
     pub(crate) interests: Interests,
-    pub(crate) memcached: MemcachedFigures,
+    pub(crate) memcached: MemcachedStats,
     pub(crate) delayed_flush: DelayedFlush,
     pub(crate) blocking: Arc<blocking::Waiters>,
     pub(crate) pause: Mutex<Option<Pause>>,
@@ -200,7 +200,7 @@ impl Node {
             news: TopologyNews::default(),
             scripts: Arc::new(script::Scripts::new(threads, config.workers.div_ceil(2))),
             interests: Interests::default(),
-            memcached: MemcachedFigures::default(),
+            memcached: MemcachedStats::default(),
             delayed_flush: DelayedFlush::default(),
             blocking: Arc::default(),
             pause: Mutex::default(),

@@ -84,7 +84,7 @@ pub(crate) enum ReplyPolicy {
     /// The same, and the reply is how many there are.
     NamesCounted,
     /// Texts of `INFO`, which become one.
-    Figures,
+    Stats,
     /// Arrays of names, each with a number, in the same order everywhere; the numbers are added.
     Counts,
 }

@@ -24,7 +24,6 @@
 mod apply;
 mod comparing;
 pub mod effect;
-mod figures;
 mod freshness;
 pub(crate) mod guard;
 pub mod hold;
@@ -36,6 +35,7 @@ mod reviving;
 pub mod saving;
 mod staging;
 mod stale;
+mod stats;
 mod steps;
 #[cfg(test)]
 mod tests;
@@ -160,7 +160,7 @@ pub struct Replication {
     freshness: ReplicaFreshness,
     taken_over: AtomicU64,
     discarded: AtomicU64,
-    syncs: figures::Syncs,
+    syncs: stats::Syncs,
     log_bounds: LogBounds,
     /// Bytes of all partitions' logs, as of the last step of each.
     log_bytes: AtomicU64,
@@ -430,7 +430,7 @@ impl Replication {
             freshness: ReplicaFreshness::default(),
             taken_over: AtomicU64::new(0),
             discarded: AtomicU64::new(0),
-            syncs: figures::Syncs::default(),
+            syncs: stats::Syncs::default(),
             log_bounds: LogBounds::new(memory_bytes),
             log_bytes: AtomicU64::new(0),
         }
@@ -534,7 +534,7 @@ impl Replication {
             let mut state = partition.state.lock();
             let PartitionState { replica: Some(replica), waiters, outputs, marks, .. } = &mut *state else { continue };
             replica.flush(now, outputs);
-            figures::mark(marks, now, replica);
+            stats::mark(marks, now, replica);
             self.hand_out(number, outputs, |_| unreachable!("a flush only sends"));
             // With no other copy in sync all of it is committed now.
             partition.committed.store(replica.commit(), Release);

@@ -152,7 +152,7 @@ fn evict(policy: Policy, entries: u64) -> Histogram {
             set(&engine, n, &VALUE, n >> 12);
         }
     });
-    assert!(engine.figures()[0].evictions > 0);
+    assert!(engine.stats()[0].evictions > 0);
     seen
 }
 

@@ -207,14 +207,14 @@ impl Budget {
     }
 
     /// Fills in the refusals, and namespaces of which nothing but refusals is known.
-    pub fn add_refused(&self, figures: &mut Vec<NamespaceCounters>) {
+    pub fn add_refused(&self, stats: &mut Vec<NamespaceCounters>) {
         for (id, namespace) in self.namespaces.iter().enumerate() {
             let refused = namespace.refused.load(Relaxed);
-            if refused > 0 && figures.len() <= id {
-                figures.resize(id + 1, NamespaceCounters::default());
+            if refused > 0 && stats.len() <= id {
+                stats.resize(id + 1, NamespaceCounters::default());
             }
-            if let Some(figures) = figures.get_mut(id) {
-                figures.refused = refused;
+            if let Some(stats) = stats.get_mut(id) {
+                stats.refused = refused;
             }
         }
     }

@@ -292,7 +292,7 @@ impl<'a> Guard<'a> {
             self.stripe.touch(hash, &mut found, tick_of(now_ms));
             let is_done = self.stripe.splice(self.slot, &found, at, patch);
             debug_assert!(is_done, "it was looked at before");
-            self.stripe.figures_of(namespace).sets += self.counts();
+            self.stripe.stats_of(namespace).sets += self.counts();
             return Ok(Spliced::Done);
         }
         self.stripe.touch(hash, &mut found, tick_of(now_ms));
@@ -325,7 +325,7 @@ impl<'a> Guard<'a> {
             Some(found) => self.stripe.replace(&found, word),
             None => self.stripe.enter(self.slot, hash, word),
         }
-        self.stripe.figures_of(namespace).sets += self.counts();
+        self.stripe.stats_of(namespace).sets += self.counts();
         Ok(Spliced::Done)
     }
 
@@ -367,7 +367,7 @@ impl<'a> Guard<'a> {
             Some(found) => self.stripe.replace(&found, word),
             None => self.stripe.enter(self.slot, hash, word),
         }
-        self.stripe.figures_of(namespace).sets += self.counts();
+        self.stripe.stats_of(namespace).sets += self.counts();
         Ok(())
     }
 
@@ -385,7 +385,7 @@ impl<'a> Guard<'a> {
             self.stripe.touch(hash, &mut found, now);
             if self.stripe.overwrite(self.slot, &mut found, draft, namespace) {
                 self.stripe.try_write(namespace, hash, found.word);
-                self.stripe.figures_of(namespace).sets += self.counts();
+                self.stripe.stats_of(namespace).sets += self.counts();
                 return Ok(());
             }
             let target = match self.stripe.namespace_of(found.word) == namespace {
@@ -406,7 +406,7 @@ impl<'a> Guard<'a> {
             let word = self.append(namespace, target, hash, draft, now_ms)?;
             self.stripe.enter(self.slot, hash, word);
         }
-        self.stripe.figures_of(namespace).sets += self.counts();
+        self.stripe.stats_of(namespace).sets += self.counts();
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use crate::scan::Visit;
 use crate::value::{Kind, ValueRef};
-use crate::{CurveFigures, Engine, MissFigures, NamespaceId, item};
+use crate::{CurveStats, Engine, MissStats, NamespaceId, item};
 
 /// Entries that a search for the largest looks at, at most.
 const LOOKS_MAX: u64 = 2_000_000;
@@ -53,29 +53,28 @@ fn bytes_of(seen: &Visit<'_>) -> u64 {
 
 impl Engine {
     /// What a namespace would miss with other amounts of memory; none as long as it evicts nothing. Takes every stripe's lock once.
-    pub fn curve(&self, namespace: NamespaceId) -> Option<CurveFigures> {
-        let mut figures =
-            self.shared[namespace.index()].curve_figures().filter(|figures| !figures.points.is_empty())?;
+    pub fn curve(&self, namespace: NamespaceId) -> Option<CurveStats> {
+        let mut stats = self.shared[namespace.index()].curve_stats().filter(|stats| !stats.points.is_empty())?;
         for stripe in &self.stripes {
             let (hits, misses) = stripe.lock().unreported_reads(namespace);
-            figures.reads += hits + misses;
-            figures.misses += misses;
+            stats.reads += hits + misses;
+            stats.misses += misses;
         }
-        Some(figures)
+        Some(stats)
     }
 
     /// Why reads missed, by namespace id, up to the highest that was ever used. Takes every stripe's lock once.
-    pub fn miss_figures(&self, now_ms: u64) -> Vec<MissFigures> {
-        let mut figures: Vec<MissFigures> = Vec::new();
+    pub fn miss_stats(&self, now_ms: u64) -> Vec<MissStats> {
+        let mut stats: Vec<MissStats> = Vec::new();
         for stripe in &self.stripes {
-            for (id, part) in stripe.lock().miss_figures(item::tick_of(now_ms)) {
-                if figures.len() <= id {
-                    figures.resize(id + 1, MissFigures::default());
+            for (id, part) in stripe.lock().miss_stats(item::tick_of(now_ms)) {
+                if stats.len() <= id {
+                    stats.resize(id + 1, MissStats::default());
                 }
-                figures[id].add(&part);
+                stats[id].add(&part);
             }
         }
-        figures
+        stats
     }
 
     /// The `count` largest entries of the slots that are `wanted`. No entry has more bytes than its slot, so it looks at the slots
@@ -84,7 +83,7 @@ impl Engine {
         let mut slots: Vec<(u64, u16)> = Vec::new();
         for stripe in &self.stripes {
             slots.extend(
-                stripe.lock().slot_figures().filter(|(slot, ..)| wanted(*slot)).map(|(slot, _, bytes)| (bytes, slot)),
+                stripe.lock().slot_stats().filter(|(slot, ..)| wanted(*slot)).map(|(slot, _, bytes)| (bytes, slot)),
             );
         }
         slots.sort_unstable_by(|a, b| b.cmp(a));
@@ -118,7 +117,7 @@ impl Engine {
         let mut slots: Vec<(u64, u16)> = Vec::new();
         for stripe in &self.stripes {
             let filled =
-                stripe.lock().slot_figures().map(|(slot, ..)| slot).filter(|slot| wanted(*slot)).collect::<Vec<_>>();
+                stripe.lock().slot_stats().map(|(slot, ..)| slot).filter(|slot| wanted(*slot)).collect::<Vec<_>>();
             // Keys are spread over slots as if by chance, and this order has nothing to do with them.
             slots.extend(
                 filled.into_iter().map(|slot| ((u64::from(slot) ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15), slot)),

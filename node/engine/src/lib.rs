@@ -70,12 +70,12 @@ pub use guard::{EntryRef, EntryUse, Fill, Freshness, Guard, Leased, Spliced, Une
 pub use inspect::{EntrySummary, Largest};
 pub use journal::{Cause, EntryChange, Journal, SlotRole};
 pub use marks::{Invalidations, KnownMarks, MarkSubject, MarksFull, PREFIXES_MAX};
-pub use policy::{CURVE_MISSES_MIN, Choice, CurveFigures, MissesAtSize, Policy, UnknownPolicy};
+pub use policy::{CURVE_MISSES_MIN, Choice, CurveStats, MissesAtSize, Policy, UnknownPolicy};
 pub use refresh::Refresh;
 pub use scan::{EntryPart, Visit};
 pub use staged::{Staged, StagedCollection};
 pub use stats::NamespaceCounters;
-pub use stripe::{FateCounts, GROUPS as MISS_GROUPS, KNOWN_MS, MissFigures};
+pub use stripe::{FateCounts, GROUPS as MISS_GROUPS, KNOWN_MS, MissStats};
 pub use tags::{TAGS_MAX, TagHash, Tags, TagsOf, room_for_tags};
 pub use value::packed::is_block;
 pub use value::{
@@ -612,23 +612,23 @@ impl Engine {
     }
 
     /// Figures by namespace id, up to the highest that was ever used. Takes every stripe's lock once.
-    pub fn figures(&self) -> Vec<NamespaceCounters> {
-        let mut figures: Vec<NamespaceCounters> = Vec::new();
+    pub fn stats(&self) -> Vec<NamespaceCounters> {
+        let mut stats: Vec<NamespaceCounters> = Vec::new();
         for stripe in &self.stripes {
-            for (id, part) in stripe.lock().figures() {
-                if figures.len() <= id {
-                    figures.resize(id + 1, NamespaceCounters::default());
+            for (id, part) in stripe.lock().stats() {
+                if stats.len() <= id {
+                    stats.resize(id + 1, NamespaceCounters::default());
                 }
-                figures[id].add(&part);
+                stats[id].add(&part);
             }
         }
-        self.budget.add_refused(&mut figures);
-        figures
+        self.budget.add_refused(&mut stats);
+        stats
     }
 
     /// Entries and bytes of every slot that holds any: (slot, items, bytes), in no order. Looks at no entry.
-    pub fn slot_figures(&self) -> Vec<(u16, u64, u64)> {
-        self.stripes.iter().flat_map(|stripe| stripe.lock().slot_figures().collect::<Vec<_>>()).collect()
+    pub fn slot_stats(&self) -> Vec<(u16, u64, u64)> {
+        self.stripes.iter().flat_map(|stripe| stripe.lock().slot_stats().collect::<Vec<_>>()).collect()
     }
 
     #[inline]

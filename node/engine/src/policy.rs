@@ -27,7 +27,7 @@ mod w_tinylfu;
 mod wheel;
 
 pub use auto::Choice;
-pub use curve::{CURVE_MISSES_MIN, CurveFigures, CurveSample, KeyAccess, MissesAtSize, SampledWrite};
+pub use curve::{CURVE_MISSES_MIN, CurveSample, CurveStats, KeyAccess, MissesAtSize, SampledWrite};
 pub(crate) use shared::NamespacePolicy;
 
 use crate::pages::Arena;
@@ -159,7 +159,7 @@ pub enum Verdict {
 
 /// What stands in a queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct QueueFigures {
+pub struct QueueStats {
     /// Live bytes.
     pub bytes: u64,
     pub items: u64,
@@ -177,7 +177,7 @@ pub trait Replacement: std::fmt::Debug + Send {
     fn hit(&mut self, meta: &Meta, now: u32) -> u8;
 
     /// Which queue gives its oldest segment.
-    fn reclaim_from(&mut self, queues: &[QueueFigures; QUEUES], now: u32) -> u8;
+    fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], now: u32) -> u8;
 
     fn verdict(&mut self, meta: &Meta, now: u32) -> Verdict;
 
@@ -186,11 +186,11 @@ pub trait Replacement: std::fmt::Debug + Send {
 }
 
 /// The last queue that has a segment: entries of an earlier policy stand there, and go first.
-pub(crate) fn last_filled(queues: &[QueueFigures; QUEUES]) -> u8 {
+pub(crate) fn last_filled(queues: &[QueueStats; QUEUES]) -> u8 {
     (1..QUEUES).rev().find(|queue| queues[*queue].segments > 0).unwrap_or(0) as u8
 }
 
 /// Items and live bytes of all queues.
-pub(crate) fn sum(queues: &[QueueFigures; QUEUES]) -> (u64, u64) {
+pub(crate) fn sum(queues: &[QueueStats; QUEUES]) -> (u64, u64) {
     queues.iter().fold((0, 0), |(items, bytes), queue| (items + queue.items, bytes + queue.bytes))
 }

@@ -362,7 +362,7 @@ impl Engine {
 
     pub(crate) fn filled_slots(&self, stripe: usize, database: u16) -> Vec<(u16, u64)> {
         let stripe = self.stripes[stripe].lock();
-        let slots: Vec<u16> = stripe.slot_figures().map(|(slot, ..)| slot).collect();
+        let slots: Vec<u16> = stripe.slot_stats().map(|(slot, ..)| slot).collect();
         slots.into_iter().map(|slot| (slot, stripe.slot_items(slot, database))).filter(|slot| slot.1 > 0).collect()
     }
 }

@@ -26,7 +26,7 @@ mod reclaim;
 mod segments;
 mod slots;
 
-pub use fates::{FateCounts, GROUPS, KNOWN_MS, MissFigures};
+pub use fates::{FateCounts, GROUPS, KNOWN_MS, MissStats};
 pub use fills::{KeyMisses, Moment, Stamp};
 pub(crate) use heap::value_of;
 pub use leases::{LEASE_MS_DEFAULT, LeaseRole};
@@ -39,7 +39,7 @@ use crate::journal::{Cause, EntryChange, JournalRoles, SlotRole};
 use crate::marks::Invalidations;
 use crate::pages::{self, Need, PAGE, PageRun, pages_for};
 use crate::policy::{
-    CurveSample, KeyAccess, Meta, NamespacePolicy, Policy, QUEUES, QueueFigures, Replacement, SampledWrite, Verdict,
+    CurveSample, KeyAccess, Meta, NamespacePolicy, Policy, QUEUES, QueueStats, Replacement, SampledWrite, Verdict,
 };
 use crate::staged::Staged;
 use crate::stats::NamespaceCounters;
@@ -110,7 +110,7 @@ struct SegmentQueue {
     oldest: u32,
     youngest: u32,
     open: u32,
-    figures: QueueFigures,
+    stats: QueueStats,
 }
 
 /// What is being reclaimed.
@@ -143,7 +143,7 @@ struct Space {
     kept_max: u64,
     /// Entries in a row that others decide about.
     passed: u64,
-    figures: NamespaceCounters,
+    stats: NamespaceCounters,
     /// Why reads miss, and how many would with other amounts of memory.
     fates: Fates,
     curve: CurveSample,
@@ -384,7 +384,7 @@ impl Stripe {
                 kept: 0,
                 passed: 0,
                 kept_max: KEPT_MAX,
-                figures: NamespaceCounters::default(),
+                stats: NamespaceCounters::default(),
                 fates,
                 curve: CurveSample::default(),
             })
@@ -397,8 +397,8 @@ impl Stripe {
     }
 
     #[inline]
-    pub fn figures_of(&mut self, namespace: NamespaceId) -> &mut NamespaceCounters {
-        &mut self.space(namespace).figures
+    pub fn stats_of(&mut self, namespace: NamespaceId) -> &mut NamespaceCounters {
+        &mut self.space(namespace).stats
     }
 
     /// Counts a use.
@@ -462,27 +462,27 @@ impl Stripe {
     }
 
     /// Figures by namespace id, as far as any were used here.
-    pub fn figures(&self) -> impl Iterator<Item = (usize, NamespaceCounters)> {
+    pub fn stats(&self) -> impl Iterator<Item = (usize, NamespaceCounters)> {
         let of = |space: &Space| {
-            let stored_bytes = space.figures.stored_bytes + space.heap_bytes;
-            NamespaceCounters { bytes: space.run_bytes, stored_bytes, ..space.figures }
+            let stored_bytes = space.stats.stored_bytes + space.heap_bytes;
+            NamespaceCounters { bytes: space.run_bytes, stored_bytes, ..space.stats }
         };
         self.spaces.iter().enumerate().filter_map(move |(id, space)| Some((id, of(space.as_deref()?))))
     }
 
     /// Why reads missed, by namespace id.
-    pub fn miss_figures(&mut self, now: u32) -> impl Iterator<Item = (usize, MissFigures)> {
+    pub fn miss_stats(&mut self, now: u32) -> impl Iterator<Item = (usize, MissStats)> {
         let spaces = self.spaces.iter_mut().enumerate();
         spaces.filter_map(move |(id, space)| {
             let space = space.as_deref_mut()?;
-            Some((id, space.fates.figures(now, (space.figures.hits, space.figures.misses))))
+            Some((id, space.fates.stats(now, (space.stats.hits, space.stats.misses))))
         })
     }
 
     /// Hits and misses of a namespace that its curve has not been told of.
     pub fn unreported_reads(&self, namespace: NamespaceId) -> (u64, u64) {
         let space = self.spaces.get(namespace.index()).and_then(Option::as_deref);
-        space.map_or((0, 0), |space| space.curve.unreported((space.figures.hits, space.figures.misses)))
+        space.map_or((0, 0), |space| space.curve.unreported((space.stats.hits, space.stats.misses)))
     }
 
     pub fn run_bytes(&self, namespace: NamespaceId) -> u64 {

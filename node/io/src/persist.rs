@@ -32,7 +32,7 @@ use dcache_cluster::revival::StoredPartition;
 use dcache_cluster::snapshot::under_way;
 use dcache_core::Node;
 use dcache_core::replication::keeper::Keeper;
-use dcache_protocol::control::DiskFigures;
+use dcache_protocol::control::DiskStats;
 use dcache_protocol::{LEVEL, NodeId, PartitionId};
 use folder::{Folder, Last, LastPartition};
 use marks::MarksLog;
@@ -173,10 +173,10 @@ impl Store {
         stored.into_values().collect()
     }
 
-    pub fn figures(&self) -> DiskFigures {
+    pub fn stats(&self) -> DiskStats {
         let (files, now_ms) = (self.folder.files(), process::unix_ms());
         let oldest = files.values().map(|known| known.head.written_unix_ms).min();
-        DiskFigures {
+        DiskStats {
             partitions: files.len() as u64,
             bytes: files.values().map(|known| known.bytes).sum(),
             oldest_ms: oldest.map_or(0, |oldest| now_ms.saturating_sub(oldest)),

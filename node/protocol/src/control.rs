@@ -4,20 +4,20 @@
 //! Counters are totals since the node's start, raw (bytes, counts, milliseconds, microseconds where the name says so);
 //! rates over recent time are in [`Window`]s. HTTP itself is in the node; calling it is in the client crate.
 
-mod figures;
 mod forming;
+mod stats;
 mod tokens;
 mod users;
 
-pub use figures::*;
 pub use forming::*;
+pub use stats::*;
 pub use tokens::*;
 pub use users::*;
 
 use crate::failure_timeout::FailureTimeout;
 use crate::level::level_first;
 use crate::operation::{MoveProgress, OperationId, OperationKind, OperationState, UpgradeStatus};
-use crate::tls::{LinkFigures, LinkStatus, ListenerModes};
+use crate::tls::{LinkStats, LinkStatus, ListenerModes};
 use crate::{Addresses, Epoch, Eviction, Incarnation, NamespaceSpec, NodeId, NodeState, Share, SlotRange};
 use serde::{Deserialize, Serialize};
 
@@ -457,7 +457,8 @@ pub struct MaintenanceRequest {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NamespaceStatus {
     pub spec: NamespaceSpec,
-    pub figures: NamespaceFigures,
+    #[serde(rename = "figures")]
+    pub stats: NamespaceStats,
     /// Names of nodes that did not answer, whose share is missing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,

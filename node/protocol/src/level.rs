@@ -60,7 +60,7 @@ pub const SETTINGS: u16 = 3;
 pub const RESTARTS: u16 = 3;
 
 /// From which on nodes answer `INFO` for each other's clients.
-pub const FIGURES: u16 = 3;
+pub const CLUSTER_WIDE_INFO: u16 = 3;
 
 /// From which on snapshots can be made.
 pub const SNAPSHOTS: u16 = 3;

@@ -74,7 +74,7 @@ pub const NEW_ROOT: &str = "new-root";
 /// How one node's links to others are protected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct LinkFigures {
+pub struct LinkStats {
     /// `off`: it opens plain links. `optional`: it opens encrypted ones and takes both. `required`: it takes encrypted ones only.
     pub mode: TlsMode,
     /// Open links that it opened itself.
@@ -107,7 +107,7 @@ pub struct NodeCertificate {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LinkStatus {
-    /// As [`LinkFigures::mode`], as is agreed on.
+    /// As [`LinkStats::mode`], as is agreed on.
     pub mode: TlsMode,
     /// Open links, as far as nodes answer.
     pub plain: u64,

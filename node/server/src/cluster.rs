@@ -26,7 +26,7 @@ pub mod systemd;
 use crate::config::data_dir::{Identity, KnownMembership};
 use dcache_cluster::control::ControlInput;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
-use dcache_core::PartitionFigures;
+use dcache_core::PartitionStats;
 use dcache_node_io::state::Shared;
 use dcache_node_io::telemetry;
 use dcache_node_raft::{LogDirectory, LogOptions, MetadataLog, ProposeError, Transport, TransportError};
@@ -500,8 +500,8 @@ impl Cluster {
     }
 
     pub fn own_partitions(&self) -> PartitionColumns {
-        let figures = self.shared.core.partition_figures();
-        let PartitionFigures { ops, items, memory_bytes, uncopied_bytes, ops_a_second } = figures;
+        let stats = self.shared.core.partition_stats();
+        let PartitionStats { ops, items, memory_bytes, uncopied_bytes, ops_a_second } = stats;
         PartitionColumns {
             incarnation: self.me.read().incarnation,
             ops,

@@ -16,7 +16,7 @@ fn logged(home: &Home, node: &Node, log: &[&str], request: &str) -> Option<Value
 }
 
 /// The figure of a line that begins so.
-fn figure(text: &str, beginning: &str) -> f64 {
+fn metric(text: &str, beginning: &str) -> f64 {
     let rest = text.lines().find_map(|line| line.strip_prefix(beginning)).unwrap_or_else(|| panic!("{beginning}"));
     rest.trim().parse().unwrap()
 }
@@ -48,7 +48,7 @@ fn a_write_that_waited_for_copies_is_as_slow_as_its_client_found_it() {
     for name in
         [r#"dcache_stage_seconds_total{stage="copies"}"#, r#"dcache_request_duration_seconds_sum{command="set"}"#]
     {
-        assert!(figure(metrics.text(), name) > least, "{name}");
+        assert!(metric(metrics.text(), name) > least, "{name}");
     }
     let info = client.request(&["INFO", "commandstats"]);
     let of_set = info.lines().find_map(|line| line.strip_prefix("cmdstat_set:calls=1,usec=")).unwrap();

@@ -339,9 +339,9 @@ fn a_node_that_is_older_than_the_log_gets_only_what_differs() {
     wait_until_healthy(&home, &nodes[0]);
     wait_until("most of its copies were compared", || {
         let shown = nodes[0].run(&home, &["node", "show", "n3", "-o", "json"]).json();
-        let figure = |name: &str| shown["report"]["replication"][name].as_u64();
+        let metric = |name: &str| shown["report"]["replication"][name].as_u64();
         // It holds two thirds of the keys.
-        (figure("compared")? > 30 && figure("syncBytes")? < (KEYS * value.len() / 4) as u64).then_some(())
+        (metric("compared")? > 30 && metric("syncBytes")? < (KEYS * value.len() / 4) as u64).then_some(())
     });
     // Tagged values are read after a planned failover: a kill so soon after another node's start may cost them.
     for name in ["n1", "n2"] {

@@ -9,8 +9,8 @@ use super::*;
 use crate::tab;
 use crossterm::event::KeyModifiers;
 use dcache_protocol::control::{
-    ClusterEvent, EventKind, Finding, Health, Latency, LinkLag, NamespaceFigures, NodeReport, PolicyChoice,
-    ReplicationFigures, Severity, Traffic,
+    ClusterEvent, EventKind, Finding, Health, Latency, LinkLag, NamespaceStats, NodeReport, PolicyChoice,
+    ReplicationStats, Severity, Traffic,
 };
 use dcache_protocol::{Addresses, Epoch, Eviction, NodeId, NodeState, Share, Slot, SlotRange};
 use proptest::prelude::*;
@@ -40,24 +40,24 @@ fn report(node: u64, second: u64) -> NodeReport {
             p999_us: 900.0,
             max_us: 2000.0,
         },
-        commands: vec![dcache_protocol::control::CommandFigures {
+        commands: vec![dcache_protocol::control::CommandSummary {
             name: "get".into(),
             calls: ops,
             errors: 0,
             latency: Latency { count: 900, p50_us: 40.0, p90_us: 80.0, p99_us: 300.0, p999_us: 800.0, max_us: 1900.0 },
         }],
-        namespaces: vec![NamespaceFigures {
+        namespaces: vec![NamespaceStats {
             name: "default".into(),
             items: 100_000 * node,
             memory_used_bytes: (300 + node * 50) << 20,
             chosen: vec![PolicyChoice { policy: Eviction::Lhd, ..PolicyChoice::default() }],
-            ..NamespaceFigures::default()
+            ..NamespaceStats::default()
         }],
-        replication: ReplicationFigures {
+        replication: ReplicationStats {
             links: (1..=3).filter(|other| *other != node).map(link).collect(),
             log_bytes: 60 << 20,
             taken_over: 341 * (node / 2),
-            ..ReplicationFigures::default()
+            ..ReplicationStats::default()
         },
         ..NodeReport::default()
     }

@@ -4,7 +4,7 @@ use super::{ms, percent, table, uptime};
 use crate::app::{App, memory_share};
 use crate::theme::Meaning;
 use crate::widget::bars::{gauge, rows};
-use dcache_protocol::control::{NamespaceFigures, NodeReport, NodeStatus};
+use dcache_protocol::control::{NamespaceStats, NodeReport, NodeStatus};
 use dcache_protocol::size::{format_count, format_size};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -107,15 +107,14 @@ fn draw_throughput(app: &App, node: &NodeStatus, frame: &mut Frame<'_>, area: Re
 fn latency(report: &NodeReport, area: Rect) -> Vec<String> {
     let (width, height) = (usize::from(area.width), usize::from(area.height));
     let name_width = width.saturating_sub(3 + 4 * 7).clamp(4, 20);
-    let row = |name: &str, figures: [String; 4]| {
-        let [p50, p99, p999, max] = figures;
+    let row = |name: &str, stats: [String; 4]| {
+        let [p50, p99, p999, max] = stats;
         format!("{name:<name_width$} {p50:>6} {p99:>6} {p999:>6} {max:>6}")
     };
     let line = |name: &str, l: &dcache_protocol::control::Latency| {
         let name: String = name.chars().take(name_width).collect();
-        let figures =
-            [l.p50_us, l.p99_us, l.p999_us, l.max_us].map(|us| if l.count == 0 { "-".into() } else { ms(us) });
-        row(&name, figures)
+        let stats = [l.p50_us, l.p99_us, l.p999_us, l.max_us].map(|us| if l.count == 0 { "-".into() } else { ms(us) });
+        row(&name, stats)
     };
     let mut lines =
         vec![row(if name_width < 7 { "cmd" } else { "command" }, ["p50", "p99", "p99.9", "max"].map(String::from))];
@@ -153,7 +152,7 @@ fn memory(app: &App, report: &NodeReport) -> Vec<String> {
 }
 
 /// The namespace's policy; for `auto`, with what it chose here.
-fn policy(namespace: &NamespaceFigures) -> String {
+fn policy(namespace: &NamespaceStats) -> String {
     match namespace.chosen.first() {
         Some(choice) => format!("{}:{}", namespace.eviction, choice.policy),
         None => namespace.eviction.to_string(),

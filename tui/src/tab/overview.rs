@@ -66,8 +66,8 @@ struct Tile {
 
 fn tile_texts(app: &App, status: &ClusterStatus) -> [Tile; 4] {
     let sample = app.cluster.latest().filter(|_| is_current(app));
-    let of = |figure: fn(&Sample) -> Option<f64>| app.cluster.last(600, figure);
-    let rate = |figure: fn(&Sample) -> f64| sample.as_ref().map_or("-".into(), |s| format_count(figure(s)));
+    let of = |metric: fn(&Sample) -> Option<f64>| app.cluster.last(600, metric);
+    let rate = |metric: fn(&Sample) -> f64| sample.as_ref().map_or("-".into(), |s| format_count(metric(s)));
     let reports = || status.nodes.iter().filter(|node| serves(app, node)).filter_map(|node| node.report.as_ref());
     // A cluster of which nobody answers has no figures, rather than zeros.
     let known = |text: String| if reports().next().is_some() { text } else { "-".into() };
@@ -75,9 +75,9 @@ fn tile_texts(app: &App, status: &ClusterStatus) -> [Tile; 4] {
     let share = if limit == 0 { "-".into() } else { format!("{:.0}", used as f64 / limit as f64 * 100.0) };
     let (used, limit) = (known(format_size(used)), known(format_size(limit)));
     // Percentiles of several nodes do not add up: the worst node's is shown, and said so.
-    let worst = |figure: fn(&Latency) -> f64| {
+    let worst = |metric: fn(&Latency) -> f64| {
         let busy = reports().map(|report| &report.latency).filter(|latency| latency.count > 0);
-        busy.map(figure).reduce(f64::max).map_or("-".into(), ms)
+        busy.map(metric).reduce(f64::max).map_or("-".into(), ms)
     };
     let hit = sample.as_ref().and_then(|s| s.hit_ratio);
     let items = known(format_count(reports().map(|r| r.items).sum::<u64>() as f64));

@@ -250,14 +250,14 @@ impl RebalanceView<'_> {
             let moves = format!("{}/{}", each.moves_done, each.moves_total);
             let bytes = format_size(each.bytes_done);
             let fixed = format!("{:>5} {:<9} {state:<11}", each.id.to_string(), each.kind.to_string());
-            let figures = match inner {
+            let stats = match inner {
                 90.. => format!("{moves:>9} {bytes:>9} in {took:<7} {ago:>6} ago"),
                 72.. => format!("{moves:>9} in {took:<7} {ago:>6} ago"),
                 _ => format!("{moves:>9} {ago:>6} ago"),
             };
-            let room = inner.saturating_sub(fixed.chars().count() + figures.chars().count() + 2);
+            let room = inner.saturating_sub(fixed.chars().count() + stats.chars().count() + 2);
             let of = short(&of, room, &self.app.theme);
-            lines.push((style, format!("{fixed} {of:<room$} {figures}")));
+            lines.push((style, format!("{fixed} {of:<room$} {stats}")));
             lines.extend(each.why.iter().map(|why| (style, format!("      {why}"))));
         }
         lines

@@ -116,8 +116,8 @@ fn draw_replicas(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area:
 
 fn draw_counters(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
     let reports = || status.nodes.iter().filter(|node| node.serves()).filter_map(|node| node.report.as_ref());
-    let sum = |figure: fn(&dcache_protocol::control::ReplicationFigures) -> u64| -> u64 {
-        reports().map(|report| figure(&report.replication)).sum()
+    let sum = |metric: fn(&dcache_protocol::control::ReplicationStats) -> u64| -> u64 {
+        reports().map(|report| metric(&report.replication)).sum()
     };
     let behind: u64 = reports().flat_map(|report| &report.replication.links).map(|link| link.entries).sum();
     let lines = [

@@ -205,8 +205,8 @@ fn or_dash(text: &str) -> String {
     if text.is_empty() { "-".into() } else { text.into() }
 }
 
-fn reported(node: &NodeStatus, figure: fn(&dcache_protocol::control::NodeReport) -> String) -> String {
-    node.report.as_ref().filter(|_| node.serves()).map_or("-".into(), figure)
+fn reported(node: &NodeStatus, metric: fn(&dcache_protocol::control::NodeReport) -> String) -> String {
+    node.report.as_ref().filter(|_| node.serves()).map_or("-".into(), metric)
 }
 
 /// A node that had no request in the last 10 s has no latency.
@@ -214,9 +214,9 @@ fn latency(report: &dcache_protocol::control::NodeReport, us: f64) -> String {
     if report.latency.count == 0 { "-".into() } else { ms(us) }
 }
 
-fn sampled(app: &App, node: &NodeStatus, figure: fn(&Sample) -> Option<String>) -> String {
+fn sampled(app: &App, node: &NodeStatus, metric: fn(&Sample) -> Option<String>) -> String {
     let sample = app.nodes.get(&node.name).and_then(|history| history.latest()).filter(|_| node.serves());
-    sample.as_ref().and_then(figure).unwrap_or_else(|| "-".into())
+    sample.as_ref().and_then(metric).unwrap_or_else(|| "-".into())
 }
 
 /// A column's width in a table of `width`; a wide table has twice the trend.

@@ -213,11 +213,11 @@ impl BenchReport {
 
     fn table(&self, before: Option<&BenchReport>) -> Table {
         let mut table = Table::new(if before.is_some() { COLUMNS } else { &COLUMNS[..2] });
-        let earlier = before.map(BenchReport::figures);
-        for (index, figure) in self.figures().into_iter().enumerate() {
-            let mut row = vec![figure.name.to_string(), figure.text()];
-            if let Some(earlier) = earlier.as_ref().map(|figures| &figures[index]) {
-                row.extend([earlier.text(), change(earlier.value, figure.value)]);
+        let earlier = before.map(BenchReport::metrics);
+        for (index, metric) in self.metrics().into_iter().enumerate() {
+            let mut row = vec![metric.name.to_string(), metric.text()];
+            if let Some(earlier) = earlier.as_ref().map(|metrics| &metrics[index]) {
+                row.extend([earlier.text(), change(earlier.value, metric.value)]);
             }
             table.row(row);
         }
@@ -232,24 +232,24 @@ impl BenchReport {
     }
 
     /// The same figures in the same order, whatever was measured.
-    fn figures(&self) -> Vec<Figure> {
-        let figure = |name, value, show| Figure { name, value, show };
+    fn metrics(&self) -> Vec<Metric> {
+        let metric = |name, value, show| Metric { name, value, show };
         let of = |pick: fn(&BenchLatency) -> f64| self.latency_us.as_ref().map(pick);
         let hit_ratio = (self.reads > 0).then(|| self.hits as f64 / self.reads as f64);
         vec![
-            figure("requests/s", Some(self.rate), format_count),
-            figure("asked for", self.settings.rate.map(f64::from), format_count),
-            figure("p50", of(|latency| latency.p50), format_us),
-            figure("p90", of(|latency| latency.p90), format_us),
-            figure("p99", of(|latency| latency.p99), format_us),
-            figure("p99.9", of(|latency| latency.p999), format_us),
-            figure("longest", of(|latency| latency.longest), format_us),
-            figure("hit ratio", hit_ratio, |ratio| format!("{ratio:.3}")),
-            figure("sent", Some(self.bytes_sent as f64), |bytes| format_size(bytes as u64)),
-            figure("received", Some(self.bytes_received as f64), |bytes| format_size(bytes as u64)),
-            figure("generator busy", Some(self.generator_busy), |busy| format!("{:.0}%", busy * 100.0)),
-            figure("generator delayed", self.generator_delayed, |share| format!("{:.0}%", share * 100.0)),
-            figure("errors", Some(self.errors.values().sum::<u64>() as f64), |errors| format!("{errors:.0}")),
+            metric("requests/s", Some(self.rate), format_count),
+            metric("asked for", self.settings.rate.map(f64::from), format_count),
+            metric("p50", of(|latency| latency.p50), format_us),
+            metric("p90", of(|latency| latency.p90), format_us),
+            metric("p99", of(|latency| latency.p99), format_us),
+            metric("p99.9", of(|latency| latency.p999), format_us),
+            metric("longest", of(|latency| latency.longest), format_us),
+            metric("hit ratio", hit_ratio, |ratio| format!("{ratio:.3}")),
+            metric("sent", Some(self.bytes_sent as f64), |bytes| format_size(bytes as u64)),
+            metric("received", Some(self.bytes_received as f64), |bytes| format_size(bytes as u64)),
+            metric("generator busy", Some(self.generator_busy), |busy| format!("{:.0}%", busy * 100.0)),
+            metric("generator delayed", self.generator_delayed, |share| format!("{:.0}%", share * 100.0)),
+            metric("errors", Some(self.errors.values().sum::<u64>() as f64), |errors| format!("{errors:.0}")),
         ]
     }
 
@@ -287,13 +287,13 @@ impl BenchReport {
     }
 }
 
-struct Figure {
+struct Metric {
     name: &'static str,
     value: Option<f64>,
     show: fn(f64) -> String,
 }
 
-impl Figure {
+impl Metric {
     fn text(&self) -> String {
         self.value.map_or_else(|| "-".into(), self.show)
     }

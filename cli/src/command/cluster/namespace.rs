@@ -62,13 +62,13 @@ const COLUMNS: &[Column] = &[
 
 /// `held`: how often an entry is held on average, where its namespace has as many copies as the cluster.
 fn cells(namespace: &NamespaceStatus, held: f64) -> Vec<String> {
-    let (spec, figures) = (&namespace.spec, &namespace.figures);
+    let (spec, stats) = (&namespace.spec, &namespace.stats);
     let none = || "-".to_string();
     let held = spec.replicas.map_or(held, |replicas| held.min(1.0 + f64::from(replicas)));
-    let lookups = figures.hits + figures.misses;
+    let lookups = stats.hits + stats.misses;
     let hit = match lookups {
         0 => none(),
-        _ => format!("{:.1}%", figures.hits as f64 * 100.0 / lookups as f64),
+        _ => format!("{:.1}%", stats.hits as f64 * 100.0 / lookups as f64),
     };
     vec![
         clean(&spec.name),
@@ -77,9 +77,9 @@ fn cells(namespace: &NamespaceStatus, held: f64) -> Vec<String> {
         spec.consistency.to_string(),
         reads(spec),
         spec.replicas.map_or_else(none, |replicas| replicas.to_string()),
-        format_count((figures.items as f64 / held).ceil()),
-        format_size(figures.stored_bytes),
-        format_size(figures.memory_used_bytes),
+        format_count((stats.items as f64 / held).ceil()),
+        format_size(stats.stored_bytes),
+        format_size(stats.memory_used_bytes),
         spec.memory_max_bytes.map_or_else(none, a_node),
         spec.memory_min_bytes.map_or_else(none, a_node),
         spec.default_ttl_ms.map_or_else(none, format_duration_ms),
@@ -93,9 +93,9 @@ fn cells(namespace: &NamespaceStatus, held: f64) -> Vec<String> {
         if spec.tags.is_empty() { none() } else { clean(&spec.tags.join(" ")) },
         spec.persist.map_or_else(none, |persist| persist.to_string()),
         hit,
-        format_count(figures.evictions as f64),
-        format_count(figures.expirations as f64),
-        format_count(figures.refused as f64),
+        format_count(stats.evictions as f64),
+        format_count(stats.expirations as f64),
+        format_count(stats.refused as f64),
     ]
 }
 
@@ -156,7 +156,7 @@ async fn show(app: &App, control: &Control, name: &str) -> Result<Exit> {
         if namespace.spec.placement != Placement::default() {
             app.out.line(&format!("  {:11}  {}", "placement", namespace.spec.placement))?;
         }
-        for line in chosen(&namespace.figures.chosen) {
+        for line in chosen(&namespace.stats.chosen) {
             app.out.line(&line)?;
         }
     }
@@ -405,7 +405,7 @@ fn differences(before: Option<&NamespaceSpec>, after: &NamespaceSpec) -> Vec<Str
 
 async fn delete(app: &App, control: &Control, name: &str, is_dry_run: bool) -> Result<Exit> {
     let namespace = find(control, name).await?;
-    let (items, size) = (namespace.figures.items, format_size(namespace.figures.memory_used_bytes));
+    let (items, size) = (namespace.stats.items, format_size(namespace.stats.memory_used_bytes));
     let what = format!("namespace {} with {items} keys ({size})", clean(name));
     if name == DEFAULT {
         return Err(CliError::usage("namespace `default` cannot be deleted")

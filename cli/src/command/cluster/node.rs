@@ -8,7 +8,7 @@ use dcache_app::output::format_us;
 use dcache_app::output::{Column, Output, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_node::{NodeEnd, StartOptions, TlsOptions};
-use dcache_protocol::control::{ClusterStatus, DiskFigures, NodeStatus, Window};
+use dcache_protocol::control::{ClusterStatus, DiskStats, NodeStatus, Window};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::{NodeState, Share};
@@ -192,7 +192,7 @@ fn cells(node: &NodeStatus, now_ms: u64) -> Vec<String> {
 }
 
 /// `64 partitions, 1.2 GiB, the oldest of 14m ago; 20 read at its start`.
-fn on_disk(disk: &DiskFigures) -> String {
+fn on_disk(disk: &DiskStats) -> String {
     let read = match disk.partitions_read {
         0 => String::new(),
         count => format!("; {count} read at its start"),
@@ -339,9 +339,9 @@ fn print(out: &Output, status: &ClusterStatus, node: &NodeStatus) -> Result<()> 
     facts.extend(moving.map(|operation| ("operation", super::status::operation_line(operation))));
     let disk = node.report.as_ref().and_then(|report| report.disk.as_ref());
     facts.extend(disk.map(|disk| ("disk", on_disk(disk))));
-    let syncs = node.report.as_ref().map(|report| &report.replication).filter(|figures| figures.sync_bytes > 0);
-    facts.extend(syncs.map(|figures| {
-        let (compared, copied, bytes) = (figures.compared, figures.copied, format_size(figures.sync_bytes));
+    let syncs = node.report.as_ref().map(|report| &report.replication).filter(|stats| stats.sync_bytes > 0);
+    facts.extend(syncs.map(|stats| {
+        let (compared, copied, bytes) = (stats.compared, stats.copied, format_size(stats.sync_bytes));
         ("built", format!("{compared} copies compared, {copied} copied whole, {bytes} over the network"))
     }));
     match &node.report {

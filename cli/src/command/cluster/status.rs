@@ -11,7 +11,7 @@ use dcache_app::output::{Style, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::control::{
-    ClusterStatus, DiskFigures, Envelope, FailoverResult, Finding, Health, NodeStatus, OperationBrief, Severity,
+    ClusterStatus, DiskStats, Envelope, FailoverResult, Finding, Health, NodeStatus, OperationBrief, Severity,
 };
 use dcache_protocol::size::format_duration_ms;
 use dcache_protocol::tls::{LinkStatus, TlsMode};
@@ -215,7 +215,7 @@ fn head(status: &ClusterStatus) -> String {
 /// `keys on disk: the oldest file of n2, 14m ago; read at the start: 29 partitions by n1, 18 by n2`.
 fn disks_line(status: &ClusterStatus) -> Option<String> {
     let disk = |node: &NodeStatus| Some((clean(&node.name), node.report.as_ref()?.disk.clone()?));
-    let disks: Vec<(String, DiskFigures)> = status.nodes.iter().filter_map(disk).collect();
+    let disks: Vec<(String, DiskStats)> = status.nodes.iter().filter_map(disk).collect();
     let with_files = disks.iter().filter(|(_, disk)| disk.partitions > 0);
     let oldest = match with_files.max_by_key(|(_, disk)| disk.oldest_ms) {
         Some((name, disk)) => {
@@ -223,7 +223,7 @@ fn disks_line(status: &ClusterStatus) -> Option<String> {
         }
         None => "none yet".into(),
     };
-    let by = |(name, disk): &(String, DiskFigures)| format!("{} partitions by {name}", disk.partitions_read);
+    let by = |(name, disk): &(String, DiskStats)| format!("{} partitions by {name}", disk.partitions_read);
     let read: Vec<String> = disks.iter().filter(|(_, disk)| disk.partitions_read > 0).map(by).collect();
     let read = if read.is_empty() { String::new() } else { format!("; read at the start: {}", read.join(", ")) };
     let locked = disks.iter().filter(|(_, disk)| disk.locked.is_some()).map(|(name, _)| name.as_str());

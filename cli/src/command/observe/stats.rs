@@ -14,8 +14,8 @@ use dcache_app::output::{Column, Output, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::control::{
-    ClusterStatus, CommandFigures, Envelope, Latency, LinkLag, NamespaceFigures, NodeReport, NodeStatus, ReplicaLag,
-    ReplicationFigures, Window,
+    ClusterStatus, CommandSummary, Envelope, Latency, LinkLag, NamespaceStats, NodeReport, NodeStatus, ReplicaLag,
+    ReplicationStats, Window,
 };
 use dcache_protocol::size::{format_count, format_size};
 use serde::Serialize;
@@ -123,7 +123,7 @@ struct Summary {
     clients: ClientTotals,
     replication: ReplicationTotals,
     commands: Vec<Calls>,
-    namespaces: Vec<NamespaceFigures>,
+    namespaces: Vec<NamespaceStats>,
     /// Nodes whose figures are not in it.
     missing: Vec<String>,
 }
@@ -182,7 +182,7 @@ struct LinkOf {
 
 impl ReplicationTotals {
     fn of(reports: &[&NodeReport]) -> ReplicationTotals {
-        let sum = |figure: fn(&ReplicationFigures) -> u64| reports.iter().map(|r| figure(&r.replication)).sum();
+        let sum = |metric: fn(&ReplicationStats) -> u64| reports.iter().map(|r| metric(&r.replication)).sum();
         let links = |report: &&NodeReport| -> Vec<LinkOf> {
             let link = |lag: &LinkLag| LinkOf { from: report.name.clone(), lag: lag.clone() };
             report.replication.links.iter().map(link).collect()
@@ -223,7 +223,7 @@ impl Summary {
         };
         let reports: Vec<&NodeReport> = nodes.iter().filter_map(|node| node.report.as_ref()).collect();
         let missing = nodes.iter().filter(|node| node.report.is_none()).map(|node| node.name.clone()).collect();
-        let sum = |figure: fn(&NodeReport) -> u64| reports.iter().map(|report| figure(report)).sum();
+        let sum = |metric: fn(&NodeReport) -> u64| reports.iter().map(|report| metric(report)).sum();
         Ok(Summary {
             cluster: status.name.clone(),
             node: name.map(Into::into),
@@ -290,8 +290,8 @@ fn slowest<'a>(latencies: impl Iterator<Item = &'a Latency>) -> Latency {
 
 fn calls(reports: &[&NodeReport]) -> Vec<Calls> {
     let mut by_name: BTreeMap<&str, Calls> = BTreeMap::new();
-    for figures in reports.iter().flat_map(|report| &report.commands) {
-        let CommandFigures { name, calls, errors, latency } = figures;
+    for stats in reports.iter().flat_map(|report| &report.commands) {
+        let CommandSummary { name, calls, errors, latency } = stats;
         let sum = by_name.entry(name).or_insert_with(|| Calls { name: name.clone(), ..Calls::default() });
         sum.calls += calls;
         sum.errors += errors;
@@ -303,16 +303,16 @@ fn calls(reports: &[&NodeReport]) -> Vec<Calls> {
     sums
 }
 
-fn namespaces(reports: &[&NodeReport]) -> Vec<NamespaceFigures> {
-    let mut by_name: BTreeMap<&str, NamespaceFigures> = BTreeMap::new();
-    for figures in reports.iter().flat_map(|report| &report.namespaces) {
-        let sum = by_name.entry(&figures.name).or_insert_with(|| NamespaceFigures {
-            name: figures.name.clone(),
-            eviction: figures.eviction,
-            ..NamespaceFigures::default()
+fn namespaces(reports: &[&NodeReport]) -> Vec<NamespaceStats> {
+    let mut by_name: BTreeMap<&str, NamespaceStats> = BTreeMap::new();
+    for stats in reports.iter().flat_map(|report| &report.namespaces) {
+        let sum = by_name.entry(&stats.name).or_insert_with(|| NamespaceStats {
+            name: stats.name.clone(),
+            eviction: stats.eviction,
+            ..NamespaceStats::default()
         });
-        sum.add(figures);
-        sum.memory_max_bytes = match (sum.memory_max_bytes, figures.memory_max_bytes) {
+        sum.add(stats);
+        sum.memory_max_bytes = match (sum.memory_max_bytes, stats.memory_max_bytes) {
             (sum, Some(max)) => Some(sum.unwrap_or(0) + max),
             (sum, None) => sum,
         };
@@ -364,8 +364,8 @@ fn print_text(out: &Output, args: &Args, summary: &Summary) -> Result<()> {
 }
 
 fn print_rates(out: &Output, summary: &Summary) -> Result<()> {
-    type Figure = fn(&Window) -> String;
-    let rows: [(&str, Figure); 7] = [
+    type Getter = fn(&Window) -> String;
+    let rows: [(&str, Getter); 7] = [
         ("", |w| w.name.clone()),
         // Of a node what it answers, of the cluster what clients sent.
         match summary.node {
@@ -378,8 +378,8 @@ fn print_rates(out: &Output, summary: &Summary) -> Result<()> {
         ("in/s", |w| format_size(w.bytes_in_per_second as u64)),
         ("out/s", |w| format_size(w.bytes_out_per_second as u64)),
     ];
-    for (name, figure) in rows {
-        let cells: String = summary.rates.iter().map(|window| format!("{:>12}", figure(window))).collect();
+    for (name, metric) in rows {
+        let cells: String = summary.rates.iter().map(|window| format!("{:>12}", metric(window))).collect();
         out.line(&format!("{name:12}{cells}"))?;
     }
     Ok(())
@@ -526,7 +526,7 @@ const NAMESPACE_COLUMNS: &[Column] = &[
     Column::new("LEASES", "readers that were to make a value anew").number().wide(),
 ];
 
-fn print_namespaces(out: &Output, namespaces: &[NamespaceFigures]) -> Result<()> {
+fn print_namespaces(out: &Output, namespaces: &[NamespaceStats]) -> Result<()> {
     let mut table = Table::new(NAMESPACE_COLUMNS);
     for one in namespaces {
         table.row(vec![
@@ -553,7 +553,7 @@ mod tests {
         NodeReport {
             windows: windows.iter().map(window).collect(),
             latency: Latency { count: 1, p99_us, ..Latency::default() },
-            commands: vec![CommandFigures { name: "get".into(), calls: 3, ..CommandFigures::default() }],
+            commands: vec![CommandSummary { name: "get".into(), calls: 3, ..CommandSummary::default() }],
             ..NodeReport::default()
         }
     }

@@ -364,7 +364,7 @@ fn a_request_that_waited_is_counted_once() {
     let mut client = waiting(&cluster, "BLPOP k 0");
     pusher.say("RPUSH k a");
     client.heard();
-    let calls: Vec<(String, u64)> = pusher.node.command_figures().into_iter().map(|f| (f.name, f.calls)).collect();
+    let calls: Vec<(String, u64)> = pusher.node.command_stats().into_iter().map(|f| (f.name, f.calls)).collect();
     assert_eq!(calls, [("blpop".to_string(), 1), ("rpush".to_string(), 1)]);
 }
 

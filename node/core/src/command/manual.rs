@@ -111,7 +111,7 @@ pub fn at_gateway(gateway: Gateway) -> &'static str {
         Gateway::Broadcast => {
             "The node asked does it, together with the nodes that it concerns, at the cluster door too."
         }
-        Gateway::Figures => {
+        Gateway::Stats => {
             "All nodes answer for themselves, and their figures are added up. A node that is down is left out."
         }
         Gateway::WaitForReplicas => "The owners of what the client wrote are asked, at the cluster door too.",

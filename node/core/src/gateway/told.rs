@@ -26,7 +26,7 @@ impl Fanout {
 
     pub(crate) fn notify(origin: Origin, broadcast: Broadcast, reply: Vec<u8>) -> Fanout {
         // Some figures are about the client's database.
-        let database = if broadcast.policy == ReplyPolicy::Figures { origin.database } else { 0 };
+        let database = if broadcast.policy == ReplyPolicy::Stats { origin.database } else { 0 };
         let part = |(to, request)| super::Part::new(to, database, Version::Resp2.number(), request);
         let parts = broadcast.requests.into_iter().map(part);
         let plan = FanoutPlan::Broadcast(BroadcastReply { reply, policy: broadcast.policy });
@@ -91,7 +91,7 @@ impl BroadcastReply {
                     reply.integer(counts.map(|count| if let Value::Integer(count) = count { *count } else { 0 }).sum());
                 }
             }
-            ReplyPolicy::Figures => {
+            ReplyPolicy::Stats => {
                 let others = replies.iter().flatten().filter_map(|reply| text_of(reply));
                 match text_of(&self.reply) {
                     Some(own) => {

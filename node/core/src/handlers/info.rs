@@ -272,7 +272,7 @@ fn stats_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("rejected_connections", node.clients().rejected().saturating_sub(base.rejected));
     lines.add("expired_keys", since(|t| t.expirations));
     lines.add("evicted_keys", since(|t| t.evictions));
-    let invalidated: u64 = node.namespace_figures().iter().map(|figures| figures.invalidations).sum();
+    let invalidated: u64 = node.namespace_stats().iter().map(|stats| stats.invalidations).sum();
     lines.add("invalidated_keys", invalidated);
     let (tags, prefixes) = node.engine().marks().count();
     lines.add("invalidation_marks", tags + prefixes);
@@ -436,27 +436,27 @@ fn keyspace_section(context: &Context<'_>, lines: &mut InfoLines) {
 
 /// One line a namespace, as `Keyspace` has one a database.
 fn namespaces_section(context: &Context<'_>, lines: &mut InfoLines) {
-    for figures in context.node.namespace_figures() {
-        let max = figures.memory_max_bytes.unwrap_or(0);
-        let policy = figures.chosen.first().map_or(figures.eviction, |choice| choice.policy);
+    for stats in context.node.namespace_stats() {
+        let max = stats.memory_max_bytes.unwrap_or(0);
+        let policy = stats.chosen.first().map_or(stats.eviction, |choice| choice.policy);
         let value = format_args!(
             "items={},stored_bytes={},bytes={},max_bytes={max},hits={},misses={},sets={},deletes={},evictions={},expirations={},refused={},eviction={},policy={policy},stale_hits={},leases={},invalidations={}",
-            figures.items,
-            figures.stored_bytes,
-            figures.memory_used_bytes,
-            figures.hits,
-            figures.misses,
-            figures.sets,
-            figures.deletes,
-            figures.evictions,
-            figures.expirations,
-            figures.refused,
-            figures.eviction,
-            figures.stale_hits,
-            figures.leases,
-            figures.invalidations,
+            stats.items,
+            stats.stored_bytes,
+            stats.memory_used_bytes,
+            stats.hits,
+            stats.misses,
+            stats.sets,
+            stats.deletes,
+            stats.evictions,
+            stats.expirations,
+            stats.refused,
+            stats.eviction,
+            stats.stale_hits,
+            stats.leases,
+            stats.invalidations,
         );
-        write!(lines.0, "namespace_{}:{value}\r\n", figures.name).expect("a String takes everything");
+        write!(lines.0, "namespace_{}:{value}\r\n", stats.name).expect("a String takes everything");
     }
 }
 
@@ -617,12 +617,12 @@ pub(super) mod tests {
         client.say("GET session:2");
         client.say("SET other v");
         let info = info_of(&mut client, "namespaces");
-        let figures = &info["namespace_sessions"];
-        assert!(figures.starts_with("items=1,stored_bytes=10,bytes="), "{figures}");
+        let stats = &info["namespace_sessions"];
+        assert!(stats.starts_with("items=1,stored_bytes=10,bytes="), "{stats}");
         assert!(
-            figures
+            stats
                 .ends_with(",max_bytes=1048576,hits=1,misses=1,sets=1,deletes=0,evictions=0,expirations=0,refused=0,eviction=none,policy=none,stale_hits=0,leases=0,invalidations=0"),
-            "{figures}"
+            "{stats}"
         );
         assert!(info["namespace_default"].contains(",hits=0,misses=0,sets=1,"));
         assert_eq!(info_of(&mut client, "memory")["maxmemory_policy"], "allkeys-lru", "the default namespace's");

@@ -46,8 +46,8 @@ fn items(node: &Node, view: &View) -> u64 {
 
 /// Of keys and values alone, and of the memory taken for them.
 fn bytes(node: &Node) -> (u64, u64) {
-    let figures = node.engine().figures();
-    (figures.iter().map(|f| f.stored_bytes).sum(), figures.iter().map(|f| f.bytes).sum())
+    let stats = node.engine().stats();
+    (stats.iter().map(|f| f.stored_bytes).sum(), stats.iter().map(|f| f.bytes).sum())
 }
 
 /// `stats reset`. Reports, metrics and `INFO` go on.

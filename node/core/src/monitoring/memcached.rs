@@ -50,7 +50,7 @@ struct CounterRow([AtomicU64; COUNTS]);
 
 /// Counters of one node.
 #[derive(Debug, Default)]
-pub(crate) struct MemcachedFigures {
+pub(crate) struct MemcachedStats {
     rows: [CounterRow; ROWS],
     /// What they were at the last `stats reset`.
     base: Mutex<[u64; COUNTS]>,
@@ -92,7 +92,7 @@ fn row_of_thread() -> usize {
     ROW.with(|row| *row)
 }
 
-impl MemcachedFigures {
+impl MemcachedStats {
     pub fn count(&self, what: MemcachedCounter) {
         self.rows[row_of_thread()].0[what as usize].fetch_add(1, Relaxed);
     }

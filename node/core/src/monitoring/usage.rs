@@ -83,8 +83,8 @@ pub fn merge(
     let items = rows.into_iter().map(|row| {
         let RequestCounts { requests, reads, hits, errors, bytes_in, bytes_out } = row.counts;
         let stored = groups.get(&(row.namespace.clone(), row.name.clone())).map(Vec::as_slice).unwrap_or_default();
-        let sum = |figure: fn(&StoredKey) -> u64| -> Option<u64> {
-            let weighted = stored.iter().map(|(key, weight)| figure(key) as f64 * weight);
+        let sum = |metric: fn(&StoredKey) -> u64| -> Option<u64> {
+            let weighted = stored.iter().map(|(key, weight)| metric(key) as f64 * weight);
             (!stored.is_empty()).then(|| weighted.sum::<f64>().round() as u64)
         };
         let mut clients: Vec<(String, f64)> = row.clients.into_iter().filter(|(name, _)| !name.is_empty()).collect();

@@ -36,7 +36,7 @@ fn a_node_drops_what_it_lost_and_keeps_what_it_has() {
     let kept = (0..300).filter(|n| node.view().is_mine(slot_of(format!("k{n}").as_bytes()))).count() as u64;
     assert!(0 < kept && kept < 300);
     assert_eq!(
-        node.partition_figures().items.iter().sum::<u64>(),
+        node.partition_stats().items.iter().sum::<u64>(),
         kept,
         "what is lost is not shown even before it is gone"
     );
@@ -91,7 +91,7 @@ fn keys_move_to_the_namespaces_they_belong_to() {
         client.call(&["SET", &format!("user:{n}"), "v"]);
     }
     let items = || -> Vec<(String, u64)> {
-        node.namespace_figures().into_iter().map(|figures| (figures.name, figures.items)).collect()
+        node.namespace_stats().into_iter().map(|stats| (stats.name, stats.items)).collect()
     };
     assert_eq!(items(), [("default".into(), 80)]);
     let mut metadata = fixture::metadata(1);
@@ -125,9 +125,9 @@ fn a_lowered_maximum_is_reached_without_a_write() {
     for _ in 0..10 {
         node.maintain(0, 1);
     }
-    let figures = &node.namespace_figures()[0];
-    assert!(figures.memory_used_bytes <= 400_000 && figures.items > 10, "{figures:?}");
-    assert_eq!(figures.evictions + figures.items, 100);
+    let stats = &node.namespace_stats()[0];
+    assert!(stats.memory_used_bytes <= 400_000 && stats.items > 10, "{stats:?}");
+    assert_eq!(stats.evictions + stats.items, 100);
 }
 
 #[test]
@@ -135,8 +135,8 @@ fn what_auto_does_in_a_namespace_is_told_with_the_reason() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let choice = |namespace: &str| {
-        let all = node.namespace_figures();
-        all.into_iter().find(|figures| figures.name == namespace).expect("it is there").chosen
+        let all = node.namespace_stats();
+        all.into_iter().find(|stats| stats.name == namespace).expect("it is there").chosen
     };
     let [first] = &choice("default")[..] else { panic!("auto is the default") };
     assert_eq!((&*first.node, first.policy, first.since_ms), ("n1", Eviction::Lru, None));
@@ -285,7 +285,7 @@ fn latency_is_the_clock_s() {
     pass(Duration::from_millis(3));
     cluster.finish(node, fanout, &mut out);
     node.sample();
-    let get = node.command_figures().into_iter().find(|figures| figures.name == "get").expect("called");
+    let get = node.command_stats().into_iter().find(|stats| stats.name == "get").expect("called");
     assert!(
         (get.latency.max_us - 3000.0).abs() < 150.0,
         "a forward counts until its answer is here: {}",
@@ -298,12 +298,12 @@ fn partitions_count_anew_when_their_numbers_mean_other_slots() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     cluster.client(0, ListenerKind::Gateway).call(&["SET", "k", "v"]);
-    let figures = node.partition_figures();
-    assert_eq!((figures.ops.len(), figures.ops.iter().sum::<u64>(), figures.items.iter().sum::<u64>()), (16, 1, 1));
-    assert!(figures.memory_bytes.iter().sum::<u64>() > 0);
+    let stats = node.partition_stats();
+    assert_eq!((stats.ops.len(), stats.ops.iter().sum::<u64>(), stats.items.iter().sum::<u64>()), (16, 1, 1));
+    assert!(stats.memory_bytes.iter().sum::<u64>() > 0);
     node.publish(Arc::new(Metadata::standalone(fixture::record(0))), None);
-    let figures = node.partition_figures();
-    assert_eq!((figures.ops.len(), figures.ops.iter().sum::<u64>(), figures.items.iter().sum::<u64>()), (1024, 0, 1));
+    let stats = node.partition_stats();
+    assert_eq!((stats.ops.len(), stats.ops.iter().sum::<u64>(), stats.items.iter().sum::<u64>()), (1024, 0, 1));
 }
 
 #[test]

@@ -235,7 +235,7 @@ impl Upkeep {
         }
         let strays = node
             .engine()
-            .slot_figures()
+            .slot_stats()
             .into_iter()
             .filter(|(slot, items, _)| *items > 0 && Slot::new(*slot).is_some_and(|slot| !view.holds(slot)));
         self.lost.lock().extend(strays.map(|(slot, ..)| (slot, 0)));

@@ -31,8 +31,8 @@ impl Node {
     pub fn sampled_keys(&self) -> SampledKeys {
         let (view, now_ms) = (self.view(), self.time.entry_ms(self.now()));
         let entries = self.engine().sample(SAMPLE_KEYS, self.random(), now_ms, |slot| is_mine(&view, slot));
-        let figures = self.engine().slot_figures();
-        let items = figures.iter().filter(|(slot, ..)| is_mine(&view, *slot)).map(|(_, items, _)| items).sum();
+        let stats = self.engine().slot_stats();
+        let items = stats.iter().filter(|(slot, ..)| is_mine(&view, *slot)).map(|(_, items, _)| items).sum();
         SampledKeys { keys: entries.iter().map(|entry| stored_key(&view, entry, now_ms)).collect(), items }
     }
 
@@ -40,21 +40,21 @@ impl Node {
     pub fn misses(&self) -> NodeMisses {
         let view = self.view();
         let now_ms = self.time.entry_ms(self.now());
-        let by_id = self.engine().miss_figures(now_ms);
-        let of = |figures: &dcache_engine::FateCounts| {
+        let by_id = self.engine().miss_stats(now_ms);
+        let of = |stats: &dcache_engine::FateCounts| {
             let dcache_engine::FateCounts { new, expired, evicted, deleted, evictions, evicted_soon, expired_soon } =
-                *figures;
+                *stats;
             MissCounts { new, expired, evicted, deleted, evictions, evicted_soon, expired_soon }
         };
         let namespaces = view.namespaces().filter_map(|(id, spec)| {
-            let figures = by_id.get(usize::from(id.0))?;
+            let stats = by_id.get(usize::from(id.0))?;
             Some(SampledMisses {
                 namespace: spec.name.to_string(),
-                sampled: figures.sampled,
-                total: of(&figures.total),
-                recent: figures.recent.iter().map(of).collect(),
-                hits: figures.hits,
-                misses: figures.misses,
+                sampled: stats.sampled,
+                total: of(&stats.total),
+                recent: stats.recent.iter().map(of).collect(),
+                hits: stats.hits,
+                misses: stats.misses,
                 curve: self.engine().curve(id).map(|curve| SampledCurve {
                     memory_bytes: curve.memory_bytes,
                     reads: curve.reads,

@@ -10,7 +10,7 @@
 //! somebody reads from copies here. A copy that is emptied, that lacks something, or whose primary is another one now, is of no
 //! known age.
 //!
-//! Left out: which reads allow for what age (`session`), and how far behind copies are in entries (`Node::replication_figures`).
+//! Left out: which reads allow for what age (`session`), and how far behind copies are in entries (`Node::replication_stats`).
 
 use super::{BACKUP, Partition};
 use crate::node::Node;

@@ -136,7 +136,7 @@ impl Node {
     pub fn savable(&self) -> Vec<Savable> {
         let view = self.view();
         let mut held = vec![(0, 0); usize::from(view.metadata.partitions)];
-        for (slot, items, bytes) in self.engine().slot_figures() {
+        for (slot, items, bytes) in self.engine().slot_stats() {
             let number = usize::from(slot / (SLOTS / view.metadata.partitions));
             held[number] = (held[number].0 + items, held[number].1 + bytes);
         }

@@ -506,7 +506,7 @@ fn a_walk_that_is_part_of_the_log_brings_what_the_source_has() {
         }
         check(&source, &target, seed);
         assert!(target.partition.stagings.lock().is_empty(), "seed {seed}");
-        evicted += source.engine.figures()[0].evictions;
+        evicted += source.engine.stats()[0].evictions;
     }
     assert!(evicted > 100, "{evicted}");
 }

@@ -22,7 +22,7 @@ use crate::session::batch::Ahead;
 use crate::view::{Owner, View};
 use dcache_keyspace::{KeyPlace, tag};
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::{FIGURES, TAGS};
+use dcache_protocol::level::{CLUSTER_WIDE_INFO, TAGS};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::{Slot, slot_in};
@@ -162,7 +162,7 @@ impl Request<'_> {
             return self.run_or_wait(command, route, state, out, holds);
         }
         let result = match route {
-            _ if matches!(command.gateway, Gateway::Broadcast | Gateway::Figures)
+            _ if matches!(command.gateway, Gateway::Broadcast | Gateway::Stats)
                 && !command.is_agreed(self.args, self.view.metadata.level) =>
             {
                 self.run_and_broadcast(command, state, out, holds)
@@ -274,7 +274,7 @@ impl Request<'_> {
             }
             return Ok(fanout);
         }
-        if command.gateway == Gateway::Figures {
+        if command.gateway == Gateway::Stats {
             state.broadcast = self.request_cluster_stats();
         }
         let Some(broadcast) = state.broadcast.take() else { return Ok(None) };
@@ -284,13 +284,13 @@ impl Request<'_> {
 
     /// Asks all other nodes the same, if the client is to be answered for the whole cluster.
     fn request_cluster_stats(&self) -> Option<Box<Broadcast>> {
-        if self.listener_kind != ListenerKind::Gateway || self.view.level() < FIGURES {
+        if self.listener_kind != ListenerKind::Gateway || self.view.level() < CLUSTER_WIDE_INFO {
             return None;
         }
         let request = self.args.encoded();
         let others = self.view.nodes().iter().filter(|node| node.is_up && node.id != self.view.me);
         let requests: Vec<_> = others.map(|node| (node.id, request.clone())).collect();
-        (!requests.is_empty()).then(|| Box::new(Broadcast { requests, policy: ReplyPolicy::Figures }))
+        (!requests.is_empty()).then(|| Box::new(Broadcast { requests, policy: ReplyPolicy::Stats }))
     }
 
     pub(super) fn reject(

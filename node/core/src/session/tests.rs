@@ -124,8 +124,8 @@ fn long_pipelines_are_answered_whole_and_counted_each() {
     let (first, second) = pipeline.split_at(pipeline.len() / 2);
     let replies = [client.send(first), client.send(second)].concat();
     assert_eq!(String::from_utf8_lossy(&replies), expected);
-    let figures = client.node.command_figures();
-    let mut calls: Vec<(&str, u64, u64)> = figures.iter().map(|f| (f.name.as_str(), f.calls, f.errors)).collect();
+    let stats = client.node.command_stats();
+    let mut calls: Vec<(&str, u64, u64)> = stats.iter().map(|f| (f.name.as_str(), f.calls, f.errors)).collect();
     calls.sort_unstable();
     assert_eq!(calls, [("get", 970, 0), ("incr", 10, 10), ("ping", 10, 0), ("set", 11, 0)]);
     let timed: u64 = client.node.latencies_by_command().iter().map(|(_, _, latencies)| latencies.count()).sum();
@@ -272,14 +272,14 @@ fn what_passes_is_counted() {
     assert_eq!((traffic.forwarded, traffic.forward_errors, traffic.served_for_peers), (2, 0, 0));
     let served = cluster.nodes[1].traffic();
     assert_eq!((served.commands, served.served_for_peers, served.sets, served.hits), (0, 2, 1, 1));
-    let figures = client.node.command_figures();
-    let calls: Vec<(&str, u64, u64)> = figures.iter().map(|f| (f.name.as_str(), f.calls, f.errors)).collect();
+    let stats = client.node.command_stats();
+    let calls: Vec<(&str, u64, u64)> = stats.iter().map(|f| (f.name.as_str(), f.calls, f.errors)).collect();
     assert_eq!(calls, [("set", 2, 0), ("get", 1, 0), ("incr", 1, 1)]);
     let slot = dcache_protocol::slot_of(here.as_bytes());
     let partition = client.node.view().partition_of(slot).index();
-    assert_eq!(client.node.partition_figures().ops[partition], 2);
-    assert_eq!(client.node.partition_figures().ops.iter().sum::<u64>(), 2);
-    assert_eq!(cluster.nodes[1].partition_figures().ops.iter().sum::<u64>(), 2);
+    assert_eq!(client.node.partition_stats().ops[partition], 2);
+    assert_eq!(client.node.partition_stats().ops.iter().sum::<u64>(), 2);
+    assert_eq!(cluster.nodes[1].partition_stats().ops.iter().sum::<u64>(), 2);
 }
 
 #[test]

@@ -150,9 +150,7 @@ impl Request<'_> {
                 let first = place.map(|place| place.slot);
                 request.note_written(command, (state.database, first), &mut state.written);
                 let ran = match command.gateway {
-                    Gateway::Broadcast | Gateway::Figures => {
-                        request.invocation(command, state).run_unguarded(state, out)
-                    }
+                    Gateway::Broadcast | Gateway::Stats => request.invocation(command, state).run_unguarded(state, out),
                     _ => request.run_here(command, state, out, holds),
                 };
                 // Nobody waits in a transaction.

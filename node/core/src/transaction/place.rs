@@ -137,7 +137,7 @@ pub(crate) fn shares_of(
             }
             Gateway::Local if !is_with_client => RequestPlace::Apart,
             // Other nodes hear of it before it is answered.
-            Gateway::Broadcast | Gateway::Figures if !is_with_client || view.nodes().len() > 1 => RequestPlace::Apart,
+            Gateway::Broadcast | Gateway::Stats if !is_with_client || view.nodes().len() > 1 => RequestPlace::Apart,
             _ => RequestPlace::Together,
         }
     };

@@ -147,8 +147,8 @@ fn a_gateway_runs_it_where_the_keys_are() {
     client.say("ECHO end");
     assert_eq!(client.request("EXEC"), "*5|+OK|:2|*3|$1|1|$1|2|$1|1|:3|$3|end|", "split, in order");
     let calls = |name| {
-        let figures = client.node.command_figures();
-        figures.iter().find(|figures| figures.name == name).map(|figures| (figures.calls, figures.errors))
+        let stats = client.node.command_stats();
+        stats.iter().find(|stats| stats.name == name).map(|stats| (stats.calls, stats.errors))
     };
     assert_eq!(
         (calls("echo"), calls("dbsize")),

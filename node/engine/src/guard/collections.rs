@@ -241,7 +241,7 @@ impl Guard<'_> {
                 self.stripe.count_gone(self.slot, hash, found.word, Cause::Deleted);
                 self.stripe.remove(self.slot, found);
             } else if edit_is_changed {
-                self.stripe.figures_of(of_entry).sets += self.counts();
+                self.stripe.stats_of(of_entry).sets += self.counts();
                 let bytes = heap_after.saturating_sub(heap_before);
                 self.engine.pay_for_change(self.number, &mut self.stripe, of_entry, bytes, now_ms);
             }

@@ -70,7 +70,7 @@ impl Guard<'_> {
             && (self.stripe.fills.was_deleted_since(hash, newest.stamp)
                 || self.verdict_since(fill, &tags, newest) == MarkVerdict::Dead)
         {
-            self.stripe.figures_of(fill.namespace).invalidations += 1;
+            self.stripe.stats_of(fill.namespace).invalidations += 1;
             return Some(fill.now_ms);
         }
         let begun = self.earliest_start(fill, misses);

@@ -66,11 +66,11 @@ impl Guard<'_> {
         match look {
             LookupPurpose::Read if stays => match self.acquire(hash, &refresh, now_ms, !is_over) {
                 LeaseRole::Refresher { .. } => {
-                    self.stripe.figures_of(namespace).leases += 1;
+                    self.stripe.stats_of(namespace).leases += 1;
                     Some((hash, Some(found), false))
                 }
                 LeaseRole::Other { .. } if is_over => {
-                    self.stripe.figures_of(namespace).stale_hits += 1;
+                    self.stripe.stats_of(namespace).stale_hits += 1;
                     self.stripe.notify_stale(found.word);
                     Some((hash, Some(found), true))
                 }
@@ -113,9 +113,9 @@ impl Guard<'_> {
             Some(LeaseRole::Other { until_ms }) if !is_ahead => (None, Some(until_ms)),
             _ => (None, expires_at_ms),
         };
-        let figures = self.stripe.figures_of(namespace);
-        figures.leases += u64::from(token.is_some());
-        figures.stale_hits += u64::from(freshness == Freshness::Stale);
+        let stats = self.stripe.stats_of(namespace);
+        stats.leases += u64::from(token.is_some());
+        stats.stale_hits += u64::from(freshness == Freshness::Stale);
         let Some(mut found) = found else {
             self.stripe.count_miss(namespace, hash, false, crate::item::tick_of(now_ms));
             return Leased { entry: None, freshness, token, until_ms };
@@ -134,7 +134,7 @@ impl Guard<'_> {
         let refresh = self.stripe.leases.refresh_of(namespace);
         let turn = self.acquire(hash, &refresh, now_ms, false);
         let is_own = matches!(turn, LeaseRole::Refresher { .. });
-        self.stripe.figures_of(namespace).leases += u64::from(is_own);
+        self.stripe.stats_of(namespace).leases += u64::from(is_own);
         is_own
     }
 

@@ -10,7 +10,7 @@ pub use shadows::{CandidatePolicy, Shadows};
 
 use super::sample::{StripeReport, is_sampled, mixed};
 use super::shared::NamespacePolicy;
-use super::{Meta, Policy, QUEUES, QueueFigures, Replacement, Verdict, sum};
+use super::{Meta, Policy, QUEUES, QueueStats, Replacement, Verdict, sum};
 use crate::pages::Arena;
 use std::sync::Arc;
 
@@ -113,7 +113,7 @@ impl Replacement for Follower {
         self.real.hit(meta, now)
     }
 
-    fn reclaim_from(&mut self, queues: &[QueueFigures; QUEUES], now: u32) -> u8 {
+    fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], now: u32) -> u8 {
         let (items, bytes) = sum(queues);
         self.shared.sample().report(&mut self.part, items, bytes);
         self.follow(now);

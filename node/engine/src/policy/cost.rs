@@ -7,7 +7,7 @@
 
 use super::sketch::Sketch;
 use super::threshold::Threshold;
-use super::{Meta, QUEUES, QueueFigures, Replacement, Verdict, last_filled, sum};
+use super::{Meta, QUEUES, QueueStats, Replacement, Verdict, last_filled, sum};
 
 /// Share of the walked bytes that goes: three bytes are copied for one evicted.
 const SHARE: f32 = 0.25;
@@ -55,7 +55,7 @@ impl Replacement for Cost {
         (meta.uses & 15).min(14) + 1
     }
 
-    fn reclaim_from(&mut self, queues: &[QueueFigures; QUEUES], _: u32) -> u8 {
+    fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], _: u32) -> u8 {
         let items = sum(queues).0;
         self.threshold.set_items(items);
         self.sketch.fit(items);

@@ -133,7 +133,7 @@ pub struct MissesAtSize {
 
 /// What a namespace misses, and would miss with other amounts of memory.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct CurveFigures {
+pub struct CurveStats {
     /// What its entries take at present.
     pub memory_bytes: u64,
     /// Reads that the points are about, all counted, and those of them that missed.
@@ -414,7 +414,7 @@ impl CurveState {
     }
 
     /// All sizes are compared over the same time. One that is warm since lately is left out until enough is known of it.
-    fn figures(&self, memory_bytes: u64) -> CurveFigures {
+    fn stats(&self, memory_bytes: u64) -> CurveStats {
         let of = |sizes: usize| {
             let mut counts = [CurveCounts::default(); SIZES.len()];
             let (mut reads, mut misses) = (0, 0);
@@ -430,10 +430,9 @@ impl CurveState {
                 at_present: counts.at_present,
                 bytes_error: size.store.bytes_error(),
             });
-            CurveFigures { memory_bytes, reads, misses, points: points.collect() }
+            CurveStats { memory_bytes, reads, misses, points: points.collect() }
         };
-        let is_known =
-            |figures: &CurveFigures| figures.points[PRESENT].misses.iter().sum::<f32>() >= CURVE_MISSES_MIN as f32;
+        let is_known = |stats: &CurveStats| stats.points[PRESENT].misses.iter().sum::<f32>() >= CURVE_MISSES_MIN as f32;
         let warm = self.periods.front().map_or(0, |period| period.sizes);
         let mut most_first = (PRESENT + 1..=warm).rev().map(of);
         most_first.find(is_known).unwrap_or_else(|| of(self.periods.back().map_or(0, |period| period.sizes)))
@@ -489,9 +488,9 @@ impl NamespacePolicy {
     }
 
     /// None before there is anything to tell.
-    pub fn curve_figures(&self) -> Option<CurveFigures> {
+    pub fn curve_stats(&self) -> Option<CurveStats> {
         let curve = self.curve();
         let trial = curve.state.lock();
-        Some(trial.state.as_ref()?.figures(curve.sample.whole()?.1))
+        Some(trial.state.as_ref()?.stats(curve.sample.whole()?.1))
     }
 }

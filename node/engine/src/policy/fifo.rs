@@ -1,6 +1,6 @@
 //! First in, first out: what was written first goes first, however often it is read.
 
-use super::{Meta, QUEUES, QueueFigures, Replacement, Verdict, last_filled};
+use super::{Meta, QUEUES, QueueStats, Replacement, Verdict, last_filled};
 
 /// One queue, nothing kept.
 #[derive(Debug, Default)]
@@ -15,7 +15,7 @@ impl Replacement for Fifo {
         meta.uses.saturating_add(1)
     }
 
-    fn reclaim_from(&mut self, queues: &[QueueFigures; QUEUES], _: u32) -> u8 {
+    fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], _: u32) -> u8 {
         last_filled(queues)
     }
 

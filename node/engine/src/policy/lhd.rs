@@ -20,7 +20,7 @@ pub use learner::{Densities, Learner};
 use super::ghost::Ghost;
 use super::sample::StripeReport;
 use super::shared::NamespacePolicy;
-use super::{Meta, QUEUES, QueueFigures, Replacement, Verdict, sum, wheel};
+use super::{Meta, QUEUES, QueueStats, Replacement, Verdict, sum, wheel};
 use crate::pages::Arena;
 use class::{AGES, Class, age_bucket, bucket_start};
 use std::sync::Arc;
@@ -104,7 +104,7 @@ impl Lhd {
     }
 
     /// The first reclaim: all that is known is how old the oldest is.
-    fn begin(&mut self, queues: &[QueueFigures; QUEUES], now: u32) {
+    fn begin(&mut self, queues: &[QueueStats; QUEUES], now: u32) {
         let (items, bytes) = sum(queues);
         let mean_bytes = bytes as f32 / items.max(1) as f32;
         self.turnover = wheel::oldest_age(queues, now) as f32;
@@ -172,7 +172,7 @@ impl Replacement for Lhd {
         step(meta.uses, meta.age(now))
     }
 
-    fn reclaim_from(&mut self, queues: &[QueueFigures; QUEUES], now: u32) -> u8 {
+    fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], now: u32) -> u8 {
         let (items, bytes) = sum(queues);
         self.ghost.fit(items.min(bytes / GHOST_SHARE));
         if self.horizon == 0.0 {
@@ -252,7 +252,7 @@ impl Replacement for Taught {
         self.lhd.hit(meta, now)
     }
 
-    fn reclaim_from(&mut self, queues: &[QueueFigures; QUEUES], now: u32) -> u8 {
+    fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], now: u32) -> u8 {
         let (items, bytes) = sum(queues);
         self.shared.sample().report(&mut self.part, items, bytes);
         if let Some(densities) = self.shared.densities_since(&mut self.version) {

@@ -4,7 +4,7 @@
 //! meanwhile has a rest of it left and waits for that. The horizon is steered so that what is reclaimed is neither late nor
 //! early. An unused entry is never copied, a used one about once a horizon and up to three times before it goes.
 
-use super::{Meta, QUEUES, QueueFigures, Replacement, Verdict, wheel};
+use super::{Meta, QUEUES, QueueStats, Replacement, Verdict, wheel};
 
 /// How much of a segment's lateness goes into the horizon at each reclaim.
 const GAIN: f32 = 0.15;
@@ -32,7 +32,7 @@ impl Replacement for Lru {
         meta.uses.saturating_add(1)
     }
 
-    fn reclaim_from(&mut self, queues: &[QueueFigures; QUEUES], now: u32) -> u8 {
+    fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], now: u32) -> u8 {
         if self.horizon == 0.0 {
             self.horizon = wheel::oldest_age(queues, now).max(1) as f32;
         }

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Meta, QUEUES, QueueFigures, Replacement, Verdict};
+use super::{Meta, QUEUES, QueueStats, Replacement, Verdict};
 
 const NIL: u32 = u32::MAX;
 
@@ -71,7 +71,7 @@ pub struct Mini {
     entries: Vec<MiniEntry>,
     free: u32,
     queues: [VecDeque<MiniSegment>; QUEUES],
-    figures: [QueueFigures; QUEUES],
+    stats: [QueueStats; QUEUES],
     /// The next entry of the segment that is reclaimed.
     walked: u32,
     kept: u32,
@@ -92,7 +92,7 @@ impl Mini {
             entries: Vec::new(),
             free: NIL,
             queues: Default::default(),
-            figures: Default::default(),
+            stats: Default::default(),
             walked: NIL,
             kept: 0,
             swept: 0,
@@ -147,7 +147,7 @@ impl Mini {
             held.bytes = bytes;
             let shrunk = u64::from(entry.bytes - bytes);
             self.bytes -= shrunk;
-            self.figures[usize::from(entry.queue)].bytes -= shrunk;
+            self.stats[usize::from(entry.queue)].bytes -= shrunk;
         } else if bytes > entry.bytes {
             self.remove(hash);
             self.insert(policy, hash, bytes, Some((entry.queue, uses)), now);
@@ -277,9 +277,9 @@ impl Mini {
     }
 
     fn count_out(&mut self, queue: u8, bytes: u32) {
-        let figures = &mut self.figures[usize::from(queue)];
-        figures.bytes -= u64::from(bytes);
-        figures.items -= 1;
+        let stats = &mut self.stats[usize::from(queue)];
+        stats.bytes -= u64::from(bytes);
+        stats.items -= 1;
     }
 
     /// `target`: the queue and uses of an entry that was held with fewer bytes.
@@ -345,9 +345,9 @@ impl Mini {
             }
             _ => self.queues[queue].push_back(MiniSegment { first: index, last: index, bytes, begun: now }),
         }
-        let figures = &mut self.figures[queue];
-        figures.bytes += bytes;
-        figures.items += 1;
+        let stats = &mut self.stats[queue];
+        stats.bytes += bytes;
+        stats.items += 1;
     }
 
     /// Judges one entry of the segment that is walked, or begins with the next segment.
@@ -363,11 +363,11 @@ impl Mini {
 
     /// The first entry of the segment to reclaim, which is taken out of its queue.
     fn next_walk(&mut self, policy: &mut dyn Replacement, now: u32) -> u32 {
-        for (figures, queue) in self.figures.iter_mut().zip(&self.queues) {
-            figures.segments = queue.len() as u32;
-            figures.begun = queue.front().map_or(now, |segment| segment.begun);
+        for (stats, queue) in self.stats.iter_mut().zip(&self.queues) {
+            stats.segments = queue.len() as u32;
+            stats.begun = queue.front().map_or(now, |segment| segment.begun);
         }
-        let wanted = usize::from(policy.reclaim_from(&self.figures, now)) % QUEUES;
+        let wanted = usize::from(policy.reclaim_from(&self.stats, now)) % QUEUES;
         let filled = std::iter::once(wanted).chain(0..QUEUES).find(|queue| !self.queues[*queue].is_empty());
         filled.and_then(|queue| self.queues[queue].pop_front()).map_or(NIL, |segment| segment.first)
     }
@@ -474,7 +474,7 @@ mod tests {
         fn hit(&mut self, _: &Meta, _: u32) -> u8 {
             0
         }
-        fn reclaim_from(&mut self, _: &[QueueFigures; QUEUES], _: u32) -> u8 {
+        fn reclaim_from(&mut self, _: &[QueueStats; QUEUES], _: u32) -> u8 {
             0
         }
         fn verdict(&mut self, _: &Meta, _: u32) -> Verdict {

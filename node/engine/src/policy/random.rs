@@ -2,7 +2,7 @@
 //!
 //! One queue walked in circles; a draw decides, so that half of the bytes walked go.
 
-use super::{Meta, QUEUES, QueueFigures, Replacement, Verdict, last_filled};
+use super::{Meta, QUEUES, QueueStats, Replacement, Verdict, last_filled};
 
 /// One queue and a generator.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ impl Replacement for Random {
         meta.uses.saturating_add(1)
     }
 
-    fn reclaim_from(&mut self, queues: &[QueueFigures; QUEUES], _: u32) -> u8 {
+    fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], _: u32) -> u8 {
         last_filled(queues)
     }
 

@@ -5,7 +5,7 @@
 //! main queue, where every use (three at most) gives another round.
 
 use super::ghost::Ghost;
-use super::{Meta, QUEUES, QueueFigures, Replacement, Verdict, last_filled, sum};
+use super::{Meta, QUEUES, QueueStats, Replacement, Verdict, last_filled, sum};
 
 const MAIN: u8 = 0;
 const SMALL: u8 = 1;
@@ -51,7 +51,7 @@ impl Replacement for S3Fifo {
         (meta.uses & 15).min(2) + 1
     }
 
-    fn reclaim_from(&mut self, queues: &[QueueFigures; QUEUES], _: u32) -> u8 {
+    fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], _: u32) -> u8 {
         let (items, bytes) = sum(queues);
         self.ghost.fit(items);
         let (small, main) = (&queues[SMALL as usize], &queues[MAIN as usize]);

@@ -6,7 +6,7 @@
 
 use super::sketch::Sketch;
 use super::threshold::Threshold;
-use super::{Meta, QUEUES, QueueFigures, Replacement, Verdict, last_filled, sum};
+use super::{Meta, QUEUES, QueueStats, Replacement, Verdict, last_filled, sum};
 
 const MAIN: u8 = 0;
 const WINDOW: u8 = 1;
@@ -50,7 +50,7 @@ impl Replacement for WTinyLfu {
         (meta.uses + 1).min(15)
     }
 
-    fn reclaim_from(&mut self, queues: &[QueueFigures; QUEUES], _: u32) -> u8 {
+    fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], _: u32) -> u8 {
         let (items, bytes) = sum(queues);
         self.threshold.set_items(items);
         self.sketch.fit(items);

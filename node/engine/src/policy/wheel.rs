@@ -4,7 +4,7 @@
 //! moved for a use: what it was worth is seen when it falls due. Delays are parts of a *horizon*, the longest wait, which
 //! the policy steers. What falling due means is the policy's too.
 
-use super::{QUEUES, QueueFigures};
+use super::{QUEUES, QueueStats};
 
 /// Delays of the queues in parts of the horizon.
 const DELAYS: [f32; QUEUES] = [1.0, 0.5, 0.25, 0.125];
@@ -19,10 +19,10 @@ pub fn queue_for(left: f32, early: f32) -> Option<u8> {
 pub const SHORTEST: u8 = QUEUES as u8 - 1;
 
 /// The queue whose oldest segment is most overdue, and how much: its wait in parts of its delay, 1.0 is on time.
-pub fn most_overdue(queues: &[QueueFigures; QUEUES], horizon: f32, now: u32) -> (u8, f32) {
+pub fn most_overdue(queues: &[QueueStats; QUEUES], horizon: f32, now: u32) -> (u8, f32) {
     let mut most = (0, -1.0);
-    for (queue, figures) in queues.iter().enumerate().filter(|(_, figures)| figures.segments > 0) {
-        let waited = ticks(now.wrapping_sub(figures.begun));
+    for (queue, stats) in queues.iter().enumerate().filter(|(_, stats)| stats.segments > 0) {
+        let waited = ticks(now.wrapping_sub(stats.begun));
         let part = waited / (DELAYS[queue] * horizon);
         if part > most.1 {
             most = (queue as u8, part);
@@ -37,9 +37,9 @@ pub fn ticks(whole: u32) -> f32 {
 }
 
 /// Ticks since the oldest segment of all was begun.
-pub fn oldest_age(queues: &[QueueFigures; QUEUES], now: u32) -> u32 {
-    let filled = queues.iter().filter(|figures| figures.segments > 0);
-    filled.map(|figures| now.wrapping_sub(figures.begun)).max().unwrap_or(0)
+pub fn oldest_age(queues: &[QueueStats; QUEUES], now: u32) -> u32 {
+    let filled = queues.iter().filter(|stats| stats.segments > 0);
+    filled.map(|stats| now.wrapping_sub(stats.begun)).max().unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -54,9 +54,9 @@ mod tests {
 
     #[test]
     fn the_most_overdue_queue_gives() {
-        let mut queues = [QueueFigures::default(); QUEUES];
-        queues[0] = QueueFigures { segments: 2, begun: 10, ..QueueFigures::default() };
-        queues[3] = QueueFigures { segments: 1, begun: 90, ..QueueFigures::default() };
+        let mut queues = [QueueStats::default(); QUEUES];
+        queues[0] = QueueStats { segments: 2, begun: 10, ..QueueStats::default() };
+        queues[3] = QueueStats { segments: 1, begun: 90, ..QueueStats::default() };
         // 90 of 100 ticks against 10 of 12.5; ten ticks on, 100 of 100 against 20 of 12.5.
         assert_eq!(most_overdue(&queues, 100.0, 99).0, 0);
         assert_eq!(most_overdue(&queues, 100.0, 110).0, 3);

@@ -87,10 +87,10 @@ impl Stripe {
         let (namespace, queue) = (segment.namespace, usize::from(segment.queue));
         let space = self.space(namespace);
         space.live_bytes += u64::from(bytes);
-        space.figures.items += 1;
-        space.figures.stored_bytes += stored;
-        let figures = &mut space.queues[queue].figures;
-        (figures.items, figures.bytes) = (figures.items + 1, figures.bytes + u64::from(bytes));
+        space.stats.items += 1;
+        space.stats.stored_bytes += stored;
+        let stats = &mut space.queues[queue].stats;
+        (stats.items, stats.bytes) = (stats.items + 1, stats.bytes + u64::from(bytes));
         let slot = (self.slot_of)(database, key);
         let state = &mut self.slots[usize::from(slot / self.stride)];
         (state.items, state.bytes) = (state.items + 1, state.bytes + u64::from(bytes) + TABLE_SHARE);
@@ -119,10 +119,10 @@ impl Stripe {
         let (is_empty, is_open) = (segment.items == 0, state == SegmentState::Open);
         let space = self.space(namespace);
         space.live_bytes -= u64::from(length);
-        space.figures.items -= 1;
-        space.figures.stored_bytes -= u64::from(layout.key_len() + layout.value_len());
-        let figures = &mut space.queues[queue].figures;
-        (figures.items, figures.bytes) = (figures.items - 1, figures.bytes - u64::from(length));
+        space.stats.items -= 1;
+        space.stats.stored_bytes -= u64::from(layout.key_len() + layout.value_len());
+        let stats = &mut space.queues[queue].stats;
+        (stats.items, stats.bytes) = (stats.items - 1, stats.bytes - u64::from(length));
         let of_slot = &mut self.slots[usize::from(slot / self.stride)];
         of_slot.items -= 1;
         of_slot.bytes -= u64::from(length) + TABLE_SHARE;
@@ -289,7 +289,7 @@ impl Stripe {
     fn try_sizes(&mut self, namespace: NamespaceId, hash: u64, request: KeyAccess) {
         let (now, shared) = (self.now, Arc::clone(&self.shared[namespace.index()]));
         let space = self.space(namespace);
-        let reads = (space.figures.hits, space.figures.misses);
+        let reads = (space.stats.hits, space.stats.misses);
         shared.try_sizes(&mut space.curve, hash, request, reads, now);
     }
 
@@ -297,13 +297,13 @@ impl Stripe {
     pub fn count_gone(&mut self, slot: u16, hash: u64, word: Word, cause: Cause) {
         let (namespace, now, is_kept) = (self.namespace_of(word), self.now, self.role(slot) == SlotRole::Kept);
         let space = self.space(namespace);
-        let figures = &mut space.figures;
+        let stats = &mut space.stats;
         match cause {
             // What a copy repeats is counted where it was asked for.
-            Cause::Deleted => figures.deletes += u64::from(!is_kept),
-            Cause::Evicted => figures.evictions += 1,
-            Cause::Expired => figures.expirations += 1,
-            Cause::Invalidated => figures.invalidations += 1,
+            Cause::Deleted => stats.deletes += u64::from(!is_kept),
+            Cause::Evicted => stats.evictions += 1,
+            Cause::Expired => stats.expirations += 1,
+            Cause::Invalidated => stats.invalidations += 1,
         }
         let (is_of_curve, is_of_fates) = (space.curve.has(hash), space.fates.has(hash));
         if is_of_curve && matches!(cause, Cause::Deleted | Cause::Invalidated) {
@@ -323,16 +323,16 @@ impl Stripe {
             }
         };
         let (mut room, space) = (self.room_for_records, self.space(namespace));
-        space.fates.went(hash, (fate, at), now, (space.figures.hits, space.figures.misses), &mut room);
+        space.fates.went(hash, (fate, at), now, (space.stats.hits, space.stats.misses), &mut room);
         self.room_for_records = room;
     }
 
     /// Counts a read that found nothing to answer with; `is_there`: but an entry that is past its time.
     pub fn count_miss(&mut self, namespace: NamespaceId, hash: u64, is_there: bool, now: u32) {
         let space = self.space(namespace);
-        space.figures.misses += 1;
+        space.stats.misses += 1;
         if space.fates.has(hash) {
-            space.fates.missed(hash, is_there, now, (space.figures.hits, space.figures.misses));
+            space.fates.missed(hash, is_there, now, (space.stats.hits, space.stats.misses));
         }
         if space.curve.has(hash) {
             self.now = now;
@@ -343,7 +343,7 @@ impl Stripe {
     #[inline]
     pub fn count_hit(&mut self, namespace: NamespaceId, hash: u64, word: Word, now: u32) {
         let space = self.space(namespace);
-        space.figures.hits += 1;
+        space.stats.hits += 1;
         if space.curve.has(hash) {
             self.now = now;
             self.try_sizes(namespace, hash, KeyAccess::Hit(self.written(word)));
@@ -399,7 +399,7 @@ impl Stripe {
         let stored_before = u64::from(found.layout.key_len() + found.layout.value_len());
         let stored = u64::from(new_layout.key_len() + new_layout.value_len());
         let space = self.space(namespace);
-        space.figures.stored_bytes = space.figures.stored_bytes + stored - stored_before;
+        space.stats.stored_bytes = space.stats.stored_bytes + stored - stored_before;
         if new_layout.has_expiry() != had_expiry {
             let counts = at_database(&mut self.databases, draft.database);
             counts.1 = counts.1 + u64::from(new_layout.has_expiry()) - u64::from(had_expiry);
@@ -417,8 +417,8 @@ impl Stripe {
         let (namespace, queue) = (segment.namespace, usize::from(segment.queue));
         let space = self.space(namespace);
         space.live_bytes = space.live_bytes + new - old;
-        let figures = &mut space.queues[queue].figures;
-        figures.bytes = figures.bytes + new - old;
+        let stats = &mut space.queues[queue].stats;
+        stats.bytes = stats.bytes + new - old;
         let state = &mut self.slots[usize::from(slot / self.stride)];
         state.bytes = state.bytes + new - old;
         self.note_dead(number);
@@ -467,7 +467,7 @@ impl Stripe {
         segment.live += more as u32;
         let (namespace, expires_at_ms) = (segment.namespace, segment.expires_at_ms);
         self.sweeps_past(number, offset..offset + old + room, expires_at_ms);
-        self.space(namespace).figures.stored_bytes += more as u64;
+        self.space(namespace).stats.stored_bytes += more as u64;
         self.count_length(slot, number, old as u64, (old + more) as u64);
         true
     }

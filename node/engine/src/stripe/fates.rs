@@ -66,7 +66,7 @@ impl FateCounts {
 
 /// Why reads of one namespace missed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MissFigures {
+pub struct MissStats {
     /// Since the engine was made.
     pub total: FateCounts,
     /// Of the last [`KNOWN_MS`] to twice that, by parts of the sampled keys.
@@ -78,8 +78,8 @@ pub struct MissFigures {
     pub misses: u64,
 }
 
-impl MissFigures {
-    pub(crate) fn add(&mut self, other: &MissFigures) {
+impl MissStats {
+    pub(crate) fn add(&mut self, other: &MissStats) {
         self.total.add(&other.total);
         self.recent.iter_mut().zip(&other.recent).for_each(|(sum, other)| sum.add(other));
         self.sampled += other.sampled;
@@ -322,7 +322,7 @@ impl Fates {
         left.for_each(|record| *record = FateRecord::default());
     }
 
-    pub fn figures(&mut self, now: u32, reads: (u64, u64)) -> MissFigures {
+    pub fn stats(&mut self, now: u32, reads: (u64, u64)) -> MissStats {
         self.turn(now, reads);
         let mut recent = [FateCounts::default(); GROUPS];
         for period in [&self.previous, &self.present] {
@@ -333,7 +333,7 @@ impl Fates {
         }
         let sampled = u64::from(self.previous.sampled) + u64::from(self.present.sampled);
         let (hits, misses) = (reads.0 - self.previous.reads.0, reads.1 - self.previous.reads.1);
-        MissFigures { total: self.total, recent, sampled, hits, misses }
+        MissStats { total: self.total, recent, sampled, hits, misses }
     }
 }
 

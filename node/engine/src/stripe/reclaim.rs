@@ -58,7 +58,7 @@ impl Stripe {
         space.kept_max = match gives {
             Gives::Now => KEPT_MAX,
             Gives::AtOnce => 1,
-            Gives::InTime | Gives::DeadSpace => KEPT_MAX.max(space.figures.items),
+            Gives::InTime | Gives::DeadSpace => KEPT_MAX.max(space.stats.items),
         };
         while done.looked_at < max {
             let walk = match self.space(namespace).walk {
@@ -110,27 +110,21 @@ impl Stripe {
 
     fn oldest(&mut self, namespace: NamespaceId, now_ms: u64) -> Option<u32> {
         let queues = self.space(namespace).queues;
-        let figures = queues.map(|SegmentQueue { oldest, open, figures, .. }| {
+        let stats = queues.map(|SegmentQueue { oldest, open, stats, .. }| {
             let has_open = open != NIL && self.segment(open).items > 0;
             let first = if oldest != NIL { oldest } else { open };
             let begun = if first != NIL { self.segment(first).begun } else { self.now };
-            QueueFigures { segments: figures.segments + u32::from(has_open), begun, ..figures }
+            QueueStats { segments: stats.segments + u32::from(has_open), begun, ..stats }
         });
         let (shared, budget) = (Arc::clone(&self.shared[namespace.index()]), Arc::clone(&self.budget));
         shared.note_time(now_ms);
         let (now, space) = (item::tick_of(now_ms), self.space(namespace));
         if space.policy != Policy::None {
-            shared.follow_curve(
-                &mut space.curve,
-                space.policy,
-                crate::policy::sum(&figures),
-                now,
-                budget.shared_arena(),
-            );
+            shared.follow_curve(&mut space.curve, space.policy, crate::policy::sum(&stats), now, budget.shared_arena());
         }
-        let wanted = usize::from(space.replacement.reclaim_from(&figures, item::tick_of(now_ms))) % QUEUES;
+        let wanted = usize::from(space.replacement.reclaim_from(&stats, item::tick_of(now_ms))) % QUEUES;
         // After a round in which nothing there might go, it is another queue's turn.
-        let rounds = space.passed / figures[wanted].items.max(1);
+        let rounds = space.passed / stats[wanted].items.max(1);
         let wanted = (wanted + rounds as usize) % QUEUES;
         for queue in std::iter::once(wanted).chain(0..QUEUES) {
             let space = self.space(namespace);
@@ -246,7 +240,7 @@ impl Stripe {
         if of_queue.youngest == NIL {
             of_queue.youngest = number;
         }
-        of_queue.figures.segments += 1;
+        of_queue.stats.segments += 1;
         if self.segment(number).items == 0 {
             self.free_segment(number);
         }
@@ -347,7 +341,7 @@ impl Stripe {
         }
         let space = self.space(namespace);
         space.passed += 1;
-        space.passed <= space.figures.items.max(PASSED_LEAST)
+        space.passed <= space.stats.items.max(PASSED_LEAST)
     }
 
     /// A walked segment with one entry that stays goes to the young end of a queue as it is.
@@ -359,10 +353,10 @@ impl Stripe {
         segment.queue = queue;
         let space = self.space(namespace);
         space.walk = None;
-        let figures = &mut space.queues[old].figures;
-        (figures.items, figures.bytes) = (figures.items - 1, figures.bytes - live);
-        let figures = &mut space.queues[usize::from(queue)].figures;
-        (figures.items, figures.bytes) = (figures.items + 1, figures.bytes + live);
+        let stats = &mut space.queues[old].stats;
+        (stats.items, stats.bytes) = (stats.items - 1, stats.bytes - live);
+        let stats = &mut space.queues[usize::from(queue)].stats;
+        (stats.items, stats.bytes) = (stats.items + 1, stats.bytes + live);
         self.seal(number);
     }
 

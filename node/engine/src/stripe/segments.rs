@@ -209,7 +209,7 @@ impl Stripe {
         if of_queue.open == number {
             of_queue.open = NIL;
         }
-        of_queue.figures.segments += 1;
+        of_queue.stats.segments += 1;
         self.note_dead(number);
     }
 
@@ -230,7 +230,7 @@ impl Stripe {
         if of_queue.youngest == number {
             of_queue.youngest = previous;
         }
-        of_queue.figures.segments -= 1;
+        of_queue.stats.segments -= 1;
     }
 
     /// A segment with much dead space is worth a walk of its own.

@@ -26,7 +26,7 @@ impl Stripe {
                 space.curve.sleep();
                 space.sparse.clear();
                 (space.walk, space.live_bytes) = (None, 0);
-                (space.figures.items, space.figures.stored_bytes) = (0, 0);
+                (space.stats.items, space.stats.stored_bytes) = (0, 0);
             }
         }
         self.segments = vec![None];
@@ -132,7 +132,7 @@ impl Stripe {
     }
 
     /// Entries and bytes of the slots that hold any.
-    pub fn slot_figures(&self) -> impl Iterator<Item = (u16, u64, u64)> {
+    pub fn slot_stats(&self) -> impl Iterator<Item = (u16, u64, u64)> {
         let (stride, offset) = (self.stride, self.number as u16);
         let filled = (0u16..).zip(&self.slots).filter(|(_, slot)| slot.items > 0);
         filled.map(move |(number, slot)| (number * stride + offset, u64::from(slot.items), slot.bytes))

@@ -108,13 +108,13 @@ fn under_pressure_a_collection_is_whole_or_gone_and_the_limit_holds() {
             }
             assert!(engine.used_bytes() <= engine.limit_bytes());
         }
-        let figures = engine.figures()[0];
-        assert!(figures.evictions > 5, "{policy:?}: {}", figures.evictions);
-        assert_eq!(figures.items, engine.count(0));
+        let stats = engine.stats()[0];
+        assert!(stats.evictions > 5, "{policy:?}: {}", stats.evictions);
+        assert_eq!(stats.items, engine.count(0));
         engine.clear();
         free_all(&engine);
         assert!(engine.used_bytes() < 512 << 10, "{policy:?}: {} bytes are left", engine.used_bytes());
-        assert_eq!(engine.figures()[0].stored_bytes, 0);
+        assert_eq!(engine.stats()[0].stored_bytes, 0);
     }
 }
 
@@ -129,7 +129,7 @@ fn what_a_large_collection_takes_is_counted_and_freed_in_steps() {
     let reported = engine.lock(slot_of(b"big")).peek(0, b"big", 0).unwrap().charged_bytes();
     assert!(taken >= reported && taken < reported + (256 << 10), "{taken} bytes for {reported}");
     assert!(reported < 200_000 * 30, "{} bytes a member", reported / 200_000);
-    assert_eq!(engine.slot_figures().iter().map(|slot| slot.2).sum::<u64>() / 1000, reported / 1000);
+    assert_eq!(engine.slot_stats().iter().map(|slot| slot.2).sum::<u64>() / 1000, reported / 1000);
     assert!(engine.lock(slot_of(b"big")).remove(0, b"big", 0).unwrap());
     assert!(engine.used_bytes() > taken / 2, "it is not freed under the lock that removed it");
     let steps = free_all(&engine);
@@ -200,10 +200,10 @@ fn a_collection_moves_to_another_namespace_with_what_it_takes() {
     let engine = engine(64 << 20, Policy::Lru);
     add(&engine, b"key", (0..5000).map(|n: u32| format!("member{n}").into_bytes()), 0).unwrap();
     let before = members_of(&engine, b"key", 0);
-    let bytes = engine.figures()[0].bytes;
+    let bytes = engine.stats()[0].bytes;
     engine.reclassify_slot(slot_of(b"key"), 0, &|_, _| NamespaceId(1));
-    let figures = engine.figures();
-    assert!(figures[1].bytes > bytes / 2 && figures[0].bytes < bytes / 2, "{figures:?}");
+    let stats = engine.stats();
+    assert!(stats[1].bytes > bytes / 2 && stats[0].bytes < bytes / 2, "{stats:?}");
     assert_eq!(members_of(&engine, b"key", 0), before);
     engine.lock(slot_of(b"key")).remove(0, b"key", 0).unwrap();
     free_all(&engine);
@@ -272,7 +272,7 @@ fn what_grows_and_shrinks_is_what_was_done_to_it() {
                 }
             }
         }
-        assert_eq!(engine.figures()[0].evictions, 0);
+        assert_eq!(engine.stats()[0].evictions, 0);
         let held = |engine: &Engine| {
             let mut held = BTreeMap::new();
             let mut cursor = 0;
@@ -301,7 +301,7 @@ fn what_grows_and_shrinks_is_what_was_done_to_it() {
         let living = model.values().filter(|(_, at)| at.is_none()).count() as u64;
         assert_eq!(engine.count(0), living, "what had an expiry is gone unasked");
         engine.clear();
-        assert_eq!((engine.figures()[0].stored_bytes, engine.slot_figures().len()), (0, 0));
+        assert_eq!((engine.stats()[0].stored_bytes, engine.slot_stats().len()), (0, 0));
     }
 }
 

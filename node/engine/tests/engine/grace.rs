@@ -86,9 +86,9 @@ fn one_reader_misses_at_a_time_and_ever_more_seldom() {
     assert_eq!(misses(&engine, 61_000, |_| ()), [1_000, 6_000, 16_000, 36_000]);
     assert_eq!(misses(&engine, 61_100, |_| ()).len(), 10, "all of them once the grace is over");
     assert_eq!(engine.count(0), 0);
-    let figures = engine.figures()[0];
-    assert_eq!((figures.leases, figures.expirations), (4, 1));
-    assert!(figures.stale_hits > 5_900, "{figures:?}");
+    let stats = engine.stats()[0];
+    assert_eq!((stats.leases, stats.expirations), (4, 1));
+    assert!(stats.stale_hits > 5_900, "{stats:?}");
 }
 
 #[test]

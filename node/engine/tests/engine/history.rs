@@ -100,7 +100,7 @@ impl Model {
 
 /// What evictions, expirations and nothing else can explain.
 fn unexplained(engine: &Engine) -> u64 {
-    engine.figures().iter().map(|figures| figures.evictions + figures.expirations).sum()
+    engine.stats().iter().map(|stats| stats.evictions + stats.expirations).sum()
 }
 
 /// Does the same to both and compares what they answer.
@@ -265,24 +265,24 @@ fn compare(engine: &Engine, model: &mut Model) {
     assert_eq!(held, model.items);
     assert_eq!(model.gone, unexplained(engine));
     assert!(engine.used_bytes() <= engine.limit_bytes());
-    let figures = engine.figures();
-    let sum = |of: fn(&NamespaceCounters) -> u64| figures.iter().map(of).sum::<u64>();
-    assert_eq!(sum(|figures| figures.items), held.len() as u64);
+    let stats = engine.stats();
+    let sum = |of: fn(&NamespaceCounters) -> u64| stats.iter().map(of).sum::<u64>();
+    assert_eq!(sum(|stats| stats.items), held.len() as u64);
     assert_eq!(
-        sum(|figures| figures.stored_bytes),
+        sum(|stats| stats.stored_bytes),
         held.iter().map(|(id, item)| (id.1.len() + item.value.len()) as u64).sum::<u64>()
     );
-    assert!(sum(|figures| figures.bytes) <= engine.used_bytes());
-    for (id, figures) in (0u8..).zip(&figures) {
+    assert!(sum(|stats| stats.bytes) <= engine.used_bytes());
+    for (id, stats) in (0u8..).zip(&stats) {
         let of = held.keys().filter(|held| model.namespace(held) == NamespaceId(id)).count() as u64;
-        assert_eq!(figures.items, of, "namespace {id}");
+        assert_eq!(stats.items, of, "namespace {id}");
         let max = model.configs.get(usize::from(id)).copied().flatten().and_then(|config| config.memory_max_bytes);
         if let Some(max) = max
             && model.configs.get(usize::from(id)).copied().flatten().is_some_and(|config| config.policy != Policy::None)
         {
             // Only a lowered maximum leaves it above, until trimmed.
             engine.trim_step(usize::MAX, model.now_ms);
-            let bytes = engine.figures()[usize::from(id)].bytes;
+            let bytes = engine.stats()[usize::from(id)].bytes;
             assert!(bytes <= max.max(64 << 10), "{bytes} of {max}");
         }
     }
@@ -305,7 +305,7 @@ fn compare(engine: &Engine, model: &mut Model) {
             None => assert!(keys.is_empty()),
         }
     }
-    let of_slots: u64 = engine.slot_figures().iter().map(|slot| slot.1).sum();
+    let of_slots: u64 = engine.slot_stats().iter().map(|slot| slot.1).sum();
     assert_eq!(of_slots, engine.count(0) + engine.count(1));
 }
 

@@ -29,10 +29,10 @@ fn get(engine: &Engine, key: &[u8], now_ms: u64) -> bool {
 
 /// Misses by cause: new, expired, evicted, deleted.
 fn causes(engine: &Engine, now_ms: u64) -> ([u64; 4], FateCounts) {
-    let figures = engine.miss_figures(now_ms)[0];
+    let stats = engine.miss_stats(now_ms)[0];
     let mut recent = FateCounts::default();
-    figures.recent.iter().for_each(|group| recent.add(group));
-    assert_eq!(recent, figures.total, "all of it was lately");
+    stats.recent.iter().for_each(|group| recent.add(group));
+    assert_eq!(recent, stats.total, "all of it was lately");
     ([recent.new, recent.expired, recent.evicted, recent.deleted], recent)
 }
 
@@ -61,7 +61,7 @@ fn few_keys_are_all_told_apart() {
     let (shares, counts) = causes(&engine, now_ms);
     assert_eq!(shares, [100, 100, 0, 100]);
     assert_eq!(counts.expired_soon, 100, "a second late, of five");
-    assert_eq!(engine.miss_figures(now_ms)[0].sampled, 300);
+    assert_eq!(engine.miss_stats(now_ms)[0].sampled, 300);
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn causes_of_many_keys_are_estimated_from_some() {
         }
     }
     assert_near(causes(&engine, now_ms).0, [1, 2, 0, 1]);
-    let sampled = engine.miss_figures(now_ms)[0].sampled;
+    let sampled = engine.miss_stats(now_ms)[0].sampled;
     assert!((1000..20_000).contains(&sampled), "{sampled}");
 }
 
@@ -130,8 +130,8 @@ fn keys_that_went_long_ago_make_room_for_others() {
         }
     }
     let now_ms = START_MS + 39 * 3_600_000 + 2000;
-    let figures = engine.miss_figures(now_ms)[0];
-    assert!(figures.total.expired > 700_000 && figures.total.new * 20 < figures.total.expired, "{:?}", figures.total);
-    let lately: u64 = figures.recent.iter().map(|group| group.expired).sum();
+    let stats = engine.miss_stats(now_ms)[0];
+    assert!(stats.total.expired > 700_000 && stats.total.new * 20 < stats.total.expired, "{:?}", stats.total);
+    let lately: u64 = stats.recent.iter().map(|group| group.expired).sum();
     assert!((15_000..25_000).contains(&lately), "{lately}");
 }

@@ -62,8 +62,8 @@ fn a_staged_value_becomes_an_entry_like_any_other() {
             }
         }
     }
-    let figures = engine.figures()[0];
-    assert_eq!((figures.items, figures.sets), (u64::from(number), u64::from(number)));
+    let stats = engine.stats()[0];
+    assert_eq!((stats.items, stats.sets), (u64::from(number), u64::from(number)));
     assert_eq!((engine.count(7), engine.count_expiring(7)), (21, 14));
     // Over another value, of any length, and the other way round.
     for (old, new) in [(10, 300_000), (300_000, 300_000), (300_000, 10)] {
@@ -99,8 +99,8 @@ fn what_is_staged_is_counted_as_it_comes_and_given_back_when_it_is_dropped() {
     let mut staged = self::staged(&engine, 0, b"ba", &bytes, 256 << 10);
     engine.fill(&mut staged, &part, 0).unwrap();
     engine.enter(staged, None, Tags::NONE, 0).unwrap();
-    let figures = engine.figures()[0];
-    assert!(figures.bytes >= 10 * MIB && figures.bytes <= engine.used_bytes());
+    let stats = engine.stats()[0];
+    assert!(stats.bytes >= 10 * MIB && stats.bytes <= engine.used_bytes());
     assert_eq!(engine.used_bytes() - before, 10 * MIB + PAGE);
     assert_eq!(engine.lock(slot_of(b"ba")).remove(0, b"ba", 0), Ok(true));
     assert_eq!(engine.used_bytes(), before);
@@ -130,17 +130,17 @@ fn room_is_made_a_piece_at_a_time_and_what_cannot_fit_evicts_nothing() {
     for number in 0..20_000u32 {
         set(&engine, &number.to_be_bytes(), &[1; 1000], None);
     }
-    let items = engine.figures()[0].items;
+    let items = engine.stats()[0].items;
     assert_eq!(engine.stage((1, 0, b"a"), NS0, 17 * MIB, 0).unwrap_err(), OutOfMemory);
     assert_eq!(engine.stage((1, 0, b"a"), NS0, u64::MAX, 0).unwrap_err(), OutOfMemory);
-    assert_eq!(engine.figures()[0].items, items);
+    assert_eq!(engine.stats()[0].items, items);
     let mut staged = engine.stage((1, 0, b"a"), NS0, 8 * MIB, 0).unwrap();
     let part = vec![7; 256 << 10];
     while !staged.is_whole() {
-        let before = engine.figures()[0].evictions;
+        let before = engine.stats()[0].evictions;
         engine.fill(&mut staged, &part, 0).unwrap();
         assert!(engine.used_bytes() <= engine.limit_bytes());
-        let evicted = engine.figures()[0].evictions - before;
+        let evicted = engine.stats()[0].evictions - before;
         assert!(evicted < 2000, "{evicted} entries of 1 kB went for 256 KiB");
     }
     engine.enter(staged, None, Tags::NONE, 0).unwrap();
@@ -166,7 +166,7 @@ fn where_nothing_may_go_a_value_that_does_not_fit_any_more_is_refused_and_its_me
     let filled = staged.filled_bytes();
     drop(staged);
     assert!(held - engine.used_bytes() >= filled);
-    assert_eq!(engine.figures()[0].items, u64::from(number), "nothing was evicted");
+    assert_eq!(engine.stats()[0].items, u64::from(number), "nothing was evicted");
 }
 
 #[test]
@@ -179,11 +179,11 @@ fn a_value_may_change_its_namespace_before_it_is_whole() {
     staged.move_to(NS1);
     staged.move_to(NS1);
     engine.enter(staged, None, Tags::NONE, 0).unwrap();
-    let figures = engine.figures();
-    assert_eq!((figures[0].items, figures[1].items), (0, 1));
+    let stats = engine.stats();
+    assert_eq!((stats[0].items, stats[1].items), (0, 1));
     engine.trim_step(1000, 0);
-    assert_eq!(engine.figures()[1].evictions, 1, "it is above its maximum, as after any change of the rules");
-    assert_eq!(engine.figures().iter().map(|figures| figures.bytes).sum::<u64>(), 0);
+    assert_eq!(engine.stats()[1].evictions, 1, "it is above its maximum, as after any change of the rules");
+    assert_eq!(engine.stats().iter().map(|stats| stats.bytes).sum::<u64>(), 0);
 }
 
 /// Walked segments move such a value as it lies, whatever its head left free.
@@ -202,7 +202,7 @@ fn a_staged_value_survives_that_its_neighbours_are_evicted() {
             engine.lock(slot_of(b"kept")).get(0, b"kept", NS0, now_ms);
         }
     }
-    assert!(engine.figures()[0].evictions > 10_000);
+    assert!(engine.stats()[0].evictions > 10_000);
     assert!(get(&engine, 0, b"kept") == Some((bytes, None)));
 }
 

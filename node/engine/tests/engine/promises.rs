@@ -96,8 +96,8 @@ fn without_eviction_a_write_that_does_not_fit_is_refused_and_counted() {
     while set_sized(&engine, NS0, &u32::to_be_bytes(written), &value_of(written), 0).is_ok() {
         written += 1;
     }
-    let figures = engine.figures()[0];
-    assert_eq!((figures.items, figures.evictions, figures.refused), (u64::from(written), 0, 1));
+    let stats = engine.stats()[0];
+    assert_eq!((stats.items, stats.evictions, stats.refused), (u64::from(written), 0, 1));
     assert!(u64::from(written) * 1000 > MIB, "{written}");
     assert_eq!(held(&engine, 0..written), written as usize);
     // What is taken away is room again.
@@ -127,16 +127,16 @@ fn a_namespace_under_its_minimum_gives_to_no_other() {
     let safe = NamespaceConfig { memory_min_bytes: MIB, ..config(Policy::Lru) };
     engine.configure(&[Some(config(Policy::Lru)), Some(safe), Some(config(Policy::Lru))]);
     set(&engine, NS1, 0..700, 0);
-    let before = engine.figures()[1];
+    let before = engine.stats()[1];
     assert!(before.bytes <= MIB, "{}", before.bytes);
     set(&engine, NS0, 10_000..20_000, 1000);
     set(&engine, NS2, 20_000..30_000, 2000);
     assert_eq!(held(&engine, 0..700), 700);
-    assert_eq!(engine.figures()[1].evictions, 0);
+    assert_eq!(engine.stats()[1].evictions, 0);
     // Above it, it gives like any other, and down to it only.
     set(&engine, NS1, 700..3_500, 3000);
     set(&engine, NS0, 30_000..40_000, 4000);
-    let after = engine.figures()[1];
+    let after = engine.stats()[1];
     assert!(after.evictions > 0 && after.bytes > MIB - (64 << 10), "{after:?}");
 }
 
@@ -148,8 +148,8 @@ fn a_namespace_at_its_maximum_gives_itself() {
     set(&engine, NS0, 0..2000, 0);
     set(&engine, NS1, 10_000..20_000, 1000);
     assert_eq!(held(&engine, 0..2000), 2000);
-    let figures = engine.figures()[1];
-    assert!(figures.bytes <= MIB && figures.stored_bytes > MIB * 3 / 4, "{figures:?}");
+    let stats = engine.stats()[1];
+    assert!(stats.bytes <= MIB && stats.stored_bytes > MIB * 3 / 4, "{stats:?}");
 }
 
 #[test]
@@ -162,8 +162,8 @@ fn at_the_limit_the_largest_namespace_gives_and_none_is_emptied() {
     assert_eq!((held(&engine, 0..500), held(&engine, 10_000..11_000)), (500, 1000));
     // The newcomer gets as much as the largest has, and no more.
     set(&engine, NS1, 100_000..140_000, 2000);
-    let figures = engine.figures();
-    let (large, new) = (figures[0].bytes, figures[1].bytes);
+    let stats = engine.stats();
+    let (large, new) = (stats[0].bytes, stats[1].bytes);
     assert!(large.abs_diff(new) < 2 * MIB, "{large} and {new}");
 }
 
@@ -178,9 +178,9 @@ fn a_lowered_maximum_is_reached_by_trimming() {
         steps += 1;
         assert!(steps < 1000);
     }
-    let figures = engine.figures()[0];
-    assert!(figures.bytes <= MIB && figures.items > 500, "{figures:?}");
-    assert_eq!(figures.items + figures.evictions, 4000);
+    let stats = engine.stats()[0];
+    assert!(stats.bytes <= MIB && stats.items > 500, "{stats:?}");
+    assert_eq!(stats.items + stats.evictions, 4000);
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn a_change_of_policy_keeps_every_entry() {
     for (round, policy) in (1u32..).zip(Policy::ALL.into_iter().filter(|policy| *policy != Policy::None)) {
         engine.configure(&[Some(config(policy))]);
         set(&engine, NS0, round * 10_000..round * 10_000 + 5000, u64::from(round) * 100);
-        assert!(engine.figures()[0].items > 2500, "{policy:?}");
+        assert!(engine.stats()[0].items > 2500, "{policy:?}");
     }
 }
 
@@ -270,7 +270,7 @@ fn entries_expire_on_lookup_and_in_steps() {
     };
     assert_eq!(sweep(0), 0);
     assert_eq!(sweep(10_000), 499);
-    assert_eq!((engine.count(0), engine.count_expiring(0), engine.figures()[0].expirations), (500, 0, 500));
+    assert_eq!((engine.count(0), engine.count_expiring(0), engine.stats()[0].expirations), (500, 0, 500));
     assert_eq!(held(&engine, (1..1000).step_by(2)), 500);
     for number in (1..1000u32).step_by(2) {
         let key = number.to_be_bytes();
@@ -295,7 +295,7 @@ fn an_entry_knows_its_use() {
     assert_eq!(guard.get(3, b"\x01", NS1, 9000).unwrap().idle_ms(9000), 0);
     assert_eq!(guard.set_expiry(2, b"\x01", Some(1), 9000), Ok(false));
     drop(guard);
-    assert_eq!((engine.figures()[0].hits, engine.figures()[1].hits), (0, 1));
+    assert_eq!((engine.stats()[0].hits, engine.stats()[1].hits), (0, 1));
 }
 
 #[test]
@@ -381,15 +381,15 @@ fn threads_never_pass_a_bound_and_never_see_another_value() {
         threads.into_iter().map(|thread| thread.join().unwrap()).sum()
     });
     assert_eq!(refused, 0, "there is always something to evict");
-    let figures = engine.figures();
-    assert!(figures[1].bytes <= MAX && figures[..2].iter().all(|figures| figures.evictions > 0), "{figures:?}");
+    let stats = engine.stats();
+    assert!(stats[1].bytes <= MAX && stats[..2].iter().all(|stats| stats.evictions > 0), "{stats:?}");
     let (mut stored, mut keys) = (0, BTreeSet::new());
     engine.scan(0, usize::MAX, 0, &mut |visit| {
         stored += (visit.key.len() + visit.value.as_string().unwrap().len()) as u64;
         assert!(keys.insert(visit.key.to_vec()));
     });
-    assert_eq!(stored, figures.iter().map(|figures| figures.stored_bytes).sum::<u64>());
-    assert_eq!(keys.len() as u64, figures.iter().map(|figures| figures.items).sum::<u64>());
+    assert_eq!(stored, stats.iter().map(|stats| stats.stored_bytes).sum::<u64>());
+    assert_eq!(keys.len() as u64, stats.iter().map(|stats| stats.items).sum::<u64>());
     engine.clear();
     assert_eq!(engine.used_bytes(), 0);
 }
@@ -473,8 +473,8 @@ fn entries_of_all_databases_are_found_when_room_is_made() {
         let mut guard = engine.lock_with_room(slot, NS0, charge(4, 100), 0).unwrap();
         guard.set(database, &key, ValueRef::String(&[7; 100]), None, NS0, 0).unwrap();
     }
-    let figures = engine.figures()[0];
-    assert_eq!(figures.items + figures.evictions, 20_000);
+    let stats = engine.stats()[0];
+    assert_eq!(stats.items + stats.evictions, 20_000);
     let mut seen = 0;
     let mut cursor = 0;
     loop {
@@ -483,5 +483,5 @@ fn entries_of_all_databases_are_found_when_room_is_made() {
             break;
         }
     }
-    assert_eq!(seen, figures.items);
+    assert_eq!(seen, stats.items);
 }

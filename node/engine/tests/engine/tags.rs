@@ -71,7 +71,7 @@ fn an_invalidation_ends_what_was_written_before_with_that_tag() {
     assert!(has(&engine, "both"), "written after");
     invalidate(&engine, &[tag("b")], 0);
     assert_eq!(["both", "other", "plain"].map(|key| has(&engine, key)), [false, false, true]);
-    assert_eq!(engine.figures()[0].invalidations, 3);
+    assert_eq!(engine.stats()[0].invalidations, 3);
 }
 
 #[test]
@@ -184,10 +184,10 @@ fn what_was_invalidated_gives_its_memory_back() {
     for number in 0..5000 {
         set(&engine, &number.to_string(), ValueRef::String(&value), Some(&["all"]));
     }
-    let before = engine.figures()[0];
+    let before = engine.stats()[0];
     invalidate(&engine, &[tag("all")], 0);
     assert_eq!(sweep(&engine, 10), 5000);
-    let after = engine.figures()[0];
+    let after = engine.stats()[0];
     assert_eq!((before.items, after.items, after.invalidations), (5000, 0, 5000));
     assert!(after.bytes < before.bytes / 10, "{} of {}", after.bytes, before.bytes);
 }

@@ -234,7 +234,7 @@ impl Store {
         tried.map_err(|error| {
             failed(ErrorCode::Conflict, format!("nothing can be written into the folder {dir}: {error}"))
         })?;
-        let bytes = self.core.partition_figures().memory_bytes.iter().sum();
+        let bytes = self.core.partition_stats().memory_bytes.iter().sum();
         expect_room_in(path, bytes).map_err(|error| failed(ErrorCode::Limit, format!("{dir}: {error}")))
     }
 }

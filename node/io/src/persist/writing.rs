@@ -96,9 +96,9 @@ impl Store {
         self.drop_useless(metadata, rules.as_ref());
         self.folder.give_way();
         let Some((rules, every_ms)) = rules.as_ref().and_then(|rules| Some((rules, rules.every_ms?))) else { return };
-        let (files, figures, now_ms) = (self.folder.files(), self.core.partition_figures(), process::unix_ms());
+        let (files, stats, now_ms) = (self.folder.files(), self.core.partition_stats(), process::unix_ms());
         for Savable { partition, position, items, bytes } in self.core.savable() {
-            let ops = figures.ops.get(partition.index()).copied().unwrap_or(0);
+            let ops = stats.ops.get(partition.index()).copied().unwrap_or(0);
             let is_due = files.get(&partition).map_or(items > 0, |known| {
                 let is_old = now_ms.saturating_sub(known.head.written_unix_ms) >= every_ms;
                 let has_log = position.seq > 0 && !rules.has_unlogged;

@@ -3,7 +3,7 @@
 use crate::persist::folder::free_in;
 use crate::sys::os::{self, Ticks};
 use crate::sys::process;
-use dcache_protocol::control::HostFigures;
+use dcache_protocol::control::HostStats;
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -29,9 +29,9 @@ impl Host {
         Host { data_dir, stolen: Mutex::new(stolen) }
     }
 
-    pub fn figures(&self) -> HostFigures {
+    pub fn stats(&self) -> HostStats {
         let disk = free_in(&self.data_dir);
-        HostFigures {
+        HostStats {
             swapped_bytes: os::swapped_bytes(),
             stolen_share: self.stolen_share(),
             disk_free_bytes: disk.map(|(free, _)| free),

@@ -109,7 +109,7 @@ impl Cluster {
     }
 
     fn note_renewed(&self) {
-        let certificate = self.shared.links.figures().certificate;
+        let certificate = self.shared.links.stats().certificate;
         let until =
             certificate.map(|certificate| format!("valid until {}", rfc3339_seconds(certificate.expires_unix_ms)));
         let event =
@@ -120,7 +120,7 @@ impl Cluster {
     pub fn renew_certificate(&self) -> Response {
         let links = &self.shared.links;
         let renewed = links.renew(&hosts_of(&self.me.read().addresses)).inspect(|()| self.note_renewed());
-        match (renewed, links.figures().certificate) {
+        match (renewed, links.stats().certificate) {
             (Ok(()), Some(certificate)) => Response::Renewed { certificate },
             (Err(why), _) => Response::Failed(unavailable(why)),
             (Ok(()), None) => Response::Failed(internal("there is no certificate".into())),

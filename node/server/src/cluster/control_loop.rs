@@ -57,11 +57,11 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
                 core.sample();
                 let metadata = cluster.metadata();
                 happened.news(metadata.cluster_id, &metadata.events, process::unix_ms()).into_iter().for_each(log_event);
-                let figures = core.replication_figures();
-                if figures.discarded > discarded {
-                    let entries = figures.discarded - discarded;
+                let stats = core.replication_stats();
+                if stats.discarded > discarded {
+                    let entries = stats.discarded - discarded;
                     tracing::warn!(entries, "another node took over without these entries: they are discarded");
-                    discarded = figures.discarded;
+                    discarded = stats.discarded;
                 }
                 continue;
             }

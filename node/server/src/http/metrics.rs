@@ -15,7 +15,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use dcache_node_io::state::ConnectionCounts;
 use dcache_node_io::sys::process;
-use dcache_protocol::control::{LinkLag, NamespaceFigures, NodeReport, ReplicationFigures};
+use dcache_protocol::control::{LinkLag, NamespaceStats, NodeReport, ReplicationStats};
 use dcache_protocol::misses::{MissCause, NodeMisses};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -45,22 +45,22 @@ pub async fn metrics(State(cluster): State<Arc<Cluster>>) -> impl IntoResponse {
 pub async fn all(cluster: &Arc<Cluster>) -> Metrics {
     let mut metrics = Metrics::default();
     let report = cluster.report();
-    node_figures(&mut metrics, cluster, &report);
-    door_figures(&mut metrics, cluster);
-    link_figures(&mut metrics, cluster);
-    disk_figures(&mut metrics, &report);
-    command_figures(&mut metrics, cluster);
-    namespace_figures(&mut metrics, &report, &cluster.shared.core.misses());
-    replication_figures(&mut metrics, &report.replication);
-    span_figures(&mut metrics, cluster);
-    process_figures(&mut metrics);
+    node_metrics(&mut metrics, cluster, &report);
+    listener_metrics(&mut metrics, cluster);
+    link_metrics(&mut metrics, cluster);
+    disk_metrics(&mut metrics, &report);
+    command_metrics(&mut metrics, cluster);
+    namespace_metrics(&mut metrics, &report, &cluster.shared.core.misses());
+    replication_metrics(&mut metrics, &report.replication);
+    span_metrics(&mut metrics, cluster);
+    process_metrics(&mut metrics);
     if cluster.lead().leader == Some(cluster.shared.id) {
-        whole::figures(&mut metrics, &cluster.status().await);
+        whole::cluster_metrics(&mut metrics, &cluster.status().await);
     }
     metrics
 }
 
-fn node_figures(metrics: &mut Metrics, cluster: &Cluster, report: &NodeReport) {
+fn node_metrics(metrics: &mut Metrics, cluster: &Cluster, report: &NodeReport) {
     let traffic = &report.traffic;
     let cut = &cluster.shared.cut;
     let metric = metrics.begin("dcache_build_info", Gauge, "Version of this node.");
@@ -101,7 +101,7 @@ fn node_figures(metrics: &mut Metrics, cluster: &Cluster, report: &NodeReport) {
 }
 
 /// By the names that dashboards have for any process.
-fn process_figures(metrics: &mut Metrics) {
+fn process_metrics(metrics: &mut Metrics) {
     metrics.one(
         "process_cpu_seconds_total",
         Counter,
@@ -119,7 +119,7 @@ fn process_figures(metrics: &mut Metrics) {
     }
 }
 
-fn door_figures(metrics: &mut Metrics, cluster: &Cluster) {
+fn listener_metrics(metrics: &mut Metrics, cluster: &Cluster) {
     let shared = &cluster.shared;
     let metric = metrics.begin(
         "dcache_door_connections_total",
@@ -131,17 +131,17 @@ fn door_figures(metrics: &mut Metrics, cluster: &Cluster) {
         metric.add(&[("door", listener), ("tls", "yes")], counts.encrypted.load(Relaxed));
     }
     let Some(tls) = &shared.tls else { return };
-    type Figure = fn(&ConnectionCounts) -> &AtomicU64;
-    let counters: [(&str, &str, Figure); 2] = [
+    type Getter = fn(&ConnectionCounts) -> &AtomicU64;
+    let counters: [(&str, &str, Getter); 2] = [
         ("dcache_tls_handshakes_failed_total", "TLS handshakes that came to nothing.", |counts| &counts.failed),
         ("dcache_tls_plain_refused_total", "Plain connections refused where TLS is required.", |counts| {
             &counts.refused
         }),
     ];
-    for (name, help, figure) in counters {
+    for (name, help, value_of) in counters {
         let metric = metrics.begin(name, Counter, help);
         for (listener, counts) in shared.connections.all() {
-            metric.add(&[("door", listener)], figure(counts).load(Relaxed));
+            metric.add(&[("door", listener)], value_of(counts).load(Relaxed));
         }
     }
     metrics.one(
@@ -153,7 +153,7 @@ fn door_figures(metrics: &mut Metrics, cluster: &Cluster) {
 }
 
 /// Only where they are sent to a collector.
-fn span_figures(metrics: &mut Metrics, cluster: &Cluster) {
+fn span_metrics(metrics: &mut Metrics, cluster: &Cluster) {
     let Some(counts) = &cluster.shared.spans else { return };
     let help = "Spans of requests by whether the OpenTelemetry collector has them.";
     let metric = metrics.begin("dcache_spans_total", Counter, help);
@@ -162,9 +162,9 @@ fn span_figures(metrics: &mut Metrics, cluster: &Cluster) {
 }
 
 /// Only where keys go to disk.
-fn disk_figures(metrics: &mut Metrics, report: &NodeReport) {
+fn disk_metrics(metrics: &mut Metrics, report: &NodeReport) {
     let Some(disk) = &report.disk else { return };
-    let figures = [
+    let stats = [
         ("dcache_disk_partitions", Gauge, "Partitions that have a file of keys.", disk.partitions),
         ("dcache_disk_bytes", Gauge, "Bytes of these files.", disk.bytes),
         ("dcache_disk_oldest_seconds", Gauge, "Age of the oldest of them.", disk.oldest_ms / 1000),
@@ -173,26 +173,26 @@ fn disk_figures(metrics: &mut Metrics, report: &NodeReport) {
         ("dcache_disk_written_bytes_total", Counter, "Bytes of keys written to disk.", disk.bytes_written),
         ("dcache_disk_errors_total", Counter, "Files of keys that could not be written or read.", disk.errors),
     ];
-    figures.into_iter().for_each(|(name, kind, help, value)| metrics.one(name, kind, help, value));
+    stats.into_iter().for_each(|(name, kind, help, value)| metrics.one(name, kind, help, value));
 }
 
 /// Only where `cluster secure` has run.
-fn link_figures(metrics: &mut Metrics, cluster: &Cluster) {
-    let figures = cluster.shared.links.figures();
-    let Some(certificate) = figures.certificate else { return };
+fn link_metrics(metrics: &mut Metrics, cluster: &Cluster) {
+    let stats = cluster.shared.links.stats();
+    let Some(certificate) = stats.certificate else { return };
     let metric = metrics.begin(
         "dcache_links",
         Gauge,
         "Open links that this node opened to others, by whether they are encrypted.",
     );
-    metric.add(&[("tls", "no")], figures.plain);
-    metric.add(&[("tls", "yes")], figures.encrypted);
+    metric.add(&[("tls", "no")], stats.plain);
+    metric.add(&[("tls", "yes")], stats.encrypted);
     let metric = metrics.begin(
         "dcache_links_refused_total",
         Counter,
         "Connections refused at the peers door, as they came without a certificate that counts.",
     );
-    metric.add(&[], figures.refused);
+    metric.add(&[], stats.refused);
     metrics.one(
         "dcache_links_certificate_expiry_timestamp_seconds",
         Gauge,
@@ -201,7 +201,7 @@ fn link_figures(metrics: &mut Metrics, cluster: &Cluster) {
     );
 }
 
-fn command_figures(metrics: &mut Metrics, cluster: &Cluster) {
+fn command_metrics(metrics: &mut Metrics, cluster: &Cluster) {
     let called = cluster.shared.core.latencies_by_command();
     let metric = metrics.begin("dcache_requests_total", Counter, "Requests of clients by command and result.");
     for (command, totals, _) in &called {
@@ -241,9 +241,9 @@ fn command_figures(metrics: &mut Metrics, cluster: &Cluster) {
     }
 }
 
-fn namespace_figures(metrics: &mut Metrics, report: &NodeReport, misses: &NodeMisses) {
-    type Figure = fn(&NamespaceFigures) -> u64;
-    let figures: [(&str, MetricKind, &str, Figure); 13] = [
+fn namespace_metrics(metrics: &mut Metrics, report: &NodeReport, misses: &NodeMisses) {
+    type Getter = fn(&NamespaceStats) -> u64;
+    let stats: [(&str, MetricKind, &str, Getter); 13] = [
         ("dcache_namespace_items", Gauge, "Entries of the namespace.", |n| n.items),
         ("dcache_namespace_stored_bytes", Gauge, "Bytes of its keys and values.", |n| n.stored_bytes),
         ("dcache_namespace_memory_used_bytes", Gauge, "Memory of its entries.", |n| n.memory_used_bytes),
@@ -258,10 +258,10 @@ fn namespace_figures(metrics: &mut Metrics, report: &NodeReport, misses: &NodeMi
         ("dcache_stale_hits_total", Counter, "Hits whose value was past its time.", |n| n.stale_hits),
         ("dcache_leases_total", Counter, "Readers that were to make a value anew.", |n| n.leases),
     ];
-    for (name, kind, help, figure) in figures {
+    for (name, kind, help, value_of) in stats {
         let metric = metrics.begin(name, kind, help);
         for namespace in &report.namespaces {
-            metric.add(&[("namespace", &namespace.name)], figure(namespace));
+            metric.add(&[("namespace", &namespace.name)], value_of(namespace));
         }
     }
     let metric = metrics.begin(
@@ -303,9 +303,9 @@ fn namespace_figures(metrics: &mut Metrics, report: &NodeReport, misses: &NodeMi
     }
 }
 
-fn replication_figures(metrics: &mut Metrics, figures: &ReplicationFigures) {
-    type Figure = fn(&LinkLag) -> f64;
-    let of_link: [(&str, &str, Figure); 4] = [
+fn replication_metrics(metrics: &mut Metrics, stats: &ReplicationStats) {
+    type Getter = fn(&LinkLag) -> f64;
+    let of_link: [(&str, &str, Getter); 4] = [
         ("dcache_replication_copies_in_sync", "Copies in sync of partitions served here, by node.", |l| {
             l.in_sync.into()
         }),
@@ -313,25 +313,20 @@ fn replication_figures(metrics: &mut Metrics, figures: &ReplicationFigures) {
         ("dcache_replication_lag_entries", "Entries that copies in sync have not acknowledged.", |l| l.entries as f64),
         ("dcache_replication_lag_seconds", "Age of the oldest of them.", |l| l.lag_ms as f64 / 1000.0),
     ];
-    for (name, help, figure) in of_link {
+    for (name, help, value_of) in of_link {
         let metric = metrics.begin(name, Gauge, help);
-        for link in &figures.links {
-            metric.add(&[("to", &link.node)], figure(link));
+        for link in &stats.links {
+            metric.add(&[("to", &link.node)], value_of(link));
         }
     }
     let others = [
-        ("dcache_replication_log_bytes", Gauge, "Log kept for copies.", figures.log_bytes),
-        ("dcache_replication_taken_over_total", Counter, "Partitions taken over.", figures.taken_over),
-        ("dcache_replication_discarded_total", Counter, "Entries only this node had, discarded.", figures.discarded),
-        (
-            "dcache_replication_compared_total",
-            Counter,
-            "Copies from disk that got only what differed.",
-            figures.compared,
-        ),
-        ("dcache_replication_copied_total", Counter, "Copies that got everything.", figures.copied),
-        ("dcache_replication_sync_bytes_total", Counter, "Bytes sent to build copies here.", figures.sync_bytes),
-        ("dcache_replication_overflowed_total", Counter, "Messages sent again for lack of room.", figures.overflowed),
+        ("dcache_replication_log_bytes", Gauge, "Log kept for copies.", stats.log_bytes),
+        ("dcache_replication_taken_over_total", Counter, "Partitions taken over.", stats.taken_over),
+        ("dcache_replication_discarded_total", Counter, "Entries only this node had, discarded.", stats.discarded),
+        ("dcache_replication_compared_total", Counter, "Copies from disk that got only what differed.", stats.compared),
+        ("dcache_replication_copied_total", Counter, "Copies that got everything.", stats.copied),
+        ("dcache_replication_sync_bytes_total", Counter, "Bytes sent to build copies here.", stats.sync_bytes),
+        ("dcache_replication_overflowed_total", Counter, "Messages sent again for lack of room.", stats.overflowed),
     ];
     others.into_iter().for_each(|(name, kind, help, value)| metrics.one(name, kind, help, value));
 }
@@ -360,7 +355,7 @@ mod tests {
         };
         let misses = NodeMisses { window_ms: 60_000, namespaces: vec![of("a", curve), of("b", None)] };
         let mut metrics = Metrics::default();
-        namespace_figures(&mut metrics, &NodeReport::default(), &misses);
+        namespace_metrics(&mut metrics, &NodeReport::default(), &misses);
         let text = metrics.text();
         let reported: Vec<&str> = text.lines().filter(|line| line.starts_with("dcache_miss_ratio_at")).collect();
         let line = |memory, ratio| format!("dcache_miss_ratio_at{{namespace=\"a\",memory=\"{memory}\"}} {ratio}");

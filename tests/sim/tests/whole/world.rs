@@ -459,8 +459,8 @@ impl World {
         }
         if let Some(process) = self.process(0) {
             let view = process.core.view();
-            let of_all = |figure: fn(&dcache_cluster::failover::Configuration) -> u64| -> u64 {
-                view.metadata.table.iter().map(figure).sum()
+            let of_all = |metric: fn(&dcache_cluster::failover::Configuration) -> u64| -> u64 {
+                view.metadata.table.iter().map(metric).sum()
             };
             outcome.terms = of_all(|partition| partition.term);
             outcome.generations = of_all(|partition| partition.generation);

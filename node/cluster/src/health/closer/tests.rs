@@ -2,7 +2,7 @@
 
 use super::*;
 use dcache_protocol::checks::CHECKS;
-use dcache_protocol::control::{DiskFigures, HostFigures, Latency, LinkLag, ReplicationFigures, Window};
+use dcache_protocol::control::{DiskStats, HostStats, Latency, LinkLag, ReplicationStats, Window};
 use dcache_protocol::misses::Fraction;
 use dcache_protocol::usage::{StoredKey, UsageBy, UsageRow};
 use dcache_protocol::{Epoch, NodeId};
@@ -16,16 +16,16 @@ fn report(name: &str) -> NodeReport {
         resident_bytes: 110 << 20,
         latency: Latency { count: 1000, p99_us: 400.0, ..Latency::default() },
         windows: vec![window],
-        disk: Some(DiskFigures::default()),
-        host: HostFigures {
+        disk: Some(DiskStats::default()),
+        host: HostStats {
             swapped_bytes: Some(1 << 20),
             stolen_share: Some(0.03),
             disk_free_bytes: Some(9 << 30),
             disk_reserve_bytes: Some(1 << 30),
         },
-        replication: ReplicationFigures {
+        replication: ReplicationStats {
             links: vec![LinkLag { node: "n9".into(), in_sync: 3, building: 0, entries: 5, lag_ms: 20 }],
-            ..ReplicationFigures::default()
+            ..ReplicationStats::default()
         },
         ..NodeReport::default()
     }

@@ -14,7 +14,7 @@ pub(super) const ROWS: &[Command] = &[
             "Tells facts and figures of this node.",
             &[string_arg("section").optional().multiple()],
         ),
-        gateway: Gateway::Figures,
+        gateway: Gateway::Stats,
         ..command("info", -1, Flags::LOADING.or(Flags::STALE), Categories::DANGEROUS, Run::Node(info::info))
     },
     Command {
@@ -58,7 +58,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        gateway: Gateway::Figures,
+        gateway: Gateway::Stats,
         docs: docs("server", "2.0.0", "O(1)", "Sets this node's counters back to zero.", &[]),
         ..command(
             "config|resetstat",

@@ -37,7 +37,7 @@ impl Session {
         is_silent: bool,
         out: &mut Vec<u8>,
     ) -> Ran {
-        let figures = &node.memcached;
+        let stats = &node.memcached;
         let reply: std::borrow::Cow<'_, str> = match (verb, rest) {
             (b"flush_all", [] | [_] | [_, _]) => {
                 return self.flush_all(node, view, rest.first(), begun, is_silent, out);
@@ -69,11 +69,11 @@ impl Session {
             (b"stats", [b"conns", ..]) => stats::connections(node).into(),
             (b"stats", [b"detail", what @ ..]) => match what.first().copied().unwrap_or_default() {
                 on @ (b"on" | b"off") => {
-                    figures.set_details(on == b"on");
+                    stats.set_details(on == b"on");
                     "OK\r\n".into()
                 }
                 b"dump" => {
-                    out.extend(figures.details());
+                    out.extend(stats.details());
                     "END\r\n".into()
                 }
                 _ => "CLIENT_ERROR usage: stats detail on|off|dump\r\n".into(),

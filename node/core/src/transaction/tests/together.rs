@@ -153,8 +153,8 @@ fn requests_run_together_are_counted_wherever_that_is() {
         client.say("CONFIG SET slowlog-log-slower-than 0");
         cluster.client(1, ListenerKind::Gateway).say("CONFIG SET slowlog-log-slower-than 0");
         assert_eq!(exec(&mut client, &[&format!("SADD {key} a"), &format!("EVAL 'return 1' 1 {key}")]), "*2|:1|:1|");
-        let figures = cluster.nodes[owner].command_figures();
-        let calls = |name| figures.iter().find(|figures| figures.name == name).map(|figures| figures.calls);
+        let stats = cluster.nodes[owner].command_stats();
+        let calls = |name| stats.iter().find(|stats| stats.name == name).map(|stats| stats.calls);
         assert_eq!((calls("sadd"), calls("eval")), (Some(1), Some(1)), "node {owner}");
         let slow = cluster.client(owner, ListenerKind::Gateway).say("SLOWLOG GET 10");
         assert!(slow.contains(&format!("SADD\r\n${}\r\n{key}", key.len())), "{slow}");

@@ -13,7 +13,7 @@ use crate::policy::lru::Lru;
 use crate::policy::mini::Mini;
 use crate::policy::s3_fifo::S3Fifo;
 use crate::policy::sample::{HELD_MIN, adapted, is_sampled, mixed};
-use crate::policy::{Meta, Policy, QUEUES, QueueFigures, Replacement, Verdict};
+use crate::policy::{Meta, Policy, QUEUES, QueueStats, Replacement, Verdict};
 use std::sync::Arc;
 
 const POLICIES: [Policy; 4] = [Policy::Lru, Policy::Lhd, Policy::Cost, Policy::S3Fifo];
@@ -116,7 +116,7 @@ impl Replacement for CandidatePolicy {
         }
     }
 
-    fn reclaim_from(&mut self, queues: &[QueueFigures; QUEUES], now: u32) -> u8 {
+    fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], now: u32) -> u8 {
         self.policy().reclaim_from(queues, now)
     }
 

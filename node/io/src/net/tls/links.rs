@@ -16,7 +16,7 @@ use crate::net::tls::token::Admission;
 use crate::sys::process;
 use dcache_cluster::metadata::authority::Authority;
 use dcache_protocol::NodeId;
-use dcache_protocol::tls::{LinkFigures, TlsMode};
+use dcache_protocol::tls::{LinkStats, TlsMode};
 use parking_lot::{Mutex, RwLock};
 use rustls::client::Resumption;
 use rustls::crypto::aws_lc_rs::default_provider;
@@ -253,8 +253,8 @@ impl LinkTls {
         self.refused.fetch_add(1, SeqCst);
     }
 
-    pub fn figures(&self) -> LinkFigures {
-        LinkFigures {
+    pub fn stats(&self) -> LinkStats {
+        LinkStats {
             mode: self.mode(),
             plain: self.plain.load(SeqCst),
             encrypted: self.encrypted.load(SeqCst),

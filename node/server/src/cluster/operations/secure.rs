@@ -28,7 +28,7 @@ use dcache_protocol::control::{ApiError, ErrorCode, NodeReport};
 use dcache_protocol::level::SECURE_LINKS;
 use dcache_protocol::operation::{Balance, Operation, OperationKind, OperationState, Plan, PlanRequest};
 use dcache_protocol::sort::ColdSort;
-use dcache_protocol::tls::{LinkFigures, NEW_ROOT, TlsMode};
+use dcache_protocol::tls::{LinkStats, NEW_ROOT, TlsMode};
 use dcache_protocol::{NodeId, NodeRecord, NodeState};
 use futures_util::future::join_all;
 use std::sync::Arc;
@@ -132,7 +132,7 @@ async fn next(cluster: &Arc<Cluster>, metadata: &Metadata, id: NodeId) -> Result
         (TlsMode::Required, Some(Renewal::Next { .. })) => AuthorityChange::UseNext { nodes: nodes() },
         (TlsMode::Required, Some(Renewal::Before { .. })) => {
             let root = fingerprint(&authority.root);
-            let has_new = |links: &LinkFigures| links.certificate.as_ref().is_some_and(|own| own.root == root);
+            let has_new = |links: &LinkStats| links.certificate.as_ref().is_some_and(|own| own.root == root);
             all_reports(cluster, metadata, |links| (!has_new(links)).then(|| "has an old certificate".into())).await?;
             AuthorityChange::DropBefore { nodes: nodes() }
         }
@@ -180,7 +180,7 @@ async fn hand_over_to(cluster: &Cluster, node: NodeId, key: &ClusterKey, id: Nod
 }
 
 /// What keeps a node from taking encrypted links only.
-fn is_left(links: &LinkFigures, authority: &Authority) -> Option<String> {
+fn is_left(links: &LinkStats, authority: &Authority) -> Option<String> {
     match links {
         links if links.mode != authority.links => Some("has not heard of it".into()),
         links if links.plain > 0 => Some(format!("has {} plain links", links.plain)),
@@ -192,7 +192,7 @@ fn is_left(links: &LinkFigures, authority: &Authority) -> Option<String> {
 async fn all_reports(
     cluster: &Arc<Cluster>,
     metadata: &Metadata,
-    left: impl Fn(&LinkFigures) -> Option<String>,
+    left: impl Fn(&LinkStats) -> Option<String>,
 ) -> Result<(), String> {
     let calls = metadata.nodes.values().map(|node| async move { (node, cluster.report_of(node).await) });
     let describe = |(node, report): (&NodeRecord, Result<NodeReport, String>)| {

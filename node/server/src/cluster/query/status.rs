@@ -11,7 +11,7 @@ use dcache_core::monitoring::usage::Question;
 use dcache_node_io::sys::process;
 use dcache_protocol::checks::{CHECKS, Checkup};
 use dcache_protocol::control::{
-    ApiError, ClusterStatus, ErrorCode, Location, NamespaceFigures, NamespaceStatus, NodeIdentity, NodeReport,
+    ApiError, ClusterStatus, ErrorCode, Location, NamespaceStats, NamespaceStatus, NodeIdentity, NodeReport,
     NodeStatus, OperationBrief, PartitionTable,
 };
 use dcache_protocol::operation::{MoveState, Operation};
@@ -33,10 +33,10 @@ impl Cluster {
     /// This node's own figures.
     pub fn report(&self) -> NodeReport {
         let mut report = self.shared.core.report(process::resident_bytes(), self.shared.buffers.held());
-        report.links = self.shared.links.figures();
-        report.disk = self.metadata().persists().then(|| self.shared.store.figures());
+        report.links = self.shared.links.stats();
+        report.disk = self.metadata().persists().then(|| self.shared.store.stats());
         report.connections_cut = self.shared.cut.all();
-        report.host = self.shared.host.figures();
+        report.host = self.shared.host.stats();
         report.insecure = self.shared.is_insecure;
         report.log_stopped = self.log().and_then(|log| log.leadership().borrow().stopped.clone());
         report
@@ -157,16 +157,16 @@ impl Cluster {
         };
         for (number, partition) in metadata.table.iter().enumerate() {
             let owner = partition.holder().and_then(|id| index.get(&id).copied());
-            let figures = owner.and_then(|i| columns[i].as_ref());
+            let stats = owner.and_then(|i| columns[i].as_ref());
             let is_up = partition.primary.is_some() && owner.is_some_and(|i| records[i].state == NodeState::Up);
-            let is_same = |figures: &PartitionColumns| {
-                owner.is_some_and(|i| !is_other_process(figures.incarnation, records[i].incarnation))
+            let is_same = |stats: &PartitionColumns| {
+                owner.is_some_and(|i| !is_other_process(stats.incarnation, records[i].incarnation))
             };
             let at = |column: fn(&PartitionColumns) -> &Vec<u64>| {
-                figures.and_then(|f| column(f).get(number)).copied().unwrap_or_default()
+                stats.and_then(|f| column(f).get(number)).copied().unwrap_or_default()
             };
             table.primary.push(owner.map(|i| i as u16));
-            table.served.push(is_up && figures.is_some_and(is_same));
+            table.served.push(is_up && stats.is_some_and(is_same));
             table.ops.push(at(|c| &c.ops));
             table.items.push(at(|c| &c.items));
             table.memory_bytes.push(at(|c| &c.memory_bytes));
@@ -201,20 +201,20 @@ impl Cluster {
         let reports = join_all(calls).await;
         let missing: Vec<String> = reports.iter().filter(|(_, r)| r.is_err()).map(|(name, _)| name.clone()).collect();
         let of = |name: &str| {
-            let figures = reports.iter().flat_map(|(_, report)| report).flat_map(|report| &report.namespaces);
-            let mut sum = NamespaceFigures { name: name.into(), ..NamespaceFigures::default() };
-            for figures in figures.filter(|figures| figures.name == name) {
-                sum.add(figures);
+            let stats = reports.iter().flat_map(|(_, report)| report).flat_map(|report| &report.namespaces);
+            let mut sum = NamespaceStats { name: name.into(), ..NamespaceStats::default() };
+            for stats in stats.filter(|stats| stats.name == name) {
+                sum.add(stats);
             }
             sum
         };
         let statuses = metadata.namespaces.values().map(|spec| {
-            let mut figures = NamespaceFigures { eviction: spec.eviction, ..of(&spec.name) };
+            let mut stats = NamespaceStats { eviction: spec.eviction, ..of(&spec.name) };
             let nodes = metadata.nodes.len() as u64;
             let on_all = |bytes: Option<u64>| bytes.map(|bytes| bytes.saturating_mul(nodes));
-            (figures.memory_max_bytes, figures.memory_min_bytes) =
+            (stats.memory_max_bytes, stats.memory_min_bytes) =
                 (on_all(spec.memory_max_bytes), on_all(spec.memory_min_bytes));
-            NamespaceStatus { spec: spec.clone(), figures, missing: missing.clone() }
+            NamespaceStatus { spec: spec.clone(), stats, missing: missing.clone() }
         });
         statuses.collect()
     }
@@ -284,8 +284,8 @@ fn node_status(
 }
 
 fn link_status(mode: TlsMode, nodes: &[NodeStatus]) -> LinkStatus {
-    let figures = || nodes.iter().filter_map(|node| Some(&node.report.as_ref()?.links));
-    LinkStatus { mode, plain: figures().map(|f| f.plain).sum(), encrypted: figures().map(|f| f.encrypted).sum() }
+    let stats = || nodes.iter().filter_map(|node| Some(&node.report.as_ref()?.links));
+    LinkStatus { mode, plain: stats().map(|f| f.plain).sum(), encrypted: stats().map(|f| f.encrypted).sum() }
 }
 
 fn brief(metadata: &Metadata, operation: &Operation) -> OperationBrief {

@@ -5,7 +5,7 @@ use super::table::{MetricKind, Metrics};
 use dcache_protocol::control::{ClusterStatus, Health, NodeStatus, Severity};
 use std::collections::BTreeMap;
 
-pub fn figures(metrics: &mut Metrics, status: &ClusterStatus) {
+pub fn cluster_metrics(metrics: &mut Metrics, status: &ClusterStatus) {
     let health = match status.health {
         Health::Healthy => 0u64,
         Health::Degraded => 1,

@@ -8,7 +8,7 @@ use super::proto::{
     TEMPORALITY_CUMULATIVE,
 };
 use crate::cluster::Cluster;
-use crate::http::metrics::{Metric as Figure, MetricKind, MetricValue, Metrics, Point};
+use crate::http::metrics::{Metric as NodeMetric, MetricKind, MetricValue, Metrics, Point};
 use dcache_core::{Stages, TraceParent};
 use dcache_node_io::sys::process;
 use dcache_protocol::VERSION;
@@ -67,32 +67,32 @@ pub fn metrics(cluster: &Cluster, metrics: &Metrics) -> ExportMetricsServiceRequ
     let now = nanoseconds(SystemTime::now());
     let reported = metrics.0.iter().filter(|metric| !metric.points.is_empty());
     let scope_metrics =
-        ScopeMetrics { scope: Some(scope()), metrics: reported.map(|figure| metric(figure, now)).collect() };
+        ScopeMetrics { scope: Some(scope()), metrics: reported.map(|sample| metric(sample, now)).collect() };
     let all = ResourceMetrics { resource: Some(resource(cluster)), scope_metrics: vec![scope_metrics] };
     ExportMetricsServiceRequest { resource_metrics: vec![all] }
 }
 
-fn metric(figure: &Figure, now: u64) -> Metric {
+fn metric(sample: &NodeMetric, now: u64) -> Metric {
     // Counters are counted since the process began.
     let since = process::started_at() * 1_000_000_000;
-    let data = match figure.kind {
+    let data = match sample.kind {
         MetricKind::Counter => Data::Sum(Sum {
-            data_points: figure.points.iter().filter_map(|point| number(point, since, now)).collect(),
+            data_points: sample.points.iter().filter_map(|point| number(point, since, now)).collect(),
             aggregation_temporality: TEMPORALITY_CUMULATIVE,
             is_monotonic: true,
         }),
         MetricKind::Gauge | MetricKind::Untyped => {
-            Data::Gauge(Gauge { data_points: figure.points.iter().filter_map(|point| number(point, 0, now)).collect() })
+            Data::Gauge(Gauge { data_points: sample.points.iter().filter_map(|point| number(point, 0, now)).collect() })
         }
         MetricKind::Histogram => Data::Histogram(Histogram {
-            data_points: figure.points.iter().filter_map(|point| histogram(point, since, now)).collect(),
+            data_points: sample.points.iter().filter_map(|point| histogram(point, since, now)).collect(),
             aggregation_temporality: TEMPORALITY_CUMULATIVE,
         }),
     };
     Metric {
-        name: figure.name.into(),
-        description: figure.help.into(),
-        unit: unit(figure.name).into(),
+        name: sample.name.into(),
+        description: sample.help.into(),
+        unit: unit(sample.name).into(),
         data: Some(data),
     }
 }

@@ -8,7 +8,7 @@ use crate::monitoring::stats;
 use crate::monitoring::stats::Latencies;
 use crate::{clients, command};
 use dcache_protocol::Slot;
-use dcache_protocol::control::{CommandFigures, NamespaceFigures, NodeReport, Traffic};
+use dcache_protocol::control::{CommandSummary, NamespaceStats, NodeReport, Traffic};
 use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// This node's own figures by partition number, in columns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PartitionFigures {
+pub struct PartitionStats {
     pub ops: Vec<u64>,
     pub items: Vec<u64>,
     pub memory_bytes: Vec<u64>,
@@ -53,7 +53,7 @@ impl Node {
     pub fn report(&self, resident_bytes: u64, buffer_bytes: u64) -> NodeReport {
         self.set_process_memory(resident_bytes, buffer_bytes);
         let view = self.view();
-        // Not within the struct below: a lock taken there is held to its end, and `command_figures` takes it too.
+        // Not within the struct below: a lock taken there is held to its end, and `command_stats` takes it too.
         let (latency, windows) = {
             let history = self.history.lock();
             (history.latencies_of_all().report(), history.windows())
@@ -71,16 +71,16 @@ impl Node {
             memory_used_bytes: self.engine().used_bytes(),
             memory_limit_bytes: self.engine().limit_bytes(),
             resident_bytes,
-            items: if view.has_replicas() { self.partition_figures().items.iter().sum() } else { self.items() },
+            items: if view.has_replicas() { self.partition_stats().items.iter().sum() } else { self.items() },
             connections: self.clients.count() as u64,
             connections_total: self.clients.total(),
             connections_rejected: self.clients.rejected(),
             buffer_bytes,
             traffic: self.traffic(),
             latency,
-            commands: self.command_figures(),
-            namespaces: self.namespace_figures(),
-            replication: self.replication_figures(),
+            commands: self.command_stats(),
+            namespaces: self.namespace_stats(),
+            replication: self.replication_stats(),
             // The node crate's.
             connections_cut: 0,
             links: Default::default(),
@@ -106,68 +106,68 @@ impl Node {
             replica_reads: workers.replica_reads,
             ..Traffic::default()
         };
-        for figures in self.engine().figures() {
-            traffic.gets += figures.hits + figures.misses;
-            traffic.sets += figures.sets;
-            traffic.deletes += figures.deletes;
-            traffic.hits += figures.hits;
-            traffic.misses += figures.misses;
-            traffic.evictions += figures.evictions;
-            traffic.expirations += figures.expirations;
+        for stats in self.engine().stats() {
+            traffic.gets += stats.hits + stats.misses;
+            traffic.sets += stats.sets;
+            traffic.deletes += stats.deletes;
+            traffic.hits += stats.hits;
+            traffic.misses += stats.misses;
+            traffic.evictions += stats.evictions;
+            traffic.expirations += stats.expirations;
         }
         traffic
     }
 
     /// Per command, those called at least once, most called first, with latencies of the last ten seconds.
-    pub fn command_figures(&self) -> Vec<CommandFigures> {
+    pub fn command_stats(&self) -> Vec<CommandSummary> {
         let history = self.history.lock();
         let totals = command::COMMANDS.iter().zip(self.stats.commands());
-        let mut figures: Vec<CommandFigures> = totals
+        let mut stats: Vec<CommandSummary> = totals
             .filter(|(_, totals)| totals.received() > 0)
-            .map(|(command, totals)| CommandFigures {
+            .map(|(command, totals)| CommandSummary {
                 name: command.name.into(),
                 calls: totals.received(),
                 errors: totals.errors(),
                 latency: history.latencies(usize::from(command.id)).report(),
             })
             .collect();
-        figures.cold_sort_by(|a, b| b.calls.cmp(&a.calls).then_with(|| a.name.cmp(&b.name)));
-        figures
+        stats.cold_sort_by(|a, b| b.calls.cmp(&a.calls).then_with(|| a.name.cmp(&b.name)));
+        stats
     }
 
     /// Per namespace, the default first.
-    pub fn namespace_figures(&self) -> Vec<NamespaceFigures> {
+    pub fn namespace_stats(&self) -> Vec<NamespaceStats> {
         let view = self.view();
-        let by_id = self.engine().figures();
+        let by_id = self.engine().stats();
         let node = view.my_node().map(|node| node.name.clone()).unwrap_or_default();
-        let figures = view.namespaces().map(|(id, spec)| {
-            let mut figures = NamespaceFigures {
+        let stats = view.namespaces().map(|(id, spec)| {
+            let mut stats = NamespaceStats {
                 name: spec.name.clone(),
                 eviction: spec.eviction,
                 memory_max_bytes: spec.memory_max_bytes,
                 memory_min_bytes: spec.memory_min_bytes,
-                ..NamespaceFigures::default()
+                ..NamespaceStats::default()
             };
             if let Some(engine) = by_id.get(usize::from(id.0)) {
-                figures.items = engine.items;
-                figures.stored_bytes = engine.stored_bytes;
-                figures.memory_used_bytes = engine.bytes;
-                figures.hits = engine.hits;
-                figures.misses = engine.misses;
-                figures.sets = engine.sets;
-                figures.deletes = engine.deletes;
-                figures.evictions = engine.evictions;
-                figures.expirations = engine.expirations;
-                figures.refused = engine.refused;
-                figures.invalidations = engine.invalidations;
-                figures.stale_hits = engine.stale_hits;
-                figures.leases = engine.leases;
+                stats.items = engine.items;
+                stats.stored_bytes = engine.stored_bytes;
+                stats.memory_used_bytes = engine.bytes;
+                stats.hits = engine.hits;
+                stats.misses = engine.misses;
+                stats.sets = engine.sets;
+                stats.deletes = engine.deletes;
+                stats.evictions = engine.evictions;
+                stats.expirations = engine.expirations;
+                stats.refused = engine.refused;
+                stats.invalidations = engine.invalidations;
+                stats.stale_hits = engine.stale_hits;
+                stats.leases = engine.leases;
             }
             let choice = self.engine().choice(id);
-            figures.chosen = choice.map(|choice| policy_choice(&node, choice)).into_iter().collect();
-            figures
+            stats.chosen = choice.map(|choice| policy_choice(&node, choice)).into_iter().collect();
+            stats
         });
-        figures.collect()
+        stats.collect()
     }
 
     /// Errors that were answered, by their first word, since the start.
@@ -190,37 +190,37 @@ impl Node {
     }
 
     /// Requests, entries and bytes of each partition of which this node is primary; zero for the others.
-    pub fn partition_figures(&self) -> PartitionFigures {
+    pub fn partition_stats(&self) -> PartitionStats {
         let view = self.view();
         let partitions = usize::from(view.metadata.partitions);
-        let mut figures = PartitionFigures {
+        let mut stats = PartitionStats {
             ops: self.stats.partition_ops(partitions),
             items: vec![0; partitions],
             memory_bytes: vec![0; partitions],
             uncopied_bytes: Vec::new(),
             ops_a_second: Vec::new(),
         };
-        for (slot, items, bytes) in self.engine().slot_figures() {
+        for (slot, items, bytes) in self.engine().slot_stats() {
             if let Some(slot) = Slot::new(slot).filter(|slot| view.is_mine(*slot)) {
                 let partition = view.partition_of(slot).index();
-                figures.items[partition] += items;
-                figures.memory_bytes[partition] += bytes;
+                stats.items[partition] += items;
+                stats.memory_bytes[partition] += bytes;
             }
         }
         let (mut all, mut uncopied) = (0, 0);
-        for (id, of) in self.engine().figures().iter().enumerate() {
+        for (id, of) in self.engine().stats().iter().enumerate() {
             all += of.bytes;
             uncopied += of.bytes * u64::from(!self.replication.is_replicated(dcache_engine::NamespaceId(id as u8)));
         }
         let part = |bytes: &u64| (u128::from(*bytes) * u128::from(uncopied) / u128::from(all.max(1))) as u64;
-        figures.uncopied_bytes = figures.memory_bytes.iter().map(part).collect();
-        figures.ops_a_second = self.history.lock().ops_a_second(self.now(), &figures.ops);
-        figures
+        stats.uncopied_bytes = stats.memory_bytes.iter().map(part).collect();
+        stats.ops_a_second = self.history.lock().ops_a_second(self.now(), &stats.ops);
+        stats
     }
 
     /// Entries held now, those of lost slots that are not dropped yet and copies of other nodes' included.
     pub fn items(&self) -> u64 {
-        self.engine().figures().iter().map(|figures| figures.items).sum()
+        self.engine().stats().iter().map(|stats| stats.items).sum()
     }
 
     pub(super) fn totals(&self) -> CounterTotals {

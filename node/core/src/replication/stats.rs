@@ -5,7 +5,7 @@ use super::walk::walk;
 use crate::node::Node;
 use dcache_cluster::replication::{Replica, SyncState};
 use dcache_engine::Engine;
-use dcache_protocol::control::{LinkLag, ReplicaLag, ReplicationFigures};
+use dcache_protocol::control::{LinkLag, ReplicaLag, ReplicationStats};
 use dcache_protocol::operation::MoveProgress;
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{NodeId, PartitionId};
@@ -66,25 +66,25 @@ impl Node {
     }
 
     /// Copies of the partitions this node serves, and what came of those it held.
-    pub fn replication_figures(&self) -> ReplicationFigures {
+    pub fn replication_stats(&self) -> ReplicationStats {
         let replication = &self.replication;
         let (view, now) = (self.view(), self.now());
         let mut links: BTreeMap<NodeId, LinkLag> = BTreeMap::new();
-        let mut figures = ReplicationFigures {
+        let mut stats = ReplicationStats {
             taken_over: replication.taken_over.load(Relaxed),
             discarded: replication.discarded.load(Relaxed),
             overflowed: replication.queues.lost(),
             compared: replication.syncs.compared.load(Relaxed),
             copied: replication.syncs.copied.load(Relaxed),
             sync_bytes: replication.syncs.bytes.load(Relaxed),
-            ..ReplicationFigures::default()
+            ..ReplicationStats::default()
         };
         let mut behind = Vec::new();
         let partitions = replication.partitions.get().into_iter().flat_map(|all| &all.list);
         for (number, partition) in partitions.enumerate() {
             let state = partition.state.lock();
             let Some(replica) = &state.replica else { continue };
-            figures.log_bytes += replica.log_bytes();
+            stats.log_bytes += replica.log_bytes();
             for lag in replica.lags() {
                 let link = links.entry(lag.member.node).or_insert_with(|| LinkLag {
                     node: view.node(lag.member.node).map(|node| node.name.clone()).unwrap_or_default(),
@@ -117,9 +117,9 @@ impl Node {
         }
         behind.cold_sort_by_key(|other| (other.in_sync, Reverse(other.lag_ms), Reverse(other.entries)));
         behind.truncate(ReplicaLag::MAX);
-        figures.behind = behind;
-        figures.links = links.into_values().collect();
-        figures
+        stats.behind = behind;
+        stats.links = links.into_values().collect();
+        stats
     }
 
     /// One number for all that this node's copy of a partition holds, for comparison with other copies; none: it has no copy, or

@@ -37,14 +37,14 @@ pub struct NodeReport {
     /// Latency of requests over the last 10 seconds.
     pub latency: Latency,
     /// Per command, those called at least once, most called first.
-    pub commands: Vec<CommandFigures>,
-    pub namespaces: Vec<NamespaceFigures>,
-    pub replication: ReplicationFigures,
-    pub links: LinkFigures,
-    pub host: HostFigures,
+    pub commands: Vec<CommandSummary>,
+    pub namespaces: Vec<NamespaceStats>,
+    pub replication: ReplicationStats,
+    pub links: LinkStats,
+    pub host: HostStats,
     /// None: no keys are to be on its disk.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub disk: Option<DiskFigures>,
+    pub disk: Option<DiskStats>,
     /// Partitions it serves that are on their way to other nodes.
     pub moves: Vec<MoveProgress>,
     /// Rates over recent time: `now` (last 5 s), `1m`, `1h`, `24h`; a window longer than the uptime is left out, save `now`.
@@ -54,7 +54,7 @@ pub struct NodeReport {
 /// Of the machine that a node runs on; none: the system does not tell.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct HostFigures {
+pub struct HostStats {
     /// Of the node's own memory.
     pub swapped_bytes: Option<u64>,
     /// Of all processor time, what the hypervisor gave to others: between the last two reports that were a minute or more apart.
@@ -67,7 +67,7 @@ pub struct HostFigures {
 /// Keys on a node's disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct DiskFigures {
+pub struct DiskStats {
     /// Partitions that have a file.
     pub partitions: u64,
     pub bytes: u64,
@@ -114,7 +114,7 @@ pub struct Traffic {
 /// Copies, as a node sees them of the partitions it serves; totals since its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct ReplicationFigures {
+pub struct ReplicationStats {
     /// Each other node that holds or builds copies of partitions served here.
     pub links: Vec<LinkLag>,
     /// Bytes of log kept for copies.
@@ -184,7 +184,7 @@ pub struct Latency {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct CommandFigures {
+pub struct CommandSummary {
     pub name: String,
     pub calls: u64,
     pub errors: u64,
@@ -194,7 +194,7 @@ pub struct CommandFigures {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct NamespaceFigures {
+pub struct NamespaceStats {
     pub name: String,
     /// Its policy.
     pub eviction: Eviction,
@@ -225,9 +225,9 @@ pub struct NamespaceFigures {
     pub chosen: Vec<PolicyChoice>,
 }
 
-impl NamespaceFigures {
+impl NamespaceStats {
     /// Adds another node's figures; the policy and the bounds stay.
-    pub fn add(&mut self, other: &NamespaceFigures) {
+    pub fn add(&mut self, other: &NamespaceStats) {
         self.items += other.items;
         self.stored_bytes += other.stored_bytes;
         self.memory_used_bytes += other.memory_used_bytes;
