@@ -7,8 +7,8 @@
 //! clients and the cluster are in [`crate::handlers`]. Where a request may run is decided before, in `route`.
 
 pub mod differences;
+mod internal_flags;
 pub mod manual;
-mod marks;
 #[cfg(test)]
 mod replies;
 pub mod table;
@@ -20,7 +20,7 @@ pub use dcache_keyspace::{
     bitmap, blocking, collection, dump, geo, hash, help, hyperloglog, key, lcs, lease, list, set, sort, sorted_set,
     stream, string, text, unknown_subcommand_or_arity, wrong_arity,
 };
-pub use marks::Marks;
+pub use internal_flags::InternalFlags;
 pub use table::COMMANDS;
 pub(crate) use table::needs_tags;
 pub use uses::KeyUses;
@@ -62,7 +62,7 @@ pub struct Command {
     pub id: u16,
     /// Whether its subcommands' rows follow.
     pub is_container: bool,
-    pub marks: Marks,
+    pub internal_flags: InternalFlags,
 }
 
 /// What the gateway does with a command, since it answers for the whole cluster.
@@ -423,7 +423,7 @@ impl Command {
 
     /// Others than the client see something of it though it writes no key: Redis replicates it.
     pub fn is_passed_on(&self) -> bool {
-        self.marks.has(Marks::PASSED_ON)
+        self.internal_flags.has(InternalFlags::PASSED_ON)
     }
 
     /// Whether a request of `count` arguments, the name included, is one of this command: its arity, and whole pairs.

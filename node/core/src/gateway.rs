@@ -544,9 +544,9 @@ impl Origin {
 
     /// Of a piece, wherever it runs: its user is named where more than its keys depends on the user's rights.
     fn header(&self) -> DataHeader {
-        let command::Command { gateway, marks, .. } = self.command;
+        let command::Command { gateway, internal_flags: marks, .. } = self.command;
         let is_of_keys = !matches!(gateway, command::Gateway::Script | command::Gateway::Everywhere(_));
-        let names_user = !is_of_keys || marks.has(command::Marks::EXEC);
+        let names_user = !is_of_keys || marks.has(command::InternalFlags::EXEC);
         let user = if names_user { self.user } else { 0 };
         DataHeader {
             user,

@@ -8,7 +8,7 @@
 //! What becomes of a request that goes elsewhere is in [`crate::gateway`].
 
 use crate::clients::listener_kind::ListenerKind;
-use crate::command::{Command, Flags, Gateway, Gather, Marks, Merge, keys_of, sort, written_keys};
+use crate::command::{Command, Flags, Gateway, Gather, InternalFlags, Merge, keys_of, sort, written_keys};
 use crate::view::{Owner, View, ViewNode};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
@@ -57,7 +57,7 @@ pub fn implied_slot(command: &Command, database: u16) -> Option<Slot> {
     if database & PINNED == 0 {
         return None;
     }
-    let is_of_database = || command.marks.has(Marks::OF_DATABASE);
+    let is_of_database = || command.internal_flags.has(InternalFlags::OF_DATABASE);
     (command.gateway == Gateway::Script || is_of_database()).then(|| slot_in(database, b""))
 }
 
@@ -143,15 +143,18 @@ fn route_gateway<'a>(
 }
 
 fn looks_elsewhere(command: &Command, args: Args<'_>, database: u16) -> bool {
-    command.marks.has(Marks::BY_PATTERN) && sort::looks_elsewhere(args, |key| slot_in(database, key))
+    command.internal_flags.has(InternalFlags::BY_PATTERN) && sort::looks_elsewhere(args, |key| slot_in(database, key))
 }
 
 /// Whether a request can run on values that were brought from other nodes: it writes one key at most, or one as the other was, does not
 /// wait, and is about one database.
 fn may_be_brought(command: &'static Command, args: Args<'_>) -> bool {
     let is_of_two = command.name == "copy" && args.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"db"));
-    let writes_few =
-        || !command.is_write() || command.marks.has(Marks::RENAMES) || written_keys(command, args).count() <= 1;
+    let writes_few = || {
+        !command.is_write()
+            || command.internal_flags.has(InternalFlags::RENAMES)
+            || written_keys(command, args).count() <= 1
+    };
     !command.flags.has(Flags::BLOCKING) && !is_of_two && writes_few()
 }
 

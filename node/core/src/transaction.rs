@@ -23,7 +23,7 @@ mod run;
 pub(crate) use place::{RequestPlace, TransactionPlace, place_of, shares_of};
 pub(crate) use run::{LocalTransaction, QueuedRequest};
 
-use crate::command::{self, Categories, Command, Find, Flags, Gateway, KeySpec, Marks, Run};
+use crate::command::{self, Categories, Command, Find, Flags, Gateway, InternalFlags, KeySpec, Run};
 use crate::node::Node;
 use crate::route;
 use crate::view::View;
@@ -126,7 +126,7 @@ pub(crate) fn with_request<T>(request: &[u8], run: impl FnOnce(&'static Command,
 /// The database that requests behind this one are for, if it is a SELECT.
 pub(crate) fn selected_by(view: &View, command: &Command, args: Args<'_>) -> Option<u16> {
     let index = || args.get(1).and_then(parse_integer);
-    command.marks.has(Marks::SELECT).then(index)?.and_then(|index| view.database_at(index))
+    command.internal_flags.has(InternalFlags::SELECT).then(index)?.and_then(|index| view.database_at(index))
 }
 
 /// The slots that requests of a transaction are about, as far as this node serves them.

@@ -11,7 +11,7 @@
 //! [`UserRights`] is part of the view, and made anew only when users change. A request is checked once, at the door its client came by
 //! (`session/access.rs`); scripts check each of their calls.
 
-use crate::command::{COMMANDS, Categories, Command, Flags, Gateway, Marks, differences, find, lookup};
+use crate::command::{COMMANDS, Categories, Command, Flags, Gateway, InternalFlags, differences, find, lookup};
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::metadata::users::{self, Account, DEFAULT_NUMBER};
 use dcache_keyspace::KeyRestrictions;
@@ -214,7 +214,7 @@ impl Rights {
         args: Args<'_>,
         scope: Scope<'_>,
     ) -> Option<&'static str> {
-        if self.are_unlimited || !command.marks.has(Marks::BY_PATTERN) {
+        if self.are_unlimited || !command.internal_flags.has(InternalFlags::BY_PATTERN) {
             return None;
         }
         let reads_all = |allowed: &Allowed| allowed.reads_all_keys() && allowed.check(command, args, scope).is_ok();
@@ -303,7 +303,9 @@ impl Allowed {
         if !self.allows(command, args) {
             return Err(Denied::Command);
         }
-        if command.marks.has(Marks::INVALIDATES) && !(self.rules.has_all_keys && self.rules.namespaces.is_empty()) {
+        if command.internal_flags.has(InternalFlags::INVALIDATES)
+            && !(self.rules.has_all_keys && self.rules.namespaces.is_empty())
+        {
             return self.check_invalidated(args, scope);
         }
         if !self.rules.has_all_keys {

@@ -28,7 +28,7 @@ mod tags;
 mod transactions;
 mod watch;
 
-use super::{Command, Find, Gateway, KeySpec, Marks, string, uses};
+use super::{Command, Find, Gateway, InternalFlags, KeySpec, string, uses};
 use dcache_protocol::resp::parse::Args;
 
 /// Rows by subject, in the order of their files' names here.
@@ -70,7 +70,13 @@ static SET_TAGSOF: Command = {
         rows[at]
     };
     const KEYS: &[KeySpec] = &[SET.keys[0], KeySpec { find: Find::Parts, ..row::keys(3, 0, 1, &["RO", "access"]) }];
-    Command { keys: KEYS, uses: uses::of_specs(KEYS), gateway: Gateway::SameSlot, marks: Marks::TAGS_OF_PARTS, ..SET }
+    Command {
+        keys: KEYS,
+        uses: uses::of_specs(KEYS),
+        gateway: Gateway::SameSlot,
+        internal_flags: InternalFlags::TAGS_OF_PARTS,
+        ..SET
+    }
 };
 
 /// Whether requests of a command with `count` words can have another row than the command's own.
@@ -88,8 +94,9 @@ pub(super) fn form_of(command: &'static Command, args: Args<'_>) -> &'static Com
 
 /// Whether only nodes that know tags can answer this request.
 pub(crate) fn needs_tags(command: &'static Command, args: Args<'_>) -> bool {
-    let is_marked = command.marks.has(Marks::OF_TAGS) || command.marks.has(Marks::TAGS_OF_PARTS);
-    is_marked || command.id == SET_TAGSOF.id && string::is_tagged_set(args)
+    let has_flag =
+        command.internal_flags.has(InternalFlags::OF_TAGS) || command.internal_flags.has(InternalFlags::TAGS_OF_PARTS);
+    has_flag || command.id == SET_TAGSOF.id && string::is_tagged_set(args)
 }
 
 const BUCKETS: usize = 512;

@@ -16,7 +16,7 @@ use crate::node::ScratchNode;
 
 use super::asked::CompletedFanout;
 use super::{Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, hold_whole, own_request};
-use crate::command::{Command, Marks, keys_of, string};
+use crate::command::{Command, InternalFlags, keys_of, string};
 use crate::node::Node;
 use crate::replication::hold::Hold;
 use crate::route;
@@ -82,10 +82,10 @@ impl FetchedKey {
 
     /// What a request needs of each of its keys.
     fn all_of(view: &View, command: &'static Command, args: Args<'_>) -> Vec<FetchedKey> {
-        if command.marks.has(Marks::TAGS_OF_PARTS) {
+        if command.internal_flags.has(InternalFlags::TAGS_OF_PARTS) {
             return keys_of(command, args).skip(1).map(|key| FetchedKey::new(key, TAGS)).collect();
         }
-        let keeps_tags = command.marks.has(Marks::KEEPS_TAGS) && view.level() >= level::TAGS;
+        let keeps_tags = command.internal_flags.has(InternalFlags::KEEPS_TAGS) && view.level() >= level::TAGS;
         let names: BTreeSet<&[u8]> = keys_of(command, args).collect();
         let questions = |key| if keeps_tags && args.get(1) == Some(key) { TAGS_AND_VALUE } else { VALUE };
         names.into_iter().map(|key| FetchedKey::new(key, questions(key))).collect()
@@ -138,7 +138,7 @@ pub(crate) fn fetched(
     let words: Vec<&[u8]> = args.iter().collect();
     let mut request = Vec::new();
     encode_request(&words, &mut request);
-    if origin.command.marks.has(Marks::TAGS_OF_PARTS) {
+    if origin.command.internal_flags.has(InternalFlags::TAGS_OF_PARTS) {
         dcache_keyspace::tag::check_level(view.level())?;
     }
     let keys = FetchedKey::all_of(view, origin.command, args);
@@ -221,7 +221,7 @@ impl CompletedFanout<'_> {
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, &request);
         let Origin { command, version, .. } = self.origin;
-        if command.marks.has(Marks::TAGS_OF_PARTS) {
+        if command.internal_flags.has(InternalFlags::TAGS_OF_PARTS) {
             return self.write(with_tag_dumps(args, &fetched.keys), &request, Duration::ZERO, out, holds);
         }
         let done = self

@@ -9,7 +9,7 @@ use super::{
     CompletedFanout, Fanout, FanoutPlan, ForwardError, LINE_SHIFT, Origin, RETRY_INTERVAL, SCRIPTS, own_request,
 };
 use crate::clients::listener_kind::ListenerKind;
-use crate::command::{self, Command, Gateway, Marks};
+use crate::command::{self, Command, Gateway, InternalFlags};
 use crate::memcached;
 use crate::node::Node;
 use crate::replication::hold::Hold;
@@ -112,7 +112,7 @@ impl CompletedFanout<'_> {
     /// Whether a function that another node does not find is known here.
     pub(super) fn knows_function(&self, reply: &[u8]) -> bool {
         let is_not_found = || reply.strip_prefix(b"-").is_some_and(|reply| reply.starts_with(NOT_FOUND.as_bytes()));
-        if !self.origin.command.marks.has(Marks::FUNCTION)
+        if !self.origin.command.internal_flags.has(InternalFlags::FUNCTION)
             || self.node.now().saturating_sub(self.origin.started) >= self.node.failure_timeout().gateway_retry()
             || !is_not_found()
         {
@@ -155,7 +155,7 @@ impl CompletedFanout<'_> {
         let sum = {
             let args = own_request(&mut parser, &request.bytes);
             let command = command::find(args)?;
-            command.marks.has(Marks::BY_DIGEST).then(|| args.get(1).and_then(cache::parse_sum))??
+            command.internal_flags.has(InternalFlags::BY_DIGEST).then(|| args.get(1).and_then(cache::parse_sum))??
         };
         let others = self.view.nodes().iter().filter(|node| node.id != self.view.me && node.is_up);
         let origin = self.retried();

@@ -6,7 +6,7 @@ use crate::access::rights::Rights;
 use crate::clients::Client;
 use crate::clients::order::RequestOrder;
 use crate::clients::traced::TraceParent;
-use crate::command::{Command, Marks};
+use crate::command::{Command, InternalFlags};
 use crate::handlers::invalidate::Invalidates;
 use crate::handlers::sync::FileRequest;
 use crate::notifications::tracking::Mode;
@@ -168,7 +168,7 @@ impl ClientState {
     /// transaction that lacks a request fails.
     pub(crate) fn note_refused(&mut self, command: &Command) {
         match &mut self.transaction {
-            Some(_) if command.marks.has(Marks::EXEC) => self.end_transaction(),
+            Some(_) if command.internal_flags.has(InternalFlags::EXEC) => self.end_transaction(),
             Some(transaction) if transaction.is_open => transaction.has_failed = true,
             _ => {}
         }

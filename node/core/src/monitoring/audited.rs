@@ -80,7 +80,7 @@ impl Drop for AuditedRequest {
     }
 }
 
-/// What a command that has [`crate::command::Marks::AUDITED`] is called, and what it is about.
+/// What a command that has [`crate::command::InternalFlags::AUDITED`] is called, and what it is about.
 fn described(command: &Command, args: Args<'_>) -> (String, String) {
     let event = match command.name {
         "flushall" | "flushdb" => "flush".into(),
@@ -121,6 +121,8 @@ mod tests {
             let described = with_request(&request, described).expect("a command");
             assert_eq!(described, (event.to_owned(), target.to_owned()), "{words:?}");
         }
-        assert!(lookup(b"get").is_some_and(|command| !command.marks.has(crate::command::Marks::AUDITED)));
+        assert!(
+            lookup(b"get").is_some_and(|command| !command.internal_flags.has(crate::command::InternalFlags::AUDITED))
+        );
     }
 }

@@ -19,7 +19,7 @@ use super::queue::UNDECLARED;
 use crate::blocking::WaitedKey;
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::subscribed::SubscriptionKind;
-use crate::command::{self, Command, Flags, Gateway, Marks};
+use crate::command::{self, Command, Flags, Gateway, InternalFlags};
 use crate::handlers::ClientState;
 use crate::handlers::run::Invocation;
 use crate::monitoring::stages::Stages;
@@ -268,7 +268,7 @@ impl ScriptHost {
     }
 
     fn refusal(&self, command: &Command, running: &RunningScript) -> Option<String> {
-        let is_of_messages = command.marks.has(Marks::MESSAGES);
+        let is_of_messages = command.internal_flags.has(InternalFlags::MESSAGES);
         let is_reported = command.gateway == Gateway::Broadcast && !is_of_messages;
         if command.flags.has(Flags::NOSCRIPT)
             || is_reported

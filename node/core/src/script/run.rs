@@ -9,7 +9,7 @@ use super::job::{EncodedRequest, Job, JobState, Work};
 use super::machine::{Abort, Machine, RunningScript, ScriptEnd, ScriptRules, What, first_line};
 use super::queue::UNDECLARED;
 use crate::access::Access;
-use crate::command::{self, Command, Gateway, Marks};
+use crate::command::{self, Command, Gateway, InternalFlags};
 use crate::gateway;
 use crate::handlers::ClientState;
 use crate::monitoring::slow::Measurement;
@@ -299,7 +299,7 @@ impl Machine {
             let came = match queued.command.gateway {
                 Gateway::Script => self.run_script(node, job, &own, queued.command, queued.args),
                 // For those behind it; the client's own session selects it, too.
-                _ if queued.command.marks.has(Marks::SELECT) => {
+                _ if queued.command.internal_flags.has(InternalFlags::SELECT) => {
                     Reply::new(out, request.version).ok();
                     return Ok(());
                 }
@@ -354,7 +354,7 @@ impl Machine {
             Reply::new(&mut out, request.version).error(&text);
             Came::Replied(out, Vec::new())
         };
-        let is_function = command.marks.has(Marks::FUNCTION);
+        let is_function = command.internal_flags.has(InternalFlags::FUNCTION);
         let ready = match is_function {
             true => self.ready_function(node, args),
             false => self.ready_script(node, job, command, args),
@@ -435,7 +435,7 @@ impl Machine {
     fn ready_script(&mut self, node: &Node, job: &Job, command: &Command, args: Args<'_>) -> Result<Ready, String> {
         let keys = count_of_keys(args, "ERR value is not an integer or out of range")?;
         let Some(script) = job.script.clone().or_else(|| script_of(node, command, args)) else {
-            let is_named = command.marks.has(Marks::BY_DIGEST);
+            let is_named = command.internal_flags.has(InternalFlags::BY_DIGEST);
             return Err(if is_named { NOSCRIPT } else { "ERR the script is too long" }.into());
         };
         let rules = self.compile(&script.sum, &script.text)?;

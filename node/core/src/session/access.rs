@@ -11,7 +11,7 @@ use super::request::{Executed, Request};
 use crate::access::acl_log::DenialContext;
 use crate::access::rights::{Denied, Scope};
 use crate::access::{AccessChecks, denied_text, sort_text};
-use crate::command::{Command, Flags, Marks};
+use crate::command::{Command, Flags, InternalFlags};
 use crate::handlers::ClientState;
 use crate::monitoring::audited::AuditedRequest;
 use crate::monitoring::stats::CommandOutcome;
@@ -109,7 +109,7 @@ impl Request<'_> {
             (AccessRefusal::Sort(option), _) => sort_text(option),
             _ => NO_LOGIN.into(),
         };
-        let text = match command.marks.has(Marks::EXEC) {
+        let text = match command.internal_flags.has(InternalFlags::EXEC) {
             true => format!("EXECABORT Transaction discarded because of: {text}"),
             false => text,
         };

@@ -2,7 +2,7 @@
 
 use super::request::Request;
 use crate::clients::Client;
-use crate::command::{self, Command, Marks};
+use crate::command::{self, Command, InternalFlags};
 use crate::handlers::ClientState;
 use crate::monitoring::slow::Measurement;
 use crate::node::slow::shown_args;
@@ -18,9 +18,9 @@ impl Request<'_> {
     pub(super) fn is_paused(&self, state: &ClientState) -> bool {
         let Some(command) = self.ahead.command else { return false };
         self.node.keyspace.events.has(WatchReason::PAUSED)
-            && !command.marks.has(Marks::ENDS_PAUSE)
+            && !command.internal_flags.has(InternalFlags::ENDS_PAUSE)
             && self.node.is_paused(|| match &state.transaction {
-                Some(transaction) if command.marks.has(Marks::EXEC) => {
+                Some(transaction) if command.internal_flags.has(InternalFlags::EXEC) => {
                     let writes = |request: &Vec<u8>| {
                         transaction::with_request(request, |command, args| self.changes_something(command, args))
                     };
@@ -61,8 +61,9 @@ impl Request<'_> {
     /// Shows it to clients that look on.
     #[cold]
     pub(super) fn show(&self, state: &ClientState) {
-        let is_shown =
-            |command: &&Command| !command.flags.has(command::Flags::ADMIN) && !command.marks.has(Marks::HIDDEN);
+        let is_shown = |command: &&Command| {
+            !command.flags.has(command::Flags::ADMIN) && !command.internal_flags.has(InternalFlags::HIDDEN)
+        };
         if self.node.keyspace.events.has(WatchReason::MONITORED)
             && self.ahead.command.as_ref().is_some_and(is_shown)
             && let Some(client) = &state.client

@@ -5,7 +5,7 @@ use super::request::{Executed, Request};
 use crate::clients::Client;
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::traced::{TraceParent, TracedRequest};
-use crate::command::{Command, Gateway, Marks, keys_of};
+use crate::command::{Command, Gateway, InternalFlags, keys_of};
 use crate::handlers::ClientState;
 use crate::monitoring::stats::CommandOutcome;
 use crate::replication::hold::Hold;
@@ -29,7 +29,7 @@ impl Request<'_> {
     ) -> Option<Executed> {
         let client = state.client.clone()?;
         let is_in_transaction = state.transaction.as_ref().is_some_and(|transaction| transaction.is_open);
-        let ends_it = command.marks.has(Marks::EXEC);
+        let ends_it = command.internal_flags.has(InternalFlags::EXEC);
         if command.container() != Some("client")
             && command.name != "multi"
             && is_in_transaction == ends_it
@@ -46,7 +46,7 @@ impl Request<'_> {
             return Some(self.reject(command, &WireError::Other(text), state, out));
         }
         let is_queueing = state.transaction.as_ref().is_some_and(|transaction| transaction.is_open);
-        if is_queueing && !command.marks.has(Marks::AT_ONCE) {
+        if is_queueing && !command.internal_flags.has(InternalFlags::AT_ONCE) {
             return Some(self.queue(command, state, out));
         }
         self.track(command, state, &client);
@@ -109,7 +109,7 @@ impl Request<'_> {
         let is_full = is_mine && self.node.has_no_room_for(self.view, command, self.args, state.database);
         let Some(transaction) = &mut state.transaction else { return Executed::Refused };
         let routed = match () {
-            () if command.marks.has(Marks::NOT_QUEUED) => {
+            () if command.internal_flags.has(InternalFlags::NOT_QUEUED) => {
                 Err(WireError::Other("ERR Command not allowed inside a transaction".into()))
             }
             () if is_full => routed.and(Err(WireError::OutOfMemory)),

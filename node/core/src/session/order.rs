@@ -13,7 +13,7 @@
 
 use super::request::Request;
 use crate::clients::order::{OrderedTarget, RequestOrder};
-use crate::command::{Command, Flags, Gateway, Marks};
+use crate::command::{Command, Flags, Gateway, InternalFlags};
 use crate::handlers::ClientState;
 use crate::route;
 use crate::transaction;
@@ -27,19 +27,21 @@ impl Request<'_> {
     pub(super) fn is_out_of_order(&self, state: &ClientState) -> bool {
         let Some(command) = self.ahead.command else { return false };
         let is_queued = state.transaction.as_ref().is_some_and(|transaction| transaction.is_open);
-        let is_kept = is_queued && !command.marks.has(Marks::AT_ONCE);
+        let is_kept = is_queued && !command.internal_flags.has(InternalFlags::AT_ONCE);
         let admits = |order: &Arc<RequestOrder>| order.admits(self.bound_for(command, state), command.is_read());
         !is_kept && !is_of_connection(command) && !state.order.as_ref().is_none_or(admits)
     }
 
     fn bound_for(&self, command: &'static Command, state: &ClientState) -> OrderedTarget {
-        if let Some(transaction) = state.transaction.as_ref().filter(|_| command.marks.has(Marks::EXEC)) {
+        if let Some(transaction) =
+            state.transaction.as_ref().filter(|_| command.internal_flags.has(InternalFlags::EXEC))
+        {
             return match transaction::place_of(self.view, self.listener_kind, state.database, transaction) {
                 Ok(transaction::TransactionPlace::There(there)) => OrderedTarget::Node(there.node),
                 _ => OrderedTarget::Several,
             };
         }
-        if command.marks.has(Marks::INVALIDATES) {
+        if command.internal_flags.has(InternalFlags::INVALIDATES) {
             return OrderedTarget::AllNodes;
         }
         if let Some(place) = self.place(command, state).filter(|_| command.gateway == Gateway::Single) {
@@ -64,5 +66,5 @@ impl Request<'_> {
 /// Whether a command is about its client's connection alone: nobody else can tell when it ran.
 fn is_of_connection(command: &Command) -> bool {
     let is_plain = command.gateway == Gateway::Local && !command.flags.has(Flags::ADMIN);
-    is_plain && command.docs.group == "connection" || command.marks.has(Marks::TRANSACTION)
+    is_plain && command.docs.group == "connection" || command.internal_flags.has(InternalFlags::TRANSACTION)
 }

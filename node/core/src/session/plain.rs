@@ -7,7 +7,7 @@ use super::span::Span;
 use super::{OUTPUT_BYTES_MAX, Replies, Session};
 use crate::access::AccessChecks;
 use crate::access::rights::Scope;
-use crate::command::{Command, Flags, Gateway, Marks, Run};
+use crate::command::{Command, Flags, Gateway, InternalFlags, Run};
 use crate::handlers::Context;
 use crate::monitoring::slow::Bounds;
 use crate::monitoring::stats::{CommandOutcome, WorkerStats};
@@ -34,7 +34,9 @@ impl Command {
     /// Whether its requests can be plain: its one key is the first argument, and nobody but the owner of that has to do with it.
     fn is_plain(&self) -> bool {
         let has_key = matches!(self.keys, [spec] if spec.is_first_argument());
-        let is_special = self.flags.has(Flags::BLOCKING) || self.flags.has(Flags::ADMIN) || self.marks != Marks::NONE;
+        let is_special = self.flags.has(Flags::BLOCKING)
+            || self.flags.has(Flags::ADMIN)
+            || self.internal_flags != InternalFlags::NONE;
         self.gateway == Gateway::Single && has_key && !is_special
     }
 }

@@ -7,7 +7,7 @@ use crate::access::AccessChecks;
 use crate::blocking::Blocked;
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::traced::TracedRequest;
-use crate::command::{self, Command, Gateway, Marks};
+use crate::command::{self, Command, Gateway, InternalFlags};
 use crate::gateway::replica_wait;
 use crate::gateway::{self, Fanout, Origin};
 use crate::handlers::ClientState;
@@ -87,7 +87,7 @@ impl Request<'_> {
     pub(super) fn execute_now(&self, state: &mut ClientState, out: &mut Vec<u8>, holds: &mut Vec<Hold>) -> Executed {
         let (mark, held) = (out.len(), holds.len());
         let mut executed = self.run(state, out, holds);
-        if let Some(command) = self.ahead.command.filter(|command| command.marks.has(Marks::AUDITED)) {
+        if let Some(command) = self.ahead.command.filter(|command| command.internal_flags.has(InternalFlags::AUDITED)) {
             self.audit(command, state, &mut executed);
         }
         if matches!(executed, Executed::NotServing(_)) {
@@ -250,7 +250,9 @@ impl Request<'_> {
         out: &mut Vec<u8>,
         holds: &mut Vec<Hold>,
     ) -> Result<Option<Fanout>, WireError> {
-        if command.marks.has(Marks::EXEC) && state.transaction.as_ref().is_some_and(|transaction| transaction.is_open) {
+        if command.internal_flags.has(InternalFlags::EXEC)
+            && state.transaction.as_ref().is_some_and(|transaction| transaction.is_open)
+        {
             return self.run_transaction(command, state, out, holds);
         }
         if self.listener_kind == ListenerKind::Cluster

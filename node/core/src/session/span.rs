@@ -2,7 +2,7 @@
 
 use crate::clients::Client;
 use crate::clients::traced::TracedRequest;
-use crate::command::{Command, Gateway, Marks};
+use crate::command::{Command, Gateway, InternalFlags};
 use crate::monitoring::held::{HeldRequest, kept_request};
 use crate::monitoring::slow::{Bounds, Measurement};
 use crate::monitoring::stages::Stages;
@@ -220,7 +220,7 @@ pub(super) fn note_slow(node: &Node, client: &Client, slow: SlowSuspect, input: 
     }
     match &traced {
         // What a transaction runs is noted by itself.
-        _ if command.marks.has(Marks::EXEC) => {}
+        _ if command.internal_flags.has(InternalFlags::EXEC) => {}
         Some(_) => _ = node.log_slow(client, command, parser.args(request), Measurement::Took(stages)),
         None => node.note_slow(client, command, parser.args(request), stages),
     }

@@ -4,7 +4,7 @@
 
 use super::{ClientState, Executed, Request};
 use crate::clients::listener_kind::ListenerKind;
-use crate::command::{Command, Gateway, Marks};
+use crate::command::{Command, Gateway, InternalFlags};
 use crate::gateway::scripts::is_mine;
 use crate::gateway::{Fanout, Origin};
 use crate::replication::hold::Hold;
@@ -79,7 +79,7 @@ impl Request<'_> {
 
     fn refuse_as_busy(&self, text: &'static str, state: &mut ClientState, out: &mut Vec<u8>) -> Executed {
         match self.ahead.command {
-            Some(command) if command.marks.has(Marks::EXEC) => {
+            Some(command) if command.internal_flags.has(InternalFlags::EXEC) => {
                 let text = format!("EXECABORT Transaction discarded because of: {text}");
                 self.reject(command, &WireError::Other(text), state, out)
             }
@@ -92,7 +92,7 @@ impl Request<'_> {
         let Some(command) = self.ahead.command else { return Needs::Nothing };
         let open = state.transaction.as_ref().filter(|transaction| transaction.is_open);
         if let Some(transaction) = open {
-            return match command.marks.has(Marks::EXEC) {
+            return match command.internal_flags.has(InternalFlags::EXEC) {
                 true => slots_of(self.view, state.database, transaction),
                 false => Needs::Nothing,
             };

@@ -10,7 +10,7 @@
 
 use super::{Transaction, selected_by, with_request};
 use crate::clients::listener_kind::ListenerKind;
-use crate::command::{self, Command, Gateway, Gather, Marks};
+use crate::command::{self, Command, Gateway, Gather, InternalFlags};
 use crate::route;
 use crate::view::{Owner, View};
 use dcache_protocol::error::WireError;
@@ -131,7 +131,9 @@ pub(crate) fn shares_of(
             Gateway::Agreed | Gateway::WaitForReplicas => RequestPlace::Apart,
             _ if command.is_agreed(args, view.metadata.level) => RequestPlace::Apart,
             Gateway::Local
-                if command.marks.has(Marks::SELECT) && !is_with_client && *place == TransactionPlace::Here =>
+                if command.internal_flags.has(InternalFlags::SELECT)
+                    && !is_with_client
+                    && *place == TransactionPlace::Here =>
             {
                 RequestPlace::Select
             }

@@ -1,7 +1,7 @@
 //! Rows of commands of bitmaps and of estimates of numbers of things.
 
 use super::row::{KEY, block, docs, integer, key_arg, keys, oneof, pure_token, row, string_arg};
-use crate::command::{Arg, Categories, Command, Flags, Gateway, Marks, Run, bitmap, hyperloglog};
+use crate::command::{Arg, Categories, Command, Flags, Gateway, InternalFlags, Run, bitmap, hyperloglog};
 
 const ADD: Flags = Flags::WRITE.or(Flags::DENYOOM);
 const READ_FAST: Flags = Flags::READONLY.or(Flags::FAST);
@@ -178,7 +178,7 @@ pub(super) const ROWS: &[Command] = &[
         Run::Keys(hyperloglog::pfadd),
     ),
     Command {
-        marks: Marks::PASSED_ON,
+        internal_flags: InternalFlags::PASSED_ON,
         gateway: Gateway::SameSlot,
         ..row(
             "pfcount",
@@ -198,7 +198,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         gateway: Gateway::SameSlot,
-        marks: Marks::KEEPS_TAGS,
+        internal_flags: InternalFlags::KEEPS_TAGS,
         ..row(
             "pfmerge",
             -2,

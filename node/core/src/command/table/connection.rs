@@ -1,12 +1,12 @@
 //! Rows of commands of the connection: who it is, what it speaks, COMMAND and CLIENT.
 
 use super::row::{block, command, docs, integer, oneof, pure_token, string_arg};
-use crate::command::{Categories, Command, Docs, Flags, Gateway, Marks, Run};
+use crate::command::{Categories, Command, Docs, Flags, Gateway, InternalFlags, Run};
 use crate::handlers::{client, connection, docs};
 
 pub(super) const ROWS: &[Command] = &[
     Command {
-        marks: Marks::HIDDEN,
+        internal_flags: InternalFlags::HIDDEN,
         docs: docs(
             "connection",
             "6.0.0",
@@ -36,7 +36,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        marks: Marks::HIDDEN,
+        internal_flags: InternalFlags::HIDDEN,
         docs: docs(
             "connection",
             "1.0.0",
@@ -79,7 +79,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        marks: Marks::AT_ONCE,
+        internal_flags: InternalFlags::AT_ONCE,
         docs: Docs {
             deprecated: Some(("7.2.0", "just closing the connection")),
             ..docs("connection", "1.0.0", "O(1)", "Closes the connection.", &[])
@@ -98,7 +98,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        marks: Marks::AT_ONCE,
+        internal_flags: InternalFlags::AT_ONCE,
         docs: docs("connection", "6.2.0", "O(1)", "Puts the connection back into the state it began in.", &[]),
         ..command(
             "reset",
@@ -114,7 +114,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        marks: Marks::SELECT,
+        internal_flags: InternalFlags::SELECT,
         docs: docs("connection", "1.0.0", "O(1)", "Chooses the database of the connection.", &[integer("index")]),
         ..command(
             "select",
@@ -225,7 +225,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        marks: Marks::AUDITED,
+        internal_flags: InternalFlags::AUDITED,
         docs: docs(
             "connection",
             "2.4.0",
@@ -375,7 +375,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        marks: Marks::ENDS_PAUSE,
+        internal_flags: InternalFlags::ENDS_PAUSE,
         docs: docs("connection", "6.2.0", "O(N) where N is the number of paused clients", "Ends a pause.", &[]),
         ..command(
             "client|unpause",
@@ -446,7 +446,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        marks: Marks::NOT_QUEUED,
+        internal_flags: InternalFlags::NOT_QUEUED,
         docs: docs(
             "connection",
             "0.1.0",

@@ -2,7 +2,7 @@
 
 use super::row::{command, docs, oneof, pure_token, string_arg};
 use super::scripting::{ARGS, CHANGED, READ, READ_ONLY, RUN, run};
-use crate::command::{Arg, Categories, Command, Flags, Gateway, Gather, Marks, Run};
+use crate::command::{Arg, Categories, Command, Flags, Gateway, Gather, InternalFlags, Run};
 use crate::handlers::function;
 
 const CALL: &[Arg] = &[string_arg("function"), ARGS[0], ARGS[1], ARGS[2]];
@@ -11,7 +11,7 @@ const ALL_SHARDS: &[&str] = &["request_policy:all_shards", "response_policy:all_
 
 const fn fcall(row: Command) -> Command {
     let mut row = row;
-    row.marks = Marks::FUNCTION;
+    row.internal_flags = InternalFlags::FUNCTION;
     row.docs.complexity = "Depends on the function that is executed.";
     row
 }
@@ -26,7 +26,7 @@ const fn change(
     args: &'static [Arg],
 ) -> Command {
     Command {
-        marks: Marks::AUDITED,
+        internal_flags: InternalFlags::AUDITED,
         gateway: Gateway::Agreed,
         tips: ALL_SHARDS,
         docs: docs("scripting", "7.0.0", complexity, summary, args),

@@ -1,7 +1,7 @@
 //! Rows of commands of keys, whatever they hold.
 
 use super::row::{KEY, command, docs, integer, key_arg, keys, oneof, pattern, pure_token, string_arg, unix_time};
-use crate::command::{Categories, Command, Flags, Gateway, Gather, Marks, Merge, Run, key};
+use crate::command::{Categories, Command, Flags, Gateway, Gather, InternalFlags, Merge, Run, key};
 use crate::handlers::{docs, server};
 
 pub(super) const ROWS: &[Command] = &[
@@ -180,7 +180,7 @@ pub(super) const ROWS: &[Command] = &[
         ..command("persist", 2, Flags::WRITE.or(Flags::FAST), Categories::KEYSPACE, Run::Keys(key::persist))
     },
     Command {
-        marks: Marks::OF_DATABASE,
+        internal_flags: InternalFlags::OF_DATABASE,
         tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
         gateway: Gateway::Everywhere(Gather::Cursor),
         docs: docs(
@@ -198,7 +198,7 @@ pub(super) const ROWS: &[Command] = &[
         ..command("scan", -2, Flags::READONLY, Categories::KEYSPACE, Run::Keys(key::scan))
     },
     Command {
-        marks: Marks::OF_DATABASE,
+        internal_flags: InternalFlags::OF_DATABASE,
         tips: &["request_policy:all_shards", "nondeterministic_output_order"],
         gateway: Gateway::Everywhere(Gather::Concat),
         docs: docs(
@@ -211,14 +211,14 @@ pub(super) const ROWS: &[Command] = &[
         ..command("keys", 2, Flags::READONLY, Categories::KEYSPACE.or(Categories::DANGEROUS), Run::Keys(key::keys))
     },
     Command {
-        marks: Marks::OF_DATABASE,
+        internal_flags: InternalFlags::OF_DATABASE,
         tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
         gateway: Gateway::Everywhere(Gather::Any),
         docs: docs("generic", "1.0.0", "O(1)", "Answers some key of the database.", &[]),
         ..command("randomkey", 1, Flags::READONLY, Categories::KEYSPACE, Run::Keys(key::randomkey))
     },
     Command {
-        marks: Marks::RENAMES.or(Marks::KEEPS_TAGS),
+        internal_flags: InternalFlags::RENAMES.or(InternalFlags::KEEPS_TAGS),
         keys: &[keys(1, 0, 1, &["RW", "access", "delete"]), keys(2, 0, 1, &["OW", "update"])],
         gateway: Gateway::SameSlot,
         docs: docs(
@@ -231,7 +231,7 @@ pub(super) const ROWS: &[Command] = &[
         ..command("rename", 3, Flags::WRITE, Categories::KEYSPACE, Run::Keys(key::rename))
     },
     Command {
-        marks: Marks::RENAMES.or(Marks::KEEPS_TAGS),
+        internal_flags: InternalFlags::RENAMES.or(InternalFlags::KEEPS_TAGS),
         keys: &[keys(1, 0, 1, &["RW", "access", "delete"]), keys(2, 0, 1, &["OW", "insert"])],
         gateway: Gateway::SameSlot,
         docs: docs(
@@ -258,7 +258,7 @@ pub(super) const ROWS: &[Command] = &[
                 pure_token("replace", "REPLACE").optional(),
             ],
         ),
-        marks: Marks::KEEPS_TAGS,
+        internal_flags: InternalFlags::KEEPS_TAGS,
         ..command("copy", -3, Flags::WRITE.or(Flags::DENYOOM), Categories::KEYSPACE, Run::Keys(key::copy))
     },
     Command {

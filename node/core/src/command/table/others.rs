@@ -1,7 +1,7 @@
 //! Rows of commands of several types: SORT, LCS, DUMP and RESTORE.
 
 use super::row::{KEY, block, docs, integer, key_arg, key_behind, keys, oneof, pattern, pure_token, row, string_arg};
-use crate::command::{Categories, Command, Flags, Gateway, Marks, Run, dump, lcs, sort};
+use crate::command::{Categories, Command, Flags, Gateway, InternalFlags, Run, dump, lcs, sort};
 
 const ADD_MOVABLE: Flags = Flags::WRITE.or(Flags::DENYOOM).or(Flags::MOVABLE_KEYS);
 const READ_MOVABLE: Flags = Flags::READONLY.or(Flags::MOVABLE_KEYS);
@@ -9,7 +9,7 @@ const READ: Flags = Flags::READONLY;
 
 pub(super) const ROWS: &[Command] = &[
     Command {
-        marks: Marks::BY_PATTERN,
+        internal_flags: InternalFlags::BY_PATTERN,
         gateway: Gateway::SameSlot,
         ..row(
             "sort",
@@ -36,7 +36,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        marks: Marks::BY_PATTERN,
+        internal_flags: InternalFlags::BY_PATTERN,
         gateway: Gateway::SameSlot,
         ..row(
             "sort_ro",

@@ -1,7 +1,7 @@
 //! Rows of pub/sub: subscribing, publishing, and who is subscribed.
 
 use super::row::{command, docs, keys, pattern, string_arg};
-use crate::command::{Categories, Command, Flags, Gateway, Marks, Run};
+use crate::command::{Categories, Command, Flags, Gateway, InternalFlags, Run};
 use crate::handlers::{docs, pubsub};
 
 const SUBSCRIBE: Flags = Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE);
@@ -52,7 +52,7 @@ pub(super) const ROWS: &[Command] = &[
         ..command("punsubscribe", -1, SUBSCRIBE, Categories::PUBSUB, Run::Node(pubsub::punsubscribe))
     },
     Command {
-        marks: Marks::PASSED_ON.or(Marks::MESSAGES),
+        internal_flags: InternalFlags::PASSED_ON.or(InternalFlags::MESSAGES),
         gateway: Gateway::Broadcast,
         docs: docs(
             "pubsub",
@@ -86,7 +86,7 @@ pub(super) const ROWS: &[Command] = &[
         ..command("sunsubscribe", -1, SUBSCRIBE, Categories::PUBSUB, Run::Node(pubsub::sunsubscribe))
     },
     Command {
-        marks: Marks::PASSED_ON.or(Marks::MESSAGES),
+        internal_flags: InternalFlags::PASSED_ON.or(InternalFlags::MESSAGES),
         keys: &[keys(1, 0, 1, &["not_key"])],
         gateway: Gateway::Broadcast,
         docs: docs(
@@ -103,7 +103,7 @@ pub(super) const ROWS: &[Command] = &[
         ..command("pubsub", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
     },
     Command {
-        marks: Marks::MESSAGES,
+        internal_flags: InternalFlags::MESSAGES,
         gateway: Gateway::Broadcast,
         docs: docs(
             "pubsub",
@@ -115,7 +115,7 @@ pub(super) const ROWS: &[Command] = &[
         ..command("pubsub|channels", -2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(pubsub::pubsub_channels))
     },
     Command {
-        marks: Marks::MESSAGES,
+        internal_flags: InternalFlags::MESSAGES,
         gateway: Gateway::Broadcast,
         docs: docs(
             "pubsub",
@@ -127,13 +127,13 @@ pub(super) const ROWS: &[Command] = &[
         ..command("pubsub|numsub", -2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(pubsub::pubsub_numsub))
     },
     Command {
-        marks: Marks::MESSAGES,
+        internal_flags: InternalFlags::MESSAGES,
         gateway: Gateway::Broadcast,
         docs: docs("pubsub", "2.8.0", "O(1)", "Counts the patterns that clients are subscribed to.", &[]),
         ..command("pubsub|numpat", 2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(pubsub::pubsub_numpat))
     },
     Command {
-        marks: Marks::MESSAGES,
+        internal_flags: InternalFlags::MESSAGES,
         gateway: Gateway::Broadcast,
         docs: docs(
             "pubsub",
@@ -151,7 +151,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        marks: Marks::MESSAGES,
+        internal_flags: InternalFlags::MESSAGES,
         gateway: Gateway::Broadcast,
         docs: docs(
             "pubsub",
@@ -163,7 +163,7 @@ pub(super) const ROWS: &[Command] = &[
         ..command("pubsub|shardnumsub", -2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(pubsub::pubsub_shardnumsub))
     },
     Command {
-        marks: Marks::MESSAGES,
+        internal_flags: InternalFlags::MESSAGES,
         docs: docs("pubsub", "6.2.0", "O(1)", "Describes the PUBSUB subcommands.", &[]),
         ..command("pubsub|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(pubsub::pubsub_help))
     },

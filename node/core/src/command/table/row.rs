@@ -1,6 +1,6 @@
 //! What rows are written with: a command that needs nothing, its keys, its docs. Not here: the rows.
 
-use crate::command::{Arg, Categories, Command, Docs, Find, Flags, Gateway, KeySpec, Marks, Run, uses};
+use crate::command::{Arg, Categories, Command, Docs, Find, Flags, Gateway, InternalFlags, KeySpec, Run, uses};
 
 pub(super) const fn command(name: &'static str, arity: i16, flags: Flags, groups: Categories, run: Run) -> Command {
     let docs = docs("", "", "", "", &[]);
@@ -17,7 +17,7 @@ pub(super) const fn command(name: &'static str, arity: i16, flags: Flags, groups
         run,
         id: 0,
         is_container: false,
-        marks: Marks::NONE,
+        internal_flags: InternalFlags::NONE,
     }
 }
 

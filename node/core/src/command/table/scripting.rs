@@ -1,7 +1,7 @@
 //! Rows of commands of Lua scripts: EVAL and its kin, SCRIPT. What they do is in `handlers/scripting.rs`.
 
 use super::row::{command, counted_keys, docs, integer, key_arg, oneof, pure_token, string_arg};
-use crate::command::{Arg, Categories, Command, Flags, Gateway, Gather, KeySpec, Marks, Run};
+use crate::command::{Arg, Categories, Command, Flags, Gateway, Gather, InternalFlags, KeySpec, Run};
 use crate::handlers::scripting;
 
 pub(super) const RUN: Flags =
@@ -45,11 +45,11 @@ pub(super) const ROWS: &[Command] = &[
     run("eval", RUN, CHANGED, "2.6.0", "Runs a Lua script.", WITH_TEXT),
     run("eval_ro", READ, READ_ONLY, "7.0.0", "Runs a Lua script that may only read.", WITH_TEXT),
     Command {
-        marks: Marks::BY_DIGEST,
+        internal_flags: InternalFlags::BY_DIGEST,
         ..run("evalsha", RUN, CHANGED, "2.6.0", "Runs a Lua script that is known, by its sum.", WITH_SUM)
     },
     Command {
-        marks: Marks::BY_DIGEST,
+        internal_flags: InternalFlags::BY_DIGEST,
         ..run("evalsha_ro", READ, READ_ONLY, "7.0.0", "Runs a known Lua script that may only read.", WITH_SUM)
     },
     Command {

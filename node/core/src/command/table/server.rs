@@ -1,7 +1,7 @@
 //! Rows of commands about the node.
 
 use super::row::{KEY, block, command, docs, integer, keys, oneof, pattern, pure_token, string_arg};
-use crate::command::{Categories, Command, Flags, Gateway, Gather, Marks, Run};
+use crate::command::{Categories, Command, Flags, Gateway, Gather, InternalFlags, Run};
 use crate::handlers::{acl, config, docs, info, memory, server};
 
 pub(super) const ROWS: &[Command] = &[
@@ -38,7 +38,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        marks: Marks::AUDITED,
+        internal_flags: InternalFlags::AUDITED,
         gateway: Gateway::Broadcast,
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         docs: docs(
@@ -83,14 +83,14 @@ pub(super) const ROWS: &[Command] = &[
         ..command("config|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(config::config_help))
     },
     Command {
-        marks: Marks::OF_DATABASE,
+        internal_flags: InternalFlags::OF_DATABASE,
         tips: &["request_policy:all_shards", "response_policy:agg_sum"],
         gateway: Gateway::Everywhere(Gather::Sum),
         docs: docs("server", "1.0.0", "O(1)", "Counts the keys of the database.", &[]),
         ..command("dbsize", 1, Flags::READONLY.or(Flags::FAST), Categories::KEYSPACE, Run::Node(server::dbsize))
     },
     Command {
-        marks: Marks::OF_DATABASE.or(Marks::AUDITED),
+        internal_flags: InternalFlags::OF_DATABASE.or(InternalFlags::AUDITED),
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         gateway: Gateway::Everywhere(Gather::Ok),
         docs: docs(
@@ -113,7 +113,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        marks: Marks::AUDITED,
+        internal_flags: InternalFlags::AUDITED,
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         gateway: Gateway::Everywhere(Gather::Ok),
         docs: docs(
@@ -380,7 +380,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        marks: Marks::AUDITED,
+        internal_flags: InternalFlags::AUDITED,
         docs: docs(
             "server",
             "6.0.0",
@@ -398,7 +398,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        marks: Marks::AUDITED,
+        internal_flags: InternalFlags::AUDITED,
         docs: docs(
             "server",
             "6.0.0",
@@ -505,7 +505,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        marks: Marks::NOT_QUEUED,
+        internal_flags: InternalFlags::NOT_QUEUED,
         docs: docs(
             "server",
             "1.0.0",
@@ -565,7 +565,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        marks: Marks::NOT_QUEUED.or(Marks::AUDITED),
+        internal_flags: InternalFlags::NOT_QUEUED.or(InternalFlags::AUDITED),
         docs: docs(
             "server",
             "1.0.0",

@@ -1,7 +1,7 @@
 //! Rows of commands of tags, which Redis has not.
 
 use super::row::{KEY, command, docs, keys, oneof, pure_token, string_arg};
-use crate::command::{Categories, Command, Flags, Gateway, Marks, Merge, Run};
+use crate::command::{Categories, Command, Flags, Gateway, InternalFlags, Merge, Run};
 use crate::handlers::{docs, invalidate};
 use dcache_keyspace::tag;
 
@@ -22,7 +22,7 @@ pub(super) const ROWS: &[Command] = &[
             "Gives a key tags and answers how many it did not have.",
             &[KEY, TAG],
         ),
-        marks: Marks::OF_TAGS,
+        internal_flags: InternalFlags::OF_TAGS,
         ..command("tag|add", -4, Flags::WRITE.or(Flags::DENYOOM), Categories::KEYSPACE, Run::Keys(tag::add))
     },
     Command {
@@ -35,7 +35,7 @@ pub(super) const ROWS: &[Command] = &[
             "Answers the tags of a key as a text for TAGDUMP of SET.",
             &[KEY],
         ),
-        marks: Marks::OF_TAGS,
+        internal_flags: InternalFlags::OF_TAGS,
         ..command("tag|dump", 3, Flags::READONLY, Categories::KEYSPACE, Run::Keys(tag::dump))
     },
     Command {
@@ -48,7 +48,7 @@ pub(super) const ROWS: &[Command] = &[
             "Answers how many of the tags a key has.",
             &[KEY, TAG],
         ),
-        marks: Marks::OF_TAGS,
+        internal_flags: InternalFlags::OF_TAGS,
         ..command("tag|has", -4, Flags::READONLY, Categories::KEYSPACE, Run::Keys(tag::has))
     },
     Command {
@@ -61,7 +61,7 @@ pub(super) const ROWS: &[Command] = &[
             "Takes tags from a key and answers how many it had.",
             &[KEY, TAG],
         ),
-        marks: Marks::OF_TAGS,
+        internal_flags: InternalFlags::OF_TAGS,
         ..command("tag|remove", -4, Flags::WRITE, Categories::KEYSPACE, Run::Keys(tag::remove))
     },
     Command {
@@ -82,7 +82,7 @@ pub(super) const ROWS: &[Command] = &[
         ..command("stale", -2, Flags::WRITE, Categories::KEYSPACE, Run::Keys(tag::stale))
     },
     Command {
-        marks: Marks::INVALIDATES.or(Marks::NOT_QUEUED),
+        internal_flags: InternalFlags::INVALIDATES.or(InternalFlags::NOT_QUEUED),
         gateway: Gateway::Broadcast,
         docs: docs(
             "generic",

@@ -1,19 +1,19 @@
 //! Rows of transactions.
 
 use super::row::{command, docs, key_arg, keys};
-use crate::command::{Categories, Command, Flags, Gateway, Marks, Run};
+use crate::command::{Categories, Command, Flags, Gateway, InternalFlags, Run};
 use crate::handlers::transaction;
 
 const FLAGS: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST).or(Flags::ALLOW_BUSY);
 
 pub(super) const ROWS: &[Command] = &[
     Command {
-        marks: Marks::AT_ONCE.or(Marks::TRANSACTION),
+        internal_flags: InternalFlags::AT_ONCE.or(InternalFlags::TRANSACTION),
         docs: docs("transactions", "1.2.0", "O(1)", "Has the requests that follow kept until EXEC.", &[]),
         ..command("multi", 1, FLAGS, Categories::TRANSACTION, Run::Node(transaction::multi))
     },
     Command {
-        marks: Marks::EXEC.or(Marks::AT_ONCE),
+        internal_flags: InternalFlags::EXEC.or(InternalFlags::AT_ONCE),
         gateway: Gateway::Broadcast,
         docs: docs(
             "transactions",
@@ -31,7 +31,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        marks: Marks::AT_ONCE.or(Marks::TRANSACTION),
+        internal_flags: InternalFlags::AT_ONCE.or(InternalFlags::TRANSACTION),
         docs: docs(
             "transactions",
             "2.0.0",
@@ -42,7 +42,7 @@ pub(super) const ROWS: &[Command] = &[
         ..command("discard", 1, FLAGS, Categories::TRANSACTION, Run::Node(transaction::discard))
     },
     Command {
-        marks: Marks::AT_ONCE,
+        internal_flags: InternalFlags::AT_ONCE,
         keys: &[keys(1, -1, 1, &["RO"])],
         gateway: Gateway::Broadcast,
         docs: docs(
@@ -55,7 +55,7 @@ pub(super) const ROWS: &[Command] = &[
         ..command("watch", -2, FLAGS, Categories::TRANSACTION, Run::Node(transaction::watch))
     },
     Command {
-        marks: Marks::TRANSACTION,
+        internal_flags: InternalFlags::TRANSACTION,
         docs: docs("transactions", "2.2.0", "O(1)", "Forgets the keys that are watched.", &[]),
         ..command("unwatch", 1, FLAGS, Categories::TRANSACTION, Run::Node(transaction::unwatch))
     },

@@ -1,7 +1,7 @@
 //! Rows of what is watched: slow requests, latencies, and what others run.
 
 use super::row::{KEY, command, docs, integer, keys, string_arg};
-use crate::command::{Categories, Command, Flags, Gateway, Marks, Run};
+use crate::command::{Categories, Command, Flags, Gateway, InternalFlags, Run};
 use crate::handlers::{client, debug, docs, latency, sync};
 
 const ADMIN: Flags = Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE);
@@ -141,12 +141,12 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        marks: Marks::HIDDEN.or(Marks::AUDITED),
+        internal_flags: InternalFlags::HIDDEN.or(InternalFlags::AUDITED),
         docs: docs("server", "1.0.0", "O(1)", "Shows the connection what this node is asked from now on.", &[]),
         ..command("monitor", 1, LATENCY, Categories::NONE, Run::Node(client::monitor))
     },
     Command {
-        marks: Marks::NOT_QUEUED.or(Marks::AUDITED),
+        internal_flags: InternalFlags::NOT_QUEUED.or(InternalFlags::AUDITED),
         docs: docs(
             "server",
             "1.0.0",
@@ -165,12 +165,12 @@ pub(super) const ROWS: &[Command] = &[
         ..command("debug", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
     },
     Command {
-        marks: Marks::AUDITED,
+        internal_flags: InternalFlags::AUDITED,
         docs: docs("server", "1.0.0", "O(1)", "Holds up this node's clients.", &[string_arg("seconds")]),
         ..command("debug|sleep", 3, LATENCY, Categories::NONE, Run::Node(debug::debug_sleep))
     },
     Command {
-        marks: Marks::AUDITED,
+        internal_flags: InternalFlags::AUDITED,
         docs: docs(
             "server",
             "1.0.0",

@@ -2,7 +2,7 @@
 //! answers what it would anywhere.
 
 use super::{DumpedValue, Fetched, FetchedKey, Made, VALUE};
-use crate::command::{Command, Marks, sort, written_keys};
+use crate::command::{Command, InternalFlags, sort, written_keys};
 use crate::gateway::serve;
 use crate::node::{Config, Node, ScratchNode};
 use dcache_cluster::metadata::Metadata;
@@ -61,7 +61,7 @@ impl ScratchNode {
                 return Err(WireError::Other(format!("{why} (values of several nodes are brought together for this)")));
             }
         }
-        if command.marks.has(Marks::BY_PATTERN) && !fetched.is_complete {
+        if command.internal_flags.has(InternalFlags::BY_PATTERN) && !fetched.is_complete {
             let elements =
                 match parse_value(&scratch.request(&[b"SORT_RO", &args[1], b"BY", b"nosort"]), &Limits::default()) {
                     Ok(Some((Value::Array(elements), _))) => elements,
