@@ -31,13 +31,13 @@ pub enum Rule {
     /// An entry has the same era on all copies.
     ErasAreKept,
     /// Marks are put again with the highest era that a node answered.
-    MarksPassAllEras,
+    InvalidationsPassAllClocks,
     /// An invalidation is answered when every node that is up has its marks.
-    MarksAreEverywhere,
+    InvalidationsAreEverywhere,
     /// When nodes come or go meanwhile, all are asked again.
-    MarksOutliveChanges,
+    InvalidationsOutliveChanges,
     /// A node whose lease had a gap takes the others' marks before the next one counts.
-    MarksAreCaughtUp,
+    InvalidationsAreCaughtUp,
 }
 
 #[cfg(debug_assertions)]

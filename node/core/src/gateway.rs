@@ -168,7 +168,7 @@ enum FanoutPlan {
     /// It is done; other nodes are told of it.
     Broadcast(told::BroadcastReply),
     /// Marks of invalidated tags go to all nodes.
-    Marked(Box<marked::Marking>),
+    Invalidate(Box<marked::InvalidationRounds>),
     /// What watched keys hold.
     Watched(WatchedKeys),
     /// A script thread of this node answers.
@@ -262,7 +262,7 @@ impl Fanout {
         let place = match (&self.plan, self.parts.first()) {
             // Messages reach their subscribers when they do.
             (FanoutPlan::Broadcast(_), _) => return self,
-            (FanoutPlan::Marked(_), _) => OrderedTarget::AllNodes,
+            (FanoutPlan::Invalidate(_), _) => OrderedTarget::AllNodes,
             (FanoutPlan::Script(running), _) => match running.job.slots[..] {
                 [slot] => OrderedTarget::Slot(slot),
                 _ => OrderedTarget::Several,
@@ -301,7 +301,7 @@ impl Fanout {
         out: &mut Vec<u8>,
     ) -> FanoutOutcome {
         let (underway, kept, mut reply) = (self.underway.take(), self.kept.take(), Vec::new());
-        let (audited, mut traced, mark) = (self.audited.take(), self.traced.take(), out.len());
+        let (audited, mut traced, start) = (self.audited.take(), self.traced.take(), out.len());
         let outcome = self.conclude(node, replies, if kept.is_some() { &mut reply } else { out }, &mut traced);
         let outcome = match outcome {
             FanoutOutcome::Again(again) => {
@@ -315,7 +315,7 @@ impl Fanout {
             outcome => outcome,
         };
         if let (Some(audited), FanoutOutcome::Done(..)) = (audited, &outcome) {
-            let response = if kept.is_some() { &reply[..] } else { out.get(mark..).unwrap_or_default() };
+            let response = if kept.is_some() { &reply[..] } else { out.get(start..).unwrap_or_default() };
             audited.end(response.starts_with(b"-"));
         }
         match (outcome, kept) {
@@ -338,7 +338,7 @@ impl Fanout {
         let origin = self.origin;
         let stats = node.stats().worker(origin.worker);
         let errors = replies.iter().filter(|reply| reply.is_err()).count() as u64;
-        let mark = out.len();
+        let start = out.len();
         let mut holds = Vec::new();
         let stages = self.stages(node);
         let slow = self.slow(node, &stages);
@@ -365,7 +365,7 @@ impl Fanout {
             Ok(None) => {}
             Err(error) => {
                 stats.forward_errors.add(errors);
-                out.truncate(mark);
+                out.truncate(start);
                 if origin.database & PINNED != 0 && matches!(error, WireError::NotConfirmed { .. }) {
                     // Whoever works on a pinned database takes it for one server, and knows what to do when that goes; an error reply
                     // ends its work.
@@ -384,9 +384,9 @@ impl Fanout {
             origin.trace(node, &words, stages);
         }
         if let Some(sampled) = sampled {
-            sampler.keep(sampled.on_reply(origin.command, out.get(mark..).unwrap_or_default()));
+            sampler.keep(sampled.on_reply(origin.command, out.get(start..).unwrap_or_default()));
         }
-        done(node, origin, stages, mark, out, &mut holds, traced.take())
+        done(node, origin, stages, start, out, &mut holds, traced.take())
     }
 
     /// Who keeps copies here of what other nodes have written for this client is told before the client is answered.
@@ -470,40 +470,40 @@ impl Fanout {
             FanoutPlan::Search(search) => completed.settle_search(search, replies, out),
             FanoutPlan::Fetched(fetched) => completed.settle_fetched(*fetched, replies, out, holds),
             FanoutPlan::Watched(watched) => watched.settle(origin.database, replies, out).map(|()| None),
-            FanoutPlan::Marked(marking) => completed.settle_marked(*marking, &replies, out),
+            FanoutPlan::Invalidate(rounds) => completed.settle_invalidation(*rounds, &replies, out),
             FanoutPlan::Broadcast(broadcast) => broadcast.settle(origin, replies, out).map(|()| None),
             FanoutPlan::Blocking(_) => Ok(None),
         }
     }
 }
 
-/// The reply to a client's request is written, from `mark` on: counts it, unless the client does not want it.
+/// The reply to a client's request is written, from `start` on: counts it, unless the client does not want it.
 fn done(
     node: &Node,
     origin: Origin,
     stages: Stages,
-    mark: usize,
+    start: usize,
     out: &mut Vec<u8>,
     holds: &mut Vec<Hold>,
     traced: Option<Box<TracedRequest>>,
 ) -> FanoutOutcome {
     let stats = node.stats().worker(origin.worker);
-    let failed = out.get(mark) == Some(&b'-');
+    let failed = out.get(start) == Some(&b'-');
     if failed {
-        node.record_error(origin.worker, &out[mark..], Some(origin.command), origin.client(node).as_deref());
+        node.record_error(origin.worker, &out[start..], Some(origin.command), origin.client(node).as_deref());
     }
     let mut traced = traced.or_else(|| origin.waited(node));
-    traced.iter_mut().for_each(|traced| traced.on_reply(&out[mark..]));
+    traced.iter_mut().for_each(|traced| traced.on_reply(&out[start..]));
     let counted = if failed { CommandOutcome::Failed } else { CommandOutcome::Replied };
     let stages = timed::completed(stages, node.now().saturating_sub(origin.started) + origin.queue);
     stats.count(usize::from(origin.command.id), counted, 1);
     if origin.is_silent {
-        out.truncate(mark);
+        out.truncate(start);
         holds.clear();
     }
     let held = std::mem::take(holds);
-    hold_whole(mark..out.len(), held, holds);
-    stats.bytes_out.add((out.len() - mark) as u64);
+    hold_whole(start..out.len(), held, holds);
+    stats.bytes_out.add((out.len() - start) as u64);
     if holds.is_empty() {
         stats.time(usize::from(origin.command.id), &stages, 1);
         traced.iter().for_each(|traced| node.end_span(traced, stages));
@@ -511,7 +511,7 @@ fn done(
     }
     FanoutOutcome::Done(
         std::mem::take(holds),
-        vec![HeldRequest { traced, ..origin.held(node, stages, mark..out.len()) }],
+        vec![HeldRequest { traced, ..origin.held(node, stages, start..out.len()) }],
     )
 }
 
@@ -544,9 +544,9 @@ impl Origin {
 
     /// Of a piece, wherever it runs: its user is named where more than its keys depends on the user's rights.
     fn header(&self) -> DataHeader {
-        let command::Command { gateway, internal_flags: marks, .. } = self.command;
+        let command::Command { gateway, internal_flags: invalidations, .. } = self.command;
         let is_of_keys = !matches!(gateway, command::Gateway::Script | command::Gateway::Everywhere(_));
-        let names_user = !is_of_keys || marks.has(command::InternalFlags::EXEC);
+        let names_user = !is_of_keys || invalidations.has(command::InternalFlags::EXEC);
         let user = if names_user { self.user } else { 0 };
         DataHeader {
             user,

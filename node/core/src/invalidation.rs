@@ -26,7 +26,7 @@ use crate::node::Node;
 use crate::part::ForwardError;
 use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_engine::{KnownMarks, MarkSubject, TagHash};
+use dcache_engine::{InvalidationTarget, KnownInvalidations, TagHash};
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::TAGS;
 use dcache_protocol::peer::PeerCommand;
@@ -54,7 +54,7 @@ struct DoneEvents {
 
 /// What a node knows of others for the sake of marks.
 #[derive(Debug, Default)]
-pub(crate) struct MarksStanding {
+pub(crate) struct InvalidationState {
     /// Tells apart which processes are up.
     members: AtomicU64,
     /// Others may have marks that this node lacks, and it has no lease until it has them.
@@ -109,80 +109,81 @@ fn members_of(view: &View) -> u64 {
 impl Node {
     pub(crate) fn follow_members(&self, view: &View) {
         let has_others = view.cluster_id().is_some() && view.nodes().len() > 1;
-        if !has_others && self.may_lack_marks(self.now()) {
+        if !has_others && self.may_lack_invalidations(self.now()) {
             // Nobody is left who could tell what was invalidated meanwhile.
-            self.engine().marks().void_tagged();
+            self.engine().invalidations().void_tagged();
         }
-        self.marks.has_others.store(has_others, Release);
-        self.marks.members.store(members_of(view), Release);
+        self.invalidations.has_others.store(has_others, Release);
+        self.invalidations.members.store(members_of(view), Release);
         if !has_others {
-            self.marks.is_behind.store(false, Release);
+            self.invalidations.is_behind.store(false, Release);
         }
         let me = Some(self.config.member());
-        if !self.marks.has_begun.load(Relaxed) && view.metadata.table.iter().any(|agreed| agreed.primary == me) {
-            self.marks.has_begun.store(true, Release);
+        if !self.invalidations.has_begun.load(Relaxed) && view.metadata.table.iter().any(|agreed| agreed.primary == me)
+        {
+            self.invalidations.has_begun.store(true, Release);
         }
     }
 
     /// Whether entries that came now might be ended by the first marks that this process gets.
-    pub(crate) fn awaits_first_marks(&self) -> bool {
-        !self.marks.has_begun.load(Acquire) && self.engine().marks().are_used()
+    pub(crate) fn awaits_first_invalidations(&self) -> bool {
+        !self.invalidations.has_begun.load(Acquire) && self.engine().invalidations().are_used()
     }
 
     /// Whether marks may be missing here.
     #[inline]
-    pub(crate) fn is_behind_marks(&self) -> bool {
-        self.marks.is_behind.load(Acquire)
+    pub(crate) fn is_missing_invalidations(&self) -> bool {
+        self.invalidations.is_behind.load(Acquire)
     }
 
     /// Before requests are run. Tagged entries are shown while this node has a lease, since it is not waited for without one.
     #[inline]
     pub(crate) fn look_at_lease(&self, now: Duration) {
-        if self.engine().marks().hides() != self.may_lack_marks(now) {
+        if self.engine().invalidations().hides() != self.may_lack_invalidations(now) {
             self.hide_or_show();
         }
     }
 
     #[inline]
-    fn may_lack_marks(&self, now: Duration) -> bool {
-        self.marks.has_others.load(Acquire) && !self.has_lease(now)
+    fn may_lack_invalidations(&self, now: Duration) -> bool {
+        self.invalidations.has_others.load(Acquire) && !self.has_lease(now)
     }
 
     /// The clock is read again under the lock: a worker that is late must not undo what another one decided by a later time.
     #[cold]
     fn hide_or_show(&self) {
-        let _in_turn = self.marks.hiding.lock();
-        self.engine().marks().hide(self.may_lack_marks(self.now()));
+        let _in_turn = self.invalidations.hiding.lock();
+        self.engine().invalidations().hide(self.may_lack_invalidations(self.now()));
     }
 
     /// A lease was granted; `is_after_gap`: there was none for a moment, in which others may have gone on without this node.
     pub(crate) fn note_lease(&self, is_after_gap: bool, now: Duration) {
         let view = self.view();
-        let mut catching_up = self.marks.catching_up.lock();
+        let mut catching_up = self.invalidations.catching_up.lock();
         if is_after_gap
-            && !is_broken(Rule::MarksAreCaughtUp)
-            && self.marks.has_others.load(Relaxed)
+            && !is_broken(Rule::InvalidationsAreCaughtUp)
+            && self.invalidations.has_others.load(Relaxed)
             && view.level() >= TAGS
         {
             (catching_up.since, catching_up.is_gap_known) = (now, false);
             catching_up.merged.clear();
             catching_up.kept.clear();
-            self.marks.is_behind.store(true, Release);
+            self.invalidations.is_behind.store(true, Release);
             self.interests.wake();
-        } else if !self.is_behind_marks() {
+        } else if !self.is_missing_invalidations() {
             catching_up.leased_at = view.epoch().0;
-            self.marks.has_begun.store(true, Release);
+            self.invalidations.has_begun.store(true, Release);
         }
     }
 
     /// Goes on without the others' marks where nobody can tell them.
-    pub(crate) fn give_up_marks(&self, now: Duration) {
-        if !self.is_behind_marks() {
+    pub(crate) fn abandon_catch_up(&self, now: Duration) {
+        if !self.is_missing_invalidations() {
             return;
         }
         let view = self.view();
         let is_alone = !view.nodes().iter().any(|node| node.is_up && node.id != view.me);
-        let mut catching_up = self.marks.catching_up.lock();
+        let mut catching_up = self.invalidations.catching_up.lock();
         if is_alone || now.saturating_sub(catching_up.since) >= self.failure_timeout().invalidation_catch_up() {
             self.caught_up(&mut catching_up);
         }
@@ -190,21 +191,23 @@ impl Node {
 
     /// What to ask another node for the marks it has; none: nothing is missing, or it has been asked.
     pub(crate) fn invalidations_request(&self, of: NodeId) -> Option<Vec<u8>> {
-        if !self.is_behind_marks() {
+        if !self.is_missing_invalidations() {
             return None;
         }
-        let catching_up = self.marks.catching_up.lock();
+        let catching_up = self.invalidations.catching_up.lock();
         let mut request = Vec::new();
-        encode_request(&[PeerCommand::Marks.word()], &mut request);
+        encode_request(&[PeerCommand::ListInvalidations.word()], &mut request);
         (!catching_up.merged.contains(&of)).then_some(request)
     }
 
     /// Another node's marks have come. False: it is to be asked again.
-    pub(crate) fn take_marks(&self, of: NodeId, reply: &Result<Vec<u8>, ForwardError>) -> bool {
-        let Some(theirs) = reply.as_ref().ok().and_then(|reply| MarksAnswer::decode(reply)) else { return false };
+    pub(crate) fn merge_invalidations(&self, of: NodeId, reply: &Result<Vec<u8>, ForwardError>) -> bool {
+        let Some(theirs) = reply.as_ref().ok().and_then(|reply| InvalidationsReply::decode(reply)) else {
+            return false;
+        };
         let view = self.view();
-        let mut catching_up = self.marks.catching_up.lock();
-        if !self.is_behind_marks() {
+        let mut catching_up = self.invalidations.catching_up.lock();
+        if !self.is_missing_invalidations() {
             return true;
         }
         if theirs.epoch < view.epoch().0 {
@@ -213,17 +216,17 @@ impl Node {
         }
         let is_kept = |id: NodeId| id == view.me || id == of && theirs.were_kept || catching_up.kept.contains(&id);
         // Whatever was answered, the disks of those that were up then have it.
-        let is_on_disks = self.has_kept_marks() && view.nodes().iter().all(|node| is_kept(node.id));
+        let is_on_disks = self.has_persisted_invalidations() && view.nodes().iter().all(|node| is_kept(node.id));
         let is_gap_known = catching_up.is_gap_known
             || is_on_disks
             || theirs.knows_from.is_some_and(|from| from <= catching_up.leased_at);
-        let own_era = |subject: &MarkSubject| match subject {
+        let own_era = |target: &InvalidationTarget| match target {
             // All that has tags ends in a moment.
-            MarkSubject::Tag(_) | MarkSubject::SoftTag(_) if !theirs.is_behind && !is_gap_known => 0,
-            _ if self.marks.has_begun.load(Acquire) => u64::MAX,
-            _ => self.marks.disk_era.load(Relaxed),
+            InvalidationTarget::Tag(_) | InvalidationTarget::SoftTag(_) if !theirs.is_behind && !is_gap_known => 0,
+            _ if self.invalidations.has_begun.load(Acquire) => u64::MAX,
+            _ => self.invalidations.disk_era.load(Relaxed),
         };
-        if self.engine().marks().merge_over(&theirs.known, own_era, self.unix_ms()).is_err() {
+        if self.engine().invalidations().merge_over(&theirs.known, own_era, self.unix_ms()).is_err() {
             return false;
         }
         catching_up.is_gap_known = is_gap_known;
@@ -238,7 +241,7 @@ impl Node {
         let others = view.nodes().iter().filter(|node| node.is_up && node.id != view.me);
         let has_all = others.map(|node| node.id).all(|id| catching_up.merged.contains(&id));
         // Where only all disks together know the marks, those of nodes that are about to start are waited for a moment.
-        let may_be_known = self.has_kept_marks() && !catching_up.is_gap_known;
+        let may_be_known = self.has_persisted_invalidations() && !catching_up.is_gap_known;
         if !theirs.is_behind || has_all && !may_be_known {
             self.caught_up(&mut catching_up);
         }
@@ -246,36 +249,41 @@ impl Node {
     }
 
     fn caught_up(&self, catching_up: &mut CatchingUp) {
-        let marks = self.engine().marks();
+        let invalidations = self.engine().invalidations();
         if !catching_up.is_gap_known {
             // While nothing was ever marked there is nothing to lack.
-            if marks.are_used() {
-                marks.void_tagged();
+            if invalidations.are_used() {
+                invalidations.void_tagged();
             }
             catching_up.knows_from = Some(self.view().epoch().0);
         }
         catching_up.leased_at = self.view().epoch().0;
-        self.marks.has_begun.store(true, Release);
-        self.marks.is_behind.store(false, Release);
+        self.invalidations.has_begun.store(true, Release);
+        self.invalidations.is_behind.store(false, Release);
     }
 
     /// What this node says to one that lacks marks.
     pub(crate) fn write_invalidations(&self, version: Version, out: &mut Vec<u8>) {
-        let catching_up = self.marks.catching_up.lock();
-        let response = MarksAnswer {
+        let catching_up = self.invalidations.catching_up.lock();
+        let response = InvalidationsReply {
             epoch: self.epoch_in_force().0,
             knows_from: catching_up.knows_from,
             // A process that has begun and had no lease yet knows nothing either.
-            is_behind: self.is_behind_marks() || catching_up.knows_from.is_none(),
-            were_kept: self.has_kept_marks(),
-            known: self.engine().marks().all(),
+            is_behind: self.is_missing_invalidations() || catching_up.knows_from.is_none(),
+            were_kept: self.has_persisted_invalidations(),
+            known: self.engine().invalidations().all(),
         };
         drop(catching_up);
         Reply::new(out, version).bulk(response.encode());
     }
 
-    /// Another node's request that is a [`PeerCommand::Mark`]: the era, whether it is the last round, and the subjects.
-    pub(crate) fn mark(&self, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
+    /// Another node's request that is a [`PeerCommand::Invalidate`]: the era, whether it is the last round, and the subjects.
+    pub(crate) fn handle_invalidate(
+        &self,
+        version: Version,
+        args: Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), WireError> {
         let number = |index| args.get(index).and_then(dcache_keyspace::key::parse_cursor).ok_or(WireError::Syntax);
         let (era, is_last) = (number(1)?, number(2)? == 1);
         if let Some(id) = args.get(3).and_then(|word| word.strip_prefix(b"i")) {
@@ -283,8 +291,8 @@ impl Node {
             Reply::new(out, version).ok();
             return Ok(());
         }
-        let subjects = args.iter().skip(3).map(subjects_of).collect::<Option<Vec<_>>>().ok_or(WireError::Syntax)?;
-        let own = self.put_marks(&subjects.concat(), era, is_last)?;
+        let targets = args.iter().skip(3).map(subjects_of).collect::<Option<Vec<_>>>().ok_or(WireError::Syntax)?;
+        let own = self.apply_invalidations(&targets.concat(), era, is_last)?;
         // Looked at after the mark is there: whoever is up by then has it of this node.
         Reply::new(out, version).simple(&format!("{own} {}", self.members()));
         Ok(())
@@ -292,7 +300,7 @@ impl Node {
 
     /// Whether an event of this id was done in the last minutes.
     pub fn has_done(&self, id: &[u8]) -> bool {
-        let (now, mut done) = (self.now(), self.marks.done.lock());
+        let (now, mut done) = (self.now(), self.invalidations.done.lock());
         while done.queue.front().is_some_and(|(at, _)| now.saturating_sub(*at) >= DONE_FOR) {
             done.forget_first();
         }
@@ -300,7 +308,7 @@ impl Node {
     }
 
     pub(crate) fn note_done(&self, id: &[u8]) {
-        let (now, mut done) = (self.now(), self.marks.done.lock());
+        let (now, mut done) = (self.now(), self.invalidations.done.lock());
         if done.ids.insert(id.into()) {
             done.queue.push_back((now, id.into()));
         }
@@ -310,14 +318,19 @@ impl Node {
     }
 
     #[cfg(test)]
-    pub(crate) fn has_all_marks(&self) {
-        self.marks.is_behind.store(false, Release);
+    pub(crate) fn finish_catch_up(&self) {
+        self.invalidations.is_behind.store(false, Release);
     }
 
-    /// Another node's request that is a [`PeerCommand::MarkVia`].
-    pub(crate) fn mark_via(&self, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
+    /// Another node's request that is a [`PeerCommand::InvalidateVia`].
+    pub(crate) fn handle_invalidate_via(
+        &self,
+        version: Version,
+        args: Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), WireError> {
         let to = args.get(1).and_then(dcache_keyspace::key::parse_cursor).ok_or(WireError::Syntax)?;
-        match self.marks.relays.request(NodeId(to), args.get(2).ok_or(WireError::Syntax)?, self.now()) {
+        match self.invalidations.relays.request(NodeId(to), args.get(2).ok_or(WireError::Syntax)?, self.now()) {
             Some(reply) => out.extend_from_slice(&reply),
             None => {
                 self.interests.wake();
@@ -329,84 +342,89 @@ impl Node {
 
     /// Marks that this node is to bring to another one.
     pub(crate) fn next_relay(&self, to: NodeId) -> Option<Box<[u8]>> {
-        self.marks.relays.next(to)
+        self.invalidations.relays.next(to)
     }
 
     pub(crate) fn relayed(&self, to: NodeId, request: Box<[u8]>, reply: &Result<Vec<u8>, ForwardError>) {
-        self.marks.relays.on_reply(to, request, reply.as_ref().ok().map(Vec::as_slice));
+        self.invalidations.relays.on_reply(to, request, reply.as_ref().ok().map(Vec::as_slice));
     }
 
     pub(crate) fn members(&self) -> u64 {
-        self.marks.members.load(Acquire)
+        self.invalidations.members.load(Acquire)
     }
 }
 
 impl Node {
     /// Puts marks on this node alone; its era.
-    pub(crate) fn put_marks(&self, subjects: &[MarkSubject], era: u64, is_last: bool) -> Result<u64, WireError> {
-        let put = self.engine().marks().put(subjects, era, is_last, self.unix_ms());
+    pub(crate) fn apply_invalidations(
+        &self,
+        targets: &[InvalidationTarget],
+        era: u64,
+        is_last: bool,
+    ) -> Result<u64, WireError> {
+        let put = self.engine().invalidations().put(targets, era, is_last, self.unix_ms());
         let own = put.map_err(|full| WireError::Other(format!("BUSY {full}; try again in a minute")))?;
-        self.keep_marks(subjects, era);
+        self.persist_invalidations(targets, era);
         Ok(own)
     }
 }
 
 /// Subjects as words of a request: all tags together, and each beginning of keys. Capital letters are soft.
-pub(crate) fn words_of(subjects: &[MarkSubject]) -> Vec<Vec<u8>> {
+pub(crate) fn words_of(targets: &[InvalidationTarget]) -> Vec<Vec<u8>> {
     let (mut tags, mut soft) = (vec![b't'], vec![b'T']);
     let mut words = Vec::new();
     let mut prefix = |kind: &[u8], database: &u16, bytes: &[u8]| {
         words.push([kind, &database.to_le_bytes(), bytes].concat());
     };
-    for subject in subjects {
-        match subject {
-            MarkSubject::Tag(TagHash(hash)) => tags.extend_from_slice(&hash.to_le_bytes()),
-            MarkSubject::SoftTag(TagHash(hash)) => soft.extend_from_slice(&hash.to_le_bytes()),
-            MarkSubject::Prefix(database, bytes) => prefix(b"p", database, bytes),
-            MarkSubject::SoftPrefix(database, bytes) => prefix(b"P", database, bytes),
+    for target in targets {
+        match target {
+            InvalidationTarget::Tag(TagHash(hash)) => tags.extend_from_slice(&hash.to_le_bytes()),
+            InvalidationTarget::SoftTag(TagHash(hash)) => soft.extend_from_slice(&hash.to_le_bytes()),
+            InvalidationTarget::Prefix(database, bytes) => prefix(b"p", database, bytes),
+            InvalidationTarget::SoftPrefix(database, bytes) => prefix(b"P", database, bytes),
         }
     }
     words.extend([tags, soft].into_iter().filter(|tags| tags.len() > 1));
     words
 }
 
-fn subjects_of(word: &[u8]) -> Option<Vec<MarkSubject>> {
+fn subjects_of(word: &[u8]) -> Option<Vec<InvalidationTarget>> {
     match word.split_first()? {
         (kind @ (b't' | b'T'), tags) => {
             let (hashes, rest) = tags.as_chunks::<4>();
-            let subject = if *kind == b't' { MarkSubject::Tag } else { MarkSubject::SoftTag };
-            let tag = |hash: &[u8; 4]| subject(TagHash(u32::from_le_bytes(*hash)));
+            let target = if *kind == b't' { InvalidationTarget::Tag } else { InvalidationTarget::SoftTag };
+            let tag = |hash: &[u8; 4]| target(TagHash(u32::from_le_bytes(*hash)));
             rest.is_empty().then(|| hashes.iter().map(tag).collect())
         }
         (kind @ (b'p' | b'P'), prefix) => {
             let (database, bytes) = prefix.split_first_chunk::<2>()?;
-            let subject = if *kind == b'p' { MarkSubject::Prefix } else { MarkSubject::SoftPrefix };
-            Some(vec![subject(u16::from_le_bytes(*database), bytes.into())])
+            let target = if *kind == b'p' { InvalidationTarget::Prefix } else { InvalidationTarget::SoftPrefix };
+            Some(vec![target(u16::from_le_bytes(*database), bytes.into())])
         }
         _ => None,
     }
 }
 
 /// Marks one behind another: era u64, length u32, its word.
-fn append_marks(marks: &[(MarkSubject, u64)], bytes: &mut Vec<u8>) {
-    for (subject, era) in marks {
-        let word = words_of(std::slice::from_ref(subject)).concat();
+fn append_invalidations(invalidations: &[(InvalidationTarget, u64)], bytes: &mut Vec<u8>) {
+    for (target, era) in invalidations {
+        let word = words_of(std::slice::from_ref(target)).concat();
         bytes.extend_from_slice(&era.to_le_bytes());
         bytes.extend_from_slice(&(word.len() as u32).to_le_bytes());
         bytes.extend_from_slice(&word);
     }
 }
 
-fn marks_of(mut bytes: &[u8]) -> Option<Vec<(MarkSubject, u64)>> {
-    let mut marks = Vec::new();
+fn decode_invalidations(mut bytes: &[u8]) -> Option<Vec<(InvalidationTarget, u64)>> {
+    let mut invalidations = Vec::new();
     while !bytes.is_empty() {
         let (era, rest) = bytes.split_first_chunk::<8>()?;
         let (length, rest) = rest.split_first_chunk::<4>()?;
         let (word, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-        marks.extend(subjects_of(word)?.into_iter().map(|subject| (subject, u64::from_le_bytes(*era))));
+        invalidations.extend(subjects_of(word)?.into_iter().map(|target| (target, u64::from_le_bytes(*era))));
         bytes = rest;
     }
-    Some(marks)
+    Some(invalidations)
 }
 
 /// All marks of a node, as it tells them:
@@ -416,29 +434,29 @@ fn marks_of(mut bytes: &[u8]) -> Option<Vec<(MarkSubject, u64)>> {
 /// its word
 /// ```
 #[derive(Debug, PartialEq, Eq)]
-struct MarksAnswer {
+struct InvalidationsReply {
     epoch: u64,
     knows_from: Option<u64>,
     is_behind: bool,
     /// It began with the marks that its disk had.
     were_kept: bool,
-    known: KnownMarks,
+    known: KnownInvalidations,
 }
 
-impl MarksAnswer {
+impl InvalidationsReply {
     fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(40 + 20 * self.known.marks.len());
+        let mut bytes = Vec::with_capacity(40 + 20 * self.known.invalidations.len());
         bytes.extend_from_slice(&self.epoch.to_le_bytes());
         bytes.extend_from_slice(&self.knows_from.unwrap_or(0).to_le_bytes());
         bytes.push(u8::from(self.is_behind) | u8::from(self.were_kept) << 1);
         bytes.extend_from_slice(&self.known.era.to_le_bytes());
         bytes.extend_from_slice(&self.known.floor.to_le_bytes());
-        append_marks(&self.known.marks, &mut bytes);
+        append_invalidations(&self.known.invalidations, &mut bytes);
         bytes
     }
 
     /// Of a reply.
-    fn decode(reply: &[u8]) -> Option<MarksAnswer> {
+    fn decode(reply: &[u8]) -> Option<InvalidationsReply> {
         let Ok(Some((Value::Bulk(bytes), _))) = parse_value(reply, &Default::default()) else { return None };
         let number = |bytes: &mut &[u8]| {
             let (number, rest) = bytes.split_first_chunk::<8>()?;
@@ -449,9 +467,15 @@ impl MarksAnswer {
         let (epoch, knows_from) = (number(&mut rest)?, Some(number(&mut rest)?).filter(|from| *from > 0));
         let (is_behind, after) = rest.split_first()?;
         rest = after;
-        let (era, floor, marks) = (number(&mut rest)?, number(&mut rest)?, marks_of(rest)?);
+        let (era, floor, invalidations) = (number(&mut rest)?, number(&mut rest)?, decode_invalidations(rest)?);
         let (is_behind, were_kept) = (is_behind & 1 == 1, is_behind & 2 == 2);
-        Some(MarksAnswer { epoch, knows_from, is_behind, were_kept, known: KnownMarks { era, floor, marks } })
+        Some(InvalidationsReply {
+            epoch,
+            knows_from,
+            is_behind,
+            were_kept,
+            known: KnownInvalidations { era, floor, invalidations },
+        })
     }
 }
 
@@ -461,24 +485,24 @@ mod answer_tests {
 
     #[test]
     fn marks_read_back_and_no_part_of_them_is_all() {
-        let marks = vec![
-            (MarkSubject::Tag(TagHash(7)), 3),
-            (MarkSubject::Prefix(0x103, b"page:"[..].into()), u64::MAX),
-            (MarkSubject::Prefix(0, Box::default()), 0),
-            (MarkSubject::SoftTag(TagHash(8)), 4),
-            (MarkSubject::SoftPrefix(1, b"x"[..].into()), 5),
+        let invalidations = vec![
+            (InvalidationTarget::Tag(TagHash(7)), 3),
+            (InvalidationTarget::Prefix(0x103, b"page:"[..].into()), u64::MAX),
+            (InvalidationTarget::Prefix(0, Box::default()), 0),
+            (InvalidationTarget::SoftTag(TagHash(8)), 4),
+            (InvalidationTarget::SoftPrefix(1, b"x"[..].into()), 5),
         ];
-        let known = KnownMarks { era: 9, floor: 2, marks };
+        let known = KnownInvalidations { era: 9, floor: 2, invalidations };
         for (knows_from, is_behind) in [(Some(5), false), (None, true)] {
             let response =
-                MarksAnswer { epoch: 11, knows_from, is_behind, were_kept: !is_behind, known: known.clone() };
+                InvalidationsReply { epoch: 11, knows_from, is_behind, were_kept: !is_behind, known: known.clone() };
             let (bytes, mut reply) = (response.encode(), Vec::new());
             Reply::new(&mut reply, Version::Resp2).bulk(&bytes);
-            assert_eq!(MarksAnswer::decode(&reply), Some(response));
+            assert_eq!(InvalidationsReply::decode(&reply), Some(response));
             for length in (33..bytes.len()).filter(|length| ![33, 50, 70, 85, 102].contains(length)) {
                 let mut reply = Vec::new();
                 Reply::new(&mut reply, Version::Resp2).bulk(&bytes[..length]);
-                assert_eq!(MarksAnswer::decode(&reply), None, "{length}");
+                assert_eq!(InvalidationsReply::decode(&reply), None, "{length}");
             }
         }
         for other in [&b""[..], b"x", b"t\0\0\0", b"p\0"] {

@@ -168,18 +168,18 @@ pub(crate) fn memlimit_reply(reply: &[u8]) -> String {
 }
 
 fn run(context: &mut Context<'_>) -> Result<(), WireError> {
-    let mark = context.reply.buffered();
+    let flag = context.reply.buffered();
     let ran = Item::new(context).run();
     match ran {
         Ok(()) => Ok(()),
         Err(MemcachedError::Client(text)) => {
-            context.reply.truncate(mark);
+            context.reply.truncate(flag);
             context.reply.raw(text.as_bytes());
             Ok(())
         }
         Err(MemcachedError::Server(error)) if matches!(error, WireError::NotServing | WireError::NoLease) => Err(error),
         Err(MemcachedError::Server(error)) => {
-            context.reply.truncate(mark);
+            context.reply.truncate(flag);
             context.reply.raw(error_line(&error).as_bytes());
             Ok(())
         }
@@ -586,7 +586,7 @@ impl<'a> Item<'a> {
         let is_others = !is_own && (is_wanted || guard.is_leased(0, self.key, now_ms));
         drop(guard);
         let marks = [(is_others, " Z"), (is_stale, " X"), (is_own, " W")];
-        let marks: String = marks.iter().filter(|(set, _)| *set).map(|(_, mark)| *mark).collect();
+        let marks: String = marks.iter().filter(|(set, _)| *set).map(|(_, flag)| *flag).collect();
         // The client has this value already.
         options.shows_value &= options.wanted_id != Some(found.note.id);
         self.show(&options, &found, "HD", &marks);

@@ -20,7 +20,7 @@ pub use stats::PartitionStats;
 use crate::access::acl_log::AclLog;
 use crate::clients::{self, Clients};
 use crate::command::Command;
-use crate::invalidation::MarksStanding;
+use crate::invalidation::InvalidationState;
 use crate::monitoring::audited::AuditListener;
 use crate::monitoring::history::{History, InfoBase};
 use crate::monitoring::memcached::MemcachedStats;
@@ -135,7 +135,7 @@ pub struct Node {
     lease_beyond: AtomicU64,
     /// When the lease began that has not run out since; the same clock. 0: it is the first.
     leased_since: AtomicU64,
-    pub(crate) marks: MarksStanding,
+    pub(crate) invalidations: InvalidationState,
     resident_bytes: AtomicU64,
     /// Memory that the machine, or a limit on the process, has; 0: not known.
     pub(crate) system_bytes: AtomicU64,
@@ -176,8 +176,12 @@ impl Node {
         configure(&engine, &view);
         configure_tags(&engine, None, &view);
         let events = Arc::new(Events::default());
-        let replication =
-            Arc::new(Replication::new(config.clock, config.memory_bytes, engine.shared_marks(), Arc::clone(&events)));
+        let replication = Arc::new(Replication::new(
+            config.clock,
+            config.memory_bytes,
+            engine.shared_invalidations(),
+            Arc::clone(&events),
+        ));
         engine.set_journal(replication.clone());
         let time = time::Time::new(&config.clock);
         let keyspace = Keyspace {
@@ -224,7 +228,7 @@ impl Node {
             lease_until: AtomicU64::new(0),
             lease_beyond: AtomicU64::new(0),
             leased_since: AtomicU64::new(0),
-            marks: MarksStanding::default(),
+            invalidations: InvalidationState::default(),
             resident_bytes: AtomicU64::new(0),
             system_bytes: AtomicU64::new(0),
             buffer_bytes: AtomicU64::new(0),
@@ -323,7 +327,7 @@ impl Node {
         self.scripts.wake_forgotten();
         if worker == 0 {
             let now = self.now();
-            self.give_up_marks(now);
+            self.abandon_catch_up(now);
             self.look_at_lease(now);
             self.flush_when_due(worker);
             self.look_at_clocks();
@@ -343,7 +347,7 @@ impl Node {
     fn is_waited_for(&self) -> bool {
         self.blocking.has_waiters()
             || self.scripts.needs_upkeep()
-            || self.is_behind_marks()
+            || self.is_missing_invalidations()
             || self.keyspace.events.has_subscribers()
     }
 
@@ -435,7 +439,7 @@ impl Node {
 
     /// Whether, at that moment, no other node may have taken over what this one serves.
     pub fn has_lease(&self, now: Duration) -> bool {
-        self.was_granted(now) && !self.is_behind_marks()
+        self.was_granted(now) && !self.is_missing_invalidations()
     }
 
     /// The same, whatever this node still lacks.

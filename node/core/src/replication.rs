@@ -129,7 +129,7 @@ const PRIMARY: u8 = 2;
 pub struct Replication {
     clock: Clock,
     /// Of this node's engine.
-    marks: Arc<Invalidations>,
+    invalidations: Arc<Invalidations>,
     /// For what the engine lets go.
     events: Arc<Events>,
     /// Made when the cluster is known: the number of partitions never changes.
@@ -266,7 +266,7 @@ struct PartitionState {
     /// The term that ended last here, and how far it was committed.
     ended: (u64, u64),
     /// While other copies lack something: moments, and the last seq recorded about then, in order.
-    marks: VecDeque<(Duration, u64)>,
+    checkpoints: VecDeque<(Duration, u64)>,
     /// Once it has this seq in its store, it is as new as its primary was when it was asked.
     awaited_level: Option<(u64, u64)>,
     /// Where the next effects are written.
@@ -407,10 +407,15 @@ impl Journal for Replication {
 }
 
 impl Replication {
-    pub(crate) fn new(clock: Clock, memory_bytes: u64, marks: Arc<Invalidations>, events: Arc<Events>) -> Replication {
+    pub(crate) fn new(
+        clock: Clock,
+        memory_bytes: u64,
+        invalidations: Arc<Invalidations>,
+        events: Arc<Events>,
+    ) -> Replication {
         Replication {
             clock,
-            marks,
+            invalidations,
             events,
             partitions: OnceLock::new(),
             standalone: OnceLock::new(),
@@ -532,9 +537,11 @@ impl Replication {
             let Some(partition) = self.of(number) else { continue };
             partition.is_changed.store(false, Relaxed);
             let mut state = partition.state.lock();
-            let PartitionState { replica: Some(replica), waiters, outputs, marks, .. } = &mut *state else { continue };
+            let PartitionState { replica: Some(replica), waiters, outputs, checkpoints, .. } = &mut *state else {
+                continue;
+            };
             replica.flush(now, outputs);
-            stats::mark(marks, now, replica);
+            stats::add_checkpoint(checkpoints, now, replica);
             self.hand_out(number, outputs, |_| unreachable!("a flush only sends"));
             // With no other copy in sync all of it is committed now.
             partition.committed.store(replica.commit(), Release);
@@ -565,7 +572,8 @@ impl Replication {
             match output {
                 ReplicaOutput::Send(to, message) => {
                     let level = self.level.load(Relaxed);
-                    let era = (self.marks.are_used() && !is_broken(Rule::ClockIsReplicated)).then(|| self.marks.era());
+                    let era = (self.invalidations.are_used() && !is_broken(Rule::ClockIsReplicated))
+                        .then(|| self.invalidations.era());
                     self.queues.of(to.node).push(|out| wire::encode(number, &message, level, era, out));
                 }
                 ReplicaOutput::Propose { version, change } => {

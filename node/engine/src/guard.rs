@@ -562,8 +562,8 @@ impl<'a> Guard<'a> {
     fn look(&mut self, database: u16, key: &[u8], now_ms: u64, look: LookupPurpose) -> (u64, Option<Found>, bool) {
         let hash = self.hash(database, key);
         let Some(mut found) = self.stripe.find(self.slot, hash, database, key) else { return (hash, None, false) };
-        if found.layout.has_tags() || self.stripe.are_all_marked() {
-            match self.look_at_marks((database, key, hash), found, now_ms, look) {
+        if found.layout.has_tags() || self.stripe.affects_all_entries() {
+            match self.check_invalidations((database, key, hash), found, now_ms, look) {
                 Ok(living) => found = living,
                 Err(ended) => return ended,
             }

@@ -50,9 +50,9 @@
 mod budget;
 mod guard;
 mod inspect;
+mod invalidations;
 mod item;
 mod journal;
-mod marks;
 mod pages;
 mod policy;
 mod prefetch;
@@ -68,8 +68,8 @@ mod value;
 
 pub use guard::{EntryRef, EntryUse, Fill, Freshness, Guard, Leased, Spliced, Unedited};
 pub use inspect::{EntrySummary, Largest};
+pub use invalidations::{InvalidationTarget, Invalidations, InvalidationsFull, KnownInvalidations, PREFIXES_MAX};
 pub use journal::{Cause, EntryChange, Journal, SlotRole};
-pub use marks::{Invalidations, KnownMarks, MarkSubject, MarksFull, PREFIXES_MAX};
 pub use policy::{CURVE_MISSES_MIN, Choice, CurveStats, MissesAtSize, Policy, UnknownPolicy};
 pub use refresh::Refresh;
 pub use scan::{EntryPart, Visit};
@@ -191,7 +191,7 @@ pub enum Refused {
 pub struct Engine {
     slots: u16,
     watch: Arc<JournalRoles>,
-    marks: Arc<Invalidations>,
+    invalidations: Arc<Invalidations>,
     stripes: Vec<Locked>,
     budget: Arc<Budget>,
     hasher: Arc<Hasher>,
@@ -257,7 +257,7 @@ impl Engine {
         let hasher = Arc::new(Hasher(hashing));
         let hints: Arc<[AtomicU64]> = (0..slots).map(|_| AtomicU64::new(0)).collect();
         let watch = Arc::new(JournalRoles::new(slots));
-        let marks = Arc::new(Invalidations::new(config.memory_bytes, count));
+        let invalidations = Arc::new(Invalidations::new(config.memory_bytes, count));
         let shared: Arc<[Arc<NamespacePolicy>]> =
             (0..NAMESPACES).map(|_| Arc::new(NamespacePolicy::in_arena(&arena))).collect();
         let stripe = |number: usize| {
@@ -272,7 +272,7 @@ impl Engine {
                 hasher: Arc::clone(&hasher),
                 shared: Arc::clone(&shared),
                 watch: Arc::clone(&watch),
-                marks: Arc::clone(&marks),
+                invalidations: Arc::clone(&invalidations),
                 tables: Tables::new(Arc::clone(&arena), Arc::clone(&hints), own_slots, number, count),
             };
             Locked(Mutex::new(Stripe::new(parts)))
@@ -281,7 +281,7 @@ impl Engine {
         Engine {
             slots,
             watch,
-            marks,
+            invalidations,
             stripes,
             budget,
             hasher,
@@ -334,13 +334,13 @@ impl Engine {
     }
 
     /// What was invalidated by tag, or by the beginning of keys.
-    pub fn marks(&self) -> &Invalidations {
-        &self.marks
+    pub fn invalidations(&self) -> &Invalidations {
+        &self.invalidations
     }
 
     /// The same, for who must have it beside the engine.
-    pub fn shared_marks(&self) -> Arc<Invalidations> {
-        Arc::clone(&self.marks)
+    pub fn shared_invalidations(&self) -> Arc<Invalidations> {
+        Arc::clone(&self.invalidations)
     }
 
     /// Whether the journal is told what expires and what is evicted.
@@ -358,7 +358,7 @@ impl Engine {
     pub fn set_role(&self, slot: u16, role: SlotRole) {
         // LOCK: so that no change is half-way between two roles.
         let mut stripe = self.stripes[self.stripe_of(slot)].lock();
-        if self.watch.role(slot) == SlotRole::Kept && stripe.marks().are_used() {
+        if self.watch.role(slot) == SlotRole::Kept && stripe.invalidations().are_used() {
             // A copy leaves invalidated entries to its primary, which may be gone before it has dropped them.
             stripe.sweep_invalid_again();
         }

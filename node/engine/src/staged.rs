@@ -288,7 +288,7 @@ impl Engine {
         now_ms: u64,
     ) -> Result<(), Refused> {
         assert!(staged.is_whole(), "{} of {} bytes have come", staged.filled, staged.value_len);
-        let tags = self.marks.admit(tags);
+        let tags = self.invalidations.admit(tags);
         let gap = staged.finish(expires_at_ms, Tags::of_own(&tags), now_ms);
         self.lock(staged.slot).set_staged(staged, gap, now_ms)
     }

@@ -34,9 +34,9 @@ pub use reclaim::{Gives, Reclaimed};
 
 use crate::budget::Budget;
 use crate::guard::EntryUse;
+use crate::invalidations::Invalidations;
 use crate::item::{self, Draft, Layout, NEVER, SegmentRecord, tick_of};
 use crate::journal::{Cause, EntryChange, JournalRoles, SlotRole};
-use crate::marks::Invalidations;
 use crate::pages::{self, Need, PAGE, PageRun, pages_for};
 use crate::policy::{
     CurveSample, KeyAccess, Meta, NamespacePolicy, Policy, QUEUES, QueueStats, Replacement, SampledWrite, Verdict,
@@ -170,7 +170,7 @@ pub struct Stripe {
     slot_of: fn(u16, &[u8]) -> u16,
     hasher: Arc<crate::Hasher>,
     watch: Arc<JournalRoles>,
-    marks: Arc<Invalidations>,
+    invalidations: Arc<Invalidations>,
     named_tags: Option<Arc<NamedTags>>,
     tables: Tables,
     segments: Vec<Option<Segment>>,
@@ -227,7 +227,7 @@ pub(crate) struct StripeSetup {
     pub hasher: Arc<crate::Hasher>,
     pub shared: Arc<[Arc<NamespacePolicy>]>,
     pub watch: Arc<JournalRoles>,
-    pub marks: Arc<Invalidations>,
+    pub invalidations: Arc<Invalidations>,
     pub tables: Tables,
 }
 
@@ -240,7 +240,7 @@ impl Stripe {
             slot_of: parts.slot_of,
             hasher: parts.hasher,
             watch: parts.watch,
-            marks: parts.marks,
+            invalidations: parts.invalidations,
             named_tags: None,
             tables: parts.tables,
             segments: vec![None],

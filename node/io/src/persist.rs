@@ -14,8 +14,8 @@
 
 mod file;
 pub mod folder;
+mod invalidation_log;
 mod key;
-mod marks;
 mod reading;
 mod rules;
 mod seal;
@@ -35,7 +35,7 @@ use dcache_core::replication::keeper::Keeper;
 use dcache_protocol::control::DiskStats;
 use dcache_protocol::{LEVEL, NodeId, PartitionId};
 use folder::{Folder, Last, LastPartition};
-use marks::MarksLog;
+use invalidation_log::InvalidationLog;
 use parking_lot::Mutex;
 use rules::DiskRules;
 use seal::SecretKey;
@@ -61,7 +61,7 @@ const THREADS_MAX: usize = 8;
 pub struct Store {
     core: Arc<Node>,
     folder: Folder,
-    marks: MarksLog,
+    invalidations: InvalidationLog,
     /// Why the files cannot be opened with the key that was given: they stay as they are.
     locked: Option<String>,
     /// Of the key that they are sealed with.
@@ -96,8 +96,8 @@ impl Keeper for StoreNews {
         }
     }
 
-    fn mark(&self, record: &[u8]) {
-        self.0.upgrade().into_iter().for_each(|store| store.marks.add(record));
+    fn record_invalidation(&self, record: &[u8]) {
+        self.0.upgrade().into_iter().for_each(|store| store.invalidations.add(record));
     }
 }
 
@@ -109,27 +109,29 @@ impl Store {
         let locked = key.as_ref().err().cloned();
         let key = key.unwrap_or_default();
         let folder = Folder::open(data_dir, key.clone(), |head| head.cluster == owner && head.level <= LEVEL)?;
-        let marks = MarksLog::new(data_dir, key.clone());
+        let invalidations = InvalidationLog::new(data_dir, key.clone());
         let (is_ending, writing, snapshots, counts) = Default::default();
         let key_sum = key.map_or(0, |key| crc32fast::hash(key.name().as_bytes()));
         if let Some(why) = &locked {
             tracing::error!("keys on disk are neither read nor written: {why}");
             // What is invalidated from now on would be missing in it.
-            marks.end();
-            let store = Arc::new(Store { core, folder, marks, locked, key_sum, is_ending, writing, snapshots, counts });
+            invalidations.end();
+            let store =
+                Arc::new(Store { core, folder, invalidations, locked, key_sum, is_ending, writing, snapshots, counts });
             store.core.replication().keep(Box::new(StoreNews(Arc::downgrade(&store))));
             return Ok(store);
         }
-        let records = marks.read();
-        if records.is_some_and(|records| core.take_kept_marks(records.iter().map(Vec::as_slice))) {
-            core.are_marks_kept(true);
-            marks.begin(|| core.marks_for_disk())?;
+        let records = invalidations.read();
+        if records.is_some_and(|records| core.load_persisted_invalidations(records.iter().map(Vec::as_slice))) {
+            core.set_invalidations_persisted(true);
+            invalidations.begin(|| core.encode_all_invalidations())?;
         }
         let logged = folder.files().into_values().filter(|known| known.position.seq > 0);
         core.await_files(logged.map(|known| (known.head.partition, known.head.generation)));
         // Marks that are put from now on are newer than what is in the files.
         folder.files().values().for_each(|known| core.raise_era(known.head.era));
-        let store = Arc::new(Store { core, folder, marks, locked, key_sum, is_ending, writing, snapshots, counts });
+        let store =
+            Arc::new(Store { core, folder, invalidations, locked, key_sum, is_ending, writing, snapshots, counts });
         store.core.replication().keep(Box::new(StoreNews(Arc::downgrade(&store))));
         Ok(store)
     }
@@ -200,22 +202,22 @@ impl Store {
     }
 
     /// Has the disk know all marks as long as keys go there.
-    fn keep_marks(&self, persists: bool) {
+    fn persist_invalidations(&self, persists: bool) {
         if !persists {
-            if self.marks.is_open() {
-                self.core.are_marks_kept(false);
-                self.marks.end();
+            if self.invalidations.is_open() {
+                self.core.set_invalidations_persisted(false);
+                self.invalidations.end();
             }
             return;
         }
-        if !self.marks.is_open() || self.marks.is_due() {
+        if !self.invalidations.is_open() || self.invalidations.is_due() {
             // Before all there are is asked for: none is put between.
-            self.core.are_marks_kept(true);
-            if let Err(error) = self.marks.begin(|| self.core.marks_for_disk()) {
+            self.core.set_invalidations_persisted(true);
+            if let Err(error) = self.invalidations.begin(|| self.core.encode_all_invalidations()) {
                 tracing::error!("invalidations cannot be written to disk: {error}");
             }
         }
-        self.marks.sync();
+        self.invalidations.sync();
     }
 }
 
@@ -267,7 +269,7 @@ pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
         {
             tracing::debug!("what was read from disk is not served yet: {error}");
         }
-        store.keep_marks(metadata.persists());
+        store.persist_invalidations(metadata.persists());
         store.write_due(&metadata);
         let is_wanted = || under_way(&cluster.metadata()).is_some();
         if let Some((operation, steps)) = store.take_snapshot(&metadata, &is_wanted) {

@@ -246,12 +246,12 @@ pub enum PeerCommand {
     /// as it was encoded.
     Exec,
     /// Has the node take marks of invalidated tags and beginnings of keys: as `core::invalidation` writes them.
-    Mark,
+    Invalidate,
     /// Asks for all marks there are.
-    Marks,
-    /// Has the node bring a [`PeerCommand::Mark`] to another one: that node, and the request as it is encoded. Answers what came of it, or
+    ListInvalidations,
+    /// Has the node bring a [`PeerCommand::Invalidate`] to another one: that node, and the request as it is encoded. Answers what came of it, or
     /// 0 while nothing has.
-    MarkVia,
+    InvalidateVia,
     /// A memcached request about one key: the key, the verb, its words, and data where the verb has some.
     Memcached,
     /// Asks for the text of a script: its sum.
@@ -268,9 +268,9 @@ impl PeerCommand {
         PeerCommand::Block,
         PeerCommand::ReplicaAcks,
         PeerCommand::Exec,
-        PeerCommand::Mark,
-        PeerCommand::Marks,
-        PeerCommand::MarkVia,
+        PeerCommand::Invalidate,
+        PeerCommand::ListInvalidations,
+        PeerCommand::InvalidateVia,
         PeerCommand::Memcached,
         PeerCommand::Script,
         PeerCommand::Talk,
@@ -286,9 +286,9 @@ impl PeerCommand {
             PeerCommand::Block => b"dcache.block",
             PeerCommand::ReplicaAcks => b"dcache.copies",
             PeerCommand::Exec => b"dcache.exec",
-            PeerCommand::Mark => b"dcache.mark",
-            PeerCommand::Marks => b"dcache.marks",
-            PeerCommand::MarkVia => b"dcache.markvia",
+            PeerCommand::Invalidate => b"dcache.mark",
+            PeerCommand::ListInvalidations => b"dcache.marks",
+            PeerCommand::InvalidateVia => b"dcache.markvia",
             PeerCommand::Memcached => b"dcache.memcached",
             PeerCommand::Script => b"dcache.script",
             PeerCommand::Talk => b"dcache.talk",
@@ -302,7 +302,7 @@ impl PeerCommand {
             PeerCommand::ReplicaAcks | PeerCommand::Exec | PeerCommand::Memcached => 1,
             PeerCommand::Talk | PeerCommand::Watch => 1,
             PeerCommand::Acts | PeerCommand::Block | PeerCommand::Script => 2,
-            PeerCommand::Mark | PeerCommand::Marks | PeerCommand::MarkVia => 3,
+            PeerCommand::Invalidate | PeerCommand::ListInvalidations | PeerCommand::InvalidateVia => 3,
         }
     }
 
@@ -385,28 +385,28 @@ pub fn decode_data_reply(frame: &[u8]) -> Option<DataReply<'_>> {
 
 /// Opens a data reply frame in `out`: the caller appends the RESP reply and calls [`close_data_reply`] with the returned mark.
 pub fn open_data_reply(id: u64, out: &mut Vec<u8>) -> usize {
-    let mark = out.len();
+    let start = out.len();
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&id.to_le_bytes());
     out.push(0);
-    mark
+    start
 }
 
-/// Writes length and status of the frame opened at `mark`.
-pub fn close_data_reply(mark: usize, status: DataStatus, out: &mut [u8]) {
-    let length = (out.len() - mark - 4) as u32;
-    out[mark..mark + 4].copy_from_slice(&length.to_le_bytes());
-    out[mark + 12] = match status {
+/// Writes length and status of the frame opened at `start`.
+pub fn close_data_reply(start: usize, status: DataStatus, out: &mut [u8]) {
+    let length = (out.len() - start - 4) as u32;
+    out[start..start + 4].copy_from_slice(&length.to_le_bytes());
+    out[start + 12] = match status {
         DataStatus::Replied => 0,
         DataStatus::NotOwner => 1,
     };
 }
 
 /// As [`close_data_reply`], of a request that was answered and took long.
-pub fn close_timed_reply(mark: usize, times: ServedTimes, out: &mut Vec<u8>) {
+pub fn close_timed_reply(start: usize, times: ServedTimes, out: &mut Vec<u8>) {
     out.extend_from_slice(&times.encode());
-    close_data_reply(mark, DataStatus::Replied, out);
-    out[mark + 12] = REPLIED_WITH_TIMES;
+    close_data_reply(start, DataStatus::Replied, out);
+    out[start + 12] = REPLIED_WITH_TIMES;
 }
 
 #[cfg(test)]
@@ -472,17 +472,17 @@ mod tests {
         }
 
         let mut out = vec![1, 2, 3];
-        let mark = open_data_reply(9, &mut out);
+        let start = open_data_reply(9, &mut out);
         out.extend_from_slice(b"+PONG\r\n");
-        close_data_reply(mark, DataStatus::NotOwner, &mut out);
+        close_data_reply(start, DataStatus::NotOwner, &mut out);
         let reply = DataReply { id: 9, status: DataStatus::NotOwner, resp: b"+PONG\r\n", times: None };
-        assert_eq!(decode_data_reply(&out[mark + 4..]), Some(reply));
-        let mark = open_data_reply(9, &mut out);
+        assert_eq!(decode_data_reply(&out[start + 4..]), Some(reply));
+        let start = open_data_reply(9, &mut out);
         out.extend_from_slice(b"+PONG\r\n");
         let times = ServedTimes { queue_us: 1, run_us: 70_000, replication_us: u32::MAX };
-        close_timed_reply(mark, times, &mut out);
+        close_timed_reply(start, times, &mut out);
         let timed = DataReply { status: DataStatus::Replied, times: Some(times), ..reply };
-        assert_eq!(decode_data_reply(&out[mark + 4..]), Some(timed));
-        assert_eq!(decode_data_reply(&out[mark + 4..mark + 20]), None, "too short for its times");
+        assert_eq!(decode_data_reply(&out[start + 4..]), Some(timed));
+        assert_eq!(decode_data_reply(&out[start + 4..start + 20]), None, "too short for its times");
     }
 }

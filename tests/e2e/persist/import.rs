@@ -217,8 +217,8 @@ fn sync_sends_the_file_to_whoever_may_ask() {
     assert_eq!(wire.request(&["REPLCONF", "capa", "eof", "rdb-only", "1"]), "+OK\r\n");
     wire.send(b"SYNC\r\nPING\r\n");
     let sent = wire.rest().unwrap();
-    let (mark, file) = sent.strip_prefix(b"$EOF:").unwrap().split_at(40);
-    let file = file.strip_prefix(b"\r\n").unwrap().strip_suffix(mark).unwrap();
+    let (eof_marker, file) = sent.strip_prefix(b"$EOF:").unwrap().split_at(40);
+    let file = file.strip_prefix(b"\r\n").unwrap().strip_suffix(eof_marker).unwrap();
     let report = run_with_input(home.dcache().args(["import", "-", "--dry-run", "-o", "json"]), file).json();
     assert_eq!((&report["imported"]["string"], &report["checksum"]), (&2500.into(), &true.into()), "{report}");
 

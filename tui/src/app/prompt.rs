@@ -22,7 +22,7 @@ pub struct PendingChange {
     pub stage: Stage,
     pub notice: Notice,
     /// What enter takes: at first to leave, as enter is also what opened the node.
-    pub is_yes_marked: bool,
+    pub is_yes_selected: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -53,7 +53,7 @@ impl App {
         let notice = self.preview(&change);
         let call = match change.clone() {
             ClusterChange::Drain { node } => {
-                self.prompt = Some(PendingChange { change, stage: Stage::Planning, notice, is_yes_marked: false });
+                self.prompt = Some(PendingChange { change, stage: Stage::Planning, notice, is_yes_selected: false });
                 return LoopEffect::Call(ApiCall::Plan { node });
             }
             ClusterChange::Failover { node } => ApiCall::Failover { node },
@@ -61,16 +61,16 @@ impl App {
             ClusterChange::Resume { id } => ApiCall::Resume { id },
             ClusterChange::Cancel { id } => ApiCall::Cancel { id },
         };
-        self.prompt = Some(PendingChange { change, stage: Stage::Confirming(call), notice, is_yes_marked: false });
+        self.prompt = Some(PendingChange { change, stage: Stage::Confirming(call), notice, is_yes_selected: false });
         LoopEffect::None
     }
 
     /// A key while a change is on its way.
     pub(super) fn handle_prompt_key(&mut self, mut prompt: PendingChange, key: KeyEvent) -> LoopEffect {
         let is_enter = key.code == KeyCode::Enter && matches!(prompt.stage, Stage::Confirming(_));
-        let is_yes = matches!(key.code, KeyCode::Char('y' | 'Y')) || is_enter && prompt.is_yes_marked;
+        let is_yes = matches!(key.code, KeyCode::Char('y' | 'Y')) || is_enter && prompt.is_yes_selected;
         let is_no =
-            matches!(key.code, KeyCode::Esc | KeyCode::Char('n' | 'N' | 'q')) || is_enter && !prompt.is_yes_marked;
+            matches!(key.code, KeyCode::Esc | KeyCode::Char('n' | 'N' | 'q')) || is_enter && !prompt.is_yes_selected;
         let is_turn = matches!(key.code, KeyCode::Left | KeyCode::Right | KeyCode::Tab | KeyCode::BackTab);
         match prompt.stage {
             Stage::Done | Stage::Failed => return LoopEffect::None,
@@ -84,7 +84,7 @@ impl App {
             }
             _ if is_no => {}
             _ => {
-                prompt.is_yes_marked ^= is_turn;
+                prompt.is_yes_selected ^= is_turn;
                 self.prompt = Some(prompt);
             }
         }

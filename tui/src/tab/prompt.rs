@@ -75,7 +75,7 @@ fn below(prompt: &PendingChange, room: usize) -> Vec<(Meaning, String)> {
 /// The two answers, in brackets the one that enter takes; where nothing is asked, the keys.
 fn choices(prompt: &PendingChange) -> String {
     let name = capitalised(&prompt.change.name());
-    match (&prompt.stage, prompt.is_yes_marked) {
+    match (&prompt.stage, prompt.is_yes_selected) {
         (Stage::Confirming(_), false) => format!("[ Leave it ]    {name}"),
         (Stage::Confirming(_), true) => format!("  Leave it    [ {name} ]"),
         _ => keys(prompt).into(),

@@ -136,10 +136,10 @@ impl PushQueue {
         while out.len() < until {
             let Some(push) = waiting.pushes.pop_front() else { break };
             waiting.bytes -= push.bytes().len() + PUSH_OVERHEAD;
-            let mark = out.len();
+            let start = out.len();
             out.extend_from_slice(push.bytes());
             if matches!(push, Push::Versioned(_)) && version == Version::Resp2 {
-                out[mark] = b'*';
+                out[start] = b'*';
             }
         }
         if waiting.pushes.is_empty() {

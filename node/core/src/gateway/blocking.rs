@@ -85,10 +85,10 @@ pub(crate) fn begin(
     encode_request(&words, &mut request);
     let pieces = pieces_of(view, origin.database, origin.command, args)?;
     let trying = Trying { blocked, request, pieces, found: Vec::new() };
-    let (mark, mut held) = (out.len(), Vec::new());
+    let (start, mut held) = (out.len(), Vec::new());
     let next = trying.go_on(node, view, origin, out, &mut held)?;
     if matches!(next, NextAttempt::Done) {
-        hold_whole(mark..out.len(), held, holds);
+        hold_whole(start..out.len(), held, holds);
     }
     Ok(next)
 }
@@ -272,7 +272,7 @@ impl Trying {
                     ..Fanout::new(origin, plan)
                 }));
             }
-            let mark = out.len();
+            let start = out.len();
             let ran = with_request(&piece.request, |command, args| {
                 try_or_wait(
                     node,
@@ -290,17 +290,17 @@ impl Trying {
                 Ok(()) => {}
                 // What streams before this one gave is not taken back.
                 Err(_) if !self.found.is_empty() => {
-                    out.truncate(mark);
+                    out.truncate(start);
                     self.pieces.pop_front();
                     continue;
                 }
                 Err(why @ (WireError::NotServing | WireError::NoLease)) => {
-                    out.truncate(mark);
+                    out.truncate(start);
                     return self.not_now(node, origin, why);
                 }
                 Err(error) => return Err(error),
             }
-            let reply = out.split_off(mark);
+            let reply = out.split_off(start);
             match self.has_found(origin, &reply) {
                 true if reads_streams(origin.command) => {
                     self.pieces.pop_front();
@@ -491,7 +491,7 @@ fn try_or_wait(
     if may_wait {
         state.promised = node.promised(database, command, args, node.blocking.age_of(requester));
     }
-    let mark = out.len();
+    let start = out.len();
     let mut run = |command: &'static Command, args: Args<'_>, out: &mut Vec<u8>, holds: &mut Vec<Hold>| {
         let ran = super::run_served(node, view, worker, command, args, &mut state, out, holds);
         let waits_for = state.waits_for.take().filter(|_| ran.is_ok());
@@ -503,7 +503,7 @@ fn try_or_wait(
         ran.map(|()| (waits_for, !state.promised.is_empty()))
     };
     let (Some(waits_for), is_early) = run(command, args, out, holds)? else { return Ok(()) };
-    out.truncate(mark);
+    out.truncate(start);
     if may_wait {
         node.blocking.register(requester, database, &waits_for, is_early, node.now())?;
         // What came between its look and its place nobody has told it. Of a stream, only another look tells what is new.
@@ -516,7 +516,7 @@ fn try_or_wait(
             if found?.0.is_none() {
                 return Ok(());
             }
-            out.truncate(mark);
+            out.truncate(start);
         } else {
             let keys = waits_for.keys.iter().map(|key| (database, key.clone())).collect();
             node.serve_waiters(view, worker, keys);

@@ -142,10 +142,10 @@ pub(crate) fn fetched(
         dcache_keyspace::tag::check_level(view.level())?;
     }
     let keys = FetchedKey::all_of(view, origin.command, args);
-    let (mark, mut held) = (out.len(), Vec::new());
+    let (start, mut held) = (out.len(), Vec::new());
     let fetched = Fetched { request, keys, is_complete: false, made: None };
     let planned = fetched.bring(node, view, origin, out, &mut held)?;
-    hold_whole(mark..out.len(), held, holds);
+    hold_whole(start..out.len(), held, holds);
     Ok(planned)
 }
 

@@ -8,7 +8,7 @@ use crate::invalidation::words_of;
 use crate::node::Node;
 use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_engine::MarkSubject;
+use dcache_engine::InvalidationTarget;
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
@@ -27,8 +27,8 @@ const AGAIN_AFTER_MAX: Duration = Duration::from_millis(50);
 
 /// Marks on their way to all nodes.
 #[derive(Debug)]
-pub(super) struct Marking {
-    subjects: Vec<MarkSubject>,
+pub(super) struct InvalidationRounds {
+    targets: Vec<InvalidationTarget>,
     /// To be known on all nodes once it is done.
     id: Option<Box<[u8]>>,
     /// It is done, and the others are told the id.
@@ -49,12 +49,12 @@ pub(super) struct Marking {
     again_after: Duration,
 }
 
-impl Marking {
+impl InvalidationRounds {
     /// Begins a round with a higher era.
     fn next_round(&mut self, node: &Node, is_last: bool) -> Result<(), WireError> {
-        let marks = node.engine().marks();
-        let era = if is_last { self.highest } else { marks.era() + 1 };
-        let own = node.put_marks(&self.subjects, era, is_last)?;
+        let invalidations = node.engine().invalidations();
+        let era = if is_last { self.highest } else { invalidations.era() + 1 };
+        let own = node.apply_invalidations(&self.targets, era, is_last)?;
         (self.era, self.is_last, self.highest, self.members) = (era, is_last, own.max(era), node.members());
         self.confirmed.clear();
         Ok(())
@@ -65,7 +65,7 @@ impl Fanout {
     /// After how long parts without an answer count as timed out, if that is sooner than their links would say.
     pub fn early_timeout(&self) -> Option<Duration> {
         // Only the first question: a node that is merely slow must be able to answer a later one.
-        (matches!(self.plan, FanoutPlan::Marked(_)) && !self.barrier).then_some(DETOUR_AFTER)
+        (matches!(self.plan, FanoutPlan::Invalidate(_)) && !self.barrier).then_some(DETOUR_AFTER)
     }
 
     /// Has every node take marks. None: this node is the only one, and it is done.
@@ -75,8 +75,8 @@ impl Fanout {
         origin: Origin,
         invalidates: Invalidates,
     ) -> Result<Option<Fanout>, WireError> {
-        let (subjects, id) = match invalidates {
-            Invalidates::Marked { subjects, id } => (subjects, id),
+        let (targets, id) = match invalidates {
+            Invalidates::Recorded { targets, id } => (targets, id),
             Invalidates::Keys(request) => {
                 let mut parser = Parser::new(Limits::default());
                 let args = own_request(&mut parser, &request);
@@ -88,8 +88,8 @@ impl Fanout {
             return Ok(None);
         }
         let now = node.now();
-        let mut marking = Marking {
-            subjects,
+        let mut rounds = InvalidationRounds {
+            targets,
             id,
             is_done: false,
             era: 0,
@@ -106,26 +106,26 @@ impl Fanout {
         if others && !node.has_lease(now) {
             return Err(WireError::NoLease);
         }
-        marking.next_round(node, false)?;
-        if let Some(id) = marking.id.as_ref().filter(|_| !others) {
+        rounds.next_round(node, false)?;
+        if let Some(id) = rounds.id.as_ref().filter(|_| !others) {
             node.note_done(id);
         }
         // What is invalidated behind it may go along.
-        Ok(marking.send_round(view, origin, Duration::ZERO).map(|fanout| Fanout { barrier: false, ..fanout }))
+        Ok(rounds.send_round(view, origin, Duration::ZERO).map(|fanout| Fanout { barrier: false, ..fanout }))
     }
 }
 
-impl Marking {
+impl InvalidationRounds {
     /// Those that have not confirmed this round. None: there is nobody to ask.
     fn send_round(mut self, view: &View, origin: Origin, delay: Duration) -> Option<Fanout> {
         let numbers = [self.era.to_string(), u8::from(self.is_last).to_string()];
-        let mut subjects = words_of(&self.subjects);
+        let mut targets = words_of(&self.targets);
         if let Some(id) = self.id.as_ref().filter(|_| self.is_done) {
-            subjects = vec![[b"i", &id[..]].concat()];
+            targets = vec![[b"i", &id[..]].concat()];
         }
-        let words: Vec<&[u8]> = std::iter::once(PeerCommand::Mark.word())
+        let words: Vec<&[u8]> = std::iter::once(PeerCommand::Invalidate.word())
             .chain(numbers.iter().map(String::as_bytes))
-            .chain(subjects.iter().map(Vec::as_slice))
+            .chain(targets.iter().map(Vec::as_slice))
             .collect();
         let is_requested = |id: NodeId| id != view.me && !self.confirmed.contains(&id);
         let others = view.nodes().iter().filter(|node| node.is_up && is_requested(node.id)).map(|node| node.id);
@@ -135,12 +135,12 @@ impl Marking {
             Some(via) => {
                 let mut request = Vec::new();
                 encode_request(&words, &mut request);
-                origin.part(*via, &[PeerCommand::MarkVia.word(), id.0.to_string().as_bytes(), &request])
+                origin.part(*via, &[PeerCommand::InvalidateVia.word(), id.0.to_string().as_bytes(), &request])
             }
         };
         let parts: Vec<_> = queried.iter().map(part).collect();
         self.queried = queried;
-        let plan = FanoutPlan::Marked(Box::new(self));
+        let plan = FanoutPlan::Invalidate(Box::new(self));
         (!parts.is_empty()).then(|| Fanout { parts, barrier: true, delay, ..Fanout::new(origin, plan) })
     }
 }
@@ -150,24 +150,24 @@ fn lost() -> String {
 }
 
 impl CompletedFanout<'_> {
-    pub(super) fn settle_marked(
+    pub(super) fn settle_invalidation(
         &self,
-        mut marking: Marking,
+        mut rounds: InvalidationRounds,
         replies: &[Result<Vec<u8>, ForwardError>],
         out: &mut Vec<u8>,
     ) -> Result<Option<Fanout>, WireError> {
         let CompletedFanout { node, view, parts, .. } = self;
-        if marking.is_done {
+        if rounds.is_done {
             Reply::new(out, self.origin.version).ok();
             return Ok(None);
         }
-        let ignores_changes = is_broken(Rule::MarksOutliveChanges);
-        let mut is_same = marking.members == node.members() || ignores_changes;
-        let queried = std::mem::take(&mut marking.queried);
+        let ignores_changes = is_broken(Rule::InvalidationsOutliveChanges);
+        let mut is_same = rounds.members == node.members() || ignores_changes;
+        let queried = std::mem::take(&mut rounds.queried);
         let mut unreached = Vec::new();
         for ((id, part), reply) in queried.into_iter().zip(*parts).zip(replies) {
             let Ok(reply) = reply else {
-                marking.via.remove(&id);
+                rounds.via.remove(&id);
                 unreached.extend((part.to == id).then_some(id));
                 continue;
             };
@@ -178,62 +178,62 @@ impl CompletedFanout<'_> {
             let mut numbers = reply.strip_prefix(b"+").unwrap_or_default().trim_ascii_end().split(|byte| *byte == b' ');
             let mut number = || numbers.next().and_then(dcache_keyspace::key::parse_cursor);
             let (Some(era), Some(members)) = (number(), number()) else { continue };
-            marking.highest = marking.highest.max(era);
-            if members == marking.members || ignores_changes {
-                marking.confirmed.insert(id);
+            rounds.highest = rounds.highest.max(era);
+            if members == rounds.members || ignores_changes {
+                rounds.confirmed.insert(id);
             } else {
                 is_same = false;
             }
         }
         for id in unreached {
             // Whoever answered may reach it.
-            let reached = marking.confirmed.iter().find(|other| **other != id);
-            marking.via.extend(reached.map(|via| (id, *via)));
+            let reached = rounds.confirmed.iter().find(|other| **other != id);
+            rounds.via.extend(reached.map(|via| (id, *via)));
         }
         let missing: Vec<&str> = view
             .nodes()
             .iter()
-            .filter(|other| other.is_up && other.id != view.me && !marking.confirmed.contains(&other.id))
+            .filter(|other| other.is_up && other.id != view.me && !rounds.confirmed.contains(&other.id))
             .map(|other| other.name.as_str())
             .collect();
         let now = node.now();
-        if is_same && (missing.is_empty() || is_broken(Rule::MarksAreEverywhere)) {
-            if marking.highest > marking.era && !marking.is_last && !is_broken(Rule::MarksPassAllEras) {
-                marking.next_round(node, true)?;
-                return self.next_round_or_reply(marking, Duration::ZERO, out);
+        if is_same && (missing.is_empty() || is_broken(Rule::InvalidationsAreEverywhere)) {
+            if rounds.highest > rounds.era && !rounds.is_last && !is_broken(Rule::InvalidationsPassAllClocks) {
+                rounds.next_round(node, true)?;
+                return self.next_round_or_reply(rounds, Duration::ZERO, out);
             }
             if !node.has_lease(now) {
                 return Err(WireError::Other(lost()));
             }
-            if let Some(id) = &marking.id {
+            if let Some(id) = &rounds.id {
                 node.note_done(id);
-                marking.is_done = true;
-                marking.confirmed.clear();
-                return self.next_round_or_reply(marking, Duration::ZERO, out);
+                rounds.is_done = true;
+                rounds.confirmed.clear();
+                return self.next_round_or_reply(rounds, Duration::ZERO, out);
             }
             Reply::new(out, self.origin.version).ok();
             return Ok(None);
         }
-        if now >= marking.until {
+        if now >= rounds.until {
             let names = missing.join(", ");
             let by = if names.is_empty() { "all nodes: some just came or went".to_owned() } else { names };
             return Err(WireError::Other(format!("TIMEOUT the invalidation is not confirmed by {by}; say it again")));
         }
-        let delay = marking.again_after;
-        marking.again_after = (delay * 2).min(AGAIN_AFTER_MAX);
+        let delay = rounds.again_after;
+        rounds.again_after = (delay * 2).min(AGAIN_AFTER_MAX);
         if !is_same {
-            marking.next_round(node, false)?;
+            rounds.next_round(node, false)?;
         }
-        self.next_round_or_reply(marking, delay, out)
+        self.next_round_or_reply(rounds, delay, out)
     }
 
     fn next_round_or_reply(
         &self,
-        marking: Marking,
+        rounds: InvalidationRounds,
         delay: Duration,
         out: &mut Vec<u8>,
     ) -> Result<Option<Fanout>, WireError> {
-        match marking.send_round(self.view, self.retried(), delay) {
+        match rounds.send_round(self.view, self.retried(), delay) {
             Some(fanout) => Ok(Some(fanout)),
             None if !self.node.has_lease(self.node.now()) => Err(WireError::Other(lost())),
             // All others are gone.

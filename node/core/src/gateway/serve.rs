@@ -106,7 +106,7 @@ pub(crate) fn serve(
         }
     }
     let mut parser = node.spare_parser(worker).lock();
-    let (mark, held) = (out.len(), holds.len());
+    let (start, held) = (out.len(), holds.len());
     let result = match parser.parse(request) {
         Ok(Progress::Request { consumed }) if consumed == request.len() => {
             let args = parser.args(request);
@@ -125,12 +125,12 @@ pub(crate) fn serve(
                     drop(parser);
                     serve_transaction(node, view, worker, request, &mut state, out, holds)
                 }
-                Some(PeerCommand::Mark) => node.mark(version, args, out),
-                Some(PeerCommand::Marks) => {
+                Some(PeerCommand::Invalidate) => node.handle_invalidate(version, args, out),
+                Some(PeerCommand::ListInvalidations) => {
                     node.write_invalidations(version, out);
                     Ok(())
                 }
-                Some(PeerCommand::MarkVia) => node.mark_via(version, args, out),
+                Some(PeerCommand::InvalidateVia) => node.handle_invalidate_via(version, args, out),
                 Some(PeerCommand::Talk) => node.hear(version, args, out),
                 Some(PeerCommand::Block) => blocking::hear(node, view, worker, database, version, args, out, holds),
                 Some(PeerCommand::Memcached) if args.len() >= 3 => {
@@ -162,12 +162,12 @@ pub(crate) fn serve(
     match result {
         Ok(()) => {}
         Err(WireError::NotServing | WireError::NoLease) => {
-            out.truncate(mark);
+            out.truncate(start);
             holds.truncate(held);
             return DataStatus::NotOwner;
         }
         Err(error) => {
-            out.truncate(mark);
+            out.truncate(start);
             Reply::new(out, version).error(&error);
         }
     }

@@ -274,7 +274,7 @@ fn stats_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("evicted_keys", since(|t| t.evictions));
     let invalidated: u64 = node.namespace_stats().iter().map(|stats| stats.invalidations).sum();
     lines.add("invalidated_keys", invalidated);
-    let (tags, prefixes) = node.engine().marks().count();
+    let (tags, prefixes) = node.engine().invalidations().count();
     lines.add("invalidation_marks", tags + prefixes);
     lines.add("evicted_clients", 0);
     lines.add("keyspace_hits", since(|t| t.hits));

@@ -2,7 +2,7 @@
 //! past its time. What is done for that is in [`crate::invalidation`]; here is what the request says.
 
 use super::Context;
-use dcache_engine::MarkSubject;
+use dcache_engine::InvalidationTarget;
 use dcache_keyspace::tag::hashes_of;
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::TAGS;
@@ -18,8 +18,8 @@ const ID_BYTES_MAX: usize = 256;
 /// What a request ends.
 #[derive(Debug)]
 pub(crate) enum Invalidates {
-    Marked {
-        subjects: Vec<MarkSubject>,
+    Recorded {
+        targets: Vec<InvalidationTarget>,
         /// Names the event: one that was done is not done again.
         id: Option<Box<[u8]>>,
     },
@@ -50,13 +50,13 @@ pub fn invalidate(context: &mut Context<'_>) -> Result<(), WireError> {
     }
     let is = |name: &str| kind.eq_ignore_ascii_case(name.as_bytes()) && names().len() > 0;
     let invalidates = if is("tag") {
-        let subject = if is_soft { MarkSubject::SoftTag } else { MarkSubject::Tag };
-        Invalidates::Marked { subjects: hashes_of(names())?.into_iter().map(subject).collect(), id }
+        let target = if is_soft { InvalidationTarget::SoftTag } else { InvalidationTarget::Tag };
+        Invalidates::Recorded { targets: hashes_of(names())?.into_iter().map(target).collect(), id }
     } else if is("prefix") {
-        let subject = if is_soft { MarkSubject::SoftPrefix } else { MarkSubject::Prefix };
-        let subject = |name| Ok(subject(context.database, prefix(name)?));
-        let subjects = names().map(subject).collect::<Result<_, WireError>>()?;
-        Invalidates::Marked { subjects, id }
+        let target = if is_soft { InvalidationTarget::SoftPrefix } else { InvalidationTarget::Prefix };
+        let target = |name| Ok(target(context.database, prefix(name)?));
+        let targets = names().map(target).collect::<Result<_, WireError>>()?;
+        Invalidates::Recorded { targets, id }
     } else if is("key") && id.is_none() {
         let words: Vec<&[u8]> =
             std::iter::once(if is_soft { &b"STALE"[..] } else { b"UNLINK" }).chain(names()).collect();
@@ -68,7 +68,7 @@ pub fn invalidate(context: &mut Context<'_>) -> Result<(), WireError> {
             "an ID goes with TAG or PREFIX; for keys, say INVALIDATE KEY, and INVALIDATE ID <id> after it",
         ));
     } else if id.is_some() && !is_soft && context.args.len() == at {
-        Invalidates::Marked { subjects: Vec::new(), id }
+        Invalidates::Recorded { targets: Vec::new(), id }
     } else {
         return Err(WireError::Syntax);
     };

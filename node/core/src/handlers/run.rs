@@ -50,11 +50,11 @@ impl Invocation<'_> {
         let Invocation { node, view, command, args, database, place, now, .. } = *self;
         let guarded = guard::GuardedRequest { node, view, now, command, args, database, place };
         let begun = guarded.begin()?;
-        let mark = out.len();
+        let start = out.len();
         let result = self.run_unguarded(client, out);
-        let ended = guarded.end(&begun, result, mark..out.len(), holds);
+        let ended = guarded.end(&begun, result, start..out.len(), holds);
         if ended.is_err() {
-            out.truncate(mark);
+            out.truncate(start);
         }
         ended
     }
@@ -62,7 +62,7 @@ impl Invocation<'_> {
     /// The same where nothing has copies, or a copy answers.
     #[inline]
     pub fn run_unguarded(&self, client: &mut ClientState, out: &mut Vec<u8>) -> Result<(), WireError> {
-        let mark = out.len();
+        let start = out.len();
         let result = match self.command.run {
             Run::Keys(run) => run(&mut self.context(client, out).keys()),
             Run::Node(run) => run(&mut self.context(client, out)),
@@ -72,7 +72,7 @@ impl Invocation<'_> {
         }
         if result.is_err() {
             // A write whose room another thread took after the old value was answered.
-            out.truncate(mark);
+            out.truncate(start);
         }
         result
     }

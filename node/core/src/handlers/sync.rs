@@ -16,7 +16,7 @@ fn is(arg: &[u8], word: &str) -> bool {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FileRequest {
     /// It finds the file's end by a mark: the length is not known before.
-    reads_to_mark: bool,
+    supports_eof_marker: bool,
     /// It is a server that would follow.
     is_server: bool,
     /// It is waiting for the file.
@@ -34,7 +34,7 @@ pub fn replconf(context: &mut Context<'_>) -> Result<(), WireError> {
     for [option, value] in pairs {
         match () {
             // Whatever else a client can do is of no use here.
-            () if is(option, "capa") => file.reads_to_mark |= is(value, "eof"),
+            () if is(option, "capa") => file.supports_eof_marker |= is(value, "eof"),
             () if is(option, "rdb-only") => {}
             () if is(option, "listening-port") => {
                 file.is_server = true;
@@ -58,7 +58,7 @@ pub fn sync(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.listener_kind != ListenerKind::Gateway || context.client.client.is_none() {
         return Err(WireError::Other("ERR only the gateway door has the keys of all nodes: ask there".into()));
     }
-    if !context.client.file.reads_to_mark {
+    if !context.client.file.supports_eof_marker {
         let text = "ERR the file's length is not known before its end: send REPLCONF capa eof first";
         return Err(WireError::Other(text.into()));
     }

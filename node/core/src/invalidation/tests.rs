@@ -49,11 +49,15 @@ fn a_primary_that_is_ahead_has_the_marks_put_again() {
     let cluster = leased(3);
     let mut clients: Vec<_> = (0..3).map(|number| cluster.client(number, ListenerKind::Gateway)).collect();
     let keys: Vec<String> = (0..40).map(|number| format!("k{number}")).collect();
-    cluster.nodes.iter().enumerate().for_each(|(number, node)| node.engine().marks().raise(100 * number as u64));
+    cluster
+        .nodes
+        .iter()
+        .enumerate()
+        .for_each(|(number, node)| node.engine().invalidations().raise(100 * number as u64));
     keys.iter().for_each(|key| _ = clients[0].say(&format!("SET {key} 1 TAGS 1 t")));
     assert_eq!(clients[0].say("INVALIDATE TAG t"), "+OK\r\n");
     keys.iter().for_each(|key| assert_eq!(clients[1].say(&format!("GET {key}")), "$-1\r\n"));
-    let eras: Vec<u64> = cluster.nodes.iter().map(|node| node.engine().marks().era()).collect();
+    let eras: Vec<u64> = cluster.nodes.iter().map(|node| node.engine().invalidations().era()).collect();
     assert!(eras.iter().all(|era| *era >= 200), "{eras:?}");
 }
 
@@ -256,7 +260,7 @@ fn a_cluster_that_shrinks_to_one_node_in_order_keeps_its_tagged_values() {
 #[test]
 fn an_invalidation_is_answered_when_the_last_other_node_goes_between_its_rounds() {
     let cluster = leased(2);
-    cluster.nodes[1].engine().marks().raise(100);
+    cluster.nodes[1].engine().invalidations().raise(100);
     let (mut client, mut out) = (cluster.client(0, ListenerKind::Gateway), Vec::new());
     let advance = client.session.advance(&client.node, b"INVALIDATE ID e TAG t\r\n", &mut out);
     let crate::session::Step::Forward(fanout) = advance.step else { panic!("the other node is asked") };

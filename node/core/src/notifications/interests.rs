@@ -58,7 +58,7 @@ use std::time::Duration;
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// The same after it could not tell its marks yet, for which this node waits.
-const MARKS_AGAIN_AFTER: Duration = Duration::from_millis(10);
+const INVALIDATIONS_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// What a node knows of its clients' and others' interests.
 #[derive(Debug, Default)]
@@ -250,11 +250,11 @@ impl Node {
                 continue;
             };
             let request = if let Some(question) = self.invalidations_request(id) {
-                peer.sending = Some(Sending::Marks);
+                peer.sending = Some(Sending::Invalidations);
                 question
-            } else if let Some(marks) = self.next_relay(id) {
-                peer.sending = Some(Sending::Relay(marks.clone()));
-                marks.into()
+            } else if let Some(invalidations) = self.next_relay(id) {
+                peer.sending = Some(Sending::Relay(invalidations.clone()));
+                invalidations.into()
             } else if peer.must_flush {
                 peer.sending = Some(Sending::Flush);
                 crate::part::flush_request()
@@ -304,9 +304,9 @@ impl Node {
                 peer.confirmed = Some((process, generation));
                 is_new
             }
-            (Some(Sending::Marks), reply) => {
-                if !self.take_marks(to, reply) {
-                    peer.not_before = now + MARKS_AGAIN_AFTER;
+            (Some(Sending::Invalidations), reply) => {
+                if !self.merge_invalidations(to, reply) {
+                    peer.not_before = now + INVALIDATIONS_RETRY_DELAY;
                 }
                 false
             }

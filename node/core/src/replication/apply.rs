@@ -259,8 +259,8 @@ impl Node {
         let is_moving = self.replication.of(number).is_some_and(|partition| partition.is_moving.load(Relaxed));
         let is_open = || !is_moving || self.replication.throttle.is_open(self.now());
         // A node that was away may lack marks that end its entries here, and would not end them there.
-        let has_marks = || !self.engine().marks().are_used() || self.has_lease(self.now());
-        !self.replication.queues.of(to).is_busy() && is_open() && has_marks()
+        let has_invalidations = || !self.engine().invalidations().are_used() || self.has_lease(self.now());
+        !self.replication.queues.of(to).is_busy() && is_open() && has_invalidations()
     }
 
     /// Notes how far a walk over a partition's entries is, and what it read for a move.

@@ -393,13 +393,13 @@ fn expiry_of(bytes: &[u8]) -> Option<(Option<u64>, &[u8])> {
 
 /// Appends an effect to a piece of a full sync, and the tags of what it writes.
 pub fn push_to_piece((tags, effect): (Tags<'_>, Effect<'_>), piece: &mut Vec<u8>) {
-    let mark = piece.len();
+    let start = piece.len();
     piece.reserve(4 + tags_len(tags) + effect.len_max());
     piece.extend_from_slice(&[0; 4]);
     put_tags(tags, piece);
     effect.encode(piece);
-    let length = (piece.len() - mark - 4) as u32;
-    piece[mark..mark + 4].copy_from_slice(&length.to_le_bytes());
+    let length = (piece.len() - start - 4) as u32;
+    piece[start..start + 4].copy_from_slice(&length.to_le_bytes());
 }
 
 /// The effects of a piece, as far as they are whole.

@@ -121,7 +121,7 @@ impl GuardedRequest<'_> {
             if begun.first.is_none() && !is_broken(Rule::ServesUnderLease) {
                 // The lease may have come back since the batch began, or ended since the request came.
                 self.node.look_at_lease(self.now);
-                begun.shown_since = Some(self.node.engine().marks().shown_since().ok_or(WireError::NoLease)?);
+                begun.shown_since = Some(self.node.engine().invalidations().shown_since().ok_or(WireError::NoLease)?);
             }
             let is_confirmed = kind & CONFIRM != 0;
             let key = GuardedKey { partition, term, hash: place.hash, is_confirmed };
@@ -157,7 +157,9 @@ impl GuardedRequest<'_> {
             return Err(WireError::NotServing);
         }
         // A write that took a hidden entry for missing has replaced it, as after an eviction. A miss alone would be taken back later.
-        if !has_recorded && begun.shown_since.is_some() && begun.shown_since != self.node.engine().marks().shown_since()
+        if !has_recorded
+            && begun.shown_since.is_some()
+            && begun.shown_since != self.node.engine().invalidations().shown_since()
         {
             return Err(WireError::NotServing);
         }

@@ -13,8 +13,8 @@ pub trait Keeper: Send + Sync {
     /// The file of a partition is void, or all are.
     fn void(&self, partition: Option<PartitionId>);
 
-    /// Marks were put: a record for [`Node::take_kept_marks`].
-    fn mark(&self, record: &[u8]);
+    /// Marks were put: a record for [`Node::load_persisted_invalidations`].
+    fn record_invalidation(&self, record: &[u8]);
 }
 
 #[derive(Default)]
@@ -33,8 +33,8 @@ impl Replication {
         let _ = self.keeper.0.set(keeper);
     }
 
-    pub(crate) fn keep_marks(&self, record: &[u8]) {
-        self.keeper.0.get().into_iter().for_each(|keeper| keeper.mark(record));
+    pub(crate) fn persist_invalidations(&self, record: &[u8]) {
+        self.keeper.0.get().into_iter().for_each(|keeper| keeper.record_invalidation(record));
     }
 
     /// What the disk has of a partition, or of all, is not to be read any more.

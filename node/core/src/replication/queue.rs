@@ -36,11 +36,11 @@ impl ReplicationQueue {
             self.lost.fetch_add(1, Relaxed);
             return;
         }
-        let mark = bytes.len();
+        let start = bytes.len();
         bytes.extend_from_slice(&[0; 4]);
         write(&mut bytes);
-        let length = (bytes.len() - mark - 4) as u32;
-        bytes[mark..mark + 4].copy_from_slice(&length.to_le_bytes());
+        let length = (bytes.len() - start - 4) as u32;
+        bytes[start..start + 4].copy_from_slice(&length.to_le_bytes());
         self.is_filled.store(true, Relaxed);
     }
 

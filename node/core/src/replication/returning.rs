@@ -32,7 +32,7 @@ pub(super) struct AwaitedFromDisk {
     /// The store had no room for all of it.
     is_spoilt: bool,
     /// Marks that are newer than the file may be forgotten, so only the primary can tell which entries live.
-    lacks_marks: bool,
+    lacks_invalidations: bool,
     /// Who sent something for the copy.
     called_by: Option<Member>,
 }
@@ -44,7 +44,7 @@ impl Partitions {
                 *partition.awaited.lock() = Some(AwaitedFromDisk {
                     generation: *generation,
                     is_spoilt: false,
-                    lacks_marks: false,
+                    lacks_invalidations: false,
                     called_by: None,
                 });
             }
@@ -106,14 +106,14 @@ impl Node {
         self.set_role(partition, BACKUP);
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
         let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };
-        let marks = self.engine().marks();
+        let invalidations = self.engine().invalidations();
         effect::of_piece(piece).all(|(tags, effect)| {
-            let since = marks.since(tags, era);
+            let since = invalidations.since(tags, era);
             let tags = Tags::of_entry(&since);
-            if marks.is_forgotten(tags)
+            if invalidations.is_forgotten(tags)
                 && let Some(awaited) = partition.awaited.lock().as_mut()
             {
-                awaited.lacks_marks = true;
+                awaited.lacks_invalidations = true;
             }
             applier.apply((tags, effect))
         })
@@ -132,7 +132,7 @@ impl Node {
             // None: something else was agreed on, and what was read has gone.
             let Some(awaited) = partition.awaited.lock().take() else { return };
             partition.stagings.lock().clear();
-            let as_of = as_of.filter(|_| !awaited.lacks_marks);
+            let as_of = as_of.filter(|_| !awaited.lacks_invalidations);
             if awaited.is_spoilt || as_of.is_none() && inventory.is_none() {
                 self.drop_returned(partition);
             } else {

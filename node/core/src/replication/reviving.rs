@@ -46,13 +46,13 @@ impl Node {
         let _order = partition.order.lock();
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
         let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };
-        let marks = self.engine().marks();
+        let invalidations = self.engine().invalidations();
         for (tags, effect) in effect::of_piece(piece) {
-            let since = marks.since(tags, era);
+            let since = invalidations.since(tags, era);
             let tags = Tags::of_entry(&since);
             let is_wanted = |(database, _, key): (u16, u16, &[u8])| {
                 let kind = self.replication.kind(view.namespace_of(database, key));
-                kind & SAVED != 0 && (is_complete || kind & STRONG == 0) && !marks.is_forgotten(tags)
+                kind & SAVED != 0 && (is_complete || kind & STRONG == 0) && !invalidations.is_forgotten(tags)
             };
             if effect.place().is_none_or(is_wanted) {
                 // What finds no room is gone, as if it had been evicted.

@@ -129,7 +129,7 @@ impl Replication {
 impl Node {
     /// The present era of marks.
     pub fn era(&self) -> u64 {
-        self.engine().marks().era()
+        self.engine().invalidations().era()
     }
 
     /// Partitions of which this node has all data, whoever serves them.

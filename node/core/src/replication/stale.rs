@@ -78,7 +78,7 @@ impl Node {
 
     /// Whether a message is to be passed over: a full sync begins, and what was here before has not gone, or the marks have not come.
     pub(super) fn is_too_early(&self, partition: &Partition, body: &Body) -> bool {
-        if self.awaits_first_marks() && partition.awaits_all() {
+        if self.awaits_first_invalidations() && partition.awaits_all() {
             return true;
         }
         let is_first = matches!(body, Body::Chunk { index: 0, state, .. } if comparing::split(state).is_none());

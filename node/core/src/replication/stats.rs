@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// How exactly the age of what is not copied yet is known, and how many moments are remembered a partition.
-const MARK_EVERY: Duration = Duration::from_millis(10);
-const MARKS_MAX: usize = 256;
+const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(10);
+const CHECKPOINTS_MAX: usize = 256;
 
 /// Full syncs that built copies on this node.
 #[derive(Debug, Default)]
@@ -37,16 +37,16 @@ impl Syncs {
 }
 
 /// Remembers when what is recorded was.
-pub(super) fn mark(marks: &mut VecDeque<(Duration, u64)>, now: Duration, replica: &Replica) {
+pub(super) fn add_checkpoint(checkpoints: &mut VecDeque<(Duration, u64)>, now: Duration, replica: &Replica) {
     let had = replica.lags().filter(|lag| lag.standing == SyncState::InSync).map(|lag| lag.unacknowledged).max();
     let reached = replica.last().seq - had.unwrap_or(0);
-    while marks.front().is_some_and(|(_, seq)| *seq <= reached) {
-        marks.pop_front();
+    while checkpoints.front().is_some_and(|(_, seq)| *seq <= reached) {
+        checkpoints.pop_front();
     }
-    let is_full = marks.len() >= MARKS_MAX;
-    match marks.back_mut() {
-        Some((at, seq)) if is_full || now.saturating_sub(*at) < MARK_EVERY => *seq = replica.last().seq,
-        _ if reached < replica.last().seq => marks.push_back((now, replica.last().seq)),
+    let is_full = checkpoints.len() >= CHECKPOINTS_MAX;
+    match checkpoints.back_mut() {
+        Some((at, seq)) if is_full || now.saturating_sub(*at) < CHECKPOINT_INTERVAL => *seq = replica.last().seq,
+        _ if reached < replica.last().seq => checkpoints.push_back((now, replica.last().seq)),
         _ => {}
     }
 }
@@ -102,7 +102,8 @@ impl Node {
                     link.in_sync += 1;
                     link.entries += lag.unacknowledged;
                     let reached = replica.last().seq - lag.unacknowledged;
-                    if let Some((at, _)) = state.marks.iter().find(|(_, seq)| lag.unacknowledged > 0 && *seq > reached)
+                    if let Some((at, _)) =
+                        state.checkpoints.iter().find(|(_, seq)| lag.unacknowledged > 0 && *seq > reached)
                     {
                         other.lag_ms = now.saturating_sub(*at).as_millis() as u64;
                         link.lag_ms = link.lag_ms.max(other.lag_ms);

@@ -210,7 +210,8 @@ impl Node {
     ) -> Option<R> {
         let _order = partition.order.lock();
         let mut state = partition.state.lock();
-        let PartitionState { replica, waiters, ended, outputs, marks, awaited_level, tap, comparing, .. } = &mut *state;
+        let PartitionState { replica, waiters, ended, outputs, checkpoints, awaited_level, tap, comparing, .. } =
+            &mut *state;
         let replica = replica.as_mut()?;
         let before = (replica.configuration().term, replica.is_primary(), replica.commit());
         let (discarded, was_lossy) = (replica.discarded(), replica.is_lossy());
@@ -238,7 +239,7 @@ impl Node {
         let fresh_at =
             awaited_level.take_if(|(_, seq)| replica.applied().seq >= *seq).map(|(requested_at, _)| requested_at);
         if !is_same {
-            marks.clear();
+            checkpoints.clear();
             std::mem::take(waiters).into_iter().for_each(|(_, wake)| wake());
         } else if replica.commit() != before.2 {
             wake_committed(waiters, replica.commit());
@@ -315,7 +316,7 @@ impl Node {
     }
 
     pub(super) fn receive_replication_frame(&self, from: Member, frame: &[u8]) -> bool {
-        wire::era_of(frame).into_iter().for_each(|era| self.engine().marks().raise(era));
+        wire::era_of(frame).into_iter().for_each(|era| self.engine().invalidations().raise(era));
         let Some((number, message)) = wire::decode(from, frame) else {
             match wire::decode_of_all(frame) {
                 Some(OfAll::FreshnessQuery { requested_at }) => self.report_freshness(from, requested_at),

@@ -12,8 +12,8 @@ use crate::tests::fixture::{member, metadata, node};
 use crate::view::View;
 use dcache_cluster::replication::ReplicaOutput;
 use dcache_engine::{
-    Edit, Engine, EngineConfig, EntryChange, Journal, Keep, Kind, MarkSubject, NamespaceId, Op, Precision, SlotRole,
-    Spliced, StreamId, TagHash, Tags, ValueRef, charge,
+    Edit, Engine, EngineConfig, EntryChange, InvalidationTarget, Journal, Keep, Kind, NamespaceId, Op, Precision,
+    SlotRole, Spliced, StreamId, TagHash, Tags, ValueRef, charge,
 };
 use dcache_protocol::{PartitionId, Slot, SlotRange};
 use parking_lot::Mutex;
@@ -393,12 +393,12 @@ impl Source {
                 engine.lock(slot).set_tags(database, &key, tags, *now_ms).expect("taken");
             }
             22 => {
-                let marks = engine.marks();
+                let invalidations = engine.invalidations();
                 let subject = match random.below(4) {
-                    0 => MarkSubject::Prefix(database, key[..1].into()),
-                    _ => MarkSubject::Tag(TagHash(random.below(9) as u32)),
+                    0 => InvalidationTarget::Prefix(database, key[..1].into()),
+                    _ => InvalidationTarget::Tag(TagHash(random.below(9) as u32)),
                 };
-                marks.put(&[subject], marks.era() + 1, false, *now_ms).expect("there is room");
+                invalidations.put(&[subject], invalidations.era() + 1, false, *now_ms).expect("there is room");
             }
             18 if random.below(40) == 0 => {
                 log.push((Tags::NONE, Effect::Clear { database: Some(database) }));
@@ -478,7 +478,7 @@ fn change_stream(edit: &mut Edit, random: &mut Random) {
 }
 
 fn check(source: &Source, target: &Target, seed: u64) {
-    target.engine.marks().merge(&source.engine.marks().all(), 0).expect("there is room");
+    target.engine.invalidations().merge(&source.engine.invalidations().all(), 0).expect("there is room");
     let (expected, held) = (items(&source.engine), items(&target.engine));
     let differ = expected.iter().filter(|(id, item)| held.get(*id) != Some(*item)).map(|(id, _)| id);
     assert_eq!(differ.collect::<Vec<_>>(), Vec::<&(u16, Vec<u8>)>::new(), "seed {seed}");
@@ -573,7 +573,7 @@ fn a_sync_that_leaves_out_what_an_older_copy_has_brings_what_the_source_has() {
         let mut source = Source::new(seed);
         source.live_for(300);
         // As from a file.
-        let (target, era) = (Target::new(64 << 20), source.engine.marks().era());
+        let (target, era) = (Target::new(64 << 20), source.engine.invalidations().era());
         walk::walk(
             &source.engine,
             Engine::cursor_of(0),
@@ -581,13 +581,15 @@ fn a_sync_that_leaves_out_what_an_older_copy_has_brings_what_the_source_has() {
             usize::MAX,
             &|_| true,
             &mut |is_dead, (tags, effect)| {
-                assert!(is_dead || target.hear((Tags::of_entry(&source.engine.marks().since(tags, era)), effect)));
+                assert!(
+                    is_dead || target.hear((Tags::of_entry(&source.engine.invalidations().since(tags, era)), effect))
+                );
             },
         );
         source.live_for(seed % 8 * 20);
         let Some(inventory) = Inventory::take(&target.engine, &target.partition, member(1), era) else { continue };
         kept += sync(&mut source, &target, Some((inventory, era)));
-        target.engine.marks().merge(&source.engine.marks().all(), 0).expect("there is room");
+        target.engine.invalidations().merge(&source.engine.invalidations().all(), 0).expect("there is room");
         let [expected, held] = [&source.engine, &target.engine].map(|engine| {
             let hashes = |tags: &[u8]| Tags::of_entry(tags).hashes().collect::<Vec<TagHash>>();
             let without_era = items(engine).into_iter().map(|(id, (value, at, tags))| (id, value, at, hashes(&tags)));

@@ -67,7 +67,7 @@ impl ScriptHost {
         let job = Arc::clone(&running.job);
         let began = self.node.now();
         loop {
-            let (view, mark) = (self.node.view(), reply.len());
+            let (view, start) = (self.node.view(), reply.len());
             let request = match self.route_elsewhere(&view, command, args, running)? {
                 Some(route) => self.call_remote(&view, route, command, args, running, reply),
                 // The keys have come here meanwhile.
@@ -77,7 +77,7 @@ impl ScriptHost {
                 },
             };
             let has_not_run = match &request {
-                Ok(()) => [&b"-TRYAGAIN "[..], b"-BUSY "].iter().any(|word| reply[mark..].starts_with(word)),
+                Ok(()) => [&b"-TRYAGAIN "[..], b"-BUSY "].iter().any(|word| reply[start..].starts_with(word)),
                 Err(error) => matches!(error, WireError::NotServing | WireError::NoLease),
             };
             if !has_not_run && command.is_write() {
@@ -89,7 +89,7 @@ impl ScriptHost {
             if !has_not_run || !may_wait || job.end() != AbortReason::Not {
                 return request;
             }
-            reply.truncate(mark);
+            reply.truncate(start);
             self.rest(&job, |host| host.pause(RETRY_DELAY));
         }
     }

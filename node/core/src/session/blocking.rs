@@ -32,10 +32,10 @@ impl Request<'_> {
         out: &mut Vec<u8>,
         holds: &mut Vec<Hold>,
     ) -> Executed {
-        let (mark, held) = (out.len(), holds.len());
+        let (start, held) = (out.len(), holds.len());
         let tried = self.try_or_wait(command, route, state, out, holds);
         if tried.is_err() {
-            out.truncate(mark);
+            out.truncate(start);
             holds.truncate(held);
         }
         match tried {
@@ -114,7 +114,7 @@ impl Request<'_> {
         if let Some(place) = self.place(command, state) {
             self.stats.record_partition(self.view.partition_of(place.slot).index());
         }
-        let (mark, held) = (out.len(), holds.len());
+        let (start, held) = (out.len(), holds.len());
         state.waits_for = None;
         if state.may_wait {
             state.promised = self.node.promised(state.database, command, self.args, u64::MAX);
@@ -131,7 +131,7 @@ impl Request<'_> {
             self.node.after_write(self.view, self.worker, command, self.args);
             return Ok(Executed::Replied { command, outcome: CommandOutcome::Replied });
         };
-        out.truncate(mark);
+        out.truncate(start);
         holds.truncate(held);
         let keys = waits_for.keys.iter().map(|key| (state.database, key.clone())).collect();
         // A stream that has something need not have anything new for those that wait for it.

@@ -109,7 +109,7 @@ impl Session {
                     break Step::Close;
                 }
             };
-            let (begun, mark) = (node.now(), out.len());
+            let (begun, start) = (node.now(), out.len());
             match self.run_memcached(node, &view, &request, begun, out) {
                 Ran::NotServing(why) => {
                     let since = *self.paused_since.get_or_insert(begun);
@@ -117,9 +117,9 @@ impl Session {
                         break Step::Pause;
                     }
                     out.extend_from_slice(error_line(&why).as_bytes());
-                    self.note_error(node, &out[mark..]);
+                    self.note_error(node, &out[start..]);
                 }
-                Ran::Done => self.note_error(node, &out[mark..]),
+                Ran::Done => self.note_error(node, &out[start..]),
                 Ran::Close => {
                     consumed += length;
                     break Step::Close;
@@ -244,14 +244,14 @@ impl Session {
         if !scripts.enter(self.worker, &slots) {
             return Ran::NotServing(crate::script::run::busy(node.scripts.busy_text()));
         }
-        let mark = out.len();
+        let start = out.len();
         let planned = Fanout::in_order(node, view, origin, keys, frame, tail, out);
         scripts.leave(self.worker);
         match planned {
             Ok(Some(fanout)) => return Ran::Forward(fanout),
             Ok(None) => {}
             Err(why @ (WireError::NotServing | WireError::NoLease)) => {
-                out.truncate(mark);
+                out.truncate(start);
                 return Ran::NotServing(why);
             }
             Err(error) => out.extend_from_slice(error_line(&error).as_bytes()),
@@ -261,10 +261,10 @@ impl Session {
             let bytes_in = before.iter().chain(keys).chain(&request.data).map(|word| word.len()).sum();
             let key = keys.first().map(|key| (0, *key));
             let sampled = node.sampled(view, weight, key, self.client.id, bytes_in);
-            sampler.keep(sampled.on_reply(row, out.get(mark..).unwrap_or_default()));
+            sampler.keep(sampled.on_reply(row, out.get(start..).unwrap_or_default()));
         }
         if is_silent {
-            out.truncate(mark);
+            out.truncate(start);
         }
         let stages = Stages { queue: origin.queue, ..Stages::run(node.now().saturating_sub(begun)) };
         let (stats, row) = (node.stats().worker(self.worker), usize::from(row.id));

@@ -65,14 +65,14 @@ impl Request<'_> {
         out: &mut Vec<u8>,
         holds: &mut Vec<Hold>,
     ) -> Executed {
-        let (mark, held) = (out.len(), holds.len());
+        let (start, held) = (out.len(), holds.len());
         let mut request = Box::new(TracedRequest::new(*parent, command, client, self.started));
         match self.run(state, out, holds) {
             Executed::Replied { command, outcome } => {
-                request.on_reply(out.get(mark..).unwrap_or_default());
+                request.on_reply(out.get(start..).unwrap_or_default());
                 if outcome == CommandOutcome::Failed {
                     // As for any request: the error stands where the reply would.
-                    holds[held..].iter_mut().for_each(|hold| (hold.start, hold.end) = (mark, out.len()));
+                    holds[held..].iter_mut().for_each(|hold| (hold.start, hold.end) = (start, out.len()));
                 }
                 Executed::Traced { command, outcome, request }
             }

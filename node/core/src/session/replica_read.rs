@@ -32,13 +32,13 @@ impl Request<'_> {
         let bound = |key: &[u8]| self.view.namespace(self.view.namespace_of(state.database, key)).max_staleness();
         let within = command::keys_of(command, self.args).map(bound).min().unwrap_or_default();
         let is_fresh = || self.node.is_fresh(partition, within, self.started);
-        let mark = out.len();
+        let start = out.len();
         // And still is when it was read: it may have been emptied meanwhile.
         if is_fresh() && self.invocation(command, state).run_unguarded(state, out).is_ok() && is_fresh() {
             self.stats.replica_reads.add(1);
             return true;
         }
-        out.truncate(mark);
+        out.truncate(start);
         false
     }
 }

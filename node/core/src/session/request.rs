@@ -85,22 +85,22 @@ impl Request<'_> {
     /// Not called for, it would be left out of line, which costs each request 15 instructions.
     #[inline(always)]
     pub(super) fn execute_now(&self, state: &mut ClientState, out: &mut Vec<u8>, holds: &mut Vec<Hold>) -> Executed {
-        let (mark, held) = (out.len(), holds.len());
+        let (start, held) = (out.len(), holds.len());
         let mut executed = self.run(state, out, holds);
         if let Some(command) = self.ahead.command.filter(|command| command.internal_flags.has(InternalFlags::AUDITED)) {
             self.audit(command, state, &mut executed);
         }
         if matches!(executed, Executed::NotServing(_)) {
-            out.truncate(mark);
+            out.truncate(start);
             holds.truncate(held);
             return executed;
         }
         if matches!(executed, Executed::Replied { outcome: CommandOutcome::Failed, .. }) {
             // The error stands where the reply would.
-            holds[held..].iter_mut().for_each(|hold| (hold.start, hold.end) = (mark, out.len()));
+            holds[held..].iter_mut().for_each(|hold| (hold.start, hold.end) = (start, out.len()));
         }
         if self.is_silent(state) && !matches!(executed, Executed::Forwarded(_)) {
-            out.truncate(mark);
+            out.truncate(start);
             holds.truncate(held);
         }
         state.replies = state.replies.after_request();
@@ -219,10 +219,10 @@ impl Request<'_> {
         if matches!(error, WireError::NotServing | WireError::NoLease) {
             return Executed::NotServing(error);
         }
-        let mark = out.len();
+        let start = out.len();
         self.fail(&error, state, out);
         if std::mem::take(&mut state.access.was_wrong) {
-            let reply = out.split_off(mark);
+            let reply = out.split_off(start);
             return Executed::Forwarded(Fanout::late(self.origin(command, state), reply, WRONG_PASSWORD_TAKES));
         }
         Executed::Replied { command, outcome: CommandOutcome::Failed }
@@ -262,14 +262,14 @@ impl Request<'_> {
             // What was handed over a moment ago is not passed on: it is about this connection.
             return Err(WireError::Moved { slot, address: format!("{}:{}", node.host, node.port) });
         }
-        let mark = out.len();
+        let start = out.len();
         self.invocation(command, state).run_unguarded(state, out)?;
         if let Some(watch_request) = state.watch_request.take() {
-            out.truncate(mark);
+            out.truncate(start);
             return Fanout::watched(self.view, self.origin(command, state), *watch_request).map(Some);
         }
         if let Some(invalidates) = state.invalidates.take() {
-            let reply = out.split_off(mark);
+            let reply = out.split_off(start);
             let fanout = Fanout::invalidate(self.node, self.view, self.origin(command, state), invalidates)?;
             if fanout.is_none() {
                 out.extend_from_slice(&reply);
@@ -280,7 +280,7 @@ impl Request<'_> {
             state.broadcast = self.request_cluster_stats();
         }
         let Some(broadcast) = state.broadcast.take() else { return Ok(None) };
-        let reply = out.split_off(mark);
+        let reply = out.split_off(start);
         Ok(Some(Fanout::notify(self.origin(command, state), *broadcast, reply)))
     }
 
@@ -309,13 +309,13 @@ impl Request<'_> {
 
     /// The request has waited long enough for whoever is to serve it: says why, and it will not run.
     pub(super) fn give_up(&self, why: &WireError, state: &mut ClientState, out: &mut Vec<u8>) {
-        let mark = out.len();
+        let start = out.len();
         if let Some(command) = self.ahead.command {
             state.note_refused(command);
         }
         self.fail(why, state, out);
         if self.is_silent(state) {
-            out.truncate(mark);
+            out.truncate(start);
         }
         state.replies = state.replies.after_request();
     }
@@ -394,9 +394,9 @@ impl Request<'_> {
     }
 
     pub(super) fn fail(&self, error: &WireError, state: &ClientState, out: &mut Vec<u8>) {
-        let mark = out.len();
+        let start = out.len();
         Reply::new(out, state.version).error(error);
-        self.node.record_error(self.worker, &out[mark..], self.ahead.command, state.client.as_deref());
+        self.node.record_error(self.worker, &out[start..], self.ahead.command, state.client.as_deref());
     }
 
     pub(super) fn origin(&self, command: &'static Command, state: &ClientState) -> Origin {

@@ -126,7 +126,7 @@ impl Request<'_> {
             return Err(WireError::NotServing);
         };
         let shares = self.shares(&TransactionPlace::Here, true, state, &transaction);
-        let (mark, held) = (out.len(), holds.len());
+        let (start, held) = (out.len(), holds.len());
         let ran = {
             let watched = transaction.watched.lock();
             let together = LocalTransaction {
@@ -169,8 +169,8 @@ impl Request<'_> {
         }
         self.node.after_writes(self.view, self.worker, &transaction.requests);
         if shares.iter().any(|share| *share != RequestPlace::Together) {
-            let (reply, mut held) = (out.split_off(mark), holds.split_off(held));
-            held.iter_mut().for_each(|hold| (hold.start, hold.end) = (hold.start - mark, hold.end - mark));
+            let (reply, mut held) = (out.split_off(start), holds.split_off(held));
+            held.iter_mut().for_each(|hold| (hold.start, hold.end) = (hold.start - start, hold.end - start));
             let kept = PartialReply::default();
             *kept.lock() = Some((reply, held));
             state.rest = Some(UnfinishedExec::behind(&kept, self.view.me, transaction.requests, shares, state));

@@ -187,7 +187,7 @@ fn agree(nodes: &[Arc<Node>], node: &Arc<Node>) {
 /// A lease of a node whose others are not there to tell it their marks.
 pub fn lease(node: &Node) {
     node.renew_lease(node.monotonic() + Duration::from_secs(600));
-    node.has_all_marks();
+    node.finish_catch_up();
 }
 
 /// Nodes that reach each other by function calls.

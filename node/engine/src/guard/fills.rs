@@ -11,7 +11,7 @@
 //! Always dropping a doubtful value would keep a hot key out of the cache. Misses and deletions are kept in `stripe/fills.rs`.
 
 use super::{EntryRef, Guard, Tagging};
-use crate::marks::MarkVerdict;
+use crate::invalidations::Validity;
 use crate::stripe::{KeyMisses, Moment, Stamp};
 use crate::tags::{TagHash, Tags, encode};
 use crate::{NamespaceId, Refused};
@@ -42,7 +42,7 @@ impl Guard<'_> {
             return self.stripe.find(self.slot, hash, fill.database, fill.key).map(|found| self.entry(found));
         }
         if fill.window_ms > 0 {
-            let era = self.stripe.marks().era();
+            let era = self.stripe.invalidations().era();
             self.stripe.fills.note_miss(hash, fill.host, era, fill.window_ms, fill.now_ms);
         }
         None
@@ -68,14 +68,14 @@ impl Guard<'_> {
         let misses = self.stripe.fills.resolve_miss(hash, fill.host, fill.window_ms, fill.now_ms);
         if let Some(KeyMisses { newest, .. }) = misses
             && (self.stripe.fills.was_deleted_since(hash, newest.stamp)
-                || self.verdict_since(fill, &tags, newest) == MarkVerdict::Dead)
+                || self.verdict_since(fill, &tags, newest) == Validity::Dead)
         {
             self.stripe.stats_of(fill.namespace).invalidations += 1;
             return Some(fill.now_ms);
         }
         let begun = self.earliest_start(fill, misses);
         let deadline_ms = self.deadline(fill, begun, |since| {
-            self.verdict_since(fill, &tags, since) != MarkVerdict::Lives
+            self.verdict_since(fill, &tags, since) != Validity::Lives
                 || self.stripe.fills.may_be_deleted_since(self.slot, hash, since.stamp)
                 || misses.is_some() && self.stripe.fills.was_flushed_since(begun.stamp)
         });
@@ -101,8 +101,7 @@ impl Guard<'_> {
             false => self.stripe.fills.misses(hash, host, window_ms, now_ms),
         };
         let begun = self.earliest_start(fill, misses);
-        let deadline_ms =
-            self.deadline(fill, begun, |since| self.verdict_since(fill, &tags, since) != MarkVerdict::Lives);
+        let deadline_ms = self.deadline(fill, begun, |since| self.verdict_since(fill, &tags, since) != Validity::Lives);
         if is_new || deadline_ms.is_some() {
             self.stripe.fills.set_deadline(hash, deadline_ms);
         }
@@ -135,10 +134,10 @@ impl Guard<'_> {
     }
 
     fn moment_at(&self, ms: u64) -> Moment {
-        Moment { stamp: Stamp::at(ms), era: self.stripe.marks().era_before(ms) }
+        Moment { stamp: Stamp::at(ms), era: self.stripe.invalidations().era_before(ms) }
     }
 
-    fn verdict_since(&self, fill: &Fill<'_>, tags: &[TagHash], since: Moment) -> MarkVerdict {
+    fn verdict_since(&self, fill: &Fill<'_>, tags: &[TagHash], since: Moment) -> Validity {
         self.stripe.verdict_of(fill.database, fill.key, Tags::of_own(&encode(since.era, tags.iter().copied())))
     }
 }

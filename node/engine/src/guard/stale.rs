@@ -145,7 +145,7 @@ impl Guard<'_> {
     }
 
     fn acquire(&mut self, hash: u64, refresh: &Refresh, now_ms: u64, is_ahead: bool) -> LeaseRole {
-        let era = self.stripe.marks().era();
+        let era = self.stripe.invalidations().era();
         self.stripe.leases.acquire(hash, refresh, now_ms, is_ahead, era)
     }
 

@@ -1,9 +1,9 @@
 //! Tags of entries, and what marks make of them: which tags a value has that is written, and what a look finds of an entry that was
-//! invalidated. What marks are is in `marks.rs`.
+//! invalidated. What marks are is in `invalidations.rs`.
 
 use super::{Guard, LookupPurpose, Tagging};
+use crate::invalidations::Validity;
 use crate::journal::{Cause, EntryChange, SlotRole};
-use crate::marks::MarkVerdict;
 use crate::stripe::Found;
 use crate::tags::{TagHash, Tags, encode};
 use crate::{NamespaceId, Refused};
@@ -11,7 +11,7 @@ use crate::{NamespaceId, Refused};
 impl Guard<'_> {
     /// What is written by this guard from now on has these tags, none others, and the present era. Otherwise it has those of its key.
     pub fn tag(&mut self, hashes: impl IntoIterator<Item = TagHash>) {
-        self.tagging = Tagging::As(self.stripe.marks().stamp(hashes));
+        self.tagging = Tagging::As(self.stripe.invalidations().stamp(hashes));
     }
 
     /// The same with an earlier era, in which what is written was read where it comes from. False: it has been invalidated since.
@@ -22,7 +22,7 @@ impl Guard<'_> {
         hashes: impl IntoIterator<Item = TagHash>,
     ) -> bool {
         let tags = encode(era, hashes);
-        let lives = self.stripe.verdict_of(database, key, Tags::of_own(&tags)) == MarkVerdict::Lives;
+        let lives = self.stripe.verdict_of(database, key, Tags::of_own(&tags)) == Validity::Lives;
         self.tagging = Tagging::As(tags);
         lives
     }
@@ -36,7 +36,7 @@ impl Guard<'_> {
     /// The same with tags and era that the value had elsewhere.
     #[inline]
     pub fn tag_as(&mut self, tags: Tags<'_>) {
-        let tags = if tags.is_none() { Vec::new() } else { self.stripe.marks().admit(tags) };
+        let tags = if tags.is_none() { Vec::new() } else { self.stripe.invalidations().admit(tags) };
         self.tagging = Tagging::As(tags);
     }
 
@@ -57,7 +57,7 @@ impl Guard<'_> {
             (Tagging::Kept, None) => Vec::new(),
         };
         // Marks that concern any entry tell by its era what was written after them.
-        if tags.is_empty() && self.counts() == 1 { self.stripe.marks().stamp([]) } else { tags }
+        if tags.is_empty() && self.counts() == 1 { self.stripe.invalidations().stamp([]) } else { tags }
     }
 
     /// Tags and era of an entry, as they are written in it; nothing where there is none.
@@ -80,7 +80,7 @@ impl Guard<'_> {
         hashes: impl IntoIterator<Item = TagHash>,
         now_ms: u64,
     ) -> Result<bool, Refused> {
-        let tags = self.stripe.marks().stamp(hashes);
+        let tags = self.stripe.invalidations().stamp(hashes);
         self.set_tags_as(database, key, Tags::of_own(&tags), now_ms)
     }
 
@@ -101,7 +101,7 @@ impl Guard<'_> {
     /// What a look comes to at an entry that marks may concern: where it lies now if it lives, or what is found of one that was ended. One
     /// that was invalidated softly has its time over from now on.
     #[cold]
-    pub(super) fn look_at_marks(
+    pub(super) fn check_invalidations(
         &mut self,
         (database, key, hash): (u16, &[u8], u64),
         found: Found,
@@ -113,15 +113,15 @@ impl Guard<'_> {
         let there = (look == LookupPurpose::Change).then_some(found);
         let expires_at_ms = found.layout.expires_at_ms(bytes);
         match self.stripe.verdict(bytes, &found.layout) {
-            MarkVerdict::Lives if !self.stripe.is_hidden(bytes, &found.layout) => Ok(found),
-            MarkVerdict::Stale if expires_at_ms <= now_ms => Ok(found),
-            MarkVerdict::Stale if self.stripe.role(self.slot) != SlotRole::Kept => {
+            Validity::Lives if !self.stripe.is_hidden(bytes, &found.layout) => Ok(found),
+            Validity::Stale if expires_at_ms <= now_ms => Ok(found),
+            Validity::Stale if self.stripe.role(self.slot) != SlotRole::Kept => {
                 let written = self.write_expiry((database, key, hash), &found, Some(now_ms), now_ms);
                 self.stripe.leases.end(hash);
                 let found = written.ok().and_then(|()| self.stripe.find(self.slot, hash, database, key));
                 found.ok_or((hash, there, false))
             }
-            MarkVerdict::Dead if self.stripe.may_go(self.slot, hash, found.word, Cause::Invalidated) => {
+            Validity::Dead if self.stripe.may_go(self.slot, hash, found.word, Cause::Invalidated) => {
                 self.stripe.count_gone(self.slot, hash, found.word, Cause::Invalidated);
                 self.stripe.leases.end(hash);
                 self.stripe.remove(self.slot, &found);

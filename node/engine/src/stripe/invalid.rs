@@ -1,11 +1,11 @@
 //! What marks ended goes: a pass over the entries that have an era, or over all while marks may concern any. It also gives living
-//! entries a new era when old marks are to be forgotten. What marks are is in `marks.rs`.
+//! entries a new era when old marks are to be forgotten. What marks are is in `invalidations.rs`.
 //!
 //! An entry that is moved while a pass is under way may be missed. Then it goes with the next pass, or, if it is older than marks that are
 //! forgotten, it is lost. An old value is never shown for that.
 
 use super::*;
-use crate::marks::MarkVerdict;
+use crate::invalidations::Validity;
 use crate::tags::Tags;
 
 /// After a pass the next one may begin when so many times as long as it took are over, unless it dropped most of what it saw.
@@ -42,14 +42,14 @@ impl Stripe {
 
     /// Whether marks may concern entries that have neither tags nor an era.
     #[inline]
-    pub fn are_all_marked(&self) -> bool {
-        self.named_tags.is_some() || self.marks.has_prefixes()
+    pub fn affects_all_entries(&self) -> bool {
+        self.named_tags.is_some() || self.invalidations.has_prefixes()
     }
 
     /// Whether what is written into a namespace needs an era, whatever tags it has.
     #[inline]
     pub fn wants_era(&self, namespace: NamespaceId) -> bool {
-        self.marks.has_prefixes() || self.named_tags.as_ref().is_some_and(|named| named.has(namespace))
+        self.invalidations.has_prefixes() || self.named_tags.as_ref().is_some_and(|named| named.has(namespace))
     }
 
     pub fn named_tags(&self, database: u16, key: &[u8]) -> Vec<TagHash> {
@@ -58,39 +58,40 @@ impl Stripe {
 
     /// What marks make of an entry.
     #[inline]
-    pub fn verdict(&self, bytes: &[u8], layout: &Layout) -> MarkVerdict {
-        if !layout.has_tags() && !self.are_all_marked() {
-            return MarkVerdict::Lives;
+    pub fn verdict(&self, bytes: &[u8], layout: &Layout) -> Validity {
+        if !layout.has_tags() && !self.affects_all_entries() {
+            return Validity::Lives;
         }
         self.verdict_of(layout.database(bytes), &bytes[layout.key()], layout.tags(bytes))
     }
 
     /// What they would make of an entry with these tags.
-    pub fn verdict_of(&self, database: u16, key: &[u8], tags: Tags<'_>) -> MarkVerdict {
-        self.marks.verdict(database, key, tags, &self.named_tags(database, key))
+    pub fn verdict_of(&self, database: u16, key: &[u8], tags: Tags<'_>) -> Validity {
+        self.invalidations.verdict(database, key, tags, &self.named_tags(database, key))
     }
 
     #[inline]
     pub fn is_dead(&self, bytes: &[u8], layout: &Layout) -> bool {
-        self.verdict(bytes, layout) == MarkVerdict::Dead
+        self.verdict(bytes, layout) == Validity::Dead
     }
 
     /// Whether an entry is not to be shown now, since marks may be missing.
     pub fn is_hidden(&self, bytes: &[u8], layout: &Layout) -> bool {
         let is_tagged = || layout.tags(bytes).hashes().len() > 0;
-        self.marks.hides() && (is_tagged() || !self.named_tags(layout.database(bytes), &bytes[layout.key()]).is_empty())
+        self.invalidations.hides()
+            && (is_tagged() || !self.named_tags(layout.database(bytes), &bytes[layout.key()]).is_empty())
     }
 
     /// Whether marks leave nothing of an entry to be seen now.
     #[inline]
     pub fn is_invalid(&self, bytes: &[u8], layout: &Layout) -> bool {
-        (layout.has_tags() || self.are_all_marked())
-            && (self.verdict(bytes, layout) != MarkVerdict::Lives || self.is_hidden(bytes, layout))
+        (layout.has_tags() || self.affects_all_entries())
+            && (self.verdict(bytes, layout) != Validity::Lives || self.is_hidden(bytes, layout))
     }
 
     #[inline]
-    pub fn marks(&self) -> &Invalidations {
-        &self.marks
+    pub fn invalidations(&self) -> &Invalidations {
+        &self.invalidations
     }
 
     /// An entry that was appended to a segment may have tags.
@@ -111,20 +112,20 @@ impl Stripe {
         let bytes = self.bytes_at(word);
         let layout = Layout::read(bytes);
         let is_older = layout.tags(bytes).era().is_some_and(|of_entry| of_entry < era);
-        if is_older && self.verdict(bytes, &layout) == MarkVerdict::Lives {
+        if is_older && self.verdict(bytes, &layout) == Validity::Lives {
             layout.set_era(self.bytes_at_mut(word), era);
         }
     }
 
     fn begins_pass(&mut self, now_ms: u64) -> bool {
-        let (puts, took_ms) = (self.marks.puts(), self.invalid.ended_ms.saturating_sub(self.invalid.begun_ms));
+        let (puts, took_ms) = (self.invalidations.puts(), self.invalid.ended_ms.saturating_sub(self.invalid.begun_ms));
         let rested_ms = now_ms.saturating_sub(self.invalid.ended_ms);
         let is_due = match puts == self.invalid.puts {
-            true => self.are_all_marked() && rested_ms >= LOOK_AGAIN_MS,
+            true => self.affects_all_entries() && rested_ms >= LOOK_AGAIN_MS,
             false => self.invalid.gain > 0 || rested_ms >= took_ms * REST,
         };
         if is_due {
-            let renews_to = self.marks.renews_to();
+            let renews_to = self.invalidations.renews_to();
             self.invalid = Pass { at: Some((1, 0)), puts, renews_to, begun_ms: now_ms, ended_ms: now_ms, gain: 0 };
         }
         is_due
@@ -136,7 +137,7 @@ impl Stripe {
         if self.invalid.at.is_none() && !self.begins_pass(now_ms) {
             return (0, true);
         }
-        let looks_at_all = self.are_all_marked();
+        let looks_at_all = self.affects_all_entries();
         while let Some((number, at)) = self.invalid.at {
             if looked_at >= max {
                 return (dropped, false);
@@ -164,14 +165,14 @@ impl Stripe {
             let (database, key) = (layout.database(bytes), &bytes[layout.key()]);
             let (hash, slot) = (self.hasher.hash(database, key), (self.slot_of)(database, key));
             let (verdict, expires_at_ms) = (self.verdict(bytes, &layout), layout.expires_at_ms(bytes));
-            if verdict == MarkVerdict::Stale && expires_at_ms > now_ms && self.role(slot) != SlotRole::Kept {
+            if verdict == Validity::Stale && expires_at_ms > now_ms && self.role(slot) != SlotRole::Kept {
                 // Its time is over once it is looked at.
                 let key = key.to_vec();
                 self.due_fields.push((slot, database, key));
                 continue;
             }
             let Some((place, word)) = self.tables.find_at(self.local(slot), hash, number, at) else { continue };
-            if verdict != MarkVerdict::Dead {
+            if verdict != Validity::Dead {
                 self.invalid.gain -= 1;
                 if let Some(era) = self.invalid.renews_to {
                     self.renew(word, era);
@@ -190,7 +191,7 @@ impl Stripe {
         }
         let Pass { renews_to, begun_ms, .. } = self.invalid;
         (self.invalid.at, self.invalid.renews_to, self.invalid.ended_ms) = (None, None, now_ms);
-        self.marks.passed(self.number, renews_to, begun_ms, now_ms);
+        self.invalidations.passed(self.number, renews_to, begun_ms, now_ms);
         (dropped, true)
     }
 }

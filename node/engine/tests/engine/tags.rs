@@ -34,14 +34,14 @@ fn has(engine: &Engine, key: &str) -> bool {
 }
 
 /// As a single node does it.
-fn invalidate(engine: &Engine, subjects: &[MarkSubject], now_ms: u64) {
-    let marks = engine.marks();
-    let era = marks.era() + 1;
-    assert_eq!(marks.put(subjects, era, false, now_ms), Ok(era));
+fn invalidate(engine: &Engine, subjects: &[InvalidationTarget], now_ms: u64) {
+    let invalidations = engine.invalidations();
+    let era = invalidations.era() + 1;
+    assert_eq!(invalidations.put(subjects, era, false, now_ms), Ok(era));
 }
 
-fn tag(name: &str) -> MarkSubject {
-    MarkSubject::Tag(TagHash::of(name.as_bytes()))
+fn tag(name: &str) -> InvalidationTarget {
+    InvalidationTarget::Tag(TagHash::of(name.as_bytes()))
 }
 
 fn sweep(engine: &Engine, now_ms: u64) -> usize {
@@ -129,13 +129,17 @@ fn a_beginning_of_keys_ends_all_below_it_and_nothing_written_after() {
     for key in ["page:1", "page:2", "pages", "other"] {
         set(&engine, key, text, None);
     }
-    invalidate(&engine, &[MarkSubject::Prefix(0, b"page:"[..].into()), MarkSubject::Prefix(3, b"other"[..].into())], 0);
+    invalidate(
+        &engine,
+        &[InvalidationTarget::Prefix(0, b"page:"[..].into()), InvalidationTarget::Prefix(3, b"other"[..].into())],
+        0,
+    );
     set(&engine, "page:new", text, None);
     assert_eq!(["page:1", "pages", "other", "page:new"].map(|key| has(&engine, key)), [false, true, true, true]);
     assert_eq!(sweep(&engine, 1000), 1, "one went when it was looked at");
-    assert_eq!(engine.marks().count(), (0, 2));
+    assert_eq!(engine.invalidations().count(), (0, 2));
     sweep(&engine, 200_000);
-    assert_eq!(engine.marks().count(), (0, 0), "nothing is left that it could end");
+    assert_eq!(engine.invalidations().count(), (0, 0), "nothing is left that it could end");
     assert!(has(&engine, "page:new"));
 }
 
@@ -148,9 +152,10 @@ fn a_soft_invalidation_ends_the_time_of_values() {
     let text = ValueRef::String(b"value");
     for (config, values) in [(kept, [false, true, true]), (NamespaceConfig::default(), [false; 3])] {
         engine.configure(&[Some(config)]);
-        for (key, subject) in
-            [("tagged", MarkSubject::SoftTag(TagHash::of(b"t"))), ("p:1", MarkSubject::SoftPrefix(0, b"p:"[..].into()))]
-        {
+        for (key, subject) in [
+            ("tagged", InvalidationTarget::SoftTag(TagHash::of(b"t"))),
+            ("p:1", InvalidationTarget::SoftPrefix(0, b"p:"[..].into())),
+        ] {
             set(&engine, key, text, Some(&["t"]));
             set(&engine, "other", text, Some(&["u"]));
             invalidate(&engine, &[subject], 0);
@@ -169,11 +174,11 @@ fn nothing_tagged_is_shown_while_marks_may_be_missing() {
     let text = ValueRef::String(b"value");
     set(&engine, "tagged", text, Some(&["t"]));
     set(&engine, "plain", text, None);
-    engine.marks().hide(true);
+    engine.invalidations().hide(true);
     assert_eq!(["tagged", "plain"].map(|key| has(&engine, key)), [false, true]);
-    engine.marks().hide(false);
+    engine.invalidations().hide(false);
     assert!(has(&engine, "tagged"), "it was not dropped");
-    engine.marks().void_tagged();
+    engine.invalidations().void_tagged();
     assert_eq!(["tagged", "plain"].map(|key| has(&engine, key)), [false, true]);
 }
 
@@ -202,11 +207,11 @@ fn marks_are_forgotten_and_nothing_old_comes_back() {
         let now_ms = round * 100_000;
         set(&engine, "dies", text, Some(&["once"]));
         invalidate(&engine, &[tag("once")], now_ms);
-        let many: Vec<MarkSubject> = (0..33_000).map(|n| tag(&format!("{round} {n}"))).collect();
+        let many: Vec<InvalidationTarget> = (0..33_000).map(|n| tag(&format!("{round} {n}"))).collect();
         invalidate(&engine, &many, now_ms + 1);
         sweep(&engine, now_ms + 70_000);
         assert_eq!(["lives", "dies"].map(|key| has(&engine, key)), [true, false], "round {round}");
-        assert!(engine.marks().count().0 < 80_000);
+        assert!(engine.invalidations().count().0 < 80_000);
     }
 }
 
@@ -219,13 +224,13 @@ fn marks_of_another_node_end_what_is_here_already() {
     set(&other, "here", text, Some(&["t"]));
     set(&other, "stays", text, Some(&["u"]));
     invalidate(&one, &[tag("t")], 0);
-    other.marks().merge(&one.marks().all(), 0).unwrap();
+    other.invalidations().merge(&one.invalidations().all(), 0).unwrap();
     assert_eq!(["here", "stays"].map(|key| has(&other, key)), [false, true]);
-    one.marks().merge(&other.marks().all(), 0).unwrap();
-    assert!(one.marks().era() >= other.marks().era());
+    one.invalidations().merge(&other.invalidations().all(), 0).unwrap();
+    assert!(one.invalidations().era() >= other.invalidations().era());
     set(&other, "here", text, Some(&["t"]));
-    let known = other.marks().all();
-    other.marks().merge(&one.marks().all(), 0).unwrap();
+    let known = other.invalidations().all();
+    other.invalidations().merge(&one.invalidations().all(), 0).unwrap();
     assert!(has(&other, "here"), "it has all of that: {known:?}");
 }
 
@@ -305,7 +310,7 @@ proptest! {
                     prop_assert_eq!(lock(key).remove(0, &[key], 0).unwrap(), model.remove(&key).is_some());
                 }
                 Step::Invalidate(tags) => {
-                    let subjects: Vec<MarkSubject> = tags.iter().map(|tag| MarkSubject::Tag(numbered(*tag))).collect();
+                    let subjects: Vec<InvalidationTarget> = tags.iter().map(|tag| InvalidationTarget::Tag(numbered(*tag))).collect();
                     invalidate(&engine, &subjects, 0);
                     model.retain(|_, of_key| !tags.iter().any(|tag| of_key.contains(tag)));
                 }

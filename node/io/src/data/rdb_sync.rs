@@ -43,8 +43,8 @@ pub async fn send(wire: &mut Wire, worker: &Rc<Worker>, is_over: impl Fn() -> bo
         return write(wire, format!("-ERR {FILES_MAX} files are being sent already: try again later\r\n").as_bytes())
             .await;
     };
-    let mark = format!("{:016x}{:016x}{:08x}", random_u64()?, random_u64()?, random_u64()? as u32);
-    write(wire, format!("$EOF:{mark}\r\n").as_bytes()).await?;
+    let eof_marker = format!("{:016x}{:016x}{:08x}", random_u64()?, random_u64()?, random_u64()? as u32);
+    write(wire, format!("$EOF:{eof_marker}\r\n").as_bytes()).await?;
     let before = owners(&worker.shared.core.view());
     let mut export = Export::streamed((0..DATABASES).collect());
     while let Some(batch) = export.next_batch() {
@@ -62,7 +62,7 @@ pub async fn send(wire: &mut Wire, worker: &Rc<Worker>, is_over: impl Fn() -> bo
     }
     let (end, _) = export.finish();
     write(wire, &end).await?;
-    write(wire, mark.as_bytes()).await?;
+    write(wire, eof_marker.as_bytes()).await?;
     wire.shutdown().await
 }
 

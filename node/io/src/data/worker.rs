@@ -305,7 +305,7 @@ fn run(
                     None => break,
                 },
                 () = tokio::time::sleep_until(next) => {
-                    worker.shared.turns.mark(Thread::Worker(index), process::monotonic());
+                    worker.shared.turns.record_progress(Thread::Worker(index), process::monotonic());
                     turned_at = Instant::now();
                     turns += 1;
                     if worker.shared.core.is_resting() && turns < TURNS_AT_REST {

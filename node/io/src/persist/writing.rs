@@ -231,7 +231,7 @@ impl Store {
         let (written, failed) = (all.len() - partitions.len() - failed.load(Relaxed), failed.into_inner());
         let written_by = self.core.config().incarnation;
         let last = Last { written_by, written_unix_ms: process::unix_ms(), partitions };
-        self.marks.sync();
+        self.invalidations.sync();
         if let Err(error) = self.folder.write_last(&last).and_then(|()| self.folder.sync()) {
             tracing::error!("files of keys may be lost by a power cut: {error}");
         }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// How often a thread marks its turns, but for workers, which do so with their upkeep, and the heartbeats' with its tick.
-const MARK_EVERY: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A thread without which the node is of no use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl Turns {
         Turns((0..Thread::BESIDE_WORKERS.len() + workers).map(|_| turn()).collect())
     }
 
-    pub fn mark(&self, thread: Thread, now: Duration) {
+    pub fn record_progress(&self, thread: Thread, now: Duration) {
         self.0[thread.place()].store(now.as_millis() as u64, Relaxed);
     }
 
@@ -93,8 +93,8 @@ impl Turns {
 /// Marks the turns of the thread whose runtime runs this, until the process ends.
 pub async fn keep(thread: Thread, shared: Arc<Shared>) {
     loop {
-        shared.turns.mark(thread, process::monotonic());
-        sleep_until(timers::unhurried(Instant::now() + MARK_EVERY)).await;
+        shared.turns.record_progress(thread, process::monotonic());
+        sleep_until(timers::unhurried(Instant::now() + PROGRESS_INTERVAL)).await;
     }
 }
 
@@ -107,15 +107,16 @@ mod tests {
         let (ms, timeout) = (Duration::from_millis, FailureTimeout::DEFAULT);
         let turns = Turns::new(2, ms(0));
         let all = [Thread::Acceptor, Thread::Control, Thread::Heartbeat, Thread::Worker(0), Thread::Worker(1)];
-        let mark = |but: Thread, now| all.iter().filter(|t| **t != but).for_each(|t| turns.mark(*t, now));
+        let record_progress =
+            |but: Thread, now| all.iter().filter(|t| **t != but).for_each(|t| turns.record_progress(*t, now));
         assert!(turns.may_renew(ms(500), timeout) && !turns.may_renew(ms(501), timeout), "a worker's pause");
-        mark(Thread::Worker(1), ms(2001));
+        record_progress(Thread::Worker(1), ms(2001));
         assert!(!turns.may_renew(ms(2001), timeout));
         assert_eq!(turns.standing(ms(2000), timeout), None);
         assert_eq!(turns.standing(ms(2001), timeout), Some((Thread::Worker(1), ms(2001))));
-        turns.mark(Thread::Worker(1), ms(2001));
+        turns.record_progress(Thread::Worker(1), ms(2001));
         assert!(turns.may_renew(ms(2001), timeout), "it turns again");
-        mark(Thread::Control, ms(7002));
+        record_progress(Thread::Control, ms(7002));
         assert!(!turns.may_renew(ms(7002), timeout), "it would not hear of what is agreed");
         assert_eq!(turns.standing(ms(7002), timeout), Some((Thread::Control, ms(5001))));
         assert!(turns.may_renew(ms(7002), FailureTimeout::MAX));

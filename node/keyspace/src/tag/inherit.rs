@@ -80,7 +80,7 @@ impl NewTags {
         match self.era {
             // No entry may be newer than its node, or it would outlive the next mark.
             Some(era) => {
-                let era = era.min(context.keyspace.engine.marks().era());
+                let era = era.min(context.keyspace.engine.invalidations().era());
                 return guard.tag_since((context.database, key), era, self.hashes) && !self.lacks_part;
             }
             None if self.hashes.is_empty() => guard.untag(),
@@ -91,7 +91,7 @@ impl NewTags {
 }
 
 fn tags_of(context: &Context<'_>, key: &[u8]) -> Option<(u64, Vec<TagHash>)> {
-    let era = context.keyspace.engine.marks().settled_era();
+    let era = context.keyspace.engine.invalidations().settled_era();
     Some((era, context.lock(key).all_tags(context.database, key, context.now_ms)?))
 }
 

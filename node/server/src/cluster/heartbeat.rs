@@ -37,7 +37,7 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
         let due = timers::before(Instant::now() + wait, machine.early());
         let input = tokio::select! {
             () = tokio::time::sleep_until(due), if !cluster.is_leaving.load(Ordering::Acquire) => {
-                cluster.shared.turns.mark(Thread::Heartbeat, process::monotonic());
+                cluster.shared.turns.record_progress(Thread::Heartbeat, process::monotonic());
                 if cluster.is_leaving.load(Ordering::Acquire) {
                     continue;
                 }

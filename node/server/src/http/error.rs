@@ -62,8 +62,8 @@ impl IntoResponse for Failure {
 }
 
 /// What some editors and shells put before a text's first byte.
-const UTF8_MARK: &[u8] = b"\xEF\xBB\xBF";
-const UTF16_MARKS: [&[u8]; 2] = [b"\xFF\xFE", b"\xFE\xFF"];
+const UTF8_BOM: &[u8] = b"\xEF\xBB\xBF";
+const UTF16_BOMS: [&[u8]; 2] = [b"\xFF\xFE", b"\xFE\xFF"];
 
 /// axum's JSON extractor with our error body, for files as people save them.
 pub struct Json<T>(pub T);
@@ -78,11 +78,11 @@ where
         let (head, body) = request.into_parts();
         let whole = Bytes::from_request(Request::from_parts(head.clone(), body), state).await;
         let mut body = whole.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
-        if UTF16_MARKS.iter().any(|mark| body.starts_with(mark)) {
+        if UTF16_BOMS.iter().any(|mark| body.starts_with(mark)) {
             return Err(Failure::invalid("the body is UTF-16; it must be UTF-8".into()));
         }
-        if body.starts_with(UTF8_MARK) {
-            body = body.slice(UTF8_MARK.len()..);
+        if body.starts_with(UTF8_BOM) {
+            body = body.slice(UTF8_BOM.len()..);
         }
         match axum::Json::from_request(Request::from_parts(head, body.into()), state).await {
             Ok(axum::Json(body)) => Ok(Json(body)),

@@ -6,9 +6,9 @@
 #![allow(clippy::print_stderr)]
 #![cfg_attr(not(feature = "sweeps"), allow(dead_code, reason = "the sweeps use the other settings and counters"))]
 
-mod aimed_marks;
 mod client;
 mod disk;
+mod invalidation_faults;
 mod net;
 mod operator;
 mod process;

@@ -100,7 +100,7 @@ fn nothing_old_is_read_when_faults_are_aimed_at_invalidations() {
     let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40).div_ceil(4));
     let (mut invalidations, is_traced) = (0, std::env::var("DCACHE_SIM_TRACE").is_ok());
     for seed in first..first + seeds {
-        let outcome = world::run(seed, Setting { aims_at_marks: true, is_traced, ..Setting::default() });
+        let outcome = world::run(seed, Setting { targets_invalidation: true, is_traced, ..Setting::default() });
         assert_eq!(outcome.violation, None, "seed {seed}");
         invalidations += outcome.invalidations;
     }
@@ -148,11 +148,14 @@ mod mutants {
 
     #[test]
     fn broken_rules_of_invalidation_are_seen_by_aimed_faults() {
-        for rule in
-            [Rule::ClockIsReplicated, Rule::MarksPassAllEras, Rule::MarksAreEverywhere, Rule::MarksOutliveChanges]
-        {
+        for rule in [
+            Rule::ClockIsReplicated,
+            Rule::InvalidationsPassAllClocks,
+            Rule::InvalidationsAreEverywhere,
+            Rule::InvalidationsOutliveChanges,
+        ] {
             break_rule(Some(rule));
-            let seen = caught(Setting { aims_at_marks: true, ..Setting::default() });
+            let seen = caught(Setting { targets_invalidation: true, ..Setting::default() });
             eprintln!("{rule:?}: {seen:?}");
             assert!(seen.is_some_and(|(_, what)| what.contains("after its invalidation")), "not noticed: {rule:?}");
         }
@@ -173,7 +176,7 @@ mod mutants {
             Rule::ReplicaReadsAreFresh,
             Rule::RestGoesAlong,
             Rule::ErasAreKept,
-            Rule::MarksAreCaughtUp,
+            Rule::InvalidationsAreCaughtUp,
         ];
         // Two at a time; none: that a process which starts again has another incarnation.
         let all: Vec<Option<Rule>> = rules.into_iter().map(Some).chain([None]).collect();

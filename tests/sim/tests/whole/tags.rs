@@ -20,7 +20,7 @@ type Span = (u64, u64);
 pub struct Invalidated {
     writes: BTreeMap<u64, Span>,
     /// By what was invalidated.
-    marks: BTreeMap<String, Vec<Span>>,
+    invalidations: BTreeMap<String, Vec<Span>>,
     pub completed: u64,
     pub reads: u64,
 }
@@ -30,10 +30,14 @@ impl Invalidated {
     fn check(&self, subjects: &[String], value: u64, begin: u64) -> Result<(), String> {
         let written = self.writes.get(&value).copied().unwrap_or_default();
         // What is of one moment may have come in any order.
-        let ends = |mark: &&Span| written.1 < mark.0 && mark.1 < begin;
+        let ends = |invalidation: &&Span| written.1 < invalidation.0 && invalidation.1 < begin;
         for subject in subjects {
-            if let Some(mark) = self.marks.get(subject).and_then(|marks| marks.iter().find(ends)) {
-                return Err(format!("{value}, written in {written:?}, was invalidated by {subject} in {mark:?}"));
+            if let Some(invalidation) =
+                self.invalidations.get(subject).and_then(|invalidations| invalidations.iter().find(ends))
+            {
+                return Err(format!(
+                    "{value}, written in {written:?}, was invalidated by {subject} in {invalidation:?}"
+                ));
             }
         }
         Ok(())
@@ -71,7 +75,7 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize) -> b
             if reply.as_deref() == Some("+OK\r\n") {
                 let mut invalidated = world.invalidated.borrow_mut();
                 invalidated.completed += 1;
-                invalidated.marks.entry(subject.clone()).or_default().push((begin, micros(now())));
+                invalidated.invalidations.entry(subject.clone()).or_default().push((begin, micros(now())));
             }
             reply
         }
@@ -107,7 +111,7 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize) -> b
 fn what_was_written_before_is_told_from_what_was_not() {
     let mut invalidated = Invalidated::default();
     invalidated.writes.extend([(1, (0, 10)), (2, (5, 25)), (3, (0, u64::MAX))]);
-    invalidated.marks.insert("t".into(), vec![(20, 30)]);
+    invalidated.invalidations.insert("t".into(), vec![(20, 30)]);
     for (value, begin, is_right) in [(1, 30, true), (1, 31, false), (2, 40, true), (3, 40, true)] {
         assert_eq!(invalidated.check(&["t".into()], value, begin).is_ok(), is_right, "{value} {begin}");
     }

@@ -1,8 +1,8 @@
 //! Four nodes, three of which vote, on one paused clock in one thread; the faults that come to them; and what must hold.
 
-use crate::aimed_marks;
 use crate::client::{self, CLIENTS};
 use crate::disk::{Platter, SimDisk};
+use crate::invalidation_faults;
 use crate::net::{self, MS, Net, NodeClock, now};
 use crate::operator;
 use crate::process::Process;
@@ -57,8 +57,8 @@ pub struct Setting {
     pub is_calm: bool,
     /// No fault but leaders that are cut off, first from one voter and then from all: what only those show is rare else.
     pub only_unseats: bool,
-    /// No clients and no faults but those of `aimed_marks.rs`.
-    pub aims_at_marks: bool,
+    /// No clients and no faults but those of `invalidation_faults.rs`.
+    pub targets_invalidation: bool,
 }
 
 /// What a run came to.
@@ -368,8 +368,8 @@ impl World {
     }
 
     fn start_clients_and_faults(self: &Rc<Self>) -> Vec<tokio::task::JoinHandle<()>> {
-        if self.setting.aims_at_marks {
-            return vec![tokio::task::spawn_local(aimed_marks::run(self.clone()))];
+        if self.setting.targets_invalidation {
+            return vec![tokio::task::spawn_local(invalidation_faults::run(self.clone()))];
         }
         (0..CLIENTS)
             .map(|number| tokio::task::spawn_local(client::run(self.clone(), number)))

@@ -35,7 +35,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LINE_BYTES_MAX: usize = 4096;
 
 /// Bytes of the mark behind a file whose length is not known before.
-const MARK_BYTES: usize = 40;
+const EOF_MARKER_BYTES: usize = 40;
 
 /// What came so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -199,8 +199,8 @@ impl ReplicaConnection {
         let ["+FULLRESYNC", id, offset] = words[..] else { return Err(strange(&line)) };
         let begin = offset.parse().map_err(|_| strange(&line))?;
         let length = wire.line().await.map_err(|why| self.lost(&why))?;
-        let (bytes, mark) = match length.strip_prefix("$EOF:") {
-            Some(mark) if mark.len() == MARK_BYTES => (None, Some(mark.as_bytes().to_vec())),
+        let (bytes, eof_marker) = match length.strip_prefix("$EOF:") {
+            Some(eof_marker) if eof_marker.len() == EOF_MARKER_BYTES => (None, Some(eof_marker.as_bytes().to_vec())),
             _ => match length.strip_prefix('$').and_then(|length| length.parse().ok()) {
                 Some(bytes) => (Some(bytes), None),
                 None => return Err(strange(&length)),
@@ -211,10 +211,12 @@ impl ReplicaConnection {
         let mut file = File::create(&self.file).map_err(|error| unwritable(&self.file, &error))?;
         let mut done = 0;
         loop {
-            let (whole, is_over) = match (&mark, bytes) {
-                (Some(mark), _) if wire.received.ends_with(mark) => (wire.received.len() - MARK_BYTES, true),
+            let (whole, is_over) = match (&eof_marker, bytes) {
+                (Some(eof_marker), _) if wire.received.ends_with(eof_marker) => {
+                    (wire.received.len() - EOF_MARKER_BYTES, true)
+                }
                 // The mark may be on its way.
-                (Some(_), _) => (wire.received.len().saturating_sub(MARK_BYTES), false),
+                (Some(_), _) => (wire.received.len().saturating_sub(EOF_MARKER_BYTES), false),
                 (None, bytes) => {
                     let left = bytes.unwrap_or(0) - done;
                     (wire.received.len().min(left as usize), wire.received.len() as u64 >= left)
@@ -225,7 +227,7 @@ impl ReplicaConnection {
             done += whole as u64;
             self.received.send_modify(|received| (received.file, received.is_file_whole) = (done, is_over));
             if is_over {
-                if mark.is_some() {
+                if eof_marker.is_some() {
                     wire.received.clear();
                 }
                 return Ok(wire);

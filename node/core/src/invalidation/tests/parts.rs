@@ -4,7 +4,7 @@ use super::leased;
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::transcript::play;
 use crate::tests::fixture::key_of;
-use dcache_engine::{MarkSubject, TagHash};
+use dcache_engine::{InvalidationTarget, TagHash};
 
 #[test]
 fn a_page_ends_with_any_tag_of_any_part() {
@@ -66,11 +66,11 @@ fn parts_are_keys_for_rights_slots_and_bounds() {
 fn a_dump_is_as_old_as_the_look_at_its_key() {
     let (cluster, part) = (leased(3), key_of(2, 3, 0));
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    cluster.nodes[2].engine().marks().raise(100);
+    cluster.nodes[2].engine().invalidations().raise(100);
     client.request(&format!("SET {part} v TAGS 1 t"));
     let dump = client.request(&format!("TAG DUMP {part}")).split('|').nth(1).expect("a text").to_owned();
     // The first round of an invalidation by a node whose era is behind.
-    assert_eq!(cluster.nodes[2].put_marks(&[MarkSubject::Tag(TagHash::of(b"t"))], 2, false), Ok(101));
+    assert_eq!(cluster.nodes[2].apply_invalidations(&[InvalidationTarget::Tag(TagHash::of(b"t"))], 2, false), Ok(101));
     assert_eq!(client.request(&format!("TAG DUMP {part}")), "$-1|");
     play(&mut client, &format!("INVALIDATE TAG t => +OK\nSET page v TAGDUMP {dump} => $-1"));
 }

@@ -44,7 +44,7 @@ pub(super) enum Sending {
     Interest(Incarnation, u64),
     Batch,
     /// It is asked for its marks.
-    Marks,
+    Invalidations,
     /// Another node's marks for it.
     Relay(Box<[u8]>),
     /// Whose clients wait at that node.

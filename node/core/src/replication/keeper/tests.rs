@@ -22,7 +22,7 @@ impl Keeper for VoidCounter {
         self.0.fetch_add(usize::from(partition == Some(PARTITION)), Relaxed);
     }
 
-    fn mark(&self, _: &[u8]) {}
+    fn record_invalidation(&self, _: &[u8]) {}
 }
 
 /// The primary sends entries, and says that all before them is committed.

@@ -18,7 +18,7 @@ fn read(node: &Node, meanwhile: impl FnOnce()) -> Result<bool, WireError> {
     let request = GuardedRequest { node, view: &view, now: node.now(), command, args, database: 0, place: None };
     let begun = request.begin()?;
     meanwhile();
-    let is_shown = !node.engine().marks().hides();
+    let is_shown = !node.engine().invalidations().hides();
     request.end(&begun, Ok(()), 0..0, &mut Vec::new()).map(|()| is_shown)
 }
 
@@ -49,5 +49,5 @@ fn a_worker_that_is_late_does_not_show_what_another_has_hidden() {
     pass(Duration::from_secs(3600));
     node.look_at_lease(node.now());
     node.look_at_lease(before);
-    assert!(node.engine().marks().hides());
+    assert!(node.engine().invalidations().hides());
 }

@@ -123,13 +123,13 @@ impl Responder<'_> {
     /// Runs a request, or has a script thread run it.
     fn serve_one(&mut self, header: DataHeader, request: &[u8], timer: &mut RequestTimer) {
         let core = &self.worker.shared.core;
-        let mark = open_data_reply(header.id, &mut self.replies);
+        let start = open_data_reply(header.id, &mut self.replies);
         let begin = self.replies.len();
         let mut holds = Vec::new();
         let status = match core.serve_peer(self.worker.index, header, request, &mut self.replies, &mut holds) {
             Served::Now(status) => status,
             Served::Later(job) => {
-                self.replies.truncate(mark);
+                self.replies.truncate(start);
                 self.worker.run_script(&job, &self.wake);
                 if let Some(job) = self.settle_job(header.id, job) {
                     self.lines.enter(header.id);
@@ -140,13 +140,13 @@ impl Responder<'_> {
         };
         let stages = timer.look(core);
         if status == DataStatus::NotOwner {
-            return close_data_reply(mark, status, &mut self.replies);
+            return close_data_reply(start, status, &mut self.replies);
         }
         if holds.is_empty() {
-            return close_reply(timer.report_threshold, mark, stages, &mut self.replies);
+            return close_reply(timer.report_threshold, start, stages, &mut self.replies);
         }
         let bytes = self.replies.split_off(begin);
-        self.replies.truncate(mark);
+        self.replies.truncate(start);
         self.hold(header.id, bytes, holds, stages);
     }
 
@@ -169,10 +169,10 @@ impl Responder<'_> {
             }
             let waits = !reply.held.settle(core.replication());
             if !waits {
-                let mark = open_data_reply(reply.id, &mut self.replies);
+                let start = open_data_reply(reply.id, &mut self.replies);
                 self.replies.extend_from_slice(&reply.held.bytes);
                 let stages = Stages { replication: reply.since.elapsed(), ..reply.stages };
-                close_reply(core.report_threshold(), mark, stages, &mut self.replies);
+                close_reply(core.report_threshold(), start, stages, &mut self.replies);
             }
             waits
         });
@@ -190,13 +190,13 @@ impl Responder<'_> {
                 return Some(again);
             }
             Settled::Replied(status, bytes, holds) if holds.is_empty() => {
-                let mark = open_data_reply(id, &mut self.replies);
+                let start = open_data_reply(id, &mut self.replies);
                 self.replies.extend_from_slice(&bytes);
                 match status {
                     DataStatus::Replied => {
-                        close_reply(core.report_threshold(), mark, core.stages_of(&job), &mut self.replies)
+                        close_reply(core.report_threshold(), start, core.stages_of(&job), &mut self.replies)
                     }
-                    DataStatus::NotOwner => close_data_reply(mark, status, &mut self.replies),
+                    DataStatus::NotOwner => close_data_reply(start, status, &mut self.replies),
                 }
             }
             Settled::Replied(_, bytes, holds) => self.hold(id, bytes, holds, core.stages_of(&job)),
@@ -244,10 +244,10 @@ impl RequestTimer {
 }
 
 /// Closes the reply to a request that was answered. How long it took is told where that is `report_threshold` or longer.
-fn close_reply(report_threshold: Duration, mark: usize, stages: Stages, replies: &mut Vec<u8>) {
+fn close_reply(report_threshold: Duration, start: usize, stages: Stages, replies: &mut Vec<u8>) {
     match stages.total() >= report_threshold {
-        true => close_timed_reply(mark, stages.served_times(), replies),
-        false => close_data_reply(mark, DataStatus::Replied, replies),
+        true => close_timed_reply(start, stages.served_times(), replies),
+        false => close_data_reply(start, DataStatus::Replied, replies),
     }
 }
 

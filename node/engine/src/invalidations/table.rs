@@ -9,7 +9,7 @@
 //! A mark lies in the first level whose bucket had a free word for it, so whoever meets a free word has seen all. Words come and their eras
 //! grow; they go all at once.
 
-use super::MarksFull;
+use super::InvalidationsFull;
 use crate::tags::{ERA_END, TagHash};
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
@@ -21,10 +21,10 @@ const FIRST_BITS: u32 = 8;
 const LEVELS_MAX: usize = 20;
 
 #[derive(Debug)]
-pub(super) struct MarkTable {
+pub(super) struct InvalidationTable {
     levels: Vec<OnceLock<Box<[AtomicU64]>>>,
     count: AtomicU64,
-    marks_max: u64,
+    max_entries: u64,
 }
 
 fn key_of(hash: TagHash) -> u64 {
@@ -35,13 +35,17 @@ fn bucket_of(level: usize, hash: TagHash) -> usize {
     (hash.0 >> (u32::BITS - FIRST_BITS - level as u32)) as usize * BUCKET
 }
 
-impl MarkTable {
+impl InvalidationTable {
     /// Of so many marks at most, or somewhat more.
-    pub fn new(marks_max: u64) -> MarkTable {
+    pub fn new(max_entries: u64) -> InvalidationTable {
         let words = |levels: usize| ((BUCKET << FIRST_BITS) * ((1 << levels) - 1)) as u64;
         // Buckets fill unevenly: the last level is there for what overflows.
-        let levels = (1..LEVELS_MAX).find(|levels| words(*levels) >= 2 * marks_max).unwrap_or(LEVELS_MAX);
-        MarkTable { levels: (0..levels).map(|_| OnceLock::new()).collect(), count: AtomicU64::new(0), marks_max }
+        let levels = (1..LEVELS_MAX).find(|levels| words(*levels) >= 2 * max_entries).unwrap_or(LEVELS_MAX);
+        InvalidationTable {
+            levels: (0..levels).map(|_| OnceLock::new()).collect(),
+            count: AtomicU64::new(0),
+            max_entries,
+        }
     }
 
     pub fn count(&self) -> u64 {
@@ -49,7 +53,7 @@ impl MarkTable {
     }
 
     pub fn is_half_full(&self) -> bool {
-        self.count() >= self.marks_max / 2
+        self.count() >= self.max_entries / 2
     }
 
     /// The era of a tag's mark; 0: it has none.
@@ -70,7 +74,7 @@ impl MarkTable {
     }
 
     /// Called by one thread at a time.
-    pub fn put(&self, hash: TagHash, era: u64) -> Result<(), MarksFull> {
+    pub fn put(&self, hash: TagHash, era: u64) -> Result<(), InvalidationsFull> {
         let key = key_of(hash);
         for (number, level) in self.levels.iter().enumerate() {
             let make = || (0..BUCKET << (FIRST_BITS as usize + number)).map(|_| AtomicU64::new(0)).collect();
@@ -79,8 +83,8 @@ impl MarkTable {
             for word in &words[at..at + BUCKET] {
                 let present = word.load(Relaxed);
                 if present == 0 {
-                    if self.count() >= self.marks_max {
-                        return Err(MarksFull);
+                    if self.count() >= self.max_entries {
+                        return Err(InvalidationsFull);
                     }
                     self.count.fetch_add(1, Relaxed);
                     word.store(key | era, Release);
@@ -92,7 +96,7 @@ impl MarkTable {
                 }
             }
         }
-        Err(MarksFull)
+        Err(InvalidationsFull)
     }
 
     pub fn each(&self, mut visit: impl FnMut(TagHash, u64)) {
@@ -128,13 +132,13 @@ mod tests {
 
     #[test]
     fn marks_are_found_and_their_eras_grow() {
-        let table = MarkTable::new(10_000);
+        let table = InvalidationTable::new(10_000);
         for number in 0..10_000 {
             assert_eq!(table.put(hash_of(number), u64::from(number) + 1), Ok(()));
         }
         assert_eq!(table.put(hash_of(7), 3), Ok(()), "an older one changes nothing");
         assert_eq!(table.put(hash_of(8), ERA_END - 1), Ok(()));
-        assert_eq!(table.put(hash_of(10_000), 1), Err(MarksFull));
+        assert_eq!(table.put(hash_of(10_000), 1), Err(InvalidationsFull));
         let wanted = |number: u32| if number == 8 { ERA_END - 1 } else { u64::from(number) + 1 };
         assert!((0..10_000).all(|number| table.era_of(hash_of(number)) == wanted(number)));
         assert!((10_001..20_000).all(|number| table.era_of(hash_of(number)) == 0));

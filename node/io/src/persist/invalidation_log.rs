@@ -24,26 +24,26 @@ const BYTES_MAX: u64 = 4 << 20;
 const READ_BYTES_MAX: u64 = 1 << 30;
 
 #[derive(Debug)]
-pub struct MarksLog {
+pub struct InvalidationLog {
     path: PathBuf,
     /// What records are sealed with: they may have beginnings of keys.
     key: Option<SecretKey>,
-    open: Mutex<Option<MarksFile>>,
+    open: Mutex<Option<InvalidationFile>>,
     is_unsynced: AtomicBool,
 }
 
 #[derive(Debug)]
-struct MarksFile {
+struct InvalidationFile {
     file: File,
     bytes: u64,
     /// At which it begins anew.
     bytes_max: u64,
 }
 
-impl MarksLog {
-    pub fn new(data_dir: &Path, key: Option<SecretKey>) -> MarksLog {
+impl InvalidationLog {
+    pub fn new(data_dir: &Path, key: Option<SecretKey>) -> InvalidationLog {
         let (open, is_unsynced) = Default::default();
-        MarksLog { path: data_dir.join("marks.log"), key, open, is_unsynced }
+        InvalidationLog { path: data_dir.join("marks.log"), key, open, is_unsynced }
     }
 
     /// The records there are; none: there is no file, or it is damaged. A crash may have cut the last one, which nobody was answered for.
@@ -81,13 +81,13 @@ impl MarksLog {
         let bytes = self.write(&mut file, &all())?;
         file.sync_all()?;
         fs::rename(&fresh, &self.path)?;
-        *open = Some(MarksFile { file, bytes, bytes_max: bytes * 2 + BYTES_MAX });
+        *open = Some(InvalidationFile { file, bytes, bytes_max: bytes * 2 + BYTES_MAX });
         Ok(())
     }
 
     pub fn add(&self, record: &[u8]) {
         let mut open = self.open.lock();
-        let Some(MarksFile { file, bytes, .. }) = &mut *open else { return };
+        let Some(InvalidationFile { file, bytes, .. }) = &mut *open else { return };
         match self.write(file, record) {
             Ok(length) => {
                 *bytes += length;
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn records_read_back_without_one_that_was_cut_and_not_at_all_when_damaged() {
         let dir = tempfile::tempdir().expect("a folder");
-        let log = MarksLog::new(dir.path(), None);
+        let log = InvalidationLog::new(dir.path(), None);
         assert!(log.read().is_none() && !log.is_open());
         log.add(b"before it is open");
         log.begin(|| b"all".to_vec()).expect("written");

@@ -22,7 +22,7 @@ use crate::tags::{ERA_END, TagHash, Tags, encode};
 use parking_lot::{Mutex, RwLock};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use table::MarkTable;
+use table::InvalidationTable;
 use timeline::Timeline;
 
 /// Most beginnings of keys that are marked at a time.
@@ -30,7 +30,7 @@ pub const PREFIXES_MAX: usize = 64;
 
 /// Of the memory, one part in so many may be marks of tags; and so many there may be in any case.
 const SHARE_OF_MEMORY: u64 = 64;
-const MARKS_MIN: u64 = 1 << 16;
+const MIN_ENTRIES: u64 = 1 << 16;
 
 /// Invalidations stay so long at least: copies that lag behind bring older entries.
 const KEPT_MS: u64 = 60_000;
@@ -38,11 +38,11 @@ const KEPT_MS: u64 = 60_000;
 /// There is no room for a mark, until old ones are forgotten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("too many tags or prefixes were invalidated in the last minute")]
-pub struct MarksFull;
+pub struct InvalidationsFull;
 
 /// What a mark is about.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum MarkSubject {
+pub enum InvalidationTarget {
     Tag(TagHash),
     /// Keys of a database that begin with these bytes.
     Prefix(u16, Box<[u8]>),
@@ -53,7 +53,7 @@ pub enum MarkSubject {
 
 /// What marks make of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum MarkVerdict {
+pub enum Validity {
     Lives,
     /// Its time is over.
     Stale,
@@ -61,7 +61,7 @@ pub enum MarkVerdict {
 }
 
 #[derive(Clone, Debug)]
-struct PrefixMark {
+struct PrefixInvalidation {
     database: u16,
     bytes: Box<[u8]>,
     is_soft: bool,
@@ -71,10 +71,10 @@ struct PrefixMark {
 
 /// All marks of a node, as other nodes are told them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KnownMarks {
+pub struct KnownInvalidations {
     pub era: u64,
     pub floor: u64,
-    pub marks: Vec<(MarkSubject, u64)>,
+    pub invalidations: Vec<(InvalidationTarget, u64)>,
 }
 
 /// The marks of one node.
@@ -88,10 +88,10 @@ pub struct Invalidations {
     /// Counts how often tagged entries were hidden or shown again. Odd while they are hidden: this node may lack marks that others have.
     switches: AtomicU64,
     /// The present table and the one put aside, in turns; and the same of soft marks.
-    tables: [MarkTable; 2],
-    soft: [MarkTable; 2],
+    tables: [InvalidationTable; 2],
+    soft: [InvalidationTable; 2],
     has_prefixes: AtomicBool,
-    prefixes: RwLock<Vec<PrefixMark>>,
+    prefixes: RwLock<Vec<PrefixInvalidation>>,
     /// LOCK: taken by who adds marks, before `prefixes`.
     forgetting: Mutex<Forgetting>,
     /// Invalidations that were put, ever: the sweeper goes on when there are more.
@@ -114,7 +114,7 @@ struct Forgetting {
     passes: Vec<(Option<u64>, u64)>,
 }
 
-impl PrefixMark {
+impl PrefixInvalidation {
     fn is_of(&self, database: u16, bytes: &[u8], is_soft: bool) -> bool {
         self.database == database && *self.bytes == *bytes && self.is_soft == is_soft
     }
@@ -122,14 +122,14 @@ impl PrefixMark {
 
 impl Invalidations {
     pub(crate) fn new(memory_bytes: u64, stripes: usize) -> Invalidations {
-        let marks_max = (memory_bytes / SHARE_OF_MEMORY / 16).max(MARKS_MIN);
+        let max_entries = (memory_bytes / SHARE_OF_MEMORY / 16).max(MIN_ENTRIES);
         Invalidations {
             era: AtomicU64::new(1),
             newest: AtomicU64::new(0),
             floor: AtomicU64::new(0),
             switches: AtomicU64::new(0),
-            tables: [MarkTable::new(marks_max), MarkTable::new(marks_max)],
-            soft: [MarkTable::new(marks_max), MarkTable::new(marks_max)],
+            tables: [InvalidationTable::new(max_entries), InvalidationTable::new(max_entries)],
+            soft: [InvalidationTable::new(max_entries), InvalidationTable::new(max_entries)],
             has_prefixes: AtomicBool::new(false),
             prefixes: RwLock::default(),
             forgetting: Mutex::new(Forgetting { passes: vec![(None, 0); stripes], ..Forgetting::default() }),
@@ -175,7 +175,13 @@ impl Invalidations {
 
     /// Puts marks of an era. The answer is the present era, which no entry has that was written before: if it is above that of the marks,
     /// they are to be put again with it. `is_last`: it was asked for before.
-    pub fn put(&self, subjects: &[MarkSubject], era: u64, is_last: bool, now_ms: u64) -> Result<u64, MarksFull> {
+    pub fn put(
+        &self,
+        targets: &[InvalidationTarget],
+        era: u64,
+        is_last: bool,
+        now_ms: u64,
+    ) -> Result<u64, InvalidationsFull> {
         let era = era.min(ERA_END - 1);
         let mut forgetting = self.forgetting.lock();
         let before = self.era.fetch_max(era, Release);
@@ -186,48 +192,60 @@ impl Invalidations {
         };
         // Entries here end at once, not with the next round: one that lived on into the new era could pass its tags on to a page.
         let era = if is_last { era } else { after };
-        let put =
-            subjects.iter().map(|subject| self.put_one(&forgetting, subject, era, now_ms)).fold(Ok(()), Result::and);
+        let put = targets.iter().map(|target| self.put_one(&forgetting, target, era, now_ms)).fold(Ok(()), Result::and);
         self.puts.fetch_add(1, Release);
         self.turn_when_due(&mut forgetting, now_ms);
         put.map(|()| after)
     }
 
-    fn put_one(&self, forgetting: &Forgetting, subject: &MarkSubject, era: u64, now_ms: u64) -> Result<(), MarksFull> {
+    fn put_one(
+        &self,
+        forgetting: &Forgetting,
+        target: &InvalidationTarget,
+        era: u64,
+        now_ms: u64,
+    ) -> Result<(), InvalidationsFull> {
         self.timeline.write().note(era, now_ms, self.kept_ms.load(Relaxed));
-        match subject {
-            MarkSubject::Tag(hash) => {
+        match target {
+            InvalidationTarget::Tag(hash) => {
                 self.newest.fetch_max(era, Release);
                 self.tables[forgetting.present].put(*hash, era)
             }
-            MarkSubject::SoftTag(hash) => {
+            InvalidationTarget::SoftTag(hash) => {
                 self.newest.fetch_max(era, Release);
                 self.soft[forgetting.present].put(*hash, era)
             }
-            MarkSubject::Prefix(database, bytes) => self.put_prefix(*database, bytes, false, era, now_ms),
-            MarkSubject::SoftPrefix(database, bytes) => self.put_prefix(*database, bytes, true, era, now_ms),
+            InvalidationTarget::Prefix(database, bytes) => self.put_prefix(*database, bytes, false, era, now_ms),
+            InvalidationTarget::SoftPrefix(database, bytes) => self.put_prefix(*database, bytes, true, era, now_ms),
         }
     }
 
-    fn put_prefix(&self, database: u16, bytes: &[u8], is_soft: bool, era: u64, now_ms: u64) -> Result<(), MarksFull> {
+    fn put_prefix(
+        &self,
+        database: u16,
+        bytes: &[u8],
+        is_soft: bool,
+        era: u64,
+        now_ms: u64,
+    ) -> Result<(), InvalidationsFull> {
         let mut prefixes = self.prefixes.write();
         if let Some(known) = prefixes.iter_mut().find(|known| known.is_of(database, bytes, is_soft)) {
             (known.era, known.put_at_ms) = (known.era.max(era), now_ms);
             return Ok(());
         }
         if prefixes.len() >= PREFIXES_MAX {
-            return Err(MarksFull);
+            return Err(InvalidationsFull);
         }
-        prefixes.push(PrefixMark { database, bytes: bytes.into(), is_soft, era, put_at_ms: now_ms });
+        prefixes.push(PrefixInvalidation { database, bytes: bytes.into(), is_soft, era, put_at_ms: now_ms });
         self.has_prefixes.store(true, Release);
         Ok(())
     }
 
     /// What becomes of an entry; `key` with its database, `named`: tags that it has by its name.
     #[inline]
-    pub(crate) fn verdict(&self, database: u16, key: &[u8], tags: Tags<'_>, named: &[TagHash]) -> MarkVerdict {
+    pub(crate) fn verdict(&self, database: u16, key: &[u8], tags: Tags<'_>, named: &[TagHash]) -> Validity {
         match (self.verdict_of_tags(tags, named), self.has_prefixes()) {
-            (MarkVerdict::Dead, _) => MarkVerdict::Dead,
+            (Validity::Dead, _) => Validity::Dead,
             (by_tags, true) => by_tags.max(self.verdict_of_prefixes(database, key, tags)),
             (by_tags, false) => by_tags,
         }
@@ -238,42 +256,43 @@ impl Invalidations {
         self.has_prefixes.load(Relaxed)
     }
 
-    fn verdict_of_tags(&self, tags: Tags<'_>, named: &[TagHash]) -> MarkVerdict {
+    fn verdict_of_tags(&self, tags: Tags<'_>, named: &[TagHash]) -> Validity {
         if tags.hashes().len() + named.len() == 0 {
-            return MarkVerdict::Lives;
+            return Validity::Lives;
         }
         let era = tags.era().unwrap_or(0);
         match era < self.floor.load(Acquire) {
-            true => MarkVerdict::Dead,
+            true => Validity::Dead,
             false => self.verdict_since(era, tags, named),
         }
     }
 
-    fn verdict_since(&self, era: u64, tags: Tags<'_>, named: &[TagHash]) -> MarkVerdict {
+    fn verdict_since(&self, era: u64, tags: Tags<'_>, named: &[TagHash]) -> Validity {
         if era >= self.newest.load(Acquire) {
-            return MarkVerdict::Lives;
+            return Validity::Lives;
         }
-        let is_marked = |tables: &[MarkTable; 2]| {
+        let is_invalidated = |tables: &[InvalidationTable; 2]| {
             let mut hashes = tags.hashes().chain(named.iter().copied());
             hashes.any(|hash| tables.iter().any(|table| table.era_of(hash) > era))
         };
         match () {
-            () if is_marked(&self.tables) => MarkVerdict::Dead,
-            () if is_marked(&self.soft) => MarkVerdict::Stale,
-            () => MarkVerdict::Lives,
+            () if is_invalidated(&self.tables) => Validity::Dead,
+            () if is_invalidated(&self.soft) => Validity::Stale,
+            () => Validity::Lives,
         }
     }
 
     #[cold]
-    fn verdict_of_prefixes(&self, database: u16, key: &[u8], tags: Tags<'_>) -> MarkVerdict {
+    fn verdict_of_prefixes(&self, database: u16, key: &[u8], tags: Tags<'_>) -> Validity {
         let era = tags.era().unwrap_or(0);
         let prefixes = self.prefixes.read();
-        let of_key =
-            prefixes.iter().filter(|mark| mark.era > era && mark.database == database && key.starts_with(&mark.bytes));
+        let of_key = prefixes.iter().filter(|invalidation| {
+            invalidation.era > era && invalidation.database == database && key.starts_with(&invalidation.bytes)
+        });
         of_key
-            .map(|mark| if mark.is_soft { MarkVerdict::Stale } else { MarkVerdict::Dead })
+            .map(|invalidation| if invalidation.is_soft { Validity::Stale } else { Validity::Dead })
             .max()
-            .unwrap_or(MarkVerdict::Lives)
+            .unwrap_or(Validity::Lives)
     }
 
     /// Whether tagged entries are there but not to be shown.
@@ -303,7 +322,7 @@ impl Invalidations {
     pub(crate) fn admit(&self, tags: Tags<'_>) -> Vec<u8> {
         let floor = self.floor.load(Acquire);
         match tags.era() {
-            Some(era) if era < floor && self.verdict_since(era, tags, &[]) == MarkVerdict::Lives => {
+            Some(era) if era < floor && self.verdict_since(era, tags, &[]) == Validity::Lives => {
                 encode(floor, tags.hashes())
             }
             _ => tags.bytes().to_vec(),
@@ -331,7 +350,7 @@ impl Invalidations {
 
     /// Invalidations there are: of tags, and of beginnings of keys.
     pub fn count(&self) -> (u64, u64) {
-        (self.tables.iter().chain(&self.soft).map(MarkTable::count).sum(), self.prefixes.read().len() as u64)
+        (self.tables.iter().chain(&self.soft).map(InvalidationTable::count).sum(), self.prefixes.read().len() as u64)
     }
 
     /// The era that entries get which the sweeper finds living, if marks are to be forgotten after its pass.
@@ -367,30 +386,32 @@ impl Invalidations {
         if self.has_prefixes() {
             let all_begun_ms = forgetting.passes.iter().map(|(_, begun_ms)| *begun_ms).min().unwrap_or(0);
             let (mut prefixes, kept_ms) = (self.prefixes.write(), self.kept_ms.load(Relaxed));
-            prefixes.retain(|mark| mark.put_at_ms >= all_begun_ms || now_ms.saturating_sub(mark.put_at_ms) < kept_ms);
+            prefixes.retain(|invalidation| {
+                invalidation.put_at_ms >= all_begun_ms || now_ms.saturating_sub(invalidation.put_at_ms) < kept_ms
+            });
             self.has_prefixes.store(!prefixes.is_empty(), Release);
         }
     }
 
     /// All there is, for a node that may lack some of it.
-    pub fn all(&self) -> KnownMarks {
-        let mut marks: Vec<(MarkSubject, u64)> = Vec::new();
+    pub fn all(&self) -> KnownInvalidations {
+        let mut invalidations: Vec<(InvalidationTarget, u64)> = Vec::new();
         for table in &self.tables {
-            table.each(|hash, era| marks.push((MarkSubject::Tag(hash), era)));
+            table.each(|hash, era| invalidations.push((InvalidationTarget::Tag(hash), era)));
         }
         for table in &self.soft {
-            table.each(|hash, era| marks.push((MarkSubject::SoftTag(hash), era)));
+            table.each(|hash, era| invalidations.push((InvalidationTarget::SoftTag(hash), era)));
         }
-        marks.extend(self.prefixes.read().iter().map(|mark| {
-            let subject = if mark.is_soft { MarkSubject::SoftPrefix } else { MarkSubject::Prefix };
-            (subject(mark.database, mark.bytes.clone()), mark.era)
+        invalidations.extend(self.prefixes.read().iter().map(|invalidation| {
+            let target = if invalidation.is_soft { InvalidationTarget::SoftPrefix } else { InvalidationTarget::Prefix };
+            (target(invalidation.database, invalidation.bytes.clone()), invalidation.era)
         }));
-        KnownMarks { era: self.era(), floor: self.floor.load(Acquire), marks }
+        KnownInvalidations { era: self.era(), floor: self.floor.load(Acquire), invalidations }
     }
 
     /// Takes over what another node has. A mark that is new here ends what is here already: other copies of that are older than the mark,
     /// but of what this node alone has written it may have been ahead of the others.
-    pub fn merge(&self, all: &KnownMarks, now_ms: u64) -> Result<(), MarksFull> {
+    pub fn merge(&self, all: &KnownInvalidations, now_ms: u64) -> Result<(), InvalidationsFull> {
         self.merge_over(all, |_| u64::MAX, now_ms)
     }
 
@@ -398,19 +419,19 @@ impl Invalidations {
     /// is. A mark that is raised without need also ends living entries that other nodes send later.
     pub fn merge_over(
         &self,
-        all: &KnownMarks,
-        own_era: impl Fn(&MarkSubject) -> u64,
+        all: &KnownInvalidations,
+        own_era: impl Fn(&InvalidationTarget) -> u64,
         now_ms: u64,
-    ) -> Result<(), MarksFull> {
+    ) -> Result<(), InvalidationsFull> {
         let mut forgetting = self.forgetting.lock();
         let before = self.era();
         self.raise(all.era);
         let mut merged = Ok(());
-        for (subject, era) in &all.marks {
-            if self.era_of(subject) < *era {
-                let era = (*era).max(own_era(subject).min(before) + 1);
+        for (target, era) in &all.invalidations {
+            if self.era_of(target) < *era {
+                let era = (*era).max(own_era(target).min(before) + 1);
                 self.raise(era);
-                merged = merged.and(self.put_one(&forgetting, subject, era, now_ms));
+                merged = merged.and(self.put_one(&forgetting, target, era, now_ms));
             }
         }
         self.floor.fetch_max(all.floor, Release);
@@ -420,17 +441,21 @@ impl Invalidations {
     }
 
     /// Of a mark; 0: there is none.
-    fn era_of(&self, subject: &MarkSubject) -> u64 {
-        let of_tag = |tables: &[MarkTable; 2], hash| tables.iter().map(|table| table.era_of(hash)).max().unwrap_or(0);
+    fn era_of(&self, target: &InvalidationTarget) -> u64 {
+        let of_tag =
+            |tables: &[InvalidationTable; 2], hash| tables.iter().map(|table| table.era_of(hash)).max().unwrap_or(0);
         let of_prefix = |database: u16, bytes: &[u8], is_soft| {
             let prefixes = self.prefixes.read();
-            prefixes.iter().find(|mark| mark.is_of(database, bytes, is_soft)).map_or(0, |mark| mark.era)
+            prefixes
+                .iter()
+                .find(|invalidation| invalidation.is_of(database, bytes, is_soft))
+                .map_or(0, |invalidation| invalidation.era)
         };
-        match subject {
-            MarkSubject::Tag(hash) => of_tag(&self.tables, *hash),
-            MarkSubject::SoftTag(hash) => of_tag(&self.soft, *hash),
-            MarkSubject::Prefix(database, bytes) => of_prefix(*database, bytes, false),
-            MarkSubject::SoftPrefix(database, bytes) => of_prefix(*database, bytes, true),
+        match target {
+            InvalidationTarget::Tag(hash) => of_tag(&self.tables, *hash),
+            InvalidationTarget::SoftTag(hash) => of_tag(&self.soft, *hash),
+            InvalidationTarget::Prefix(database, bytes) => of_prefix(*database, bytes, false),
+            InvalidationTarget::SoftPrefix(database, bytes) => of_prefix(*database, bytes, true),
         }
     }
 
