@@ -29,7 +29,7 @@ pub enum Rule {
     /// Copies are told their primary's era before they confirm what it wrote.
     ClockIsReplicated,
     /// An entry has the same era on all copies.
-    ErasAreKept,
+    LogicalTimesMatch,
     /// Marks are put again with the highest era that a node answered.
     InvalidationsPassAllClocks,
     /// An invalidation is answered when every node that is up has its marks.

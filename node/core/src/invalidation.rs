@@ -64,7 +64,7 @@ pub(crate) struct InvalidationState {
     /// This process has had the marks of the others, or has served keys: it may hold entries that are from nobody else.
     has_begun: AtomicBool,
     /// The highest era of what its disk had at the start.
-    disk_era: AtomicU64,
+    persisted_clock: AtomicU64,
     /// The disk is told of marks, and this process began with those that it had.
     are_kept: AtomicBool,
     were_kept: AtomicBool,
@@ -220,13 +220,13 @@ impl Node {
         let is_gap_known = catching_up.is_gap_known
             || is_on_disks
             || theirs.knows_from.is_some_and(|from| from <= catching_up.leased_at);
-        let own_era = |target: &InvalidationTarget| match target {
+        let own_time = |target: &InvalidationTarget| match target {
             // All that has tags ends in a moment.
             InvalidationTarget::Tag(_) | InvalidationTarget::SoftTag(_) if !theirs.is_behind && !is_gap_known => 0,
             _ if self.invalidations.has_begun.load(Acquire) => u64::MAX,
-            _ => self.invalidations.disk_era.load(Relaxed),
+            _ => self.invalidations.persisted_clock.load(Relaxed),
         };
-        if self.engine().invalidations().merge_over(&theirs.known, own_era, self.unix_ms()).is_err() {
+        if self.engine().invalidations().merge_over(&theirs.known, own_time, self.unix_ms()).is_err() {
             return false;
         }
         catching_up.is_gap_known = is_gap_known;
@@ -285,14 +285,14 @@ impl Node {
         out: &mut Vec<u8>,
     ) -> Result<(), WireError> {
         let number = |index| args.get(index).and_then(dcache_keyspace::key::parse_cursor).ok_or(WireError::Syntax);
-        let (era, is_last) = (number(1)?, number(2)? == 1);
+        let (logical_time, is_last) = (number(1)?, number(2)? == 1);
         if let Some(id) = args.get(3).and_then(|word| word.strip_prefix(b"i")) {
             self.note_done(id);
             Reply::new(out, version).ok();
             return Ok(());
         }
         let targets = args.iter().skip(3).map(subjects_of).collect::<Option<Vec<_>>>().ok_or(WireError::Syntax)?;
-        let own = self.apply_invalidations(&targets.concat(), era, is_last)?;
+        let own = self.apply_invalidations(&targets.concat(), logical_time, is_last)?;
         // Looked at after the mark is there: whoever is up by then has it of this node.
         Reply::new(out, version).simple(&format!("{own} {}", self.members()));
         Ok(())
@@ -359,12 +359,12 @@ impl Node {
     pub(crate) fn apply_invalidations(
         &self,
         targets: &[InvalidationTarget],
-        era: u64,
+        logical_time: u64,
         is_last: bool,
     ) -> Result<u64, WireError> {
-        let put = self.engine().invalidations().put(targets, era, is_last, self.unix_ms());
+        let put = self.engine().invalidations().put(targets, logical_time, is_last, self.unix_ms());
         let own = put.map_err(|full| WireError::Other(format!("BUSY {full}; try again in a minute")))?;
-        self.persist_invalidations(targets, era);
+        self.persist_invalidations(targets, logical_time);
         Ok(own)
     }
 }
@@ -407,9 +407,9 @@ fn subjects_of(word: &[u8]) -> Option<Vec<InvalidationTarget>> {
 
 /// Marks one behind another: era u64, length u32, its word.
 fn append_invalidations(invalidations: &[(InvalidationTarget, u64)], bytes: &mut Vec<u8>) {
-    for (target, era) in invalidations {
+    for (target, logical_time) in invalidations {
         let word = words_of(std::slice::from_ref(target)).concat();
-        bytes.extend_from_slice(&era.to_le_bytes());
+        bytes.extend_from_slice(&logical_time.to_le_bytes());
         bytes.extend_from_slice(&(word.len() as u32).to_le_bytes());
         bytes.extend_from_slice(&word);
     }
@@ -418,10 +418,10 @@ fn append_invalidations(invalidations: &[(InvalidationTarget, u64)], bytes: &mut
 fn decode_invalidations(mut bytes: &[u8]) -> Option<Vec<(InvalidationTarget, u64)>> {
     let mut invalidations = Vec::new();
     while !bytes.is_empty() {
-        let (era, rest) = bytes.split_first_chunk::<8>()?;
+        let (logical_time, rest) = bytes.split_first_chunk::<8>()?;
         let (length, rest) = rest.split_first_chunk::<4>()?;
         let (word, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-        invalidations.extend(subjects_of(word)?.into_iter().map(|target| (target, u64::from_le_bytes(*era))));
+        invalidations.extend(subjects_of(word)?.into_iter().map(|target| (target, u64::from_le_bytes(*logical_time))));
         bytes = rest;
     }
     Some(invalidations)
@@ -449,7 +449,7 @@ impl InvalidationsReply {
         bytes.extend_from_slice(&self.epoch.to_le_bytes());
         bytes.extend_from_slice(&self.knows_from.unwrap_or(0).to_le_bytes());
         bytes.push(u8::from(self.is_behind) | u8::from(self.were_kept) << 1);
-        bytes.extend_from_slice(&self.known.era.to_le_bytes());
+        bytes.extend_from_slice(&self.known.logical_time.to_le_bytes());
         bytes.extend_from_slice(&self.known.floor.to_le_bytes());
         append_invalidations(&self.known.invalidations, &mut bytes);
         bytes
@@ -467,14 +467,15 @@ impl InvalidationsReply {
         let (epoch, knows_from) = (number(&mut rest)?, Some(number(&mut rest)?).filter(|from| *from > 0));
         let (is_behind, after) = rest.split_first()?;
         rest = after;
-        let (era, floor, invalidations) = (number(&mut rest)?, number(&mut rest)?, decode_invalidations(rest)?);
+        let (logical_time, floor, invalidations) =
+            (number(&mut rest)?, number(&mut rest)?, decode_invalidations(rest)?);
         let (is_behind, were_kept) = (is_behind & 1 == 1, is_behind & 2 == 2);
         Some(InvalidationsReply {
             epoch,
             knows_from,
             is_behind,
             were_kept,
-            known: KnownInvalidations { era, floor, invalidations },
+            known: KnownInvalidations { logical_time, floor, invalidations },
         })
     }
 }
@@ -492,7 +493,7 @@ mod answer_tests {
             (InvalidationTarget::SoftTag(TagHash(8)), 4),
             (InvalidationTarget::SoftPrefix(1, b"x"[..].into()), 5),
         ];
-        let known = KnownInvalidations { era: 9, floor: 2, invalidations };
+        let known = KnownInvalidations { logical_time: 9, floor: 2, invalidations };
         for (knows_from, is_behind) in [(Some(5), false), (None, true)] {
             let response =
                 InvalidationsReply { epoch: 11, knows_from, is_behind, were_kept: !is_behind, known: known.clone() };

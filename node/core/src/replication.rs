@@ -572,9 +572,9 @@ impl Replication {
             match output {
                 ReplicaOutput::Send(to, message) => {
                     let level = self.level.load(Relaxed);
-                    let era = (self.invalidations.are_used() && !is_broken(Rule::ClockIsReplicated))
-                        .then(|| self.invalidations.era());
-                    self.queues.of(to.node).push(|out| wire::encode(number, &message, level, era, out));
+                    let logical_time = (self.invalidations.are_used() && !is_broken(Rule::ClockIsReplicated))
+                        .then(|| self.invalidations.clock());
+                    self.queues.of(to.node).push(|out| wire::encode(number, &message, level, logical_time, out));
                 }
                 ReplicaOutput::Propose { version, change } => {
                     let mut newest = self.proposals.newest.lock();

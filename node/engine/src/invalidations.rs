@@ -18,7 +18,7 @@
 mod table;
 mod timeline;
 
-use crate::tags::{ERA_END, TagHash, Tags, encode};
+use crate::tags::{LOGICAL_TIME_END, TagHash, Tags, encode};
 use parking_lot::{Mutex, RwLock};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -65,14 +65,14 @@ struct PrefixInvalidation {
     database: u16,
     bytes: Box<[u8]>,
     is_soft: bool,
-    era: u64,
+    logical_time: u64,
     put_at_ms: u64,
 }
 
 /// All marks of a node, as other nodes are told them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KnownInvalidations {
-    pub era: u64,
+    pub logical_time: u64,
     pub floor: u64,
     pub invalidations: Vec<(InvalidationTarget, u64)>,
 }
@@ -80,7 +80,7 @@ pub struct KnownInvalidations {
 /// The marks of one node.
 #[derive(Debug)]
 pub struct Invalidations {
-    era: AtomicU64,
+    clock: AtomicU64,
     /// Of the newest mark of a tag.
     newest: AtomicU64,
     /// Tagged entries that are older are dead.
@@ -124,7 +124,7 @@ impl Invalidations {
     pub(crate) fn new(memory_bytes: u64, stripes: usize) -> Invalidations {
         let max_entries = (memory_bytes / SHARE_OF_MEMORY / 16).max(MIN_ENTRIES);
         Invalidations {
-            era: AtomicU64::new(1),
+            clock: AtomicU64::new(1),
             newest: AtomicU64::new(0),
             floor: AtomicU64::new(0),
             switches: AtomicU64::new(0),
@@ -140,19 +140,19 @@ impl Invalidations {
     }
 
     /// The present era.
-    pub fn era(&self) -> u64 {
-        self.era.load(Acquire)
+    pub fn clock(&self) -> u64 {
+        self.clock.load(Acquire)
     }
 
     /// The present era, once the marks that raised it can be seen: an entry that lives after this call lived in that era.
-    pub fn settled_era(&self) -> u64 {
+    pub fn settled_clock(&self) -> u64 {
         let _no_put_under_way = self.forgetting.lock();
-        self.era()
+        self.clock()
     }
 
     /// An era below those of all marks that arrived at `since_ms` or later.
-    pub(crate) fn era_before(&self, since_ms: u64) -> u64 {
-        let present = self.era();
+    pub(crate) fn logical_time_before(&self, since_ms: u64) -> u64 {
+        let present = self.clock();
         self.timeline.read().lowest_since(since_ms).map_or(present, |lowest| lowest.saturating_sub(1))
     }
 
@@ -163,13 +163,13 @@ impl Invalidations {
 
     /// Whether anything was ever invalidated by a mark, here or where this was heard of.
     pub fn are_used(&self) -> bool {
-        self.era() > 1
+        self.clock() > 1
     }
 
     /// Another node is in this era.
-    pub fn raise(&self, era: u64) {
-        if self.era.load(Relaxed) < era {
-            self.era.fetch_max(era.min(ERA_END - 1), Release);
+    pub fn raise(&self, logical_time: u64) {
+        if self.clock.load(Relaxed) < logical_time {
+            self.clock.fetch_max(logical_time.min(LOGICAL_TIME_END - 1), Release);
         }
     }
 
@@ -178,21 +178,24 @@ impl Invalidations {
     pub fn put(
         &self,
         targets: &[InvalidationTarget],
-        era: u64,
+        logical_time: u64,
         is_last: bool,
         now_ms: u64,
     ) -> Result<u64, InvalidationsFull> {
-        let era = era.min(ERA_END - 1);
+        let logical_time = logical_time.min(LOGICAL_TIME_END - 1);
         let mut forgetting = self.forgetting.lock();
-        let before = self.era.fetch_max(era, Release);
-        let after = if before >= era && !is_last {
-            (self.era.fetch_add(1, Release) + 1).min(ERA_END - 1)
+        let before = self.clock.fetch_max(logical_time, Release);
+        let after = if before >= logical_time && !is_last {
+            (self.clock.fetch_add(1, Release) + 1).min(LOGICAL_TIME_END - 1)
         } else {
-            before.max(era)
+            before.max(logical_time)
         };
         // Entries here end at once, not with the next round: one that lived on into the new era could pass its tags on to a page.
-        let era = if is_last { era } else { after };
-        let put = targets.iter().map(|target| self.put_one(&forgetting, target, era, now_ms)).fold(Ok(()), Result::and);
+        let logical_time = if is_last { logical_time } else { after };
+        let put = targets
+            .iter()
+            .map(|target| self.put_one(&forgetting, target, logical_time, now_ms))
+            .fold(Ok(()), Result::and);
         self.puts.fetch_add(1, Release);
         self.turn_when_due(&mut forgetting, now_ms);
         put.map(|()| after)
@@ -202,21 +205,25 @@ impl Invalidations {
         &self,
         forgetting: &Forgetting,
         target: &InvalidationTarget,
-        era: u64,
+        logical_time: u64,
         now_ms: u64,
     ) -> Result<(), InvalidationsFull> {
-        self.timeline.write().note(era, now_ms, self.kept_ms.load(Relaxed));
+        self.timeline.write().note(logical_time, now_ms, self.kept_ms.load(Relaxed));
         match target {
             InvalidationTarget::Tag(hash) => {
-                self.newest.fetch_max(era, Release);
-                self.tables[forgetting.present].put(*hash, era)
+                self.newest.fetch_max(logical_time, Release);
+                self.tables[forgetting.present].put(*hash, logical_time)
             }
             InvalidationTarget::SoftTag(hash) => {
-                self.newest.fetch_max(era, Release);
-                self.soft[forgetting.present].put(*hash, era)
+                self.newest.fetch_max(logical_time, Release);
+                self.soft[forgetting.present].put(*hash, logical_time)
             }
-            InvalidationTarget::Prefix(database, bytes) => self.put_prefix(*database, bytes, false, era, now_ms),
-            InvalidationTarget::SoftPrefix(database, bytes) => self.put_prefix(*database, bytes, true, era, now_ms),
+            InvalidationTarget::Prefix(database, bytes) => {
+                self.put_prefix(*database, bytes, false, logical_time, now_ms)
+            }
+            InvalidationTarget::SoftPrefix(database, bytes) => {
+                self.put_prefix(*database, bytes, true, logical_time, now_ms)
+            }
         }
     }
 
@@ -225,18 +232,18 @@ impl Invalidations {
         database: u16,
         bytes: &[u8],
         is_soft: bool,
-        era: u64,
+        logical_time: u64,
         now_ms: u64,
     ) -> Result<(), InvalidationsFull> {
         let mut prefixes = self.prefixes.write();
         if let Some(known) = prefixes.iter_mut().find(|known| known.is_of(database, bytes, is_soft)) {
-            (known.era, known.put_at_ms) = (known.era.max(era), now_ms);
+            (known.logical_time, known.put_at_ms) = (known.logical_time.max(logical_time), now_ms);
             return Ok(());
         }
         if prefixes.len() >= PREFIXES_MAX {
             return Err(InvalidationsFull);
         }
-        prefixes.push(PrefixInvalidation { database, bytes: bytes.into(), is_soft, era, put_at_ms: now_ms });
+        prefixes.push(PrefixInvalidation { database, bytes: bytes.into(), is_soft, logical_time, put_at_ms: now_ms });
         self.has_prefixes.store(true, Release);
         Ok(())
     }
@@ -260,20 +267,20 @@ impl Invalidations {
         if tags.hashes().len() + named.len() == 0 {
             return Validity::Lives;
         }
-        let era = tags.era().unwrap_or(0);
-        match era < self.floor.load(Acquire) {
+        let logical_time = tags.logical_time().unwrap_or(0);
+        match logical_time < self.floor.load(Acquire) {
             true => Validity::Dead,
-            false => self.verdict_since(era, tags, named),
+            false => self.verdict_since(logical_time, tags, named),
         }
     }
 
-    fn verdict_since(&self, era: u64, tags: Tags<'_>, named: &[TagHash]) -> Validity {
-        if era >= self.newest.load(Acquire) {
+    fn verdict_since(&self, logical_time: u64, tags: Tags<'_>, named: &[TagHash]) -> Validity {
+        if logical_time >= self.newest.load(Acquire) {
             return Validity::Lives;
         }
         let is_invalidated = |tables: &[InvalidationTable; 2]| {
             let mut hashes = tags.hashes().chain(named.iter().copied());
-            hashes.any(|hash| tables.iter().any(|table| table.era_of(hash) > era))
+            hashes.any(|hash| tables.iter().any(|table| table.logical_time_of(hash) > logical_time))
         };
         match () {
             () if is_invalidated(&self.tables) => Validity::Dead,
@@ -284,10 +291,12 @@ impl Invalidations {
 
     #[cold]
     fn verdict_of_prefixes(&self, database: u16, key: &[u8], tags: Tags<'_>) -> Validity {
-        let era = tags.era().unwrap_or(0);
+        let logical_time = tags.logical_time().unwrap_or(0);
         let prefixes = self.prefixes.read();
         let of_key = prefixes.iter().filter(|invalidation| {
-            invalidation.era > era && invalidation.database == database && key.starts_with(&invalidation.bytes)
+            invalidation.logical_time > logical_time
+                && invalidation.database == database
+                && key.starts_with(&invalidation.bytes)
         });
         of_key
             .map(|invalidation| if invalidation.is_soft { Validity::Stale } else { Validity::Dead })
@@ -315,14 +324,16 @@ impl Invalidations {
 
     /// The tags of an entry that is written now.
     pub(crate) fn stamp(&self, hashes: impl IntoIterator<Item = TagHash>) -> Vec<u8> {
-        encode(self.era(), hashes)
+        encode(self.clock(), hashes)
     }
 
     /// The tags of an entry that another copy wrote. What is older than the floor was looked at there, against marks forgotten here.
     pub(crate) fn admit(&self, tags: Tags<'_>) -> Vec<u8> {
         let floor = self.floor.load(Acquire);
-        match tags.era() {
-            Some(era) if era < floor && self.verdict_since(era, tags, &[]) == Validity::Lives => {
+        match tags.logical_time() {
+            Some(logical_time)
+                if logical_time < floor && self.verdict_since(logical_time, tags, &[]) == Validity::Lives =>
+            {
                 encode(floor, tags.hashes())
             }
             _ => tags.bytes().to_vec(),
@@ -330,17 +341,17 @@ impl Invalidations {
     }
 
     /// The tags of an entry that lived in an era: no mark up to then ends it.
-    pub fn since(&self, tags: Tags<'_>, era: u64) -> Vec<u8> {
-        match tags.era() {
+    pub fn since(&self, tags: Tags<'_>, logical_time: u64) -> Vec<u8> {
+        match tags.logical_time() {
             _ if !self.are_used() => tags.bytes().to_vec(),
-            Some(own) if own >= era => tags.bytes().to_vec(),
-            _ => encode(era, tags.hashes()),
+            Some(own) if own >= logical_time => tags.bytes().to_vec(),
+            _ => encode(logical_time, tags.hashes()),
         }
     }
 
     /// Whether marks may be forgotten that are newer than an entry with these tags.
     pub fn is_forgotten(&self, tags: Tags<'_>) -> bool {
-        tags.era().is_some_and(|era| era < self.floor.load(Acquire))
+        tags.logical_time().is_some_and(|logical_time| logical_time < self.floor.load(Acquire))
     }
 
     /// Invalidations that were put, ever.
@@ -365,7 +376,7 @@ impl Invalidations {
             && [&self.tables, &self.soft].iter().any(|tables| tables[forgetting.present].is_half_full())
         {
             forgetting.present ^= 1;
-            (forgetting.turned_at_ms, forgetting.aside_since) = (now_ms, Some(self.era()));
+            (forgetting.turned_at_ms, forgetting.aside_since) = (now_ms, Some(self.clock()));
         }
     }
 
@@ -374,11 +385,11 @@ impl Invalidations {
         let mut forgetting = self.forgetting.lock();
         forgetting.passes[stripe] = (renewed_to, begun_ms);
         let is_old = now_ms.saturating_sub(forgetting.turned_at_ms) >= KEPT_MS;
-        if let Some(era) = forgetting.aside_since
+        if let Some(logical_time) = forgetting.aside_since
             && is_old
-            && forgetting.passes.iter().all(|(renewed_to, _)| *renewed_to == Some(era))
+            && forgetting.passes.iter().all(|(renewed_to, _)| *renewed_to == Some(logical_time))
         {
-            self.floor.fetch_max(era, Release);
+            self.floor.fetch_max(logical_time, Release);
             self.tables[forgetting.present ^ 1].clear();
             self.soft[forgetting.present ^ 1].clear();
             forgetting.aside_since = None;
@@ -397,16 +408,16 @@ impl Invalidations {
     pub fn all(&self) -> KnownInvalidations {
         let mut invalidations: Vec<(InvalidationTarget, u64)> = Vec::new();
         for table in &self.tables {
-            table.each(|hash, era| invalidations.push((InvalidationTarget::Tag(hash), era)));
+            table.each(|hash, logical_time| invalidations.push((InvalidationTarget::Tag(hash), logical_time)));
         }
         for table in &self.soft {
-            table.each(|hash, era| invalidations.push((InvalidationTarget::SoftTag(hash), era)));
+            table.each(|hash, logical_time| invalidations.push((InvalidationTarget::SoftTag(hash), logical_time)));
         }
         invalidations.extend(self.prefixes.read().iter().map(|invalidation| {
             let target = if invalidation.is_soft { InvalidationTarget::SoftPrefix } else { InvalidationTarget::Prefix };
-            (target(invalidation.database, invalidation.bytes.clone()), invalidation.era)
+            (target(invalidation.database, invalidation.bytes.clone()), invalidation.logical_time)
         }));
-        KnownInvalidations { era: self.era(), floor: self.floor.load(Acquire), invalidations }
+        KnownInvalidations { logical_time: self.clock(), floor: self.floor.load(Acquire), invalidations }
     }
 
     /// Takes over what another node has. A mark that is new here ends what is here already: other copies of that are older than the mark,
@@ -415,23 +426,23 @@ impl Invalidations {
         self.merge_over(all, |_| u64::MAX, now_ms)
     }
 
-    /// The same where the caller knows more: `own_era` is the highest era of the entries that a mark has to end here whatever its own era
+    /// The same where the caller knows more: `own_time` is the highest era of the entries that a mark has to end here whatever its own era
     /// is. A mark that is raised without need also ends living entries that other nodes send later.
     pub fn merge_over(
         &self,
         all: &KnownInvalidations,
-        own_era: impl Fn(&InvalidationTarget) -> u64,
+        own_time: impl Fn(&InvalidationTarget) -> u64,
         now_ms: u64,
     ) -> Result<(), InvalidationsFull> {
         let mut forgetting = self.forgetting.lock();
-        let before = self.era();
-        self.raise(all.era);
+        let before = self.clock();
+        self.raise(all.logical_time);
         let mut merged = Ok(());
-        for (target, era) in &all.invalidations {
-            if self.era_of(target) < *era {
-                let era = (*era).max(own_era(target).min(before) + 1);
-                self.raise(era);
-                merged = merged.and(self.put_one(&forgetting, target, era, now_ms));
+        for (target, logical_time) in &all.invalidations {
+            if self.logical_time_of(target) < *logical_time {
+                let logical_time = (*logical_time).max(own_time(target).min(before) + 1);
+                self.raise(logical_time);
+                merged = merged.and(self.put_one(&forgetting, target, logical_time, now_ms));
             }
         }
         self.floor.fetch_max(all.floor, Release);
@@ -441,15 +452,16 @@ impl Invalidations {
     }
 
     /// Of a mark; 0: there is none.
-    fn era_of(&self, target: &InvalidationTarget) -> u64 {
-        let of_tag =
-            |tables: &[InvalidationTable; 2], hash| tables.iter().map(|table| table.era_of(hash)).max().unwrap_or(0);
+    fn logical_time_of(&self, target: &InvalidationTarget) -> u64 {
+        let of_tag = |tables: &[InvalidationTable; 2], hash| {
+            tables.iter().map(|table| table.logical_time_of(hash)).max().unwrap_or(0)
+        };
         let of_prefix = |database: u16, bytes: &[u8], is_soft| {
             let prefixes = self.prefixes.read();
             prefixes
                 .iter()
                 .find(|invalidation| invalidation.is_of(database, bytes, is_soft))
-                .map_or(0, |invalidation| invalidation.era)
+                .map_or(0, |invalidation| invalidation.logical_time)
         };
         match target {
             InvalidationTarget::Tag(hash) => of_tag(&self.tables, *hash),
@@ -461,8 +473,8 @@ impl Invalidations {
 
     /// What has tags and was written until now is dead: nobody knows which marks there were.
     pub fn void_tagged(&self) {
-        let era = self.era.fetch_add(1, Release) + 1;
-        self.floor.fetch_max(era, Release);
+        let logical_time = self.clock.fetch_add(1, Release) + 1;
+        self.floor.fetch_max(logical_time, Release);
         self.puts.fetch_add(1, Release);
     }
 }

@@ -356,9 +356,9 @@ impl Layout {
     }
 
     /// Writes another era over the present one of an entry that has one.
-    pub fn set_era(&self, bytes: &mut [u8], era: u64) {
+    pub fn set_logical_time(&self, bytes: &mut [u8], logical_time: u64) {
         if self.has_tags {
-            Tags::set_era(&mut bytes[self.tags_at() as usize..], era);
+            Tags::set_logical_time(&mut bytes[self.tags_at() as usize..], logical_time);
         }
     }
 

@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub const TAGS_MAX: usize = 128;
 
 /// Eras are below this.
-pub const ERA_END: u64 = 1 << 40;
+pub const LOGICAL_TIME_END: u64 = 1 << 40;
 
 /// Of a tag's name, as marks and entries have it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -110,7 +110,7 @@ impl<'a> Tags<'a> {
     }
 
     /// In which the entry was written; none: it is older than every mark.
-    pub fn era(self) -> Option<u64> {
+    pub fn logical_time(self) -> Option<u64> {
         let (low, _) = self.0.split_first_chunk::<5>()?;
         let mut word = [0; 8];
         word[..5].copy_from_slice(low);
@@ -118,8 +118,8 @@ impl<'a> Tags<'a> {
     }
 
     /// Writes another era at the start of an entry's tags.
-    pub(crate) fn set_era(bytes: &mut [u8], era: u64) {
-        bytes[..5].copy_from_slice(&era.min(ERA_END - 1).to_le_bytes()[..5]);
+    pub(crate) fn set_logical_time(bytes: &mut [u8], logical_time: u64) {
+        bytes[..5].copy_from_slice(&logical_time.min(LOGICAL_TIME_END - 1).to_le_bytes()[..5]);
     }
 
     pub fn hashes(self) -> impl ExactSizeIterator<Item = TagHash> + use<'a> {
@@ -129,9 +129,9 @@ impl<'a> Tags<'a> {
 }
 
 /// The bytes of tags; each is there once, and those beyond [`TAGS_MAX`] are left out.
-pub(crate) fn encode(era: u64, hashes: impl IntoIterator<Item = TagHash>) -> Vec<u8> {
+pub(crate) fn encode(logical_time: u64, hashes: impl IntoIterator<Item = TagHash>) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEAD_BYTES + 2 * HASH_BYTES);
-    bytes.extend_from_slice(&era.min(ERA_END - 1).to_le_bytes()[..5]);
+    bytes.extend_from_slice(&logical_time.min(LOGICAL_TIME_END - 1).to_le_bytes()[..5]);
     bytes.push(0);
     for TagHash(hash) in hashes {
         let hash = hash.to_le_bytes();
@@ -156,16 +156,16 @@ mod tests {
     #[test]
     fn tags_read_back_each_once() {
         let hashes = [7, 9, 7, u32::MAX].map(TagHash);
-        let bytes = encode(ERA_END - 1, hashes);
+        let bytes = encode(LOGICAL_TIME_END - 1, hashes);
         let tags = Tags::decode(&bytes).expect("tags");
         assert_eq!(
-            (tags.era(), tags.hashes().collect::<Vec<_>>()),
-            (Some(ERA_END - 1), [7, 9, u32::MAX].map(TagHash).into())
+            (tags.logical_time(), tags.hashes().collect::<Vec<_>>()),
+            (Some(LOGICAL_TIME_END - 1), [7, 9, u32::MAX].map(TagHash).into())
         );
         assert_eq!(Tags::at_start(&[&bytes[..], b"more"].concat()), tags);
         let many = encode(0, (0..1000).map(TagHash));
         assert_eq!(Tags::decode(&many).map(|tags| tags.hashes().len()), Some(TAGS_MAX));
-        assert_eq!((Tags::NONE.era(), Tags::NONE.hashes().len()), (None, 0));
+        assert_eq!((Tags::NONE.logical_time(), Tags::NONE.hashes().len()), (None, 0));
         for other in [&bytes[..bytes.len() - 1], &[0; 5], &[0, 0, 0, 0, 0, 1], &[&many[..], &[0; 4]].concat()] {
             assert_eq!(Tags::decode(other), None);
         }

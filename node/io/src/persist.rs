@@ -129,7 +129,7 @@ impl Store {
         let logged = folder.files().into_values().filter(|known| known.position.seq > 0);
         core.await_files(logged.map(|known| (known.head.partition, known.head.generation)));
         // Marks that are put from now on are newer than what is in the files.
-        folder.files().values().for_each(|known| core.raise_era(known.head.era));
+        folder.files().values().for_each(|known| core.advance_invalidation_clock(known.head.logical_time));
         let store =
             Arc::new(Store { core, folder, invalidations, locked, key_sum, is_ending, writing, snapshots, counts });
         store.core.replication().keep(Box::new(StoreNews(Arc::downgrade(&store))));

@@ -105,10 +105,10 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
     let namespace = context.namespace_of(key);
     let mut guard = context.lock_with_room(key, namespace, value.len() + tags.room())?;
     // A value that was made for a lease is as old as that.
-    let since = options.lease.map(|token| guard.lease_era(context.database, key, token));
+    let since = options.lease.map(|token| guard.lease_logical_time(context.database, key, token));
     let is_valid = match since {
         Some(None) => false,
-        Some(Some(era)) if context.level >= TAGS => tags.dated(era).give(context, &mut guard, key),
+        Some(Some(logical_time)) if context.level >= TAGS => tags.dated(logical_time).give(context, &mut guard, key),
         _ => tags.give(context, &mut guard, key),
     };
     let before = if options.returns_old {

@@ -33,7 +33,7 @@ pub(super) struct InvalidationRounds {
     id: Option<Box<[u8]>>,
     /// It is done, and the others are told the id.
     is_done: bool,
-    era: u64,
+    logical_time: u64,
     /// Every node has said its era: it is only to be confirmed that the marks are there.
     is_last: bool,
     /// The highest era of an answer.
@@ -53,9 +53,10 @@ impl InvalidationRounds {
     /// Begins a round with a higher era.
     fn next_round(&mut self, node: &Node, is_last: bool) -> Result<(), WireError> {
         let invalidations = node.engine().invalidations();
-        let era = if is_last { self.highest } else { invalidations.era() + 1 };
-        let own = node.apply_invalidations(&self.targets, era, is_last)?;
-        (self.era, self.is_last, self.highest, self.members) = (era, is_last, own.max(era), node.members());
+        let logical_time = if is_last { self.highest } else { invalidations.clock() + 1 };
+        let own = node.apply_invalidations(&self.targets, logical_time, is_last)?;
+        (self.logical_time, self.is_last, self.highest, self.members) =
+            (logical_time, is_last, own.max(logical_time), node.members());
         self.confirmed.clear();
         Ok(())
     }
@@ -92,7 +93,7 @@ impl Fanout {
             targets,
             id,
             is_done: false,
-            era: 0,
+            logical_time: 0,
             is_last: false,
             highest: 0,
             members: 0,
@@ -118,7 +119,7 @@ impl Fanout {
 impl InvalidationRounds {
     /// Those that have not confirmed this round. None: there is nobody to ask.
     fn send_round(mut self, view: &View, origin: Origin, delay: Duration) -> Option<Fanout> {
-        let numbers = [self.era.to_string(), u8::from(self.is_last).to_string()];
+        let numbers = [self.logical_time.to_string(), u8::from(self.is_last).to_string()];
         let mut targets = words_of(&self.targets);
         if let Some(id) = self.id.as_ref().filter(|_| self.is_done) {
             targets = vec![[b"i", &id[..]].concat()];
@@ -177,8 +178,8 @@ impl CompletedFanout<'_> {
             }
             let mut numbers = reply.strip_prefix(b"+").unwrap_or_default().trim_ascii_end().split(|byte| *byte == b' ');
             let mut number = || numbers.next().and_then(dcache_keyspace::key::parse_cursor);
-            let (Some(era), Some(members)) = (number(), number()) else { continue };
-            rounds.highest = rounds.highest.max(era);
+            let (Some(logical_time), Some(members)) = (number(), number()) else { continue };
+            rounds.highest = rounds.highest.max(logical_time);
             if members == rounds.members || ignores_changes {
                 rounds.confirmed.insert(id);
             } else {
@@ -198,7 +199,7 @@ impl CompletedFanout<'_> {
             .collect();
         let now = node.now();
         if is_same && (missing.is_empty() || is_broken(Rule::InvalidationsAreEverywhere)) {
-            if rounds.highest > rounds.era && !rounds.is_last && !is_broken(Rule::InvalidationsPassAllClocks) {
+            if rounds.highest > rounds.logical_time && !rounds.is_last && !is_broken(Rule::InvalidationsPassAllClocks) {
                 rounds.next_round(node, true)?;
                 return self.next_round_or_reply(rounds, Duration::ZERO, out);
             }

@@ -20,10 +20,14 @@ impl Node {
     }
 
     /// Tells the disk of marks that were put.
-    pub(super) fn persist_invalidations(&self, targets: &[InvalidationTarget], era: u64) {
+    pub(super) fn persist_invalidations(&self, targets: &[InvalidationTarget], logical_time: u64) {
         if self.invalidations.are_kept.load(Relaxed) {
-            let invalidations = targets.iter().map(|target| (target.clone(), era)).collect();
-            self.replication().persist_invalidations(&record(&KnownInvalidations { era, floor: 0, invalidations }));
+            let invalidations = targets.iter().map(|target| (target.clone(), logical_time)).collect();
+            self.replication().persist_invalidations(&record(&KnownInvalidations {
+                logical_time,
+                floor: 0,
+                invalidations,
+            }));
         }
     }
 
@@ -37,9 +41,9 @@ impl Node {
     }
 
     /// The disk has keys of this era: marks that are put from now on are newer.
-    pub fn raise_era(&self, era: u64) {
-        self.invalidations.disk_era.fetch_max(era, Relaxed);
-        self.engine().invalidations().raise(era);
+    pub fn advance_invalidation_clock(&self, logical_time: u64) {
+        self.invalidations.persisted_clock.fetch_max(logical_time, Relaxed);
+        self.engine().invalidations().raise(logical_time);
     }
 
     /// Takes over what the disk has, at the start and before anything else is known. False: it is of no use.
@@ -47,15 +51,15 @@ impl Node {
         let (mut all, mut newest) = (KnownInvalidations::default(), BTreeMap::new());
         for record in records {
             let Some(known) = read(record) else { return false };
-            (all.era, all.floor) = (all.era.max(known.era), all.floor.max(known.floor));
-            for (target, era) in known.invalidations {
-                let kept = newest.entry(target).or_insert(era);
-                *kept = era.max(*kept);
+            (all.logical_time, all.floor) = (all.logical_time.max(known.logical_time), all.floor.max(known.floor));
+            for (target, logical_time) in known.invalidations {
+                let kept = newest.entry(target).or_insert(logical_time);
+                *kept = logical_time.max(*kept);
             }
         }
         all.invalidations = newest.into_iter().collect();
         let merged: Result<(), InvalidationsFull> = self.engine().invalidations().merge(&all, self.unix_ms());
-        self.raise_era(all.era);
+        self.advance_invalidation_clock(all.logical_time);
         self.invalidations.were_kept.store(merged.is_ok(), Release);
         merged.is_ok()
     }
@@ -63,17 +67,17 @@ impl Node {
 
 fn record(known: &KnownInvalidations) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(16 + 20 * known.invalidations.len());
-    bytes.extend_from_slice(&known.era.to_le_bytes());
+    bytes.extend_from_slice(&known.logical_time.to_le_bytes());
     bytes.extend_from_slice(&known.floor.to_le_bytes());
     append_invalidations(&known.invalidations, &mut bytes);
     bytes
 }
 
 fn read(record: &[u8]) -> Option<KnownInvalidations> {
-    let (era, rest) = record.split_first_chunk::<8>()?;
+    let (logical_time, rest) = record.split_first_chunk::<8>()?;
     let (floor, rest) = rest.split_first_chunk::<8>()?;
     Some(KnownInvalidations {
-        era: u64::from_le_bytes(*era),
+        logical_time: u64::from_le_bytes(*logical_time),
         floor: u64::from_le_bytes(*floor),
         invalidations: decode_invalidations(rest)?,
     })

@@ -57,8 +57,8 @@ fn a_primary_that_is_ahead_has_the_marks_put_again() {
     keys.iter().for_each(|key| _ = clients[0].say(&format!("SET {key} 1 TAGS 1 t")));
     assert_eq!(clients[0].say("INVALIDATE TAG t"), "+OK\r\n");
     keys.iter().for_each(|key| assert_eq!(clients[1].say(&format!("GET {key}")), "$-1\r\n"));
-    let eras: Vec<u64> = cluster.nodes.iter().map(|node| node.engine().invalidations().era()).collect();
-    assert!(eras.iter().all(|era| *era >= 200), "{eras:?}");
+    let clocks: Vec<u64> = cluster.nodes.iter().map(|node| node.engine().invalidations().clock()).collect();
+    assert!(clocks.iter().all(|logical_time| *logical_time >= 200), "{clocks:?}");
 }
 
 #[test]

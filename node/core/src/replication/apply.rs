@@ -125,7 +125,7 @@ impl Applier<'_> {
         let namespace = view.namespace_of(database, key);
         let bytes = charge(key.len() + tags.bytes().len(), value.bytes());
         let stored = engine.lock_with_room(slot, namespace, bytes, now_ms).is_ok_and(|mut guard| {
-            match is_broken(Rule::ErasAreKept) && tags != Tags::NONE {
+            match is_broken(Rule::LogicalTimesMatch) && tags != Tags::NONE {
                 true => guard.tag(tags.hashes()),
                 false => guard.tag_as(tags),
             }

@@ -67,7 +67,7 @@ impl Fingerprinter {
 #[derive(Debug)]
 pub(super) struct Inventory {
     /// The era in which its file was begun.
-    era: u64,
+    logical_time: u64,
     /// Ascending; empty once the first piece has come.
     pub fingerprints: Vec<u64>,
     sent: Option<InventorySent>,
@@ -88,7 +88,7 @@ struct InventorySent {
 
 impl Inventory {
     /// Walks the whole partition, so it is not for a worker. None: there is nothing to compare, or too much.
-    pub(super) fn take(engine: &Engine, partition: &Partition, me: Member, era: u64) -> Option<Inventory> {
+    pub(super) fn take(engine: &Engine, partition: &Partition, me: Member, logical_time: u64) -> Option<Inventory> {
         let (mut fingerprinter, mut entries) = (Fingerprinter::new(me), Vec::new());
         if partition.slots().map(|slot| engine.count_in_slot_of_all(slot)).sum::<u64>() > ENTRIES_MAX as u64 {
             return None;
@@ -103,7 +103,7 @@ impl Inventory {
         }
         entries.sort_unstable();
         let (fingerprints, keys): (Vec<u64>, Vec<u64>) = entries.into_iter().unzip();
-        (!keys.is_empty()).then_some(Inventory { era, fingerprints, sent: None, keys, written: None })
+        (!keys.is_empty()).then_some(Inventory { logical_time, fingerprints, sent: None, keys, written: None })
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -117,7 +117,7 @@ impl Inventory {
         if self.written.is_none() && self.sent != now() {
             // A full queue does not call this.
             queue.push(|out| {
-                wire::encode_inventory(number, self.era, &self.fingerprints, out);
+                wire::encode_inventory(number, self.logical_time, &self.fingerprints, out);
                 (self.sent, bytes) = (now(), 8 * self.fingerprints.len() as u64);
             });
         }
@@ -220,7 +220,7 @@ fn replaced_key(engine: &Engine, effect: Effect<'_>) -> Option<u64> {
 #[derive(Debug)]
 pub(super) struct Comparison {
     pub learner: Member,
-    era: u64,
+    logical_time: u64,
     fingerprinter: Fingerprinter,
     fingerprints: Vec<u64>,
     /// One bit for each fingerprint.
@@ -230,14 +230,14 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    pub(super) fn new(learner: Member, era: u64, fingerprints: Vec<u64>) -> Comparison {
+    pub(super) fn new(learner: Member, logical_time: u64, fingerprints: Vec<u64>) -> Comparison {
         let (fingerprinter, kept) = (Fingerprinter::new(learner), vec![0; fingerprints.len().div_ceil(8)]);
-        Comparison { learner, era, fingerprinter, fingerprints, kept, attempt: None }
+        Comparison { learner, logical_time, fingerprinter, fingerprints, kept, attempt: None }
     }
 
     /// Whether the learner has this entry already.
     pub(super) fn keeps(&mut self, tagged: (Tags<'_>, Effect<'_>)) -> bool {
-        let may_be_kept = tagged.0.era().is_none_or(|era| era <= self.era);
+        let may_be_kept = tagged.0.logical_time().is_none_or(|logical_time| logical_time <= self.logical_time);
         let fingerprint = may_be_kept.then(|| self.fingerprinter.of(tagged)).flatten();
         let index = fingerprint.and_then(|fingerprint| self.fingerprints.binary_search(&fingerprint).ok());
         index.inspect(|index| self.kept[index / 8] |= 1 << (index % 8)).is_some()

@@ -96,7 +96,7 @@ impl Node {
     }
 
     /// Puts a piece into the store that [`Node::save_on`] told once. False: the rest of the file is of no use.
-    pub fn return_piece(&self, number: PartitionId, era: u64, piece: &[u8]) -> bool {
+    pub fn return_piece(&self, number: PartitionId, logical_time: u64, piece: &[u8]) -> bool {
         let (view, Some(partition)) = (self.view(), self.replication.of(number)) else { return false };
         let _order = partition.order.lock();
         if partition.awaited.lock().is_none_or(|awaited| awaited.is_spoilt) {
@@ -108,7 +108,7 @@ impl Node {
         let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };
         let invalidations = self.engine().invalidations();
         effect::of_piece(piece).all(|(tags, effect)| {
-            let since = invalidations.since(tags, era);
+            let since = invalidations.since(tags, logical_time);
             let tags = Tags::of_entry(&since);
             if invalidations.is_forgotten(tags)
                 && let Some(awaited) = partition.awaited.lock().as_mut()
@@ -120,10 +120,11 @@ impl Node {
     }
 
     /// The copy begins: with what was read from a file of that era, or with nothing. `as_of`: the file had all keys as of this entry.
-    pub fn end_returning(&self, number: PartitionId, era: Option<u64>, as_of: Option<Position>) {
+    pub fn end_returning(&self, number: PartitionId, logical_time: Option<u64>, as_of: Option<Position>) {
         let Some(partition) = self.replication.of(number) else { return };
-        let compared = era.filter(|_| self.view().metadata.level >= COMPARES);
-        let inventory = compared.and_then(|era| Inventory::take(self.engine(), partition, self.config.member(), era));
+        let compared = logical_time.filter(|_| self.view().metadata.level >= COMPARES);
+        let inventory = compared
+            .and_then(|logical_time| Inventory::take(self.engine(), partition, self.config.member(), logical_time));
         let configured = self.replication.configured.lock();
         let Some(metadata) = configured.as_ref() else { return };
         let agreed = &metadata.table[number.index()];

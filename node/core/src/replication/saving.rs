@@ -128,8 +128,8 @@ impl Replication {
 
 impl Node {
     /// The present era of marks.
-    pub fn era(&self) -> u64 {
-        self.engine().invalidations().era()
+    pub fn invalidation_clock(&self) -> u64 {
+        self.engine().invalidations().clock()
     }
 
     /// Partitions of which this node has all data, whoever serves them.

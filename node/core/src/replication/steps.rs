@@ -316,7 +316,9 @@ impl Node {
     }
 
     pub(super) fn receive_replication_frame(&self, from: Member, frame: &[u8]) -> bool {
-        wire::era_of(frame).into_iter().for_each(|era| self.engine().invalidations().raise(era));
+        wire::logical_time_of(frame)
+            .into_iter()
+            .for_each(|logical_time| self.engine().invalidations().raise(logical_time));
         let Some((number, message)) = wire::decode(from, frame) else {
             match wire::decode_of_all(frame) {
                 Some(OfAll::FreshnessQuery { requested_at }) => self.report_freshness(from, requested_at),
@@ -356,11 +358,11 @@ impl Node {
     }
 
     fn receive_inventory(&self, from: Member, frame: &[u8]) -> bool {
-        let Some((number, era, fingerprints)) = wire::decode_inventory(frame) else { return false };
+        let Some((number, logical_time, fingerprints)) = wire::decode_inventory(frame) else { return false };
         if let Some(partition) = self.replication.of(number)
             && let PartitionState { replica: Some(replica), comparing, .. } = &mut *partition.state.lock()
         {
-            comparing.accept(replica, Comparison::new(from, era, fingerprints));
+            comparing.accept(replica, Comparison::new(from, logical_time, fingerprints));
         }
         true
     }

@@ -398,7 +398,7 @@ impl Source {
                     0 => InvalidationTarget::Prefix(database, key[..1].into()),
                     _ => InvalidationTarget::Tag(TagHash(random.below(9) as u32)),
                 };
-                invalidations.put(&[subject], invalidations.era() + 1, false, *now_ms).expect("there is room");
+                invalidations.put(&[subject], invalidations.clock() + 1, false, *now_ms).expect("there is room");
             }
             18 if random.below(40) == 0 => {
                 log.push((Tags::NONE, Effect::Clear { database: Some(database) }));
@@ -513,8 +513,9 @@ fn a_walk_that_is_part_of_the_log_brings_what_the_source_has() {
 
 /// A full sync while the source lives on; with an inventory, of that era, it leaves out what the target has. Returns how often it did.
 fn sync(source: &mut Source, target: &Target, inventory: Option<(Inventory, u64)>) -> usize {
-    let mut comparison =
-        inventory.as_ref().map(|(inventory, era)| Comparison::new(member(1), *era, inventory.fingerprints.clone()));
+    let mut comparison = inventory
+        .as_ref()
+        .map(|(inventory, logical_time)| Comparison::new(member(1), *logical_time, inventory.fingerprints.clone()));
     let mut inventory = inventory.map(|(inventory, _)| inventory);
     let (mut applied, mut kept) = (source.log.len(), 0);
     let mut pieces: Vec<(usize, Vec<u8>)> = Vec::new();
@@ -573,7 +574,7 @@ fn a_sync_that_leaves_out_what_an_older_copy_has_brings_what_the_source_has() {
         let mut source = Source::new(seed);
         source.live_for(300);
         // As from a file.
-        let (target, era) = (Target::new(64 << 20), source.engine.invalidations().era());
+        let (target, logical_time) = (Target::new(64 << 20), source.engine.invalidations().clock());
         walk::walk(
             &source.engine,
             Engine::cursor_of(0),
@@ -582,18 +583,23 @@ fn a_sync_that_leaves_out_what_an_older_copy_has_brings_what_the_source_has() {
             &|_| true,
             &mut |is_dead, (tags, effect)| {
                 assert!(
-                    is_dead || target.hear((Tags::of_entry(&source.engine.invalidations().since(tags, era)), effect))
+                    is_dead
+                        || target
+                            .hear((Tags::of_entry(&source.engine.invalidations().since(tags, logical_time)), effect))
                 );
             },
         );
         source.live_for(seed % 8 * 20);
-        let Some(inventory) = Inventory::take(&target.engine, &target.partition, member(1), era) else { continue };
-        kept += sync(&mut source, &target, Some((inventory, era)));
+        let Some(inventory) = Inventory::take(&target.engine, &target.partition, member(1), logical_time) else {
+            continue;
+        };
+        kept += sync(&mut source, &target, Some((inventory, logical_time)));
         target.engine.invalidations().merge(&source.engine.invalidations().all(), 0).expect("there is room");
         let [expected, held] = [&source.engine, &target.engine].map(|engine| {
             let hashes = |tags: &[u8]| Tags::of_entry(tags).hashes().collect::<Vec<TagHash>>();
-            let without_era = items(engine).into_iter().map(|(id, (value, at, tags))| (id, value, at, hashes(&tags)));
-            without_era.collect::<Vec<_>>()
+            let without_logical_time =
+                items(engine).into_iter().map(|(id, (value, at, tags))| (id, value, at, hashes(&tags)));
+            without_logical_time.collect::<Vec<_>>()
         });
         let differs = expected.iter().zip(&held).find(|(expected, held)| expected != held);
         assert_eq!(differs.map(|(expected, held)| (&expected.0, &held.0)), None, "seed {seed}");

@@ -90,29 +90,30 @@ pub fn decode_of_all(bytes: &[u8]) -> Option<OfAll> {
     rest.0.is_empty().then_some(message)
 }
 
-pub fn encode_inventory(partition: PartitionId, era: u64, fingerprints: &[u64], out: &mut Vec<u8>) {
+pub fn encode_inventory(partition: PartitionId, logical_time: u64, fingerprints: &[u64], out: &mut Vec<u8>) {
     out.extend_from_slice(&partition.0.to_le_bytes());
     out.push(INVENTORY);
-    out.extend([era].iter().chain(fingerprints).flat_map(|number| number.to_le_bytes()));
+    out.extend([logical_time].iter().chain(fingerprints).flat_map(|number| number.to_le_bytes()));
 }
 
 /// The partition, the era and the fingerprints; none: these are not the bytes of an inventory.
 pub fn decode_inventory(bytes: &[u8]) -> Option<(PartitionId, u64, Vec<u64>)> {
     let mut rest = UnreadEffect(bytes);
-    let (partition, [INVENTORY], era) = (u16::from_le_bytes(rest.take()?), rest.take()?, rest.number()?) else {
+    let (partition, [INVENTORY], logical_time) = (u16::from_le_bytes(rest.take()?), rest.take()?, rest.number()?)
+    else {
         return None;
     };
     let (fingerprints @ [_, ..], []) = rest.0.as_chunks::<8>() else { return None };
     let parse = || fingerprints.iter().copied().map(u64::from_le_bytes).collect();
-    (fingerprints.len() <= ENTRIES_MAX).then(|| (PartitionId(partition), era, parse()))
+    (fingerprints.len() <= ENTRIES_MAX).then(|| (PartitionId(partition), logical_time, parse()))
 }
 
-/// `level`: the cluster's ([`dcache_protocol::level`]); `era`: this node's, if there are tags.
-pub fn encode(partition: PartitionId, message: &Message, level: u16, era: Option<u64>, out: &mut Vec<u8>) {
+/// `level`: the cluster's ([`dcache_protocol::level`]); `logical_time`: this node's, if there are tags.
+pub fn encode(partition: PartitionId, message: &Message, level: u16, logical_time: Option<u64>, out: &mut Vec<u8>) {
     let mut put = |bytes: &[u8]| out.extend_from_slice(bytes);
     put(&partition.0.to_le_bytes());
     let kind: u8 = match &message.body {
-        Body::Append { .. } if era.is_some() => APPEND_IN_ERA,
+        Body::Append { .. } if logical_time.is_some() => APPEND_WITH_CLOCK,
         Body::Append { .. } => APPEND,
         Body::Ack { .. } => 2,
         Body::Behind { .. } => 3,
@@ -126,7 +127,7 @@ pub fn encode(partition: PartitionId, message: &Message, level: u16, era: Option
     put(&message.term.to_le_bytes());
     match &message.body {
         Body::Append { previous, entries, commit, term_start } => {
-            era.into_iter().for_each(|era| put(&era.to_le_bytes()));
+            logical_time.into_iter().for_each(|logical_time| put(&logical_time.to_le_bytes()));
             for number in [previous.term, previous.seq, *commit, *term_start] {
                 put(&number.to_le_bytes());
             }
@@ -173,13 +174,13 @@ pub fn encode(partition: PartitionId, message: &Message, level: u16, era: Option
 }
 
 const APPEND: u8 = 1;
-const APPEND_IN_ERA: u8 = 10;
+const APPEND_WITH_CLOCK: u8 = 10;
 const INVENTORY: u8 = 11;
 
 /// The era of an append's sender; none: it says none.
-pub fn era_of(bytes: &[u8]) -> Option<u64> {
+pub fn logical_time_of(bytes: &[u8]) -> Option<u64> {
     let mut rest = UnreadEffect(bytes);
-    let ([_, _, APPEND_IN_ERA], _generation, _term) = (rest.take()?, rest.number()?, rest.number()?) else {
+    let ([_, _, APPEND_WITH_CLOCK], _generation, _term) = (rest.take()?, rest.number()?, rest.number()?) else {
         return None;
     };
     rest.number()
@@ -191,11 +192,11 @@ pub fn commit_of(bytes: &[u8]) -> Option<(PartitionId, u64)> {
     let partition = PartitionId(u16::from_le_bytes(rest.take()?));
     let [kind] = rest.take()?;
     let [_generation, _term] = [rest.number()?, rest.number()?];
-    if kind == APPEND_IN_ERA {
+    if kind == APPEND_WITH_CLOCK {
         rest.number()?;
     }
     let [_previous_term, _previous_seq, commit] = [rest.number()?, rest.number()?, rest.number()?];
-    matches!(kind, APPEND | APPEND_IN_ERA).then_some((partition, commit))
+    matches!(kind, APPEND | APPEND_WITH_CLOCK).then_some((partition, commit))
 }
 
 /// None: these are not the bytes of a message.
@@ -205,8 +206,8 @@ pub fn decode(from: Member, bytes: &[u8]) -> Option<(PartitionId, Message)> {
     let [kind] = rest.take()?;
     let (generation, term) = (rest.number()?, rest.number()?);
     let body = match kind {
-        APPEND | APPEND_IN_ERA => {
-            if kind == APPEND_IN_ERA {
+        APPEND | APPEND_WITH_CLOCK => {
+            if kind == APPEND_WITH_CLOCK {
                 rest.number()?;
             }
             let previous = rest.position()?;
@@ -318,15 +319,18 @@ mod tests {
     #[test]
     fn messages_read_back_and_no_part_of_one_is_one() {
         for message in some() {
-            let mut in_era = Vec::new();
-            encode(PartitionId(513), &message, LEVEL, Some(77), &mut in_era);
-            assert_eq!(decode(message.from, &in_era), Some((PartitionId(513), message.clone())));
+            let mut with_clock = Vec::new();
+            encode(PartitionId(513), &message, LEVEL, Some(77), &mut with_clock);
+            assert_eq!(decode(message.from, &with_clock), Some((PartitionId(513), message.clone())));
             let is_append = matches!(message.body, Body::Append { .. });
-            assert_eq!((era_of(&in_era), commit_of(&in_era).is_some()), (is_append.then_some(77), is_append));
+            assert_eq!(
+                (logical_time_of(&with_clock), commit_of(&with_clock).is_some()),
+                (is_append.then_some(77), is_append)
+            );
             let mut bytes = Vec::new();
             encode(PartitionId(513), &message, LEVEL, None, &mut bytes);
             assert_eq!(decode(message.from, &bytes), Some((PartitionId(513), message.clone())));
-            assert_eq!(era_of(&bytes), None);
+            assert_eq!(logical_time_of(&bytes), None);
             let commit = match message.body {
                 Body::Append { commit, .. } => Some((PartitionId(513), commit)),
                 _ => None,

@@ -42,8 +42,8 @@ impl Guard<'_> {
             return self.stripe.find(self.slot, hash, fill.database, fill.key).map(|found| self.entry(found));
         }
         if fill.window_ms > 0 {
-            let era = self.stripe.invalidations().era();
-            self.stripe.fills.note_miss(hash, fill.host, era, fill.window_ms, fill.now_ms);
+            let logical_time = self.stripe.invalidations().clock();
+            self.stripe.fills.note_miss(hash, fill.host, logical_time, fill.window_ms, fill.now_ms);
         }
         None
     }
@@ -64,7 +64,7 @@ impl Guard<'_> {
     pub fn judge_string(&mut self, fill: &Fill<'_>) -> Option<u64> {
         let hash = self.hash(fill.database, fill.key);
         let given = if let Tagging::As(tags) = &self.tagging { Tags::of_own(tags) } else { Tags::NONE };
-        let (given_era, tags): (_, Vec<TagHash>) = (given.era(), given.hashes().collect());
+        let (given_time, tags): (_, Vec<TagHash>) = (given.logical_time(), given.hashes().collect());
         let misses = self.stripe.fills.resolve_miss(hash, fill.host, fill.window_ms, fill.now_ms);
         if let Some(KeyMisses { newest, .. }) = misses
             && (self.stripe.fills.was_deleted_since(hash, newest.stamp)
@@ -81,9 +81,9 @@ impl Guard<'_> {
         });
         self.stripe.fills.set_deadline(hash, deadline_ms);
         // The value gets the era of its miss, so that a mark which is being put just now ends it.
-        if let Some(misses) = misses.filter(|_| !tags.is_empty() || self.stripe.wants_era(fill.namespace)) {
-            let era = if deadline_ms.is_some() { misses.newest.era } else { begun.era };
-            self.tagging = Tagging::As(encode(era.min(given_era.unwrap_or(era)), tags));
+        if let Some(misses) = misses.filter(|_| !tags.is_empty() || self.stripe.needs_logical_time(fill.namespace)) {
+            let logical_time = if deadline_ms.is_some() { misses.newest.logical_time } else { begun.logical_time };
+            self.tagging = Tagging::As(encode(logical_time.min(given_time.unwrap_or(logical_time)), tags));
         }
         deadline_ms
     }
@@ -134,10 +134,10 @@ impl Guard<'_> {
     }
 
     fn moment_at(&self, ms: u64) -> Moment {
-        Moment { stamp: Stamp::at(ms), era: self.stripe.invalidations().era_before(ms) }
+        Moment { stamp: Stamp::at(ms), logical_time: self.stripe.invalidations().logical_time_before(ms) }
     }
 
     fn verdict_since(&self, fill: &Fill<'_>, tags: &[TagHash], since: Moment) -> Validity {
-        self.stripe.verdict_of(fill.database, fill.key, Tags::of_own(&encode(since.era, tags.iter().copied())))
+        self.stripe.verdict_of(fill.database, fill.key, Tags::of_own(&encode(since.logical_time, tags.iter().copied())))
     }
 }

@@ -145,14 +145,14 @@ impl Guard<'_> {
     }
 
     fn acquire(&mut self, hash: u64, refresh: &Refresh, now_ms: u64, is_ahead: bool) -> LeaseRole {
-        let era = self.stripe.invalidations().era();
-        self.stripe.leases.acquire(hash, refresh, now_ms, is_ahead, era)
+        let logical_time = self.stripe.invalidations().clock();
+        self.stripe.leases.acquire(hash, refresh, now_ms, is_ahead, logical_time)
     }
 
     /// The era in which this token was given out for a key ([`Guard::lease`]), if nothing has happened to the key since.
-    pub fn lease_era(&mut self, database: u16, key: &[u8], token: u64) -> Option<u64> {
+    pub fn lease_logical_time(&mut self, database: u16, key: &[u8], token: u64) -> Option<u64> {
         let hash = self.hash(database, key);
-        self.stripe.leases.era_of(hash, token)
+        self.stripe.leases.logical_time_of(hash, token)
     }
 
     /// Invalidates an entry softly: from now on it is stale, and goes when its namespace's grace is over; at once where there is

@@ -18,10 +18,10 @@ impl Guard<'_> {
     pub fn tag_since(
         &mut self,
         (database, key): (u16, &[u8]),
-        era: u64,
+        logical_time: u64,
         hashes: impl IntoIterator<Item = TagHash>,
     ) -> bool {
-        let tags = encode(era, hashes);
+        let tags = encode(logical_time, hashes);
         let lives = self.stripe.verdict_of(database, key, Tags::of_own(&tags)) == Validity::Lives;
         self.tagging = Tagging::As(tags);
         lives
@@ -47,10 +47,14 @@ impl Guard<'_> {
             Tagging::As(tags) => !tags.is_empty(),
             Tagging::Kept => found.as_ref().is_some_and(|found| found.layout.has_tags()),
         };
-        if has_tags || self.stripe.wants_era(namespace) { self.tags_and_era(found) } else { Vec::new() }
+        if has_tags || self.stripe.needs_logical_time(namespace) {
+            self.tags_and_logical_time(found)
+        } else {
+            Vec::new()
+        }
     }
 
-    fn tags_and_era(&self, found: &Option<Found>) -> Vec<u8> {
+    fn tags_and_logical_time(&self, found: &Option<Found>) -> Vec<u8> {
         let tags = match (&self.tagging, found) {
             (Tagging::As(tags), _) => tags.clone(),
             (Tagging::Kept, Some(found)) => found.layout.tags(self.stripe.bytes_at(found.word)).bytes().to_vec(),

@@ -10,7 +10,7 @@
 //! grow; they go all at once.
 
 use super::InvalidationsFull;
-use crate::tags::{ERA_END, TagHash};
+use crate::tags::{LOGICAL_TIME_END, TagHash};
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -28,7 +28,7 @@ pub(super) struct InvalidationTable {
 }
 
 fn key_of(hash: TagHash) -> u64 {
-    u64::from(hash.0 << FIRST_BITS >> FIRST_BITS) * ERA_END
+    u64::from(hash.0 << FIRST_BITS >> FIRST_BITS) * LOGICAL_TIME_END
 }
 
 fn bucket_of(level: usize, hash: TagHash) -> usize {
@@ -57,7 +57,7 @@ impl InvalidationTable {
     }
 
     /// The era of a tag's mark; 0: it has none.
-    pub fn era_of(&self, hash: TagHash) -> u64 {
+    pub fn logical_time_of(&self, hash: TagHash) -> u64 {
         let key = key_of(hash);
         for (number, level) in self.levels.iter().enumerate() {
             let Some(words) = level.get() else { return 0 };
@@ -65,7 +65,7 @@ impl InvalidationTable {
             for word in &words[at..at + BUCKET] {
                 match word.load(Acquire) {
                     0 => return 0,
-                    word if word / ERA_END * ERA_END == key => return word % ERA_END,
+                    word if word / LOGICAL_TIME_END * LOGICAL_TIME_END == key => return word % LOGICAL_TIME_END,
                     _ => {}
                 }
             }
@@ -74,7 +74,7 @@ impl InvalidationTable {
     }
 
     /// Called by one thread at a time.
-    pub fn put(&self, hash: TagHash, era: u64) -> Result<(), InvalidationsFull> {
+    pub fn put(&self, hash: TagHash, logical_time: u64) -> Result<(), InvalidationsFull> {
         let key = key_of(hash);
         for (number, level) in self.levels.iter().enumerate() {
             let make = || (0..BUCKET << (FIRST_BITS as usize + number)).map(|_| AtomicU64::new(0)).collect();
@@ -87,11 +87,11 @@ impl InvalidationTable {
                         return Err(InvalidationsFull);
                     }
                     self.count.fetch_add(1, Relaxed);
-                    word.store(key | era, Release);
+                    word.store(key | logical_time, Release);
                     return Ok(());
                 }
-                if present / ERA_END * ERA_END == key {
-                    word.store(present.max(key | era), Release);
+                if present / LOGICAL_TIME_END * LOGICAL_TIME_END == key {
+                    word.store(present.max(key | logical_time), Release);
                     return Ok(());
                 }
             }
@@ -106,7 +106,10 @@ impl InvalidationTable {
                 let word = word.load(Acquire);
                 if word != 0 {
                     let highest = ((at / BUCKET) >> number) as u32;
-                    visit(TagHash(highest << (u32::BITS - FIRST_BITS) | (word / ERA_END) as u32), word % ERA_END);
+                    visit(
+                        TagHash(highest << (u32::BITS - FIRST_BITS) | (word / LOGICAL_TIME_END) as u32),
+                        word % LOGICAL_TIME_END,
+                    );
                 }
             }
         }
@@ -137,15 +140,15 @@ mod tests {
             assert_eq!(table.put(hash_of(number), u64::from(number) + 1), Ok(()));
         }
         assert_eq!(table.put(hash_of(7), 3), Ok(()), "an older one changes nothing");
-        assert_eq!(table.put(hash_of(8), ERA_END - 1), Ok(()));
+        assert_eq!(table.put(hash_of(8), LOGICAL_TIME_END - 1), Ok(()));
         assert_eq!(table.put(hash_of(10_000), 1), Err(InvalidationsFull));
-        let wanted = |number: u32| if number == 8 { ERA_END - 1 } else { u64::from(number) + 1 };
-        assert!((0..10_000).all(|number| table.era_of(hash_of(number)) == wanted(number)));
-        assert!((10_001..20_000).all(|number| table.era_of(hash_of(number)) == 0));
+        let wanted = |number: u32| if number == 8 { LOGICAL_TIME_END - 1 } else { u64::from(number) + 1 };
+        assert!((0..10_000).all(|number| table.logical_time_of(hash_of(number)) == wanted(number)));
+        assert!((10_001..20_000).all(|number| table.logical_time_of(hash_of(number)) == 0));
         let mut all = BTreeMap::new();
-        table.each(|hash, era| _ = all.insert(hash, era));
+        table.each(|hash, logical_time| _ = all.insert(hash, logical_time));
         assert_eq!(all, (0..10_000).map(|number| (hash_of(number), wanted(number))).collect());
         table.clear();
-        assert_eq!((table.count(), table.era_of(hash_of(8))), (0, 0));
+        assert_eq!((table.count(), table.logical_time_of(hash_of(8))), (0, 0));
     }
 }

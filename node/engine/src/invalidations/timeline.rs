@@ -11,20 +11,20 @@ pub(super) struct Timeline(VecDeque<(u64, u64)>);
 
 impl Timeline {
     /// Records a mark, and forgets those that arrived more than `kept_ms` ago.
-    pub fn note(&mut self, era: u64, now_ms: u64, kept_ms: u64) {
+    pub fn note(&mut self, logical_time: u64, now_ms: u64, kept_ms: u64) {
         let tick = (now_ms / TICK_MS).max(self.0.back().map_or(0, |(tick, _)| *tick));
-        while self.0.back().is_some_and(|(_, lowest)| *lowest >= era) {
+        while self.0.back().is_some_and(|(_, lowest)| *lowest >= logical_time) {
             self.0.pop_back();
         }
         if self.0.back().is_none_or(|(last, _)| *last < tick) {
-            self.0.push_back((tick, era));
+            self.0.push_back((tick, logical_time));
         }
         self.0.drain(..self.first_since(now_ms.saturating_sub(kept_ms)));
     }
 
     /// The lowest era of the marks that arrived at `since_ms` or later.
     pub fn lowest_since(&self, since_ms: u64) -> Option<u64> {
-        self.0.get(self.first_since(since_ms)).map(|(_, era)| *era)
+        self.0.get(self.first_since(since_ms)).map(|(_, logical_time)| *logical_time)
     }
 
     fn first_since(&self, since_ms: u64) -> usize {
@@ -39,8 +39,8 @@ mod tests {
     #[test]
     fn a_late_mark_with_a_low_era_counts_and_old_ones_are_forgotten() {
         let mut timeline = Timeline::default();
-        for (era, at_ms) in [(5, 1_000), (6, 1_001), (9, 2_000), (7, 3_000), (12, 4_000)] {
-            timeline.note(era, at_ms, 60_000);
+        for (logical_time, at_ms) in [(5, 1_000), (6, 1_001), (9, 2_000), (7, 3_000), (12, 4_000)] {
+            timeline.note(logical_time, at_ms, 60_000);
         }
         let lowest = [0, 1_500, 3_000, 3_500, 5_000].map(|since_ms| timeline.lowest_since(since_ms));
         assert_eq!(lowest, [Some(5), Some(7), Some(7), Some(12), None]);

@@ -31,7 +31,7 @@ impl Stamp {
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
     pub stamp: Stamp,
-    pub era: u64,
+    pub logical_time: u64,
 }
 
 /// The misses of one key by one client host.
@@ -116,8 +116,8 @@ impl FillLog {
     }
 
     /// Opens a miss. Earlier ones that are older than `window_ms` count as given up.
-    pub fn note_miss(&mut self, hash: u64, host: u64, era: u64, window_ms: u64, now_ms: u64) {
-        let newest = Moment { stamp: self.next_stamp(now_ms), era };
+    pub fn note_miss(&mut self, hash: u64, host: u64, logical_time: u64, window_ms: u64, now_ms: u64) {
+        let newest = Moment { stamp: self.next_stamp(now_ms), logical_time };
         let misses = match self.misses(hash, host, window_ms, now_ms).filter(|misses| misses.open > 0) {
             Some(misses) => KeyMisses { newest, open: misses.open.saturating_add(1), ..misses },
             None => KeyMisses { oldest: newest, newest, open: 1 },

@@ -48,7 +48,7 @@ impl Stripe {
 
     /// Whether what is written into a namespace needs an era, whatever tags it has.
     #[inline]
-    pub fn wants_era(&self, namespace: NamespaceId) -> bool {
+    pub fn needs_logical_time(&self, namespace: NamespaceId) -> bool {
         self.invalidations.has_prefixes() || self.named_tags.as_ref().is_some_and(|named| named.has(namespace))
     }
 
@@ -103,17 +103,17 @@ impl Stripe {
 
     /// Gives an entry that was moved the era that its place may have been passed with.
     pub(super) fn renew_moved(&mut self, word: Word) {
-        if let Some(era) = self.invalid.renews_to {
-            self.renew(word, era);
+        if let Some(logical_time) = self.invalid.renews_to {
+            self.renew(word, logical_time);
         }
     }
 
-    fn renew(&mut self, word: Word, era: u64) {
+    fn renew(&mut self, word: Word, logical_time: u64) {
         let bytes = self.bytes_at(word);
         let layout = Layout::read(bytes);
-        let is_older = layout.tags(bytes).era().is_some_and(|of_entry| of_entry < era);
+        let is_older = layout.tags(bytes).logical_time().is_some_and(|of_entry| of_entry < logical_time);
         if is_older && self.verdict(bytes, &layout) == Validity::Lives {
-            layout.set_era(self.bytes_at_mut(word), era);
+            layout.set_logical_time(self.bytes_at_mut(word), logical_time);
         }
     }
 
@@ -174,8 +174,8 @@ impl Stripe {
             let Some((place, word)) = self.tables.find_at(self.local(slot), hash, number, at) else { continue };
             if verdict != Validity::Dead {
                 self.invalid.gain -= 1;
-                if let Some(era) = self.invalid.renews_to {
-                    self.renew(word, era);
+                if let Some(logical_time) = self.invalid.renews_to {
+                    self.renew(word, logical_time);
                 }
             } else if self.may_go(slot, hash, word, Cause::Invalidated) {
                 // Dropping costs more than looking.

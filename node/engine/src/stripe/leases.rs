@@ -30,7 +30,7 @@ struct Lease {
     until_ms: u64,
     length_ms: u64,
     /// In which it was given out.
-    era: u64,
+    logical_time: u64,
 }
 
 /// What a reader is to the key it asks for.
@@ -83,8 +83,15 @@ impl FillLeases {
     }
 
     /// A reader wants a value that is due: who is it? `is_ahead`: the value is still good, and a write since the last lease counts
-    /// as a refresh. `era`: the present one, as marks have it.
-    pub fn acquire(&mut self, hash: u64, refresh: &Refresh, now_ms: u64, is_ahead: bool, era: u64) -> LeaseRole {
+    /// as a refresh. `logical_time`: the present one, as marks have it.
+    pub fn acquire(
+        &mut self,
+        hash: u64,
+        refresh: &Refresh,
+        now_ms: u64,
+        is_ahead: bool,
+        logical_time: u64,
+    ) -> LeaseRole {
         self.make_table();
         let first = refresh.lease_ms();
         self.count += 1;
@@ -102,7 +109,7 @@ impl FillLeases {
             _ => first,
         };
         let until_ms = now_ms.saturating_add(length_ms);
-        put(set, Lease { hash, token, until_ms, length_ms, era });
+        put(set, Lease { hash, token, until_ms, length_ms, logical_time });
         LeaseRole::Refresher { token, until_ms }
     }
 
@@ -112,7 +119,7 @@ impl FillLeases {
     pub fn put_off(&mut self, hash: u64, namespace: NamespaceId, expires_at_ms: u64, now_ms: u64) {
         if expires_at_ms <= now_ms.saturating_add(self.refresh_of(namespace).ahead_ms) {
             self.make_table();
-            put(self.set_of(hash), Lease { hash, token: 0, until_ms: expires_at_ms, length_ms: 0, era: 0 });
+            put(self.set_of(hash), Lease { hash, token: 0, until_ms: expires_at_ms, length_ms: 0, logical_time: 0 });
         }
     }
 
@@ -129,8 +136,8 @@ impl FillLeases {
 
     /// The era in which the key's lease with this token was given out, if nothing has happened to the key since. One that is over holds
     /// until the next one is given out.
-    pub fn era_of(&mut self, hash: u64, token: u64) -> Option<u64> {
-        self.find(hash).filter(|lease| token != 0 && lease.token == token).map(|lease| lease.era)
+    pub fn logical_time_of(&mut self, hash: u64, token: u64) -> Option<u64> {
+        self.find(hash).filter(|lease| token != 0 && lease.token == token).map(|lease| lease.logical_time)
     }
 
     /// The key is written, deleted or invalidated: its lease counts no more.
@@ -215,13 +222,13 @@ mod tests {
             panic!("nobody else asks")
         };
         assert!(
-            leases.era_of(7, token) == Some(3)
+            leases.logical_time_of(7, token) == Some(3)
                 && [(7, token ^ 2), (8, token), (7, 0)]
                     .iter()
-                    .all(|(hash, token)| leases.era_of(*hash, *token).is_none())
+                    .all(|(hash, token)| leases.logical_time_of(*hash, *token).is_none())
         );
         leases.end(7);
-        assert_eq!(leases.era_of(7, token), None);
+        assert_eq!(leases.logical_time_of(7, token), None);
         assert_eq!(until(leases.acquire(7, &REFRESH, 1_001, true, 3)), None, "it was written a moment ago");
         assert_eq!(until(leases.acquire(7, &REFRESH, 1_001, false, 3)), Some(6_001));
     }

@@ -242,9 +242,9 @@ fn a_lease_says_how_old_a_value_is_and_whose_turn_it_is() {
     assert_eq!((value, freshness, until_ms), (None, Freshness::Missing, Some(5_000)));
     assert_eq!(request(100), (None, Freshness::Missing, None, Some(5_000)));
     let first = first.expect("nobody else has asked");
-    assert!(engine.lock(0).lease_era(0, b"k", first).is_some());
+    assert!(engine.lock(0).lease_logical_time(0, b"k", first).is_some());
     assert_eq!(engine.lock(0).remove(0, b"k", 200), Ok(false));
-    assert!(engine.lock(0).lease_era(0, b"k", first).is_none(), "what it has read may be old");
+    assert!(engine.lock(0).lease_logical_time(0, b"k", first).is_none(), "what it has read may be old");
     set(&engine, b"k", b"old", 1_000, 300);
     assert_eq!(request(400), (Some(b"old".to_vec()), Freshness::Fresh, None, Some(1_000)));
     let (value, freshness, second, until_ms) = request(1_000);

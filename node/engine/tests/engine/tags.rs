@@ -36,8 +36,8 @@ fn has(engine: &Engine, key: &str) -> bool {
 /// As a single node does it.
 fn invalidate(engine: &Engine, subjects: &[InvalidationTarget], now_ms: u64) {
     let invalidations = engine.invalidations();
-    let era = invalidations.era() + 1;
-    assert_eq!(invalidations.put(subjects, era, false, now_ms), Ok(era));
+    let logical_time = invalidations.clock() + 1;
+    assert_eq!(invalidations.put(subjects, logical_time, false, now_ms), Ok(logical_time));
 }
 
 fn tag(name: &str) -> InvalidationTarget {
@@ -227,7 +227,7 @@ fn marks_of_another_node_end_what_is_here_already() {
     other.invalidations().merge(&one.invalidations().all(), 0).unwrap();
     assert_eq!(["here", "stays"].map(|key| has(&other, key)), [false, true]);
     one.invalidations().merge(&other.invalidations().all(), 0).unwrap();
-    assert!(one.invalidations().era() >= other.invalidations().era());
+    assert!(one.invalidations().clock() >= other.invalidations().clock());
     set(&other, "here", text, Some(&["t"]));
     let known = other.invalidations().all();
     other.invalidations().merge(&one.invalidations().all(), 0).unwrap();

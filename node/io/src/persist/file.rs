@@ -48,7 +48,8 @@ pub struct FileHead {
     /// That process had stopped serving.
     pub is_final: bool,
     /// Of marks: entries in it are not newer.
-    pub era: u64,
+    #[serde(rename = "era")]
+    pub logical_time: u64,
     /// Of the node that wrote it, which says which effects it may have.
     pub level: u16,
     /// Sum of the rules by which keys went to disk.
@@ -280,7 +281,7 @@ mod tests {
             written_by: Incarnation(9),
             written_unix_ms: 1,
             is_final: true,
-            era: 4,
+            logical_time: 4,
             level: 3,
             rules: 5,
             salt: None,

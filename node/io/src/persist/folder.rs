@@ -329,7 +329,7 @@ mod tests {
             written_by: Incarnation(9),
             written_unix_ms: 1,
             is_final: false,
-            era: 1,
+            logical_time: 1,
             level: 3,
             rules: 5,
             salt: None,

@@ -23,7 +23,7 @@ impl Store {
                 self.core.begin_reviving(*partition);
                 let read = self.folder.read(*partition, |head, frame| {
                     self.counts.bytes_read.fetch_add(frame.len() as u64, Relaxed);
-                    self.core.revive(*partition, reviving.is_complete, head.era, frame);
+                    self.core.revive(*partition, reviving.is_complete, head.logical_time, frame);
                 });
                 match &read {
                     Ok(()) => _ = self.counts.partitions_read.fetch_add(1, Relaxed),
@@ -58,14 +58,14 @@ impl Store {
                 let known = files.get(partition).filter(|_| {
                     let mut is_of_use = true;
                     let read = self.folder.read(*partition, |head, frame| {
-                        is_of_use = is_of_use && self.core.return_piece(*partition, head.era, frame);
+                        is_of_use = is_of_use && self.core.return_piece(*partition, head.logical_time, frame);
                         self.counts.bytes_read.fetch_add(frame.len() as u64, Relaxed);
                     });
                     self.counts.errors.fetch_add(u64::from(read.is_err()), Relaxed);
                     is_of_use && read.is_ok()
                 });
                 let as_of = known.filter(has_all).map(|known| known.position).filter(|position| position.seq > 0);
-                self.core.end_returning(*partition, known.map(|known| known.head.era), as_of);
+                self.core.end_returning(*partition, known.map(|known| known.head.logical_time), as_of);
                 returned.fetch_add(usize::from(known.is_some()), Relaxed);
             }
         });

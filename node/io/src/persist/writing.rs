@@ -52,7 +52,7 @@ impl Store {
             written_by: me.incarnation,
             written_unix_ms: process::unix_ms(),
             is_final,
-            era: self.core.era(),
+            logical_time: self.core.invalidation_clock(),
             level: metadata.level,
             rules,
             salt: None,

@@ -14,7 +14,7 @@ use dcache_protocol::error::WireError;
 pub(crate) struct NewTags {
     hashes: Vec<TagHash>,
     /// The era in which the value was known to be right; none: the present one.
-    era: Option<u64>,
+    logical_time: Option<u64>,
     /// A key that it was made of is gone.
     lacks_part: bool,
 }
@@ -28,8 +28,8 @@ impl NewTags {
     pub fn add_dump(&mut self, dump: &[u8]) -> Result<(), WireError> {
         let parse = || {
             let mut numbers = str::from_utf8(dump).ok()?.split(':');
-            let era = numbers.next()?.parse().ok()?;
-            Some((era, numbers.map(|hash| hash.parse().ok().map(TagHash)).collect::<Option<_>>()?))
+            let logical_time = numbers.next()?.parse().ok()?;
+            Some((logical_time, numbers.map(|hash| hash.parse().ok().map(TagHash)).collect::<Option<_>>()?))
         };
         let part = parse();
         if part.is_none() && !dump.is_empty() {
@@ -41,8 +41,8 @@ impl NewTags {
 
     fn add_part(&mut self, part: Option<(u64, Vec<TagHash>)>) {
         self.lacks_part |= part.is_none();
-        if let Some((era, hashes)) = part {
-            *self = std::mem::take(self).dated(era);
+        if let Some((logical_time, hashes)) = part {
+            *self = std::mem::take(self).dated(logical_time);
             self.add(hashes);
         }
     }
@@ -55,7 +55,7 @@ impl NewTags {
         parts: impl IntoIterator<Item = &'k [u8]>,
     ) -> Result<NewTags, WireError> {
         parts.into_iter().for_each(|part| self.add_part(tags_of(context, part)));
-        if !self.hashes.is_empty() || self.era.is_some() || self.lacks_part {
+        if !self.hashes.is_empty() || self.logical_time.is_some() || self.lacks_part {
             context.may_have_tags()?;
         }
         if self.hashes.len() > TAGS_MAX {
@@ -65,8 +65,8 @@ impl NewTags {
         if self.hashes.len() > TAGS_MAX { Err(too_many()) } else { Ok(self) }
     }
 
-    pub fn dated(self, era: u64) -> NewTags {
-        NewTags { era: Some(self.era.map_or(era, |known| known.min(era))), ..self }
+    pub fn dated(self, logical_time: u64) -> NewTags {
+        NewTags { logical_time: Some(self.logical_time.map_or(logical_time, |known| known.min(logical_time))), ..self }
     }
 
     /// Bytes that they take in an entry.
@@ -77,11 +77,11 @@ impl NewTags {
     /// Gives them to what the guard writes next. False: that would be invalid already.
     #[inline]
     pub fn give(self, context: &Context<'_>, guard: &mut Guard<'_>, key: &[u8]) -> bool {
-        match self.era {
+        match self.logical_time {
             // No entry may be newer than its node, or it would outlive the next mark.
-            Some(era) => {
-                let era = era.min(context.keyspace.engine.invalidations().era());
-                return guard.tag_since((context.database, key), era, self.hashes) && !self.lacks_part;
+            Some(logical_time) => {
+                let logical_time = logical_time.min(context.keyspace.engine.invalidations().clock());
+                return guard.tag_since((context.database, key), logical_time, self.hashes) && !self.lacks_part;
             }
             None if self.hashes.is_empty() => guard.untag(),
             None => guard.tag(self.hashes),
@@ -91,16 +91,16 @@ impl NewTags {
 }
 
 fn tags_of(context: &Context<'_>, key: &[u8]) -> Option<(u64, Vec<TagHash>)> {
-    let era = context.keyspace.engine.invalidations().settled_era();
-    Some((era, context.lock(key).all_tags(context.database, key, context.now_ms)?))
+    let logical_time = context.keyspace.engine.invalidations().settled_clock();
+    Some((logical_time, context.lock(key).all_tags(context.database, key, context.now_ms)?))
 }
 
 /// `TAG DUMP key`
 pub fn dump(context: &mut Context<'_>) -> Result<(), WireError> {
     match tags_of(context, context.arg(2)) {
-        Some((era, hashes)) => {
+        Some((logical_time, hashes)) => {
             let hashes: String = hashes.iter().map(|TagHash(hash)| format!(":{hash}")).collect();
-            context.reply.bulk(format!("{era}{hashes}"));
+            context.reply.bulk(format!("{logical_time}{hashes}"));
         }
         None => context.reply.null(),
     }

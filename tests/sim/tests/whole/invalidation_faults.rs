@@ -55,8 +55,8 @@ async fn attempt(world: &Rc<World>) -> Option<()> {
         request(world, replica, &["DEL", key]).await.filter(|reply| reply == ":0\r\n")?;
     }
 
-    let era = world.process(primary)?.core.engine().invalidations().era() + 1000;
-    world.process(primary)?.core.engine().invalidations().raise(era);
+    let logical_time = world.process(primary)?.core.engine().invalidations().clock() + 1000;
+    world.process(primary)?.core.engine().invalidations().raise(logical_time);
     if world.dice(0..3) > 0 {
         cut(world, |from, to| (from, to) == (primary, replica), MS * 100);
     }

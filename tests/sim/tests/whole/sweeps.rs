@@ -175,7 +175,7 @@ mod mutants {
             Rule::WritesRunOnce,
             Rule::ReplicaReadsAreFresh,
             Rule::RestGoesAlong,
-            Rule::ErasAreKept,
+            Rule::LogicalTimesMatch,
             Rule::InvalidationsAreCaughtUp,
         ];
         // Two at a time; none: that a process which starts again has another incarnation.

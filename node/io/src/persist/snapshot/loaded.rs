@@ -34,8 +34,8 @@ impl LoadedSnapshot {
     pub fn load(&mut self, snapshot: &Opened, file: &SnapshotFile, only: Option<&str>) -> Result<(), SnapshotError> {
         self.held.push(file.partition);
         let mut has_room = true;
-        snapshot.read_file(file, |era, frame| {
-            self.node.raise_era(era);
+        snapshot.read_file(file, |logical_time, frame| {
+            self.node.advance_invalidation_clock(logical_time);
             has_room &= self.node.load(file.partition, frame, only);
         })?;
         match has_room {

@@ -168,7 +168,7 @@ impl Opened {
     /// Shows the pieces of a file in order. After an error what was shown is not to be used.
     pub fn read_file(&self, file: &SnapshotFile, mut show: impl FnMut(u64, &[u8])) -> Result<(), SnapshotError> {
         let key = self.keys.get(owner_of(file)).and_then(Option::as_ref);
-        let read = file::read(&self.path(file), key, |head, frame| show(head.era, frame));
+        let read = file::read(&self.path(file), key, |head, frame| show(head.logical_time, frame));
         read.map_err(|error| self.unreadable(file, &error))
     }
 }
