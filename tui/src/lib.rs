@@ -53,7 +53,7 @@ pub struct Options {
     /// Nothing is changed from here.
     pub read_only: bool,
     /// How long a change that was asked for may take; polls have `control`'s own deadline, which is shorter.
-    pub patience: Duration,
+    pub change_timeout: Duration,
     /// Time between polls, 200 ms to 1 h.
     pub refresh: Duration,
     pub screen: Screen,
@@ -180,7 +180,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
                 is_repeated = poll.is_some();
             }
             LoopEffect::Call(call) => {
-                calls.spawn(carry_out(options.control.clone().within(options.patience), call));
+                calls.spawn(carry_out(options.control.clone().with_timeout(options.change_timeout), call));
             }
             LoopEffect::Quit => return Ok(left(&app, LeftBy::Key, recorder)),
             LoopEffect::Suspend => suspend(terminal)?,

@@ -1,7 +1,7 @@
 //! The control API, one method per call, over reqwest.
 //!
 //! Any node will do: the endpoint that answered last is asked first, then the others given, then the control doors learned
-//! from [`ClusterStatus`]. A read that is not answered within [`PATIENCE`] goes to the others as well, and the first answer
+//! from [`ClusterStatus`]. A read that is not answered within [`HEDGE_DELAY`] goes to the others as well, and the first answer
 //! counts: a node that hangs takes its connections and says nothing. A change is sent once, to an endpoint that answers;
 //! only one that certainly did not arrive is tried elsewhere. All tries of one call share one deadline, which can
 //! scale with the cluster's failure timeout ([`Control::scale_timeout`]).
@@ -46,7 +46,7 @@ const LEARNED_MAX: usize = 64;
 
 /// How long the endpoint asked first may take before others are asked as well; a third of a shorter deadline. A healthy node
 /// answers for a cluster in which another one hangs within 0.8 s.
-const PATIENCE: Duration = Duration::from_secs(1);
+const HEDGE_DELAY: Duration = Duration::from_secs(1);
 
 /// Endpoints that are asked as well at one time.
 const MAX_CONCURRENT_ATTEMPTS: usize = 8;
@@ -162,7 +162,7 @@ impl Control {
     }
 
     /// The same with another deadline, sharing what is learned.
-    pub fn within(self, timeout: Duration) -> Control {
+    pub fn with_timeout(self, timeout: Duration) -> Control {
         Control { timeout, ..self }
     }
 
@@ -528,9 +528,9 @@ impl Control {
     ) -> Result<HttpResponse, Error> {
         let mut expired = pin!(expired);
         let begun = Instant::now();
-        let patience = PATIENCE.min(deadline.saturating_duration_since(begun) / 3);
+        let hedge_delay = HEDGE_DELAY.min(deadline.saturating_duration_since(begun) / 3);
         let mut waiting = self.order().into_iter();
-        let mut others_at = begun + patience;
+        let mut others_at = begun + hedge_delay;
         let mut tries: JoinSet<Tried> = JoinSet::new();
         let (mut silent, mut refused): (Vec<String>, Vec<(String, String)>) = (Vec::new(), Vec::new());
         let mut distrusted = None;
@@ -565,7 +565,7 @@ impl Control {
                     None => break,
                 },
                 () = sleep_until(others_at.into()), if are_others_left => {
-                    others_at = Instant::now() + patience;
+                    others_at = Instant::now() + hedge_delay;
                     are_others_left = start_attempt(&mut tries, &mut silent, MAX_CONCURRENT_ATTEMPTS);
                 }
                 () = &mut expired => break,

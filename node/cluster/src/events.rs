@@ -12,7 +12,7 @@ use std::sync::Arc;
 pub const EVENTS_MAX: usize = 512;
 
 /// Events of one kind about one node within this time are one, with their counts added.
-pub const JOINED_WITHIN_MS: u64 = 10_000;
+pub const COALESCE_WINDOW_MS: u64 = 10_000;
 
 /// Whether such events near each other are one.
 pub fn is_counted(kind: EventKind) -> bool {
@@ -49,7 +49,7 @@ impl EventLog {
     pub fn record(&mut self, at_unix_ms: u64, news: NewEvent) {
         let NewEvent { kind, level, node, mut count, of, detail } = news;
         let goes_on = |last: &&Arc<ClusterEvent>| {
-            let is_near = at_unix_ms.saturating_sub(last.at_unix_ms) <= JOINED_WITHIN_MS;
+            let is_near = at_unix_ms.saturating_sub(last.at_unix_ms) <= COALESCE_WINDOW_MS;
             is_counted(kind) && is_near && last.kind == kind && last.node == node && last.detail == detail
         };
         if let Some(at) = self.newest.iter().rev().take(4).find(goes_on).map(|last| last.seq) {

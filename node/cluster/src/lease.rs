@@ -25,7 +25,7 @@ pub fn lease_end(sent: Duration, timeout: FailureTimeout) -> Duration {
 
 /// The longest time, by a leader's clock, that a lease can run. Both clocks may be wrong, one each way; and what is left over
 /// is for rounding.
-fn patience(timeout: FailureTimeout) -> Duration {
+fn max_duration(timeout: FailureTimeout) -> Duration {
     timeout.lease() + timeout.lease() * DRIFT_PER_MILLE * 5 / 2 / 1000
 }
 
@@ -54,7 +54,7 @@ impl Leases {
     /// Whether the last lease of a process has certainly run out, whoever granted it.
     pub fn is_over(&self, process: (NodeId, Incarnation), now: Duration, timeout: FailureTimeout) -> bool {
         let heard = self.heard.get(&process).copied().unwrap_or(self.since);
-        now > heard.max(self.since) + patience(timeout)
+        now > heard.max(self.since) + max_duration(timeout)
     }
 
     pub fn is_heard_since(&self, process: (NodeId, Incarnation), since: Duration) -> bool {
@@ -63,7 +63,7 @@ impl Leases {
 
     /// Processes not heard for so long are no different from those never heard.
     pub fn forget_silent(&mut self, now: Duration, timeout: FailureTimeout) {
-        self.heard.retain(|_, heard| now <= *heard + patience(timeout));
+        self.heard.retain(|_, heard| now <= *heard + max_duration(timeout));
     }
 }
 

@@ -251,7 +251,7 @@ impl Fanout {
     /// Whether its parts may take as long as scripts do.
     pub(crate) fn may_take_long(mut self, may: bool) -> Fanout {
         if may {
-            self.parts.iter_mut().for_each(|part| part.patience = scripts::PATIENCE);
+            self.parts.iter_mut().for_each(|part| part.extra_timeout = scripts::EXTRA_TIMEOUT);
         }
         self
     }

@@ -21,13 +21,13 @@ pub struct Part {
     /// See [`DataHeader::writer`].
     pub writer: u64,
     /// How much longer than others it may take.
-    pub patience: Duration,
+    pub extra_timeout: Duration,
 }
 
 impl Part {
     /// For any user, by any epoch, soon.
     pub fn new(to: NodeId, database: u16, resp: u8, request: Vec<u8>) -> Part {
-        Part { to, database, resp, request, user: 0, epoch: 0, host: 0, writer: 0, patience: Duration::ZERO }
+        Part { to, database, resp, request, user: 0, epoch: 0, host: 0, writer: 0, extra_timeout: Duration::ZERO }
     }
 
     /// As it is said on a link.

@@ -104,7 +104,7 @@ const ROOM_BYTES: usize = 4096;
 
 /// For so long reads of eventual namespaces wait, too, when another copy is about to take over. By then it mostly has; without a majority it
 /// does not, and they go on.
-const TAKEN_OVER_WITHIN: Duration = Duration::from_millis(100);
+const PROMOTION_WINDOW: Duration = Duration::from_millis(100);
 
 /// Bits of a namespace's kind.
 const REPLICATED: u8 = 1;
@@ -651,7 +651,7 @@ impl Replication {
     pub(crate) fn is_primary(&self, number: PartitionId) -> bool {
         let has_rested = |partition: &Partition| {
             let ceased_at = Duration::from_nanos(partition.ceased_at.load(Relaxed));
-            (self.clock.monotonic)().saturating_sub(ceased_at) >= TAKEN_OVER_WITHIN
+            (self.clock.monotonic)().saturating_sub(ceased_at) >= PROMOTION_WINDOW
         };
         self.of(number).is_some_and(|partition| {
             partition.serving.load(Acquire) != 0 || partition.role.load(Acquire) == PRIMARY && has_rested(partition)

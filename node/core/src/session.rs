@@ -294,11 +294,11 @@ impl Session {
                 }
                 Executed::NotServing(why) => {
                     let since = *self.paused_since.get_or_insert(span.since);
-                    let patience = match self.listener_kind {
+                    let timeout = match self.listener_kind {
                         ListenerKind::Cluster => self.node.failure_timeout().lease(),
                         _ => self.node.failure_timeout().gateway_retry(),
                     };
-                    if span.since.saturating_sub(since) < patience {
+                    if span.since.saturating_sub(since) < timeout {
                         consumed -= ahead.bytes();
                         self.batch.put_back();
                         stalls = true;

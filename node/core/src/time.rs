@@ -38,10 +38,10 @@ const STEP_MS: i64 = 1000;
 const LONGER_MS: u64 = 2000;
 
 /// What another node said of its clock counts for so long.
-const HEARD_WITHIN: Duration = Duration::from_secs(3);
+const READING_MAX_AGE: Duration = Duration::from_secs(3);
 
 /// Clocks are looked at one after the other; if more time than this went by in between, the look is worth nothing.
-const LOOK_WITHIN: Duration = Duration::from_millis(1);
+const MAX_READING_GAP: Duration = Duration::from_millis(1);
 
 /// The only way core learns time.
 #[derive(Clone, Copy, Debug)]
@@ -121,7 +121,7 @@ impl Time {
         let before = (clock.monotonic)();
         let unix_ms = (clock.unix_ms)();
         let now = (clock.monotonic)();
-        if now.saturating_sub(before) > LOOK_WITHIN {
+        if now.saturating_sub(before) > MAX_READING_GAP {
             return None;
         }
         let mut clocks = self.clocks.lock();
@@ -135,7 +135,7 @@ impl Time {
 
     /// Unix time is what most nodes say, unless a leader has found that out.
     fn agree(&self, clocks: &mut Clocks, now: Duration) {
-        let is_recent = |at: Duration| now.saturating_sub(at) <= HEARD_WITHIN;
+        let is_recent = |at: Duration| now.saturating_sub(at) <= READING_MAX_AGE;
         if clocks.led_at.is_some_and(is_recent) {
             return;
         }

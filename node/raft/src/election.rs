@@ -79,7 +79,7 @@ impl Election {
     /// Runs until the log stops. A node that has just started has as much time to hear a leader as one that heard it just now.
     pub async fn run(self) {
         let LeaderDetector { raft, me, heard, .. } = &self.detector;
-        let (mut since, mut patience) = (Instant::now(), patience());
+        let (mut since, mut timeout) = (Instant::now(), election_timeout());
         let mut known_vote = Vote::default();
         loop {
             let is_calm = heard.lock().is_some_and(|(_, at)| at.elapsed() < CALM_FOR)
@@ -112,7 +112,7 @@ impl Election {
             }
             // There is nobody to hear.
             let is_alone = is_voter && state == ServerState::Follower && voters.iter().all(|config| config.len() == 1);
-            if since.elapsed() < self.detector.timeout().scale(patience) && !is_alone {
+            if since.elapsed() < self.detector.timeout().scale(timeout) && !is_alone {
                 continue;
             }
             let would_win = self.would_win(&voters).await;
@@ -123,9 +123,9 @@ impl Election {
                 let _ = raft.trigger().elect().await;
             }
             // Whoever was tied with another one tries again at another time.
-            (since, patience) = (Instant::now(), between(HEARTBEAT, ELECTION.1));
+            (since, timeout) = (Instant::now(), between(HEARTBEAT, ELECTION.1));
             if heard.lock().is_some_and(|(_, at)| at.elapsed() < ELECTION.0) {
-                patience = self::patience();
+                timeout = self::election_timeout();
             }
         }
     }
@@ -165,7 +165,7 @@ impl Election {
 }
 
 /// How long a voter goes without a leader before it asks; a time of its own for each, so that they do not all ask together.
-fn patience() -> Duration {
+fn election_timeout() -> Duration {
     ELECTION.1 + between(ELECTION.0, ELECTION.1)
 }
 

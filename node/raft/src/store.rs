@@ -56,7 +56,7 @@ pub struct LogStore {
 }
 
 /// How long a snapshot may take to be written before the log gives up.
-const SNAPSHOT_WITHIN: Duration = Duration::from_secs(30);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
@@ -116,7 +116,7 @@ impl LogStore {
     }
 
     async fn until_snapshot(&self, index: u64) -> io::Result<()> {
-        let until = Instant::now() + SNAPSHOT_WITHIN;
+        let until = Instant::now() + SNAPSHOT_TIMEOUT;
         while self.on_disk(|store| Snapshots::newest_index(&*store.disk)).await? < Some(index) {
             if Instant::now() >= until {
                 return Err(io::Error::other(format!("no snapshot that reaches to entry {index} was written")));

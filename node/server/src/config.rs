@@ -113,7 +113,7 @@ pub struct Config {
 }
 
 /// How long writing keys to disk may take when a node stops, where nothing is said.
-const PERSIST_WITHIN: Duration = Duration::from_secs(30);
+const PERSIST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Smallest memory a node runs with.
 pub const MEMORY_BYTES_MIN: u64 = 1 << 20;
@@ -237,7 +237,7 @@ impl Config {
         let otlp = options.otlp_endpoint.as_ref().or(file.otlp_endpoint.as_ref());
         let otlp = otlp.map(|text| OtlpEndpoint::resolve(text, &mut warnings)).transpose()?;
         let persist_within = match options.persist_within.as_deref().or(file.persist_within.as_deref()) {
-            None => PERSIST_WITHIN,
+            None => PERSIST_TIMEOUT,
             Some(text) => parse_duration_ms(text).map(Duration::from_millis).map_err(|why| {
                 ConfigError::usage(format!("invalid time {text:?} for writing keys to disk"))
                     .why(why)

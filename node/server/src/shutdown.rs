@@ -14,10 +14,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
 /// How long a node that is asked to stop may hand over what it serves.
-const LEAVE_WITHIN: Duration = Duration::from_secs(10);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the rest of an orderly stop may take: last replies, logs, threads that end.
-const END_WITHIN: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// By which an operator asks a node to stop, and those that mean nothing to a node but would end it if nobody listened: a closed
 /// terminal, a log rotation, a unit that was made for another server.
@@ -86,10 +86,10 @@ pub async fn wait_and_stop(
         never = systemd::report(cluster) => match never {},
         never = cluster.log_readiness(begun) => match never {},
     };
-    let within = LEAVE_WITHIN + persist_within + END_WITHIN;
+    let timeout = LEAVE_TIMEOUT + persist_within + SHUTDOWN_TIMEOUT;
     match &parted {
-        Some(Parted::Restarts) => systemd::restarting(within),
-        _ => systemd::stopping(within),
+        Some(Parted::Restarts) => systemd::restarting(timeout),
+        _ => systemd::stopping(timeout),
     }
     let clients = cluster.shared.core.clients().count();
     match &parted {
@@ -98,7 +98,7 @@ pub async fn wait_and_stop(
         None | Some(Parted::Restarts) => {
             tracing::info!(clients, "stopping (SIGTERM or Ctrl-C again to force)");
             tokio::select! {
-                () = cluster.leave_orderly(LEAVE_WITHIN) => {}
+                () = cluster.leave_orderly(LEAVE_TIMEOUT) => {}
                 () = signals.recv() => force(),
             }
         }

@@ -84,7 +84,7 @@ fn clients_that_connect_while_a_node_stops_are_not_told_that_they_are_too_many()
     send("TERM", node.process.id());
     wait_until("the door is closed", || {
         for _ in 0..100 {
-            let Some(mut wire) = resp::Wire::try_connect(&node.gateway, PATIENCE) else { return Some(()) };
+            let Some(mut wire) = resp::Wire::try_connect(&node.gateway, TIMEOUT) else { return Some(()) };
             let reply = wire.try_request(&["PING"]).unwrap_or_default();
             assert!(!reply.contains("max number of clients"), "{reply}");
         }

@@ -22,7 +22,7 @@ pub const WRITERS: usize = 3;
 pub const KEYS_A_WRITER: usize = 40;
 
 /// How long a client waits for anything; longer than a gateway lets it wait.
-pub const PATIENCE: Duration = Duration::from_secs(5);
+pub const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One key: one writer writes 1, 2, 3 … to it, so a history is linearizable exactly when every read gives what was the
 /// newest value at some moment between its beginning and its end, and no read goes back behind one that ended before it began.
@@ -94,7 +94,7 @@ impl History {
         let addresses = self.addresses.lock().unwrap();
         let address = addresses[dice.next() as usize % addresses.len()].clone();
         drop(addresses);
-        Wire::try_connect(&address, PATIENCE)
+        Wire::try_connect(&address, TIMEOUT)
     }
 
     fn record_error(&self, by: &Wire, error: String) {

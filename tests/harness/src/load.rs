@@ -11,7 +11,7 @@
 
 #![allow(clippy::print_stdout)]
 
-use super::history::{Over, PATIENCE};
+use super::history::{Over, TIMEOUT};
 use super::resp::Wire;
 use super::*;
 use std::collections::{BTreeSet, HashMap};
@@ -358,8 +358,7 @@ impl Client {
 
     fn request_at(&mut self, address: &str, words: &[&str]) -> std::io::Result<String> {
         if !self.wires.contains_key(address) {
-            let wire =
-                Wire::try_connect(address, PATIENCE).ok_or_else(|| std::io::Error::other("cannot be reached"))?;
+            let wire = Wire::try_connect(address, TIMEOUT).ok_or_else(|| std::io::Error::other("cannot be reached"))?;
             self.wires.insert(address.to_string(), wire);
         }
         let reply = self.wires.get_mut(address).unwrap().try_request(words);

@@ -3,7 +3,7 @@
 
 #![allow(clippy::print_stdout)]
 
-use super::history::{History, Over, PATIENCE, rounds, time_to_write, wait_until_healthy};
+use super::history::{History, Over, TIMEOUT, rounds, time_to_write, wait_until_healthy};
 use super::resp::Wire;
 use super::*;
 use std::sync::Mutex;
@@ -48,7 +48,7 @@ impl Watch<'_> {
 /// Writes keys through the node that serves them until it no longer answers well: a client has one write under way.
 fn write(history: &History, address: &str, keys: &[usize]) {
     let mut wire = Wire::connect(address);
-    wire.be_patient_for(PATIENCE);
+    wire.be_patient_for(TIMEOUT);
     for key in keys.iter().cycle().map(|key| &history.keys[*key]) {
         let value = key.tried.fetch_add(1, SeqCst) + 1;
         if history.is_over.load(SeqCst)
@@ -62,9 +62,9 @@ fn write(history: &History, address: &str, keys: &[usize]) {
 
 /// What a node says in `/metrics` about all of its links.
 fn lag_entries(control: &str) -> Option<u64> {
-    let patience = Duration::from_secs(2);
-    let mut stream = std::net::TcpStream::connect_timeout(&control.parse().unwrap(), patience).ok()?;
-    stream.set_read_timeout(Some(patience)).unwrap();
+    let timeout = Duration::from_secs(2);
+    let mut stream = std::net::TcpStream::connect_timeout(&control.parse().unwrap(), timeout).ok()?;
+    stream.set_read_timeout(Some(timeout)).unwrap();
     write!(stream, "GET /metrics HTTP/1.1\r\nHost: {control}\r\nConnection: close\r\n\r\n").ok()?;
     let mut text = String::new();
     stream.read_to_string(&mut text).ok()?;

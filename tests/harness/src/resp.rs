@@ -60,10 +60,10 @@ impl Wire {
     }
 
     /// To a node that may be gone, and may be silent; reads and writes too have only so long.
-    pub fn try_connect(address: &str, within: std::time::Duration) -> Option<Wire> {
-        let stream = TcpStream::connect_timeout(&address.parse().unwrap(), within).ok()?;
+    pub fn try_connect(address: &str, timeout: std::time::Duration) -> Option<Wire> {
+        let stream = TcpStream::connect_timeout(&address.parse().unwrap(), timeout).ok()?;
         let wire = Wire { address: address.into(), stream: Stream::Plain(stream), buffer: Vec::new() };
-        wire.be_patient_for(within);
+        wire.be_patient_for(timeout);
         Some(wire)
     }
 

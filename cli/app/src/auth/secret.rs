@@ -43,7 +43,7 @@ pub fn token_from_file(path: &Path) -> Result<String> {
 static PRINTED: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
 
 /// How long such a program may take: it may ask its user something.
-const COMMAND_WITHIN: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The token that a context's `token-command` prints.
 pub fn token_of_command(command: &str) -> Result<String> {
@@ -67,10 +67,10 @@ pub fn token_of_command(command: &str) -> Result<String> {
         // Ends with the program's output, or with this process.
         std::thread::spawn(move || said.send(line_of(stdout)));
     }
-    let Ok(line) = heard.recv_timeout(COMMAND_WITHIN) else {
+    let Ok(line) = heard.recv_timeout(COMMAND_TIMEOUT) else {
         // It may have ended by itself just now.
         let _ = child.kill();
-        return Err(failed(format!("it printed nothing within {} s", COMMAND_WITHIN.as_secs())));
+        return Err(failed(format!("it printed nothing within {} s", COMMAND_TIMEOUT.as_secs())));
     };
     let status = child.wait().map_err(|error| failed(error.to_string()))?;
     if !status.success() {

@@ -55,7 +55,7 @@ pub async fn top(app: &App, args: &Top) -> Result<Exit> {
             .scale_timeout(app.global.scales_timeout),
         protected: target.protected,
         read_only: args.read_only,
-        patience: app.global.timeout,
+        change_timeout: app.global.timeout,
         context: target.context.unwrap_or_else(|| target.endpoints.join(",")),
         refresh: args.refresh,
         screen: screen(args.screen),

@@ -470,8 +470,8 @@ impl Replica {
     fn end_silent_syncs(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) {
         for index in 0..self.peers.len() {
             let peer = &mut self.peers[index];
-            let patience = SNAPSHOT_AGAIN_AFTER * (1 << peer.silent_syncs.min(DOUBLED_MAX));
-            let is_silent = |sync: &&Sync| sync.sent > sync.loaded && now.saturating_sub(sync.progress_at) >= patience;
+            let timeout = SNAPSHOT_AGAIN_AFTER * (1 << peer.silent_syncs.min(DOUBLED_MAX));
+            let is_silent = |sync: &&Sync| sync.sent > sync.loaded && now.saturating_sub(sync.progress_at) >= timeout;
             if let Some(attempt) = peer.sync.as_ref().filter(is_silent).map(|sync| sync.attempt) {
                 peer.lose();
                 peer.silent_syncs += 1;

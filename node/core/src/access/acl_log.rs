@@ -15,7 +15,7 @@ pub(crate) const LENGTH_MAX: u64 = 10_000;
 const ALIKE_AMONG: usize = 10;
 
 /// The same thing after so many milliseconds is another entry.
-const ALIKE_WITHIN_MS: u64 = 60_000;
+const GROUPING_WINDOW_MS: u64 = 60_000;
 
 /// Longest name of a user, a key or a channel that is kept.
 const TEXT_BYTES_MAX: usize = 1024;
@@ -104,7 +104,7 @@ impl AclLog {
             (entry.reason, entry.within) == (reason, within)
                 && entry.user == user
                 && entry.object == object
-                && now_ms.abs_diff(entry.updated_ms) <= ALIKE_WITHIN_MS
+                && now_ms.abs_diff(entry.updated_ms) <= GROUPING_WINDOW_MS
         };
         let known = entries.iter().take(ALIKE_AMONG).position(is_alike).filter(|_| most > 0);
         if let Some(known) = known.and_then(|at| entries.remove(at)) {

@@ -25,7 +25,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// How long an element is kept for an asker that was told.
-const COMES_WITHIN: Duration = Duration::from_millis(1000);
+const CLAIM_TIMEOUT: Duration = Duration::from_millis(1000);
 
 /// How often a gateway says whose clients wait where.
 const LIST_EVERY: Duration = Duration::from_millis(1000);
@@ -77,7 +77,7 @@ impl KeyQueues {
         match who {
             Who::Own(waiter) => waiter.is_free(),
             Who::Remote(node, token) => self.requesters.get(&(*node, *token)).is_some_and(|registration| {
-                let in_time = |at| now.saturating_sub(at) < COMES_WITHIN;
+                let in_time = |at| now.saturating_sub(at) < CLAIM_TIMEOUT;
                 !registration.is_late && registration.notified_at.is_none_or(in_time)
             }),
         }
@@ -184,7 +184,7 @@ impl Waiters {
         let Some(registration) = queues.requesters.get_mut(&(node, token)) else { return (false, false) };
         match registration.notified_at.map(|at| now.saturating_sub(at)) {
             None if registration.is_early && is_behind => (false, true),
-            Some(since) if since < COMES_WITHIN => (false, !registration.is_late),
+            Some(since) if since < CLAIM_TIMEOUT => (false, !registration.is_late),
             // When it did not come, others have their turn beside it.
             late => {
                 (registration.notified_at, registration.is_late) = (Some(now), late.is_some());

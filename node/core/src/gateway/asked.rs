@@ -63,7 +63,7 @@ impl CompletedFanout<'_> {
         let among = (database, command.first_key(args).map(|key| slot_in(database, key)));
         match route::route(self.view, ListenerKind::Gateway, command, args, among, self.node.now())? {
             Route::There(to) => {
-                let takes_long = !self.parts[0].patience.is_zero();
+                let takes_long = !self.parts[0].extra_timeout.is_zero();
                 Ok(Some(Fanout::whole(origin, to, args).may_take_long(takes_long).with_barrier(self.delay())))
             }
             _ => {

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// How long all are asked anew because slots changed hands meanwhile. In a cluster where they do all the time, an answer may leave out
 /// or count twice what did so at that moment.
-const ONE_EPOCH_WITHIN: Duration = Duration::from_millis(250);
+const STABLE_EPOCH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A request while all nodes are asked.
 #[derive(Debug)]
@@ -138,7 +138,7 @@ impl CompletedFanout<'_> {
     ) -> Result<Option<Fanout>, WireError> {
         let is_of_slots = is_of_slots(&self.origin, all.gather);
         let elapsed = self.node.now().saturating_sub(self.origin.started);
-        let is_old = is_of_slots && self.origin.epoch != self.view.epoch() && elapsed < ONE_EPOCH_WITHIN;
+        let is_old = is_of_slots && self.origin.epoch != self.view.epoch() && elapsed < STABLE_EPOCH_TIMEOUT;
         let failed = replies.iter().enumerate().find_map(|(index, reply)| Some((index, *reply.as_ref().err()?)));
         match failed {
             Some((_, error)) if self.may_retry_all(error, is_of_slots) => return self.retry_all(all, holds),

@@ -64,7 +64,7 @@ impl Fanout {
 }
 
 /// How much longer a forwarded script may take than other requests. One that runs longer yet is not confirmed.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const EXTRA_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl CompletedFanout<'_> {
     pub(super) fn settle_script(

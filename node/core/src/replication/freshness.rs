@@ -61,7 +61,7 @@ impl Partition {
 
 impl Node {
     /// Whether a copy here is known to be as new as its primary was so long ago.
-    pub(crate) fn is_fresh(&self, number: PartitionId, within: Duration, now: Duration) -> bool {
+    pub(crate) fn is_fresh(&self, number: PartitionId, max_lag: Duration, now: Duration) -> bool {
         let Some(partition) = self.replication.of(number) else { return false };
         if partition.role.load(Relaxed) != BACKUP {
             return false;
@@ -71,7 +71,7 @@ impl Node {
             return true;
         }
         let fresh_at = partition.fresh_at.load(Relaxed);
-        fresh_at != 0 && fresh_at >= micros(now.saturating_sub(within))
+        fresh_at != 0 && fresh_at >= micros(now.saturating_sub(max_lag))
     }
 
     /// Asks the nodes whose answers are due. Whether somebody wants to know.

@@ -5,7 +5,7 @@
 //! FUNCTION LOAD ─► a script thread loads it, for errors ─► Proposal ─► the metadata log ─► Node::publish ─► the reply
 //! ```
 
-use super::functions::{LOADS_WITHIN, head_of};
+use super::functions::{LOAD_TIMEOUT, head_of};
 use super::job::{EncodedRequest, Job, JobState, Work};
 use super::machine::Machine;
 use super::repeats::Repeats;
@@ -250,7 +250,7 @@ impl Machine {
         if is_known(&name) {
             return Err(exists(&name));
         }
-        let registered = self.load(code, LOADS_WITHIN);
+        let registered = self.load(code, LOAD_TIMEOUT);
         // It may have taken much memory.
         self.tidy();
         let functions = registered?.into_iter().map(|(name, (function, _))| (name, function)).collect();

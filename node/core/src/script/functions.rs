@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a library that is offered may take to load.
-pub(super) const LOADS_WITHIN: Duration = Duration::from_millis(500);
+pub(super) const LOAD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The same of one that was agreed on; the machine may be slower now than it was then.
-const LOADS_AGAIN_WITHIN: Duration = Duration::from_secs(5);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a library registered, by name.
 pub(super) type RegisteredFunctions = BTreeMap<String, (Function, mlua::Function)>;
@@ -90,10 +90,10 @@ pub(crate) const NOT_FOUND: &str = "ERR Function not found";
 
 impl Machine {
     /// Runs a library's code, which registers functions and can do nothing else. Nothing of it is kept here.
-    pub(super) fn load(&mut self, code: &str, within: Duration) -> std::result::Result<RegisteredFunctions, String> {
+    pub(super) fn load(&mut self, code: &str, timeout: Duration) -> std::result::Result<RegisteredFunctions, String> {
         let (_, code) = head_of(code)?;
         let host = Rc::clone(&self.host);
-        *host.loading.borrow_mut() = Some(Loading { until: host.node.now() + within, registered: BTreeMap::new() });
+        *host.loading.borrow_mut() = Some(Loading { until: host.node.now() + timeout, registered: BTreeMap::new() });
         let result = self.state().map_err(|error| error.to_string()).and_then(|state| state.load(code));
         let registered = host.loading.borrow_mut().take().map(|loading| loading.registered).unwrap_or_default();
         self.calm();
@@ -127,7 +127,7 @@ impl Machine {
             loaded.library = library.clone();
             return Ok(function.clone());
         }
-        let registered = self.load(&library.code, LOADS_AGAIN_WITHIN).map_err(|why| format!("ERR {why}"))?;
+        let registered = self.load(&library.code, RELOAD_TIMEOUT).map_err(|why| format!("ERR {why}"))?;
         let functions: BTreeMap<_, _> = registered.into_iter().map(|(name, (_, function))| (name, function)).collect();
         let found = functions.get(function).cloned();
         let state = self.state().map_err(|error| format!("ERR {error}"))?;

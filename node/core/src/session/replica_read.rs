@@ -30,8 +30,8 @@ impl Request<'_> {
         out: &mut Vec<u8>,
     ) -> bool {
         let bound = |key: &[u8]| self.view.namespace(self.view.namespace_of(state.database, key)).max_staleness();
-        let within = command::keys_of(command, self.args).map(bound).min().unwrap_or_default();
-        let is_fresh = || self.node.is_fresh(partition, within, self.started);
+        let max_lag = command::keys_of(command, self.args).map(bound).min().unwrap_or_default();
+        let is_fresh = || self.node.is_fresh(partition, max_lag, self.started);
         let start = out.len();
         // And still is when it was read: it may have been emptied meanwhile.
         if is_fresh() && self.invocation(command, state).run_unguarded(state, out).is_ok() && is_fresh() {

@@ -50,7 +50,7 @@ const WRITE_STALL: Duration = Duration::from_secs(60);
 const WRITE_STALL_OVER_BOUND: Duration = Duration::from_secs(10);
 
 /// How long a client may take to read its last replies when the node stops.
-const FINISH_WITHIN: Duration = Duration::from_secs(3);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Largest growth of an input buffer in one step; it grows only as bytes arrive.
 const INPUT_GROWTH_MAX: usize = 1 << 20;
@@ -193,7 +193,7 @@ impl Connection {
                     return self.finish().await;
                 }
                 self.account.set(self.input.capacity() + self.outbox.held_bytes());
-                let (unread, unconfirmed) = (self.patience(), self.outbox.unconfirmed_until(&self.shared.core));
+                let (unread, unconfirmed) = (self.write_deadline(), self.outbox.unconfirmed_until(&self.shared.core));
                 let waiting = self.outbox.waits_until(&self.shared.core);
                 // Decided once: other threads make room meanwhile, and who was refused some has to look again.
                 let may_read = self.may_read();
@@ -318,7 +318,7 @@ impl Connection {
     }
 
     /// When the client must have read something; none while the socket takes all its replies.
-    fn patience(&self) -> Option<Instant> {
+    fn write_deadline(&self) -> Option<Instant> {
         if !self.is_waiting {
             return None;
         }
@@ -566,6 +566,6 @@ impl Connection {
                 }
             }
         };
-        tokio::time::timeout(FINISH_WITHIN, drain).await.unwrap_or(Ok(()))
+        tokio::time::timeout(FINISH_TIMEOUT, drain).await.unwrap_or(Ok(()))
     }
 }

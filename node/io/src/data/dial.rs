@@ -25,10 +25,10 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 /// A resolver asks its next server after 5 s (resolv.conf(5)).
-const LOOK_UP_WITHIN: Duration = Duration::from_secs(15);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A name whose addresses are known is waited for no longer than this.
-const NEWS_WITHIN: Duration = Duration::from_millis(200);
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Names remembered; a cluster has one a node.
 const NAMES_MAX: usize = 10_000;
@@ -43,7 +43,7 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     }
     let name = address.to_string();
     let looking = tokio::spawn(async move {
-        let found = tokio::time::timeout(LOOK_UP_WITHIN, tokio::net::lookup_host(&name)).await??;
+        let found = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(&name)).await??;
         let found: Vec<SocketAddr> = found.collect();
         let mut names = NAMES.lock();
         let names = names.get_or_insert_default();
@@ -55,7 +55,7 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     let known = NAMES.lock().as_ref().and_then(|names| names.get(address).cloned());
     let found = match known {
         // The look-up goes on, for the next connection.
-        Some(known) => match tokio::time::timeout(NEWS_WITHIN, looking).await {
+        Some(known) => match tokio::time::timeout(REFRESH_TIMEOUT, looking).await {
             Ok(Ok(Ok(found))) => found,
             _ => known,
         },

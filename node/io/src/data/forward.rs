@@ -50,7 +50,7 @@ const OPEN_MAX: usize = 256 << 10;
 const DEADLINE_STEP: Duration = Duration::from_millis(50);
 
 /// How long requests may wait for those before them when one stream is to follow another, and the pause before it is tried again.
-const TURN_WITHIN: Duration = Duration::from_millis(200);
+const RETIRE_TIMEOUT: Duration = Duration::from_millis(200);
 const TURN_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// What came of one part.
@@ -244,7 +244,7 @@ impl Link {
             return;
         }
         let mut unsent = self.unsent.borrow_mut();
-        let mut open = if part.patience.is_zero() { self.open.borrow_mut() } else { self.patient.borrow_mut() };
+        let mut open = if part.extra_timeout.is_zero() { self.open.borrow_mut() } else { self.patient.borrow_mut() };
         let too_much = unsent.len() + part.request.len() > UNSENT_BYTES_MAX || open.len() >= OPEN_MAX;
         if too_much || part.request.len() + DataHeader::BYTES > FRAME_BYTES_MAX {
             fanout.borrow_mut().set_reply(index, Err(ForwardError::Overloaded));
@@ -259,7 +259,7 @@ impl Link {
         let deadline = Instant::now()
             + self.forward_timeout
             + Duration::from_millis((part.request.len() >> 16) as u64)
-            + part.patience;
+            + part.extra_timeout;
         open.push_back(OpenPart { id, deadline, ends_at: self.end.get(), index, fanout: fanout.clone() });
         self.wake.notify_one();
     }
@@ -433,7 +433,7 @@ impl StreamRetirement {
     }
 
     fn is_under_way(&self) -> bool {
-        self.begun_at.is_some_and(|at| at.elapsed() < TURN_WITHIN)
+        self.begun_at.is_some_and(|at| at.elapsed() < RETIRE_TIMEOUT)
     }
 }
 

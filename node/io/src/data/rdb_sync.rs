@@ -35,7 +35,7 @@ const REQUESTS_A_TURN: usize = 32;
 
 /// Bytes that are written at once, and how long the client may take for them.
 const PIECE_BYTES: usize = 1 << 20;
-const PIECE_WITHIN: Duration = Duration::from_secs(60);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends the file. `is_over`: the client was killed, or the node stops.
 pub async fn send(wire: &mut Wire, worker: &Rc<Worker>, is_over: impl Fn() -> bool) -> io::Result<()> {
@@ -99,7 +99,7 @@ async fn request_one(worker: &Rc<Worker>, database: u16, request: &[Vec<u8>]) ->
 
 async fn write(wire: &mut Wire, bytes: &[u8]) -> io::Result<()> {
     for piece in bytes.chunks(PIECE_BYTES) {
-        timeout(PIECE_WITHIN, wire.write_all(piece)).await??;
+        timeout(CHUNK_TIMEOUT, wire.write_all(piece)).await??;
     }
-    timeout(PIECE_WITHIN, wire.flush()).await?
+    timeout(CHUNK_TIMEOUT, wire.flush()).await?
 }

@@ -27,13 +27,13 @@ use tokio_rustls::server::TlsStream;
 const HANDSHAKE: u8 = 0x16;
 
 /// How long a client may take for its first byte, and then for the handshake.
-pub const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Handshakes under way at once; further clients wait, within their time.
 const HANDSHAKES_MAX: usize = 1024;
 
 /// How long a client that is refused may take to read why.
-const LEAVE_WITHIN: Duration = Duration::from_secs(1);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a plain client is told at a door that takes TLS only.
 pub const TLS_ONLY: &str = "this port takes TLS only";
@@ -84,7 +84,7 @@ impl Entrance {
                     _ => format!("-ERR {TLS_ONLY}: use rediss:// or --tls\r\n"),
                 };
                 // A client that does not listen is closed without.
-                let _ = tokio::time::timeout(LEAVE_WITHIN, dismiss(stream, words.as_bytes())).await;
+                let _ = tokio::time::timeout(LEAVE_TIMEOUT, dismiss(stream, words.as_bytes())).await;
             }
             // It left, or said nothing.
             (Ok(None) | Err(_), _) => {}
@@ -104,7 +104,7 @@ impl Entrance {
             let _permit = self.under_way.acquire().await.map_err(io::Error::other)?;
             self.tls.accept(TcpStream::from_std(stream)?).await
         };
-        let shaken = tokio::time::timeout(HANDSHAKE_WITHIN, shaken).await.unwrap_or_else(|late| Err(late.into()));
+        let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, shaken).await.unwrap_or_else(|late| Err(late.into()));
         let incoming = shaken.and_then(|encrypted| {
             let (stream, session) = encrypted.into_inner();
             Ok(Incoming { stream: stream.into_std()?, session: Some(Box::new(session.into())) })
@@ -131,7 +131,7 @@ impl ListenerTls {
 /// Whether the client's first byte begins a handshake; none: it says nothing yet. An error when it left.
 pub async fn is_encrypted(stream: &TcpStream) -> io::Result<Option<bool>> {
     let mut first = [0];
-    match tokio::time::timeout(HANDSHAKE_WITHIN, stream.peek(&mut first)).await {
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await {
         Ok(Ok(0)) => Err(io::ErrorKind::UnexpectedEof.into()),
         Ok(Ok(_)) => Ok(Some(first[0] == HANDSHAKE)),
         Ok(Err(error)) => Err(error),

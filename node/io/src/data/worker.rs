@@ -49,7 +49,7 @@ const PULSE_EVERY: Duration = Duration::from_millis(90);
 const READ_BYTES: usize = 64 << 10;
 
 /// How long connections may take to end when the node stops.
-const STOP_WITHIN: Duration = Duration::from_secs(4);
+const STOP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Clients on their way to a worker when the node has all the clients it may have.
 const ARRIVING_ABOVE_MAX: usize = 64;
@@ -328,7 +328,7 @@ fn run(
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        if tokio::time::timeout(STOP_WITHIN, ended).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, ended).await.is_err() {
             tracing::warn!(worker = index, "connections did not end in time and are closed");
         }
     });

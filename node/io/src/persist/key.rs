@@ -11,7 +11,7 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 /// How long a command may take.
-const COMMAND_WITHIN: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// Longer than a key in hexadecimal digits, with the end of its line.
@@ -70,7 +70,7 @@ fn command_output(line: &str) -> Result<String, String> {
     let mut command = Command::new("sh");
     command.args(["-c", line]).stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
-    let until = Instant::now() + COMMAND_WITHIN;
+    let until = Instant::now() + COMMAND_TIMEOUT;
     // A key is less than a pipe takes, so the command ends without a reader.
     let status = loop {
         match child.try_wait().map_err(|error| failed(error.to_string()))? {
@@ -79,7 +79,7 @@ fn command_output(line: &str) -> Result<String, String> {
             None => {
                 let _ = child.kill();
                 let _ = child.wait();
-                return Err(failed(format!("no answer within {} s", COMMAND_WITHIN.as_secs())));
+                return Err(failed(format!("no answer within {} s", COMMAND_TIMEOUT.as_secs())));
             }
         }
     };

@@ -193,10 +193,10 @@ impl Store {
 
     /// Writes all that is to go to disk and has changed, once nobody is served any more; what is not written within that time keeps its
     /// older file.
-    pub fn write_last(&self, metadata: &Metadata, within: Duration) {
+    pub fn write_last(&self, metadata: &Metadata, timeout: Duration) {
         self.is_ending.store(true, Relaxed);
         let _written = self.writing.lock();
-        let rules = self.rules(metadata).filter(|_| !within.is_zero() && self.locked.is_none());
+        let rules = self.rules(metadata).filter(|_| !timeout.is_zero() && self.locked.is_none());
         let Some(rules) = rules else { return };
         let (begun, all, next) = (Instant::now(), self.core.savable(), AtomicUsize::new(0));
         let (files, as_before, failed) = (self.folder.files(), Mutex::new(Vec::new()), AtomicUsize::new(0));
@@ -219,7 +219,7 @@ impl Store {
                     as_before.lock().push(LastPartition { partition, generation, term, seq, is_empty });
                     continue;
                 }
-                let written = self.write(metadata, *partition, *bytes, &rules, Some(begun + within));
+                let written = self.write(metadata, *partition, *bytes, &rules, Some(begun + timeout));
                 let is_written = written.unwrap_or_else(|error| {
                     tracing::error!("partition {} cannot be written to disk: {error}", partition.0);
                     false

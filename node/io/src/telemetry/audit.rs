@@ -41,7 +41,7 @@ const COUNTED_FOR: Duration = Duration::from_secs(60);
 const COUNTED_MAX: usize = 1000;
 
 /// How long the end of the process waits for the disk.
-const FINISH_WITHIN: Duration = Duration::from_secs(1);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One event. Fields without a value are left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize)]
@@ -138,7 +138,7 @@ impl Audit {
         let (written, is_written) = sync_channel(1);
         if queue.try_send(AuditMessage::End(written)).is_ok() {
             // A disk that stands still keeps no node from stopping.
-            let _ = is_written.recv_timeout(FINISH_WITHIN);
+            let _ = is_written.recv_timeout(FINISH_TIMEOUT);
         }
     }
 }

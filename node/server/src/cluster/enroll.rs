@@ -36,7 +36,7 @@ use tokio_rustls::TlsConnector;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long a token may take to be known at the node that is asked, once it was made at another one.
-const HEAR_WITHIN: Duration = Duration::from_secs(2);
+const TOKEN_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a node waits before it asks the doors it was given again.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
@@ -159,7 +159,7 @@ impl Cluster {
         let hash = hash_of(secret);
         let is_known = |metadata: &Arc<Metadata>| metadata.tokens.iter().any(|token| token.hash == hash);
         // Whoever guesses writes nothing to the log.
-        if tokio::time::timeout(HEAR_WITHIN, self.watch_metadata().wait_for(is_known)).await.is_err() {
+        if tokio::time::timeout(TOKEN_PROPAGATION_TIMEOUT, self.watch_metadata().wait_for(is_known)).await.is_err() {
             let message = "the cluster knows no such token".into();
             return Err(ApiError { code: ErrorCode::Forbidden, message, why: None, hints: Vec::new() });
         }

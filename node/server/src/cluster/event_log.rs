@@ -3,7 +3,7 @@
 //! Events that are counted, as copies that come in sync one after the other, are told when no more of them come. What happened before this
 //! process began is in the logs of its time.
 
-use dcache_cluster::events::{EventLog, JOINED_WITHIN_MS, is_counted};
+use dcache_cluster::events::{COALESCE_WINDOW_MS, EventLog, is_counted};
 use dcache_protocol::NodeId;
 use dcache_protocol::control::{ClusterEvent, Severity};
 use std::collections::BTreeSet;
@@ -35,7 +35,7 @@ impl Happened {
         let mut newest = self.settled;
         for event in events.after(self.settled) {
             newest = event.seq;
-            let goes_on = is_counted(event.kind) && unix_ms.saturating_sub(event.at_unix_ms) <= JOINED_WITHIN_MS;
+            let goes_on = is_counted(event.kind) && unix_ms.saturating_sub(event.at_unix_ms) <= COALESCE_WINDOW_MS;
             if goes_on {
                 waits = waits.or(Some(event.seq));
             } else if self.logged.insert(event.seq) && event.at_unix_ms + OLDER_BY_MS >= self.began_unix_ms {

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 pub const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// How long clients wait for a node that comes back to have its place, and how often it looks.
-const IN_PLACE_WITHIN: Duration = Duration::from_secs(3);
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(3);
 const LOOK_FOR_PLACE_EVERY: Duration = Duration::from_millis(5);
 
 /// Copies that do not come into sync for this long, while no other one does, are not waited for: whatever holds them up, the node
@@ -59,7 +59,7 @@ impl Cluster {
     /// Until this process has its place in its cluster. Before that it would tell clients that nobody serves what others took over when it
     /// was gone; they wait at the doors instead. Not for long: without a majority there is no place to be had.
     pub async fn until_in_place(&self) {
-        let (me, until) = (self.shared.core.config().member(), Instant::now() + IN_PLACE_WITHIN);
+        let (me, until) = (self.shared.core.config().member(), Instant::now() + REJOIN_TIMEOUT);
         let is_in_place = || {
             let view = self.shared.core.view();
             let known = view.metadata.nodes.get(&me.node);

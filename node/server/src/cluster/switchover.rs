@@ -13,10 +13,10 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// How long a node that is down is waited for: it may only be starting again, as when nodes are restarted in a row.
-const RETURN_WITHIN: Duration = Duration::from_secs(3);
+const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a node that is gone for the others waits until they know.
-const HEARD_WITHIN: Duration = Duration::from_secs(2);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Partitions that are being handed over at once: while one is, its writes wait.
 const AT_ONCE: usize = 64;
@@ -51,13 +51,13 @@ impl Cluster {
     pub async fn hand_over(self: &Arc<Cluster>) -> FailoverResult {
         // A node that has only just started would ask for it back.
         self.takes_back.store(false, Ordering::Release);
-        self.hand_over_within(self.shared.failure_timeout().switchover()).await
+        self.hand_over_with_timeout(self.shared.failure_timeout().switchover()).await
     }
 
     /// Before the process ends: hands over what it serves, then says that it is gone, so that nobody waits for its copies.
-    pub async fn leave_orderly(self: &Arc<Cluster>, within: Duration) {
+    pub async fn leave_orderly(self: &Arc<Cluster>, timeout: Duration) {
         let me = self.shared.core.config().member();
-        if !self.metadata().is_formed() || !self.has_quorum_within(RETURN_WITHIN).await {
+        if !self.metadata().is_formed() || !self.has_quorum_within(RETURN_TIMEOUT).await {
             return;
         }
         let stopping = Command::SetStopping { node: me.node, incarnation: me.incarnation };
@@ -65,7 +65,7 @@ impl Cluster {
         let propose = |command| self.propose_with_timeout(command, FailureTimeout::DEFAULT.proposal());
         let leaving = async {
             propose(stopping).await.map_err(|error| error.message)?.map_err(|refusal| refusal.to_string())?;
-            let FailoverResult { moved, kept, took_ms, .. } = self.hand_over_within(within).await;
+            let FailoverResult { moved, kept, took_ms, .. } = self.hand_over_with_timeout(timeout).await;
             tracing::info!(
                 "handed over {moved} partitions in {took_ms} ms, {kept} have no other copy to take them over"
             );
@@ -80,15 +80,15 @@ impl Cluster {
             }
             Ok::<(), String>(())
         };
-        match tokio::time::timeout(within, leaving).await {
+        match tokio::time::timeout(timeout, leaving).await {
             Ok(Ok(())) => {}
             Ok(Err(why)) => tracing::warn!("stopping without a hand-over: {why}"),
-            Err(_) => tracing::warn!("stopping with a part handed over: it took longer than {within:?}"),
+            Err(_) => tracing::warn!("stopping with a part handed over: it took longer than {timeout:?}"),
         }
     }
 
-    async fn has_quorum_within(&self, within: Duration) -> bool {
-        let until = Instant::now() + within;
+    async fn has_quorum_within(&self, timeout: Duration) -> bool {
+        let until = Instant::now() + timeout;
         while !self.lead().quorum {
             if Instant::now() >= until {
                 return false;
@@ -127,15 +127,17 @@ impl Cluster {
             .filter(|node| node.id != self.shared.id && node.state == NodeState::Up && !node.is_stopping);
         let before = Call::Metadata { epoch: Epoch(epoch.0.saturating_sub(1)) };
         let each = others.map(|node| async {
-            while let Ok(Response::Metadata { metadata: None, .. }) = self.call(node.id, &before, HEARD_WITHIN).await {
+            while let Ok(Response::Metadata { metadata: None, .. }) =
+                self.call(node.id, &before, PROPAGATION_TIMEOUT).await
+            {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
         });
         // Who has not heard by then hears later.
-        let _ = tokio::time::timeout(HEARD_WITHIN, join_all(each)).await;
+        let _ = tokio::time::timeout(PROPAGATION_TIMEOUT, join_all(each)).await;
     }
 
-    async fn hand_over_within(self: &Arc<Cluster>, within: Duration) -> FailoverResult {
+    async fn hand_over_with_timeout(self: &Arc<Cluster>, timeout: Duration) -> FailoverResult {
         let begun = Instant::now();
         let me = self.shared.core.config().member();
         let mut acting = self.watch_metadata();
@@ -158,11 +160,11 @@ impl Cluster {
                 let known = metadata.nodes.get(node).filter(|node| node.id != me.node);
                 known.is_some_and(|node| match node.state {
                     NodeState::Up => !node.is_stopping,
-                    NodeState::Down => begun.elapsed() < RETURN_WITHIN,
+                    NodeState::Down => begun.elapsed() < RETURN_TIMEOUT,
                 })
             };
             let may_come = left.iter().any(|number| metadata.table[number.index()].replicas.iter().any(builds));
-            if (going.is_empty() && !may_come) || begun.elapsed() >= within {
+            if (going.is_empty() && !may_come) || begun.elapsed() >= timeout {
                 break;
             }
             going.iter().for_each(|number| self.shared.core.hand_over(*number));

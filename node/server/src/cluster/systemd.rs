@@ -69,19 +69,19 @@ fn is_kept_waiting(cluster: &Cluster) -> bool {
 }
 
 /// The node begins to stop, and is to be left alone for that long.
-pub fn stopping(within: Duration) {
+pub fn stopping(timeout: Duration) {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET") {
         let status = "STATUS=stopping: hands over what it serves, then writes keys to disk".to_string();
-        send(&socket, &["STOPPING=1".into(), extended_by(within), status]);
+        send(&socket, &["STOPPING=1".into(), extended_by(timeout), status]);
     }
 }
 
 /// The process is about to be another one under the same id. To systemd that is a unit that reloads, and is still alive.
-pub fn restarting(within: Duration) {
+pub fn restarting(timeout: Duration) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let now = process::monotonic().as_micros();
     send(&socket, &["RELOADING=1".into(), format!("MONOTONIC_USEC={now}"), "STATUS=starting again".into()]);
-    let until = Instant::now() + within;
+    let until = Instant::now() + timeout;
     // It ends with the process.
     std::thread::spawn(move || {
         while Instant::now() < until {

@@ -43,7 +43,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// How long the end of the node waits for what is still to be sent.
-const FINISH_WITHIN: Duration = Duration::from_secs(2);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends until it is told to finish.
 pub struct OtlpExporter {
@@ -82,7 +82,7 @@ impl OtlpExporter {
     /// Sends what is still there.
     pub fn finish(self) {
         self.end.send_replace(true);
-        let _ = self.ended.recv_timeout(FINISH_WITHIN);
+        let _ = self.ended.recv_timeout(FINISH_TIMEOUT);
     }
 }
 

@@ -8,7 +8,7 @@ use super::access::Caller;
 use super::error;
 use crate::cluster::Cluster;
 use axum::Router;
-use dcache_node_io::data::tls_acceptor::{HANDSHAKE_WITHIN, is_encrypted};
+use dcache_node_io::data::tls_acceptor::{HANDSHAKE_TIMEOUT, is_encrypted};
 use dcache_node_io::state::protected_mode;
 use dcache_node_io::sys::sockets;
 use dcache_protocol::tls::TlsMode;
@@ -27,7 +27,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 /// How long the head of a request may take, or the next one may be waited for.
-const REQUEST_WITHIN: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Open connections at once.
 const CONNECTIONS_MAX: usize = 100;
@@ -94,7 +94,7 @@ async fn carry(stream: TcpStream, router: Router, caller: Caller, uses: Connecti
         TlsMode::Optional | TlsMode::Required => is_encrypted(&stream).await,
     };
     match (is_encrypted, mode) {
-        (Ok(Some(true)), _) => match tokio::time::timeout(HANDSHAKE_WITHIN, tls.accept(stream)).await {
+        (Ok(Some(true)), _) => match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
             Ok(Ok(stream)) => {
                 counts.accept(true);
                 let caller = Caller { is_encrypted: true, ..caller };
@@ -127,7 +127,7 @@ async fn converse(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router, c
         router.call(request)
     });
     let mut connection = http1::Builder::new();
-    connection.timer(TokioTimer::new()).header_read_timeout(REQUEST_WITHIN);
+    connection.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT);
     // A client that is gone, or that sent no request, is no matter of this node's.
     let _ = connection.serve_connection(TokioIo::new(stream), service).await;
 }

@@ -250,7 +250,7 @@ pub struct World {
     cuts: BTreeSet<(usize, usize)>,
     loss_per_mille: u64,
     /// How long a node takes to read a piece at most, and how often a copy that is no primary evicts.
-    reads_within: u64,
+    max_read_time: u64,
     loses_per_mille: u64,
     leader: Leader,
     registry: Registry,
@@ -292,7 +292,7 @@ impl World {
             clients: Vec::new(),
             cuts: BTreeSet::new(),
             loss_per_mille: 0,
-            reads_within: [3 * MS, 8 * MS, 60 * MS, 150 * MS][(seed / 2 % 4) as usize],
+            max_read_time: [3 * MS, 8 * MS, 60 * MS, 150 * MS][(seed / 2 % 4) as usize],
             loses_per_mille: [0, 1, 4][(seed % 3) as usize],
             leader: Leader { node: 0, lost_since: None, deposed: None, leases: Leases::lead(Duration::ZERO) },
             registry: Registry::default(),
@@ -593,12 +593,12 @@ impl World {
                 ReplicaOutput::ReadChunk { to, attempt, cursor } => {
                     self.outcome.syncs += u64::from(cursor.is_none());
                     let whom = Some((index, node.life));
-                    let delay = self.random.within(MS..self.reads_within);
+                    let delay = self.random.within(MS..self.max_read_time);
                     self.later(delay, whom, Event::ReadChunk { to, attempt, cursor });
                 }
                 ReplicaOutput::ReadRest { to, .. } => {
                     let whom = Some((index, node.life));
-                    let delay = self.random.within(MS..self.reads_within);
+                    let delay = self.random.within(MS..self.max_read_time);
                     self.later(delay, whom, Event::ReadRest { to });
                 }
                 ReplicaOutput::FetchConfiguration => {

@@ -47,10 +47,10 @@ impl Connection {
     }
 
     /// None: no answer came, and the connection is of no use any more.
-    pub async fn request(&mut self, world: &Rc<World>, words: &[&str], patience: Duration) -> Option<String> {
+    pub async fn request(&mut self, world: &Rc<World>, words: &[&str], time_limit: Duration) -> Option<String> {
         let mut request = Vec::new();
         encode_request(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>(), &mut request);
-        let completed = timeout(patience, self.process.respond(world, &mut self.session, &request)).await;
+        let completed = timeout(time_limit, self.process.respond(world, &mut self.session, &request)).await;
         let is_alive = self.process.is_alive.get();
         completed.ok().filter(|_| is_alive).map(|reply| String::from_utf8_lossy(&reply).into_owned())
     }
@@ -86,17 +86,17 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize, is_s
         (false, _) => format!("u:{}", world.dice(0..UNCOPIED_KEYS)),
     };
     let has_ttl = is_strong && of_strong >= STRONG_KEYS - TTL_KEYS;
-    let patience = MS * [300, 1000, 6000][world.dice(0..3) as usize];
+    let timeout = MS * [300, 1000, 6000][world.dice(0..3) as usize];
     let value = world.dice(0..2).is_multiple_of(2).then(|| world.next_value());
     let (begin, generation) = (micros(now()), world.generation_of(&key));
     let ttl = world.dice(50..800).to_string();
     let (known, at) = (world.acknowledged(&key), connection.process.index);
     let reply = match value {
         Some(value) if has_ttl => {
-            connection.request(world, &["SET", &key, &value.to_string(), "PX", &ttl], patience).await
+            connection.request(world, &["SET", &key, &value.to_string(), "PX", &ttl], timeout).await
         }
-        Some(value) => connection.request(world, &["SET", &key, &value.to_string()], patience).await,
-        None => connection.request(world, &["GET", &key], patience).await,
+        Some(value) => connection.request(world, &["SET", &key, &value.to_string()], timeout).await,
+        None => connection.request(world, &["GET", &key], timeout).await,
     };
     let end = micros(now());
     world.note(&format!("{number} at node {at} {key} {value:?} {reply:?} since {begin}"));
@@ -136,12 +136,12 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize, is_s
 /// Writes or reads a key that any copy may answer, mostly reads it. False as above.
 async fn any_replica(world: &Rc<World>, connection: &mut Connection, number: usize) -> bool {
     let key = format!("a:{}", world.dice(0..ANY_KEYS));
-    let patience = MS * [300, 1000, 6000][world.dice(0..3) as usize];
+    let timeout = MS * [300, 1000, 6000][world.dice(0..3) as usize];
     let value = (world.dice(0..3) == 0).then(|| world.next_value());
     let (begin, term, at) = (micros(now()), world.term_of(&key), connection.process.index);
     let reply = match value {
-        Some(value) => connection.request(world, &["SET", &key, &value.to_string()], patience).await,
-        None => connection.request(world, &["GET", &key], patience).await,
+        Some(value) => connection.request(world, &["SET", &key, &value.to_string()], timeout).await,
+        None => connection.request(world, &["GET", &key], timeout).await,
     };
     let end = micros(now());
     world.note(&format!("{number} at node {at} {key} {value:?} {reply:?} since {begin}"));

@@ -304,8 +304,8 @@ impl Process {
         loop {
             sleep(fanout.delay).await;
             let parts: Vec<Part> = fanout.parts.clone();
-            let within = fanout.early_timeout().unwrap_or(world.setting.failure_timeout.forward());
-            let replies = join_all(parts.into_iter().map(|part| self.forward(world, part, within))).await;
+            let timeout = fanout.early_timeout().unwrap_or(world.setting.failure_timeout.forward());
+            let replies = join_all(parts.into_iter().map(|part| self.forward(world, part, timeout))).await;
             world.net.awake(self.index).await;
             let outcome = self.with(|core| fanout.finish(core, replies, &mut out));
             self.flush();
@@ -323,7 +323,7 @@ impl Process {
         self: &Rc<Self>,
         world: &Rc<World>,
         part: Part,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ForwardError> {
         let Some(to) = world.index_of(part.to) else { return Err(ForwardError::Unreachable) };
         if to == self.index {
@@ -367,7 +367,7 @@ impl Process {
             biased;
             reply = there => reply,
             () = is_replaced => Err(ForwardError::LinkLost),
-            () = sleep(within) => Err(ForwardError::TimedOut),
+            () = sleep(timeout) => Err(ForwardError::TimedOut),
         }
     }
 

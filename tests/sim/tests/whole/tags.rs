@@ -66,11 +66,11 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize) -> b
     let prefix = format!("{namespace}:p{tag}");
     let key = format!("{prefix}:{}", world.dice(0..KEYS));
     let (tag, begin) = (format!("t{tag}"), micros(now()));
-    let patience = MS * [300, 1000, 6000][world.dice(0..3) as usize];
+    let timeout = MS * [300, 1000, 6000][world.dice(0..3) as usize];
     let reply = match world.dice(0..8) {
         0 => {
             let (kind, subject) = if world.dice(0..4) == 0 { ("PREFIX", &prefix) } else { ("TAG", &tag) };
-            let reply = connection.request(world, &["INVALIDATE", kind, subject], patience).await;
+            let reply = connection.request(world, &["INVALIDATE", kind, subject], timeout).await;
             world.note(&format!("{number} invalidates {subject} since {begin}: {reply:?}"));
             if reply.as_deref() == Some("+OK\r\n") {
                 let mut invalidated = world.invalidated.borrow_mut();
@@ -82,8 +82,7 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize) -> b
         1..4 => {
             let value = world.next_value();
             world.invalidated.borrow_mut().writes.insert(value, (begin, u64::MAX));
-            let reply =
-                connection.request(world, &["SET", &key, &value.to_string(), "TAGS", "1", &tag], patience).await;
+            let reply = connection.request(world, &["SET", &key, &value.to_string(), "TAGS", "1", &tag], timeout).await;
             world.note(&format!("{number} writes {key} {value} since {begin}: {reply:?}"));
             if reply.as_deref() == Some("+OK\r\n") {
                 world.invalidated.borrow_mut().writes.insert(value, (begin, micros(now())));
@@ -91,7 +90,7 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize) -> b
             reply
         }
         _ => {
-            let reply = connection.request(world, &["GET", &key], patience).await;
+            let reply = connection.request(world, &["GET", &key], timeout).await;
             world.note(&format!("{number} reads {key} since {begin}: {reply:?}"));
             let value = reply.as_ref().and_then(|reply| reply.split("\r\n").nth(1)?.parse().ok());
             if let Some(value) = value {

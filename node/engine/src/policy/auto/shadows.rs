@@ -308,8 +308,8 @@ impl Shadows {
         if has_seen_enough && is_clear {
             return best;
         }
-        let patience = if chosen == LRU { LRU_SIGMAS } else { FAVOUR_SIGMAS };
-        if chosen != LHD && self.lead(chosen, LHD) < patience {
+        let sigmas = if chosen == LRU { LRU_SIGMAS } else { FAVOUR_SIGMAS };
+        if chosen != LHD && self.lead(chosen, LHD) < sigmas {
             return LHD;
         }
         chosen

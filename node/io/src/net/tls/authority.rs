@@ -39,7 +39,7 @@ const ROOT_LASTS: Duration = DAY.saturating_mul(3652);
 const CERTIFICATE_LASTS: Duration = DAY.saturating_mul(90);
 
 /// A certificate is renewed at a random point of this part of its life, so that not all nodes do it at once.
-const RENEWED_WITHIN: std::ops::Range<f64> = 0.5..0.8;
+const RENEWAL_WINDOW: std::ops::Range<f64> = 0.5..0.8;
 
 /// Clocks of nodes may differ by this much.
 const CLOCKS_DIFFER: Duration = DAY;
@@ -182,7 +182,7 @@ pub fn certify(
         hosts: hosts.to_vec(),
         issued_unix_ms: now,
         expires_unix_ms: now + life as u64,
-        renews_unix_ms: now + (life * rand::thread_rng().gen_range(RENEWED_WITHIN)) as u64,
+        renews_unix_ms: now + (life * rand::thread_rng().gen_range(RENEWAL_WINDOW)) as u64,
     };
     Ok(CertificatePair { certificate: certificate.pem(), key: pair.serialize_pem(), about })
 }
