@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 /// How long a storm lasts, and how often it changes.
 const STORM: Duration = Duration::from_secs(8);
-const CHANGES_EVERY: Duration = Duration::from_millis(400);
+const CHANGES_INTERVAL: Duration = Duration::from_millis(400);
 
 fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -34,7 +34,7 @@ fn nothing_acknowledged_under_strong_is_lost_in_a_storm_of_bad_links() {
             };
             lab.proxy.set(direction, fault);
             changes.push((direction, fault));
-            pass(CHANGES_EVERY, "the next change");
+            pass(CHANGES_INTERVAL, "the next change");
         }
         lab.proxy.heal();
         changes.len()

@@ -29,7 +29,7 @@ use std::time::Duration;
 const INPUT_MAX: usize = 256;
 
 /// How often is asked which keys are hot.
-const USAGE_EVERY: Duration = Duration::from_secs(5);
+const USAGE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// In a recording, with one key.
 const SKIPPED_SECONDS: i64 = 10;
@@ -276,7 +276,7 @@ impl App {
             operations: self.screen == Screen::Rebalance,
             // Nodes look at some of their entries for it.
             usage: self.screen == Screen::Keys
-                && self.usage.as_ref().is_none_or(|usage| usage.at + USAGE_EVERY <= self.now),
+                && self.usage.as_ref().is_none_or(|usage| usage.at + USAGE_INTERVAL <= self.now),
             advice: self.screen == Screen::Curve && self.curve.is_due(self.now),
         }
     }

@@ -11,10 +11,10 @@ use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::time::Duration;
 
 /// How often polls bring what every screen needs, whichever is shown.
-const WHOLE_EVERY: Duration = Duration::from_secs(10);
+const FULL_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What is the same as before is written again after so long: whoever begins to look in the middle finds it.
-pub const REPEATED_EVERY: Duration = Duration::from_secs(60);
+pub const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Longest line that is read: some thousand nodes.
 const LINE_BYTES_MAX: u64 = 256 << 20;
@@ -61,7 +61,7 @@ impl Recorder {
 
     /// What the next poll is to bring: more than the screen needs, from time to time.
     pub fn wants(&self, shown: Wants, now: Duration) -> Wants {
-        match self.whole_at.is_none_or(|at| now.saturating_sub(at) >= WHOLE_EVERY) {
+        match self.whole_at.is_none_or(|at| now.saturating_sub(at) >= FULL_POLL_INTERVAL) {
             true => Wants::ALL,
             false => shown,
         }
@@ -80,7 +80,7 @@ impl Recorder {
         }
         let newest = fetched.log.iter().flatten().flatten().last().map(|event| event.seq);
         let is_known =
-            |(seq, at): (u64, Duration)| newest == Some(seq) && fetched.at.saturating_sub(at) < REPEATED_EVERY;
+            |(seq, at): (u64, Duration)| newest == Some(seq) && fetched.at.saturating_sub(at) < REPEAT_INTERVAL;
         if self.log.is_some_and(is_known) {
             self.line(&PollResult { log: None, ..fetched.clone() })?;
         } else {

@@ -2,7 +2,7 @@
 
 use crate::app::App;
 use crate::event::{Event, LoopEffect};
-use crate::recording::{REPEATED_EVERY, Recording};
+use crate::recording::{REPEAT_INTERVAL, Recording};
 use crate::signals::{SignalAction, Signals};
 use crate::{FRAME, LeftBy, Theme, suspend, tab, take_again};
 use anyhow::Context as _;
@@ -69,7 +69,7 @@ impl Player {
         let to = if seconds < 0 { self.at.saturating_sub(by) } else { self.at + by };
         self.at = to.clamp(self.recording.poll_at(0), self.recording.ends_at());
         app.forget();
-        self.shown = self.recording.until(self.at.saturating_sub(HISTORY + REPEATED_EVERY));
+        self.shown = self.recording.until(self.at.saturating_sub(HISTORY + REPEAT_INTERVAL));
         // What stands still takes nothing new.
         let is_paused = std::mem::take(&mut app.paused);
         self.catch_up(app)?;

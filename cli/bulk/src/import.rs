@@ -40,7 +40,7 @@ const ERRORS_MAX: u32 = 1000;
 const GONE_MAX: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-const SAVE_EVERY: Duration = Duration::from_secs(1);
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What is told of an import.
 pub fn describe(app: &App) -> Result<Exit> {
@@ -219,7 +219,7 @@ impl ImportRun<'_> {
             }
             let is_begun = self.progress.begun != large.begun;
             self.progress.begun.clone_from(&large.begun);
-            if self.gateway.is_some() && (is_begun || self.saved.elapsed() >= SAVE_EVERY) {
+            if self.gateway.is_some() && (is_begun || self.saved.elapsed() >= SAVE_INTERVAL) {
                 self.kept.save(&self.progress)?;
                 self.saved = Instant::now();
             }

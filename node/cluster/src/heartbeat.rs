@@ -18,7 +18,7 @@
 //! whose heartbeats wait behind other work would be taken for dead.
 
 use crate::lease::lease_end;
-use crate::membership::{HEARTBEAT_EVERY, Membership};
+use crate::membership::{HEARTBEAT_INTERVAL, Membership};
 use crate::metadata::{Command, Metadata};
 use crate::mutant::{Rule, is_broken};
 use dcache_protocol::{Epoch, FailureTimeout, Incarnation, NodeId, NodeRecord};
@@ -189,7 +189,7 @@ impl Heartbeats {
                 if leads {
                     self.responded_at = now;
                 }
-                if lease.is_some() && now.saturating_sub(sent) <= HEARTBEAT_EVERY {
+                if lease.is_some() && now.saturating_sub(sent) <= HEARTBEAT_INTERVAL {
                     self.beat_at = Some(now.saturating_sub(AHEAD));
                 }
                 if let Some(epoch) = lease {
@@ -232,7 +232,7 @@ impl Heartbeats {
         if self.requested_at.is_some_and(|at| now.saturating_sub(at) > self.timeout().leader_confirmation()) {
             self.confirmed(now, self.round, None, out);
         }
-        if is_fit && self.beat_at.is_none_or(|at| now.saturating_sub(at) + early >= HEARTBEAT_EVERY) {
+        if is_fit && self.beat_at.is_none_or(|at| now.saturating_sub(at) + early >= HEARTBEAT_INTERVAL) {
             self.beat_at = Some(now);
             self.beat(now, out);
         }
@@ -250,9 +250,9 @@ impl Heartbeats {
 
     /// When the next [`Input::Tick`] is due.
     pub fn next_tick(&self) -> Duration {
-        let beat = self.beat_at.map_or(Duration::ZERO, |at| at + HEARTBEAT_EVERY);
+        let beat = self.beat_at.map_or(Duration::ZERO, |at| at + HEARTBEAT_INTERVAL);
         let due = match (self.metadata.is_formed(), self.waiting.is_empty()) {
-            (false, _) => self.ticked_at + HEARTBEAT_EVERY,
+            (false, _) => self.ticked_at + HEARTBEAT_INTERVAL,
             _ if self.misses_somebody => Duration::ZERO,
             (_, true) => beat,
             (_, false) => beat.min(self.round_at + GATHER),

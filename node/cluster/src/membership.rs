@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How often a node renews its lease.
-pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(200);
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A proposal for one node is not repeated sooner than this: the log needs time to answer.
 const REPROPOSE_AFTER: Duration = Duration::from_millis(500);

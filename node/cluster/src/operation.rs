@@ -38,7 +38,7 @@ const AWAY_MAX: Duration = Duration::from_secs(5);
 const GIVE_UP_AFTER: Duration = Duration::from_secs(300);
 
 /// How often an operation may speed up, or slow down.
-const ADAPT_EVERY: Duration = Duration::from_secs(2);
+const ADAPT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Moves that one command begins at most.
 const BEGIN_MAX: usize = 256;
@@ -135,7 +135,7 @@ impl Operations {
             self.allowed = None;
             return;
         }
-        if now.saturating_sub(self.adapted_at) < ADAPT_EVERY {
+        if now.saturating_sub(self.adapted_at) < ADAPT_INTERVAL {
             return;
         }
         self.adapted_at = now;

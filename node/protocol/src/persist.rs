@@ -18,7 +18,7 @@ pub enum Persist {
 }
 
 /// Least and most time between two files of a partition: each of them has all its keys.
-const EVERY_MS: std::ops::RangeInclusive<u64> = 1_000..=30 * 24 * 60 * 60 * 1_000;
+const INTERVAL_RANGE_MS: std::ops::RangeInclusive<u64> = 1_000..=30 * 24 * 60 * 60 * 1_000;
 
 impl Persist {
     /// Milliseconds after which the newest file is too old.
@@ -53,7 +53,7 @@ impl FromStr for Persist {
             "off" | "none" => Ok(Persist::Off),
             "stop" => Ok(Persist::Stop),
             _ => match parse_duration_ms(text) {
-                Ok(ms) if EVERY_MS.contains(&ms) => Ok(Persist::Every(ms)),
+                Ok(ms) if INTERVAL_RANGE_MS.contains(&ms) => Ok(Persist::Every(ms)),
                 Ok(_) => Err("keys are written to disk every 1s to 30d, or use stop or off".into()),
                 Err(_) => Err(format!("{text:?} does not say when keys are written to disk; use 15m, stop or off")),
             },

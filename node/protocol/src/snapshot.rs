@@ -103,7 +103,7 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    pub const EVERY_MS: std::ops::RangeInclusive<u64> = 60_000..=365 * 24 * 3_600_000;
+    pub const INTERVAL_RANGE_MS: std::ops::RangeInclusive<u64> = 60_000..=365 * 24 * 3_600_000;
     pub const KEEP_MAX: u16 = 10_000;
 }
 
@@ -113,10 +113,10 @@ impl FromStr for Schedule {
 
     fn from_str(text: &str) -> Result<Schedule, String> {
         let mut words = text.splitn(3, ' ');
-        let (Some(every), Some(keep), Some(to)) = (words.next(), words.next(), words.next()) else {
+        let (Some(interval), Some(keep), Some(to)) = (words.next(), words.next(), words.next()) else {
             return Err("it says how often, how many stay and where to, as 6h 28 /backup/dcache".into());
         };
-        let every_ms = parse_duration_ms(every).ok().filter(|ms| Schedule::EVERY_MS.contains(ms));
+        let every_ms = parse_duration_ms(interval).ok().filter(|ms| Schedule::INTERVAL_RANGE_MS.contains(ms));
         let keep = keep.parse().ok().filter(|keep| (1..=Schedule::KEEP_MAX).contains(keep));
         Ok(Schedule {
             every_ms: every_ms.ok_or("snapshots are made every 1m to 365d")?,

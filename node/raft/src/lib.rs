@@ -100,16 +100,16 @@ const ELECTION: (Duration, Duration) = (Duration::from_millis(400), Duration::fr
 const NEARLY_ALL: u64 = 100;
 
 /// Entries after which a snapshot is taken. Tests have to write all of them.
-const SNAPSHOT_EVERY: u64 = if cfg!(test) { 20 } else { 500 };
+const SNAPSHOT_INTERVAL: u64 = if cfg!(test) { 20 } else { 500 };
 
 /// Entries kept before a snapshot: for nodes that lag, and for a restart from the snapshot before it.
-const ENTRIES_KEPT: u64 = 2 * SNAPSHOT_EVERY;
+const ENTRIES_KEPT: u64 = 2 * SNAPSHOT_INTERVAL;
 
 /// Largest command; it must fit the frames between nodes. Forming 1000 nodes takes some 400 KB.
 const COMMAND_BYTES_MAX: usize = 4 << 20;
 
 /// Pause before a proposal is tried again.
-const RETRY_EVERY: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What a log is opened with.
 pub struct LogOptions {
@@ -227,7 +227,7 @@ impl MetadataLog {
             election_timeout_min: FailureTimeout::DEFAULT.raft_append().as_millis() as u64 + 1,
             election_timeout_max: ELECTION.1.as_millis() as u64,
             install_snapshot_timeout: failure_timeout.raft_snapshot().as_millis() as u64,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_INTERVAL),
             enable_elect: false,
             max_in_snapshot_log_to_keep: ENTRIES_KEPT,
             enable_heartbeat: false,
@@ -379,10 +379,10 @@ impl MetadataLog {
                 return Err(ProposeError::NotLeader { leader });
             }
             // It lost the lead a moment ago, or has not quite got it.
-            if Instant::now() + RETRY_EVERY >= until {
+            if Instant::now() + RETRY_INTERVAL >= until {
                 return Err(ProposeError::NotLeader { leader: None });
             }
-            tokio::time::sleep(RETRY_EVERY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 

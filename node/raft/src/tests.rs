@@ -430,10 +430,10 @@ fn a_restarted_node_has_what_was_agreed_before_it_hears_from_anyone() {
     run(async {
         let nodes = Nodes::voting(3).await;
         // Past a snapshot, so that both it and the log after it are needed.
-        for number in 0..SNAPSHOT_EVERY + 5 {
+        for number in 0..SNAPSHOT_INTERVAL + 5 {
             nodes.propose(set(&format!("n{number}"))).await.expect("agreed");
         }
-        let last = format!("n{}", SNAPSHOT_EVERY + 4);
+        let last = format!("n{}", SNAPSHOT_INTERVAL + 4);
         for id in 1..=3 {
             nodes.sees(id, &last).await;
         }
@@ -454,7 +454,7 @@ fn a_restarted_node_has_what_was_agreed_before_it_hears_from_anyone() {
 fn a_learner_catches_up_by_snapshot_and_comes_to_vote() {
     run(async {
         let mut nodes = Nodes::voting(1).await;
-        let count = SNAPSHOT_EVERY + ENTRIES_KEPT + 5;
+        let count = SNAPSHOT_INTERVAL + ENTRIES_KEPT + 5;
         for number in 0..count {
             nodes.propose(set(&format!("n{number}"))).await.expect("agreed");
         }
@@ -535,7 +535,7 @@ fn a_change_too_large_for_a_message_is_refused() {
 fn a_log_that_begins_after_every_snapshot_is_not_opened() {
     run(async {
         let nodes = Nodes::voting(1).await;
-        for number in 0..SNAPSHOT_EVERY + ENTRIES_KEPT + 5 {
+        for number in 0..SNAPSHOT_INTERVAL + ENTRIES_KEPT + 5 {
             nodes.propose(set(&format!("n{number}"))).await.expect("agreed");
         }
         let purged = async {

@@ -45,7 +45,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Pause between two tries to reach the leader.
-const RETRY_EVERY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Shared by the control loop, the peers door and the HTTP API.
 pub struct Cluster {
@@ -330,7 +330,7 @@ impl Cluster {
                     Err(error) => reason = error.to_string(),
                 },
             }
-            tokio::time::sleep(RETRY_EVERY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 

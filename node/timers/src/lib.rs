@@ -12,7 +12,7 @@ use tokio::time::Instant;
 const SLOT: Duration = Duration::from_millis(64);
 
 /// How far the moments lie apart at which what has time is done.
-const UNHURRIED_EVERY: Duration = SLOT.saturating_mul(8);
+const COARSE_INTERVAL: Duration = SLOT.saturating_mul(8);
 
 thread_local! {
     static BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
@@ -56,8 +56,8 @@ pub fn after(then: Instant, time: Duration) -> Instant {
 /// Then, or up to 512 ms later, together with all of the thread that has as much time.
 pub fn unhurried(then: Instant) -> Instant {
     let Some(began) = BEGAN.get() else { return then };
-    let times = then.saturating_duration_since(began).as_millis().div_ceil(UNHURRIED_EVERY.as_millis());
-    began + UNHURRIED_EVERY * u32::try_from(times).unwrap_or(u32::MAX)
+    let times = then.saturating_duration_since(began).as_millis().div_ceil(COARSE_INTERVAL.as_millis());
+    began + COARSE_INTERVAL * u32::try_from(times).unwrap_or(u32::MAX)
 }
 
 /// Then, or up to so much earlier where other timers end.

@@ -31,7 +31,7 @@ pub struct WorkProgress {
 }
 
 impl WorkProgress {
-    const SAY_EVERY: Duration = Duration::from_secs(10);
+    const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
     /// `total` 0 means it is not known how much there is.
     pub fn start(output: &Output, what: &str, total: u64) -> WorkProgress {
@@ -50,7 +50,7 @@ impl WorkProgress {
         self.done += by;
         match &self.bar {
             Some(bar) => bar.inc(by),
-            None if self.total > 0 && self.said.elapsed() >= WorkProgress::SAY_EVERY => {
+            None if self.total > 0 && self.said.elapsed() >= WorkProgress::REPORT_INTERVAL => {
                 self.said = Instant::now();
                 self.output.say(&format!("{}: {}/{}", self.what, self.done, self.total));
             }

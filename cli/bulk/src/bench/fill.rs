@@ -15,7 +15,7 @@ const CONNECTIONS: usize = 8;
 const BATCH: usize = 1000;
 const BATCH_BYTES: usize = 1 << 20;
 
-const SHOW_EVERY: Duration = Duration::from_millis(200);
+const SHOW_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Adds the request for the key with a number.
 type Encode = fn(&Dataset, u32, &mut Vec<u8>);
@@ -32,7 +32,7 @@ pub async fn for_each_key(
     for number in 0..CONNECTIONS {
         connections.spawn(send(number, gateways.clone(), data.clone(), encode, next.clone(), done.clone()));
     }
-    let mut ticks = tokio::time::interval(SHOW_EVERY);
+    let mut ticks = tokio::time::interval(SHOW_INTERVAL);
     loop {
         tokio::select! {
             ended = connections.join_next() => match ended {

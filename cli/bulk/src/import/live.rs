@@ -35,7 +35,7 @@ use spool::Spool;
 use std::time::{Duration, Instant};
 
 /// How often it is said how far the cluster is behind, where there is a terminal.
-const SHOW_EVERY: Duration = Duration::from_millis(200);
+const SHOW_INTERVAL: Duration = Duration::from_millis(200);
 
 pub async fn import(app: &App, args: &Import, server: SourceServer) -> Result<Exit> {
     if let Some(time) = args.switch {
@@ -113,7 +113,7 @@ impl Live<'_> {
                 doubt::settle(self, doubtful).await?;
             }
             self.acknowledge(self.read - self.reader.rest.len() as u64);
-            if shown.elapsed() >= SHOW_EVERY {
+            if shown.elapsed() >= SHOW_INTERVAL {
                 shown = Instant::now();
                 let behind = self.link.received.borrow().commands - self.applied;
                 self.line.show(format!("behind by {}, {} commands done", format_size(behind), self.report.commands));

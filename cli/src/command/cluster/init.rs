@@ -21,7 +21,7 @@ const REPLICA_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// Nodes of the file that are looked for.
 const NODES_PROBED: usize = 8;
 
-const POLL_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub async fn init(app: &App, args: &ClusterInit) -> Result<Exit> {
     if is_describing(app) {
@@ -178,7 +178,7 @@ async fn await_replicas(app: &App, control: &Control) {
                 return;
             }
             // Whatever it is, it is asked again.
-            _ => tokio::time::sleep(POLL_EVERY).await,
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
     app.out.say(&format!("  {} copies are being made still: dcache cluster status", paint(Style::Yellow, "▲")));

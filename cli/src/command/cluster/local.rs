@@ -41,7 +41,7 @@ const MEMORY: &str = "256MiB";
 /// How long the copies of a new cluster are waited for.
 const REPLICA_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
-const POLL_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Tries with other ports when somebody was faster.
 const PORT_TRIES: usize = 5;
@@ -334,7 +334,7 @@ async fn start(
 async fn await_free(node: &LocalNode) {
     let until = Instant::now() + Duration::from_secs(1);
     while node.pid.is_some() && !node.ports.are_free() && Instant::now() < until {
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -427,7 +427,7 @@ async fn await_node(
                 .hint("give it longer: --wait-timeout 2m"));
         }
         spinner.turn();
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
     spinner.finish();
     result
@@ -472,7 +472,7 @@ async fn await_ready(app: &App, cluster: &LocalCluster, until: Instant, waits_fo
             .hint("give it longer: --wait-timeout 2m"));
         }
         spinner.turn();
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

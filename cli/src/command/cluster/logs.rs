@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// How often `--follow` asks.
-const FOLLOW_EVERY: Duration = Duration::from_millis(500);
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Lines that were on their way when nodes were asked before.
 const LATE_MS: u64 = 5_000;
@@ -72,7 +72,7 @@ pub async fn lines(app: &App, args: &NodeLogs) -> Result<Exit> {
             seen.insert(id);
         }
         shown = seen;
-        tokio::time::sleep(FOLLOW_EVERY).await;
+        tokio::time::sleep(FOLLOW_INTERVAL).await;
         let age_ms = requested_at.elapsed().as_millis() as u64 + LATE_MS;
         let started = Instant::now();
         match control.log_lines(name, LogQuery { age_ms: Some(age_ms), limit: LINES_MAX, ..query }).await {

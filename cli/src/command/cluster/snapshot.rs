@@ -198,8 +198,8 @@ async fn schedule(app: &App, args: &SnapshotSchedule) -> Result<Exit> {
     }
     let control = app.control()?;
     let wanted = match (&args.every, args.keep, &args.to) {
-        (Some(every), Some(keep), Some(to)) => {
-            Some(Schedule { every_ms: every.as_millis() as u64, keep, to: to.clone() }.to_string())
+        (Some(interval), Some(keep), Some(to)) => {
+            Some(Schedule { every_ms: interval.as_millis() as u64, keep, to: to.clone() }.to_string())
         }
         _ if args.off => None,
         _ => return print_schedule(app, &control.settings().await?.items),
@@ -233,8 +233,8 @@ fn print_schedule(app: &App, settings: &[dcache_protocol::settings::Setting]) ->
             app.out.line(&format!("{} {keep} {}", format_duration_ms(every_ms), clean(&to)))?;
         }
         (Some(Schedule { every_ms, keep, to }), _) => {
-            let every = format_duration_ms(every_ms);
-            app.out.line(&format!("every {every} into {}; {keep} stay", clean(&to)))?;
+            let interval = format_duration_ms(every_ms);
+            app.out.line(&format!("every {interval} into {}; {keep} stay", clean(&to)))?;
         }
         (None, _) => app.out.say("no snapshots are made by themselves"),
     }

@@ -51,8 +51,8 @@ pub async fn status(app: &App, args: &ClusterStatusArgs) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
     let control = app.control()?;
-    if let Some(every) = args.watch {
-        return watch(app, &control, every).await;
+    if let Some(interval) = args.watch {
+        return watch(app, &control, interval).await;
     }
     let status = control.cluster().await?;
     if !(args.check && app.out.quiet) {
@@ -124,7 +124,7 @@ pub fn print_failover(app: &App, result: &FailoverResult) -> Exit {
 }
 
 /// Draws again and again until a signal ends it; a round that fails says so and the next one follows.
-async fn watch(app: &App, control: &Control, every: Duration) -> Result<Exit> {
+async fn watch(app: &App, control: &Control, interval: Duration) -> Result<Exit> {
     loop {
         let response = control.cluster().await;
         let is_drawing = app.out.is_terminal && !app.out.is_machine();
@@ -144,7 +144,7 @@ async fn watch(app: &App, control: &Control, every: Duration) -> Result<Exit> {
             }
             Err(error) => app.out.error(&error.into()),
         }
-        tokio::time::sleep(every).await;
+        tokio::time::sleep(interval).await;
     }
 }
 

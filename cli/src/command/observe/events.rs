@@ -11,7 +11,7 @@ use serde::Serialize;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// How often `--follow` asks.
-const FOLLOW_EVERY: Duration = Duration::from_millis(500);
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 
 const COLUMNS: &[Column] = &[
     Column::new("TIME", "by the wall clock of the metadata leader"),
@@ -58,7 +58,7 @@ pub async fn events(app: &App, args: &Args) -> Result<Exit> {
             }
         }
         last = seen.last().map_or(last, |event| event.seq);
-        tokio::time::sleep(FOLLOW_EVERY).await;
+        tokio::time::sleep(FOLLOW_INTERVAL).await;
         seen = match control.events(last).await {
             Ok(events) => events,
             Err(error) => {

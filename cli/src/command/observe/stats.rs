@@ -60,13 +60,13 @@ pub async fn stats(app: &App, args: &Args) -> Result<Exit> {
     if args.prometheus {
         return prometheus(app, &control, args.node.as_deref()).await;
     }
-    let Some(every) = args.watch else {
+    let Some(interval) = args.watch else {
         let status = control.cluster().await?;
         let summary = Summary::of(&status, args.node.as_deref())?;
         print(app, args, &summary, false)?;
         return Ok(warn_missing_nodes(app, &summary));
     };
-    watch(app, args, &control, every).await
+    watch(app, args, &control, interval).await
 }
 
 async fn prometheus(app: &App, control: &Control, node: Option<&str>) -> Result<Exit> {
@@ -82,7 +82,7 @@ async fn prometheus(app: &App, control: &Control, node: Option<&str>) -> Result<
     Ok(Exit::Ok)
 }
 
-async fn watch(app: &App, args: &Args, control: &Control, every: Duration) -> Result<Exit> {
+async fn watch(app: &App, args: &Args, control: &Control, interval: Duration) -> Result<Exit> {
     loop {
         match control.cluster().await {
             Ok(status) => {
@@ -96,7 +96,7 @@ async fn watch(app: &App, args: &Args, control: &Control, every: Duration) -> Re
             }
             Err(error) => app.out.error(&error.into()),
         }
-        tokio::time::sleep(every).await;
+        tokio::time::sleep(interval).await;
     }
 }
 

@@ -28,14 +28,14 @@ use std::time::Duration;
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(1000);
 
 /// How often a gateway says whose clients wait where.
-const LIST_EVERY: Duration = Duration::from_millis(1000);
+const LIST_INTERVAL: Duration = Duration::from_millis(1000);
 
 /// A place that was not asked for again or listed for so long is one of a client that is gone.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
 
 /// Keys looked at with each background step, and how long the walk rests between its rounds.
 const WALK_KEYS: usize = 64;
-const WALK_EVERY: Duration = Duration::from_millis(500);
+const WALK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Waiters of other nodes.
 const REQUESTERS_MAX: usize = 1 << 17;
@@ -220,7 +220,7 @@ impl Waiters {
         }
         let mut queues = self.queues.lock();
         let listed_at = queues.walk.listed_at.get(&node);
-        if listed_at.is_some_and(|at| now.saturating_sub(*at) < LIST_EVERY) {
+        if listed_at.is_some_and(|at| now.saturating_sub(*at) < LIST_INTERVAL) {
             return None;
         }
         let there = queues.own.values().filter(|waiter| waiter.known_at.lock().contains(&node));
@@ -274,7 +274,7 @@ impl Waiters {
         if walked.len() == WALK_KEYS {
             queues.walk.behind = walked.last().cloned();
         } else {
-            queues.walk.not_before = now + WALK_EVERY;
+            queues.walk.not_before = now + WALK_INTERVAL;
             queues.withdraw_each(self, |queues, at, registration| match at.0 == me {
                 true => !queues.own.contains_key(&at.1),
                 false => now.saturating_sub(registration.seen_at) >= FORGET_AFTER,

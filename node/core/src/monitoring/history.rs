@@ -17,7 +17,7 @@ const MINUTES: usize = 1440;
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// How often the partitions' requests are noted, and how many such samples are kept: a minute.
-const PARTITIONS_EVERY: Duration = Duration::from_secs(10);
+const PARTITION_SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 const PARTITION_SAMPLES: usize = 6;
 
 /// Samples a latency window covers, one a second.
@@ -50,7 +50,7 @@ pub struct History {
     seconds: VecDeque<TotalsAt>,
     minutes: VecDeque<TotalsAt>,
     latencies: Vec<LatencyRing>,
-    /// Requests of each partition until then, a sample each [`PARTITIONS_EVERY`].
+    /// Requests of each partition until then, a sample each [`PARTITION_SAMPLE_INTERVAL`].
     partitions: VecDeque<(Duration, Vec<u64>)>,
 }
 
@@ -78,7 +78,7 @@ impl History {
         for (command, ring) in self.latencies.iter_mut().enumerate() {
             ring.push(stats.latencies(command));
         }
-        if self.partitions.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= PARTITIONS_EVERY) {
+        if self.partitions.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= PARTITION_SAMPLE_INTERVAL) {
             if self.partitions.len() > PARTITION_SAMPLES {
                 self.partitions.pop_front();
             }

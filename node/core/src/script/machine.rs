@@ -48,7 +48,7 @@ pub(super) const STATE_BYTES_MAX: usize = 256 << 20;
 const STATE_BYTES_KEPT: usize = 64 << 20;
 
 /// Instructions between two looks whether the script is to end.
-const HOOK_EVERY: u32 = 10_000;
+const HOOK_INTERVAL: u32 = 10_000;
 
 /// Compiled scripts that one state keeps.
 const COMPILED_MAX: usize = 1000;
@@ -697,7 +697,7 @@ impl Machine {
         if self.host.is_ending.replace(false)
             && let Some(state) = &self.state
         {
-            install(&state.lua, HookTriggers::new().every_nth_instruction(HOOK_EVERY));
+            install(&state.lua, HookTriggers::new().every_nth_instruction(HOOK_INTERVAL));
         }
     }
 
@@ -765,7 +765,7 @@ impl Interpreter {
             prelude.call((ours, revealed, is_compiled, place, loading))?;
         lua.set_memory_limit(STATE_BYTES_MAX)?;
         collect_at(&lua, host.gc_pause());
-        install(&lua, HookTriggers::new().every_nth_instruction(HOOK_EVERY));
+        install(&lua, HookTriggers::new().every_nth_instruction(HOOK_INTERVAL));
         Ok(Interpreter {
             lua,
             environment,

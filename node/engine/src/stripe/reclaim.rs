@@ -10,7 +10,7 @@ const LOOKAHEAD: usize = 16;
 const PASSED_LEAST: u64 = 4096;
 
 /// How soon the sweeper comes back to a segment in which more will expire.
-const SWEEP_EVERY_MS: u64 = 1000;
+const SWEEP_INTERVAL_MS: u64 = 1000;
 
 /// What reclaiming may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -414,7 +414,7 @@ impl Stripe {
                 segment.expires_at_ms = soonest;
                 segment.swept_at_ms = began_at_ms;
                 // Not again at once for each of many that expire one by one.
-                segment.sweep_at_ms = if soonest == NEVER { NEVER } else { soonest.max(now_ms + SWEEP_EVERY_MS) };
+                segment.sweep_at_ms = if soonest == NEVER { NEVER } else { soonest.max(now_ms + SWEEP_INTERVAL_MS) };
                 self.sweep = Sweep::default();
                 looked_at += 8;
                 continue;
@@ -449,7 +449,7 @@ impl Stripe {
                     if let Some((place, word)) = self.tables.find_at(self.local(slot), hash, number, at) {
                         if !self.may_go(slot, hash, word, Cause::Expired) {
                             // Others decide; it is looked at again with the rest of the segment.
-                            self.sweep.soonest = soonest.min(now_ms + SWEEP_EVERY_MS);
+                            self.sweep.soonest = soonest.min(now_ms + SWEEP_INTERVAL_MS);
                             continue;
                         }
                         // Dropping costs more than looking.

@@ -41,7 +41,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 /// How soon a client that waits for room is looked at again.
-const ROOM_EVERY: Duration = Duration::from_millis(10);
+const BUFFER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A client whose replies wait and that reads none of them this long is closed.
 const WRITE_STALL: Duration = Duration::from_secs(60);
@@ -199,7 +199,8 @@ impl Connection {
                 let may_read = self.may_read();
                 let lacks_room = !may_read || turn == NextWait::Unblock && self.lacks_room.get();
                 let is_full = self.shared.buffers.is_full();
-                let room = (lacks_room || is_full && !self.input.is_empty()).then(|| Instant::now() + ROOM_EVERY);
+                let room =
+                    (lacks_room || is_full && !self.input.is_empty()).then(|| Instant::now() + BUFFER_POLL_INTERVAL);
                 if is_full && self.stands_still() {
                     self.cut(
                         &self.shared.cut.buffers_full,

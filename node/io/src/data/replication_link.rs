@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 
 /// Pause before a link is tried again.
-const RETRY_EVERY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Keeps this worker's share of the links up.
 pub async fn tend(worker: Rc<Worker>, workers: usize) {
@@ -60,7 +60,7 @@ async fn carry(node: NodeId, worker: Rc<Worker>) {
             Err(error) => tracing::debug!(peer = %node, "link for copies: {error}"),
         }
         link.disconnect();
-        tokio::time::sleep(RETRY_EVERY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 

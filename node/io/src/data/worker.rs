@@ -35,7 +35,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 /// How often each worker does its share of background work (expiry, dropped slots).
-const MAINTAIN_EVERY: Duration = Duration::from_millis(10);
+const MAINTAIN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How often a worker's turn is marked while the node rests, about: often enough for the lease (`turns.rs`).
 const TURN_AT_REST: Duration = Duration::from_millis(150);
@@ -43,7 +43,7 @@ const TURN_AT_REST: Duration = Duration::from_millis(150);
 /// After so many of these turns the rest of its upkeep follows.
 const TURNS_AT_REST: u32 = 5;
 
-const PULSE_EVERY: Duration = Duration::from_millis(90);
+const PULSE_INTERVAL: Duration = Duration::from_millis(90);
 
 /// Bytes read from a socket at once.
 const READ_BYTES: usize = 64 << 10;
@@ -75,7 +75,7 @@ pub struct Worker {
     next_connection: Cell<u64>,
 }
 
-/// Beats every [`PULSE_EVERY`], and about once a second while the node rests.
+/// Beats every [`PULSE_INTERVAL`], and about once a second while the node rests.
 #[derive(Default)]
 pub struct Pulse {
     beat: Notify,
@@ -89,7 +89,7 @@ impl Pulse {
     }
 
     fn beat_when_due(&self) {
-        if self.at.get().is_none_or(|at| at.elapsed() >= PULSE_EVERY) {
+        if self.at.get().is_none_or(|at| at.elapsed() >= PULSE_INTERVAL) {
             self.at.set(Some(Instant::now()));
             self.beat.notify_waiters();
         }
@@ -297,7 +297,7 @@ fn run(
         loop {
             let next = match worker.shared.core.is_resting() {
                 true => timers::after(turned_at, TURN_AT_REST),
-                false => turned_at + MAINTAIN_EVERY,
+                false => turned_at + MAINTAIN_INTERVAL,
             };
             tokio::select! {
                 arrival = incoming.recv() => match arrival {

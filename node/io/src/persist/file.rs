@@ -30,7 +30,7 @@ const FRAME_BYTES_MAX: u32 = 1 << 30;
 const HEAD_BYTES_MAX: u32 = 1 << 16;
 
 /// How often it is written through to the disk, so that little is left to do at the end.
-const SYNC_EVERY: u64 = 4 << 20;
+const SYNC_INTERVAL_BYTES: u64 = 4 << 20;
 
 /// What a file is of.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,7 +134,7 @@ impl PartitionWriter {
         write_framed(&mut self.file, frame)?;
         self.bytes += frame.len() as u64;
         self.unsynced += frame.len() as u64;
-        if self.unsynced >= SYNC_EVERY {
+        if self.unsynced >= SYNC_INTERVAL_BYTES {
             self.unsynced = 0;
             self.file.flush()?;
             let file = &self.file.get_ref().file;

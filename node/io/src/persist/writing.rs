@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 /// How often it looks for files that are too old.
-const WRITE_EVERY: Duration = Duration::from_secs(1);
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Bytes a second that are written while clients are served.
 const RATE: u64 = 64 << 20;
@@ -91,7 +91,7 @@ impl Store {
         if now < written.not_before {
             return;
         }
-        written.not_before = now + WRITE_EVERY;
+        written.not_before = now + WRITE_INTERVAL;
         let rules = self.rules(metadata);
         self.drop_useless(metadata, rules.as_ref());
         self.folder.give_way();

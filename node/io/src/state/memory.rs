@@ -40,8 +40,8 @@ const ALLOWED_PART: u64 = 16;
 
 /// The heap is asked to give back memory when it may keep so much, and not again before the time is over.
 const HEAP_KEEPS_BYTES: u64 = 8 << 20;
-const TRIM_EVERY: Duration = Duration::from_secs(1);
-const TRIM_EVERY_MAX: Duration = Duration::from_secs(60);
+const TRIM_INTERVAL: Duration = Duration::from_secs(1);
+const TRIM_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// Blocks from this part of the limit on come from the system and go back to it when they are freed. The upper bound is glibc's.
 const MAPPED_PART: u64 = 64;
@@ -51,7 +51,7 @@ const MAPPED_BYTES: RangeInclusive<u64> = 1 << 20..=32 << 20;
 pub fn watch(core: &Node, buffers: &Buffers) {
     bound_heap(core.memory().1);
     let (mut excess, mut burst, mut is_full) = (Excess::default(), 0, false);
-    let (mut trimmed_at, mut every, mut counted_at) = (Instant::now(), TRIM_EVERY, Instant::now());
+    let (mut trimmed_at, mut interval, mut counted_at) = (Instant::now(), TRIM_INTERVAL, Instant::now());
     loop {
         std::thread::sleep(match (core.is_resting(), is_full) {
             (true, false) => LOOK_AT_REST,
@@ -62,14 +62,14 @@ pub fn watch(core: &Node, buffers: &Buffers) {
         let mut taken = process::anonymous_bytes();
         let before = excess.reported.max(burst);
         is_full = engine + before > limit / 4 * 3;
-        if taken > engine + HEAP_KEEPS_BYTES + limit / 32 && trimmed_at.elapsed() >= every {
+        if taken > engine + HEAP_KEEPS_BYTES + limit / 32 && trimmed_at.elapsed() >= interval {
             os::trim_heap();
             let after = process::anonymous_bytes();
             // What is not given back is in use: it costs time to find that out again.
-            every = if taken.saturating_sub(after) > HEAP_KEEPS_BYTES / 4 {
-                TRIM_EVERY
+            interval = if taken.saturating_sub(after) > HEAP_KEEPS_BYTES / 4 {
+                TRIM_INTERVAL
             } else {
-                (every * 2).min(TRIM_EVERY_MAX)
+                (interval * 2).min(TRIM_INTERVAL_MAX)
             };
             (taken, trimmed_at) = (after, Instant::now());
         }

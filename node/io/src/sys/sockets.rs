@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 
 /// Clients that vanished without a word are noticed after this long and [`KEEPALIVE_PROBES`] questions more.
 const CLIENT_KEEPALIVE: Duration = Duration::from_secs(60);
-const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
 
 /// Binds one door. A port in use is an error that says who holds it where the system tells.
@@ -73,7 +73,7 @@ pub struct Refusals {
 }
 
 impl Refusals {
-    const SAY_EVERY: Duration = Duration::from_secs(60);
+    const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
     pub fn of(listener: &'static str) -> Refusals {
         Refusals { listener, said_at: None, unsaid: 0 }
@@ -81,7 +81,7 @@ impl Refusals {
 
     pub fn note(&mut self, error: &io::Error) {
         self.unsaid += 1;
-        if self.said_at.is_none_or(|at| at.elapsed() >= Refusals::SAY_EVERY) {
+        if self.said_at.is_none_or(|at| at.elapsed() >= Refusals::REPORT_INTERVAL) {
             tracing::warn!(times = self.unsaid, "{} cannot accept a connection: {error}", self.listener);
             (self.said_at, self.unsaid) = (Some(Instant::now()), 0);
         }
@@ -93,7 +93,7 @@ pub fn tune_client(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keepalive = socket2::TcpKeepalive::new()
         .with_time(CLIENT_KEEPALIVE)
-        .with_interval(KEEPALIVE_EVERY)
+        .with_interval(KEEPALIVE_INTERVAL)
         .with_retries(KEEPALIVE_PROBES);
     socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }

@@ -15,13 +15,13 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
 
 /// How often known addresses are written down when they changed.
-const REMEMBER_EVERY: Duration = Duration::from_secs(5);
+const SAVE_ADDRESSES_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often figures are sampled for the rates shown.
-const SAMPLE_EVERY: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often the leader looks for what is to be mended.
-const MEND_EVERY: Duration = Duration::from_secs(1);
+const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Proposals of changes of copies under way at once; each has all that had come by then. Clients may wait for one: while it is
 /// under way, what comes next need not.
@@ -37,9 +37,9 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
     let notify = proposals.clone();
     cluster.shared.core.replication().on_proposal(Arc::new(move || notify.notify_one()));
     let repair = Arc::new(Mutex::new((Repair::default(), LostSince::default())));
-    let every = [SAMPLE_EVERY, REMEMBER_EVERY, MEND_EVERY];
-    let [mut sample, mut remember, mut mending] = every.map(|every| {
-        let mut timer = tokio::time::interval(every);
+    let interval = [SAMPLE_INTERVAL, SAVE_ADDRESSES_INTERVAL, REPAIR_INTERVAL];
+    let [mut sample, mut remember, mut mending] = interval.map(|interval| {
+        let mut timer = tokio::time::interval(interval);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         timer
     });
@@ -136,7 +136,7 @@ async fn mend(cluster: Arc<Cluster>, repair: Arc<Mutex<(Repair, LostSince)>>) {
             Task::Dismiss(node) => log.dismiss(*node).await.map_err(|error| error.to_string()),
             Task::Elect(voters) => log.set_voters(voters).await.map_err(|error| error.to_string()),
             Task::Propose(command) => {
-                log.propose(command.clone(), MEND_EVERY).await.map(drop).map_err(|error| error.to_string())
+                log.propose(command.clone(), REPAIR_INTERVAL).await.map(drop).map_err(|error| error.to_string())
             }
         };
         match (&task, result) {

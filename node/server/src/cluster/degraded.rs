@@ -19,14 +19,14 @@ use tokio::time::Instant;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How often it is tried whether the disk takes the log again.
-const REOPEN_EVERY: Duration = Duration::from_secs(2);
+const REOPEN_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Cluster {
     /// Until the disk takes the log again, or the process ends.
     pub(crate) async fn go_on_without_log(self: &Arc<Cluster>) -> MetadataLog {
         let (mut turn, mut tried_at) = (0, Instant::now());
         loop {
-            if tried_at.elapsed() >= REOPEN_EVERY {
+            if tried_at.elapsed() >= REOPEN_INTERVAL {
                 tried_at = Instant::now();
                 match self.make_log(true).await {
                     Ok(log) => {

@@ -35,8 +35,8 @@ impl Cluster {
         let mut looked_at = Instant::now();
         loop {
             // Maintenance may be over before the next look, so every change is looked at.
-            let every = if self.takes_back.load(Ordering::Acquire) { LOOK_EVERY } else { LOOK_AT_REST };
-            let is_time = timeout_at(timers::after(looked_at, every), changes.changed()).await.is_err();
+            let interval = if self.takes_back.load(Ordering::Acquire) { LOOK_EVERY } else { LOOK_AT_REST };
+            let is_time = timeout_at(timers::after(looked_at, interval), changes.changed()).await.is_err();
             if is_time {
                 looked_at = Instant::now();
             }

@@ -29,10 +29,10 @@ use tokio::sync::watch;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// How often it is looked whether there is one.
-const IDLE_EVERY: Duration = Duration::from_secs(1);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often it is found out what clients feel, and how far moves are.
-const FEEL_EVERY: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Requests of the last ten seconds below which a node's p99 says nothing.
 const REQUESTS_LEAST: u64 = 1000;
@@ -55,7 +55,7 @@ pub async fn drive(cluster: Arc<Cluster>) {
         let leads = cluster.log().is_some_and(|log| log.leads_with_quorum());
         let is_under_way = metadata.operation().is_some();
         if (leads || is_alone) && is_under_way {
-            if felt_at.is_none_or(|at: Instant| at.elapsed() >= FEEL_EVERY) {
+            if felt_at.is_none_or(|at: Instant| at.elapsed() >= SAMPLE_INTERVAL) {
                 felt_at = Some(Instant::now());
                 let (cluster, felt) = (cluster.clone(), felt.clone());
                 tokio::spawn(async move { felt.send_replace(cluster.feel().await) });
@@ -96,7 +96,7 @@ pub async fn drive(cluster: Arc<Cluster>) {
         let wait = match is_under_way {
             true if turn > Duration::ZERO => turn.min(LOOK_EVERY),
             true => LOOK_EVERY,
-            false => IDLE_EVERY,
+            false => IDLE_POLL_INTERVAL,
         };
         // Either way it is looked again; the sender lives as long as the process.
         let _ = tokio::time::timeout(wait, acting.changed()).await;

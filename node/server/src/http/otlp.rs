@@ -35,8 +35,8 @@ use tokio::sync::watch;
 const QUEUED_MAX: usize = 4096;
 const BATCH_MAX: usize = 512;
 
-const SPANS_EVERY: Duration = Duration::from_secs(1);
-const METRICS_EVERY: Duration = Duration::from_secs(15);
+const SPANS_INTERVAL: Duration = Duration::from_secs(1);
+const METRICS_INTERVAL: Duration = Duration::from_secs(15);
 
 /// How long the collector may take for an answer, and how much of that is read.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -138,12 +138,12 @@ impl Exporter {
         let mut metrics_at = Instant::now();
         while !*ending.borrow_and_update() {
             if Instant::now() >= metrics_at {
-                metrics_at = Instant::now() + METRICS_EVERY;
+                metrics_at = Instant::now() + METRICS_INTERVAL;
                 self.send_metrics().await;
             }
             self.send_spans().await;
             // The sender lives until the node has ended.
-            let _ = tokio::time::timeout(SPANS_EVERY, ending.changed()).await;
+            let _ = tokio::time::timeout(SPANS_INTERVAL, ending.changed()).await;
         }
         self.send_spans().await;
         self.send_metrics().await;

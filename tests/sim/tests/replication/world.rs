@@ -29,7 +29,7 @@ const PIECE: usize = 2;
 
 /// All in microseconds of the world's clock.
 const MS: u64 = 1000;
-const TICK_EVERY: u64 = 20 * MS;
+const TICK_INTERVAL: u64 = 20 * MS;
 const ELECTION: u64 = 700 * MS;
 const CLIENT_GIVES_UP: u64 = 400 * MS;
 /// Faults happen before this, of the run's 30 seconds.
@@ -357,7 +357,7 @@ impl World {
     fn start(&mut self, index: usize) {
         let life = self.nodes[index].life;
         let whom = Some((index, life));
-        let delay = self.random.within(0..TICK_EVERY);
+        let delay = self.random.within(0..TICK_INTERVAL);
         self.later(delay, whom, Event::Tick);
         self.later(delay, whom, Event::Heartbeat);
     }
@@ -424,7 +424,7 @@ impl World {
                     node.replica.tick(now, &mut out);
                 }
                 let whom = Some((index, node.life));
-                self.later(TICK_EVERY, whom, Event::Tick);
+                self.later(TICK_INTERVAL, whom, Event::Tick);
             }
             Event::Heartbeat => self.heartbeat(index, now),
             Event::Message(message) => {
@@ -500,7 +500,7 @@ impl World {
 
     fn heartbeat(&mut self, index: usize, now: Duration) {
         let Node { member, life, .. } = self.nodes[index];
-        self.later(micros(membership::HEARTBEAT_EVERY), Some((index, life)), Event::Heartbeat);
+        self.later(micros(membership::HEARTBEAT_INTERVAL), Some((index, life)), Event::Heartbeat);
         // Nodes try whoever answered before; a deposed leader may be among them.
         let leaders = [Some(self.leader.node), self.leader.deposed];
         for to in leaders.into_iter().flatten() {

@@ -5,7 +5,7 @@
 //! out command would have changed beside is in doubt from then on, and has its turn next.
 
 use super::commands::{SourceWrite, keys_in};
-use super::{Live, SHOW_EVERY};
+use super::{Live, SHOW_INTERVAL};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_client::Value;
@@ -34,7 +34,7 @@ pub async fn settle(live: &mut Live<'_>, commands: Vec<SourceWrite>) -> Result<(
         if live.send(&flushes).await?.is_ok() {
             break;
         }
-        tokio::time::sleep(SHOW_EVERY).await;
+        tokio::time::sleep(SHOW_INTERVAL).await;
     }
     while !doubtful.is_empty() {
         if live.app.out.verbose > 0 {
@@ -89,7 +89,7 @@ async fn again(live: &mut Live<'_>, requests: &[Vec<Vec<u8>>]) -> Result<Vec<Val
                 if !replies.iter().any(is_away) {
                     return Ok(replies);
                 }
-                tokio::time::sleep(SHOW_EVERY).await;
+                tokio::time::sleep(SHOW_INTERVAL).await;
                 continue;
             }
             Err(error) => error,

@@ -19,7 +19,7 @@ const STOP_DEADLINE: Duration = Duration::from_secs(45);
 /// How long their ports may stay taken afterwards; another program may have one by then.
 const PORTS_DEADLINE: Duration = Duration::from_secs(2);
 
-const POLL_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often logs and processes are looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -56,13 +56,13 @@ pub(super) async fn stop(nodes: &[LocalNode], keeps_data: bool, signals: &mut Cl
         }
         tokio::select! {
             _ = signals.next() => each(process::kill),
-            () = tokio::time::sleep(POLL_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
     // A process gives up its command line before its sockets, and a cluster that is started at once would take other ports.
     let until = Instant::now() + PORTS_DEADLINE;
     while !ports.iter().all(|ports| ports.are_free()) && Instant::now() < until {
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

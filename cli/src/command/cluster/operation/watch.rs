@@ -18,15 +18,15 @@ use dcache_protocol::size::{format_duration_ms, format_size};
 use dcache_protocol::time::rfc3339_seconds;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-const POLL_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a node may not know of an operation that another one knows.
 const UNKNOWN_FOR: Duration = Duration::from_secs(10);
 
-const SAY_EVERY: Duration = Duration::from_secs(10);
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const SAY_PERCENT: u64 = 10;
 /// What is over in some seconds needs no ten lines.
-const SAY_PERCENT_EVERY: Duration = Duration::from_secs(1);
+const PERCENT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Without change for so long, it is said what it is at.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
@@ -102,7 +102,7 @@ pub async fn to_end(
 }
 
 async fn fetch_status(control: &Control, id: OperationId) -> std::result::Result<OperationStatus, ClientError> {
-    tokio::time::sleep(POLL_EVERY).await;
+    tokio::time::sleep(POLL_INTERVAL).await;
     control.operation(id, false).await
 }
 
@@ -191,8 +191,8 @@ impl ProgressReporter {
                 // Turns of an upgrade are few, and each is of interest.
                 let is_turned = before.0 != status.state || before.3 != self.changed.1.3;
                 let (since, at) = (self.said.0.elapsed(), self.said.1);
-                let is_far = percent(status) >= at + SAY_PERCENT && since >= SAY_PERCENT_EVERY;
-                let is_due = since >= SAY_EVERY || is_far;
+                let is_far = percent(status) >= at + SAY_PERCENT && since >= PERCENT_REPORT_INTERVAL;
+                let is_due = since >= REPORT_INTERVAL || is_far;
                 if is_turned || is_due {
                     self.said = (Instant::now(), percent(status));
                     self.line(self.progress(status));

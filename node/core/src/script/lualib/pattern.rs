@@ -10,7 +10,7 @@ const DEPTH_MAX: u32 = 2000;
 const CAPTURES_MAX: usize = 32;
 
 /// Steps between two looks whether the script is to end.
-const STEPS_EVERY: u32 = 1 << 14;
+const CHECK_INTERVAL_STEPS: u32 = 1 << 14;
 
 /// Why nothing was matched or could be.
 #[derive(Debug)]
@@ -101,7 +101,7 @@ impl<'a> Matcher<'a> {
 
     fn step(&mut self) -> Result<(), PatternError> {
         self.steps += 1;
-        if self.steps >= STEPS_EVERY {
+        if self.steps >= CHECK_INTERVAL_STEPS {
             self.steps = 0;
             (self.look)().map_err(PatternError::Ended)?;
         }
