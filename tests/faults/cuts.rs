@@ -77,7 +77,7 @@ fn an_eventual_namespace_loses_no_more_than_was_shown_when_nodes_are_cut_from_th
             // As long as it certainly takes writes; then the clients end, and what it shows is what it has.
             let until = Instant::now() + WITHIN_LEASE;
             wait_until("writes that no copy gets", || {
-                assert!(watch.look(), "clients and operators reach it");
+                assert!(watch.poll(), "clients and operators reach it");
                 (Instant::now() > until).then_some(())
             });
         },

@@ -71,7 +71,7 @@ fn an_eventual_namespace_whose_copies_are_late_loses_no_more_than_was_shown_when
             lab.directions().into_iter().for_each(|direction| lab.proxy.set(direction, late));
             let until = Instant::now() + ms(300);
             wait_until("copies are late", || {
-                assert!(watch.look());
+                assert!(watch.poll());
                 (Instant::now() > until).then_some(())
             });
             send("KILL", victim.process.id());

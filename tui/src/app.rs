@@ -499,7 +499,7 @@ impl App {
                 if self.error.is_none() {
                     let what =
                         if self.needs_login { "the cluster wants a login" } else { "no answer from the cluster" };
-                    self.see(Meaning::Act, format!("{what}: {why}"));
+                    self.see(Meaning::Critical, format!("{what}: {why}"));
                 }
                 self.error = Some(why);
                 self.cluster.gap();

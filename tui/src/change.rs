@@ -70,7 +70,7 @@ pub fn plan_notice(plan: &Plan) -> Notice {
             [share.used_bytes_before, share.used_bytes_after].map(|used| fullness(used, share.memory_bytes));
         of_those(format!("memory  fullest after it: {}, {before:.0} % -> {after:.0} %", share.node))
     }));
-    notice.extend(plan.warnings.iter().map(|warning| (Meaning::Look, warning.clone())));
+    notice.extend(plan.warnings.iter().map(|warning| (Meaning::Warning, warning.clone())));
     notice.push(of_those(format!(
         "pace    at most {}/s a node, {} moves at once",
         format_size(pace.rate_bytes),
@@ -89,11 +89,11 @@ pub fn failover_notice(status: &ClusterStatus, node: &NodeStatus) -> Notice {
         (Meaning::Plain, "after   it keeps its copies and stays in the cluster".into()),
     ];
     if status.replicas == 0 {
-        notice.push((Meaning::Look, "this cluster keeps no further copies: nothing can be taken over".into()));
+        notice.push((Meaning::Warning, "this cluster keeps no further copies: nothing can be taken over".into()));
     } else if status.partitions_in_sync < status.partitions {
         let late = status.partitions - status.partitions_in_sync;
         notice.push((
-            Meaning::Look,
+            Meaning::Warning,
             format!("{late} partitions lack a copy in sync; those of {} among them stay with it", node.name),
         ));
     }
@@ -141,7 +141,7 @@ pub fn result_notice(change: &ClusterChange, done: &Accepted) -> Notice {
                 notice.push((Meaning::Good, format!("{moved} partitions of {node} taken over in {seconds:.2} s")));
             }
             if *kept > 0 {
-                notice.push((Meaning::Look, format!("{kept} partitions stay: no other copy of them is in sync")));
+                notice.push((Meaning::Warning, format!("{kept} partitions stay: no other copy of them is in sync")));
             }
             notice
         }
@@ -150,7 +150,7 @@ pub fn result_notice(change: &ClusterChange, done: &Accepted) -> Notice {
         }
         (_, Accepted::Operation(operation)) => {
             // Asked too late, it may be something else than was asked for.
-            let meaning = if operation.state == OperationState::Failed { Meaning::Act } else { Meaning::Good };
+            let meaning = if operation.state == OperationState::Failed { Meaning::Critical } else { Meaning::Good };
             vec![(meaning, format!("{} is {} now", named(operation), operation.state))]
         }
     }

@@ -121,17 +121,20 @@ fn silence(app: &App, width: u16) -> Vec<Line<'static>> {
         true => "the login has ended, log in anew with dcache login".to_owned(),
         false => format!("nobody has answered for {seconds} s"),
     };
-    let text =
-        format!("{} {what}{why}. What is below is of {at}Z, by {}", app.theme.mark(Meaning::Act), status.reported_by);
+    let text = format!(
+        "{} {what}{why}. What is below is of {at}Z, by {}",
+        app.theme.mark(Meaning::Critical),
+        status.reported_by
+    );
     let room = usize::from(width).saturating_sub(2);
     let lines = wrap(&text, room, 2).into_iter();
-    lines.map(|line| Line::styled(format!(" {line}"), app.theme.style(Meaning::Act))).collect()
+    lines.map(|line| Line::styled(format!(" {line}"), app.theme.style(Meaning::Critical))).collect()
 }
 
 /// Says how to get in. The dashboard asks for no password itself: what is typed into it are keys.
 fn login_banner(app: &App, width: u16) -> Vec<Line<'static>> {
-    let title = format!(" {} the cluster wants a login", app.theme.mark(Meaning::Act));
-    let mut lines = vec![Line::from(""), Line::styled(title, app.theme.style(Meaning::Act)), Line::from("")];
+    let title = format!(" {} the cluster wants a login", app.theme.mark(Meaning::Critical));
+    let mut lines = vec![Line::from(""), Line::styled(title, app.theme.style(Meaning::Critical)), Line::from("")];
     let why = app.error.as_deref().unwrap_or_default();
     lines.extend(
         wrap(why, usize::from(width).saturating_sub(4), 4).into_iter().map(|line| Line::from(format!("   {line}"))),
@@ -172,16 +175,16 @@ fn centre(area: Rect, width: u16, height: u16) -> Rect {
 /// One word and what it means. Without fresh data nothing is called healthy.
 fn health(app: &App) -> (&'static str, Meaning) {
     if app.needs_login && !app.paused {
-        return ("NO LOGIN", Meaning::Act);
+        return ("NO LOGIN", Meaning::Critical);
     }
     if !is_current(app) {
-        return ("STALE", Meaning::Act);
+        return ("STALE", Meaning::Critical);
     }
     match app.status.as_ref().map(|status| status.health) {
         Some(Health::Healthy) => ("HEALTHY", Meaning::Good),
-        Some(Health::Degraded) => ("DEGRADED", Meaning::Look),
-        Some(Health::Critical) => ("CRITICAL", Meaning::Act),
-        None => ("WAITING", Meaning::Look),
+        Some(Health::Degraded) => ("DEGRADED", Meaning::Warning),
+        Some(Health::Critical) => ("CRITICAL", Meaning::Critical),
+        None => ("WAITING", Meaning::Warning),
     }
 }
 
@@ -196,7 +199,7 @@ fn is_stale(app: &App) -> bool {
 fn header(app: &App, width: u16) -> Line<'static> {
     let (word, meaning) = health(app);
     let style = app.theme.style(meaning);
-    let context = if app.protected { Meaning::Act } else { Meaning::Plain };
+    let context = if app.protected { Meaning::Critical } else { Meaning::Plain };
     let mut spans = vec![
         Span::raw(if width < 80 { " " } else { " dcache top  " }),
         Span::styled(
@@ -243,7 +246,7 @@ fn header(app: &App, width: u16) -> Line<'static> {
     };
     let gap = usize::from(width).saturating_sub(used + right.chars().count());
     spans.push(Span::raw(" ".repeat(gap.max(1))));
-    let meaning = if app.paused || !is_current(app) { Meaning::Look } else { Meaning::Plain };
+    let meaning = if app.paused || !is_current(app) { Meaning::Warning } else { Meaning::Plain };
     spans.push(Span::styled(right, app.theme.style(meaning)));
     Line::from(spans)
 }
@@ -288,7 +291,7 @@ fn footer(app: &App, width: usize) -> Line<'static> {
         return Line::styled(format!(" {}", prompt::keys(prompt)), app.theme.style(Meaning::Dim));
     }
     if let Some(notice) = &app.notice {
-        return Line::styled(format!(" {notice}"), app.theme.style(Meaning::Look));
+        return Line::styled(format!(" {notice}"), app.theme.style(Meaning::Warning));
     }
     let mut hints: Vec<String> = keymap::footer(app.screen, app.read_only, app.playing.is_some())
         .map(|(key, word)| format!("{key} {word}"))
@@ -318,7 +321,7 @@ fn small(app: &App, frame: &mut Frame<'_>, area: Rect) {
     } else if let Some((meaning, text)) = app.status.as_ref().and_then(overview::operation) {
         lines.push(Line::styled(text, app.theme.style(meaning)));
     }
-    lines.extend(app.notice.iter().map(|notice| Line::styled(notice.clone(), app.theme.style(Meaning::Look))));
+    lines.extend(app.notice.iter().map(|notice| Line::styled(notice.clone(), app.theme.style(Meaning::Warning))));
     for node in app.listed() {
         let (state, meaning) = table::state(app, node);
         let ops = match serves(app, node) {

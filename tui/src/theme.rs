@@ -9,8 +9,8 @@ use ratatui::widgets::{Block, BorderType};
 pub enum Meaning {
     Plain,
     Good,
-    Look,
-    Act,
+    Warning,
+    Critical,
     Selected,
     Dim,
 }
@@ -41,8 +41,8 @@ impl Theme {
             (Meaning::Selected, false) => plain.add_modifier(Modifier::BOLD),
             (Meaning::Dim, true) => plain.fg(Color::DarkGray),
             (Meaning::Good, true) => plain.fg(Color::Green),
-            (Meaning::Look, true) => plain.fg(Color::Yellow),
-            (Meaning::Act, true) => plain.fg(Color::Red).add_modifier(Modifier::BOLD),
+            (Meaning::Warning, true) => plain.fg(Color::Yellow),
+            (Meaning::Critical, true) => plain.fg(Color::Red).add_modifier(Modifier::BOLD),
             (_, false) => plain,
         }
     }
@@ -65,11 +65,11 @@ impl Theme {
     pub fn mark(&self, meaning: Meaning) -> &'static str {
         match (meaning, self.ascii) {
             (Meaning::Good, false) => "●",
-            (Meaning::Look, false) => "▲",
-            (Meaning::Act, false) => "✖",
+            (Meaning::Warning, false) => "▲",
+            (Meaning::Critical, false) => "✖",
             (Meaning::Good, true) => "o",
-            (Meaning::Look, true) => "!",
-            (Meaning::Act, true) => "X",
+            (Meaning::Warning, true) => "!",
+            (Meaning::Critical, true) => "X",
             _ => "·",
         }
     }

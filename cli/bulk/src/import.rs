@@ -38,7 +38,7 @@ const ERRORS_MAX: u32 = 1000;
 
 /// How long the cluster may be gone, and how often it is looked for.
 const GONE_MAX: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -196,7 +196,7 @@ impl ImportRun<'_> {
                 self.app.out.say(&format!("{}; trying again for {} s", error.message, GONE_MAX.as_secs()));
             }
             gone_since = Some(since);
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             if let Ok(gateway) = GatewayClient::open(self.app, None).await {
                 self.gateway = Some(gateway);
             }
@@ -233,7 +233,7 @@ impl ImportRun<'_> {
                 match request.purpose {
                     Purpose::Whole(kind) | Purpose::Last(kind, _) => self.report.imported(kind.name()),
                     Purpose::Library => self.report.libraries += 1,
-                    Purpose::Select | Purpose::Look(_) | Purpose::First | Purpose::Next => {}
+                    Purpose::Select | Purpose::CheckExists(_) | Purpose::First | Purpose::Next => {}
                 }
             }
             return Ok(());
@@ -273,11 +273,11 @@ impl ImportRun<'_> {
                         }
                         (Purpose::Whole(kind), _) => self.report.imported(kind.name()),
                         (Purpose::Library, _) => self.report.libraries += 1,
-                        (Purpose::Look(_), Some(1..)) => {
+                        (Purpose::CheckExists(_), Some(1..)) => {
                             self.report.kept += 1;
                             *large = LargeImport::refused();
                         }
-                        (Purpose::Look(database), _) => {
+                        (Purpose::CheckExists(database), _) => {
                             *large = LargeImport { begun: Some((database, key.to_vec())), ..LargeImport::default() };
                         }
                         (Purpose::First, _) => (large.is_refused, large.error) = (false, None),
@@ -298,7 +298,7 @@ impl ImportRun<'_> {
                 Purpose::Next => large.error = Some(error.message),
                 Purpose::Library => self.report.skipped(&error.message, b"a library of functions"),
                 _ => {
-                    if matches!(purpose, Purpose::Look(_) | Purpose::First) {
+                    if matches!(purpose, Purpose::CheckExists(_) | Purpose::First) {
                         *large = LargeImport::refused();
                     }
                     self.report.skipped(&error.message, key);

@@ -511,7 +511,7 @@ impl Blocked {
     }
 
     /// Looks how it stands, on the connection's own thread.
-    pub fn look(mut self, node: &Node) -> Waited {
+    pub fn poll(mut self, node: &Node) -> Waited {
         let now = node.now();
         {
             let mut standing = self.waiter.standing.lock();

@@ -138,7 +138,7 @@ impl Node {
 
     /// Before requests are run. Tagged entries are shown while this node has a lease, since it is not waited for without one.
     #[inline]
-    pub(crate) fn look_at_lease(&self, now: Duration) {
+    pub(crate) fn check_lease(&self, now: Duration) {
         if self.engine().invalidations().hides() != self.may_lack_invalidations(now) {
             self.hide_or_show();
         }

@@ -328,15 +328,15 @@ impl Node {
         if worker == 0 {
             let now = self.now();
             self.abandon_catch_up(now);
-            self.look_at_lease(now);
+            self.check_lease(now);
             self.flush_when_due(worker);
-            self.look_at_clocks();
+            self.check_clocks();
             self.scripts.sweep(self.now());
             self.scripts.acts_on(self.epoch_in_force(), self.now(), self.failure_timeout());
             self.rest_when_idle(now);
         }
         if worker == 0 && self.blocking.has_waiters() {
-            self.look_after_waiters(worker);
+            self.maintain_waiters(worker);
         }
         if self.keyspace.events.has_subscribers() {
             self.publish_key_events();
@@ -356,7 +356,7 @@ impl Node {
         let totals = self.totals();
         self.history.lock().push(self.now(), totals, &self.stats);
         self.sampler.follow_load();
-        self.upkeep.look_for_strays(self);
+        self.upkeep.find_strays(self);
         self.note_peak(self.engine().used_bytes());
         self.end_idle_clients();
         self.tracer.end_forgotten(self.now());

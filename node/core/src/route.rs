@@ -135,15 +135,15 @@ fn route_gateway<'a>(
             }
         }
         Gateway::SameSlot => match to_common_owner(view, command, args, database)? {
-            Some(route) if view.owns_everything() || !looks_elsewhere(command, args, database) => Ok(route),
+            Some(route) if view.owns_everything() || !reads_other_slots(command, args, database) => Ok(route),
             _ if may_be_brought(command, args) => Ok(Route::Together),
             _ => Err(WireError::CrossSlot),
         },
     }
 }
 
-fn looks_elsewhere(command: &Command, args: Args<'_>, database: u16) -> bool {
-    command.internal_flags.has(InternalFlags::BY_PATTERN) && sort::looks_elsewhere(args, |key| slot_in(database, key))
+fn reads_other_slots(command: &Command, args: Args<'_>, database: u16) -> bool {
+    command.internal_flags.has(InternalFlags::BY_PATTERN) && sort::reads_other_slots(args, |key| slot_in(database, key))
 }
 
 /// Whether a request can run on values that were brought from other nodes: it writes one key at most, or one as the other was, does not

@@ -189,7 +189,7 @@ impl Session {
         let bounds = node.bounds_of(&self.client);
         let mut span = Span::begin(node, stats, bounds);
         self.client.active_ms.store(millis(span.since), Relaxed);
-        node.look_at_lease(span.since);
+        node.check_lease(span.since);
         let mut consumed = 0;
         let mut holds = Vec::new();
         let is_watched = node.keyspace.events.are_requests_watched();

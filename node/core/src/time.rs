@@ -117,7 +117,7 @@ impl Time {
     }
 
     /// Looks at the wall clock. By how much it was set forwards, if it was.
-    pub fn look(&self, clock: &Clock) -> Option<Duration> {
+    pub fn observe(&self, clock: &Clock) -> Option<Duration> {
         let before = (clock.monotonic)();
         let unix_ms = (clock.unix_ms)();
         let now = (clock.monotonic)();
@@ -356,7 +356,7 @@ mod tests {
                 pass(Duration::from_millis(200));
                 for (time, ahead_ms) in &self.nodes {
                     set_clock_ahead(*ahead_ms);
-                    time.look(&fixture::clock());
+                    time.observe(&fixture::clock());
                 }
                 let now = || (fixture::clock().monotonic)();
                 for (number, (time, _)) in self.nodes.iter().enumerate().filter(|(number, _)| *number != leader) {

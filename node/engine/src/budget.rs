@@ -552,8 +552,8 @@ impl Engine {
         if gives == Gives::DeadSpace && budget.is_evictable(victim) {
             return;
         }
-        let mut looked_at = 0;
-        while locked.debt > 0 && looked_at < PAY_ENTRIES {
+        let mut visited = 0;
+        while locked.debt > 0 && visited < PAY_ENTRIES {
             let reclaimed = if budget.has_its_share(victim, stripe) {
                 locked.reclaim(victim, now_ms, 16, gives)
             } else {
@@ -563,7 +563,7 @@ impl Engine {
                 }
             };
             locked.debt = locked.debt.saturating_sub(reclaimed.bytes);
-            looked_at += reclaimed.looked_at;
+            visited += reclaimed.visited;
             if reclaimed.is_stuck {
                 locked.debt = 0;
             }
@@ -588,17 +588,17 @@ impl Engine {
     /// leaves behind: first in namespaces above their maximum, then wherever there is most. Returns how many. Namespaces that evict
     /// nothing stay as they are.
     pub fn trim_step(&self, max: usize, now_ms: u64) -> usize {
-        let mut looked_at = 0;
+        let mut visited = 0;
         let mut reclaim = |id, gives| {
             let from = self.budget.richest(id);
             let reclaimed = self.stripes[from].lock().reclaim(id, now_ms, STEP_ENTRIES, gives);
-            looked_at += reclaimed.looked_at;
-            (looked_at < max, reclaimed.is_stuck)
+            visited += reclaimed.visited;
+            (visited < max, reclaimed.is_stuck)
         };
         for id in self.budget.ids().filter(|id| self.budget.is_evictable(*id)) {
             while self.budget.is_above_max(id) {
                 match reclaim(id, Gives::InTime) {
-                    (false, _) => return looked_at,
+                    (false, _) => return visited,
                     (true, true) => break,
                     (true, false) => {}
                 }
@@ -613,6 +613,6 @@ impl Engine {
                 (true, false) => {}
             }
         }
-        looked_at
+        visited
     }
 }

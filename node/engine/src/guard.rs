@@ -158,13 +158,13 @@ impl<'a> Guard<'a> {
     #[inline]
     fn get_as(
         &mut self,
-        look: LookupPurpose,
+        purpose: LookupPurpose,
         database: u16,
         key: &[u8],
         namespace: NamespaceId,
         now_ms: u64,
     ) -> Option<EntryRef<'_>> {
-        let (hash, found, is_seen) = self.look(database, key, now_ms, look);
+        let (hash, found, is_seen) = self.lookup(database, key, now_ms, purpose);
         let Some(mut found) = found.filter(|_| is_seen) else {
             self.stripe.count_miss(namespace, hash, found.is_some(), tick_of(now_ms));
             return None;
@@ -176,7 +176,7 @@ impl<'a> Guard<'a> {
 
     /// [`Guard::get`] that counts neither a hit, a miss nor a use.
     pub fn get_unnoticed(&mut self, database: u16, key: &[u8], now_ms: u64) -> Option<EntryRef<'_>> {
-        let (_, found, is_seen) = self.look(database, key, now_ms, LookupPurpose::Read);
+        let (_, found, is_seen) = self.lookup(database, key, now_ms, LookupPurpose::Read);
         Some(self.entry(found.filter(|_| is_seen)?))
     }
 
@@ -188,7 +188,7 @@ impl<'a> Guard<'a> {
 
     /// The same of an entry that may be past its time, as long as it is there.
     pub fn peek_held(&mut self, database: u16, key: &[u8], now_ms: u64) -> Option<EntryRef<'_>> {
-        let found = self.look(database, key, now_ms, LookupPurpose::Peek).1?;
+        let found = self.lookup(database, key, now_ms, LookupPurpose::Peek).1?;
         Some(self.entry(found))
     }
 
@@ -545,34 +545,34 @@ impl<'a> Guard<'a> {
     /// The hash of a key and its entry; one whose time has come is dropped, where that is not for others to say.
     #[inline]
     fn living(&mut self, database: u16, key: &[u8], now_ms: u64) -> (u64, Option<Found>) {
-        let (hash, found, is_living) = self.look(database, key, now_ms, LookupPurpose::Peek);
+        let (hash, found, is_living) = self.lookup(database, key, now_ms, LookupPurpose::Peek);
         (hash, found.filter(|_| is_living))
     }
 
     /// The same for a change, which must find an entry whose time has come and that is still there. Ends the key's lease.
     #[inline]
     fn present(&mut self, database: u16, key: &[u8], now_ms: u64) -> (u64, Option<Found>) {
-        let (hash, found, _) = self.look(database, key, now_ms, LookupPurpose::Change);
+        let (hash, found, _) = self.lookup(database, key, now_ms, LookupPurpose::Change);
         self.stripe.leases.end(hash);
         (hash, found)
     }
 
     /// The hash of a key, its entry, and whether who looks is to see it.
     #[inline(always)]
-    fn look(&mut self, database: u16, key: &[u8], now_ms: u64, look: LookupPurpose) -> (u64, Option<Found>, bool) {
+    fn lookup(&mut self, database: u16, key: &[u8], now_ms: u64, purpose: LookupPurpose) -> (u64, Option<Found>, bool) {
         let hash = self.hash(database, key);
         let Some(mut found) = self.stripe.find(self.slot, hash, database, key) else { return (hash, None, false) };
         if found.layout.has_tags() || self.stripe.affects_all_entries() {
-            match self.check_invalidations((database, key, hash), found, now_ms, look) {
+            match self.check_invalidations((database, key, hash), found, now_ms, purpose) {
                 Ok(living) => found = living,
                 Err(ended) => return ended,
             }
         }
         if found.layout.has_expiry() {
-            let ahead_ms = if look == LookupPurpose::Read { self.stripe.leases.ahead_ms() } else { 0 };
+            let ahead_ms = if purpose == LookupPurpose::Read { self.stripe.leases.ahead_ms() } else { 0 };
             let expires_at_ms = found.layout.expires_at_ms(self.stripe.bytes_at(found.word));
             if expires_at_ms <= now_ms.saturating_add(ahead_ms)
-                && let Some(due) = self.look_at_due(hash, found, now_ms, look)
+                && let Some(due) = self.check_due(hash, found, now_ms, purpose)
             {
                 return due;
             }

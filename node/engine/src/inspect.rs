@@ -5,7 +5,7 @@ use crate::value::{Kind, ValueRef};
 use crate::{CurveStats, Engine, MissStats, NamespaceId, item};
 
 /// Entries that a search for the largest looks at, at most.
-const LOOKS_MAX: u64 = 2_000_000;
+const VISITS_MAX: u64 = 2_000_000;
 
 /// An entry without its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,7 +78,7 @@ impl Engine {
     }
 
     /// The `count` largest entries of the slots that are `wanted`. No entry has more bytes than its slot, so it looks at the slots
-    /// with the most, until none is left that could have a larger one than those found, or until it has looked at [`LOOKS_MAX`] entries.
+    /// with the most, until none is left that could have a larger one than those found, or until it has looked at [`VISITS_MAX`] entries.
     pub fn largest(&self, count: usize, now_ms: u64, wanted: impl Fn(u16) -> bool) -> Largest {
         let mut slots: Vec<(u64, u16)> = Vec::new();
         for stripe in &self.stripes {
@@ -87,17 +87,17 @@ impl Engine {
             );
         }
         slots.sort_unstable_by(|a, b| b.cmp(a));
-        let (mut found, mut looks): (Vec<EntrySummary>, u64) = (Vec::new(), 0);
+        let (mut found, mut visited): (Vec<EntrySummary>, u64) = (Vec::new(), 0);
         // The least of what is kept: who is smaller need not be copied.
         let mut least = 0;
         for (bytes, slot) in slots {
             let is_full = found.len() >= count;
-            if is_full && bytes <= least || looks >= LOOKS_MAX {
+            if is_full && bytes <= least || visited >= VISITS_MAX {
                 return Largest { entries: found, others_at_most: bytes.max(least) };
             }
             let stripe = self.stripes[self.stripe_of(slot)].lock();
             stripe.each(slot, |word| {
-                looks += 1;
+                visited += 1;
                 let seen = Visit::of(&stripe, slot, word);
                 if (found.len() < count || bytes_of(&seen) > least) && !seen.is_over(now_ms) {
                     found.push(EntrySummary::of(&seen));

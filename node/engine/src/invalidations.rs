@@ -157,7 +157,7 @@ impl Invalidations {
     }
 
     /// Sets how far back any namespace looks when it judges a [`crate::Fill`].
-    pub fn look_back(&self, ms: u64) {
+    pub fn set_lookback(&self, ms: u64) {
         self.kept_ms.store(ms.max(KEPT_MS), Relaxed);
     }
 

@@ -20,7 +20,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Entries looked at for each that was asked for, at most: expired ones are not visited.
-const LOOKS_PER_ENTRY: usize = 16;
+const VISITS_PER_ENTRY: usize = 16;
 
 const TAG_BITS: u32 = 16;
 const ORDER_BITS: u32 = 8;
@@ -28,7 +28,7 @@ const SLOT_MASK: u16 = (1 << 14) - 1;
 const PART_SHIFT: u32 = 38;
 
 /// What looking at an entry that is not wanted counts for in a walk.
-const LOOK_BYTES: usize = 64;
+const SKIPPED_ENTRY_BYTES: usize = 64;
 
 /// What a walk for a copy shows of an entry at a time.
 #[derive(Clone, Debug)]
@@ -155,7 +155,7 @@ impl Engine {
     /// after the last. A cursor that no step returned is harmless. `visit` runs under a lock and must not call the engine.
     pub fn scan(&self, cursor: u64, count: usize, now_ms: u64, visit: &mut dyn FnMut(Visit<'_>)) -> u64 {
         let mut visits = count.max(1);
-        let mut looks = visits.saturating_mul(LOOKS_PER_ENTRY);
+        let mut budget = visits.saturating_mul(VISITS_PER_ENTRY);
         let mut tag = cursor as u16;
         let mut order = (cursor >> TAG_BITS) as u8;
         let first = cursor >> (TAG_BITS + ORDER_BITS);
@@ -168,7 +168,7 @@ impl Engine {
                     let (words, orders) = words_from(&stripe, slot, order, tag);
                     let mut last = None;
                     for word in words {
-                        if last.is_some_and(|last| last != word.tag()) && (visits == 0 || looks == 0) {
+                        if last.is_some_and(|last| last != word.tag()) && (visits == 0 || budget == 0) {
                             let place = u64::from(slot) << ORDER_BITS | u64::from(order);
                             return place << TAG_BITS | u64::from(word.tag());
                         }
@@ -177,7 +177,7 @@ impl Engine {
                         if !self.is_of_order(&seen, order, orders) {
                             continue;
                         }
-                        looks = looks.saturating_sub(1);
+                        budget = budget.saturating_sub(1);
                         if !seen.is_over(now_ms) {
                             visits = visits.saturating_sub(1);
                             visit(seen);
@@ -188,11 +188,11 @@ impl Engine {
                         break;
                     }
                     order += 1;
-                    if visits == 0 || looks == 0 {
+                    if visits == 0 || budget == 0 {
                         return (u64::from(slot) << ORDER_BITS | u64::from(order)) << TAG_BITS;
                     }
                 }
-                if visits == 0 || looks == 0 {
+                if visits == 0 || budget == 0 {
                     let next = u64::from(slot) + 1;
                     return if next < u64::from(self.slots) { next << (TAG_BITS + ORDER_BITS) } else { 0 };
                 }
@@ -261,7 +261,7 @@ impl Engine {
                             continue;
                         }
                         if !wanted(seen.namespace) {
-                            bytes += LOOK_BYTES;
+                            bytes += SKIPPED_ENTRY_BYTES;
                             continue;
                         }
                         if let ValueRef::Large(_) = seen.value {

@@ -59,7 +59,7 @@ use std::sync::Arc;
 const NIL: u32 = 0;
 
 /// Entries that one step of dropping a slot's looks at, before it goes on with another order.
-const LOOKS_A_STEP: usize = 4096;
+const VISITS_PER_STEP: usize = 4096;
 
 /// Segments a namespace's bytes in a stripe are spread over, at least; its share of waste in the open one follows.
 const SEGMENTS_PER_SPACE: u64 = 192;

@@ -48,10 +48,10 @@ use std::time::Duration;
 use writing::WrittenFiles;
 
 /// How often the thread looks for something to do.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The same while the node rests and no keys go to disk.
-const LOOK_AT_REST: Duration = Duration::from_secs(1);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Threads that write or read files at a time, when nobody is served from them.
 const THREADS_MAX: usize = 8;
@@ -245,7 +245,7 @@ pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
     while !store.is_ending.load(Relaxed) {
         let is_unused =
             store.core.is_resting() && !cluster.metadata().persists() && cluster.metadata().operation().is_none();
-        std::thread::sleep(if is_unused { LOOK_AT_REST } else { LOOK_EVERY });
+        std::thread::sleep(if is_unused { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
         if store.locked.is_some() {
             store.sweep();
             continue;

@@ -16,7 +16,7 @@ impl Context<'_> {
     fn fill_by_namespace<'k>(&self, key: &'k [u8]) -> Option<Fill<'k>> {
         let namespace = self.namespace_of(key);
         let spec = self.namespace(namespace);
-        (spec.look_back_ms() > 0).then(|| Fill {
+        (spec.lookback_ms() > 0).then(|| Fill {
             database: self.database,
             key,
             namespace,

@@ -362,8 +362,8 @@ fn rename_to(context: &Context<'_>, replaces: bool) -> Result<bool, WireError> {
     }
     // What a large collection takes moves along with it.
     let bytes_of = |value: ValueRef<'_>| value.beside_key().len();
-    let looked_at = context.lock(source).peek(context.database, source, context.now_ms).map(|e| bytes_of(e.value()));
-    let mut guard = context.lock_with_room(target, namespace, looked_at.unwrap_or(0))?;
+    let visited = context.lock(source).peek(context.database, source, context.now_ms).map(|e| bytes_of(e.value()));
+    let mut guard = context.lock_with_room(target, namespace, visited.unwrap_or(0))?;
     if !replaces && is_there(&mut guard, target) {
         return Ok(false);
     }
@@ -371,7 +371,7 @@ fn rename_to(context: &Context<'_>, replaces: bool) -> Result<bool, WireError> {
     if guard.peek(context.database, source, context.now_ms).is_some_and(|entry| is_large(entry.value())) {
         return rename_large(context, &mut guard, namespace);
     }
-    let (value, expires_at_ms) = look(context, &mut guard, source)?;
+    let (value, expires_at_ms) = read_value(context, &mut guard, source)?;
     let tags = guard.tags(context.database, source, context.now_ms);
     guard.tag_as(Tags::of_entry(&tags));
     // Written before the old name goes, so that a refusal loses nothing.
@@ -436,7 +436,7 @@ fn rename_between_slots(context: &Context<'_>, replaces: bool, namespace: Namesp
 }
 
 /// A copy of a key's value, and its expiry.
-fn look(context: &Context<'_>, guard: &mut Guard<'_>, key: &[u8]) -> Result<(Value, Option<u64>), WireError> {
+fn read_value(context: &Context<'_>, guard: &mut Guard<'_>, key: &[u8]) -> Result<(Value, Option<u64>), WireError> {
     let entry = guard.peek(context.database, key, context.now_ms).ok_or(WireError::NoSuchKey)?;
     Ok((entry.value().to_owned(), entry.expires_at_ms()))
 }
@@ -526,8 +526,8 @@ pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
         ));
     }
     let bytes_of = |value: ValueRef<'_>| value.beside_key().len();
-    let looked_at = context.lock(key).peek(context.database, key, context.now_ms).map(|e| bytes_of(e.value()));
-    let bytes = looked_at.unwrap_or(0);
+    let visited = context.lock(key).peek(context.database, key, context.now_ms).map(|e| bytes_of(e.value()));
+    let bytes = visited.unwrap_or(0);
     let mut guard = context.lock_with_room(key, namespace, bytes)?;
     let is_free = guard.peek(database, key, context.now_ms).is_none();
     let found = guard.peek(context.database, key, context.now_ms).filter(|_| is_free);

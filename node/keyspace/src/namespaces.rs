@@ -43,7 +43,7 @@ impl Namespaces {
             prefixes: Vec::new(),
             databases: [NamespaceId(0); DATABASES as usize],
             pinned: 0,
-            has_fills: agreed.values().any(|spec| spec.look_back_ms() > 0),
+            has_fills: agreed.values().any(|spec| spec.lookback_ms() > 0),
         };
         namespaces.specs[0] = Some(namespaces.default.clone());
         let mut prefixes: Vec<(Box<[u8]>, NamespaceId)> = Vec::new();

@@ -101,13 +101,13 @@ fn patterns(args: Args<'_>) -> Vec<&[u8]> {
 }
 
 /// Whether a request looks at keys that follow from its patterns and may be in other slots than the one it names.
-pub fn looks_elsewhere(args: Args<'_>, slot_of: impl Fn(&[u8]) -> Slot) -> bool {
+pub fn reads_other_slots(args: Args<'_>, slot_of: impl Fn(&[u8]) -> Slot) -> bool {
     let key = args.get(1).unwrap_or_default();
     patterns(args).iter().any(|pattern| !stays_with(pattern, key, &slot_of))
 }
 
 /// The keys that a request looks at beside those it names, of a value with these elements.
-pub fn keys_looked_at(args: Args<'_>, elements: &[Vec<u8>]) -> BTreeSet<Vec<u8>> {
+pub fn referenced_keys(args: Args<'_>, elements: &[Vec<u8>]) -> BTreeSet<Vec<u8>> {
     let patterns = patterns(args);
     let keys = |element: &Vec<u8>| {
         patterns.iter().filter_map(|pattern| named(pattern, element)).map(|(key, _)| key).collect::<Vec<_>>()

@@ -310,7 +310,7 @@ pub const LEASE_MS_DEFAULT: u64 = 10_000;
 pub const GRACE_MS: std::ops::RangeInclusive<u64> = 1_000..=7 * 24 * 60 * 60 * 1_000;
 
 /// Least and most time for `fills`, and for `settle`.
-const LOOK_BACK_MS: std::ops::RangeInclusive<u64> = 100..=10 * 60 * 1_000;
+const LOOKBACK_RANGE_MS: std::ops::RangeInclusive<u64> = 100..=10 * 60 * 1_000;
 
 /// Shortest lease.
 pub const LEASE_MS_MIN: u64 = 100;
@@ -443,7 +443,7 @@ impl NamespaceSpec {
 
     fn check_fills(&self) -> Result<(), String> {
         for (name, ms) in [("fills", self.fills_ms), ("settle", self.settle_ms)] {
-            if ms.is_some_and(|ms| !LOOK_BACK_MS.contains(&ms)) {
+            if ms.is_some_and(|ms| !LOOKBACK_RANGE_MS.contains(&ms)) {
                 return Err(format!("`{name}` is 100 ms to 10 minutes; leave it out for none"));
             }
             if ms.is_some() && self.eviction == Eviction::None {
@@ -456,7 +456,7 @@ impl NamespaceSpec {
     }
 
     /// For how many milliseconds an invalidation can concern later writes.
-    pub fn look_back_ms(&self) -> u64 {
+    pub fn lookback_ms(&self) -> u64 {
         self.fills_ms.unwrap_or(0).saturating_add(self.settle_ms.unwrap_or(0))
     }
 
@@ -502,7 +502,7 @@ impl NamespaceSpec {
     /// The level of nodes that know all it says ([`crate::level`]).
     pub fn level(&self) -> u16 {
         match self {
-            _ if !self.tags.is_empty() || self.look_back_ms() > 0 => TAGS,
+            _ if !self.tags.is_empty() || self.lookback_ms() > 0 => TAGS,
             _ if self.grace_ms.is_some() => GRACE,
             _ if self.persist.is_some() => PERSIST,
             _ if self.placement != Placement::default() => PLACEMENT,

@@ -27,10 +27,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 /// How often it is looked whether a leader is missing, once none was heard for [`CALM_FOR`].
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The same while one is heard, and up to 512 ms more.
-const LOOK_WHEN_CALM: Duration = Duration::from_millis(300);
+const STABLE_POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Heartbeats may come a little late.
 const CALM_FOR: Duration = HEARTBEAT.saturating_mul(2);
@@ -85,8 +85,8 @@ impl Election {
             let is_calm = heard.lock().is_some_and(|(_, at)| at.elapsed() < CALM_FOR)
                 || raft.metrics().borrow().state == ServerState::Leader;
             let due = match is_calm {
-                true => timers::unhurried(Instant::now() + LOOK_WHEN_CALM),
-                false => Instant::now() + LOOK_EVERY,
+                true => timers::unhurried(Instant::now() + STABLE_POLL_INTERVAL),
+                false => Instant::now() + POLL_INTERVAL,
             };
             sleep_until(due).await;
             if due.elapsed() >= ELECTION.0 {

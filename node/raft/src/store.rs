@@ -58,7 +58,7 @@ pub struct LogStore {
 /// How long a snapshot may take to be written before the log gives up.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Debug, Default)]
 struct Content {
@@ -121,7 +121,7 @@ impl LogStore {
             if Instant::now() >= until {
                 return Err(io::Error::other(format!("no snapshot that reaches to entry {index} was written")));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -410,7 +410,7 @@ impl Cluster {
             Call::Log(query) => Response::Log(telemetry::recent::lines(&query)),
             Call::LogFilter { change } => logs::change_filter(change),
             Call::HandOver => Response::HandedOver(self.hand_over().await),
-            Call::Reload => Response::Reloading { has_files: self.look_at_files() },
+            Call::Reload => Response::Reloading { has_files: self.reload_files() },
             Call::Restart { process } => {
                 self.start_again(process);
                 Response::Restarting

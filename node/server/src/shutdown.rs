@@ -54,7 +54,7 @@ impl StopSignals {
                     true => return,
                     false => {
                         if let Some(tls) = &self.tls {
-                            tls.look_soon();
+                            tls.schedule_check();
                             continue;
                         }
                         "SIGHUP"

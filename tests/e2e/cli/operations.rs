@@ -78,11 +78,11 @@ fn a_cluster_grows_and_shrinks_and_says_so_when_it_is_so_already() {
     assert_eq!(state_of(&home, first, "n4"), "joined");
 
     // Looking changes nothing, and looking twice shows the same but for figures, which are measured.
-    let look = || first.ok(&home, &["cluster", "add", "n4", "--dry-run", "-o", "json"]).json();
-    let plan = look();
+    let inspect = || first.ok(&home, &["cluster", "add", "n4", "--dry-run", "-o", "json"]).json();
+    let plan = inspect();
     assert_eq!((&plan["kind"], &plan["operation"]), (&"Plan".into(), &"add".into()));
     assert!(!plan["moves"].as_array().unwrap().is_empty());
-    assert_eq!(look()["id"], plan["id"]);
+    assert_eq!(inspect()["id"], plan["id"]);
     let shown = first.ok(&home, &["cluster", "add", "--dry-run"]);
     assert!(shown.text().contains("would add n4") && shown.stderr.contains("no changes made"), "{shown:?}");
 

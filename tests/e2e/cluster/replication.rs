@@ -41,7 +41,7 @@ fn an_eventual_namespace_loses_no_more_than_was_shown_when_nodes_are_killed() {
         &home,
         nodes,
         |victim, watch| {
-            watch.look();
+            watch.poll();
             send("KILL", victim.process.id());
         },
         |victim| *victim = Node::start(&home, &victim.name.clone(), &[]),
@@ -57,7 +57,7 @@ fn an_eventual_namespace_loses_no_more_than_was_shown_when_nodes_stand_still() {
         &home,
         nodes,
         |victim, watch| {
-            watch.look();
+            watch.poll();
             send("STOP", victim.process.id());
         },
         |victim| send("CONT", victim.process.id()),

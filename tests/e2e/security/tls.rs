@@ -199,10 +199,10 @@ fn files_are_renewed_under_load_and_a_pair_that_does_not_fit_changes_nothing() {
                 assert_eq!(Wire::connect_tls(&node.gateway, &config).request(&["PING"]), "+PONG\r\n");
             }
         });
-        let look = || send("HUP", node.process.id());
+        let reload = || send("HUP", node.process.id());
         let says = |words: &str| wait_until(words, || node.log().contains(words).then_some(()));
         authority.sign_node(&home, "node");
-        look();
+        reload();
         says("new connections have the new certificate");
         let second = serial(node, authority);
         assert_ne!(first, second);
@@ -211,7 +211,7 @@ fn files_are_renewed_under_load_and_a_pair_that_does_not_fit_changes_nothing() {
         let key = std::fs::read(&pair.key).unwrap();
         authority.sign_node(&home, "node");
         std::fs::write(&pair.key, key).unwrap();
-        look();
+        reload();
         says("do not fit together: the key is that of another certificate; the certificate from before stays");
         let log = node.log();
         let warning = log.lines().find(|line| line.contains("do not fit together")).unwrap();
@@ -222,7 +222,7 @@ fn files_are_renewed_under_load_and_a_pair_that_does_not_fit_changes_nothing() {
         assert!(node.ok(&home, &["node", "reload"]).text().contains("read again"));
         says("the new certificate has expired");
         std::fs::remove_file(&pair.cert).unwrap();
-        look();
+        reload();
         says("cannot use");
         assert_eq!(serial(node, authority), second);
         is_over.store(true, Relaxed);

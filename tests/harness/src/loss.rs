@@ -37,7 +37,7 @@ impl Watch<'_> {
     }
 
     /// False: it did not answer.
-    pub fn look(&self) -> bool {
+    pub fn poll(&self) -> bool {
         let acknowledged = self.acknowledged();
         let Some(entries) = lag_entries(&self.control) else { return false };
         self.shown.lock().unwrap().push(Shown { entries, acknowledged });
@@ -103,12 +103,12 @@ pub fn lose_no_more_than_was_shown(
             }
             let _over = Over(&history.is_over);
             wait_until("enough is written", || {
-                watch.look();
+                watch.poll();
                 (watch.acknowledged() > WRITES).then_some(())
             });
             // On a busy machine a copy may just have fallen behind; then the only one would be the node's own.
             wait_until_healthy(home, &nodes[witness]);
-            watch.look();
+            watch.poll();
             fault(&nodes[victim], &watch);
             watch.acknowledged()
         });

@@ -23,8 +23,8 @@ pub struct SeenEvent {
 pub fn seen_of(event: &ClusterEvent) -> SeenEvent {
     let meaning = match event.level {
         Severity::Info => Meaning::Plain,
-        Severity::Warning => Meaning::Look,
-        Severity::Critical => Meaning::Act,
+        Severity::Warning => Meaning::Warning,
+        Severity::Critical => Meaning::Critical,
     };
     let node = event.node.as_ref().map(|node| format!("{node} ")).unwrap_or_default();
     SeenEvent { unix_ms: event.at_unix_ms, meaning, text: format!("{node}{}", event.message()) }
@@ -45,7 +45,7 @@ impl App {
         if before.leader != status.leader {
             match &status.leader {
                 Some(name) => self.see(Meaning::Plain, format!("{name} leads metadata")),
-                None => self.see(Meaning::Look, "no metadata leader is known".into()),
+                None => self.see(Meaning::Warning, "no metadata leader is known".into()),
             }
         }
         for node in &status.nodes {
@@ -54,9 +54,9 @@ impl App {
             match (old.serves(), node.serves()) {
                 (true, false) if node.slots > 0 => {
                     let text = format!("{name} {}: its {} slots are not served", node.absence(), node.slots);
-                    self.see(Meaning::Act, text);
+                    self.see(Meaning::Critical, text);
                 }
-                (true, false) => self.see(Meaning::Look, format!("{name} {}", node.absence())),
+                (true, false) => self.see(Meaning::Warning, format!("{name} {}", node.absence())),
                 (false, true) => self.see(Meaning::Good, format!("{name} answers again")),
                 _ => {}
             }

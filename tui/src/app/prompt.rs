@@ -226,6 +226,6 @@ impl App {
 }
 
 fn failure(why: Vec<String>) -> Notice {
-    let meaning = |index| if index == 0 { Meaning::Act } else { Meaning::Plain };
+    let meaning = |index| if index == 0 { Meaning::Critical } else { Meaning::Plain };
     why.into_iter().enumerate().map(|(index, line)| (meaning(index), line)).collect()
 }

@@ -29,7 +29,7 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
     };
     let advice = match &app.curve.advice {
         None => return say(vec![Line::from(" asking all nodes ...")], frame),
-        Some(Err(why)) => return say(vec![Line::styled(format!(" {why}"), app.theme.style(Meaning::Look))], frame),
+        Some(Err(why)) => return say(vec![Line::styled(format!(" {why}"), app.theme.style(Meaning::Warning))], frame),
         Some(Ok(advice)) => advice,
     };
     let Some(curve) = app.curve.shown() else {

@@ -10,7 +10,7 @@ use ratatui::widgets::Paragraph;
 pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
     let happened = app.happened();
     let mut lines: Vec<Line<'_>> = match &app.log {
-        Some(Err(why)) => vec![Line::styled(format!(" no answer: {why}"), app.theme.style(Meaning::Act))],
+        Some(Err(why)) => vec![Line::styled(format!(" no answer: {why}"), app.theme.style(Meaning::Critical))],
         None => vec![Line::from(" not known yet")],
         Some(Ok(_)) if happened.is_empty() => vec![Line::from(" nothing has happened yet")],
         Some(Ok(_)) => Vec::new(),

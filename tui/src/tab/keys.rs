@@ -105,7 +105,7 @@ fn list<'a>(
         Ok(rows) => {
             lines.extend(rows.into_iter().take(usize::from(area.height)).map(|row| Line::from(format!(" {row}"))))
         }
-        Err(why) => lines = vec![Line::styled(format!(" {why}"), app.theme.style(Meaning::Look))],
+        Err(why) => lines = vec![Line::styled(format!(" {why}"), app.theme.style(Meaning::Warning))],
     }
     frame.render_widget(Paragraph::new(lines).block(app.theme.block(title)), area);
 }

@@ -63,7 +63,7 @@ fn identity(app: &App, node: &NodeStatus) -> Vec<Line<'static>> {
         )),
     ];
     let words = table::state_in_words(node);
-    lines.extend(words.map(|words| Line::styled(format!("   {words}"), app.theme.style(Meaning::Look))));
+    lines.extend(words.map(|words| Line::styled(format!("   {words}"), app.theme.style(Meaning::Warning))));
     lines
 }
 
@@ -74,8 +74,10 @@ fn lost(app: &App, node: &NodeStatus) -> Vec<Line<'static>> {
         Some(at) => format!("last answered {} s ago", app.now.saturating_sub(*at).as_secs()),
         None => "has not answered since this screen was opened".into(),
     };
-    let mut lines =
-        vec![Line::styled(format!(" {} {seen}", app.theme.mark(Meaning::Act)), app.theme.style(Meaning::Act))];
+    let mut lines = vec![Line::styled(
+        format!(" {} {seen}", app.theme.mark(Meaning::Critical)),
+        app.theme.style(Meaning::Critical),
+    )];
     lines.extend(node.error.iter().map(|why| Line::from(format!("   {why}"))));
     if !super::is_current(app) {
         return lines;

@@ -150,7 +150,7 @@ pub fn operation(status: &ClusterStatus) -> Option<(Meaning, String)> {
     };
     let of = if brief.nodes.is_empty() { String::new() } else { format!(" of {}", brief.nodes.join(", ")) };
     let held = brief.held.as_ref().map(|held| format!(", held: {held}")).unwrap_or_default();
-    let meaning = if brief.held.is_some() { Meaning::Look } else { Meaning::Plain };
+    let meaning = if brief.held.is_some() { Meaning::Warning } else { Meaning::Plain };
     let (done, total) = (brief.moves_done, brief.moves_total);
     Some((meaning, format!("{} {}{of} {}: {done}/{total} moves{moving}{held}", brief.kind, brief.id, brief.state)))
 }
@@ -169,14 +169,14 @@ fn draw_attention(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area
     let mut summary: Vec<(Meaning, String)> = operation(status).into_iter().collect();
     for finding in &status.findings {
         let meaning = match finding.level {
-            Severity::Critical => Meaning::Act,
-            Severity::Warning => Meaning::Look,
+            Severity::Critical => Meaning::Critical,
+            Severity::Warning => Meaning::Warning,
             Severity::Info => Meaning::Plain,
         };
         let hint = finding.hint.as_ref().map(|hint| format!(": {hint}")).unwrap_or_default();
         summary.push((meaning, format!("{}{hint}", finding.message)));
     }
-    summary.extend(status.open_nodes().map(|open| (Meaning::Look, open)));
+    summary.extend(status.open_nodes().map(|open| (Meaning::Warning, open)));
     let (served, all) = (status.partitions_served, status.partitions);
     let leader = status.leader.as_deref().unwrap_or("unknown");
     let quorum = if status.quorum { "quorum" } else { "NO QUORUM" };

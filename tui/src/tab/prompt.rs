@@ -29,7 +29,7 @@ pub fn draw(app: &App, prompt: &PendingChange, frame: &mut Frame<'_>, area: Rect
     if lines.len() > room {
         let hidden = lines.len() - room.saturating_sub(1);
         lines.truncate(room.saturating_sub(1));
-        lines.push((Meaning::Look, format!("{hidden} more lines need a larger terminal")));
+        lines.push((Meaning::Warning, format!("{hidden} more lines need a larger terminal")));
     }
     lines.extend(below);
     let height = u16::try_from(lines.len() + 2).unwrap_or(u16::MAX);
@@ -55,7 +55,7 @@ fn above(app: &App, prompt: &PendingChange) -> Vec<(Meaning, String)> {
         Stage::Confirming(crate::event::ApiCall::Drain { .. }) | Stage::Done | Stage::Failed => {}
         Stage::Confirming(_) if app.error.is_some() || app.paused || is_stale(app) => {
             let text = format!("by figures that are {} s old", age(app).as_secs());
-            lines.push((Meaning::Look, text));
+            lines.push((Meaning::Warning, text));
         }
         Stage::Confirming(_) => {}
     }

@@ -124,7 +124,7 @@ impl RebalanceView<'_> {
         let old = self.old.as_ref().map_or("", |(word, _)| word);
         let title = short(&format!("{title}{old}{why}"), room, &self.app.theme);
         let line = |(meaning, text): (Meaning, String)| {
-            let meaning = if self.old.is_some() && meaning != Meaning::Act { Meaning::Dim } else { meaning };
+            let meaning = if self.old.is_some() && meaning != Meaning::Critical { Meaning::Dim } else { meaning };
             Line::styled(format!(" {}", short(&text, room, &self.app.theme)), self.app.theme.style(meaning))
         };
         let lines: Vec<Line<'_>> = lines.into_iter().map(line).collect();
@@ -143,9 +143,9 @@ impl RebalanceView<'_> {
         let (bytes, bytes_share) = bar(operation.bytes_done, operation.bytes_total);
         let failed = match operation.moves_failed {
             0 => String::new(),
-            failed => format!("  {} {failed} failed", mark(Meaning::Act)),
+            failed => format!("  {} {failed} failed", mark(Meaning::Critical)),
         };
-        let meaning = if operation.moves_failed > 0 { Meaning::Act } else { Meaning::Plain };
+        let meaning = if operation.moves_failed > 0 { Meaning::Critical } else { Meaning::Plain };
         let mut lines = vec![
             (
                 meaning,
@@ -162,7 +162,7 @@ impl RebalanceView<'_> {
             (Meaning::Plain, self.rate(operation)),
             guard(operation),
         ];
-        let why = |what: &str, why: &String| (Meaning::Look, format!("{} {what}: {why}", mark(Meaning::Look)));
+        let why = |what: &str, why: &String| (Meaning::Warning, format!("{} {what}: {why}", mark(Meaning::Warning)));
         lines.extend(operation.held.iter().map(|held| why("held", held)));
         lines.extend(operation.why.iter().map(|differs| why("not as planned", differs)));
         let since = self.app.unix_ms.saturating_sub(operation.started_unix_ms);
@@ -239,8 +239,8 @@ impl RebalanceView<'_> {
         for each in over {
             let (meaning, style) = match each.state {
                 OperationState::Done => (Meaning::Good, Meaning::Plain),
-                OperationState::Failed => (Meaning::Act, Meaning::Act),
-                _ => (Meaning::Look, Meaning::Look),
+                OperationState::Failed => (Meaning::Critical, Meaning::Critical),
+                _ => (Meaning::Warning, Meaning::Warning),
             };
             let state = format!("{} {}", self.app.theme.mark(meaning), each.state);
             let of = if each.nodes.is_empty() { "-".into() } else { each.nodes.join(",") };
@@ -278,7 +278,7 @@ fn guard(operation: &OperationStatus) -> (Meaning, String) {
     }
     let (rise, allowed) = (operation.p99_rise_us as f64 / 1000.0, guard as f64 / 1000.0);
     let is_over = operation.p99_rise_us > i64::try_from(guard).unwrap_or(i64::MAX);
-    let meaning = if is_over { Meaning::Look } else { Meaning::Plain };
+    let meaning = if is_over { Meaning::Warning } else { Meaning::Plain };
     let slow = if is_over { ": it slows down" } else { "" };
     (meaning, format!("guard p99 {rise:+.1} ms of +{allowed:.1} ms allowed{slow}"))
 }

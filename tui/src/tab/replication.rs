@@ -50,7 +50,7 @@ fn draw_log(app: &App, frame: &mut Frame<'_>, area: Rect) {
     };
     let lines: Vec<Line<'_>> = match &app.log {
         None => vec![Line::from(" not known yet")],
-        Some(Err(why)) => vec![Line::styled(format!(" no answer: {why}"), app.theme.style(Meaning::Act))],
+        Some(Err(why)) => vec![Line::styled(format!(" no answer: {why}"), app.theme.style(Meaning::Critical))],
         Some(Ok(log)) => {
             let events = log.iter().rev().filter(is_about_replicas).take(usize::from(area.height)).map(seen_of);
             events.flat_map(|seen| super::event_lines(app, &seen, area.width)).collect()
@@ -80,8 +80,8 @@ fn draw_matrix(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: R
         let cells: String = shown.iter().map(|to| format!("{:>11}", cell(to))).collect();
         let is_late = shown.iter().any(|to| lag(from, &to.name).is_some_and(|link| link.lag_ms >= LATE_MS));
         let meaning = match (from.serves(), is_late) {
-            (false, _) => Meaning::Act,
-            (true, true) => Meaning::Look,
+            (false, _) => Meaning::Critical,
+            (true, true) => Meaning::Warning,
             (true, false) => Meaning::Plain,
         };
         lines.push(Line::styled(format!(" {:<12}{cells}", name(from, 12)), app.theme.style(meaning)));

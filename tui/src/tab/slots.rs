@@ -87,8 +87,8 @@ fn draw_map(app: &App, partitions: &PartitionPoll, frame: &mut Frame<'_>, area: 
         for cell in row * grid.columns..((row + 1) * grid.columns).min(count.div_ceil(grid.group)) {
             let picture = slot_map::cell(&app.theme, partitions, app.view, grid, cell, hottest);
             let meaning = match picture {
-                slot_map::NOT_SERVED => Meaning::Act,
-                slot_map::MOVING => Meaning::Look,
+                slot_map::NOT_SERVED => Meaning::Critical,
+                slot_map::MOVING => Meaning::Warning,
                 _ if cell == selected => Meaning::Selected,
                 _ => Meaning::Plain,
             };

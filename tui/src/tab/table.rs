@@ -167,20 +167,20 @@ const COLUMNS: [TableColumn; 14] = [
 /// What a node is called and how bad it is.
 pub fn state(app: &App, node: &NodeStatus) -> (&'static str, Meaning) {
     if !is_current(app) {
-        return ("unknown", Meaning::Look);
+        return ("unknown", Meaning::Warning);
     }
     let is_worked_on = node.maintenance_until_unix_ms > 0;
     match (node.state, node.reachable) {
-        (NodeState::Down, _) if is_worked_on => ("away", Meaning::Look),
-        (NodeState::Down, _) => ("lost", Meaning::Act),
-        (NodeState::Up, false) => ("silent", Meaning::Act),
-        (NodeState::Up, true) if node.restarted => ("starts", Meaning::Look),
-        (NodeState::Up, true) if is_worked_on => ("maint.", Meaning::Look),
+        (NodeState::Down, _) if is_worked_on => ("away", Meaning::Warning),
+        (NodeState::Down, _) => ("lost", Meaning::Critical),
+        (NodeState::Up, false) => ("silent", Meaning::Critical),
+        (NodeState::Up, true) if node.restarted => ("starts", Meaning::Warning),
+        (NodeState::Up, true) if is_worked_on => ("maint.", Meaning::Warning),
         (NodeState::Up, true) => match node.share {
             Share::Full => ("up", Meaning::Good),
-            Share::Joined => ("joined", Meaning::Look),
-            Share::Drained if node.partitions > 0 || node.backups > 0 => ("drains", Meaning::Look),
-            Share::Drained => ("drained", Meaning::Look),
+            Share::Joined => ("joined", Meaning::Warning),
+            Share::Drained if node.partitions > 0 || node.backups > 0 => ("drains", Meaning::Warning),
+            Share::Drained => ("drained", Meaning::Warning),
         },
     }
 }
@@ -274,7 +274,7 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
             text.push_str(&cell(column, *width, shown));
         }
         let meaning = match (serves(app, node), is_selected) {
-            (false, _) if is_current(app) => Meaning::Act,
+            (false, _) if is_current(app) => Meaning::Critical,
             (_, true) => Meaning::Selected,
             (_, false) => Meaning::Plain,
         };

@@ -30,8 +30,8 @@ pub fn lines(screen: Screen, theme: Theme, is_recorded: bool, room: usize) -> Ve
     lines.push(Line::from(format!(
         " {} good  {} look  {} act now  > selected; no answer shows -, never 0",
         mark(Meaning::Good),
-        mark(Meaning::Look),
-        mark(Meaning::Act)
+        mark(Meaning::Warning),
+        mark(Meaning::Critical)
     )));
     lines.push(Line::from(" ops/s: requests since the poll before; latency: of the last 10 s"));
     if lines.len() > room {

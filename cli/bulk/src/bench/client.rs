@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long a client waits before it looks again for a cluster that is gone.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What requests count as whose replies had not come a while after the end.
 const NO_REPLY: &str = "NOREPLY";
@@ -72,7 +72,7 @@ impl BenchClient {
                 }
                 Err(_) => shared.tally.borrow_mut().failed("UNREACHABLE", 1),
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -19,7 +19,7 @@ mod switch;
 use super::report::ImportReport;
 use super::requests::ImportFilter;
 use super::source::{ImportProgress, ImportSource, ProgressFile};
-use super::{App, GONE_MAX, ImportRun, LOOK_EVERY};
+use super::{App, GONE_MAX, ImportRun, POLL_INTERVAL};
 use crate::args::{Import, OnConflict};
 pub use address::SourceServer;
 use commands::{BATCH_BYTES, CommandReader, CommandTranslator, SourceWrite};
@@ -257,7 +257,7 @@ impl Live<'_> {
             match GatewayClient::open(self.app, None).await {
                 Ok(gateway) => (self.gateway, self.selected) = (Some(gateway), None),
                 Err(error) if since.elapsed() > GONE_MAX => return Err(error),
-                Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
         self.gateway.as_mut().ok_or_else(|| CliError::new(Exit::Bug, "a door that is open is gone"))

@@ -56,7 +56,7 @@ pub enum Purpose {
     /// The whole value.
     Whole(RdbKind),
     /// Whether the key of a large value is there, which then stays. The key's database in the file.
-    Look(u64),
+    CheckExists(u64),
     /// The first part of a large value. Unless it is taken, the others are not sent.
     First,
     Next,
@@ -239,7 +239,7 @@ impl ImportRequests {
                     let payload = current.first_part(element);
                     // Each reply is to be known before the next request.
                     if !self.replaces(&current.key) {
-                        self.push(words(&[b"EXISTS", &current.key.name]), Purpose::Look(current.key.database));
+                        self.push(words(&[b"EXISTS", &current.key.name]), Purpose::CheckExists(current.key.database));
                         self.flush();
                     }
                     self.push(self.restore(&current.key, payload), Purpose::First);

@@ -54,7 +54,7 @@ fn finding(id: &str, node: Option<&str>, message: String, hint: &str) -> Finding
 }
 
 /// All findings, the gravest first.
-pub fn look(evidence: Evidence<'_>) -> Vec<Finding> {
+pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
     let nodes = &evidence.status.nodes;
     let mut findings = evidence.status.findings.clone();
     findings.extend(evidence.status.idle_nodes().into_iter().map(|(node, share)| {

@@ -112,7 +112,7 @@ impl Graph {
             graph.new[node] += i64::from(graph.is_new(number, node));
         }
         if graph.is_wasteful() {
-            (0..graph.nodes.len()).for_each(|node| graph.look_at(node));
+            (0..graph.nodes.len()).for_each(|node| graph.update_edges(node));
         }
         graph
     }
@@ -165,7 +165,7 @@ impl Graph {
     }
 
     /// Finds the ways out of a node anew.
-    fn look_at(&mut self, node: usize) {
+    fn update_edges(&mut self, node: usize) {
         for from in [2 * node, 2 * node + 1] {
             self.arcs[from].fill(None);
         }
@@ -231,7 +231,7 @@ impl Graph {
         let mut touched: Vec<usize> = cycle.iter().map(|place| place / 2).collect();
         touched.cold_sort();
         touched.dedup();
-        touched.into_iter().for_each(|node| self.look_at(node));
+        touched.into_iter().for_each(|node| self.update_edges(node));
     }
 }
 

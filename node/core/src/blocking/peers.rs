@@ -303,7 +303,7 @@ impl Node {
 
     /// The background's share: whoever was missed, or was told and did not come.
     #[cold]
-    pub(crate) fn look_after_waiters(&self, worker: usize) {
+    pub(crate) fn maintain_waiters(&self, worker: usize) {
         let due = self.blocking.due(self.config.id, self.now());
         if !due.is_empty() {
             let view = self.view_of_worker(worker);

@@ -39,7 +39,7 @@ impl Waiters {
     }
 
     /// A key is to be looked at with the next background step.
-    fn look_soon(&self, key: WaitedKey) {
+    fn schedule_check(&self, key: WaitedKey) {
         self.queues.lock().soon.push(key);
     }
 
@@ -135,7 +135,7 @@ impl Node {
         }
         let mut ahead = self.blocking.ahead(database, command::keys_of(command, args), age, self.now());
         // An empty key may have an element in a moment.
-        ahead.retain(|(key, kinds)| self.look_at(key).is_none_or(|(kind, _)| kinds.contains(&kind)));
+        ahead.retain(|(key, kinds)| self.inspect_key(key).is_none_or(|(kind, _)| kinds.contains(&kind)));
         ahead.into_iter().map(|((_, key), _)| key).collect()
     }
 
@@ -144,7 +144,7 @@ impl Node {
         let is_mine = view.is_mine(slot);
         let Some(_turn) = self.scripts.queue.enter_within(worker, &[slot.number()]) else {
             // A script is on it.
-            return self.blocking.look_soon(key.clone());
+            return self.blocking.schedule_check(key.clone());
         };
         // Whoever comes while this runs looks for himself.
         let end = self.blocking.next.load(Relaxed);
@@ -161,7 +161,7 @@ impl Node {
                 }
                 continue;
             }
-            let found = self.look_at(key);
+            let found = self.inspect_key(key);
             match found {
                 None if !is_gone_of_use => return,
                 Some((_, count)) if kept >= count => return,
@@ -183,7 +183,7 @@ impl Node {
     }
 
     /// The kind of a key's value, and how many waiters it can have something for.
-    fn look_at(&self, (database, key): &WaitedKey) -> Option<(Kind, usize)> {
+    fn inspect_key(&self, (database, key): &WaitedKey) -> Option<(Kind, usize)> {
         let mut guard = self.engine().lock(slot_in(*database, key).number());
         let value = guard.peek(*database, key, self.unix_ms())?.value();
         let items = value.as_list().map(|list| list.len());
@@ -202,7 +202,7 @@ impl Node {
                 // LOCK: its keys' lock is not held while the queues' is taken.
                 let key = waiter.placed.lock().first().cloned();
                 if let Some(key) = key {
-                    self.blocking.look_soon((waiter.database, key));
+                    self.blocking.schedule_check((waiter.database, key));
                 }
                 return Err(WireError::NotServing);
             };

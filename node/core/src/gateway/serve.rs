@@ -61,7 +61,7 @@ impl Node {
     ) -> Served {
         self.stir();
         self.stats().worker(worker).served_for_peers.add(1);
-        self.look_at_lease(self.now());
+        self.check_lease(self.now());
         let view = self.view_of_worker(worker);
         match scripts::turn_of(self, &view, worker, header, request) {
             RunOrder::NotOwner => Served::Now(DataStatus::NotOwner),

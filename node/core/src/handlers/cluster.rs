@@ -224,8 +224,8 @@ pub fn cluster_getkeysinslot(context: &mut Context<'_>) -> Result<(), WireError>
 fn keys_shown(context: &mut Context<'_>, slot: Slot, most: usize) -> Vec<Vec<u8>> {
     let keys = context.keys();
     let shown = keys.shown();
-    let looked_at = if shown.is_everything() { most } else { KEYS_MAX };
-    let mut found = keys.keyspace.engine.keys_in_slot(slot.number(), 0, looked_at, keys.now_ms);
+    let visited = if shown.is_everything() { most } else { KEYS_MAX };
+    let mut found = keys.keyspace.engine.keys_in_slot(slot.number(), 0, visited, keys.now_ms);
     found.retain(|key| shown.has(key));
     found.truncate(most);
     found
@@ -252,15 +252,15 @@ pub fn cluster_replicas(context: &mut Context<'_>) -> Result<(), WireError> {
 pub fn cluster_operator(context: &mut Context<'_>) -> Result<(), WireError> {
     let name = String::from_utf8_lossy(context.arg(0)).to_ascii_uppercase();
     if name != "CLUSTER" {
-        return Err(WireError::UseVerb { what: name, verb: VERB_TO_LOOK });
+        return Err(WireError::UseVerb { what: name, verb: STATUS_COMMAND });
     }
     require_cluster(context)?;
     let subcommand = String::from_utf8_lossy(context.arg(1)).to_ascii_uppercase();
-    let verb = OPERATOR_VERBS.iter().find(|(name, _)| *name == subcommand).map_or(VERB_TO_LOOK, |(_, verb)| verb);
+    let verb = OPERATOR_VERBS.iter().find(|(name, _)| *name == subcommand).map_or(STATUS_COMMAND, |(_, verb)| verb);
     Err(WireError::UseVerb { what: format!("CLUSTER {subcommand}"), verb })
 }
 
-const VERB_TO_LOOK: &str = "dcache cluster status";
+const STATUS_COMMAND: &str = "dcache cluster status";
 
 /// Which `dcache` verb does what these subcommands are for.
 const OPERATOR_VERBS: &[(&str, &str)] = &[

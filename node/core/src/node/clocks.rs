@@ -21,8 +21,8 @@ impl Node {
     ///
     /// A wall clock that is ahead of the monotonic one all at once is also what a virtual machine sees that was paused: no clock of
     /// it went on meanwhile, and others may have taken over what it serves. So its lease has to be granted anew.
-    pub(crate) fn look_at_clocks(&self) {
-        if self.time.look(&self.config.clock).is_some() {
+    pub(crate) fn check_clocks(&self) {
+        if self.time.observe(&self.config.clock).is_some() {
             self.drop_lease();
         }
     }

@@ -57,7 +57,7 @@ pub(super) fn configure(engine: &Engine, view: &View) {
         configs[index] = Some(NamespaceConfig { policy, memory_max_bytes, memory_min_bytes, refresh });
     }
     engine.configure(&configs);
-    engine.invalidations().look_back(view.namespaces().map(|(_, spec)| spec.look_back_ms()).max().unwrap_or(0));
+    engine.invalidations().set_lookback(view.namespaces().map(|(_, spec)| spec.lookback_ms()).max().unwrap_or(0));
 }
 
 /// Tells the engine which slots another process served until now: it does not know what was deleted there.

@@ -70,7 +70,7 @@ impl Node {
     fn end_rest(&self) {
         let _turn = self.rest.turn.lock();
         if self.rest.is_resting.swap(false, SeqCst) {
-            self.look_at_clocks();
+            self.check_clocks();
             self.rest.wake.get().into_iter().for_each(|wake| wake());
         }
         self.rest.is_busy.store(true, SeqCst);

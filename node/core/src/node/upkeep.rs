@@ -226,7 +226,7 @@ impl Upkeep {
 
     /// Finds entries written into lost slots by sessions that acted on an older view, and those of databases that are pinned now or
     /// are not any more.
-    pub fn look_for_strays(&self, node: &Node) {
+    pub fn find_strays(&self, node: &Node) {
         let view = node.view();
         let other = |number: u16| view.database(number) ^ PINNED;
         let outlived = (1..DATABASES).map(other).find(|database| node.engine().count(*database) > 0);

@@ -120,7 +120,7 @@ impl GuardedRequest<'_> {
         if is_strong {
             if begun.first.is_none() && !is_broken(Rule::ServesUnderLease) {
                 // The lease may have come back since the batch began, or ended since the request came.
-                self.node.look_at_lease(self.now);
+                self.node.check_lease(self.now);
                 begun.shown_since = Some(self.node.engine().invalidations().shown_since().ok_or(WireError::NoLease)?);
             }
             let is_confirmed = kind & CONFIRM != 0;

@@ -35,10 +35,10 @@ pub(super) fn to_lua(lua: &Lua, reply: &[u8], version: Version) -> Result<Value>
 }
 
 /// Elements made between two looks whether the state is full.
-const LOOK_EVERY: usize = 1024;
+const CHECK_INTERVAL: usize = 1024;
 
-fn look(lua: &Lua, index: usize) -> Result<()> {
-    match index.is_multiple_of(LOOK_EVERY) && super::machine::is_full(lua) {
+fn check(lua: &Lua, index: usize) -> Result<()> {
+    match index.is_multiple_of(CHECK_INTERVAL) && super::machine::is_full(lua) {
         true => Err(reply_error(super::machine::NO_MEMORY)),
         false => Ok(()),
     }
@@ -87,7 +87,7 @@ fn value_of(lua: &Lua, rest: &mut &[u8], version: Version) -> Result<Value> {
             let table = lua.create_table_with_capacity(length.min(1 << 16), 0)?;
             for index in 1..=length {
                 let value = value_of(lua, rest, version)?;
-                look(lua, index)?;
+                check(lua, index)?;
                 match kind {
                     b'~' => table.raw_set(value, true)?,
                     _ => table.raw_set(index, value)?,
@@ -101,7 +101,7 @@ fn value_of(lua: &Lua, rest: &mut &[u8], version: Version) -> Result<Value> {
             for index in 1..=pairs {
                 let key = value_of(lua, rest, version)?;
                 let value = value_of(lua, rest, version)?;
-                look(lua, index)?;
+                check(lua, index)?;
                 if !key.is_nil() {
                     table.raw_set(key, value)?;
                 }

@@ -177,7 +177,7 @@ impl ScriptHost {
                     if job.end() != AbortReason::Not {
                         return Err(WireError::Other("ERR the script was to end while another node was asked".into()));
                     }
-                    host.pause(super::machine::LOOK_AGAIN);
+                    host.pause(super::machine::SLOT_POLL_INTERVAL);
                 });
             }
             Ok(replies)

@@ -65,7 +65,7 @@ const GC_PAUSE: i32 = 200;
 const GC_STEP_MULTIPLIER: i32 = 200;
 
 /// Between two looks whether a slot is free at last.
-pub(super) const LOOK_AGAIN: Duration = Duration::from_micros(50);
+pub(super) const SLOT_POLL_INTERVAL: Duration = Duration::from_micros(50);
 
 /// What a script may do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -345,7 +345,7 @@ impl ScriptHost {
                 if job.end() != AbortReason::Not {
                     return Err(stopped(job));
                 }
-                host.pause(LOOK_AGAIN);
+                host.pause(SLOT_POLL_INTERVAL);
             }
             Ok(())
         })
@@ -410,7 +410,7 @@ impl ScriptHost {
     }
 
     /// The same for a library function that may take long.
-    pub fn look(&self, lua: &Lua) -> Result<()> {
+    pub fn check(&self, lua: &Lua) -> Result<()> {
         self.hook(lua).map(drop)
     }
 

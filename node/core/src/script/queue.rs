@@ -30,7 +30,7 @@ use std::time::Duration;
 pub(crate) const UNDECLARED: u16 = dcache_protocol::SLOTS;
 
 /// Looks at a line before whoever looks does something else meanwhile.
-const LOOKS: u32 = 64;
+const SPIN_LIMIT: u32 = 64;
 
 /// How long no job may have come before workers say no more what they run.
 const REST_AFTER: Duration = Duration::from_secs(5);
@@ -315,10 +315,10 @@ impl ScriptQueue {
                 let said = line.0.load(Ordering::SeqCst);
                 said == MANY || slots.iter().any(|slot| said == u32::from(*slot) + 1)
             };
-            let mut looks = 0;
+            let mut spins = 0;
             while is_inside() {
-                looks += 1;
-                if looks == LOOKS {
+                spins += 1;
+                if spins == SPIN_LIMIT {
                     return false;
                 }
                 std::hint::spin_loop();

@@ -32,12 +32,12 @@ impl Session {
     #[inline]
     pub(super) fn look_up(&mut self, view: &View) {
         if !self.state.access.is_of(&view.users) && !self.is_own {
-            self.look_up_anew(view);
+            self.refresh_access(view);
         }
     }
 
     #[cold]
-    fn look_up_anew(&mut self, view: &View) {
+    fn refresh_access(&mut self, view: &View) {
         self.state.closing |= !self.state.access.follow(&view.users);
         *self.client.user.lock() = self.state.access.user().cloned();
     }

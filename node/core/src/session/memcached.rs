@@ -68,7 +68,7 @@ impl Session {
         let (written, mut consumed) = (out.len(), 0);
         let now = node.now();
         self.client.active_ms.store(millis(now), Relaxed);
-        node.look_at_lease(now);
+        node.check_lease(now);
         let step = loop {
             if self.state.closing || self.client.is_killed() || self.client.is_ending() {
                 break Step::Close;

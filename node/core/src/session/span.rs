@@ -100,7 +100,7 @@ impl<'a> Span<'a> {
     #[inline]
     pub(super) fn after(&mut self, command: &'static Command, outcome: CommandOutcome, at: Range<usize>, holds: usize) {
         if outcome != CommandOutcome::Replied {
-            let took = self.look() / (self.count + 1);
+            let took = self.lap() / (self.count + 1);
             self.record(took);
             self.holds = holds;
             self.count_one(command, took, outcome, 1, at);
@@ -125,7 +125,7 @@ impl<'a> Span<'a> {
         holds: usize,
         request: Box<TracedRequest>,
     ) {
-        let took = self.look() / (self.count + 1);
+        let took = self.lap() / (self.count + 1);
         self.record(took);
         self.holds = holds;
         self.count_waiting(command, took, outcome, 1, at, Some(request));
@@ -134,13 +134,13 @@ impl<'a> Span<'a> {
     /// Something else happened that is nobody's time.
     pub(super) fn skip(&mut self) {
         self.end();
-        self.look();
+        self.lap();
     }
 
     /// Counts what ran.
     pub(super) fn end(&mut self) {
         if self.count > 0 {
-            let took = self.look() / self.count;
+            let took = self.lap() / self.count;
             self.record(took);
         }
     }
@@ -197,7 +197,7 @@ impl<'a> Span<'a> {
     }
 
     /// Time since the last look.
-    fn look(&mut self) -> Duration {
+    fn lap(&mut self) -> Duration {
         let now = self.node.now();
         let took = now.saturating_sub(self.since);
         (self.since, self.now_ms) = (now, self.node.time.entry_ms(now));

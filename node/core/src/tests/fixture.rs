@@ -365,7 +365,7 @@ impl<'a> Caller<'a> {
         let Some(mut blocked) = self.blocked.take() else { return String::new() };
         let mut out = Vec::new();
         loop {
-            blocked = match blocked.look(&self.node) {
+            blocked = match blocked.poll(&self.node) {
                 Waited::Still(blocked) => {
                     self.blocked = Some(blocked);
                     return String::new();

@@ -48,12 +48,12 @@ pub struct Leased<'a> {
 impl Guard<'_> {
     /// What a look at an entry comes to whose time is over or nearly over; none: as at any other.
     #[cold]
-    pub(super) fn look_at_due(
+    pub(super) fn check_due(
         &mut self,
         hash: u64,
         found: Found,
         now_ms: u64,
-        look: LookupPurpose,
+        purpose: LookupPurpose,
     ) -> Option<(u64, Option<Found>, bool)> {
         let namespace = self.stripe.namespace_of(found.word);
         let expires_at_ms = found.layout.expires_at_ms(self.stripe.bytes_at(found.word));
@@ -63,7 +63,7 @@ impl Guard<'_> {
             return None;
         }
         let stays = now_ms < expires_at_ms.saturating_add(refresh.grace_ms);
-        match look {
+        match purpose {
             LookupPurpose::Read if stays => match self.acquire(hash, &refresh, now_ms, !is_over) {
                 LeaseRole::Refresher { .. } => {
                     self.stripe.stats_of(namespace).leases += 1;
@@ -96,7 +96,7 @@ impl Guard<'_> {
 
     /// A read that says how old the value is, and gives out a lease on one that is old or missing. Counts as [`Guard::get`] does.
     pub fn lease(&mut self, database: u16, key: &[u8], namespace: NamespaceId, now_ms: u64) -> Leased<'_> {
-        let (hash, found, is_living) = self.look(database, key, now_ms, LookupPurpose::Peek);
+        let (hash, found, is_living) = self.lookup(database, key, now_ms, LookupPurpose::Peek);
         let refresh = self.stripe.leases.refresh_of(namespace);
         let expires_at_ms = found.and_then(|found| self.entry(found).expires_at_ms());
         let stays = |at: u64| now_ms < at.saturating_add(refresh.grace_ms);
@@ -158,7 +158,7 @@ impl Guard<'_> {
     /// Invalidates an entry softly: from now on it is stale, and goes when its namespace's grace is over; at once where there is
     /// none. Whoever is making the key anew has read what is old now, and loses the lease. False: nothing there was fresh.
     pub fn expire_now(&mut self, database: u16, key: &[u8], now_ms: u64) -> Result<bool, Refused> {
-        let (hash, found, is_living) = self.look(database, key, now_ms, LookupPurpose::Peek);
+        let (hash, found, is_living) = self.lookup(database, key, now_ms, LookupPurpose::Peek);
         self.stripe.leases.end(hash);
         let Some(found) = found.filter(|_| is_living) else { return Ok(false) };
         if self.stripe.leases.refresh_of(self.stripe.namespace_of(found.word)).grace_ms == 0 {

@@ -110,11 +110,11 @@ impl Guard<'_> {
         (database, key, hash): (u16, &[u8], u64),
         found: Found,
         now_ms: u64,
-        look: LookupPurpose,
+        purpose: LookupPurpose,
     ) -> Result<Found, (u64, Option<Found>, bool)> {
         let bytes = self.stripe.bytes_at(found.word);
         // Only a change has a use for what is there and not to be seen.
-        let there = (look == LookupPurpose::Change).then_some(found);
+        let there = (purpose == LookupPurpose::Change).then_some(found);
         let expires_at_ms = found.layout.expires_at_ms(bytes);
         match self.stripe.verdict(bytes, &found.layout) {
             Validity::Lives if !self.stripe.is_hidden(bytes, &found.layout) => Ok(found),

@@ -184,10 +184,10 @@ impl Stripe {
 
     /// The same while room is looked for.
     pub(super) fn free_for_room(&mut self, max: usize, done: &mut Reclaimed) {
-        while done.looked_at < max {
+        while done.visited < max {
             let Some(freed) = self.free_some() else { return };
             done.bytes += freed;
-            done.looked_at += FREE_STEP_ENTRIES;
+            done.visited += FREE_STEP_ENTRIES;
         }
     }
 

@@ -12,7 +12,7 @@ use crate::tags::Tags;
 const REST: u64 = 9;
 
 /// How soon the next one begins at most without new marks: old ones of beginnings of keys wait to be forgotten.
-const LOOK_AGAIN_MS: u64 = 60_000;
+const RESWEEP_INTERVAL_MS: u64 = 60_000;
 
 /// How far the pass is.
 #[derive(Debug, Default)]
@@ -121,7 +121,7 @@ impl Stripe {
         let (puts, took_ms) = (self.invalidations.puts(), self.invalid.ended_ms.saturating_sub(self.invalid.begun_ms));
         let rested_ms = now_ms.saturating_sub(self.invalid.ended_ms);
         let is_due = match puts == self.invalid.puts {
-            true => self.affects_all_entries() && rested_ms >= LOOK_AGAIN_MS,
+            true => self.affects_all_entries() && rested_ms >= RESWEEP_INTERVAL_MS,
             false => self.invalid.gain > 0 || rested_ms >= took_ms * REST,
         };
         if is_due {
@@ -133,19 +133,19 @@ impl Stripe {
 
     /// Drops entries that marks ended, looking at no more than `max`; (dropped, nothing is left to be looked at now).
     pub fn sweep_invalid(&mut self, now_ms: u64, max: usize) -> (usize, bool) {
-        let (mut looked_at, mut dropped) = (0, 0);
+        let (mut visited, mut dropped) = (0, 0);
         if self.invalid.at.is_none() && !self.begins_pass(now_ms) {
             return (0, true);
         }
-        let looks_at_all = self.affects_all_entries();
+        let checks_all = self.affects_all_entries();
         while let Some((number, at)) = self.invalid.at {
-            if looked_at >= max {
+            if visited >= max {
                 return (dropped, false);
             }
-            looked_at += 1;
+            visited += 1;
             let of_number = self.segments.get(number as usize);
             let Some(segment) = of_number else { break };
-            let Some(segment) = segment.as_ref().filter(|s| at < s.len && (s.has_tags || looks_at_all)) else {
+            let Some(segment) = segment.as_ref().filter(|s| at < s.len && (s.has_tags || checks_all)) else {
                 self.invalid.at = Some((number + 1, 0));
                 continue;
             };
@@ -159,7 +159,7 @@ impl Stripe {
             };
             // Dropping the entry may free its segment, and another may begin under its number.
             self.invalid.at = Some((number, at + layout.len() as u32));
-            if layout.is_dead() || !layout.has_tags() && !looks_at_all {
+            if layout.is_dead() || !layout.has_tags() && !checks_all {
                 continue;
             }
             let (database, key) = (layout.database(bytes), &bytes[layout.key()]);
@@ -179,7 +179,7 @@ impl Stripe {
                 }
             } else if self.may_go(slot, hash, word, Cause::Invalidated) {
                 // Dropping costs more than looking.
-                looked_at += 3;
+                visited += 3;
                 dropped += 1;
                 self.invalid.gain += 1;
                 self.count_gone(slot, hash, word, Cause::Invalidated);

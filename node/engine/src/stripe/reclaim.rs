@@ -28,7 +28,7 @@ pub enum Gives {
 /// What a step of reclaiming did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reclaimed {
-    pub looked_at: usize,
+    pub visited: usize,
     /// Bytes of entries that went, and dead space that was given up.
     pub bytes: u64,
     /// Nothing of the namespace here can be reclaimed.
@@ -60,7 +60,7 @@ impl Stripe {
             Gives::AtOnce => 1,
             Gives::InTime | Gives::DeadSpace => KEPT_MAX.max(space.stats.items),
         };
-        while done.looked_at < max {
+        while done.visited < max {
             let walk = match self.space(namespace).walk {
                 Some(walk) => walk,
                 None => match self.next_walk(namespace, now_ms, keeps_all) {
@@ -168,7 +168,7 @@ impl Stripe {
         let mut ahead = [(0u32, 0u64, 0u16); LOOKAHEAD];
         let mut count = 0;
         let mut at = walk.at;
-        while at < end && count < LOOKAHEAD && done.looked_at < max {
+        while at < end && count < LOOKAHEAD && done.visited < max {
             match item::read(&bytes[at as usize..]) {
                 SegmentRecord::Filler(length) => {
                     at += length as u32;
@@ -187,7 +187,7 @@ impl Stripe {
                         count += 1;
                     }
                     at += layout.len() as u32;
-                    done.looked_at += 1;
+                    done.visited += 1;
                 }
             }
         }
@@ -214,7 +214,7 @@ impl Stripe {
         }
         if at >= end {
             self.space(namespace).walk = None;
-            done.looked_at += 1;
+            done.visited += 1;
             self.free_segment(number);
         } else {
             self.space(namespace).walk = Some(ReclaimWalk { at, ..walk });
@@ -400,8 +400,8 @@ impl Stripe {
 
     /// Drops entries whose time has come, looking at no more than `max`; (dropped, all that is due was looked at).
     pub fn sweep(&mut self, now_ms: u64, max: usize) -> (usize, bool) {
-        let (mut looked_at, mut dropped) = (0, 0);
-        while looked_at < max {
+        let (mut visited, mut dropped) = (0, 0);
+        while visited < max {
             if self.sweep.segment == NIL {
                 let due = |segment: &Option<Segment>| segment.as_ref().is_some_and(|s| s.sweep_at_ms <= now_ms);
                 let Some(number) = self.segments.iter().position(due) else { return (dropped, true) };
@@ -416,14 +416,14 @@ impl Stripe {
                 // Not again at once for each of many that expire one by one.
                 segment.sweep_at_ms = if soonest == NEVER { NEVER } else { soonest.max(now_ms + SWEEP_INTERVAL_MS) };
                 self.sweep = Sweep::default();
-                looked_at += 8;
+                visited += 8;
                 continue;
             }
             let bytes = &segment.run.bytes()[at as usize..];
             match item::read(bytes) {
                 SegmentRecord::Filler(length) => self.sweep.at = at + length as u32,
                 SegmentRecord::Entry(layout) => {
-                    looked_at += 1;
+                    visited += 1;
                     // Dropping the entry may end the sweep of this segment, so it is moved on before.
                     let next = at + layout.len() as u32;
                     let expires_at_ms = if layout.is_dead() { NEVER } else { layout.expires_at_ms(bytes) };
@@ -453,7 +453,7 @@ impl Stripe {
                             continue;
                         }
                         // Dropping costs more than looking.
-                        looked_at += 3;
+                        visited += 3;
                         dropped += 1;
                         self.count_gone(slot, hash, word, Cause::Expired);
                         self.remove(slot, &Found { place, word, layout });

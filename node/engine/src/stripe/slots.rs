@@ -43,7 +43,7 @@ impl Stripe {
     }
 
     /// Drops some of a slot's entries, `max` at most; where to go on, with 0 to begin with, or none when all were looked at. Looks at
-    /// about [`LOOKS_A_STEP`], so that what is in the way of those that go takes no longer either.
+    /// about [`VISITS_PER_STEP`], so that what is in the way of those that go takes no longer either.
     pub fn clear_slot(
         &mut self,
         slot: u16,
@@ -53,12 +53,12 @@ impl Stripe {
     ) -> (usize, Option<u8>) {
         self.leases.end_all();
         self.fills.note_flush();
-        let (mut dropped, mut looks, mut next) = (0, 0, Some(from));
+        let (mut dropped, mut visited, mut next) = (0, 0, Some(from));
         let local = self.local(slot);
-        while let Some(order) = next.filter(|_| dropped < max && looks < LOOKS_A_STEP) {
+        while let Some(order) = next.filter(|_| dropped < max && visited < VISITS_PER_STEP) {
             let mut words = Vec::new();
             let orders = self.tables.each_of_order(local, order, |word| {
-                looks += 1;
+                visited += 1;
                 if dropped + words.len() < max && goes(self.database_of(word), self.namespace_of(word)) {
                     words.push(word);
                 }
@@ -88,9 +88,9 @@ impl Stripe {
     /// Asks of every entry of a slot which namespace it is in and moves those that changed; how many were looked at.
     pub fn reclassify(&mut self, slot: u16, now: u32, classify: &dyn Fn(u16, &[u8]) -> NamespaceId) -> usize {
         let local = self.local(slot);
-        let (mut looked_at, mut moving) = (0, Vec::new());
+        let (mut visited, mut moving) = (0, Vec::new());
         self.tables.each(local, |word| {
-            looked_at += 1;
+            visited += 1;
             let bytes = self.bytes_at(word);
             let layout = Layout::read(bytes);
             let (database, key) = (layout.database(bytes), &bytes[layout.key()]);
@@ -105,7 +105,7 @@ impl Stripe {
                 self.move_to(slot, hash, &Found { place, word, layout }, namespace, now);
             }
         }
-        looked_at
+        visited
     }
 
     /// Words of a slot whose order begins with 8 bits; see [`Tables::each_of_order`].

@@ -522,7 +522,7 @@ mod tests {
         Prepend(usize),
         Set(usize, usize),
         Remove(usize, usize),
-        Look(usize, usize),
+        Read(usize, usize),
     }
 
     fn step() -> impl Strategy<Value = Step> {
@@ -534,7 +534,7 @@ mod tests {
             4 => length.clone().prop_map(Step::Prepend),
             2 => (any.clone(), length).prop_map(|(at, length)| Step::Set(at, length)),
             4 => (any.clone(), prop_oneof![4 => 1usize..3, 1 => 1usize..200]).prop_map(|(at, count)| Step::Remove(at, count)),
-            2 => (any.clone(), any).prop_map(|(at, end)| Step::Look(at, end)),
+            2 => (any.clone(), any).prop_map(|(at, end)| Step::Read(at, end)),
         ]
     }
 
@@ -573,7 +573,7 @@ mod tests {
                         sequence.remove(at..end, &mut |item| seen.push(item.to_vec()));
                         prop_assert_eq!(seen, expected);
                     }
-                    Step::Look(at, end) if !model.is_empty() => {
+                    Step::Read(at, end) if !model.is_empty() => {
                         let (at, end) = (at % model.len(), end % model.len());
                         prop_assert_eq!(sequence.get(at), &model[at][..]);
                         let range = at.min(end)..at.max(end);

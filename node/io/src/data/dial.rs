@@ -42,7 +42,7 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
         return Ok(vec![address]);
     }
     let name = address.to_string();
-    let looking = tokio::spawn(async move {
+    let task = tokio::spawn(async move {
         let found = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(&name)).await??;
         let found: Vec<SocketAddr> = found.collect();
         let mut names = NAMES.lock();
@@ -55,11 +55,11 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     let known = NAMES.lock().as_ref().and_then(|names| names.get(address).cloned());
     let found = match known {
         // The look-up goes on, for the next connection.
-        Some(known) => match tokio::time::timeout(REFRESH_TIMEOUT, looking).await {
+        Some(known) => match tokio::time::timeout(REFRESH_TIMEOUT, task).await {
             Ok(Ok(Ok(found))) => found,
             _ => known,
         },
-        None => looking.await.map_err(io::Error::other)??,
+        None => task.await.map_err(io::Error::other)??,
     };
     if found.is_empty() {
         return Err(io::Error::new(io::ErrorKind::NotFound, format!("{address} has no address")));

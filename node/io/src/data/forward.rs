@@ -391,7 +391,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
                 }
             }
             () = link.wake.notified() => {}
-            () = next_look(link, &mut timer, worker) => {
+            () = next_check(link, &mut timer, worker) => {
                 // What it was asked it will not answer, or not as the owner: the askers look for who serves now.
                 if process() != known {
                     return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the node was taken for down"));
@@ -410,7 +410,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
 }
 
 /// Deadlines are looked at often; a link that nobody waits for, with all else that has time.
-async fn next_look(link: &Link, timer: &mut tokio::time::Interval, worker: &Worker) {
+async fn next_check(link: &Link, timer: &mut tokio::time::Interval, worker: &Worker) {
     match link.is_idle() && link.unsent.borrow().is_empty() {
         true => worker.pulse.next().await,
         false => _ = timer.tick().await,

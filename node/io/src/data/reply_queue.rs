@@ -297,7 +297,7 @@ impl Outbox {
                 // It is the last entry, being a barrier.
                 OutboxEntry::Waiting(_) => {
                     let Some(OutboxEntry::Waiting(blocked)) = self.queue.pop_back() else { return };
-                    let entry = match blocked.look(&worker.shared.core) {
+                    let entry = match blocked.poll(&worker.shared.core) {
                         Waited::Done(bytes, holds) => {
                             self.queue.push_back(OutboxEntry::Bytes(Vec::new()));
                             self.set_reply(index, bytes, (holds, Vec::new()), worker, wake);

@@ -43,7 +43,7 @@ use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
 /// How often the files are looked at.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// An operator is warned this long before the certificate runs out.
 const RUNS_OUT_SOON_S: i64 = 14 * 24 * 3600;
@@ -111,12 +111,12 @@ impl ListenerTls {
     }
 
     /// Has the files looked at soon.
-    pub fn look_soon(&self) {
+    pub fn schedule_check(&self) {
         self.hangup.notify_one();
     }
 
     /// Takes the files over if they changed and can serve. An operator who asks is told again what is wrong with them.
-    fn look(&self, is_requested: bool) -> FileCheck {
+    fn reload_if_changed(&self, is_requested: bool) -> FileCheck {
         let (digest, serving) = match TlsFileContents::read(&self.settings) {
             Ok(files) if self.seen.lock().digest == files.digest() => {
                 let refused = self.seen.lock().refused.clone();
@@ -158,7 +158,7 @@ impl Serving {
 
 /// Looks at the files for as long as the node runs.
 pub async fn watch(tls: Arc<ListenerTls>, core: Arc<dcache_core::Node>) {
-    let mut timer = tokio::time::interval_at((std::time::Instant::now() + LOOK_EVERY).into(), LOOK_EVERY);
+    let mut timer = tokio::time::interval_at((std::time::Instant::now() + POLL_INTERVAL).into(), POLL_INTERVAL);
     timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut warned = tls.warning();
     loop {
@@ -166,7 +166,7 @@ pub async fn watch(tls: Arc<ListenerTls>, core: Arc<dcache_core::Node>) {
             () = tls.hangup.notified() => true,
             _ = timer.tick() => false,
         };
-        match tls.look(is_requested) {
+        match tls.reload_if_changed(is_requested) {
             FileCheck::Renewed => {
                 core.set_certificate(tls.certificate());
                 tracing::info!(certificate = %tls.settings.cert.display(), "new connections have the new certificate");

@@ -227,7 +227,7 @@ fn read_head(file: &mut impl Read) -> io::Result<(FileHead, Vec<u8>)> {
 }
 
 /// What a file is of, and how far it goes.
-pub fn look(path: &Path) -> io::Result<FileSummary> {
+pub fn inspect(path: &Path) -> io::Result<FileSummary> {
     let mut file = File::open(path)?;
     let (head, _) = read_head(&mut file)?;
     file.seek(SeekFrom::End(-(FOOT_BYTES as i64)))?;
@@ -244,7 +244,7 @@ pub fn look(path: &Path) -> io::Result<FileSummary> {
 
 /// Shows the frames of a file in order. An error: what was shown is not to be used.
 pub fn read(path: &Path, key: Option<&SecretKey>, mut show: impl FnMut(&FileHead, &[u8])) -> io::Result<()> {
-    let known = look(path)?;
+    let known = inspect(path)?;
     let mut file = BufReader::with_capacity(1 << 18, File::open(path)?);
     let (head, head_bytes) = read_head(&mut file)?;
     let mut seals = frames(key, &head, &head_bytes)?;
@@ -300,7 +300,7 @@ mod tests {
             frames.iter().for_each(|frame| writer.add(frame).expect("written"));
             writer.add(b"").expect("nothing");
             writer.finish(position).expect("finished");
-            let known = look(&path).expect("whole");
+            let known = inspect(&path).expect("whole");
             assert_eq!((&known.head, known.position), (&head, position));
             let mut shown = Vec::new();
             read(&path, key.as_ref(), |_, frame| shown.push(frame.to_vec())).expect("whole");

@@ -6,7 +6,7 @@
 //! A process that ends does not write again what has not changed: `last.json` says which partitions were as their files have them, or
 //! empty.
 
-use super::file::{FileHead, FileSummary, PartitionWriter, look};
+use super::file::{FileHead, FileSummary, PartitionWriter, inspect};
 use super::seal::{KEYS_FILE, SecretKey};
 use dcache_cluster::replication::Position;
 use dcache_protocol::{Incarnation, PartitionId};
@@ -120,7 +120,7 @@ impl Folder {
             if extension == "tmp" {
                 fs::remove_file(&path)?;
             } else if extension == "part" {
-                match look(&path) {
+                match inspect(&path) {
                     Ok(known) if is_of_use(&known.head) => _ = files.insert(known.head.partition, known),
                     Ok(_) => fs::remove_file(&path)?,
                     Err(error) => put_aside(&path, &error),

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 /// How long a command may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Longer than a key in hexadecimal digits, with the end of its line.
 const TEXT_BYTES_MAX: u64 = 4096;
@@ -75,7 +75,7 @@ fn command_output(line: &str) -> Result<String, String> {
     let status = loop {
         match child.try_wait().map_err(|error| failed(error.to_string()))? {
             Some(status) => break status,
-            None if Instant::now() < until => std::thread::sleep(LOOK_EVERY),
+            None if Instant::now() < until => std::thread::sleep(POLL_INTERVAL),
             None => {
                 let _ = child.kill();
                 let _ = child.wait();

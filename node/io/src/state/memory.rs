@@ -19,20 +19,20 @@ use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 /// How often the memory is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The same while the node rests.
-const LOOK_AT_REST: Duration = Duration::from_secs(1);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The same while entries have most of the limit, and requests come: a burst of large writes fills buffers and logs in a tenth of a second.
-const LOOK_WHEN_FULL: Duration = Duration::from_millis(10);
+const FULL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What is taken off the limit at the first look, at most, and in how many looks that goes back to entries.
 const BURST_BYTES_MAX: u64 = 24 << 20;
-const BURST_LOOKS: u64 = 128;
+const BURST_SAMPLES: u64 = 128;
 
 /// Looks in a row that must all show too much: a large request that is over soon costs no entry.
-const LOOKS: usize = 5;
+const CONSECUTIVE_SAMPLES: usize = 5;
 
 /// What the process may take beside its entries: so much, and a part of the limit.
 const ALLOWED_BYTES: u64 = 9 << 20;
@@ -54,9 +54,9 @@ pub fn watch(core: &Node, buffers: &Buffers) {
     let (mut trimmed_at, mut interval, mut counted_at) = (Instant::now(), TRIM_INTERVAL, Instant::now());
     loop {
         std::thread::sleep(match (core.is_resting(), is_full) {
-            (true, false) => LOOK_AT_REST,
-            (false, true) => LOOK_WHEN_FULL,
-            _ => LOOK_EVERY,
+            (true, false) => IDLE_POLL_INTERVAL,
+            (false, true) => FULL_POLL_INTERVAL,
+            _ => POLL_INTERVAL,
         });
         let (engine, limit) = core.memory();
         let mut taken = process::anonymous_bytes();
@@ -74,9 +74,9 @@ pub fn watch(core: &Node, buffers: &Buffers) {
             (taken, trimmed_at) = (after, Instant::now());
         }
         burst = if is_full { burst_after(burst, taken, engine, limit) } else { 0 };
-        if counted_at.elapsed() >= LOOK_EVERY {
+        if counted_at.elapsed() >= POLL_INTERVAL {
             counted_at = Instant::now();
-            excess.look(taken, engine, limit);
+            excess.observe(taken, engine, limit);
         }
         // Also when it is the same: pages that entries have given up meanwhile go back to the system.
         if before > 0 || excess.reported > 0 || burst > 0 {
@@ -99,22 +99,22 @@ fn outside_max(buffered: u64, limit: u64) -> u64 {
 /// What is taken off the limit without waiting whether it lasts. It goes down slowly, since the next burst is often near.
 fn burst_after(before: u64, taken: u64, engine: u64, limit: u64) -> u64 {
     let most = BURST_BYTES_MAX.min(limit / 8 * 3);
-    above_allowance(taken, engine, limit).min(most).max(before.saturating_sub(most / BURST_LOOKS))
+    above_allowance(taken, engine, limit).min(most).max(before.saturating_sub(most / BURST_SAMPLES))
 }
 
 /// What others than entries take above their allowance.
 #[derive(Debug, Default)]
 struct Excess {
-    last: [u64; LOOKS],
+    last: [u64; CONSECUTIVE_SAMPLES],
     next: usize,
     reported: u64,
 }
 
 impl Excess {
     /// One look: bytes the process allocated, those of the engine, and the engine's limit.
-    fn look(&mut self, taken: u64, engine: u64, limit: u64) {
+    fn observe(&mut self, taken: u64, engine: u64, limit: u64) {
         self.last[self.next] = above_allowance(taken, engine, limit);
-        self.next = (self.next + 1) % LOOKS;
+        self.next = (self.next + 1) % CONSECUTIVE_SAMPLES;
         let lasting = self.last.iter().copied().min().unwrap_or(0);
         // Not for each page.
         if lasting.abs_diff(self.reported) > limit / 256 || lasting == 0 {
@@ -142,8 +142,8 @@ mod tests {
         assert_eq!(burst_after(0, 60 * MIB + allowed, 60 * MIB, limit), 0);
         assert_eq!(burst_after(0, 65 * MIB + allowed, 60 * MIB, limit), 5 * MIB);
         let most = burst_after(0, 400 * MIB, 60 * MIB, limit);
-        let after = |looks| (0..looks).fold(most, |burst, _| burst_after(burst, 50 * MIB, 50 * MIB, limit));
-        assert_eq!([most, after(BURST_LOOKS / 2), after(BURST_LOOKS)], [24 * MIB, 12 * MIB, 0]);
+        let after = |samples| (0..samples).fold(most, |burst, _| burst_after(burst, 50 * MIB, 50 * MIB, limit));
+        assert_eq!([most, after(BURST_SAMPLES / 2), after(BURST_SAMPLES)], [24 * MIB, 12 * MIB, 0]);
     }
 
     #[test]
@@ -157,14 +157,14 @@ mod tests {
         let mut excess = Excess::default();
         let limit = 160 * MIB;
         let allowed = ALLOWED_BYTES + 10 * MIB;
-        let mut after = |looks: usize, taken: u64, engine: u64| {
-            (0..looks).for_each(|_| excess.look(taken, engine, limit));
+        let mut after = |samples: usize, taken: u64, engine: u64| {
+            (0..samples).for_each(|_| excess.observe(taken, engine, limit));
             excess.reported
         };
         assert_eq!(after(20, 100 * MIB + allowed, 100 * MIB), 0);
-        assert_eq!(after(LOOKS - 1, 400 * MIB, 100 * MIB), 0, "a short peak costs no entry");
+        assert_eq!(after(CONSECUTIVE_SAMPLES - 1, 400 * MIB, 100 * MIB), 0, "a short peak costs no entry");
         assert_eq!(after(1, 100 * MIB, 100 * MIB), 0);
-        assert_eq!(after(LOOKS, 130 * MIB + allowed, 100 * MIB), 30 * MIB);
+        assert_eq!(after(CONSECUTIVE_SAMPLES, 130 * MIB + allowed, 100 * MIB), 30 * MIB);
         assert_eq!(after(1, 100 * MIB + allowed, 70 * MIB), 30 * MIB, "the engine gave way, the others did not");
         assert_eq!(after(1, 80 * MIB, 70 * MIB), 0);
     }

@@ -20,7 +20,7 @@ const GROUP_ROOM: usize = 4096;
 const SHOWN: usize = 1024;
 
 /// Pending entries looked at for each that XAUTOCLAIM may take.
-const LOOKS: usize = 10;
+const ATTEMPTS_PER_CLAIM: usize = 10;
 
 /// No such group, or not even its key.
 pub(super) fn no_group(key: &[u8], group: &[u8], where_: &str) -> WireError {
@@ -476,14 +476,14 @@ pub fn xautoclaim(context: &mut Context<'_>) -> Result<(), WireError> {
                 let pending = edit.stream().group(group)?.pending(id?..).next();
                 pending.map(|(id, _)| id)
             };
-            let (mut at, mut looks) = (pending_from(edit, Some(start)), count.saturating_mul(LOOKS));
-            while let Some(id) = at.filter(|_| looks > 0 && taken + gone.len() < count) {
+            let (mut at, mut attempts) = (pending_from(edit, Some(start)), count.saturating_mul(ATTEMPTS_PER_CLAIM));
+            while let Some(id) = at.filter(|_| attempts > 0 && taken + gone.len() < count) {
                 match claim.take(edit, id, &mut reply) {
                     Claimed::Taken => taken += 1,
                     Claimed::Gone => gone.push(id),
                     Claimed::Left => {}
                 }
-                (at, looks) = (pending_from(edit, id.next()), looks - 1);
+                (at, attempts) = (pending_from(edit, id.next()), attempts - 1);
             }
             next = at.unwrap_or(StreamId::MIN);
             claim.end(edit, taken);

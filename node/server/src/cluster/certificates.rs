@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often it is looked whether the certificate is to be renewed.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Cluster {
     /// Follows what is agreed on links, and renews the certificate in time, for as long as the node runs.
@@ -31,7 +31,7 @@ impl Cluster {
             }
             said = failed;
             // Either way it is looked again; the sender lives as long as the process.
-            let _ = tokio::time::timeout(LOOK_EVERY, acting.changed()).await;
+            let _ = tokio::time::timeout(POLL_INTERVAL, acting.changed()).await;
         }
     }
 

@@ -19,10 +19,10 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// How often it is looked whether the node is ready to serve what was its own.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The same where nothing is to be taken back: whatever changes that is a change of the metadata.
-const LOOK_AT_REST: Duration = Duration::from_secs(10);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Partitions that one node gives back at once; each is without a primary for a moment.
 const AT_ONCE: usize = 16;
@@ -32,13 +32,13 @@ impl Cluster {
     pub async fn take_back(self: Arc<Cluster>) {
         let me = self.shared.core.config().member();
         let mut changes = self.watch_metadata();
-        let mut looked_at = Instant::now();
+        let mut visited = Instant::now();
         loop {
             // Maintenance may be over before the next look, so every change is looked at.
-            let interval = if self.takes_back.load(Ordering::Acquire) { LOOK_EVERY } else { LOOK_AT_REST };
-            let is_time = timeout_at(timers::after(looked_at, interval), changes.changed()).await.is_err();
+            let interval = if self.takes_back.load(Ordering::Acquire) { POLL_INTERVAL } else { IDLE_POLL_INTERVAL };
+            let is_time = timeout_at(timers::after(visited, interval), changes.changed()).await.is_err();
             if is_time {
-                looked_at = Instant::now();
+                visited = Instant::now();
             }
             let metadata = self.metadata();
             let Some(record) = metadata.nodes.get(&me.node).filter(|_| metadata.is_formed()) else { continue };

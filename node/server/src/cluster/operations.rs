@@ -1,5 +1,5 @@
 //! Operations over the control API, and what drives the one under way: on the metadata leader, after each change of the metadata
-//! and at least every [`LOOK_EVERY`]. What comes next is decided in `cluster::operation`.
+//! and at least every [`POLL_INTERVAL`]. What comes next is decided in `cluster::operation`.
 //!
 //! Left out: how plans are made (`cluster::plan`), how partitions move (`cluster::replication`).
 
@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// How often an operation under way is looked at when nothing changes.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How often it is looked whether there is one.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -94,8 +94,8 @@ pub async fn drive(cluster: Arc<Cluster>) {
         }
         let turn = operations.until_turn(process::monotonic());
         let wait = match is_under_way {
-            true if turn > Duration::ZERO => turn.min(LOOK_EVERY),
-            true => LOOK_EVERY,
+            true if turn > Duration::ZERO => turn.min(POLL_INTERVAL),
+            true => POLL_INTERVAL,
             false => IDLE_POLL_INTERVAL,
         };
         // Either way it is looked again; the sender lives as long as the process.

@@ -14,11 +14,11 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 /// How often a node that starts looks whether it is ready.
-pub const LOOK_EVERY: Duration = Duration::from_millis(250);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long clients wait for a node that comes back to have its place, and how often it looks.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(3);
-const LOOK_FOR_PLACE_EVERY: Duration = Duration::from_millis(5);
+const REJOIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Copies that do not come into sync for this long, while no other one does, are not waited for: whatever holds them up, the node
 /// is of use.
@@ -67,7 +67,7 @@ impl Cluster {
                 && known.is_some_and(|known| known.incarnation == me.incarnation && known.state == NodeState::Up)
         };
         while self.is_member() && !is_in_place() && Instant::now() < until {
-            tokio::time::sleep(LOOK_FOR_PLACE_EVERY).await;
+            tokio::time::sleep(REJOIN_POLL_INTERVAL).await;
         }
     }
 
@@ -115,7 +115,7 @@ impl Cluster {
         if let Some(why) = self.unready() {
             tracing::info!(node = name, "node started in {} ms, not ready yet: {why}", begun.elapsed().as_millis());
             while self.unready().is_some() {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         let partitions = self.metadata().partitions_of(self.shared.id).count();

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Cluster {
     /// `POST /v1/cluster/recover`, asked of the node that is to go on.
@@ -67,7 +67,7 @@ impl Cluster {
             if Instant::now() >= until {
                 return Err(unavailable("this node does not lead yet; see: dcache cluster status".into()));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(RecoverResult { node: self.me.read().name.clone(), lost })
     }

@@ -22,7 +22,7 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 const AT_ONCE: usize = 64;
 
 /// How often it is looked how far it came.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Cluster {
     /// `POST /v1/nodes/{name}/failover`, asked of any node.
@@ -93,7 +93,7 @@ impl Cluster {
             if Instant::now() >= until {
                 return false;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         true
     }
@@ -113,7 +113,7 @@ impl Cluster {
             if !spare || !voters.iter().any(is_gone) {
                 return;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -130,7 +130,7 @@ impl Cluster {
             while let Ok(Response::Metadata { metadata: None, .. }) =
                 self.call(node.id, &before, PROPAGATION_TIMEOUT).await
             {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
         // Who has not heard by then hears later.
@@ -170,7 +170,7 @@ impl Cluster {
             going.iter().for_each(|number| self.shared.core.hand_over(*number));
             self.shared.replication_links.flush(&self.shared.core);
             // Either way it is looked again.
-            let _ = tokio::time::timeout(LOOK_EVERY, acting.changed()).await;
+            let _ = tokio::time::timeout(POLL_INTERVAL, acting.changed()).await;
         }
         let kept = served(&acting.borrow()).len();
         FailoverResult {

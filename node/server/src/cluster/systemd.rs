@@ -12,7 +12,7 @@
 //! ```
 
 use crate::cluster::Cluster;
-use crate::cluster::readiness::LOOK_EVERY;
+use crate::cluster::readiness::POLL_INTERVAL;
 use dcache_node_io::sys::os;
 use dcache_node_io::sys::process;
 use std::convert::Infallible;
@@ -57,7 +57,7 @@ pub async fn report(cluster: &Arc<Cluster>) -> Infallible {
             reported = Some(status);
         }
         send(&socket, &lines);
-        tokio::time::sleep(if is_started { WATCHDOG_INTERVAL } else { LOOK_EVERY }).await;
+        tokio::time::sleep(if is_started { WATCHDOG_INTERVAL } else { POLL_INTERVAL }).await;
     }
 }
 

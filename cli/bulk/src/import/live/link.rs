@@ -29,7 +29,7 @@ const ACK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a source may be away, and how often it is looked for.
 const GONE_MAX: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Of its first lines.
 const LINE_BYTES_MAX: usize = 4096;
@@ -304,7 +304,7 @@ impl ReplicaConnection {
             if since.elapsed() > GONE_MAX || !matches!(error.exit, Exit::Unreachable | Exit::Timeout | Exit::Failed) {
                 return Err(error);
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -11,7 +11,7 @@ use dcache_app::output::{Style, paint};
 use dcache_client::{Data, Value};
 use std::time::{Duration, Instant};
 
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub async fn switch(app: &App, server: &SourceServer, time: Duration) -> Result<Exit> {
     let mut source = server.connect(app.global.timeout).await?;
@@ -30,7 +30,7 @@ pub async fn switch(app: &App, server: &SourceServer, time: Duration) -> Result<
     loop {
         match replication(server, &mut source).await?.1 {
             Some(has) if has >= written => break,
-            Some(_) if begun.elapsed() < time => tokio::time::sleep(LOOK_EVERY).await,
+            Some(_) if begun.elapsed() < time => tokio::time::sleep(POLL_INTERVAL).await,
             has => {
                 server.request(&mut source, &["CLIENT", "UNPAUSE"]).await?;
                 let message = match has {

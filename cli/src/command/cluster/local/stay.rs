@@ -22,7 +22,7 @@ const PORTS_DEADLINE: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often logs and processes are looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const MONITOR_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The last lines of a file, for an error.
 pub(super) fn last_lines(path: &Path, count: usize) -> String {
@@ -110,7 +110,7 @@ pub(super) async fn stay(
         }
         tokio::select! {
             _ = signals.next() => break,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(MONITOR_INTERVAL) => {}
         }
     }
     app.out.say("stopping (Ctrl-C again to force)");

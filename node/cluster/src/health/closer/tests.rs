@@ -71,7 +71,7 @@ fn found(change: impl FnOnce(&mut Vec<NodeReport>, &mut PartitionTable, &mut Usa
     let status = status(reports);
     let misses = Misses::default();
     let evidence = Evidence { status: &status, partitions: &table, hot: &hot, largest: &largest, misses: &misses };
-    let findings = look(evidence);
+    let findings = diagnose(evidence);
     findings.into_iter().map(|finding| finding.check).collect()
 }
 

@@ -35,7 +35,13 @@ const fn change(
 }
 
 /// What the node asked tells.
-const fn look(name: &'static str, arity: i16, complexity: &'static str, summary: &'static str, run: Run) -> Command {
+const fn read_only(
+    name: &'static str,
+    arity: i16,
+    complexity: &'static str,
+    summary: &'static str,
+    run: Run,
+) -> Command {
     Command {
         docs: docs("scripting", "7.0.0", complexity, summary, &[]),
         ..command(name, arity, FLAGS, Categories::SCRIPTING, run)
@@ -58,7 +64,7 @@ pub(super) const ROWS: &[Command] = &[
         "Deletes a library, in the whole cluster.",
         &[string_arg("library-name")],
     ),
-    look(
+    read_only(
         "function|dump",
         2,
         "O(N) where N is the number of functions",
@@ -75,13 +81,13 @@ pub(super) const ROWS: &[Command] = &[
     ),
     Command {
         flags: Flags::LOADING.or(Flags::STALE),
-        ..look("function|help", 2, "O(1)", "Tells about the subcommands.", Run::Node(function::help))
+        ..read_only("function|help", 2, "O(1)", "Tells about the subcommands.", Run::Node(function::help))
     },
     Command {
         flags: FLAGS.or(Flags::ALLOW_BUSY),
         gateway: Gateway::Everywhere(Gather::AnyOk),
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
-        ..look(
+        ..read_only(
             "function|kill",
             2,
             "O(1)",
@@ -101,7 +107,7 @@ pub(super) const ROWS: &[Command] = &[
                 pure_token("withcode", "WITHCODE").optional(),
             ],
         ),
-        ..look("function|list", -2, "", "", Run::Node(function::list))
+        ..read_only("function|list", -2, "", "", Run::Node(function::list))
     },
     change(
         "function|load",
@@ -129,7 +135,7 @@ pub(super) const ROWS: &[Command] = &[
     Command {
         flags: FLAGS.or(Flags::ALLOW_BUSY),
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
-        ..look(
+        ..read_only(
             "function|stats",
             2,
             "O(1)",

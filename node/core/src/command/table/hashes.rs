@@ -9,7 +9,7 @@ const READ: Flags = Flags::READONLY;
 const READ_FAST: Flags = Flags::READONLY.or(Flags::FAST);
 
 const ACCESS: &[KeySpec] = &[keys(1, 0, 1, &["RO", "access"])];
-const LOOK: &[KeySpec] = &[keys(1, 0, 1, &["RO"])];
+const READ_METADATA: &[KeySpec] = &[keys(1, 0, 1, &["RO"])];
 const UPDATE: &[KeySpec] = &[keys(1, 0, 1, &["RW", "update"])];
 const INSERT: &[KeySpec] = &[keys(1, 0, 1, &["RW", "insert"])];
 const DELETE: &[KeySpec] = &[keys(1, 0, 1, &["RW", "delete"])];
@@ -117,7 +117,7 @@ pub(super) const ROWS: &[Command] = &[
         "hlen",
         2,
         READ_FAST,
-        LOOK,
+        READ_METADATA,
         about("2.0.0", "O(1)", "Answers the number of fields of a hash.", &[KEY]),
         Run::Keys(hash::hlen),
     ),
@@ -125,7 +125,7 @@ pub(super) const ROWS: &[Command] = &[
         "hexists",
         3,
         READ_FAST,
-        LOOK,
+        READ_METADATA,
         about("2.0.0", "O(1)", "Answers whether a hash has a field.", &[KEY, FIELD]),
         Run::Keys(hash::hexists),
     ),
@@ -133,7 +133,7 @@ pub(super) const ROWS: &[Command] = &[
         "hstrlen",
         3,
         READ_FAST,
-        LOOK,
+        READ_METADATA,
         about("3.2.0", "O(1)", "Answers the length of the value of a field.", &[KEY, FIELD]),
         Run::Keys(hash::hstrlen),
     ),

@@ -13,7 +13,7 @@ const WRITE_MOVABLE: Flags = Flags::WRITE.or(Flags::MOVABLE_KEYS);
 
 const INSERT: &[KeySpec] = &[keys(1, 0, 1, &["RW", "insert"])];
 const POP: &[KeySpec] = &[keys(1, 0, 1, &["RW", "access", "delete"])];
-const LOOK: &[KeySpec] = &[keys(1, 0, 1, &["RO"])];
+const READ_METADATA: &[KeySpec] = &[keys(1, 0, 1, &["RO"])];
 const ACCESS: &[KeySpec] = &[keys(1, 0, 1, &["RO", "access"])];
 const UPDATE: &[KeySpec] = &[keys(1, 0, 1, &["RW", "update"])];
 const DELETE: &[KeySpec] = &[keys(1, 0, 1, &["RW", "delete"])];
@@ -105,7 +105,7 @@ pub(super) const ROWS: &[Command] = &[
         "llen",
         2,
         READ_FAST,
-        LOOK,
+        READ_METADATA,
         about("1.0.0", "O(1)", "Answers the length of a list.", &[KEY]),
         Run::Keys(list::llen),
     ),

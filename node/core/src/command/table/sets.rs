@@ -13,7 +13,7 @@ const READ_MOVABLE: Flags = Flags::READONLY.or(Flags::MOVABLE_KEYS);
 
 const INSERT: &[KeySpec] = &[keys(1, 0, 1, &["RW", "insert"])];
 const DELETE: &[KeySpec] = &[keys(1, 0, 1, &["RW", "delete"])];
-const LOOK: &[KeySpec] = &[keys(1, 0, 1, &["RO"])];
+const READ_METADATA: &[KeySpec] = &[keys(1, 0, 1, &["RO"])];
 const ACCESS: &[KeySpec] = &[keys(1, 0, 1, &["RO", "access"])];
 const POP: &[KeySpec] = &[keys(1, 0, 1, &["RW", "access", "delete"])];
 const MOVE: &[KeySpec] = &[keys(1, 0, 1, &["RW", "access", "delete"]), keys(2, 0, 1, &["RW", "insert"])];
@@ -55,7 +55,7 @@ pub(super) const ROWS: &[Command] = &[
         "scard",
         2,
         READ_FAST,
-        LOOK,
+        READ_METADATA,
         about("1.0.0", "O(1)", "Answers the number of members of a set.", &[KEY]),
         Run::Keys(set::scard),
     ),
@@ -63,7 +63,7 @@ pub(super) const ROWS: &[Command] = &[
         "sismember",
         3,
         READ_FAST,
-        LOOK,
+        READ_METADATA,
         about("1.0.0", "O(1)", "Answers whether something is a member of a set.", &[KEY, MEMBER]),
         Run::Keys(set::sismember),
     ),
@@ -71,7 +71,7 @@ pub(super) const ROWS: &[Command] = &[
         "smismember",
         -3,
         READ_FAST,
-        LOOK,
+        READ_METADATA,
         about(
             "6.2.0",
             "O(N) where N is the number of members asked for",

@@ -19,7 +19,7 @@ const ADD_MOVABLE: Flags = Flags::WRITE.or(Flags::DENYOOM).or(Flags::MOVABLE_KEY
 const UPDATE: &[KeySpec] = &[keys(1, 0, 1, &["RW", "update"])];
 const CHANGE: &[KeySpec] = &[keys(1, 0, 1, &["RW", "access", "update"])];
 const DELETE: &[KeySpec] = &[keys(1, 0, 1, &["RW", "delete"])];
-const LOOK: &[KeySpec] = &[keys(1, 0, 1, &["RO"])];
+const READ_METADATA: &[KeySpec] = &[keys(1, 0, 1, &["RO"])];
 const ACCESS: &[KeySpec] = &[keys(1, 0, 1, &["RO", "access"])];
 const STORE_ONE: &[KeySpec] = &[keys(1, 0, 1, &["OW", "update"]), keys(2, 0, 1, &["RO", "access"])];
 const POP: &[KeySpec] = &[keys(1, 0, 1, &["RW", "access", "delete"])];
@@ -96,7 +96,7 @@ pub(super) const ROWS: &[Command] = &[
         "zcard",
         2,
         READ_FAST,
-        LOOK,
+        READ_METADATA,
         about("1.2.0", "O(1)", "Answers the number of elements of a sorted set.", &[KEY]),
         Run::Keys(sorted_set::zcard),
     ),

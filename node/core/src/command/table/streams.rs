@@ -13,7 +13,7 @@ const READ_FAST: Flags = READ.or(Flags::FAST);
 const WAIT: Flags = Flags::BLOCKING.or(Flags::MOVABLE_KEYS);
 const HELP: Flags = Flags::LOADING.or(Flags::STALE);
 
-const LOOK: &[KeySpec] = &[keys(1, 0, 1, &["RO"])];
+const READ_METADATA: &[KeySpec] = &[keys(1, 0, 1, &["RO"])];
 const ACCESS: &[KeySpec] = &[keys(1, 0, 1, &["RO", "access"])];
 const UPDATE: &[KeySpec] = &[keys(1, 0, 1, &["RW", "update"])];
 const DELETE: &[KeySpec] = &[keys(1, 0, 1, &["RW", "delete"])];
@@ -50,7 +50,7 @@ const fn sub(name: &'static str, arity: i16, flags: Flags, how: &'static [KeySpe
     row(name, arity, flags, Categories::STREAM, how, docs, run)
 }
 
-const SUB_LOOK: &[KeySpec] = &[keys(2, 0, 1, &["RO", "access"])];
+const SUB_READ: &[KeySpec] = &[keys(2, 0, 1, &["RO", "access"])];
 const SUB_INSERT: &[KeySpec] = &[keys(2, 0, 1, &["RW", "insert"])];
 const SUB_UPDATE: &[KeySpec] = &[keys(2, 0, 1, &["RW", "update"])];
 const SUB_DELETE: &[KeySpec] = &[keys(2, 0, 1, &["RW", "delete"])];
@@ -84,7 +84,7 @@ pub(super) const ROWS: &[Command] = &[
         "xlen",
         2,
         READ_FAST,
-        LOOK,
+        READ_METADATA,
         about("5.0.0", "O(1)", "Answers how many entries a stream has.", &[KEY]),
         Run::Keys(stream::xlen),
     ),
@@ -342,7 +342,7 @@ pub(super) const ROWS: &[Command] = &[
             "xinfo|consumers",
             4,
             READ,
-            SUB_LOOK,
+            SUB_READ,
             about("5.0.0", "O(1)", "Tells about the consumers of a group.", &[KEY, GROUP]),
             Run::Keys(info::xinfo_consumers),
         )
@@ -351,7 +351,7 @@ pub(super) const ROWS: &[Command] = &[
         "xinfo|groups",
         3,
         READ,
-        SUB_LOOK,
+        SUB_READ,
         about("5.0.0", "O(1)", "Tells about the consumer groups of a stream.", &[KEY]),
         Run::Keys(info::xinfo_groups),
     ),
@@ -359,7 +359,7 @@ pub(super) const ROWS: &[Command] = &[
         "xinfo|stream",
         -3,
         READ,
-        SUB_LOOK,
+        SUB_READ,
         about(
             "5.0.0",
             "O(1)",

@@ -72,7 +72,7 @@ impl ScratchNode {
                 .into_iter()
                 .filter_map(|value| if let Value::Bulk(bytes) = value { Some(bytes) } else { None })
                 .collect();
-            let mut wanted = sort::keys_looked_at(args, &elements);
+            let mut wanted = sort::referenced_keys(args, &elements);
             wanted.retain(|key| fetched.keys.iter().all(|known| known.key != *key));
             if wanted.len() > KEYS_MAX {
                 let text = format!(

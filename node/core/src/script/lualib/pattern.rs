@@ -52,7 +52,7 @@ pub(in crate::script) struct Matcher<'a> {
     captures: Vec<MatchSpan>,
     depth: u32,
     steps: u32,
-    look: &'a dyn Fn() -> mlua::Result<()>,
+    check: &'a dyn Fn() -> mlua::Result<()>,
 }
 
 /// A pattern ends at its first zero.
@@ -66,9 +66,9 @@ pub(in crate::script) fn is_plain(pattern: &[u8]) -> bool {
 }
 
 impl<'a> Matcher<'a> {
-    /// `look` is asked now and then, and its error ends the match.
-    pub fn new(text: &'a [u8], pattern: &'a [u8], look: &'a dyn Fn() -> mlua::Result<()>) -> Matcher<'a> {
-        Matcher { text, pattern, captures: Vec::new(), depth: 0, steps: 0, look }
+    /// `check` is asked now and then, and its error ends the match.
+    pub fn new(text: &'a [u8], pattern: &'a [u8], check: &'a dyn Fn() -> mlua::Result<()>) -> Matcher<'a> {
+        Matcher { text, pattern, captures: Vec::new(), depth: 0, steps: 0, check }
     }
 
     /// Where a match that begins at `start` ends.
@@ -103,7 +103,7 @@ impl<'a> Matcher<'a> {
         self.steps += 1;
         if self.steps >= CHECK_INTERVAL_STEPS {
             self.steps = 0;
-            (self.look)().map_err(PatternError::Ended)?;
+            (self.check)().map_err(PatternError::Ended)?;
         }
         Ok(())
     }

@@ -91,8 +91,8 @@ fn find(lua: &Lua, host: &Rc<ScriptHost>, args: &MultiValue, is_find: bool) -> R
     }
     let pattern = whole(&pattern);
     let (is_anchored, pattern) = pattern.strip_prefix(b"^").map_or((false, pattern), |rest| (true, rest));
-    let look = || host.look(lua);
-    let mut matcher = Matcher::new(&text, pattern, &look);
+    let check = || host.check(lua);
+    let mut matcher = Matcher::new(&text, pattern, &check);
     for at in start..=text.len() {
         if let Some(end) = matcher.match_at(at).map_err(|failure| explained(lua, failure))? {
             let place = if is_find { vec![Value::Number((at + 1) as f64), Value::Number(end as f64)] } else { vec![] };
@@ -110,8 +110,8 @@ fn each_match(lua: &Lua, host: &Rc<ScriptHost>, args: &MultiValue) -> Result<Mul
     let (host, next) = (Rc::clone(host), Cell::new(0));
     let next_match = lua.create_function(move |lua, _: MultiValue| {
         let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
-        let look = || host.look(lua);
-        let mut matcher = Matcher::new(&text, whole(&pattern), &look);
+        let check = || host.check(lua);
+        let mut matcher = Matcher::new(&text, whole(&pattern), &check);
         for at in next.get()..=text.len() {
             if let Some(end) = matcher.match_at(at).map_err(|failure| explained(lua, failure))? {
                 next.set(if end == at { end + 1 } else { end });
@@ -136,8 +136,8 @@ fn replace(lua: &Lua, host: &Rc<ScriptHost>, args: &MultiValue) -> Result<MultiV
     let most = integer_of(lua, args, 3, "gsub")?.map_or(usize::MAX, |most| usize::try_from(most).unwrap_or(0));
     let pattern = whole(&pattern);
     let (is_anchored, pattern) = pattern.strip_prefix(b"^").map_or((false, pattern), |rest| (true, rest));
-    let look = || host.look(lua);
-    let mut matcher = Matcher::new(&text, pattern, &look);
+    let check = || host.check(lua);
+    let mut matcher = Matcher::new(&text, pattern, &check);
     let (mut out, mut at, mut count) = (Vec::new(), 0, 0);
     while count < most {
         let end = matcher.match_at(at).map_err(|failure| explained(lua, failure))?;

@@ -26,7 +26,7 @@ fn read(node: &Node, meanwhile: impl FnOnce()) -> Result<bool, WireError> {
 fn a_lease_that_comes_back_within_a_batch_shows_tagged_values() {
     let (node, _) = primary();
     pass(Duration::from_secs(3600));
-    node.look_at_lease(node.now());
+    node.check_lease(node.now());
     assert_eq!(read(&node, || ()), Err(WireError::NoLease));
     fixture::lease(&node);
     assert_eq!(read(&node, || ()), Ok(true));
@@ -37,7 +37,7 @@ fn a_read_during_which_another_worker_hides_tagged_values_is_run_again() {
     let (node, _) = primary();
     let hide = || {
         pass(Duration::from_secs(3600));
-        node.look_at_lease(node.now());
+        node.check_lease(node.now());
     };
     assert_eq!(read(&node, hide), Err(WireError::NotServing));
 }
@@ -47,7 +47,7 @@ fn a_worker_that_is_late_does_not_show_what_another_has_hidden() {
     let (node, _) = primary();
     let before = node.now();
     pass(Duration::from_secs(3600));
-    node.look_at_lease(node.now());
-    node.look_at_lease(before);
+    node.check_lease(node.now());
+    node.check_lease(before);
     assert!(node.engine().invalidations().hides());
 }

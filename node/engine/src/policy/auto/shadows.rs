@@ -25,7 +25,7 @@ const CANDIDATES: usize = POLICIES.len();
 const HELD_MAX: u64 = 2048;
 
 /// Sampled requests between two looks at the figures.
-const LOOK: u32 = 128;
+const EVALUATION_INTERVAL: u32 = 128;
 
 /// The figures are halved when as many requests were sampled as this times the entries a shadow holds.
 const MEMORY: u64 = 16;
@@ -226,7 +226,7 @@ impl Shadows {
         }
         self.count(hits);
         self.unseen += 1;
-        if self.unseen >= LOOK {
+        if self.unseen >= EVALUATION_INTERVAL {
             self.unseen = 0;
             self.choose(now);
             self.decay();

@@ -402,8 +402,8 @@ fn a_consumer_knows_what_is_pending_for_it() {
                 for (consumer, of) in group.consumers() {
                     let from = StreamId::new(1, numbers.below(200));
                     let mine = group.pending_of(consumer, from..).collect::<Vec<_>>();
-                    let looked_for = group.pending(from..).filter(|(_, pending)| *pending.consumer == *consumer);
-                    assert_eq!(mine, looked_for.collect::<Vec<_>>(), "seed {seed}");
+                    let expected = group.pending(from..).filter(|(_, pending)| *pending.consumer == *consumer);
+                    assert_eq!(mine, expected.collect::<Vec<_>>(), "seed {seed}");
                     assert_eq!(of.pending_len(), group.pending_of(consumer, ..).count());
                 }
                 assert_eq!(group.pending_of(b"nobody", ..).count(), 0);

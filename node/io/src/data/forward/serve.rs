@@ -138,7 +138,7 @@ impl Responder<'_> {
                 return;
             }
         };
-        let stages = timer.look(core);
+        let stages = timer.lap(core);
         if status == DataStatus::NotOwner {
             return close_data_reply(start, status, &mut self.replies);
         }
@@ -237,7 +237,7 @@ impl RequestTimer {
         RequestTimer { since: core.monotonic(), report_threshold: core.report_threshold() }
     }
 
-    fn look(&mut self, core: &dcache_core::Node) -> Stages {
+    fn lap(&mut self, core: &dcache_core::Node) -> Stages {
         let before = std::mem::replace(&mut self.since, core.monotonic());
         Stages::run(self.since.saturating_sub(before))
     }

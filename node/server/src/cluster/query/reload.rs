@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 impl Cluster {
     /// Whether there are any.
-    pub(crate) fn look_at_files(&self) -> bool {
-        self.shared.tls.iter().for_each(|tls| tls.look_soon());
+    pub(crate) fn reload_files(&self) -> bool {
+        self.shared.tls.iter().for_each(|tls| tls.schedule_check());
         self.shared.tls.is_some()
     }
 

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Keys that a checkup looks at, of the hottest and of the largest.
-const KEYS_LOOKED_AT: usize = 100;
+const KEYS_INSPECTED: usize = 100;
 
 impl Cluster {
     /// This node's own figures.
@@ -179,8 +179,8 @@ impl Cluster {
 
     /// `GET /v1/doctor`: all that the status finds, and a closer look.
     pub async fn checkup(self: &Arc<Cluster>) -> Checkup {
-        let question = Question { by: UsageBy::Keys, namespace: None, rows: KEYS_LOOKED_AT };
-        let (hot, largest) = (self.usage(question), self.largest_keys(KEYS_LOOKED_AT, None));
+        let question = Question { by: UsageBy::Keys, namespace: None, rows: KEYS_INSPECTED };
+        let (hot, largest) = (self.usage(question), self.largest_keys(KEYS_INSPECTED, None));
         let calls = join5(self.status(), self.partition_table(), hot, largest, self.misses());
         let (status, partitions, hot, largest, misses) = calls.await;
         let evidence =
@@ -188,7 +188,7 @@ impl Cluster {
         let missing = status.nodes.iter().filter(|node| node.report.is_none()).map(|node| node.name.clone());
         Checkup {
             cluster: status.name.clone(),
-            findings: closer::look(evidence),
+            findings: closer::diagnose(evidence),
             checks: CHECKS.len() as u64,
             missing: missing.collect(),
         }

@@ -34,7 +34,7 @@ impl Cluster {
     /// Answers another node's question about keys, or this one's own. Looking at entries takes time that nobody else is to wait for.
     pub(crate) async fn handle_usage_call(&self, call: Call) -> Response {
         let core = self.shared.core.clone();
-        let looking = tokio::task::spawn_blocking(move || match call {
+        let task = tokio::task::spawn_blocking(move || match call {
             Call::Usage { by } => Response::Usage(core.sampled_usage(by)),
             Call::LargestKeys { count } => Response::LargestKeys(core.largest_keys(count.min(ROWS_MAX))),
             Call::SlowLog { which, count } => Response::SlowLog(core.slow_requests(which, count.min(ROWS_MAX))),
@@ -43,7 +43,7 @@ impl Cluster {
             Call::Trace { id, filter } => Response::Traced(core.traced(id, filter)),
             _ => Response::SampledKeys(core.sampled_keys()),
         });
-        looking.await.unwrap_or_else(|error| Response::Failed(crate::cluster::internal(error.to_string())))
+        task.await.unwrap_or_else(|error| Response::Failed(crate::cluster::internal(error.to_string())))
     }
 
     async fn query_all<T>(
