@@ -123,11 +123,11 @@ fn is_noticed(admin: &Admin, nodes: &[String], over: Option<dcache_protocol::ope
     let is_down = |name: &String| {
         status.nodes.iter().any(|node| node.name == *name && node.state == dcache_protocol::NodeState::Down)
     };
-    let is_agreed = if status.quorum { nodes.iter().all(is_down) } else { nodes.iter().all(is_away) };
+    let is_consistent = if status.quorum { nodes.iter().all(is_down) } else { nodes.iter().all(is_away) };
     let waits = |operation: OperationStatus| operation.state.is_over() || operation.held.is_some();
     let is_enough =
         over.filter(|_| status.quorum).is_none_or(|id| admin.call(admin.control.operation(id, false)).is_ok_and(waits));
-    (is_agreed && is_enough).then_some(())
+    (is_consistent && is_enough).then_some(())
 }
 
 /// Starts it and is gone before the answer.

@@ -37,7 +37,7 @@ use libraries::{Libraries, Library, Restore};
 use news::Before;
 use revivals::recover;
 use serde::{Deserialize, Serialize};
-use settings::AgreedSettings;
+use settings::ClusterSettings;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use users::{UserRoles, UserRules, Users};
@@ -77,8 +77,8 @@ pub struct Metadata {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tokens: Vec<JoinTokenRecord>,
     /// That hold on all nodes.
-    #[serde(default, skip_serializing_if = "AgreedSettings::is_untouched")]
-    pub settings: AgreedSettings,
+    #[serde(default, skip_serializing_if = "ClusterSettings::is_untouched")]
+    pub settings: ClusterSettings,
     /// What `cluster init` was given, to tell a repeat from another request.
     pub spec: Option<ClusterSpec>,
     #[serde(default)]
@@ -292,7 +292,7 @@ impl Metadata {
             users: Users::new(),
             authority: None,
             tokens: Vec::new(),
-            settings: AgreedSettings::default(),
+            settings: ClusterSettings::default(),
             spec: None,
             events: EventLog::default(),
             topology: Epoch(0),
@@ -317,7 +317,7 @@ impl Metadata {
             users: Users::new(),
             authority: None,
             tokens: Vec::new(),
-            settings: AgreedSettings::default(),
+            settings: ClusterSettings::default(),
             spec: None,
             events: EventLog::default(),
             topology: Epoch(0),

@@ -104,8 +104,8 @@ pub enum Body {
     /// its log when its term began.
     Append { previous: Position, entries: Vec<Entry>, commit: u64, term_start: u64 },
     /// The log is the primary's up to `seq`; the store has what came up to `applied`. `attempt`: of the syncs this copy asked
-    /// for; while it runs, the copy has not all data. `agreed`: the version of the configuration it acts on, if it says that.
-    Ack { seq: u64, applied: u64, attempt: u64, has_data: bool, agreed: Option<u64> },
+    /// for; while it runs, the copy has not all data. `config_version`: the version of the configuration it acts on, if it says that.
+    Ack { seq: u64, applied: u64, attempt: u64, has_data: bool, config_version: Option<u64> },
     /// What was appended does not fit; this is a place from which it might. None: there is no data at all. A sync is accepted
     /// when it names this attempt.
     Behind { known: Option<Position>, attempt: u64 },
@@ -522,7 +522,7 @@ impl Replica {
                 self.propose_next(now, out);
             }
         } else if is_newer {
-            self.say_agreed(out);
+            self.ack_config_version(out);
         }
     }
 
@@ -629,8 +629,8 @@ impl Replica {
                     out.push(ReplicaOutput::Send(from, self.message(response)));
                 }
             }
-            Body::Ack { seq, applied, attempt, has_data, agreed } if self.is_primary() => {
-                let is_news = self.is_news(from, agreed, attempt);
+            Body::Ack { seq, applied, attempt, has_data, config_version } if self.is_primary() => {
+                let is_news = self.is_news(from, config_version, attempt);
                 if is_news {
                     self.acked(now, from, (attempt, seq), applied, has_data, out);
                 }

@@ -66,7 +66,7 @@ pub struct LostSince {
 pub fn lost(metadata: &Metadata) -> impl Iterator<Item = (PartitionId, &Configuration)> {
     let registry = metadata.registry();
     let numbered = (0..).map(PartitionId).zip(metadata.table.iter());
-    numbered.filter(move |(_, agreed)| agreed.is_lost(&registry))
+    numbered.filter(move |(_, config)| config.is_lost(&registry))
 }
 
 /// Partitions of one process that nobody serves, as a rule because only disks have them.
@@ -80,10 +80,10 @@ pub struct Unserved {
 
 impl Unserved {
     pub fn of(metadata: &Metadata, me: Member) -> Unserved {
-        metadata.table.iter().fold(Unserved::default(), |mut unserved, agreed| {
-            let is_reader = agreed.reviving.is_some_and(|reviving| reviving.member == me);
+        metadata.table.iter().fold(Unserved::default(), |mut unserved, config| {
+            let is_reader = config.reviving.is_some_and(|reviving| reviving.member == me);
             // What an earlier process of this node served went with its memory.
-            let is_lacking = agreed.holder() == Some(me.node) && agreed.primary != Some(me);
+            let is_lacking = config.holder() == Some(me.node) && config.primary != Some(me);
             unserved.reading += usize::from(is_reader);
             unserved.waiting += usize::from(is_lacking && !is_reader);
             unserved
@@ -109,12 +109,12 @@ impl LostSince {
         let lost: Vec<(PartitionId, &Configuration)> = lost(metadata).collect();
         self.since.retain(|number, _| lost.iter().any(|(lost, _)| lost == number));
         let mut revivals = Vec::new();
-        for (partition, agreed) in lost {
+        for (partition, config) in lost {
             let since = *self.since.entry(partition).or_insert(now);
             let is_over = now.saturating_sub(since) >= REVIVE_AFTER;
             let found = found.get(&partition).map_or(&[][..], Vec::as_slice);
-            if let Some(from) = choose(agreed, &registry, found, files, is_over) {
-                revivals.push(Revival { partition, version: agreed.version, from });
+            if let Some(from) = choose(config, &registry, found, files, is_over) {
+                revivals.push(Revival { partition, version: config.version, from });
             }
         }
         revivals.truncate(AT_ONCE);
@@ -124,22 +124,22 @@ impl LostSince {
 
 /// Where a lost partition goes on; none: that is not to be decided yet, or is being done.
 fn choose(
-    agreed: &Configuration,
+    config: &Configuration,
     registry: &Registry,
     found: &[(Member, &StoredPartition)],
     responses: &BTreeMap<Member, Vec<StoredPartition>>,
     is_over: bool,
 ) -> Option<Option<(Reviving, u64)>> {
     let is_complete = |(member, file): &&(Member, &StoredPartition)| {
-        file.is_final && agreed.in_sync.contains(&Member { node: member.node, incarnation: file.written_by })
+        file.is_final && config.in_sync.contains(&Member { node: member.node, incarnation: file.written_by })
     };
     let is_usable = |found: &&(Member, &StoredPartition)| {
         let (member, file) = found;
-        let is_of_it = agreed.is_in_file_of(file.generation) && agreed.replicas.contains(&member.node);
+        let is_of_it = config.is_in_file_of(file.generation) && config.replicas.contains(&member.node);
         // That it was empty once says nothing about later.
         is_of_it && registry.is_alive(*member) && (!file.is_empty || is_complete(found))
     };
-    if let Some(reviving) = agreed.reviving.filter(|reviving| registry.is_alive(reviving.member)) {
+    if let Some(reviving) = config.reviving.filter(|reviving| registry.is_alive(reviving.member)) {
         let is_reading = |(member, _): &(Member, &StoredPartition)| *member == reviving.member;
         // One that cannot read its file has it no more.
         if !responses.contains_key(&reviving.member) || found.iter().filter(is_usable).any(is_reading) {
@@ -150,14 +150,14 @@ fn choose(
     if let Some((member, file)) = usable.iter().find(is_complete) {
         return Some(Some((Reviving { member: *member, is_complete: true }, file.age_ms)));
     }
-    let was_in_sync = |node: &NodeId| agreed.in_sync.iter().any(|member| member.node == *node);
+    let was_in_sync = |node: &NodeId| config.in_sync.iter().any(|member| member.node == *node);
     let there = |node: NodeId| registry.alive(node).is_some_and(|member| responses.contains_key(&member));
-    let returned = agreed.in_sync.iter().filter(|member| there(member.node)).count();
-    if returned < agreed.in_sync.len() && !is_over {
+    let returned = config.in_sync.iter().filter(|member| there(member.node)).count();
+    if returned < config.in_sync.len() && !is_over {
         return None;
     }
     // As long as none of those in sync has started again, they may only be cut off and have all of it in their memory.
-    if !agreed.replicas.iter().any(|node| there(*node)) || returned == 0 && usable.is_empty() {
+    if !config.replicas.iter().any(|node| there(*node)) || returned == 0 && usable.is_empty() {
         return None;
     }
     let is_flushed = returned > 0 && !usable.iter().any(|(member, _)| was_in_sync(&member.node));
@@ -303,10 +303,10 @@ mod tests {
         let mut record = node(1, 0);
         record.incarnation = cut_off.incarnation;
         metadata.apply(&Command::Register { node: record }, 0).expect("it was down");
-        let agreed = &metadata.table[0];
-        assert_eq!((agreed.primary, agreed.reviving), (Some(cut_off), None));
+        let config = &metadata.table[0];
+        assert_eq!((config.primary, config.reviving), (Some(cut_off), None));
         let change = crate::failover::Change::Revive;
-        let ended = Command::Change { from: reader, changes: vec![(PartitionId(0), agreed.version, change)] };
+        let ended = Command::Change { from: reader, changes: vec![(PartitionId(0), config.version, change)] };
         assert!(metadata.apply(&ended, 0).is_err());
     }
 
@@ -324,9 +324,9 @@ mod tests {
         let ended = |from| Command::Change { from, changes: vec![(PartitionId(0), version, change)] };
         assert!(metadata.apply(&ended(process(&metadata, 1)), 0).is_err(), "another was to read");
         metadata.apply(&ended(reader), 0).expect("it has read");
-        let agreed = &metadata.table[0];
-        assert_eq!((agreed.primary, agreed.generation, agreed.reviving), (Some(reader), generation + 1, None));
-        assert_eq!(agreed.in_sync, [reader]);
+        let config = &metadata.table[0];
+        assert_eq!((config.primary, config.generation, config.reviving), (Some(reader), generation + 1, None));
+        assert_eq!(config.in_sync, [reader]);
         // Killed again before a new file was written: the one it was read from still counts.
         let older = files(&metadata, &[(2, Some((false, 9)))]).into_values().next().expect("it answered");
         metadata.apply(&Command::ExpireAll { members: vec![reader] }, 0).expect("it was up");

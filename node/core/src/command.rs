@@ -88,7 +88,7 @@ pub enum Gateway {
     /// Runs on a thread for scripts of the node that has all keys; of the node asked, when it names none.
     Script,
     /// At both doors: the node asked has the cluster agree on it.
-    Agreed,
+    Proposed,
     /// At both doors: whoever serves what the client wrote tells which copies have it.
     WaitForReplicas,
 }
@@ -412,8 +412,8 @@ impl Command {
     }
 
     /// Whether a cluster of that level has to agree on what a request of it changes.
-    pub fn is_agreed(&self, args: Args<'_>, level: u16) -> bool {
-        self.gateway == Gateway::Agreed || config::is_agreed(self, args, level)
+    pub fn needs_consensus(&self, args: Args<'_>, level: u16) -> bool {
+        self.gateway == Gateway::Proposed || config::needs_consensus(self, args, level)
     }
 
     /// Whether a request may change something: a write, or a script that may do any.

@@ -119,7 +119,7 @@ impl Node {
             self.invalidations.is_behind.store(false, Release);
         }
         let me = Some(self.config.member());
-        if !self.invalidations.has_begun.load(Relaxed) && view.metadata.table.iter().any(|agreed| agreed.primary == me)
+        if !self.invalidations.has_begun.load(Relaxed) && view.metadata.table.iter().any(|config| config.primary == me)
         {
             self.invalidations.has_begun.store(true, Release);
         }

@@ -114,7 +114,7 @@ fn route_gateway<'a>(
     first: Option<Slot>,
 ) -> Result<Route<'a>, WireError> {
     match command.gateway {
-        Gateway::Local | Gateway::WaitForReplicas | Gateway::Broadcast | Gateway::Stats | Gateway::Agreed => {
+        Gateway::Local | Gateway::WaitForReplicas | Gateway::Broadcast | Gateway::Stats | Gateway::Proposed => {
             Ok(Route::Here)
         }
         Gateway::Everywhere(_) if view.owns_everything() => Ok(Route::Here),

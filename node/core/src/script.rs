@@ -83,7 +83,7 @@ pub struct Scripts {
     /// What scripts ask of other nodes, and nobody has sent yet.
     calls: Mutex<Vec<Arc<RemoteCall>>>,
     wake: WakeCell,
-    agreements: change::Agreements,
+    proposals: change::PendingProposals,
     pub(crate) repeats: repeats::Repeats,
     busy_ms: AtomicU64,
     time_max_ms: AtomicU64,
@@ -131,7 +131,7 @@ impl Scripts {
             completed: (0..THREADS_MAX).map(|_| Mutex::default()).collect(),
             calls: Mutex::default(),
             wake: WakeCell::default(),
-            agreements: change::Agreements::default(),
+            proposals: change::PendingProposals::default(),
             repeats: repeats::Repeats::default(),
             busy_ms: AtomicU64::new(BUSY_MS),
             time_max_ms: AtomicU64::new(TIME_MAX_MS),
@@ -251,7 +251,7 @@ impl Scripts {
 
     /// Whether there are scripts, or were a moment ago, or a change that they asked for is waited for.
     pub(crate) fn needs_upkeep(&self) -> bool {
-        self.queue.is_used() || self.agreements.are_awaited()
+        self.queue.is_used() || self.proposals.are_awaited()
     }
 
     /// Looks at what runs and what waits.

@@ -129,12 +129,12 @@ impl Time {
         if set_by.abs() >= IGNORED_MS {
             clocks.wall_ms += set_by;
         }
-        self.agree(&mut clocks, now);
+        self.reach_consensus(&mut clocks, now);
         (set_by >= IGNORED_MS).then(|| Duration::from_millis(set_by as u64))
     }
 
     /// Unix time is what most nodes say, unless a leader has found that out.
-    fn agree(&self, clocks: &mut Clocks, now: Duration) {
+    fn reach_consensus(&self, clocks: &mut Clocks, now: Duration) {
         let is_recent = |at: Duration| now.saturating_sub(at) <= READING_MAX_AGE;
         if clocks.led_at.is_some_and(is_recent) {
             return;
@@ -190,7 +190,7 @@ impl Time {
             clocks.kept_since_ms = millis(now) - reading.kept_ms as i64;
         }
         clocks.others.insert(node, (reading.unix_ahead_ms, now));
-        self.agree(&mut clocks, now);
+        self.reach_consensus(&mut clocks, now);
     }
 
     /// The leader answered a heartbeat that was sent at that moment.

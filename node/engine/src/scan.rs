@@ -237,15 +237,15 @@ impl Engine {
             let stripe = self.stripes[self.stripe_of(slot)].lock();
             let (words, orders) = words_from(&stripe, slot, order, tag);
             let place = u64::from(slot) << ORDER_BITS | u64::from(order);
-            for agreeing in words.chunk_by(|one, other| one.tag() == other.tag()) {
+            for same_tag in words.chunk_by(|one, other| one.tag() == other.tag()) {
                 // What the walk was in the middle of may be gone.
-                part = if agreeing[0].tag() == tag { part } else { 0 };
+                part = if same_tag[0].tag() == tag { part } else { 0 };
                 loop {
                     if bytes >= bytes_max {
-                        return Some((part as u64) << PART_SHIFT | place << TAG_BITS | u64::from(agreeing[0].tag()));
+                        return Some((part as u64) << PART_SHIFT | place << TAG_BITS | u64::from(same_tag[0].tag()));
                     }
                     if part >= 1 << PLACE_BITS {
-                        let shown = agreeing.iter().map(|word| Visit::of(&stripe, slot, *word));
+                        let shown = same_tag.iter().map(|word| Visit::of(&stripe, slot, *word));
                         let of_order = shown.filter(|seen| self.is_of_order(seen, order, orders));
                         let mut larges = Larges { engine: self, part_bytes, bytes: &mut bytes, visit };
                         match larges.show(part, of_order.filter(|seen| wanted(seen.namespace))) {
@@ -255,7 +255,7 @@ impl Engine {
                         continue;
                     }
                     let (mut parts_max, mut has_large) = (1, false);
-                    for word in agreeing {
+                    for word in same_tag {
                         let seen = Visit::of(&stripe, slot, *word);
                         if !self.is_of_order(&seen, order, orders) {
                             continue;

@@ -258,10 +258,10 @@ pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
         }
         store.return_due(&metadata);
         store.read_due(&metadata);
-        let read = |(number, agreed): (u16, &Configuration)| {
-            let is_mine = agreed.reviving.is_some_and(|reviving| reviving.member == me);
+        let read = |(number, config): (u16, &Configuration)| {
+            let is_mine = config.reviving.is_some_and(|reviving| reviving.member == me);
             let partition = PartitionId(number);
-            (is_mine && store.core.has_revived(partition)).then_some((partition, agreed.version, Change::Revive))
+            (is_mine && store.core.has_revived(partition)).then_some((partition, config.version, Change::Revive))
         };
         let changes: Vec<_> = (0..).zip(metadata.table.iter()).filter_map(read).collect();
         if !changes.is_empty()

@@ -104,16 +104,16 @@ struct AddressEntry {
     said: Option<Addresses>,
     /// `said` is the node's own word to this process, and it was reached there since: no hearsay is newer.
     is_own_word: bool,
-    agreed: Option<Addresses>,
+    committed: Option<Addresses>,
     /// Which of the two is tried.
-    is_agreed_first: bool,
+    prefers_committed: bool,
 }
 
 impl AddressEntry {
     fn first(&self) -> Option<&Addresses> {
-        match self.is_agreed_first {
-            true => self.agreed.as_ref().or(self.said.as_ref()),
-            false => self.said.as_ref().or(self.agreed.as_ref()),
+        match self.prefers_committed {
+            true => self.committed.as_ref().or(self.said.as_ref()),
+            false => self.said.as_ref().or(self.committed.as_ref()),
         }
     }
 }
@@ -131,7 +131,7 @@ impl AddressBook {
         }
         let mut entries = self.entries.write();
         let entry = entries.entry(node).or_default();
-        (entry.said, entry.is_agreed_first) = (Some(addresses.clone()), false);
+        (entry.said, entry.prefers_committed) = (Some(addresses.clone()), false);
     }
 
     /// A node says itself where it is.
@@ -142,7 +142,7 @@ impl AddressBook {
         }
         let mut entries = self.entries.write();
         let entry = entries.entry(node).or_default();
-        (entry.said, entry.is_own_word, entry.is_agreed_first) = (Some(addresses.clone()), true, false);
+        (entry.said, entry.is_own_word, entry.prefers_committed) = (Some(addresses.clone()), true, false);
     }
 
     /// Nodes that said themselves where they are, since this process started.
@@ -156,11 +156,11 @@ impl AddressBook {
     pub fn follow<'a>(&self, others: impl Iterator<Item = (NodeId, &'a Addresses)>) {
         let others: BTreeMap<NodeId, &Addresses> = others.collect();
         let mut entries = self.entries.write();
-        entries.retain(|node, entry| entry.agreed.is_none() || others.contains_key(node));
+        entries.retain(|node, entry| entry.committed.is_none() || others.contains_key(node));
         for (node, addresses) in others {
             let entry = entries.entry(node).or_default();
-            if entry.agreed.as_ref() != Some(addresses) {
-                (entry.agreed, entry.is_agreed_first) = (Some(addresses.clone()), true);
+            if entry.committed.as_ref() != Some(addresses) {
+                (entry.committed, entry.prefers_committed) = (Some(addresses.clone()), true);
             }
         }
     }
@@ -178,16 +178,16 @@ impl AddressBook {
         let is_there =
             |addresses: &Option<Addresses>| addresses.as_ref().is_none_or(|known| known.peers == peer_address);
         let may_turn = |entry: &AddressEntry| {
-            let (first, other) = match entry.is_agreed_first {
-                true => (&entry.agreed, &entry.said),
-                false => (&entry.said, &entry.agreed),
+            let (first, other) = match entry.prefers_committed {
+                true => (&entry.committed, &entry.said),
+                false => (&entry.said, &entry.committed),
             };
             is_there(first) && !is_there(other)
         };
         if self.entries.read().get(&node).is_some_and(may_turn)
             && let Some(entry) = self.entries.write().get_mut(&node).filter(|entry| may_turn(entry))
         {
-            entry.is_agreed_first = !entry.is_agreed_first;
+            entry.prefers_committed = !entry.prefers_committed;
         }
     }
 
@@ -376,19 +376,19 @@ mod tests {
         book.peer_address(OTHER)
     }
 
-    fn agree(book: &AddressBook, port: u16) {
+    fn commit(book: &AddressBook, port: u16) {
         book.follow([(OTHER, &at(port))].into_iter());
     }
 
     #[test]
     fn what_nodes_say_of_themselves_outlives_what_was_agreed_on_before() {
         let book = AddressBook::default();
-        agree(&book, 2);
+        commit(&book, 2);
         assert_eq!(peer_address(&book), Some(at(2).peers), "the only hint there is");
         book.learn(OTHER, &at(3));
-        agree(&book, 2);
+        commit(&book, 2);
         assert_eq!(peer_address(&book), Some(at(3).peers), "nothing new is agreed on about where it is");
-        agree(&book, 4);
+        commit(&book, 4);
         assert_eq!(peer_address(&book), Some(at(4).peers));
         book.follow(std::iter::empty());
         assert_eq!(peer_address(&book), None, "it is a node of this cluster no more");
@@ -404,7 +404,7 @@ mod tests {
         book.learn(OTHER, &at(1));
         book.missed(OTHER, &at(1).peers);
         assert_eq!(peer_address(&book), Some(at(1).peers), "there is nothing else");
-        agree(&book, 2);
+        commit(&book, 2);
         assert_eq!(peer_address(&book), Some(at(2).peers), "it moved meanwhile");
         // Who remembers too says so.
         book.learn(OTHER, &at(9));

@@ -35,19 +35,19 @@ struct NamespacePrefix {
 
 impl Namespaces {
     /// By their names: what the operator said about each, and the ids they have in this node's engine.
-    pub fn new(agreed: &BTreeMap<String, NamespaceSpec>, ids: &BTreeMap<String, NamespaceId>) -> Namespaces {
-        let default = agreed.get(namespace::DEFAULT);
+    pub fn new(committed: &BTreeMap<String, NamespaceSpec>, ids: &BTreeMap<String, NamespaceId>) -> Namespaces {
+        let default = committed.get(namespace::DEFAULT);
         let mut namespaces = Namespaces {
             specs: vec![None; 1],
             default: default.cloned().unwrap_or_else(NamespaceSpec::default_namespace),
             prefixes: Vec::new(),
             databases: [NamespaceId(0); DATABASES as usize],
             pinned: 0,
-            has_fills: agreed.values().any(|spec| spec.lookback_ms() > 0),
+            has_fills: committed.values().any(|spec| spec.lookback_ms() > 0),
         };
         namespaces.specs[0] = Some(namespaces.default.clone());
         let mut prefixes: Vec<(Box<[u8]>, NamespaceId)> = Vec::new();
-        for (name, spec) in agreed {
+        for (name, spec) in committed {
             let Some(&id) = ids.get(name).filter(|id| id.0 != 0) else { continue };
             let index = usize::from(id.0);
             namespaces.specs.resize(namespaces.specs.len().max(index + 1), None);

@@ -30,7 +30,7 @@ pub const EPOCHS: u16 = 3;
 pub const SPLICES: u16 = 3;
 
 /// From which on a copy says by which agreement it acts.
-pub const SAYS_AGREED: u16 = 3;
+pub const ACKS_CONFIG_VERSION: u16 = 3;
 
 /// From which on there are users, and requests of scripts say whose they are.
 pub const USERS: u16 = 3;

@@ -230,7 +230,7 @@ impl Nodes {
 
     /// Proposes wherever the leader is.
     async fn propose(&self, command: Command) -> Result<Epoch, ChangeRefused> {
-        let agree = async {
+        let commit = async {
             loop {
                 let leader = self.leader().await;
                 if let Ok(result) = self.log(leader).propose(command.clone(), Duration::from_secs(2)).await {
@@ -238,7 +238,7 @@ impl Nodes {
                 }
             }
         };
-        in_time(agree).await
+        in_time(commit).await
     }
 
     async fn sees(&self, id: u64, namespace: &str) {

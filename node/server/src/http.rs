@@ -318,18 +318,18 @@ async fn namespace_set(
         return Err(Failure::invalid(format!("the path names {name:?}, the body {:?}", spec.name)));
     }
     spec.check().map_err(Failure::invalid)?;
-    agree(&cluster, Command::SetNamespace { spec: Box::new(spec) }).await?;
+    commit(&cluster, Command::SetNamespace { spec: Box::new(spec) }).await?;
     wrap("Namespace", cluster.namespace(&name).await?)
 }
 
 async fn namespace_delete(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<NamespaceStatus> {
     let before = cluster.namespace(&name).await?;
-    agree(&cluster, Command::DeleteNamespace { name }).await?;
+    commit(&cluster, Command::DeleteNamespace { name }).await?;
     wrap("Namespace", before)
 }
 
 /// Has a change agreed and waits until this node acts on it.
-async fn agree(cluster: &Arc<Cluster>, command: Command) -> Result<(), Failure> {
+async fn commit(cluster: &Arc<Cluster>, command: Command) -> Result<(), Failure> {
     match cluster.propose(command).await? {
         Ok(epoch) => {
             let mut acting = cluster.watch_metadata();

@@ -258,8 +258,8 @@ fn declined_at_a_terminal() {
     assert_eq!(declined.code, 11, "{declined:?}");
     assert!(declined.text().contains("[y/N]") && declined.text().contains("nothing was changed"), "{declined:?}");
     node.ok(&home, &["namespace", "show", "s"]);
-    let agreed = answer(b"y\n");
-    assert_eq!(agreed.code, 0, "{agreed:?}");
+    let confirmed = answer(b"y\n");
+    assert_eq!(confirmed.code, 0, "{confirmed:?}");
     assert_eq!(node.run(&home, &["namespace", "show", "s"]).code, 3);
 }
 

@@ -91,8 +91,8 @@ fn a_lost_node_is_named_and_its_slots_come_back_with_it_on_other_addresses() {
     drop(nodes.pop());
     let lost = wait_until("the loss is agreed", || {
         let outcome = nodes[0].run(&home, &["cluster", "status", "--check", "-o", "json"]);
-        let agreed = outcome.json()["nodes"].as_array().unwrap().iter().any(|node| node["state"] == "down");
-        agreed.then_some(outcome)
+        let committed = outcome.json()["nodes"].as_array().unwrap().iter().any(|node| node["state"] == "down");
+        committed.then_some(outcome)
     });
     assert_eq!(lost.code, 8);
     let finding = &lost.json()["findings"][0];

@@ -3,7 +3,7 @@
 //! Each looks first whether it is so already, then shows a plan, asks, and waits for the end. What moves keys is an operation
 //! of the cluster (`operation.rs`); the others are changed at once.
 
-use super::operation::Agreement;
+use super::operation::Confirmation;
 use super::{node, operation, plan};
 use crate::args::cluster::{
     ClusterAdd, ClusterDrain, ClusterForget, ClusterMaintenance, ClusterRemove, ClusterUndrain, OnOff,
@@ -169,7 +169,7 @@ async fn carry_out<'a>(
     };
     let force = flags.force.iter().map(|check| check.name().to_string()).collect();
     let request = StartRequest { plan: made, pace, force };
-    operation::start(app, control, request, &flags.wait, Agreement::new(wanted, &confirm)).await
+    operation::start(app, control, request, &flags.wait, Confirmation::new(wanted, &confirm)).await
 }
 
 pub async fn undrain(app: &App, args: &ClusterUndrain) -> Result<Exit> {

@@ -18,7 +18,7 @@ use dcache_protocol::operation::{MoveState, MoveStatus, OperationKind, Operation
 use dcache_protocol::size::format_size;
 use dcache_protocol::time::rfc3339_seconds;
 pub use stages::OperationStages;
-pub use start::{Agreement, begun, start};
+pub use start::{Confirmation, begun, start};
 use std::time::Duration;
 use watch::WatchEnd;
 pub use words::{how_far, named, took, upgrade_step};

@@ -1,6 +1,6 @@
 //! `dcache rebalance`: plan, look, apply. Watching and steering what is under way is `operation.rs`'s, which knows every kind.
 
-use super::operation::Agreement;
+use super::operation::Confirmation;
 use super::{operation, plan};
 use crate::args::operation::{PaceFlags, StartFlags, WaitFlags};
 use crate::args::rebalance::{PlanFlags, Rebalance, RebalanceApply, RebalanceVerb};
@@ -142,5 +142,5 @@ async fn apply(app: &App, args: &RebalanceApply) -> Result<Exit> {
     let force = force.iter().map(|check| check.name().to_string()).collect();
     let request = StartRequest { plan: made, pace, force };
     let wanted = args.file.is_none().then(|| wanted(&args.flags));
-    operation::start(app, &control, request, wait, Agreement { wanted, confirm: &confirm, after: &after }).await
+    operation::start(app, &control, request, wait, Confirmation { wanted, confirm: &confirm, after: &after }).await
 }

@@ -1,7 +1,7 @@
 //! `dcache cluster secure|token`: links between nodes go over to encryption, and new nodes join by it. The first is an operation: watching and
 //! steering it is `operation.rs`'s.
 
-use super::operation::{Agreement, OperationStages};
+use super::operation::{Confirmation, OperationStages};
 use super::{operation, plan};
 use crate::args::cluster::{ClusterSecure, JoinTokenCreate};
 use crate::args::operation::WaitFlags;
@@ -45,7 +45,7 @@ pub async fn renew_root(app: &App, wait: &WaitFlags) -> Result<Exit> {
         app.confirm(question, Danger::Moderate, &target)
     };
     let request = StartRequest { plan: made, pace: Pace::default(), force: Vec::new() };
-    operation::start(app, &control, request, wait, Agreement::new(wanted, &confirm)).await
+    operation::start(app, &control, request, wait, Confirmation::new(wanted, &confirm)).await
 }
 
 /// The token alone goes to stdout, so that it can go to a file.

@@ -3,7 +3,7 @@
 //!
 //! An upgrade is an operation: watching and steering it is `operation.rs`'s.
 
-use super::operation::Agreement;
+use super::operation::Confirmation;
 use super::{operation, plan};
 use crate::args::cluster::{ClusterUpgrade, UpgradePlan, UpgradeStart};
 use dcache_app::confirm::Danger;
@@ -171,7 +171,7 @@ async fn start(app: &App, args: &UpgradeStart) -> Result<Exit> {
         app.confirm(&question, Danger::Moderate, &target)
     };
     let request = StartRequest { plan: made, pace: Pace::default(), force: Vec::new() };
-    operation::start(app, &control, request, &args.wait, Agreement::new(wanted(&args.to), &confirm)).await
+    operation::start(app, &control, request, &args.wait, Confirmation::new(wanted(&args.to), &confirm)).await
 }
 
 /// How far an upgrade is. Kind `Upgrade`.

@@ -25,13 +25,13 @@ const BYTES_MAX: usize = 1024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct AgreedSettings {
+pub struct ClusterSettings {
     values: BTreeMap<String, String>,
     /// The newest last.
     revisions: VecDeque<Arc<SettingsRevision>>,
 }
 
-impl AgreedSettings {
+impl ClusterSettings {
     /// None: nobody set it.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.values.get(name).map(String::as_str)

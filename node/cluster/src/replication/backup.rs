@@ -58,12 +58,12 @@ impl Replica {
     }
 
     fn ack(&self, seq: u64) -> Body {
-        let agreed = Some(self.configuration.version);
-        Body::Ack { seq, applied: self.applied, attempt: self.attempt, has_data: self.has_data(), agreed }
+        let config_version = Some(self.configuration.version);
+        Body::Ack { seq, applied: self.applied, attempt: self.attempt, has_data: self.has_data(), config_version }
     }
 
     /// Tells a primary that may wait for this copy to act on what is agreed.
-    pub(super) fn say_agreed(&self, out: &mut Vec<ReplicaOutput>) {
+    pub(super) fn ack_config_version(&self, out: &mut Vec<ReplicaOutput>) {
         let Configuration { term, primary, in_sync, moving, .. } = &self.configuration;
         let is_awaited = moving.is_some() || !in_sync.contains(&self.me);
         if let Some(primary) = primary

@@ -20,7 +20,7 @@ pub(super) struct ReplicaProgress {
     /// It has said so, after all syncs begun for it.
     has_data: bool,
     /// The newest version that it has said it acts on, and its attempt then. None: it does not say that.
-    agreed: Option<(u64, u64)>,
+    config_version: Option<(u64, u64)>,
     /// The last entry sent.
     sent: u64,
     /// When the last message went out, and since when an answer is due.
@@ -123,7 +123,7 @@ impl Replica {
                 acked: None,
                 applied: 0,
                 has_data: false,
-                agreed: None,
+                config_version: None,
                 sent: end,
                 sent_at: now.saturating_sub(RESEND_AFTER),
                 silent_since: now,
@@ -557,9 +557,10 @@ impl Replica {
     }
 
     /// Whether an acknowledgement is not older than what was heard before. It may be of a copy that its node has dropped since.
-    pub(super) fn is_news(&mut self, from: Member, agreed: Option<u64>, attempt: u64) -> bool {
+    pub(super) fn is_news(&mut self, from: Member, config_version: Option<u64>, attempt: u64) -> bool {
         let Some(index) = self.index_of(from) else { return false };
-        let (said, known) = (agreed.map(|agreed| (agreed, attempt)), &mut self.peers[index].agreed);
+        let (said, known) =
+            (config_version.map(|config_version| (config_version, attempt)), &mut self.peers[index].config_version);
         if said.is_some() && said < *known {
             return false;
         }
@@ -569,7 +570,7 @@ impl Replica {
 
     /// Whether another copy acts on something older than this one does, and may drop what it has when it goes on.
     fn is_late(&self, peer: &ReplicaProgress) -> bool {
-        peer.agreed.is_some_and(|(agreed, _)| agreed < self.configuration.version)
+        peer.config_version.is_some_and(|(config_version, _)| config_version < self.configuration.version)
     }
 
     /// Whether something waits for a copy to act on what is agreed.

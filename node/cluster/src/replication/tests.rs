@@ -15,7 +15,7 @@ fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-fn agreed(generation: u64, term: u64, version: u64, primary: Option<u64>, in_sync: &[u64]) -> Configuration {
+fn configuration(generation: u64, term: u64, version: u64, primary: Option<u64>, in_sync: &[u64]) -> Configuration {
     Configuration {
         generation,
         term,
@@ -44,7 +44,7 @@ struct Pair {
 impl Pair {
     fn new(nodes: &[u64]) -> Pair {
         let replica = |node: &u64| {
-            let mut replica = Replica::new(member(*node), agreed(0, 0, 0, None, &[]), 1);
+            let mut replica = Replica::new(member(*node), configuration(0, 0, 0, None, &[]), 1);
             replica.renew(ms(1000));
             (member(*node), (replica, Vec::new()))
         };
@@ -115,7 +115,7 @@ impl Pair {
 #[test]
 fn a_write_is_committed_when_every_copy_in_sync_has_it() {
     let mut pair = Pair::new(&[1, 2]);
-    pair.configure(&agreed(1, 1, 1, Some(1), &[1, 2]), &[]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2]), &[]);
     let seq = pair.write(1, 7);
     let primary = pair.of(1);
     assert_eq!((primary.watermark(ms(0), 1), primary.read(ms(0), 7)), (Some(0), Ok(seq)), "nobody else has it");
@@ -133,18 +133,18 @@ fn a_write_is_committed_when_every_copy_in_sync_has_it() {
 #[test]
 fn a_learner_gets_the_store_in_pieces_and_counts_before_it_is_agreed_to_be_in_sync() {
     let mut pair = Pair::new(&[1, 2]);
-    pair.configure(&agreed(1, 1, 1, Some(1), &[1]), &[]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1]), &[]);
     for byte in 1..=20 {
         pair.write(1, byte);
     }
     pair.tick(1, ms(10));
     pair.of(1).trim(300, 10_000);
-    pair.configure(&agreed(1, 1, 1, Some(1), &[1]), &[2]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1]), &[2]);
     pair.tick(1, ms(100));
     assert_eq!(pair.store(2), (1..=20).collect::<Vec<u8>>());
     assert_eq!(pair.proposed, [Change::Expand(member(2))]);
     // Something else was agreed before that: it is proposed again though nobody writes.
-    pair.configure(&agreed(1, 1, 2, Some(1), &[1]), &[2]);
+    pair.configure(&configuration(1, 1, 2, Some(1), &[1]), &[2]);
     pair.tick(1, ms(150));
     assert_eq!(pair.proposed, [Change::Expand(member(2)), Change::Expand(member(2))]);
     pair.replicas.retain(|replica, _| *replica == member(1));
@@ -158,7 +158,7 @@ fn a_learner_gets_the_store_in_pieces_and_counts_before_it_is_agreed_to_be_in_sy
 #[test]
 fn without_a_lease_or_while_it_is_handed_over_nothing_is_begun() {
     let mut pair = Pair::new(&[1, 2]);
-    pair.configure(&agreed(1, 1, 1, Some(1), &[1, 2]), &[]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2]), &[]);
     assert_eq!(pair.of(2).read(ms(0), 7), Err(Refusal::NotPrimary));
     let primary = pair.of(1);
     assert_eq!(primary.write(ms(1000), Some(7), effect(7)), Err(Refusal::NoLease));
@@ -169,17 +169,17 @@ fn without_a_lease_or_while_it_is_handed_over_nothing_is_begun() {
     pair.tick(1, ms(100));
     pair.tick(1, ms(300));
     assert_eq!(pair.proposed.last(), Some(&Change::Transfer(member(2))));
-    pair.configure(&agreed(1, 2, 2, Some(2), &[1, 2]), &[]);
+    pair.configure(&configuration(1, 2, 2, Some(2), &[1, 2]), &[]);
     assert!(pair.of(2).serves(ms(0)) && !pair.of(1).serves(ms(0)));
 }
 
 #[test]
 fn what_a_new_primary_does_not_know_to_be_committed_is_told_nobody_yet() {
     let mut pair = Pair::new(&[1, 2]);
-    pair.configure(&agreed(1, 1, 1, Some(1), &[1, 2, 3]), &[]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2, 3]), &[]);
     let seq = pair.write(1, 7);
     pair.tick(1, ms(100));
-    pair.configure(&agreed(1, 2, 2, Some(2), &[2, 3]), &[]);
+    pair.configure(&configuration(1, 2, 2, Some(2), &[2, 3]), &[]);
     assert_eq!(pair.store(2), [7], "it may have been acknowledged");
     assert_eq!(pair.of(2).read(ms(0), 7), Ok(seq), "node 3 must have it first");
     assert!(pair.of(2).commit() < seq);
@@ -188,18 +188,18 @@ fn what_a_new_primary_does_not_know_to_be_committed_is_told_nobody_yet() {
 #[test]
 fn a_learner_of_a_new_primary_needs_all_that_may_have_been_acknowledged() {
     let mut pair = Pair::new(&[1, 2, 3]);
-    pair.configure(&agreed(1, 1, 1, Some(1), &[1, 2, 3]), &[]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2, 3]), &[]);
     pair.write(1, 1);
     pair.tick(1, ms(100));
     pair.tick(1, ms(200));
-    pair.configure(&agreed(1, 1, 2, Some(1), &[1, 2]), &[]);
+    pair.configure(&configuration(1, 1, 2, Some(1), &[1, 2]), &[]);
     let learner = pair.replicas.remove(&member(3)).expect("a copy");
     let seq = pair.write(1, 2);
     pair.tick(1, ms(300));
     assert_eq!(pair.of(1).commit(), seq, "acknowledged, which node 2 has not heard");
     pair.replicas.insert(member(3), learner);
     pair.replicas.remove(&member(1));
-    pair.configure(&agreed(1, 2, 3, Some(2), &[1, 2]), &[3]);
+    pair.configure(&configuration(1, 2, 3, Some(2), &[1, 2]), &[3]);
     let known = Some(Position { term: 1, seq: 1 });
     let body = Body::Behind { known, attempt: 1 };
     let mut out = Vec::new();
@@ -209,7 +209,7 @@ fn a_learner_of_a_new_primary_needs_all_that_may_have_been_acknowledged() {
         out.iter().any(|output| matches!(output, ReplicaOutput::Propose { change: Change::Expand(_), .. }))
     };
     assert!(!expands(&out), "{out:?}");
-    let body = Body::Ack { seq, applied: 1, attempt: 1, has_data: true, agreed: None };
+    let body = Body::Ack { seq, applied: 1, attempt: 1, has_data: true, config_version: None };
     pair.of(2).receive(ms(420), Message { from: member(3), generation: 1, term: 2, body }, &mut out);
     assert!(expands(&out));
 }
@@ -217,10 +217,10 @@ fn a_learner_of_a_new_primary_needs_all_that_may_have_been_acknowledged() {
 #[test]
 fn a_learner_that_is_gone_before_it_is_in_sync_is_given_up() {
     let mut pair = Pair::new(&[1, 2]);
-    pair.configure(&agreed(1, 1, 1, Some(1), &[1]), &[2]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1]), &[2]);
     pair.tick(1, ms(100));
     assert_eq!(pair.proposed, [Change::Expand(member(2))]);
-    pair.configure(&agreed(1, 1, 1, Some(1), &[1]), &[]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1]), &[]);
     pair.tick(1, ms(300));
     assert_eq!(pair.proposed[1..], [Change::Shrink(member(2))]);
 }
@@ -228,33 +228,33 @@ fn a_learner_that_is_gone_before_it_is_in_sync_is_given_up() {
 #[test]
 fn the_last_copy_in_sync_keeps_what_it_has_while_nobody_is_primary() {
     let mut pair = Pair::new(&[1]);
-    pair.configure(&agreed(1, 1, 1, Some(1), &[1, 2]), &[]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2]), &[]);
     pair.write(1, 7);
-    pair.configure(&agreed(1, 2, 2, None, &[1]), &[]);
-    pair.configure(&agreed(1, 3, 3, Some(1), &[1]), &[]);
+    pair.configure(&configuration(1, 2, 2, None, &[1]), &[]);
+    pair.configure(&configuration(1, 3, 3, Some(1), &[1]), &[]);
     assert!(pair.of(1).serves(ms(0)));
     assert_eq!(pair.store(1), [7]);
     // Replaced by another, it has what that may not have.
     pair.write(1, 8);
-    pair.configure(&agreed(1, 3, 4, Some(1), &[1, 2]), &[]);
+    pair.configure(&configuration(1, 3, 4, Some(1), &[1, 2]), &[]);
     pair.write(1, 9);
-    pair.configure(&agreed(1, 4, 5, Some(2), &[2]), &[]);
+    pair.configure(&configuration(1, 4, 5, Some(2), &[2]), &[]);
     assert!(pair.store(1).is_empty());
 }
 
 #[test]
 fn who_a_generation_began_with_serves_even_if_it_hears_of_it_late() {
     let mut pair = Pair::new(&[1]);
-    pair.configure(&agreed(2, 7, 16, None, &[1]), &[]);
+    pair.configure(&configuration(2, 7, 16, None, &[1]), &[]);
     assert!(!pair.of(1).serves(ms(0)));
-    pair.configure(&agreed(2, 8, 17, Some(1), &[1]), &[]);
+    pair.configure(&configuration(2, 8, 17, Some(1), &[1]), &[]);
     assert!(pair.of(1).serves(ms(0)));
 }
 
 #[test]
 fn messages_of_an_older_term_are_refused_and_of_a_newer_one_make_it_ask() {
     let mut pair = Pair::new(&[1, 2]);
-    pair.configure(&agreed(1, 2, 2, Some(1), &[1, 2]), &[]);
+    pair.configure(&configuration(1, 2, 2, Some(1), &[1, 2]), &[]);
     let append = Body::Append { previous: Position::default(), entries: Vec::new(), commit: 0, term_start: 0 };
     let message = |term| Message { from: member(1), generation: 1, term, body: append.clone() };
     let mut out = Vec::new();
@@ -278,14 +278,14 @@ struct Primary {
 
 impl Primary {
     fn new(in_sync: &[u64], learners: &[u64]) -> Primary {
-        let mut replica = Replica::new(member(1), agreed(0, 0, 0, None, &[]), 1);
+        let mut replica = Replica::new(member(1), configuration(0, 0, 0, None, &[]), 1);
         replica.renew(ms(100_000));
         let mut primary = Primary { replica, out: Vec::new() };
-        primary.agree(&agreed(1, 1, 1, Some(1), in_sync), learners);
+        primary.commit(&configuration(1, 1, 1, Some(1), in_sync), learners);
         primary
     }
 
-    fn agree(&mut self, configuration: &Configuration, learners: &[u64]) {
+    fn commit(&mut self, configuration: &Configuration, learners: &[u64]) {
         let learners = learners.iter().copied().map(member).collect();
         self.replica.configure(ms(0), configuration, learners, &mut self.out);
     }
@@ -346,7 +346,7 @@ fn behind(attempt: u64) -> Body {
 }
 
 fn ack(seq: u64, attempt: u64, has_data: bool) -> Body {
-    Body::Ack { seq, applied: seq, attempt, has_data, agreed: None }
+    Body::Ack { seq, applied: seq, attempt, has_data, config_version: None }
 }
 
 const MANY: u64 = 1 << 30;
@@ -432,8 +432,8 @@ fn what_a_copy_said_before_its_sync_does_not_count() {
     assert_eq!(proposals(&primary.hear(3, 2, ack(last, 3, false))), []);
     // Nor when it was not wanted for a while.
     let configuration = primary.replica.configuration().clone();
-    primary.agree(&configuration, &[]);
-    primary.agree(&configuration, &[2]);
+    primary.commit(&configuration, &[]);
+    primary.commit(&configuration, &[2]);
     assert_eq!(proposals(&primary.hear(4, 2, ack(last, 3, true))), []);
     assert_eq!(proposals(&primary.hear(5, 2, ack(last, 4, true))), [Change::Expand(member(2))]);
 }
@@ -492,7 +492,7 @@ fn a_member_in_sync_that_holds_up_too_long_a_log_is_proposed_to_leave() {
     assert_eq!(proposals(&primary.tick(250)), []);
     primary.replica.trim(500, 1000);
     assert_eq!(proposals(&primary.tick(260)), [Change::Shrink(member(3))]);
-    primary.agree(&agreed(1, 1, 2, Some(1), &[1, 2]), &[3]);
+    primary.commit(&configuration(1, 1, 2, Some(1), &[1, 2]), &[3]);
     primary.replica.trim(500, 1000);
     assert!(primary.replica.log_bytes() <= 1000);
     assert_eq!(proposals(&primary.tick(500)), []);
@@ -534,14 +534,14 @@ fn it_is_idle_when_everyone_has_everything() {
     primary.hear(0, 2, ack(0, 1, true));
     assert!(primary.replica.is_idle());
     primary.write(1);
-    primary.hear(0, 2, Body::Ack { seq: 1, applied: 0, attempt: 1, has_data: true, agreed: None });
+    primary.hear(0, 2, Body::Ack { seq: 1, applied: 0, attempt: 1, has_data: true, config_version: None });
     assert!(!primary.replica.is_idle(), "it has not heard of the commit");
     primary.hear(0, 2, ack(1, 1, true));
     assert!(primary.replica.is_idle());
     let lag = Lag { member: member(2), unacknowledged: 0, unapplied: 0, standing: SyncState::InSync };
     assert_eq!(primary.replica.lags().collect::<Vec<Lag>>(), [lag]);
-    let configuration = agreed(1, 1, 2, Some(1), &[1, 2]);
-    primary.agree(&configuration, &[3]);
+    let configuration = configuration(1, 1, 2, Some(1), &[1, 2]);
+    primary.commit(&configuration, &[3]);
     assert!(!primary.replica.is_idle(), "one is to be taken in");
 }
 
@@ -553,8 +553,8 @@ struct Learner {
 
 impl Learner {
     fn new() -> Learner {
-        let mut replica = Replica::new(member(2), agreed(0, 0, 0, None, &[]), 1);
-        replica.configure(ms(0), &agreed(1, 1, 1, Some(1), &[1]), vec![member(2)], &mut Vec::new());
+        let mut replica = Replica::new(member(2), configuration(0, 0, 0, None, &[]), 1);
+        replica.configure(ms(0), &configuration(1, 1, 1, Some(1), &[1]), vec![member(2)], &mut Vec::new());
         let mut learner = Learner { replica, attempt: 0 };
         let out = learner.append(0, 0..0, 0);
         learner.attempt = match bodies(&out)[..] {
@@ -593,7 +593,7 @@ fn all_data_is_there_when_everything_up_to_the_last_chunk_is_applied() {
     assert_eq!(bodies(&out), [&Body::Loaded { attempt, index: 0 }]);
     let out = learner.append(10, 11..13, 11);
     assert_eq!(out[0], ReplicaOutput::Apply(vec![effect(11)]));
-    assert_eq!(bodies(&out), [&Body::Ack { seq: 12, applied: 11, attempt, has_data: false, agreed: Some(1) }]);
+    assert_eq!(bodies(&out), [&Body::Ack { seq: 12, applied: 11, attempt, has_data: false, config_version: Some(1) }]);
     assert_eq!(bodies(&learner.chunk(0, 10, None)), [&Body::Loaded { attempt, index: 0 }], "repeated");
     assert_eq!(learner.chunk(1, 13, Some(13))[0], ReplicaOutput::Load(effect(101)));
     assert!(!learner.replica.has_data(), "13 may be in the chunk and is not known to be committed");
@@ -601,7 +601,7 @@ fn all_data_is_there_when_everything_up_to_the_last_chunk_is_applied() {
     let out = learner.append(12, 13..14, 13);
     assert_eq!(
         bodies(&out),
-        [&Body::Ack { seq: 13, applied: 13, attempt: attempt + 1, has_data: true, agreed: Some(1) }]
+        [&Body::Ack { seq: 13, applied: 13, attempt: attempt + 1, has_data: true, config_version: Some(1) }]
     );
     assert!(learner.replica.has_data() && learner.replica.is_idle());
     assert!(learner.chunk(0, 10, None).is_empty(), "late, from a sync that is over");
@@ -633,7 +633,7 @@ fn a_new_term_or_word_of_the_primary_ends_a_sync() {
     let mut learner = Learner::new();
     learner.chunk(0, 10, Some(11));
     let mut out = Vec::new();
-    learner.replica.configure(ms(0), &agreed(1, 2, 2, Some(3), &[3]), vec![member(2)], &mut out);
+    learner.replica.configure(ms(0), &configuration(1, 2, 2, Some(3), &[3]), vec![member(2)], &mut out);
     assert_eq!(out, [ReplicaOutput::Clear]);
     assert!(!learner.replica.has_data() && learner.replica.last() == Position::default());
 }
@@ -643,16 +643,16 @@ fn a_new_term_or_word_of_the_primary_ends_a_sync() {
 #[test]
 fn a_lossy_copy_serves_when_no_other_can_bring_back_what_it_lost() {
     let mut pair = Pair::new(&[1, 2]);
-    pair.configure(&agreed(1, 1, 1, Some(1), &[1, 2, 3]), &[]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2, 3]), &[]);
     pair.write(1, 7);
     pair.tick(1, ms(100));
     pair.of(2).note_lossy();
-    pair.configure(&agreed(1, 2, 2, Some(2), &[2, 3]), &[]);
+    pair.configure(&configuration(1, 2, 2, Some(2), &[2, 3]), &[]);
     assert_eq!(pair.of(2).read(ms(0), 7), Err(Refusal::AloneFirst));
     pair.tick(2, ms(110));
     assert_eq!(pair.proposed.last(), Some(&Change::Shrink(member(3))));
     let last = pair.of(2).last();
-    pair.configure(&agreed(1, 2, 3, Some(2), &[2]), &[3]);
+    pair.configure(&configuration(1, 2, 3, Some(2), &[2]), &[3]);
     assert!(pair.of(2).serves(ms(0)) && !pair.of(2).is_lossy());
     assert_eq!(pair.of(2).read(ms(0), 7), Ok(pair.of(2).commit()), "nobody else is waited for");
     // What another copy had is no longer part of the log, be it all there was.
@@ -676,7 +676,7 @@ fn an_emptied_store_has_lost_nothing() {
 #[test]
 fn a_read_is_confirmed_by_an_entry_that_nobody_had_been_sent_before_it() {
     let mut pair = Pair::new(&[1, 2]);
-    pair.configure(&agreed(1, 1, 1, Some(1), &[1, 2]), &[]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2]), &[]);
     pair.write(1, 7);
     pair.tick(1, ms(100));
     let primary = pair.of(1);
@@ -692,7 +692,7 @@ fn a_read_is_confirmed_by_an_entry_that_nobody_had_been_sent_before_it() {
     assert_eq!((pair.of(1).commit(), pair.store(2)), (3, &[7][..]), "it changes nothing");
     // The other one has taken over, and this one has not heard of it.
     let (mut out, mut responses) = (Vec::new(), Vec::new());
-    pair.of(2).configure(ms(103), &agreed(1, 2, 2, Some(2), &[1, 2]), Vec::new(), &mut out);
+    pair.of(2).configure(ms(103), &configuration(1, 2, 2, Some(2), &[1, 2]), Vec::new(), &mut out);
     let seq = pair.of(1).confirm(ms(0)).expect("knows no better");
     pair.of(1).flush(ms(103), &mut responses);
     for output in responses {
@@ -705,7 +705,7 @@ fn a_read_is_confirmed_by_an_entry_that_nobody_had_been_sent_before_it() {
         "{out:?}"
     );
     assert!(pair.of(1).commit() < seq);
-    pair.configure(&agreed(1, 3, 3, Some(1), &[1]), &[]);
+    pair.configure(&configuration(1, 3, 3, Some(1), &[1]), &[]);
     let alone = pair.of(1).confirm(ms(0)).expect("serves");
     assert_eq!(alone, pair.of(1).commit(), "nobody could take over from one that is alone");
 }
@@ -714,13 +714,13 @@ fn a_read_is_confirmed_by_an_entry_that_nobody_had_been_sent_before_it() {
 fn on_its_way(version: u64, primary: u64, in_sync: &[u64]) -> Configuration {
     let moving = crate::failover::Moving { from: vec![NodeId(1)], to: vec![NodeId(2)] };
     let replicas = vec![NodeId(1), NodeId(2)];
-    Configuration { replicas, moving: Some(moving), ..agreed(1, primary, version, Some(primary), in_sync) }
+    Configuration { replicas, moving: Some(moving), ..configuration(1, primary, version, Some(primary), in_sync) }
 }
 
 #[test]
 fn a_partition_that_moves_takes_along_what_is_in_no_other_copy_before_it_is_handed_over() {
     let mut pair = Pair::new(&[2]);
-    let alone = Configuration { replicas: vec![NodeId(1)], ..agreed(1, 1, 1, Some(1), &[1]) };
+    let alone = Configuration { replicas: vec![NodeId(1)], ..configuration(1, 1, 1, Some(1), &[1]) };
     let mut primary = Replica::alone(member(1), &alone);
     primary.renew(ms(1000));
     assert!(primary.serves(ms(0)), "without a break");
@@ -767,39 +767,39 @@ fn what_was_carried_to_a_successor_that_fell_behind_is_carried_again() {
 }
 
 /// What node 2 says of all there is, acting on this version.
-fn says_agreed(version: u64) -> Body {
-    Body::Ack { seq: 0, applied: 0, attempt: 1, has_data: true, agreed: Some(version) }
+fn ack_with_version(version: u64) -> Body {
+    Body::Ack { seq: 0, applied: 0, attempt: 1, has_data: true, config_version: Some(version) }
 }
 
 #[test]
 fn a_learner_is_taken_in_once_it_acts_on_what_is_agreed() {
     let mut primary = Primary::new(&[1], &[2]);
-    primary.agree(&agreed(1, 1, 5, Some(1), &[1]), &[2]);
-    assert_eq!(proposals(&primary.hear(0, 2, says_agreed(3))), []);
+    primary.commit(&configuration(1, 1, 5, Some(1), &[1]), &[2]);
+    assert_eq!(proposals(&primary.hear(0, 2, ack_with_version(3))), []);
     assert!(!bodies(&primary.tick(100)).is_empty(), "it is asked again");
-    assert_eq!(proposals(&primary.hear(101, 2, says_agreed(5))), [Change::Expand(member(2))]);
+    assert_eq!(proposals(&primary.hear(101, 2, ack_with_version(5))), [Change::Expand(member(2))]);
 }
 
 #[test]
 fn what_an_earlier_copy_of_a_node_said_last_says_nothing_of_its_next_one() {
     let mut primary = Primary::new(&[1], &[2]);
-    primary.agree(&agreed(1, 1, 5, Some(1), &[1]), &[2]);
+    primary.commit(&configuration(1, 1, 5, Some(1), &[1]), &[2]);
     assert_eq!(reads(&primary.hear(0, 2, behind(0))), [None]);
-    let syncing = Body::Ack { seq: 0, applied: 0, attempt: 0, has_data: false, agreed: Some(5) };
+    let syncing = Body::Ack { seq: 0, applied: 0, attempt: 0, has_data: false, config_version: Some(5) };
     primary.hear(1, 2, syncing);
-    assert_eq!(proposals(&primary.hear(2, 2, says_agreed(3))), []);
+    assert_eq!(proposals(&primary.hear(2, 2, ack_with_version(3))), []);
     assert_eq!(proposals(&primary.tick(100)), []);
 }
 
 #[test]
 fn nothing_is_carried_to_a_successor_that_has_an_earlier_move_to_end() {
     let mut primary = Primary::new(&[1, 2], &[]);
-    primary.agree(&on_its_way(5, 1, &[1, 2]), &[]);
+    primary.commit(&on_its_way(5, 1, &[1, 2]), &[]);
     let rests =
         |out: Vec<ReplicaOutput>| out.iter().filter(|output| matches!(output, ReplicaOutput::ReadRest { .. })).count();
-    assert_eq!(rests(primary.hear(0, 2, says_agreed(3))), 0);
-    assert_eq!(rests(primary.hear(1, 2, says_agreed(5))), 1);
+    assert_eq!(rests(primary.hear(0, 2, ack_with_version(3))), 0);
+    assert_eq!(rests(primary.hear(1, 2, ack_with_version(5))), 1);
     // This node did not hear of the end of that move, and of the beginning of the next.
-    primary.agree(&on_its_way(7, 1, &[1, 2]), &[]);
-    assert_eq!(rests(primary.hear(2, 2, says_agreed(7))), 1);
+    primary.commit(&on_its_way(7, 1, &[1, 2]), &[]);
+    assert_eq!(rests(primary.hear(2, 2, ack_with_version(7))), 1);
 }

@@ -171,7 +171,7 @@ impl Rights {
         let all = User::default_user();
         let mut rights = Rights::new(DEFAULT_USER, Arc::new(Account::new(DEFAULT_NUMBER, all)));
         for command in &COMMANDS {
-            if command.flags.has(Flags::ADMIN) || command.gateway == Gateway::Agreed {
+            if command.flags.has(Flags::ADMIN) || command.gateway == Gateway::Proposed {
                 rights.selectors.iter_mut().for_each(|allowed| allowed.set(command, false));
             }
         }

@@ -115,7 +115,7 @@ impl AwaitedReplicas {
         }
         let least = match self.partitions.is_empty() {
             // Nothing was written: every copy there is has it.
-            true => view.metadata.table.iter().map(|agreed| agreed.in_sync.len().saturating_sub(1) as u64).min(),
+            true => view.metadata.table.iter().map(|config| config.in_sync.len().saturating_sub(1) as u64).min(),
             false => self.partitions.values().map(|reached| reached.replicas).min(),
         };
         let least = least.unwrap_or(0);

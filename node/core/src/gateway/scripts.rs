@@ -82,9 +82,9 @@ impl CompletedFanout<'_> {
                     return Ok(Some(fanout));
                 }
                 // What changes what was agreed on says `CONFIG SET`, too.
-                let is_agreed =
-                    self.origin.command.gateway == Gateway::Agreed || self.origin.command.name == "config|set";
-                let is_spread = is_agreed && !made.bytes.starts_with(b"-");
+                let needs_consensus =
+                    self.origin.command.gateway == Gateway::Proposed || self.origin.command.name == "config|set";
+                let is_spread = needs_consensus && !made.bytes.starts_with(b"-");
                 let reply = match self.origin.is_memcached {
                     true => memcached::memlimit_reply(&made.bytes).as_bytes().to_vec(),
                     false => made.bytes,

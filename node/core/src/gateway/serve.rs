@@ -221,8 +221,8 @@ pub(crate) fn run_served(
     out: &mut Vec<u8>,
     holds: &mut Vec<Hold>,
 ) -> Result<(), WireError> {
-    use command::Gateway::{Agreed, Broadcast, Local, WaitForReplicas};
-    if matches!(command.gateway, Local | WaitForReplicas | Broadcast | Agreed) {
+    use command::Gateway::{Broadcast, Local, Proposed, WaitForReplicas};
+    if matches!(command.gateway, Local | WaitForReplicas | Broadcast | Proposed) {
         let text = format!("ERR '{}' is answered by the node it is sent to and is never forwarded", command.name);
         return Err(WireError::Other(text));
     }

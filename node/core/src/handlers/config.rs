@@ -10,7 +10,7 @@ use crate::node::settings::{self, New, SettingKind, SettingRow, bytes_of};
 use crate::part::Broadcast;
 use crate::part::ReplyPolicy;
 use crate::view::View;
-use dcache_cluster::metadata::Command as Agreed;
+use dcache_cluster::metadata::Command as ClusterCommand;
 use dcache_keyspace::glob::{self, Case};
 use dcache_keyspace::help;
 use dcache_protocol::error::WireError;
@@ -34,7 +34,7 @@ enum ChangedBy {
     /// By an operator, with this verb.
     Operator(&'static str),
     /// By a client, for all nodes.
-    Agreed(&'static SettingRow),
+    Cluster(&'static SettingRow),
 }
 
 const NODE_START: &str = "dcache node start";
@@ -89,7 +89,7 @@ fn settings(context: &Context<'_>) -> Vec<ConfigParameter> {
         settings.extend(names.map(|name| ConfigParameter {
             name,
             value: value.clone(),
-            change: ChangedBy::Agreed(row),
+            change: ChangedBy::Cluster(row),
         }));
     }
     settings.cold_sort_by_key(|setting| setting.name);
@@ -137,17 +137,20 @@ pub fn config_set(context: &mut Context<'_>) -> Result<(), WireError> {
         of_namespace.flat_map(|(setting, value)| [setting.name.as_bytes(), *value]).collect();
     let namespace = namespace_with(context.node, context.database, &of_namespace);
     let namespace = namespace.map_err(|why| WireError::Other(format!("ERR {why}")))?;
-    let (mut changes, mut agreed) = (Vec::new(), SettingValues::new());
+    let (mut changes, mut committed) = (Vec::new(), SettingValues::new());
     for (index, (setting, value)) in found.iter().enumerate() {
         let failed = |why: &str| WireError::Other(format!("ERR {}", failed(setting.name, why)));
         if found[..index].iter().any(|(before, _)| before.name == setting.name) {
             return Err(failed("duplicate parameter"));
         }
         match setting.change {
-            ChangedBy::Agreed(row) => {
+            ChangedBy::Cluster(row) => {
                 let value = String::from_utf8_lossy(value);
                 changes.extend(row.parse(&value).map_err(|why| failed(&why))?);
-                agreed.insert(row.name.into(), Some(row.agreed(context.node, &value).map_err(|why| failed(&why))?));
+                committed.insert(
+                    row.name.into(),
+                    Some(row.proposed_value(context.node, &value).map_err(|why| failed(&why))?),
+                );
             }
             ChangedBy::Operator(_) if is_of_namespace(setting) || is_already(setting, value) => {}
             ChangedBy::Operator(verb) => {
@@ -168,18 +171,18 @@ pub fn config_set(context: &mut Context<'_>) -> Result<(), WireError> {
             change => node.set(change),
         }
     }
-    if !agreed.is_empty() && context.view.metadata.level >= SETTINGS {
-        node.scripts.propose_for_nobody(changed_settings(agreed, &user), now);
+    if !committed.is_empty() && context.view.metadata.level >= SETTINGS {
+        node.scripts.propose_for_nobody(changed_settings(committed, &user), now);
     }
     if let Some(spec) = namespace {
-        node.scripts.propose_for_nobody(Agreed::SetNamespace { spec: Box::new(spec) }, now);
+        node.scripts.propose_for_nobody(ClusterCommand::SetNamespace { spec: Box::new(spec) }, now);
     }
     context.reply.ok();
     Ok(())
 }
 
-fn changed_settings(values: SettingValues, by: &str) -> Agreed {
-    Agreed::ChangeSettings { values, by: by.into(), revision: None }
+fn changed_settings(values: SettingValues, by: &str) -> ClusterCommand {
+    ClusterCommand::ChangeSettings { values, by: by.into(), revision: None }
 }
 
 /// Why a setting cannot have a value, as Redis says it behind `ERR `.
@@ -192,7 +195,7 @@ const OF_NAMESPACE: [&str; 2] = ["maxmemory", "maxmemory-policy"];
 
 /// Whether a request is a `CONFIG SET` that is answered when the cluster has agreed: all of it is one change. With others beside them, and
 /// within a transaction, nothing can wait for that.
-pub(crate) fn is_agreed(command: &Command, args: Args<'_>, level: u16) -> bool {
+pub(crate) fn needs_consensus(command: &Command, args: Args<'_>, level: u16) -> bool {
     let names = || args.iter().skip(2).step_by(2);
     let is_of_namespace = |name: &[u8]| OF_NAMESPACE.iter().any(|of| name.eq_ignore_ascii_case(of.as_bytes()));
     command.name == "config|set"
@@ -214,12 +217,19 @@ fn is_of_password(args: Args<'_>) -> bool {
 }
 
 /// What the cluster is to agree on for such a `CONFIG SET`; none: it is so. The error goes behind `ERR `.
-pub(crate) fn agreed_change(node: &Node, database: u16, args: Args<'_>, by: &str) -> Result<Option<Agreed>, String> {
+pub(crate) fn proposed_change(
+    node: &Node,
+    database: u16,
+    args: Args<'_>,
+    by: &str,
+) -> Result<Option<ClusterCommand>, String> {
     if is_of_password(args) {
         return Ok(Some(super::acl::change_of_password(args.get(3).unwrap_or_default())));
     }
     if args.get(2).is_none_or(|name| row_of(name).is_none()) {
-        return Ok(changed_namespace(node, database, args)?.map(|spec| Agreed::SetNamespace { spec: Box::new(spec) }));
+        return Ok(
+            changed_namespace(node, database, args)?.map(|spec| ClusterCommand::SetNamespace { spec: Box::new(spec) })
+        );
     }
     let words: Vec<&[u8]> = args.iter().skip(2).collect();
     if !words.len().is_multiple_of(2) {
@@ -231,7 +241,7 @@ pub(crate) fn agreed_change(node: &Node, database: u16, args: Args<'_>, by: &str
         let is_double = words[..2 * index].chunks(2).any(|before| before[0].eq_ignore_ascii_case(pair[0]));
         let row = row_of(pair[0]).filter(|_| !is_double).ok_or_else(|| failed(&name, "duplicate parameter"))?;
         let value = String::from_utf8_lossy(pair[1]).into_owned();
-        values.insert(row.name.into(), Some(row.agreed(node, &value).map_err(|why| failed(&name, &why))?));
+        values.insert(row.name.into(), Some(row.proposed_value(node, &value).map_err(|why| failed(&name, &why))?));
     }
     Ok(Some(changed_settings(values, by)))
 }
@@ -471,14 +481,14 @@ mod tests {
         assert_eq!(other.request("CONFIG GET maxmemory"), "*2|$9|maxmemory|$8|67108864|");
         // Beside settings of the node, and within a transaction.
         assert_eq!(client.request("CONFIG SET timeout 10 maxmemory 2mb maxmemory-policy allkeys-lfu"), "+OK|");
-        cluster.agree();
+        cluster.commit();
         assert_eq!(client.request("CONFIG GET timeout"), "*2|$7|timeout|$2|10|");
         assert_eq!(other.request("CONFIG GET maxmemory"), "*2|$9|maxmemory|$7|2097152|");
         assert_eq!(other.request("CONFIG GET maxmemory-policy"), "*2|$16|maxmemory-policy|$11|allkeys-lfu|");
         client.say("MULTI");
         assert_eq!(client.request("CONFIG SET maxmemory 3mb"), "+QUEUED|");
         assert_eq!(client.request("EXEC"), "*1|+OK|");
-        cluster.agree();
+        cluster.commit();
         assert_eq!(other.request("CONFIG GET maxmemory"), "*2|$9|maxmemory|$7|3145728|");
         for (line, why) in [
             ("CONFIG SET maxmemory x", "argument must be a memory value"),

@@ -178,7 +178,7 @@ fn who_may_invalidate_what() {
     let cluster = leased(1);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(admin.say("ACL SETUSER ana on nopass +@all ~carts:*"), "+OK\r\n");
-    cluster.agree();
+    cluster.commit();
     let mut ana = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(ana.say("AUTH ana x"), "+OK\r\n");
     for (request, may) in [

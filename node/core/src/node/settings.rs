@@ -325,11 +325,11 @@ impl SettingRow {
             },
             _ => self.unit.number_in(typed).unwrap_or_else(|| typed.to_owned()),
         };
-        self.agreed(node, &text)
+        self.proposed_value(node, &text)
     }
 
     /// The text that the cluster is to agree on, whole where what is asked for is a part.
-    pub fn agreed(&self, node: &Node, text: &str) -> Result<String, String> {
+    pub fn proposed_value(&self, node: &Node, text: &str) -> Result<String, String> {
         Ok(match self.parse(text)? {
             None => text.into(),
             Some(New::Outputs(limits)) => outputs(node, limits),
@@ -461,7 +461,7 @@ impl SettingRow {
 }
 
 /// Whether the cluster once agreed on which events are published: then nodes need not hear it from each other.
-pub(crate) fn has_agreed_events(metadata: &Metadata) -> bool {
+pub(crate) fn has_cluster_events(metadata: &Metadata) -> bool {
     let mut changes = metadata.settings.revisions().flat_map(|revision| &revision.changes);
     metadata.settings.get(EVENTS).is_some() || changes.any(|change| change.name == EVENTS)
 }

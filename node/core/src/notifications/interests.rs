@@ -163,7 +163,7 @@ impl Node {
     }
 
     fn learn_wanted(&self, wanted: EventFilter, at_ms: u64) {
-        if settings::has_agreed_events(&self.view().metadata) {
+        if settings::has_cluster_events(&self.view().metadata) {
             return;
         }
         let mut own = self.interests.own.lock();

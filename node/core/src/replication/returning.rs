@@ -127,7 +127,7 @@ impl Node {
             .and_then(|logical_time| Inventory::take(self.engine(), partition, self.config.member(), logical_time));
         let configured = self.replication.configured.lock();
         let Some(metadata) = configured.as_ref() else { return };
-        let agreed = &metadata.table[number.index()];
+        let config = &metadata.table[number.index()];
         {
             let _order = partition.order.lock();
             // None: something else was agreed on, and what was read has gone.
@@ -137,7 +137,7 @@ impl Node {
             if awaited.is_spoilt || as_of.is_none() && inventory.is_none() {
                 self.drop_returned(partition);
             } else {
-                let mut replica = Replica::returned(self.config.member(), agreed, awaited.generation, as_of);
+                let mut replica = Replica::returned(self.config.member(), config, awaited.generation, as_of);
                 replica.renew(Duration::MAX);
                 partition.serving.store(0, Release);
                 let mut state = partition.state.lock();
@@ -146,16 +146,16 @@ impl Node {
                 self.set_role(partition, BACKUP);
             }
         }
-        self.configure_replica(number, partition, agreed, &metadata.registry());
+        self.configure_replica(number, partition, config, &metadata.registry());
     }
 
     /// Whether a partition waits for its file. What was read of it goes if something else is agreed on.
-    pub(super) fn awaits_file(&self, partition: &Partition, agreed: &Configuration) -> bool {
+    pub(super) fn awaits_file(&self, partition: &Partition, config: &Configuration) -> bool {
         let Some(awaited) = *partition.awaited.lock() else { return false };
         let me = self.config.member();
         let is_replica =
-            agreed.replicas.contains(&me.node) && agreed.primary != Some(me) && !agreed.in_sync.contains(&me);
-        if is_replica && agreed.is_replicated() && agreed.generation == awaited.generation && agreed.reviving.is_none()
+            config.replicas.contains(&me.node) && config.primary != Some(me) && !config.in_sync.contains(&me);
+        if is_replica && config.is_replicated() && config.generation == awaited.generation && config.reviving.is_none()
         {
             return true;
         }

@@ -154,16 +154,16 @@ impl Node {
 
     /// Up to where the store has all entries, or the log, whose end may be acknowledged.
     fn position_of(&self, metadata: &Metadata, number: PartitionId, is_final: bool) -> Option<Position> {
-        let (partition, agreed) = (self.replication.of(number)?, metadata.table.get(number.index())?);
+        let (partition, config) = (self.replication.of(number)?, metadata.table.get(number.index())?);
         let me = self.config.member();
-        if !agreed.is_replicated() {
+        if !config.is_replicated() {
             // It has no log; and what it was the only one to have is its own also when it is taken for down.
-            return (agreed.in_sync == [me]).then_some(Position { term: agreed.term, seq: 0 });
+            return (config.in_sync == [me]).then_some(Position { term: config.term, seq: 0 });
         }
         let state = partition.state.lock();
         let replica = state.replica.as_ref().filter(|replica| replica.has_data() && !replica.is_lossy())?;
         let position = || if is_final { replica.last() } else { replica.applied() };
-        (replica.configuration().generation == agreed.generation).then(position)
+        (replica.configuration().generation == config.generation).then(position)
     }
 
     /// Begins to tell a partition. `is_final`: this node does not serve any more, and nothing else runs here. None: it has not all of it.
@@ -193,7 +193,7 @@ impl Node {
         let (view, Some(partition)) = (self.view(), self.replication.of(saving.number)) else {
             return SavingStep::Void;
         };
-        let generation = view.metadata.table.get(saving.number.index()).map(|agreed| agreed.generation);
+        let generation = view.metadata.table.get(saving.number.index()).map(|config| config.generation);
         if generation != Some(saving.generation) {
             return SavingStep::Void;
         }

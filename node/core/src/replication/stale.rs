@@ -253,9 +253,9 @@ mod tests {
             node.publish(Arc::new(metadata.clone()), None);
             node.engine().lock(3).set(0, b"key", ValueRef::String(b"v"), None, NamespaceId::DEFAULT, 0).expect("room");
             for (step, primary) in [(1, None), (2, Some(member(0)))] {
-                let agreed = &mut metadata.table[0];
-                (agreed.primary, agreed.term, agreed.version) = (primary, agreed.term + 1, agreed.version + 1);
-                agreed.replicas.extend((step == replicated_from).then(|| id(1)));
+                let config = &mut metadata.table[0];
+                (config.primary, config.term, config.version) = (primary, config.term + 1, config.version + 1);
+                config.replicas.extend((step == replicated_from).then(|| id(1)));
                 metadata.epoch.0 += 1;
                 node.publish(Arc::new(metadata.clone()), None);
                 assert!(node.view().holds(Slot::new(3).expect("there is one")));

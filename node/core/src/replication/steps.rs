@@ -67,9 +67,9 @@ impl Node {
         let mut configured = self.replication.configured.lock();
         // Who is alive decides about learners of partitions that have not changed themselves.
         let before = configured.as_ref().filter(|before| before.registry() == registry);
-        for (number, (partition, agreed)) in partitions.list.iter().zip(&metadata.table).enumerate() {
+        for (number, (partition, config)) in partitions.list.iter().zip(&metadata.table).enumerate() {
             if before.is_none_or(|before| !before.table.is_same(&metadata.table, number)) {
-                self.configure_replica(PartitionId(number as u16), partition, agreed, &registry);
+                self.configure_replica(PartitionId(number as u16), partition, config, &registry);
             }
         }
         *configured = Some(metadata.clone());
@@ -79,31 +79,31 @@ impl Node {
         &self,
         number: PartitionId,
         partition: &Partition,
-        agreed: &Configuration,
+        config: &Configuration,
         registry: &Registry,
     ) {
         let me = self.config.member();
-        if self.awaits_file(partition, agreed) {
+        if self.awaits_file(partition, config) {
             return;
         }
-        if agreed.reviving.is_some_and(|reviving| reviving.member == me) {
+        if config.reviving.is_some_and(|reviving| reviving.member == me) {
             // What is here is what the disk has, and no other copy's.
             self.drop_replica(partition);
             return;
         }
         let is_revived = partition.is_revived.swap(false, Relaxed);
-        if !agreed.is_replicated() && agreed.primary == Some(me) {
-            self.serve_alone(number, partition, agreed);
+        if !config.is_replicated() && config.primary == Some(me) {
+            self.serve_alone(number, partition, config);
             return;
         }
-        let is_alone = is_revived || partition.alone.load(Relaxed) == agreed.generation;
-        let is_alone = is_alone && agreed.in_sync == [me] && agreed.primary.is_none_or(|primary| primary == me);
-        if !agreed.is_replicated() && is_alone {
+        let is_alone = is_revived || partition.alone.load(Relaxed) == config.generation;
+        let is_alone = is_alone && config.in_sync == [me] && config.primary.is_none_or(|primary| primary == me);
+        if !config.is_replicated() && is_alone {
             // This node is taken for down, and the cluster waits for it: its store stays the data.
             partition.serving.store(0, Release);
             return;
         }
-        if !agreed.is_replicated() || !agreed.concerns(me) {
+        if !config.is_replicated() || !config.concerns(me) {
             self.drop_replica(partition);
             return;
         }
@@ -112,11 +112,11 @@ impl Node {
             if state.replica.is_none() {
                 let mut replica = if is_alone {
                     // Its store is the data, and it never ceases to serve.
-                    partition.serving.store(if agreed.primary.is_some() { agreed.term } else { 0 }, Release);
-                    Replica::alone(me, agreed)
+                    partition.serving.store(if config.primary.is_some() { config.term } else { 0 }, Release);
+                    Replica::alone(me, config)
                 } else {
                     partition.serving.store(0, Release);
-                    Replica::new(me, agreed.clone(), 1)
+                    Replica::new(me, config.clone(), 1)
                 };
                 // The lease is looked at by whoever asks this node for something, not by each partition.
                 replica.renew(Duration::MAX);
@@ -128,17 +128,17 @@ impl Node {
                 partition.alone.store(0, Release);
             }
         }
-        let was_kept = agreed.moving.is_none() && partition.is_goal.swap(false, Relaxed);
+        let was_kept = config.moving.is_none() && partition.is_goal.swap(false, Relaxed);
         self.step(number, partition, |replica, now, out| {
             let (before, committed) = (&replica.configuration().in_sync, replica.commit());
-            let left = before.iter().find(|member| **member != me && !agreed.in_sync.contains(member)).copied();
-            replica.configure(now, agreed, agreed.learners(registry), out);
+            let left = before.iter().find(|member| **member != me && !config.in_sync.contains(member)).copied();
+            replica.configure(now, config, config.learners(registry), out);
             if let Some(left) = left.filter(|_| replica.commit() > committed) {
                 // It was waited for until now.
                 partition.committed_by.store(left.node.0, Relaxed);
             }
         });
-        if agreed.moving.as_ref().is_some_and(|moving| moving.to.first() == Some(&me.node)) {
+        if config.moving.as_ref().is_some_and(|moving| moving.to.first() == Some(&me.node)) {
             partition.is_goal.store(true, Relaxed);
         }
         if was_kept && partition.role.load(Relaxed) == BACKUP {
@@ -148,13 +148,13 @@ impl Node {
     }
 
     /// There are no other copies, any more or ever: nothing is recorded.
-    fn serve_alone(&self, number: PartitionId, partition: &Partition, agreed: &Configuration) {
+    fn serve_alone(&self, number: PartitionId, partition: &Partition, config: &Configuration) {
         // What waits for a commit is committed now, or will never be known to be.
-        self.step(number, partition, |replica, now, out| replica.configure(now, agreed, Vec::new(), out));
+        self.step(number, partition, |replica, now, out| replica.configure(now, config, Vec::new(), out));
         let _order = partition.order.lock();
         self.drop_all_stale(partition);
         partition.is_goal.store(false, Relaxed);
-        partition.alone.store(agreed.generation, Release);
+        partition.alone.store(config.generation, Release);
         // From here on nothing is appended.
         self.set_role(partition, NOTHING);
         let mut state = partition.state.lock();
@@ -166,7 +166,7 @@ impl Node {
         partition.in_sync.store(1, Relaxed);
         partition.addressee.store(0, Release);
         partition.is_unsettled.store(false, Release);
-        partition.serving.store(agreed.term, Release);
+        partition.serving.store(config.term, Release);
         std::mem::take(&mut state.waiters).into_iter().for_each(|(_, wake)| wake());
     }
 

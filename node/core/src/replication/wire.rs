@@ -36,7 +36,7 @@ use super::freshness::Level;
 use dcache_cluster::failover::Member;
 use dcache_cluster::replication::{Body, EffectBytes, Entry, Message, Position};
 use dcache_protocol::PartitionId;
-use dcache_protocol::level::SAYS_AGREED;
+use dcache_protocol::level::ACKS_CONFIG_VERSION;
 
 /// In place of a partition: about all.
 const ALL: u16 = u16::MAX;
@@ -138,13 +138,13 @@ pub fn encode(partition: PartitionId, message: &Message, level: u16, logical_tim
                 put(&entry.effect);
             }
         }
-        Body::Ack { seq, applied, attempt, has_data, agreed } => {
+        Body::Ack { seq, applied, attempt, has_data, config_version } => {
             for number in [seq, applied, attempt] {
                 put(&number.to_le_bytes());
             }
             put(&[u8::from(*has_data)]);
-            if let Some(agreed) = agreed.filter(|_| level >= SAYS_AGREED) {
-                put(&agreed.to_le_bytes());
+            if let Some(config_version) = config_version.filter(|_| level >= ACKS_CONFIG_VERSION) {
+                put(&config_version.to_le_bytes());
             }
         }
         Body::Behind { known, attempt } => {
@@ -230,8 +230,8 @@ pub fn decode(from: Member, bytes: &[u8]) -> Option<(PartitionId, Message)> {
         2 => {
             let (seq, applied, attempt) = (rest.number()?, rest.number()?, rest.number()?);
             let [has_data] = rest.take()?;
-            let agreed = if rest.0.is_empty() { None } else { Some(rest.number()?) };
-            Body::Ack { seq, applied, attempt, has_data: has_data == 1, agreed }
+            let config_version = if rest.0.is_empty() { None } else { Some(rest.number()?) };
+            Body::Ack { seq, applied, attempt, has_data: has_data == 1, config_version }
         }
         3 => {
             let attempt = rest.number()?;
@@ -296,8 +296,8 @@ mod tests {
         [
             Body::Append { previous: position(4, 10), entries, commit: 9, term_start: 11 },
             Body::Append { previous: position(0, 0), entries: Vec::new(), commit: 0, term_start: 0 },
-            Body::Ack { seq: 12, applied: u64::MAX, attempt: 2, has_data: true, agreed: None },
-            Body::Ack { seq: 12, applied: 11, attempt: 2, has_data: false, agreed: Some(13) },
+            Body::Ack { seq: 12, applied: u64::MAX, attempt: 2, has_data: true, config_version: None },
+            Body::Ack { seq: 12, applied: 11, attempt: 2, has_data: false, config_version: Some(13) },
             Body::Behind { known: Some(position(1, 2)), attempt: 3 },
             Body::Behind { known: None, attempt: 4 },
             Body::Chunk {
@@ -338,7 +338,7 @@ mod tests {
             assert_eq!(commit_of(&bytes), commit);
             // A chunk has whatever follows, and an acknowledgement may end before its last field.
             let whole = if matches!(message.body, Body::Chunk { .. }) { bytes.len() - 5 } else { bytes.len() };
-            let shorter = if let Body::Ack { agreed: Some(_), .. } = message.body { whole - 8 } else { whole };
+            let shorter = if let Body::Ack { config_version: Some(_), .. } = message.body { whole - 8 } else { whole };
             for length in (0..whole).filter(|length| *length != shorter) {
                 assert_eq!(decode(message.from, &bytes[..length]), None, "{message:?} {length}");
             }
@@ -348,10 +348,16 @@ mod tests {
     #[test]
     fn nodes_of_older_releases_get_acknowledgements_as_they_know_them() {
         let from = some()[0].from;
-        let body = |agreed| Body::Ack { seq: 1, applied: 2, attempt: 3, has_data: true, agreed };
+        let body = |config_version| Body::Ack { seq: 1, applied: 2, attempt: 3, has_data: true, config_version };
         let [mut old, mut new] = [Vec::new(), Vec::new()];
-        for (agreed, level, bytes) in [(None, LEVEL, &mut old), (Some(9), SAYS_AGREED - 1, &mut new)] {
-            encode(PartitionId(1), &Message { from, generation: 7, term: 5, body: body(agreed) }, level, None, bytes);
+        for (config_version, level, bytes) in [(None, LEVEL, &mut old), (Some(9), ACKS_CONFIG_VERSION - 1, &mut new)] {
+            encode(
+                PartitionId(1),
+                &Message { from, generation: 7, term: 5, body: body(config_version) },
+                level,
+                None,
+                bytes,
+            );
         }
         assert_eq!((old.len(), old), (44, new));
     }

@@ -48,7 +48,7 @@ pub struct Proposal {
 
 /// What is to be agreed on, and what was and is not acted on yet.
 #[derive(Debug, Default)]
-pub(super) struct Agreements {
+pub(super) struct PendingProposals {
     proposals: Mutex<Vec<Proposal>>,
     awaited: Mutex<Vec<Proposal>>,
     /// Whether any are awaited.
@@ -61,24 +61,24 @@ impl Scripts {
     /// Told when there are proposals.
     pub fn on_proposal(&self, wake: Wake) {
         // Said once, when the node starts.
-        let _ = self.agreements.wake.0.set(wake);
+        let _ = self.proposals.wake.0.set(wake);
     }
 
-    /// What is to be agreed on. Each is to be given to [`Node::agreed`] or [`Scripts::refused`].
+    /// What is to be agreed on. Each is to be given to [`Node::on_committed`] or [`Scripts::refused`].
     pub fn take_proposals(&self) -> Vec<Proposal> {
-        std::mem::take(&mut *self.agreements.proposals.lock())
+        std::mem::take(&mut *self.proposals.proposals.lock())
     }
 
     pub(super) fn propose(&self, job: &Arc<Job>, change: Change, reply: Vec<u8>, now: Duration) {
         let version = job.request().version;
         let proposal = Proposal { change, job: Arc::clone(job), reply, version, at: now, epoch: Epoch(0) };
-        let open = self.agreements.open.fetch_add(1, Relaxed);
+        let open = self.proposals.open.fetch_add(1, Relaxed);
         if open >= PROPOSALS_MAX {
             let reason = "too many changes are being agreed on".into();
             return self.refused(proposal, &WireError::TryAgain { reason });
         }
-        self.agreements.proposals.lock().push(proposal);
-        if let Some(wake) = self.agreements.wake.0.get() {
+        self.proposals.proposals.lock().push(proposal);
+        if let Some(wake) = self.proposals.wake.0.get() {
             wake();
         }
     }
@@ -118,28 +118,28 @@ impl Scripts {
     }
 
     fn respond(&self, proposal: Proposal) {
-        self.agreements.open.fetch_sub(1, Relaxed);
+        self.proposals.open.fetch_sub(1, Relaxed);
         proposal.job.reply.settle(JobState::Made(ScriptReply { bytes: proposal.reply, holds: Vec::new() }));
         proposal.job.wake();
     }
 
     /// What is acted on at that epoch, or has been waited for too long by now, is answered.
     pub(crate) fn acts_on(&self, epoch: Epoch, now: Duration, timeout: FailureTimeout) {
-        if !self.agreements.is_awaited.load(Relaxed) {
+        if !self.proposals.is_awaited.load(Relaxed) {
             return;
         }
         let is_due = |one: &mut Proposal| one.epoch <= epoch || now.saturating_sub(one.at) >= timeout.client_change();
         let due: Vec<Proposal> = {
-            let mut awaited = self.agreements.awaited.lock();
+            let mut awaited = self.proposals.awaited.lock();
             let due = awaited.extract_if(.., is_due).collect();
-            self.agreements.is_awaited.store(!awaited.is_empty(), Relaxed);
+            self.proposals.is_awaited.store(!awaited.is_empty(), Relaxed);
             due
         };
         due.into_iter().for_each(|proposal| self.respond(proposal));
     }
 }
 
-impl Agreements {
+impl PendingProposals {
     /// Whether something is agreed on, and this node does not act on it yet.
     pub(super) fn are_awaited(&self) -> bool {
         self.is_awaited.load(Relaxed)
@@ -148,12 +148,12 @@ impl Agreements {
 
 impl Node {
     /// It was agreed on with that epoch; answered once this node acts on it.
-    pub fn agreed(&self, proposal: Proposal, epoch: Epoch) {
+    pub fn on_committed(&self, proposal: Proposal, epoch: Epoch) {
         let now = self.now();
         {
-            let mut awaited = self.scripts.agreements.awaited.lock();
+            let mut awaited = self.scripts.proposals.awaited.lock();
             awaited.push(Proposal { epoch, at: now, ..proposal });
-            self.scripts.agreements.is_awaited.store(true, Relaxed);
+            self.scripts.proposals.is_awaited.store(true, Relaxed);
         }
         // It may be so already.
         self.scripts.acts_on(self.epoch_in_force(), now, self.failure_timeout());
@@ -188,7 +188,7 @@ impl Machine {
             "function|flush" => change_to_flush(node, repeats, args).map(Some),
             "config|set" => {
                 let by = node.clients().find(request.client).map(|client| client.user_name()).unwrap_or_default();
-                crate::handlers::config::agreed_change(node, request.database, args, &by)
+                crate::handlers::config::proposed_change(node, request.database, args, &by)
             }
             _ => self.change_to_restore(node, repeats, args),
         };

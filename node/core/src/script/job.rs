@@ -173,8 +173,8 @@ impl Job {
     }
 
     /// Whether it only has something agreed on, and runs no script.
-    pub(super) fn is_agreement(&self) -> bool {
-        with_request(&self.request().bytes, |command, _| command.gateway == Gateway::Agreed).unwrap_or(false)
+    pub(super) fn is_proposal(&self) -> bool {
+        with_request(&self.request().bytes, |command, _| command.gateway == Gateway::Proposed).unwrap_or(false)
     }
 
     /// A thread has taken it.

@@ -272,7 +272,7 @@ impl ScriptHost {
         let is_reported = command.gateway == Gateway::Broadcast && !is_of_messages;
         if command.flags.has(Flags::NOSCRIPT)
             || is_reported
-            || matches!(command.gateway, Gateway::Script | Gateway::Agreed)
+            || matches!(command.gateway, Gateway::Script | Gateway::Proposed)
         {
             return Some("ERR This Redis command is not allowed from script".into());
         }

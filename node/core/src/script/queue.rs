@@ -192,7 +192,7 @@ impl ScriptQueue {
         self.is_used.store(true, Ordering::SeqCst);
         let mut places = self.places.lock();
         places.came += 1;
-        if !self.has_held_slots() && !job.is_agreement() {
+        if !self.has_held_slots() && !job.is_proposal() {
             self.wakes.fetch_add(1, Ordering::SeqCst);
             self.has_held_slots.store(true, Ordering::SeqCst);
         }

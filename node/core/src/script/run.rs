@@ -230,7 +230,7 @@ impl Machine {
                 self.count(node, job, command, args, started, &came);
                 came
             }
-            Ok(command) if command.is_agreed(args, node.view().metadata.level) => {
+            Ok(command) if command.needs_consensus(args, node.view().metadata.level) => {
                 self.run_change(node, request, command, args)
             }
             Ok(_) => self.serve(node, request),

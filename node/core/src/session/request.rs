@@ -163,7 +163,7 @@ impl Request<'_> {
         }
         let result = match route {
             _ if matches!(command.gateway, Gateway::Broadcast | Gateway::Stats)
-                && !command.is_agreed(self.args, self.view.metadata.level) =>
+                && !command.needs_consensus(self.args, self.view.metadata.level) =>
             {
                 self.run_and_broadcast(command, state, out, holds)
             }
@@ -171,7 +171,7 @@ impl Request<'_> {
                 replica_wait::wait(self.node, self.view, self.origin(command, state), &state.written, self.args)
                     .map(Some)
             }
-            Route::Here if matches!(command.gateway, Gateway::Script | Gateway::Agreed | Gateway::Broadcast) => {
+            Route::Here if matches!(command.gateway, Gateway::Script | Gateway::Proposed | Gateway::Broadcast) => {
                 Ok(Some(self.script(command, state)))
             }
             Route::Here => {

@@ -76,15 +76,15 @@ pub fn member(number: usize) -> Member {
 /// A partition that one node holds alone.
 pub fn held_by(number: usize) -> Configuration {
     let member = member(number);
-    let agreed = Configuration::new(vec![member.node]);
-    Configuration { generation: 1, term: 1, version: 1, primary: Some(member), in_sync: vec![member], ..agreed }
+    let config = Configuration::new(vec![member.node]);
+    Configuration { generation: 1, term: 1, version: 1, primary: Some(member), in_sync: vec![member], ..config }
 }
 
 /// A partition with a further copy, in sync, whose primary has not served yet.
 pub fn copied(primary: usize, other: usize) -> Configuration {
-    let agreed = Configuration::new(vec![id(primary), id(other)]);
+    let config = Configuration::new(vec![id(primary), id(other)]);
     let in_sync = vec![member(primary), member(other)];
-    Configuration { generation: 2, term: 2, version: 2, primary: Some(member(primary)), in_sync, ..agreed }
+    Configuration { generation: 2, term: 2, version: 2, primary: Some(member(primary)), in_sync, ..config }
 }
 
 /// A formed cluster in which `nodes` nodes own the partitions in contiguous, nearly equal blocks.
@@ -169,16 +169,16 @@ fn run_job(node: &Arc<Node>, job: &Arc<Job>) {
 }
 
 /// Has all nodes agree on what one of them proposes.
-fn agree(nodes: &[Arc<Node>], node: &Arc<Node>) {
+fn commit(nodes: &[Arc<Node>], node: &Arc<Node>) {
     for proposal in node.scripts().take_proposals() {
         let mut metadata = (*node.view().metadata).clone();
         match metadata.apply(&proposal.change, 0) {
             Ok(epoch) => {
                 let metadata = Arc::new(metadata);
                 nodes.iter().for_each(|node| node.publish(metadata.clone(), None));
-                node.agreed(proposal, epoch);
+                node.on_committed(proposal, epoch);
             }
-            Err(ChangeRefused::NoChange) => node.agreed(proposal, Epoch(0)),
+            Err(ChangeRefused::NoChange) => node.on_committed(proposal, Epoch(0)),
             Err(refusal) => node.scripts().refused(proposal, &WireError::Other(format!("ERR {refusal}"))),
         }
     }
@@ -254,8 +254,8 @@ impl Cluster {
     }
 
     /// Has all nodes agree on what clients did not wait for.
-    pub fn agree(&self) {
-        self.nodes.iter().for_each(|node| agree(&self.nodes, node));
+    pub fn commit(&self) {
+        self.nodes.iter().for_each(|node| commit(&self.nodes, node));
     }
 
     /// Has nodes tell each other all there is to tell.
@@ -288,7 +288,7 @@ impl Cluster {
             );
             if let Some(job) = fanout.job().filter(|job| !job.reply.is_settled()) {
                 run_job(node, job);
-                agree(&self.nodes, node);
+                commit(&self.nodes, node);
                 assert!(job.reply.is_settled(), "nothing keeps it waiting");
             }
             let replies = fanout.parts.iter().map(|part| self.carry(part)).collect();

@@ -128,8 +128,8 @@ pub(crate) fn shares_of(
                     Gather::Cursor | Gather::Any | Gather::Most | Gather::AnyOk => RequestPlace::Apart,
                 }
             }
-            Gateway::Agreed | Gateway::WaitForReplicas => RequestPlace::Apart,
-            _ if command.is_agreed(args, view.metadata.level) => RequestPlace::Apart,
+            Gateway::Proposed | Gateway::WaitForReplicas => RequestPlace::Apart,
+            _ if command.needs_consensus(args, view.metadata.level) => RequestPlace::Apart,
             Gateway::Local
                 if command.internal_flags.has(InternalFlags::SELECT)
                     && !is_with_client

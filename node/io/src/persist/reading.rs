@@ -84,10 +84,10 @@ pub fn revive_alone(metadata: &mut Metadata, me: &NodeRecord, store: &[StoredPar
     }
     let member = Member { node: me.id, incarnation: me.incarnation };
     for file in store {
-        if let Some(agreed) = metadata.table.get_mut(file.partition.index()) {
+        if let Some(config) = metadata.table.get_mut(file.partition.index()) {
             let is_complete = file.is_final && before == Some(file.written_by);
-            agreed.in_sync = vec![Member { node: me.id, incarnation: file.written_by }];
-            (agreed.primary, agreed.reviving) = (None, Some(Reviving { member, is_complete }));
+            config.in_sync = vec![Member { node: me.id, incarnation: file.written_by }];
+            (config.primary, config.reviving) = (None, Some(Reviving { member, is_complete }));
         }
     }
 }

@@ -69,13 +69,13 @@ impl Store {
         };
         let (owner, me) = (metadata.cluster_id.unwrap_or(self.core.config().id), self.core.config().id);
         for FileSummary { head, .. } in self.folder.files().into_values() {
-            let agreed = metadata.table.get(head.partition.index());
+            let config = metadata.table.get(head.partition.index());
             let is_of_it =
-                |agreed: &Configuration| agreed.is_in_file_of(head.generation) && agreed.replicas.contains(&me);
-            let is_served = agreed.is_some_and(|agreed| agreed.primary.is_some());
+                |config: &Configuration| config.is_in_file_of(head.generation) && config.replicas.contains(&me);
+            let is_served = config.is_some_and(|config| config.primary.is_some());
             let is_needed = head.cluster == owner
                 && head.partitions == metadata.partitions
-                && (!metadata.is_formed() || agreed.is_some_and(is_of_it))
+                && (!metadata.is_formed() || config.is_some_and(is_of_it))
                 // Where keys are written while the node runs, a new file takes its place.
                 && (head.rules == rules.sum || rules.every_ms.is_some() || !is_served);
             if !is_needed {

@@ -62,7 +62,7 @@ pub async fn drive(cluster: Arc<Cluster>) {
             }
             let pressure = *pressure.borrow();
             for command in operations.step(process::monotonic(), &metadata, pressure) {
-                let agreed = match cluster.log() {
+                let committed = match cluster.log() {
                     Some(log) => log
                         .propose(command, cluster.shared.failure_timeout().request())
                         .await
@@ -70,7 +70,7 @@ pub async fn drive(cluster: Arc<Cluster>) {
                     None => cluster.propose(command).await.map_err(|error| error.message),
                 };
                 // Whatever became of it, what is to be done is looked at again from what is agreed then.
-                match agreed {
+                match committed {
                     Ok(Ok(_) | Err(ChangeRefused::NoChange)) => {}
                     Ok(Err(refusal)) => tracing::debug!("a step of an operation was refused: {refusal}"),
                     Err(error) => tracing::debug!("a step of an operation was not agreed: {error}"),
@@ -220,7 +220,7 @@ impl Cluster {
 
     /// `before`: the number of the last operation there was.
     pub(crate) async fn begin(self: &Arc<Cluster>, start: Start, before: u64) -> Result<OperationStatus, ApiError> {
-        let epoch = self.agree(Command::StartOperation { start }).await?;
+        let epoch = self.commit(Command::StartOperation { start }).await?;
         let metadata = self.metadata_at(epoch).await;
         // The first since: nobody else's can have begun before this one is over, and it ended after this one.
         let begun = metadata.operations.values().find(|operation| operation.id.0 > before);
@@ -259,7 +259,7 @@ impl Cluster {
         {
             return Err(invalid(format!("moves at once: 1 to {}", Pace::MOVES_AT_ONCE_MAX)));
         }
-        let epoch = self.agree(Command::StepOperation { operation: parsed, step }).await?;
+        let epoch = self.commit(Command::StepOperation { operation: parsed, step }).await?;
         self.metadata_at(epoch).await;
         self.operation(id, false).await
     }
@@ -267,7 +267,7 @@ impl Cluster {
     /// `POST /v1/nodes/{name}/undrain`.
     pub async fn undrain(self: &Arc<Cluster>, name: &str) -> Result<(), ApiError> {
         let node = self.named(name)?;
-        let epoch = self.agree(Command::SetShare { node, share: Share::Full }).await?;
+        let epoch = self.commit(Command::SetShare { node, share: Share::Full }).await?;
         self.metadata_at(epoch).await;
         Ok(())
     }
@@ -275,7 +275,7 @@ impl Cluster {
     /// `PUT /v1/nodes/{name}/maintenance`.
     pub async fn maintain(self: &Arc<Cluster>, name: &str, until_unix_ms: u64) -> Result<(), ApiError> {
         let node = self.named(name)?;
-        let epoch = self.agree(Command::SetMaintenance { node, until_unix_ms }).await?;
+        let epoch = self.commit(Command::SetMaintenance { node, until_unix_ms }).await?;
         self.metadata_at(epoch).await;
         Ok(())
     }
@@ -283,7 +283,7 @@ impl Cluster {
     /// `DELETE /v1/nodes/{name}`.
     pub async fn forget(self: &Arc<Cluster>, name: &str, loses: bool) -> Result<(), ApiError> {
         let node = self.named(name)?;
-        let epoch = self.agree(Command::RemoveNode { node, loses }).await?;
+        let epoch = self.commit(Command::RemoveNode { node, loses }).await?;
         self.metadata_at(epoch).await;
         Ok(())
     }
@@ -293,7 +293,7 @@ impl Cluster {
     }
 
     /// Has a change agreed; that it is so already is no error.
-    async fn agree(self: &Arc<Cluster>, command: Command) -> Result<Epoch, ApiError> {
+    async fn commit(self: &Arc<Cluster>, command: Command) -> Result<Epoch, ApiError> {
         match self.propose(command).await? {
             Ok(epoch) => Ok(epoch),
             Err(ChangeRefused::NoChange) => Ok(Epoch(0)),

@@ -25,8 +25,8 @@ pub async fn run(cluster: Arc<Cluster>) {
 async fn carry(cluster: Arc<Cluster>, proposal: Proposal) {
     let core = &cluster.shared.core;
     let error = match cluster.propose(proposal.change.clone()).await {
-        Ok(Ok(epoch)) => return core.agreed(proposal, epoch),
-        Ok(Err(ChangeRefused::NoChange)) => return core.agreed(proposal, Epoch(0)),
+        Ok(Ok(epoch)) => return core.on_committed(proposal, epoch),
+        Ok(Err(ChangeRefused::NoChange)) => return core.on_committed(proposal, Epoch(0)),
         Ok(Err(refusal)) => WireError::Other(format!("ERR {refusal}")),
         Err(error) => WireError::ClusterDown { reason: error.message },
     };

@@ -3,7 +3,7 @@
 use super::access::Operator;
 use super::error::{Failure, Json};
 use super::routes::Routes;
-use super::{ApiResult, ClusterState, agree, wrap};
+use super::{ApiResult, ClusterState, commit, wrap};
 use axum::extract::{Extension, State};
 use dcache_cluster::metadata::Command;
 use dcache_protocol::Role;
@@ -38,6 +38,6 @@ async fn set(
         return wrap("Settings", core.settings_with(&values));
     }
     let by = operator.user.as_deref().unwrap_or_default().to_owned();
-    agree(&cluster, Command::ChangeSettings { values, by, revision: request.revision }).await?;
+    commit(&cluster, Command::ChangeSettings { values, by, revision: request.revision }).await?;
     wrap("Settings", core.settings())
 }

@@ -3,7 +3,7 @@
 use super::access::{AccessSubject, Operator};
 use super::error::{Failure, Json};
 use super::routes::Routes;
-use super::{ApiResult, ClusterState, agree, wrap};
+use super::{ApiResult, ClusterState, commit, wrap};
 use axum::extract::{Extension, Path, State};
 use dcache_cluster::metadata::Command;
 use dcache_cluster::metadata::users::find;
@@ -94,7 +94,7 @@ async fn token_make(
         ends_unix_ms: now + life,
     };
     let status = status(&user, &token);
-    agree(&cluster, Command::AddToken { user, token }).await?;
+    commit(&cluster, Command::AddToken { user, token }).await?;
     wrap("NewToken", NewToken { status, token: text })
 }
 
@@ -111,6 +111,6 @@ async fn token_delete(
     let missing =
         || Failure::new(ErrorCode::NotFound, format!("no token {id:?}")).hint("see them: dcache token list".into());
     let status = found.ok_or_else(missing)?;
-    agree(&cluster, Command::DeleteToken { id }).await?;
+    commit(&cluster, Command::DeleteToken { id }).await?;
     wrap("Token", status)
 }

@@ -4,7 +4,7 @@
 use super::access::AccessSubject;
 use super::error::{Failure, Json};
 use super::routes::Routes;
-use super::{ApiResult, ClusterState, agree, wrap};
+use super::{ApiResult, ClusterState, commit, wrap};
 use crate::cluster::Cluster;
 use axum::extract::{Extension, Path, State};
 use dcache_cluster::metadata::Command;
@@ -83,12 +83,12 @@ async fn apply(cluster: &Arc<Cluster>, change: UserChange) -> Result<(), Failure
     }
     // So that what cannot be is told before it is written anywhere.
     changed(&cluster.metadata().users, &rules, Epoch(1)).map_err(Failure::invalid)?;
-    agree(cluster, Command::SetUsers { rules, roles }).await
+    commit(cluster, Command::SetUsers { rules, roles }).await
 }
 
 async fn user_delete(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<UserStatus> {
     let before = status(&name, &*named(&cluster, &name)?);
-    agree(&cluster, Command::DeleteUsers { names: vec![name] }).await?;
+    commit(&cluster, Command::DeleteUsers { names: vec![name] }).await?;
     wrap("User", before)
 }
 

@@ -75,7 +75,7 @@ impl Invariants {
     /// After an event. `touched`: the copy it was about.
     pub fn check(
         &mut self,
-        agreed: &Configuration,
+        config: &Configuration,
         replicas: &[ReplicaView],
         touched: Option<Member>,
     ) -> Result<(), String> {
@@ -87,23 +87,23 @@ impl Invariants {
         if serving.len() > 1 {
             return Err(format!("I1: {serving:?} serve at once"));
         }
-        if self.checked_version != agreed.version {
-            self.checked_version = agreed.version;
-            agreed.check().map_err(|wrong| format!("I6: {wrong}"))?;
-            replicas.iter().try_for_each(|replica| self.held(agreed, replica, REMEMBERED))?;
+        if self.checked_version != config.version {
+            self.checked_version = config.version;
+            config.check().map_err(|wrong| format!("I6: {wrong}"))?;
+            replicas.iter().try_for_each(|replica| self.held(config, replica, REMEMBERED))?;
         } else if std::mem::take(&mut self.is_news) {
-            replicas.iter().try_for_each(|replica| self.held(agreed, replica, RECENT))?;
+            replicas.iter().try_for_each(|replica| self.held(config, replica, RECENT))?;
         }
         let Some(replica) = replicas.iter().find(|replica| Some(replica.member) == touched) else { return Ok(()) };
-        self.held(agreed, replica, RECENT)?;
+        self.held(config, replica, RECENT)?;
         replicas.iter().try_for_each(|other| alike(replica, other))?;
         self.touched(replica)
     }
 
     /// I2: every live member in sync holds every acknowledged entry.
-    fn held(&self, agreed: &Configuration, replica: &ReplicaView, last: usize) -> Result<(), String> {
-        let generation = agreed.generation;
-        if !agreed.in_sync.contains(&replica.member) || replica.replica.configuration().generation != generation {
+    fn held(&self, config: &Configuration, replica: &ReplicaView, last: usize) -> Result<(), String> {
+        let generation = config.generation;
+        if !config.in_sync.contains(&replica.member) || replica.replica.configuration().generation != generation {
             return Ok(());
         }
         for (_, entry) in self.acknowledged.iter().rev().take(last).filter(|(of, _)| *of == generation) {

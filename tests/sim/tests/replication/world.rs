@@ -100,7 +100,7 @@ enum Event {
     ReadRest {
         to: Member,
     },
-    Agreed {
+    Committed {
         lease_end: Option<Duration>,
         configuration: Configuration,
         learners: Vec<Member>,
@@ -254,7 +254,7 @@ pub struct World {
     loses_per_mille: u64,
     leader: Leader,
     registry: Registry,
-    agreed: Configuration,
+    committed: Configuration,
     /// All that was ever agreed, with who was to learn then: nodes hear of each in its turn.
     log: Vec<(Configuration, Vec<Member>)>,
     invariants: Invariants,
@@ -281,7 +281,7 @@ impl World {
     fn new(seed: u64, setting: Setting) -> World {
         let mut random = Random::new(seed);
         let replicas = if setting.moves { 2 } else { NODES as u64 };
-        let agreed = Configuration::new((0..replicas).map(NodeId).collect());
+        let committed = Configuration::new((0..replicas).map(NodeId).collect());
         let mut world = World {
             setting,
             now: 0,
@@ -296,7 +296,7 @@ impl World {
             loses_per_mille: [0, 1, 4][(seed % 3) as usize],
             leader: Leader { node: 0, lost_since: None, deposed: None, leases: Leases::lead(Duration::ZERO) },
             registry: Registry::default(),
-            agreed: agreed.clone(),
+            committed: committed.clone(),
             log: Vec::new(),
             invariants: Invariants::default(),
             numbers: 0,
@@ -341,7 +341,7 @@ impl World {
 
     /// `file`: what the node's disk had of it, the generation and the last entry.
     fn new_replica(&self, member: Member, file: Option<(u64, Position)>) -> Replica {
-        let replicas = Configuration::new(self.agreed.replicas.clone());
+        let replicas = Configuration::new(self.committed.replicas.clone());
         let mut replica = match file {
             Some((generation, as_of)) => Replica::returned(member, &replicas, generation, Some(as_of)),
             None => Replica::new(member, replicas, 1),
@@ -401,7 +401,7 @@ impl World {
         let replica = |node| replica_view(node, self.now);
         let replicas: Vec<ReplicaView> = up.map(replica).collect();
         let touched = touched.map(|index| self.nodes[index].member);
-        if let Err(wrong) = self.invariants.check(&self.agreed, &replicas, touched) {
+        if let Err(wrong) = self.invariants.check(&self.committed, &replicas, touched) {
             self.violate(wrong);
         }
     }
@@ -442,10 +442,10 @@ impl World {
                 }
             }
             Event::ReadRest { to } => self.nodes[index].replica.carried(to, None, &mut out),
-            Event::Agreed { lease_end, configuration, learners } => {
+            Event::Committed { lease_end, configuration, learners } => {
                 let Node { knows, hears_from, life, .. } = self.nodes[index];
                 if hears_from > self.now {
-                    let again = Event::Agreed { lease_end, configuration, learners };
+                    let again = Event::Committed { lease_end, configuration, learners };
                     return self.later(hears_from - self.now, Some((index, life)), again);
                 }
                 if configuration.version < knows {
@@ -710,7 +710,7 @@ impl World {
         for member in known.filter(silent).collect::<Vec<Member>>() {
             self.expire(member);
         }
-        if self.agreed.recover(&self.registry) {
+        if self.committed.recover(&self.registry) {
             self.publish();
         }
     }
@@ -722,15 +722,15 @@ impl World {
             self.violate(wrong);
         }
         if self.registry.expire(member) {
-            self.agreed.expire(&[member], &self.registry);
+            self.committed.expire(&[member], &self.registry);
             self.publish();
         }
     }
 
     fn publish(&mut self) {
-        self.outcome.terms = self.agreed.term;
-        self.outcome.generations = self.agreed.generation;
-        self.log.push((self.agreed.clone(), self.agreed.learners(&self.registry)));
+        self.outcome.terms = self.committed.term;
+        self.outcome.generations = self.committed.generation;
+        self.log.push((self.committed.clone(), self.committed.learners(&self.registry)));
         for to in 0..NODES {
             self.notify(to, None);
         }
@@ -741,10 +741,10 @@ impl World {
     }
 
     fn notify_from(&mut self, from: usize, to: usize, lease_end: Option<Duration>) {
-        let configuration = self.agreed.clone();
+        let configuration = self.committed.clone();
         let learners = configuration.learners(&self.registry);
         let whom = (to, self.nodes[to].life);
-        self.send(from, to, Some(whom), Event::Agreed { lease_end, configuration, learners });
+        self.send(from, to, Some(whom), Event::Committed { lease_end, configuration, learners });
     }
 
     fn beat(&mut self, from: usize, member: Member, sent: Duration, to: usize) {
@@ -776,7 +776,7 @@ impl World {
         self.leader.leases.renew((member.node, member.incarnation), clock);
         if !self.registry.is_alive(member) {
             self.registry.register(member);
-            self.agreed.recover(&self.registry);
+            self.committed.recover(&self.registry);
             self.publish();
         }
         self.grant(to, from, member, sent);
@@ -798,7 +798,7 @@ impl World {
             Event::Beat { from, member, sent, to } => self.beat(from, member, sent, to),
             Event::Proposal { from, version, change }
                 if self.leads(self.leader.node)
-                    && self.agreed.change(version, from, change, &self.registry).is_ok() =>
+                    && self.committed.change(version, from, change, &self.registry).is_ok() =>
             {
                 self.outcome.settled += u64::from(change == Change::Settle);
                 self.publish();
@@ -822,7 +822,7 @@ impl World {
         let write = self.random.chance(450).then_some(number);
         if self.random.chance(150) {
             self.clients[client].believes = self.random.within(0..NODES as u64) as usize;
-        } else if let Some(primary) = self.agreed.primary.filter(|_| self.random.chance(500)) {
+        } else if let Some(primary) = self.committed.primary.filter(|_| self.random.chance(500)) {
             self.clients[client].believes = primary.node.0 as usize;
         }
         let kind = write.map_or(Kind::Read(None), Kind::Write);
@@ -866,7 +866,7 @@ impl World {
         let delay = self.random.within(100 * MS..1500 * MS);
         self.later(delay, None, Event::Fault);
         let victim = self.random.within(0..NODES as u64) as usize;
-        let primary = self.agreed.primary.map_or(victim, |primary| primary.node.0 as usize);
+        let primary = self.committed.primary.map_or(victim, |primary| primary.node.0 as usize);
         let victim = if self.random.chance(500) { primary } else { victim };
         if self.setting.moves && self.random.chance(400) {
             return self.move_or_end();
@@ -906,23 +906,23 @@ impl World {
         if !self.leads(self.leader.node) {
             return;
         }
-        let version = self.agreed.version;
-        let changed = if let Some(to) = self.agreed.moving.as_ref().map(|moving| moving.to.clone()) {
-            let is_ended = self.random.chance(300) && self.agreed.end_move(version, &self.registry).is_ok();
+        let version = self.committed.version;
+        let changed = if let Some(to) = self.committed.moving.as_ref().map(|moving| moving.to.clone()) {
+            let is_ended = self.random.chance(300) && self.committed.end_move(version, &self.registry).is_ok();
             if is_ended && self.random.chance(500) {
                 // Begun again before one of them has heard that it ended.
                 let late = to[self.random.within(0..to.len() as u64) as usize].0 as usize;
                 self.nodes[late].hears_from = self.now + self.random.within(MS..500 * MS);
                 self.publish();
-                let _ = self.agreed.begin_move(version + 1, &to);
+                let _ = self.committed.begin_move(version + 1, &to);
             }
             is_ended
         } else {
             let first = self.random.within(0..NODES as u64);
             let second = (first + self.random.within(1..NODES as u64)) % NODES as u64;
-            self.agreed.begin_move(version, &[first, second].map(NodeId)).is_ok()
+            self.committed.begin_move(version, &[first, second].map(NodeId)).is_ok()
         };
-        self.outcome.moves += u64::from(changed && self.agreed.moving.is_some());
+        self.outcome.moves += u64::from(changed && self.committed.moving.is_some());
         if changed {
             self.publish();
         }
@@ -951,7 +951,7 @@ impl World {
 
     /// The next primary misses the end of the log, and is the next a moment later.
     fn aimed(&mut self, primary: usize) {
-        let backup = self.agreed.in_sync.iter().map(|member| member.node.0 as usize).find(|node| *node != primary);
+        let backup = self.committed.in_sync.iter().map(|member| member.node.0 as usize).find(|node| *node != primary);
         let Some(backup) = backup else { return };
         self.cuts.insert((primary, backup));
         let life = self.nodes[primary].life;
@@ -961,7 +961,7 @@ impl World {
 
     fn transfer(&mut self, primary: usize) {
         let others: Vec<Member> =
-            self.agreed.in_sync.iter().copied().filter(|member| member.node.0 as usize != primary).collect();
+            self.committed.in_sync.iter().copied().filter(|member| member.node.0 as usize != primary).collect();
         if others.is_empty() || !self.nodes[primary].is_up || self.nodes[primary].paused_until > self.now {
             return;
         }
@@ -981,13 +981,16 @@ impl World {
             let wrong = match serving {
                 None => {
                     let why: Vec<_> = up.iter().map(|node| node.replica.read(node.clock(self.now), 0)).collect();
-                    Some(format!("nobody serves in the end: {why:?}, {:?}", self.agreed))
+                    Some(format!("nobody serves in the end: {why:?}, {:?}", self.committed))
                 }
-                Some(_) if self.agreed.in_sync.len() < self.agreed.replicas.len() || self.agreed.moving.is_some() => {
-                    Some(format!("not all are in sync in the end: {:?}", self.agreed))
+                Some(_)
+                    if self.committed.in_sync.len() < self.committed.replicas.len()
+                        || self.committed.moving.is_some() =>
+                {
+                    Some(format!("not all are in sync in the end: {:?}", self.committed))
                 }
                 Some(primary) => {
-                    let is_replica = |node: &&&Node| self.agreed.replicas.contains(&node.member.node);
+                    let is_replica = |node: &&&Node| self.committed.replicas.contains(&node.member.node);
                     let is_behind = |node: &&&Node| node.replica.last() < primary.replica.last();
                     let behind =
                         up.iter().filter(is_replica).filter(is_behind).map(|node| node.replica.last().seq).min();

@@ -40,10 +40,10 @@ async fn attempt(world: &Rc<World>) -> Option<()> {
     let name = world.next_value() * 1000 + world.dice(0..1000);
     let key = format!("{}:{name}", ["s", "e", "a"][world.dice(0..3) as usize]);
     let view = world.nodes().find_map(|node| world.process(node))?.core.view();
-    let agreed = view.metadata.of_slot(slot_of(key.as_bytes()));
-    let primary = world.index_of(agreed.primary?.node)?;
+    let config = view.metadata.of_slot(slot_of(key.as_bytes()));
+    let primary = world.index_of(config.primary?.node)?;
     let replica =
-        agreed.in_sync.iter().filter_map(|member| world.index_of(member.node)).find(|node| *node != primary)?;
+        config.in_sync.iter().filter_map(|member| world.index_of(member.node)).find(|node| *node != primary)?;
     let target = world.nodes().find(|node| ![primary, replica].contains(node))?;
 
     // Misses whose writes come after the invalidation; every second key is deleted instead.

@@ -264,16 +264,16 @@ impl Process {
             match self.log.propose(command.clone(), MS * 500).await {
                 Ok(_) => return true,
                 Err(ProposeError::NotLeader { leader: Some(leader) }) if leader != self.record.id => {
-                    let agreed = async {
+                    let committed = async {
                         let Some(to) = world.index_of(leader) else { return false };
                         if !world.net.carry(self.index, to).await {
                             return false;
                         }
                         let Some(there) = world.process(to) else { return false };
-                        let agreed = there.log.propose(command.clone(), MS * 2000).await.is_ok();
-                        agreed && world.net.carry(to, self.index).await
+                        let committed = there.log.propose(command.clone(), MS * 2000).await.is_ok();
+                        committed && world.net.carry(to, self.index).await
                     };
-                    if timeout(Duration::from_secs(3), agreed).await == Ok(true) {
+                    if timeout(Duration::from_secs(3), committed).await == Ok(true) {
                         return true;
                     }
                 }

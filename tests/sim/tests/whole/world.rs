@@ -654,9 +654,9 @@ fn aimed(world: &Rc<World>, lasts: Duration) {
     let key = client::strong_key(world.dice(0..4));
     let Some(process) = world.nodes().find_map(|node| world.process(node)) else { return };
     let view = process.core.view();
-    let agreed = view.metadata.of_slot(slot_of(key.as_bytes()));
-    let Some(primary) = agreed.primary.and_then(|member| world.index_of(member.node)) else { return };
-    let others: Vec<usize> = agreed.replicas.iter().filter_map(|node| world.index_of(*node)).collect();
+    let config = view.metadata.of_slot(slot_of(key.as_bytes()));
+    let Some(primary) = config.primary.and_then(|member| world.index_of(member.node)) else { return };
+    let others: Vec<usize> = config.replicas.iter().filter_map(|node| world.index_of(*node)).collect();
     let (first, then) = (MS * world.dice(1..400) as u32, world.dice(0..3));
     cut(world, |from, to| from == primary && others.contains(&to), first + lasts);
     let world = world.clone();

@@ -1,7 +1,7 @@
 //! Operations that nodes go through one after the other or all together, and of which there is nothing to say but the nodes: how a verb
 //! plans one, shows it, asks, and has it begin.
 
-use super::{Agreement, is_under_way, join, start, under_way};
+use super::{Confirmation, is_under_way, join, start, under_way};
 use crate::args::operation::WaitFlags;
 use crate::command::cluster::plan;
 use dcache_app::App;
@@ -58,6 +58,6 @@ impl OperationStages<'_> {
             app.confirm(self.question, Danger::Moderate, &target)
         };
         let request = StartRequest { plan: made, pace: Pace::default(), force: Vec::new() };
-        start(app, control, request, wait, Agreement::new(self.wanted, &confirm)).await
+        start(app, control, request, wait, Confirmation::new(self.wanted, &confirm)).await
     }
 }

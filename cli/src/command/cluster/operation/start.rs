@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 const PLANS_MAX: usize = 5;
 
 /// What an operator is to agree to.
-pub struct Agreement<'a> {
+pub struct Confirmation<'a> {
     /// What the plan was made from; none: the operator wrote it, and another one is not what was meant.
     pub wanted: Option<PlanRequest>,
     /// Shows a plan and asks.
@@ -25,9 +25,9 @@ pub struct Agreement<'a> {
     pub after: &'a dyn Fn(&Plan) -> Option<String>,
 }
 
-impl<'a> Agreement<'a> {
-    pub fn new(wanted: PlanRequest, confirm: &'a dyn Fn(&Plan) -> Result<()>) -> Agreement<'a> {
-        Agreement { wanted: Some(wanted), confirm, after: &|_| None }
+impl<'a> Confirmation<'a> {
+    pub fn new(wanted: PlanRequest, confirm: &'a dyn Fn(&Plan) -> Result<()>) -> Confirmation<'a> {
+        Confirmation { wanted: Some(wanted), confirm, after: &|_| None }
     }
 }
 
@@ -46,9 +46,9 @@ pub async fn start(
     control: &Control,
     mut request: StartRequest,
     wait: &WaitFlags,
-    agreement: Agreement<'_>,
+    confirmation: Confirmation<'_>,
 ) -> Result<Exit> {
-    (agreement.confirm)(&request.plan)?;
+    (confirmation.confirm)(&request.plan)?;
     let mut signals = CliSignals::listen()?;
     let mut plans = 1;
     let (started, is_leaving) = loop {
@@ -57,7 +57,7 @@ pub async fn start(
             StartOutcome::Left(exit) => return Ok(exit),
             StartOutcome::Refused(error) => error,
         };
-        let Some(wanted) = agreement.wanted.as_ref().filter(|_| plans < PLANS_MAX) else { return Err(refused) };
+        let Some(wanted) = confirmation.wanted.as_ref().filter(|_| plans < PLANS_MAX) else { return Err(refused) };
         let next = control.plan(wanted).await?;
         if next.epoch == request.plan.epoch {
             // Nothing has changed: it was refused for another reason.
@@ -66,7 +66,7 @@ pub async fn start(
         plans += 1;
         if !app.global.yes {
             app.out.say("the cluster has changed since: this is the plan now");
-            (agreement.confirm)(&next)?;
+            (confirmation.confirm)(&next)?;
         } else if !does_the_same(&next, &request.plan) {
             return Err(refused.hint("the plan is another one now: look at it with --dry-run, then run this again"));
         }
@@ -76,7 +76,7 @@ pub async fn start(
         watch::still_running(app, &started);
         return Ok(exit);
     }
-    begun(app, started, wait, &mut signals, (agreement.after)(&request.plan)).await
+    begun(app, started, wait, &mut signals, (confirmation.after)(&request.plan)).await
 }
 
 /// What follows on a start: the operation is watched to its end, unless nobody waits for it.

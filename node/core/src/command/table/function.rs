@@ -27,7 +27,7 @@ const fn change(
 ) -> Command {
     Command {
         internal_flags: InternalFlags::AUDITED,
-        gateway: Gateway::Agreed,
+        gateway: Gateway::Proposed,
         tips: ALL_SHARDS,
         docs: docs("scripting", "7.0.0", complexity, summary, args),
         ..command(name, arity, FLAGS.or(Flags::WRITE).or(flags), Categories::SCRIPTING, Run::Node(function::change))

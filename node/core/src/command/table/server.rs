@@ -388,7 +388,7 @@ pub(super) const ROWS: &[Command] = &[
             "Creates a user or changes its rules, on all nodes.",
             &[string_arg("username"), string_arg("rule").optional().multiple()],
         ),
-        gateway: Gateway::Agreed,
+        gateway: Gateway::Proposed,
         ..command(
             "acl|setuser",
             -3,
@@ -406,7 +406,7 @@ pub(super) const ROWS: &[Command] = &[
             "Deletes users, on all nodes, and ends their clients.",
             &[string_arg("username").multiple()],
         ),
-        gateway: Gateway::Agreed,
+        gateway: Gateway::Proposed,
         ..command(
             "acl|deluser",
             -3,

@@ -93,7 +93,7 @@ fn a_node_that_acts_on_a_library_later_than_the_client_s_is_asked_again() {
     let behind = cluster.nodes[1].view().metadata.clone();
     let mut client = cluster.client(0, ListenerKind::Gateway);
     load(&mut client, &library("one", "f"));
-    let agreed = cluster.nodes[0].view().metadata.clone();
+    let committed = cluster.nodes[0].view().metadata.clone();
     cluster.nodes[1].publish(behind, None);
     let key = key_of(1, 2, 0);
     let (_, step, _) = begin(&mut client, &["FCALL", "f", "1", &key]);
@@ -104,7 +104,7 @@ fn a_node_that_acts_on_a_library_later_than_the_client_s_is_asked_again() {
         panic!("it is known")
     };
     assert!(out.is_empty());
-    cluster.nodes[1].publish(agreed, None);
+    cluster.nodes[1].publish(committed, None);
     cluster.finish(&cluster.nodes[0], again, &mut out);
     assert_eq!(String::from_utf8_lossy(&out), "$3\r\none\r\n");
     let unknown = client.call(&["FCALL", "g", "1", &key]);
@@ -312,7 +312,7 @@ fn what_was_agreed_on_and_is_not_heard_of_is_answered_in_the_end() {
     run_all(&client);
     let node = &client.node;
     let proposal = node.scripts().take_proposals().pop().expect("it is proposed");
-    node.agreed(proposal, dcache_protocol::Epoch(node.view().epoch().0 + 1));
+    node.on_committed(proposal, dcache_protocol::Epoch(node.view().epoch().0 + 1));
     assert!(!job.reply.is_settled(), "this node does not act on it yet");
     pass(Duration::from_secs(6));
     node.maintain(0, 1);
