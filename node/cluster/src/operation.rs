@@ -161,7 +161,7 @@ impl Operations {
             let is_gone = !metadata.nodes.contains_key(&node);
             if long >= AWAY_MAX || is_gone || partition.moving.is_none() {
                 let why = format!("{} is {}", name(node), if is_gone { "gone" } else { "down" });
-                push_take_back(&mut steps, (each.partition, partition.version), !is_gone, why);
+                push_cancel_move(&mut steps, (each.partition, partition.version), !is_gone, why);
             }
         }
         // Given up: whose goal is gone, or stays away.
@@ -251,7 +251,7 @@ impl Operations {
             });
             let is_away = each.to.iter().any(|node| self.away_since.contains_key(node));
             if can_go_back || is_away {
-                push_take_back(&mut steps, (each.partition, partition.version), false, "cancelled".into());
+                push_cancel_move(&mut steps, (each.partition, partition.version), false, "cancelled".into());
             }
         }
         if !is_any {
@@ -288,16 +288,18 @@ fn parts_of(each: &Move, partition: &Configuration) -> BTreeSet<NodeId> {
     partition.holder().into_iter().chain(changed).collect()
 }
 
-fn push_take_back(steps: &mut Vec<NextAction>, each: (PartitionId, u64), again: bool, reason: String) {
+fn push_cancel_move(steps: &mut Vec<NextAction>, each: (PartitionId, u64), again: bool, reason: String) {
     let same = steps.iter_mut().find_map(|step| match step {
-        NextAction::Step(OperationStep::TakeBack { moves, waits, why }) if *waits == again && *why == reason => {
+        NextAction::Step(OperationStep::CancelMoves { moves, waits, why }) if *waits == again && *why == reason => {
             Some(moves)
         }
         _ => None,
     });
     match same {
         Some(moves) => moves.push(each),
-        None => steps.push(NextAction::Step(OperationStep::TakeBack { moves: vec![each], waits: again, why: reason })),
+        None => {
+            steps.push(NextAction::Step(OperationStep::CancelMoves { moves: vec![each], waits: again, why: reason }))
+        }
     }
 }
 
@@ -374,7 +376,7 @@ mod tests {
                 let Command::StepOperation { operation, step: OperationStep::Begin(moves) } = command else { continue };
                 begun.push((ms, moves.len()));
                 let moves = moves.iter().map(|(number, _)| (*number, metadata.table[number.index()].version)).collect();
-                let step = OperationStep::TakeBack { moves, waits: true, why: String::new() };
+                let step = OperationStep::CancelMoves { moves, waits: true, why: String::new() };
                 metadata.apply(&Command::StepOperation { operation, step }, 0).expect("they are under way");
             }
         }

@@ -256,7 +256,7 @@ impl<'a> Guard<'a> {
         }
         let stored = self.store(hash, found, draft, namespace, now_ms);
         if stored.is_err() && is_journaled {
-            self.take_back(database, key, hash, namespace);
+            self.roll_back(database, key, hash, namespace);
         }
         Ok(stored?)
     }
@@ -359,7 +359,7 @@ impl<'a> Guard<'a> {
         };
         let Some(word) = self.stripe.adopt(target, hash, gap, staged) else {
             if is_journaled {
-                self.take_back(database, &key, hash, namespace);
+                self.roll_back(database, &key, hash, namespace);
             }
             return Err(OutOfMemory.into());
         };
@@ -593,7 +593,7 @@ const RESCUES: usize = 64;
 impl Drop for Guard<'_> {
     fn drop(&mut self) {
         if let Some(prepared) = self.prepared.take() {
-            self.stripe.give_back(prepared);
+            self.stripe.release_prepared(prepared);
         }
     }
 }

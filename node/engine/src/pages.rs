@@ -402,7 +402,7 @@ impl Arena {
         true
     }
 
-    fn give_back(&self, first: u32, pages: u32, reserved: u32) {
+    fn release(&self, first: u32, pages: u32, reserved: u32) {
         let mut holes = self.holes.lock();
         let granted = self.granted_pages.load(Relaxed);
         self.granted_pages.store(granted - u64::from(pages), Relaxed);
@@ -549,7 +549,7 @@ impl PageRun {
     pub fn truncate(&mut self, pages: u32) {
         let pages = self.arena.whole(pages);
         if pages < self.pages {
-            self.arena.give_back(self.first + pages, self.pages - pages, self.reserved);
+            self.arena.release(self.first + pages, self.pages - pages, self.reserved);
             (self.pages, self.reserved) = (pages, 0);
         }
     }
@@ -577,7 +577,7 @@ impl PageRun {
 
 impl Drop for PageRun {
     fn drop(&mut self) {
-        self.arena.give_back(self.first, self.pages, self.reserved);
+        self.arena.release(self.first, self.pages, self.reserved);
     }
 }
 

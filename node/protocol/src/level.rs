@@ -21,7 +21,7 @@ pub const FUNCTIONS: u16 = 2;
 pub const ADDRESSED: u16 = 3;
 
 /// From which on a node that came back can ask for what it served before.
-pub const GIVES_BACK: u16 = 3;
+pub const FAILBACK: u16 = 3;
 
 /// From which on requests can ask for nodes that act by an epoch.
 pub const EPOCHS: u16 = 3;

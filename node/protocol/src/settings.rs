@@ -14,7 +14,7 @@ pub const FAILURE_TIMEOUT: &str = "failure-timeout";
 pub const AUTO_REBALANCE: &str = "auto-rebalance";
 
 /// Whether a node that comes back takes over again what it served before.
-pub const GIVE_BACK: &str = "give-back";
+pub const FAILBACK: &str = "give-back";
 
 /// What operators are shown of keys' names: `plain`, or `groups` for their first parts only.
 pub const KEY_NAMES: &str = "key-names";

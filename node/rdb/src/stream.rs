@@ -51,7 +51,7 @@ enum StreamPhase {
     Consumers { groups: u64 },
     Consumer { left: u64, groups: u64 },
     Owned { left: u64, consumers: u64, groups: u64 },
-    GivenBack { left: Option<u64>, groups: u64 },
+    Unassigned { left: Option<u64>, groups: u64 },
     Producers,
     Producer { left: u64 },
     Produced { left: u64, producers: u64 },
@@ -155,7 +155,7 @@ impl StreamReader {
             }
             StreamPhase::Consumers { groups } => StreamPhase::Consumer { left: rest.length()?, groups },
             StreamPhase::Consumer { left: 0, groups } if number >= types::STREAM_WITH_REFUSED => {
-                StreamPhase::GivenBack { left: None, groups }
+                StreamPhase::Unassigned { left: None, groups }
             }
             StreamPhase::Consumer { left: 0, groups } => {
                 if !self.deliveries.is_empty() {
@@ -175,23 +175,23 @@ impl StreamReader {
                 let pending = self.claimed(Id::from_raw(rest.array()?))?;
                 return Ok((StreamPhase::Owned { left: left - 1, consumers, groups }, Some(pending)));
             }
-            StreamPhase::GivenBack { left: None, groups } => {
-                StreamPhase::GivenBack { left: Some(rest.length()?), groups }
+            StreamPhase::Unassigned { left: None, groups } => {
+                StreamPhase::Unassigned { left: Some(rest.length()?), groups }
             }
-            StreamPhase::GivenBack { left: Some(0), groups } => {
+            StreamPhase::Unassigned { left: Some(0), groups } => {
                 if !self.deliveries.is_empty() {
                     return Err(Interruption::Bad("a stream's entry is pending for nobody"));
                 }
                 StreamPhase::Group { left: groups }
             }
-            StreamPhase::GivenBack { left, groups } if !self.has_consumer => {
+            StreamPhase::Unassigned { left, groups } if !self.has_consumer => {
                 self.has_consumer = true;
                 let nobody = Element::Consumer { name: NOBODY.to_vec(), seen_ms: 0, active_ms: None };
-                return Ok((StreamPhase::GivenBack { left, groups }, Some(nobody)));
+                return Ok((StreamPhase::Unassigned { left, groups }, Some(nobody)));
             }
-            StreamPhase::GivenBack { left: Some(left), groups } => {
+            StreamPhase::Unassigned { left: Some(left), groups } => {
                 let pending = self.claimed(Id::from_raw(rest.array()?))?;
-                return Ok((StreamPhase::GivenBack { left: Some(left - 1), groups }, Some(pending)));
+                return Ok((StreamPhase::Unassigned { left: Some(left - 1), groups }, Some(pending)));
             }
             StreamPhase::Producers => {
                 rest.skip_lengths(2)?;

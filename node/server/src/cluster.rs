@@ -73,7 +73,7 @@ pub struct Cluster {
     /// The process is about to end, and asks for no lease any more.
     pub(crate) is_leaving: AtomicBool,
     /// Others may serve in this node's place what it is to take back.
-    pub(crate) takes_back: AtomicBool,
+    pub(crate) wants_failback: AtomicBool,
     /// Why the process is to end.
     pub(crate) parted: watch::Sender<Option<Parted>>,
     pub(crate) speeds: Mutex<Option<crate::cluster::operations::Speed>>,
@@ -127,7 +127,7 @@ impl Cluster {
             hearsay: Mutex::default(),
             p99_rise_us: Mutex::default(),
             is_leaving: AtomicBool::new(false),
-            takes_back: AtomicBool::new(true),
+            wants_failback: AtomicBool::new(true),
             parted: watch::channel(None).0,
             speeds: Mutex::default(),
             first_sync: FirstSync::default(),
@@ -415,9 +415,9 @@ impl Cluster {
                 self.start_again(process);
                 Response::Restarting
             }
-            Call::GiveBack { to } => {
-                self.give_back(to);
-                Response::GivingBack
+            Call::Failback { to } => {
+                self.fail_back(to);
+                Response::FailingBack
             }
             Call::Metadata { epoch } => self.metadata_after(epoch),
             Call::Receiver => match self.shared.links.receiver() {

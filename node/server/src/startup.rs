@@ -375,7 +375,7 @@ async fn control_thread(
         threads::spawn_task("the search for the cluster", async move { cluster.find_cluster(join).await });
     }
     threads::spawn_task("the driver of operations", operations::drive(cluster.clone()));
-    threads::spawn_task("taking back what others serve", cluster.clone().take_back());
+    threads::spawn_task("taking back what others serve", cluster.clone().run_failback());
     threads::spawn_task("the certificate for links", cluster.clone().tend_certificate());
     threads::spawn_task("the proposer for clients", proposer::run(cluster.clone()));
     control_loop::run(cluster, inputs).await;

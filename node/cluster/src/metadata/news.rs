@@ -240,7 +240,7 @@ fn stepped(metadata: &Metadata, id: OperationId, step: &OperationStep) -> Option
         OperationStep::Cancel => (Severity::Info, "is being cancelled".to_string()),
         OperationStep::Held(Some(why)) => (Severity::Warning, format!("waits: {why}")),
         OperationStep::Held(None) => (Severity::Info, "goes on".to_string()),
-        OperationStep::TakeBack { moves, why, .. } => {
+        OperationStep::CancelMoves { moves, why, .. } => {
             (Severity::Warning, format!("{} moves taken back: {why}", moves.len()))
         }
         OperationStep::GiveUp { moves, why } => (Severity::Warning, format!("{} moves given up: {why}", moves.len())),

@@ -38,7 +38,8 @@ pub enum OperationStep {
     /// These moves begin, each if its partition has that version still.
     Begin(Vec<(PartitionId, u64)>),
     /// These moves end where they stand; `waits`: to be tried again.
-    TakeBack {
+    #[serde(rename = "takeBack")]
+    CancelMoves {
         moves: Vec<(PartitionId, u64)>,
         waits: bool,
         why: String,
@@ -174,7 +175,7 @@ impl Metadata {
                     }
                 }
             }
-            OperationStep::TakeBack { moves, waits, why } => {
+            OperationStep::CancelMoves { moves, waits, why } => {
                 let mut failed = Vec::new();
                 for (partition, version) in moves {
                     let Some(planned) = of(operation, *partition, MoveState::Moving) else { continue };

@@ -4,7 +4,7 @@
 use super::{ChangeRefused, Metadata};
 use dcache_protocol::control::rebuild_after_default;
 use dcache_protocol::settings::{
-    AUTO_REBALANCE, GIVE_BACK, KEY_NAMES, REBUILD_AFTER, SNAPSHOT_SCHEDULE, SettingChange, SettingValues,
+    AUTO_REBALANCE, FAILBACK, KEY_NAMES, REBUILD_AFTER, SNAPSHOT_SCHEDULE, SettingChange, SettingValues,
     SettingsRevision,
 };
 use dcache_protocol::size::parse_duration_ms;
@@ -125,8 +125,8 @@ impl Metadata {
     }
 
     /// Whether a node that comes back takes over again what it served before.
-    pub fn gives_back(&self) -> bool {
-        self.settings.get(GIVE_BACK) != Some("no")
+    pub fn is_failback_enabled(&self) -> bool {
+        self.settings.get(FAILBACK) != Some("no")
     }
 
     /// Whether operators see only the first parts of keys' names.

@@ -11,7 +11,7 @@ use dcache_cluster::metadata::Metadata;
 use dcache_engine::Limit as Block;
 use dcache_keyspace::events::EventFilter;
 use dcache_protocol::settings::{
-    AUTO_REBALANCE, FAILURE_TIMEOUT, GIVE_BACK, KEY_NAMES, REBUILD_AFTER, SNAPSHOT_SCHEDULE, Setting, SettingValues,
+    AUTO_REBALANCE, FAILBACK, FAILURE_TIMEOUT, KEY_NAMES, REBUILD_AFTER, SNAPSHOT_SCHEDULE, Setting, SettingValues,
     Settings,
 };
 use dcache_protocol::size::{format_duration_ms, parse_duration_ms, parse_size};
@@ -165,8 +165,8 @@ pub(crate) const ROWS: &[SettingRow] = &[
         |node| node.slow.bound(SlowLogKind::LargeRequest).to_string(),
         |text| Ok(New::Bound(SlowLogKind::LargeRequest, signed(text)?)),
     ),
-    of_cluster(GIVE_BACK, "yes: a node that comes back serves again what it served before", |metadata| {
-        yes(metadata.gives_back())
+    of_cluster(FAILBACK, "yes: a node that comes back serves again what it served before", |metadata| {
+        yes(metadata.is_failback_enabled())
     }),
     packing(
         "hash-max-listpack-entries",
@@ -452,7 +452,7 @@ impl SettingRow {
         match self.name {
             REBUILD_AFTER => format_duration_ms(metadata.rebuild_after_at_first().as_millis() as u64),
             AUTO_REBALANCE => yes(metadata.rebalances_itself_at_first()),
-            GIVE_BACK => yes(true),
+            FAILBACK => yes(true),
             KEY_NAMES => "plain".into(),
             SNAPSHOT_SCHEDULE => "off".into(),
             _ => self.default.into(),

@@ -142,11 +142,11 @@ impl Machine {
         scripts.queue.await_workers(&job.slots);
         match self.run_work(&node, &job) {
             Came::Replied(bytes, holds) => {
-                self.give_back(&node, &job);
+                self.release(&node, &job);
                 job.reply.settle(JobState::Made(ScriptReply { bytes, holds }));
             }
             Came::Proposed(change, reply) => {
-                self.give_back(&node, &job);
+                self.release(&node, &job);
                 scripts.propose(&job, *change, reply, node.now());
                 return true;
             }
@@ -154,7 +154,7 @@ impl Machine {
                 let why = if let Came::Refused(why) = came { why } else { WireError::NotServing };
                 // Said before others have its slots: it may run again, and its client's later requests are to wait for that.
                 job.reply.settle(JobState::Refused(why));
-                self.give_back(&node, &job);
+                self.release(&node, &job);
             }
         }
         self.host.note_completed(job);
@@ -175,7 +175,7 @@ impl Machine {
         }
         scripts.begin(self.thread, job, node.now());
         let came = self.run_work(&node, job);
-        self.give_back(&node, job);
+        self.release(&node, job);
         let state = match came {
             Came::Replied(bytes, holds) => JobState::Made(ScriptReply { bytes, holds }),
             Came::Refused(error) => JobState::Refused(error),
@@ -197,7 +197,7 @@ impl Machine {
     }
 
     /// A job has run: others have its slots, and whoever waits for its keys is served.
-    fn give_back(&self, node: &Node, job: &Arc<Job>) {
+    fn release(&self, node: &Node, job: &Arc<Job>) {
         node.scripts.end(self.thread);
         node.scripts.finish(job);
         let ready = self.host.ready.take();

@@ -92,7 +92,7 @@ impl Guard<'_> {
     ) -> Result<(), (Refused, Box<Large>)> {
         // What was kept as a run is room on the heap now.
         if let Some(prepared) = self.prepared.take() {
-            self.stripe.give_back(prepared);
+            self.stripe.release_prepared(prepared);
         }
         if let Some(bytes) = room
             && let Err(why) = self.heap_room(namespace, bytes, now_ms)
@@ -121,7 +121,7 @@ impl Guard<'_> {
         let Err(why) = stored else { return Ok(()) };
         let large = self.stripe.take_large(handle, namespace, self.slot).expect("nobody else has its handle");
         if is_journaled {
-            self.take_back(database, key, hash, namespace);
+            self.roll_back(database, key, hash, namespace);
         }
         Err((why.into(), large))
     }
@@ -224,7 +224,7 @@ impl Guard<'_> {
                 is_refused = !self.stripe.may_go(self.slot, hash, found.word, Cause::Deleted);
             }
             if is_refused {
-                edit.take_back();
+                edit.roll_back();
             }
             let EditedCollection::Large(mut large) = edit.into_body() else { unreachable!("what was large stays so") };
             if edit_is_changed {
@@ -318,7 +318,7 @@ impl Guard<'_> {
 
     /// What was told to the journal did not come about: it is told what is there.
     #[cold]
-    pub(super) fn take_back(&mut self, database: u16, key: &[u8], hash: u64, namespace: NamespaceId) {
+    pub(super) fn roll_back(&mut self, database: u16, key: &[u8], hash: u64, namespace: NamespaceId) {
         let change = match self.stripe.find(self.slot, hash, database, key) {
             Some(found) => {
                 let namespace = self.stripe.namespace_of(found.word);

@@ -79,7 +79,7 @@ impl Stripe {
     }
 
     /// Gives back what a write had prepared and did not use.
-    pub fn give_back(&mut self, prepared: Prepared) {
+    pub fn release_prepared(&mut self, prepared: Prepared) {
         if let Some(run) = prepared.run {
             self.give(prepared.namespace, run);
         }

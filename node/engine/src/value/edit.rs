@@ -141,7 +141,7 @@ impl Edit {
     }
 
     /// Takes everything back that was done to a large collection.
-    pub(crate) fn take_back(&mut self) {
+    pub(crate) fn roll_back(&mut self) {
         self.notes = false;
         let EditedCollection::Large(large) = &mut self.body else { return };
         for undo in std::mem::take(&mut self.undo).into_iter().rev() {

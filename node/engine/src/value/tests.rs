@@ -30,13 +30,13 @@ impl Pair {
     }
 
     /// Has `change` change it; now and then it is taken back, and done once more.
-    fn step<R: PartialEq + std::fmt::Debug>(&mut self, takes_back: bool, change: impl Fn(&mut Edit) -> R) -> R {
+    fn step<R: PartialEq + std::fmt::Debug>(&mut self, rolls_back: bool, change: impl Fn(&mut Edit) -> R) -> R {
         let hasher = hasher();
         let begin = |body| Edit::new(body, &hasher, PackingLimits::default().of(self.kind), 0, true);
         let mut edit = begin(self.body.take().unwrap_or_else(|| EditedCollection::empty(self.kind)));
         let mut result = change(&mut edit);
-        if takes_back && edit.was_large() {
-            edit.take_back();
+        if rolls_back && edit.was_large() {
+            edit.roll_back();
             edit = begin(edit.into_body());
             let again = change(&mut edit);
             assert_eq!(again, result, "what was taken back is not there");

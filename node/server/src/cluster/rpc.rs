@@ -81,7 +81,8 @@ pub enum Call {
         process: Incarnation,
     },
     /// The sender, back and in sync, would serve again what others serve in its place.
-    GiveBack {
+    #[serde(rename = "giveBack")]
+    Failback {
         to: Member,
     },
     /// A member without a log of its own asks for what was agreed after this.
@@ -201,7 +202,8 @@ pub enum Response {
     /// It can.
     CanWrite,
     /// Some of it is on its way.
-    GivingBack,
+    #[serde(rename = "givingBack")]
+    FailingBack,
     /// Its public key.
     Receiver {
         public: String,

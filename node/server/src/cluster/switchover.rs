@@ -50,7 +50,7 @@ impl Cluster {
     /// Hands over all that this node serves and another one can take over without losing a write.
     pub async fn hand_over(self: &Arc<Cluster>) -> FailoverResult {
         // A node that has only just started would ask for it back.
-        self.takes_back.store(false, Ordering::Release);
+        self.wants_failback.store(false, Ordering::Release);
         self.hand_over_with_timeout(self.shared.failure_timeout().switchover()).await
     }
 

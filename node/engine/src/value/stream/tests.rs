@@ -381,7 +381,7 @@ fn what_was_refused_is_taken_back() {
         let before = large_of(edit);
         let mut edit = edit_of(&before);
         (0..60).for_each(|_| any_change(&mut edit, &mut numbers));
-        edit.take_back();
+        edit.roll_back();
         let after = large_of(edit);
         let (before, after) = (before.as_stream().expect("a stream"), after.as_stream().expect("a stream"));
         assert!(content(after) == content(before), "seed {seed}");
