@@ -1,5 +1,5 @@
 //! Who holds a partition's copies, as agreed, and how that changes: a dead primary gives way to an in-sync copy, copies join
-//! and leave the in-sync set, a partition whose copies are all gone goes on from a file that one of them wrote ([`crate::revival`]) or
+//! and leave the in-sync set, a partition whose copies are all gone goes on from a file that one of them wrote ([`crate::disk_recovery`]) or
 //! begins anew, empty.
 //!
 //! The rules are those of PacificA (W. Lin et al., "PacificA: Replication in Log-Based Distributed Storage Systems", 2008), the
@@ -95,8 +95,8 @@ pub struct Configuration {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving: Option<Moving>,
     /// All copies are gone, and one of their nodes reads the partition from its disk.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reviving: Option<Reviving>,
+    #[serde(rename = "reviving", default, skip_serializing_if = "Option::is_none")]
+    pub disk_recovery: Option<DiskRecovery>,
     /// It was read from a disk. Files from this generation on have earlier states of it; none: only those of the present one do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files_from: Option<u64>,
@@ -105,7 +105,7 @@ pub struct Configuration {
 /// Who reads a partition from its disk, to serve it then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Reviving {
+pub struct DiskRecovery {
     pub member: Member,
     /// The file has every write that was acknowledged, so strong namespaces live on with it.
     pub is_complete: bool,
@@ -130,7 +130,8 @@ pub enum Change {
     /// The partition is where it was to go: all copies there are in sync and its primary is the first of them. The others go.
     Settle,
     /// It has read the partition from its disk, and serves it from now on.
-    Revive,
+    #[serde(rename = "Revive")]
+    RecoverFromDisk,
 }
 
 /// A change that was not made: the partition is not as its proposer saw it.
@@ -149,7 +150,7 @@ impl Configuration {
             in_sync: Vec::new(),
             replicas,
             moving: None,
-            reviving: None,
+            disk_recovery: None,
             files_from: None,
         }
     }
@@ -163,14 +164,14 @@ impl Configuration {
         registry: &Registry,
     ) -> Result<(), StaleProposal> {
         let proposer = match change {
-            Change::Revive => self.reviving.map(|reviving| reviving.member),
+            Change::RecoverFromDisk => self.disk_recovery.map(|disk_recovery| disk_recovery.member),
             _ => self.primary,
         };
         if version != self.version || proposer != Some(from) {
             return Err(StaleProposal);
         }
         match change {
-            Change::Revive => {
+            Change::RecoverFromDisk => {
                 let files_from = self.files_from.unwrap_or(self.generation);
                 self.begin_anew(from);
                 self.files_from = Some(files_from);
@@ -323,17 +324,17 @@ impl Configuration {
     }
 
     /// One of the partition's nodes is to read it from its disk.
-    pub fn begin_reviving(
+    pub fn begin_disk_recovery(
         &mut self,
         version: u64,
-        reviving: Reviving,
+        disk_recovery: DiskRecovery,
         registry: &Registry,
     ) -> Result<(), StaleProposal> {
-        let may = self.is_lost(registry) && registry.is_alive(reviving.member);
-        if version != self.version || !may || !self.replicas.contains(&reviving.member.node) {
+        let may = self.is_lost(registry) && registry.is_alive(disk_recovery.member);
+        if version != self.version || !may || !self.replicas.contains(&disk_recovery.member.node) {
             return Err(StaleProposal);
         }
-        self.reviving = Some(reviving);
+        self.disk_recovery = Some(disk_recovery);
         self.version += 1;
         Ok(())
     }
@@ -343,7 +344,7 @@ impl Configuration {
         self.generation += 1;
         self.term += 1;
         self.version += 1;
-        (self.primary, self.in_sync, self.reviving, self.files_from) = (Some(member), vec![member], None, None);
+        (self.primary, self.in_sync, self.disk_recovery, self.files_from) = (Some(member), vec![member], None, None);
     }
 
     /// Whether a file that was written in a generation has this partition, as it is or was.
@@ -364,7 +365,7 @@ impl Configuration {
         }
         if let Some(member) = self.in_sync.iter().copied().find(|member| registry.is_alive(*member)) {
             // It has everything, and nobody needs to read it from a disk.
-            (self.primary, self.reviving) = (Some(member), None);
+            (self.primary, self.disk_recovery) = (Some(member), None);
             // What it acknowledges from now on the others lack.
             self.in_sync.retain(|member| registry.is_alive(*member));
         } else if self.in_sync.iter().all(|member| registry.is_gone(*member))

@@ -3,6 +3,7 @@
 //! Everything here is pure: no I/O, no clock, no randomness, no async; deterministic containers only.
 
 pub mod control;
+pub mod disk_recovery;
 pub mod events;
 pub mod failover;
 pub mod health;
@@ -16,6 +17,5 @@ pub mod placement;
 pub mod plan;
 pub mod repair;
 pub mod replication;
-pub mod revival;
 pub mod ring;
 pub mod snapshot;

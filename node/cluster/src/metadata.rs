@@ -4,11 +4,11 @@
 //! A node that belongs to no cluster has a [`Metadata::standalone`] of its own: one node that owns every partition.
 
 pub mod authority;
+mod disk_recovery;
 pub mod join_tokens;
 pub mod libraries;
 mod news;
 mod operations;
-mod revivals;
 pub mod settings;
 mod table;
 pub mod users;
@@ -16,10 +16,10 @@ pub mod users;
 pub use operations::{OPERATIONS_MAX, OperationStep, Start};
 pub use table::Configurations;
 
+use crate::disk_recovery::RecoveryDecision;
 use crate::events::EventLog;
 use crate::failover::{Change, Configuration, Member, Registry};
 use crate::placement::{Assignment, runs};
-use crate::revival::Revival;
 use authority::{Authority, AuthorityChange};
 use dcache_protocol::control::ClusterSpec;
 use dcache_protocol::level::{
@@ -32,10 +32,10 @@ use dcache_protocol::{
     Addresses, Epoch, FailureTimeout, Incarnation, NamespaceSpec, NodeId, NodeRecord, NodeState, PartitionId, SLOTS,
     Share, Slot, namespace,
 };
+use disk_recovery::recover;
 use join_tokens::{JoinTokenChange, JoinTokenRecord};
 use libraries::{Libraries, Library, Restore};
 use news::Before;
-use revivals::recover;
 use serde::{Deserialize, Serialize};
 use settings::ClusterSettings;
 use std::collections::BTreeMap;
@@ -135,8 +135,10 @@ pub enum Command {
         replicas: Vec<(PartitionId, u64, Vec<NodeId>)>,
     },
     /// The leader decides where partitions go on whose copies are all gone, each compared with the version it saw.
-    Revive {
-        revivals: Vec<Revival>,
+    #[serde(rename = "revive")]
+    RecoverFromDisk {
+        #[serde(rename = "revivals")]
+        recoveries: Vec<RecoveryDecision>,
     },
     SetNamespace {
         spec: Box<NamespaceSpec>,
@@ -218,7 +220,7 @@ impl Command {
     /// Of the nodes that can read it.
     fn level(&self) -> u16 {
         match self {
-            Command::Revive { .. } => PERSIST,
+            Command::RecoverFromDisk { .. } => PERSIST,
             Command::SetNamespace { spec } => spec.level(),
             Command::SetLibrary { .. } | Command::DeleteLibrary { .. } | Command::RestoreLibraries { .. } => FUNCTIONS,
             Command::SetUsers { .. } | Command::DeleteUsers { .. } => USERS,
@@ -421,7 +423,7 @@ impl Metadata {
             Command::ExpireAll { members } => self.expire(members)?,
             Command::Change { from, changes } => self.change(*from, changes)?,
             Command::Place { replicas } => self.place(replicas)?,
-            Command::Revive { revivals } => self.revive(revivals)?,
+            Command::RecoverFromDisk { recoveries } => self.recover_from_disk(recoveries)?,
             Command::SetNamespace { spec } => self.set_namespace(spec)?,
             Command::DeleteNamespace { name } => self.delete_namespace(name)?,
             Command::SetLibrary { name, library, replaces } => self.set_library(name, library, *replaces)?,

@@ -23,6 +23,7 @@
 
 mod apply;
 mod comparing;
+mod disk_recovery;
 pub mod effect;
 mod freshness;
 pub(crate) mod guard;
@@ -31,7 +32,6 @@ pub mod keeper;
 mod loading;
 pub mod queue;
 mod returning;
-mod reviving;
 pub mod saving;
 mod staging;
 mod stale;
@@ -247,7 +247,7 @@ struct Partition {
     /// Changes are kept for the file that is being written.
     is_tapped: AtomicBool,
     /// It was read from this node's disk, and is not served yet.
-    is_revived: AtomicBool,
+    is_recovered: AtomicBool,
     /// Its machine begins once this was read from disk. LOCK: taken last.
     awaited: Mutex<Option<AwaitedFromDisk>>,
     order: Mutex<()>,
@@ -779,7 +779,7 @@ impl Partition {
             stale: Mutex::default(),
             has_stale: AtomicBool::new(false),
             is_tapped: AtomicBool::new(false),
-            is_revived: AtomicBool::new(false),
+            is_recovered: AtomicBool::new(false),
             awaited: Mutex::default(),
             order: Mutex::default(),
             roles: Mutex::default(),

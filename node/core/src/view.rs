@@ -147,7 +147,8 @@ impl View {
         };
         let my_index = index_of.get(&me).copied().unwrap_or(NOBODY);
         let replicated = by_partition(&metadata, before, |view| &view.replicated, Configuration::is_replicated);
-        let is_read = |config: &Configuration| config.reviving.is_some_and(|reviving| reviving.member == member);
+        let is_read =
+            |config: &Configuration| config.disk_recovery.is_some_and(|disk_recovery| disk_recovery.member == member);
         let is_held = |config: &Configuration| {
             let is_awaited = config.primary.is_none() && config.in_sync.contains(&member);
             config.is_replicated() && config.concerns(member) || is_awaited || is_read(config)

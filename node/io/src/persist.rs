@@ -23,12 +23,12 @@ pub mod snapshot;
 mod writing;
 
 pub use key::KeySource;
-pub use reading::revive_alone;
+pub use reading::recover_standalone;
 
 use crate::sys::process;
+use dcache_cluster::disk_recovery::StoredPartition;
 use dcache_cluster::failover::{Change, Configuration};
 use dcache_cluster::metadata::{Command, Metadata};
-use dcache_cluster::revival::StoredPartition;
 use dcache_cluster::snapshot::under_way;
 use dcache_core::Node;
 use dcache_core::replication::keeper::Keeper;
@@ -259,9 +259,13 @@ pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
         store.return_due(&metadata);
         store.read_due(&metadata);
         let read = |(number, config): (u16, &Configuration)| {
-            let is_mine = config.reviving.is_some_and(|reviving| reviving.member == me);
+            let is_mine = config.disk_recovery.is_some_and(|disk_recovery| disk_recovery.member == me);
             let partition = PartitionId(number);
-            (is_mine && store.core.has_revived(partition)).then_some((partition, config.version, Change::Revive))
+            (is_mine && store.core.has_recovered(partition)).then_some((
+                partition,
+                config.version,
+                Change::RecoverFromDisk,
+            ))
         };
         let changes: Vec<_> = (0..).zip(metadata.table.iter()).filter_map(read).collect();
         if !changes.is_empty()

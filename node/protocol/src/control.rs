@@ -381,7 +381,8 @@ pub enum EventKind {
     MaintenanceOff,
     NodeStopping,
     /// Partitions whose copies were all gone go on from a node's disk.
-    Revived,
+    #[serde(rename = "revived")]
+    RecoveredFromDisk,
     /// Such partitions of which no disk had anything.
     BegunEmpty,
 }
@@ -415,7 +416,7 @@ impl ClusterEvent {
             EventKind::NodeRemoved => "has left the cluster".into(),
             EventKind::MaintenanceOn => "is being worked on".into(),
             EventKind::NodeStopping => "is about to stop, and hands over what it serves".into(),
-            EventKind::Revived => format!("reads {partitions} from its disk, {detail}"),
+            EventKind::RecoveredFromDisk => format!("reads {partitions} from its disk, {detail}"),
             EventKind::BegunEmpty => format!("{count} partitions begin anew, empty: no node has them on its disk"),
             EventKind::MaintenanceOff => "is not being worked on any more".into(),
         }

@@ -181,7 +181,7 @@ fn serve(
     let owner = identity.state.cluster.as_ref().map_or(me.id, |cluster| cluster.cluster_id);
     let store = Store::open(core.clone(), &config.data_dir, owner, &config.persist_keys)
         .context("looking at the keys on disk")?;
-    persist::revive_alone(&mut metadata, &me, &store.stored(), identity.before);
+    persist::recover_standalone(&mut metadata, &me, &store.stored(), identity.before);
     let metadata = Arc::new(metadata);
     core.publish(metadata.clone(), None);
     let book = AddressBook::default();

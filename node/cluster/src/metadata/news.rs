@@ -1,6 +1,6 @@
 //! What people are told of a command once it is applied: the events that it makes.
 
-use super::revivals::revived;
+use super::disk_recovery::recovery_events;
 use super::{Command, Metadata, OperationStep};
 use crate::events::NewEvent;
 use crate::failover::{Change, Configuration, Member};
@@ -111,7 +111,7 @@ impl Before {
                     ..NewEvent::of_node(EventKind::ReplicasRebuilt, "")
                 }]
             }
-            Command::Revive { revivals } => revived(metadata, revivals, name),
+            Command::RecoverFromDisk { recoveries } => recovery_events(metadata, recoveries, name),
             Command::SetNamespace { spec } => {
                 vec![NewEvent {
                     node: None,
@@ -219,7 +219,7 @@ impl Before {
                 Change::Shrink(member) => (EventKind::ReplicasLate, Severity::Warning, member, ""),
                 Change::Transfer(member) => (EventKind::HandedOver, Severity::Info, member, from),
                 // Said by the operation, and when it began.
-                Change::Settle | Change::Revive => continue,
+                Change::Settle | Change::RecoverFromDisk => continue,
             };
             let node = Some(name(&member.node));
             match news.iter_mut().find(|news| news.kind == kind && news.node == node) {

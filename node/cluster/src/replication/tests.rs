@@ -24,7 +24,7 @@ fn configuration(generation: u64, term: u64, version: u64, primary: Option<u64>,
         in_sync: in_sync.iter().copied().map(member).collect(),
         replicas: (1..=3).map(NodeId).collect(),
         moving: None,
-        reviving: None,
+        disk_recovery: None,
         files_from: None,
     }
 }

@@ -155,7 +155,10 @@ impl Node {
         let me = self.config.member();
         let is_replica =
             config.replicas.contains(&me.node) && config.primary != Some(me) && !config.in_sync.contains(&me);
-        if is_replica && config.is_replicated() && config.generation == awaited.generation && config.reviving.is_none()
+        if is_replica
+            && config.is_replicated()
+            && config.generation == awaited.generation
+            && config.disk_recovery.is_none()
         {
             return true;
         }

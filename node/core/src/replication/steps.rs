@@ -86,17 +86,17 @@ impl Node {
         if self.awaits_file(partition, config) {
             return;
         }
-        if config.reviving.is_some_and(|reviving| reviving.member == me) {
+        if config.disk_recovery.is_some_and(|disk_recovery| disk_recovery.member == me) {
             // What is here is what the disk has, and no other copy's.
             self.drop_replica(partition);
             return;
         }
-        let is_revived = partition.is_revived.swap(false, Relaxed);
+        let is_recovered = partition.is_recovered.swap(false, Relaxed);
         if !config.is_replicated() && config.primary == Some(me) {
             self.serve_alone(number, partition, config);
             return;
         }
-        let is_alone = is_revived || partition.alone.load(Relaxed) == config.generation;
+        let is_alone = is_recovered || partition.alone.load(Relaxed) == config.generation;
         let is_alone = is_alone && config.in_sync == [me] && config.primary.is_none_or(|primary| primary == me);
         if !config.is_replicated() && is_alone {
             // This node is taken for down, and the cluster waits for it: its store stays the data.

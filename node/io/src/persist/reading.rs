@@ -3,9 +3,9 @@
 use super::file::FileSummary;
 use super::rules::DiskRules;
 use super::{Store, in_parallel};
-use dcache_cluster::failover::{Member, Reviving};
+use dcache_cluster::disk_recovery::StoredPartition;
+use dcache_cluster::failover::{DiskRecovery, Member};
 use dcache_cluster::metadata::Metadata;
-use dcache_cluster::revival::StoredPartition;
 use dcache_protocol::{Incarnation, NodeRecord, PartitionId};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Instant;
@@ -13,17 +13,17 @@ use std::time::Instant;
 impl Store {
     /// Reads what this process is to read, several partitions at a time.
     pub(super) fn read_due(&self, metadata: &Metadata) {
-        let due: Vec<(PartitionId, Reviving)> = self.core.to_revive();
+        let due: Vec<(PartitionId, DiskRecovery)> = self.core.pending_disk_recoveries();
         if due.is_empty() {
             return;
         }
         let (begun, next) = (Instant::now(), AtomicUsize::new(0));
         in_parallel(due.len(), || {
-            while let Some((partition, reviving)) = due.get(next.fetch_add(1, Relaxed)) {
-                self.core.begin_reviving(*partition);
+            while let Some((partition, disk_recovery)) = due.get(next.fetch_add(1, Relaxed)) {
+                self.core.begin_disk_recovery(*partition);
                 let read = self.folder.read(*partition, |head, frame| {
                     self.counts.bytes_read.fetch_add(frame.len() as u64, Relaxed);
-                    self.core.revive(*partition, reviving.is_complete, head.logical_time, frame);
+                    self.core.load_recovered_chunk(*partition, disk_recovery.is_complete, head.logical_time, frame);
                 });
                 match &read {
                     Ok(()) => _ = self.counts.partitions_read.fetch_add(1, Relaxed),
@@ -33,7 +33,7 @@ impl Store {
                     }
                 }
                 // Who stands alone has nobody to ask for another copy.
-                self.core.end_reviving(*partition, read.is_ok() || !metadata.is_formed());
+                self.core.end_disk_recovery(*partition, read.is_ok() || !metadata.is_formed());
             }
         });
         tracing::info!(partitions = due.len(), "read from disk in {} ms", begun.elapsed().as_millis());
@@ -78,7 +78,12 @@ impl Store {
 }
 
 /// What a node that stands alone has on its disk it reads first, and serves then. `before`: the process before this one.
-pub fn revive_alone(metadata: &mut Metadata, me: &NodeRecord, store: &[StoredPartition], before: Option<Incarnation>) {
+pub fn recover_standalone(
+    metadata: &mut Metadata,
+    me: &NodeRecord,
+    store: &[StoredPartition],
+    before: Option<Incarnation>,
+) {
     if metadata.is_formed() || !metadata.persists() {
         return;
     }
@@ -87,7 +92,7 @@ pub fn revive_alone(metadata: &mut Metadata, me: &NodeRecord, store: &[StoredPar
         if let Some(config) = metadata.table.get_mut(file.partition.index()) {
             let is_complete = file.is_final && before == Some(file.written_by);
             config.in_sync = vec![Member { node: me.id, incarnation: file.written_by }];
-            (config.primary, config.reviving) = (None, Some(Reviving { member, is_complete }));
+            (config.primary, config.disk_recovery) = (None, Some(DiskRecovery { member, is_complete }));
         }
     }
 }

@@ -3,8 +3,8 @@
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{Call, Response};
+use dcache_cluster::disk_recovery::{LostSince, StoredPartition, lost};
 use dcache_cluster::failover::Member;
-use dcache_cluster::revival::{LostSince, StoredPartition, lost};
 use dcache_node_io::sys::process;
 use dcache_node_raft::MetadataLog;
 use dcache_protocol::NodeState;

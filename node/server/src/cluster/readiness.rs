@@ -5,8 +5,8 @@
 //! are a finding of the cluster's status and no reason to take the node out of service.
 
 use crate::cluster::Cluster;
+use dcache_cluster::disk_recovery::Unserved;
 use dcache_cluster::metadata::Metadata;
-use dcache_cluster::revival::Unserved;
 use dcache_node_io::sys::process;
 use dcache_protocol::NodeState;
 use parking_lot::Mutex;

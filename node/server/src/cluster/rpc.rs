@@ -6,9 +6,9 @@
 //! What a call means is in `cluster.rs`, and where calls arrive in `listener.rs`; forwarded client requests have links of their own
 //! (`link.rs`).
 
+use dcache_cluster::disk_recovery::StoredPartition;
 use dcache_cluster::failover::Member;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
-use dcache_cluster::revival::StoredPartition;
 use dcache_node_io::data::dial;
 use dcache_node_io::net::stream::Wire;
 use dcache_node_io::net::tls::handover::SealedKey;

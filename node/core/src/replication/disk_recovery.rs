@@ -11,7 +11,7 @@
 use super::apply::Applier;
 use super::{SAVED, STRONG, effect};
 use crate::node::Node;
-use dcache_cluster::failover::Reviving;
+use dcache_cluster::failover::DiskRecovery;
 use dcache_engine::Tags;
 use dcache_protocol::PartitionId;
 use effect::Effect;
@@ -19,21 +19,21 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 
 impl Node {
     /// Partitions that this process is to read and has not read yet.
-    pub fn to_revive(&self) -> Vec<(PartitionId, Reviving)> {
+    pub fn pending_disk_recoveries(&self) -> Vec<(PartitionId, DiskRecovery)> {
         let (view, me) = (self.view(), self.config.member());
-        let reviving = |number: PartitionId| view.metadata.table[number.index()].reviving;
+        let disk_recovery = |number: PartitionId| view.metadata.table[number.index()].disk_recovery;
         let numbers = (0..view.metadata.partitions).map(PartitionId);
-        let own = numbers.filter_map(|number| Some((number, reviving(number).filter(|by| by.member == me)?)));
-        own.filter(|(number, _)| !self.has_revived(*number)).collect()
+        let own = numbers.filter_map(|number| Some((number, disk_recovery(number).filter(|by| by.member == me)?)));
+        own.filter(|(number, _)| !self.has_recovered(*number)).collect()
     }
 
     /// Whether this process has read a partition from its disk and does not serve it yet.
-    pub fn has_revived(&self, number: PartitionId) -> bool {
-        self.replication.of(number).is_some_and(|partition| partition.is_revived.load(Acquire))
+    pub fn has_recovered(&self, number: PartitionId) -> bool {
+        self.replication.of(number).is_some_and(|partition| partition.is_recovered.load(Acquire))
     }
 
     /// Empties the partition, for its first piece.
-    pub fn begin_reviving(&self, number: PartitionId) {
+    pub fn begin_disk_recovery(&self, number: PartitionId) {
         if let Some(partition) = self.replication.of(number) {
             let _order = partition.order.lock();
             self.drop_everything(partition, false);
@@ -41,7 +41,7 @@ impl Node {
     }
 
     /// Puts a piece into the store that [`Node::save_on`] told once. `logical_time`: of marks, when that began.
-    pub fn revive(&self, number: PartitionId, is_complete: bool, logical_time: u64, piece: &[u8]) {
+    pub fn load_recovered_chunk(&self, number: PartitionId, is_complete: bool, logical_time: u64, piece: &[u8]) {
         let (view, Some(partition)) = (self.view(), self.replication.of(number)) else { return };
         let _order = partition.order.lock();
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
@@ -65,12 +65,12 @@ impl Node {
     }
 
     /// All of it is read, or it cannot be, and what was read goes.
-    pub fn end_reviving(&self, number: PartitionId, is_whole: bool) {
+    pub fn end_disk_recovery(&self, number: PartitionId, is_whole: bool) {
         let Some(partition) = self.replication.of(number) else { return };
         partition.stagings.lock().clear();
         if !is_whole {
-            self.begin_reviving(number);
+            self.begin_disk_recovery(number);
         }
-        partition.is_revived.store(is_whole, Release);
+        partition.is_recovered.store(is_whole, Release);
     }
 }

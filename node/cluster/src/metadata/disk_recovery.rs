@@ -1,10 +1,10 @@
 //! Partitions whose copies are all gone: they wait for what nodes have on their disks, and go on where the leader says
-//! ([`crate::revival`]).
+//! ([`crate::disk_recovery`]).
 
 use super::{ChangeRefused, Metadata};
+use crate::disk_recovery::RecoveryDecision;
 use crate::events::NewEvent;
 use crate::failover::{Configuration, Registry};
-use crate::revival::Revival;
 use dcache_protocol::control::{EventKind, Severity};
 use dcache_protocol::namespace::DEFAULT;
 use dcache_protocol::size::format_duration_ms;
@@ -23,13 +23,13 @@ impl Metadata {
         self.namespaces.values().any(|spec| self.persist_of(spec) != Persist::Off)
     }
 
-    pub(super) fn revive(&mut self, revivals: &[Revival]) -> Result<(), ChangeRefused> {
+    pub(super) fn recover_from_disk(&mut self, recoveries: &[RecoveryDecision]) -> Result<(), ChangeRefused> {
         let registry = self.registry();
         let mut changed = 0;
-        for Revival { partition, version, from } in revivals {
+        for RecoveryDecision { partition, version, from } in recoveries {
             let Some(partition) = self.table.get_mut(partition.index()) else { continue };
             changed += usize::from(match from {
-                Some((reviving, _)) => partition.begin_reviving(*version, *reviving, &registry).is_ok(),
+                Some((disk_recovery, _)) => partition.begin_disk_recovery(*version, *disk_recovery, &registry).is_ok(),
                 None => partition.version == *version && partition.begin_empty(&registry),
             });
         }
@@ -38,15 +38,19 @@ impl Metadata {
 }
 
 /// Where lost partitions go on: one event a node, and one for those that begin empty.
-pub(super) fn revived(metadata: &Metadata, revivals: &[Revival], name: impl Fn(&NodeId) -> String) -> Vec<NewEvent> {
+pub(super) fn recovery_events(
+    metadata: &Metadata,
+    recoveries: &[RecoveryDecision],
+    name: impl Fn(&NodeId) -> String,
+) -> Vec<NewEvent> {
     let mut by_node: BTreeMap<(NodeId, bool), (u64, u64)> = BTreeMap::new();
     let mut empty = 0;
-    for revival in revivals {
-        let Some((reviving, age_ms)) = revival.from else {
+    for recovery in recoveries {
+        let Some((disk_recovery, age_ms)) = recovery.from else {
             empty += 1;
             continue;
         };
-        let (count, oldest_ms) = by_node.entry((reviving.member.node, reviving.is_complete)).or_default();
+        let (count, oldest_ms) = by_node.entry((disk_recovery.member.node, disk_recovery.is_complete)).or_default();
         (*count, *oldest_ms) = (*count + 1, (*oldest_ms).max(age_ms));
     }
     let has_strong = metadata.namespaces.values().any(|spec| spec.consistency == Consistency::Strong);
@@ -59,7 +63,7 @@ pub(super) fn revived(metadata: &Metadata, revivals: &[Revival], name: impl Fn(&
                 (Severity::Warning, format!("as they were up to {age} before{strong}"))
             }
         };
-        NewEvent { level, count, detail, ..NewEvent::of_node(EventKind::Revived, &name(&node)) }
+        NewEvent { level, count, detail, ..NewEvent::of_node(EventKind::RecoveredFromDisk, &name(&node)) }
     };
     let mut news: Vec<NewEvent> = by_node.into_iter().map(describe).collect();
     if empty > 0 {

@@ -12,7 +12,7 @@
 //!
 //! Pure: the host asks the nodes and proposes the command. Left out: what is in the files, and reading them.
 
-use crate::failover::{Configuration, Member, Registry, Reviving};
+use crate::failover::{Configuration, DiskRecovery, Member, Registry};
 use crate::metadata::{Command, Metadata};
 use crate::replication::Position;
 use dcache_protocol::{Incarnation, NodeId, PartitionId};
@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long nodes that were in sync are waited for.
-pub const REVIVE_AFTER: Duration = Duration::from_secs(60);
+pub const RECOVERY_DELAY: Duration = Duration::from_secs(60);
 
 /// Partitions of one command.
 const AT_ONCE: usize = 4096;
@@ -48,12 +48,12 @@ pub struct StoredPartition {
 /// What becomes of a partition that is lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Revival {
+pub struct RecoveryDecision {
     pub partition: PartitionId,
     /// Of the configuration that was looked at.
     pub version: u64,
     /// Who reads it from its disk, and how old the file is; none: it begins anew, empty.
-    pub from: Option<(Reviving, u64)>,
+    pub from: Option<(DiskRecovery, u64)>,
 }
 
 /// The leader's memory of how long partitions have been lost.
@@ -81,7 +81,7 @@ pub struct Unserved {
 impl Unserved {
     pub fn of(metadata: &Metadata, me: Member) -> Unserved {
         metadata.table.iter().fold(Unserved::default(), |mut unserved, config| {
-            let is_reader = config.reviving.is_some_and(|reviving| reviving.member == me);
+            let is_reader = config.disk_recovery.is_some_and(|disk_recovery| disk_recovery.member == me);
             // What an earlier process of this node served went with its memory.
             let is_lacking = config.holder() == Some(me.node) && config.primary != Some(me);
             unserved.reading += usize::from(is_reader);
@@ -108,17 +108,17 @@ impl LostSince {
         }
         let lost: Vec<(PartitionId, &Configuration)> = lost(metadata).collect();
         self.since.retain(|number, _| lost.iter().any(|(lost, _)| lost == number));
-        let mut revivals = Vec::new();
+        let mut recoveries = Vec::new();
         for (partition, config) in lost {
             let since = *self.since.entry(partition).or_insert(now);
-            let is_over = now.saturating_sub(since) >= REVIVE_AFTER;
+            let is_over = now.saturating_sub(since) >= RECOVERY_DELAY;
             let found = found.get(&partition).map_or(&[][..], Vec::as_slice);
             if let Some(from) = choose(config, &registry, found, files, is_over) {
-                revivals.push(Revival { partition, version: config.version, from });
+                recoveries.push(RecoveryDecision { partition, version: config.version, from });
             }
         }
-        revivals.truncate(AT_ONCE);
-        (!revivals.is_empty()).then_some(Command::Revive { revivals })
+        recoveries.truncate(AT_ONCE);
+        (!recoveries.is_empty()).then_some(Command::RecoverFromDisk { recoveries })
     }
 }
 
@@ -129,7 +129,7 @@ fn choose(
     found: &[(Member, &StoredPartition)],
     responses: &BTreeMap<Member, Vec<StoredPartition>>,
     is_over: bool,
-) -> Option<Option<(Reviving, u64)>> {
+) -> Option<Option<(DiskRecovery, u64)>> {
     let is_complete = |(member, file): &&(Member, &StoredPartition)| {
         file.is_final && config.in_sync.contains(&Member { node: member.node, incarnation: file.written_by })
     };
@@ -139,16 +139,16 @@ fn choose(
         // That it was empty once says nothing about later.
         is_of_it && registry.is_alive(*member) && (!file.is_empty || is_complete(found))
     };
-    if let Some(reviving) = config.reviving.filter(|reviving| registry.is_alive(reviving.member)) {
-        let is_reading = |(member, _): &(Member, &StoredPartition)| *member == reviving.member;
+    if let Some(disk_recovery) = config.disk_recovery.filter(|disk_recovery| registry.is_alive(disk_recovery.member)) {
+        let is_reading = |(member, _): &(Member, &StoredPartition)| *member == disk_recovery.member;
         // One that cannot read its file has it no more.
-        if !responses.contains_key(&reviving.member) || found.iter().filter(is_usable).any(is_reading) {
+        if !responses.contains_key(&disk_recovery.member) || found.iter().filter(is_usable).any(is_reading) {
             return None;
         }
     }
     let usable: Vec<(Member, &StoredPartition)> = found.iter().filter(is_usable).copied().collect();
     if let Some((member, file)) = usable.iter().find(is_complete) {
-        return Some(Some((Reviving { member: *member, is_complete: true }, file.age_ms)));
+        return Some(Some((DiskRecovery { member: *member, is_complete: true }, file.age_ms)));
     }
     let was_in_sync = |node: &NodeId| config.in_sync.iter().any(|member| member.node == *node);
     let there = |node: NodeId| registry.alive(node).is_some_and(|member| responses.contains_key(&member));
@@ -164,7 +164,7 @@ fn choose(
     let position = |file: &StoredPartition| (file.generation, Position { term: file.term, seq: file.seq });
     let newest = usable.iter().max_by_key(|(_, file)| (position(file), u64::MAX - file.age_ms));
     let newest = newest.filter(|_| !is_flushed);
-    Some(newest.map(|(member, file)| (Reviving { member: *member, is_complete: false }, file.age_ms)))
+    Some(newest.map(|(member, file)| (DiskRecovery { member: *member, is_complete: false }, file.age_ms)))
 }
 
 #[cfg(test)]
@@ -220,10 +220,11 @@ mod tests {
         let (mut waiting, files) = (LostSince::default(), files(metadata, of));
         waiting.step(Duration::ZERO, metadata, &BTreeMap::new());
         match waiting.step(Duration::from_secs(after), metadata, &files)? {
-            Command::Revive { revivals } => revivals
-                .into_iter()
-                .find(|revival| revival.partition == PartitionId(0))
-                .map(|revival| revival.from.map(|(reviving, _)| (reviving.member.node, reviving.is_complete))),
+            Command::RecoverFromDisk { recoveries } => {
+                recoveries.into_iter().find(|recovery| recovery.partition == PartitionId(0)).map(|recovery| {
+                    recovery.from.map(|(disk_recovery, _)| (disk_recovery.member.node, disk_recovery.is_complete))
+                })
+            }
             other => panic!("{other:?}"),
         }
     }
@@ -253,7 +254,7 @@ mod tests {
         metadata.apply(&command, 0).expect("it is lost");
         assert_eq!([1, 2, 3].map(|id| unserved(&metadata, id)), [(0, 1), (1, 0), (0, 0)], "node 2 reads");
         let (reader, version) = (process(&metadata, 2), metadata.table[0].version);
-        let changes = vec![(PartitionId(0), version, crate::failover::Change::Revive)];
+        let changes = vec![(PartitionId(0), version, crate::failover::Change::RecoverFromDisk)];
         metadata.apply(&Command::Change { from: reader, changes }, 0).expect("it has read");
         assert_eq!([1, 2, 3].map(|id| unserved(&metadata, id)), [(0, 0); 3]);
     }
@@ -283,8 +284,8 @@ mod tests {
         empty[0].is_empty = true;
         let decided = |stored: &BTreeMap<Member, Vec<StoredPartition>>| {
             let command = LostSince::default().step(Duration::ZERO, &metadata, stored);
-            let Some(Command::Revive { revivals }) = command else { panic!("{command:?}") };
-            revivals[0].from.map(|(reviving, _)| (reviving.member.node, reviving.is_complete))
+            let Some(Command::RecoverFromDisk { recoveries }) = command else { panic!("{command:?}") };
+            recoveries[0].from.map(|(disk_recovery, _)| (disk_recovery.member.node, disk_recovery.is_complete))
         };
         assert_eq!(decided(&stored), Some((NodeId(1), true)));
         stored.get_mut(&process(&metadata, 1)).expect("it answered")[0].written_by = Incarnation(99);
@@ -296,16 +297,16 @@ mod tests {
         let mut metadata = killed(&[3]);
         let (mut waiting, files) = (LostSince::default(), files(&metadata, &[(3, Some((false, 5)))]));
         waiting.step(Duration::ZERO, &metadata, &BTreeMap::new());
-        let command = waiting.step(REVIVE_AFTER, &metadata, &files).expect("nobody else returned");
+        let command = waiting.step(RECOVERY_DELAY, &metadata, &files).expect("nobody else returned");
         metadata.apply(&command, 0).expect("it is lost");
         let (reader, cut_off) = (process(&metadata, 3), process(&metadata, 1));
-        assert_eq!(metadata.table[0].reviving, Some(Reviving { member: reader, is_complete: false }));
+        assert_eq!(metadata.table[0].disk_recovery, Some(DiskRecovery { member: reader, is_complete: false }));
         let mut record = node(1, 0);
         record.incarnation = cut_off.incarnation;
         metadata.apply(&Command::Register { node: record }, 0).expect("it was down");
         let config = &metadata.table[0];
-        assert_eq!((config.primary, config.reviving), (Some(cut_off), None));
-        let change = crate::failover::Change::Revive;
+        assert_eq!((config.primary, config.disk_recovery), (Some(cut_off), None));
+        let change = crate::failover::Change::RecoverFromDisk;
         let ended = Command::Change { from: reader, changes: vec![(PartitionId(0), config.version, change)] };
         assert!(metadata.apply(&ended, 0).is_err());
     }
@@ -320,12 +321,12 @@ mod tests {
         assert_eq!(decided(&metadata, 1, &[of[0], (2, None)]), Some(Some((NodeId(1), false))));
         let (reader, version) = (process(&metadata, 2), metadata.table[0].version);
         let generation = metadata.table[0].generation;
-        let change = crate::failover::Change::Revive;
+        let change = crate::failover::Change::RecoverFromDisk;
         let ended = |from| Command::Change { from, changes: vec![(PartitionId(0), version, change)] };
         assert!(metadata.apply(&ended(process(&metadata, 1)), 0).is_err(), "another was to read");
         metadata.apply(&ended(reader), 0).expect("it has read");
         let config = &metadata.table[0];
-        assert_eq!((config.primary, config.generation, config.reviving), (Some(reader), generation + 1, None));
+        assert_eq!((config.primary, config.generation, config.disk_recovery), (Some(reader), generation + 1, None));
         assert_eq!(config.in_sync, [reader]);
         // Killed again before a new file was written: the one it was read from still counts.
         let older = files(&metadata, &[(2, Some((false, 9)))]).into_values().next().expect("it answered");
@@ -335,7 +336,7 @@ mod tests {
         metadata.apply(&Command::Register { node: again }, 0).expect("it is back");
         let stored = [(process(&metadata, 2), vec![StoredPartition { generation, ..older[0].clone() }])].into();
         let command = LostSince::default().step(Duration::ZERO, &metadata, &stored);
-        let Some(Command::Revive { revivals }) = command else { panic!("{command:?}") };
-        assert!(revivals[0].from.is_some());
+        let Some(Command::RecoverFromDisk { recoveries }) = command else { panic!("{command:?}") };
+        assert!(recoveries[0].from.is_some());
     }
 }
