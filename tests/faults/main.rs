@@ -12,7 +12,7 @@
 //! | `frozen.rs` | single threads that stand still; needs `python3` |
 //! | `names.rs` | a slow name service, and a name with several addresses; needs a C compiler |
 //! | `storm.rs` | all of these together |
-//! | `strangers.rs` | none: clients and nodes of another machine, which a fresh node refuses |
+//! | `protected_mode.rs` | none: clients and nodes of another machine, which a fresh node refuses |
 //! | `tags.rs` | cuts while something is invalidated |
 //!
 //! Faults that need no root are in `tests/e2e/cluster/replication.rs`, seeded ones without real time in `tests/sim`.
@@ -29,7 +29,7 @@ mod lab;
 mod links;
 mod names;
 mod net;
+mod protected_mode;
 mod proxy;
 mod storm;
-mod strangers;
 mod tags;

@@ -78,14 +78,14 @@ impl Site {
     }
 
     /// On a disk and with a clock of its own, at one of two addresses, and told of another node as people do it.
-    fn start(&self, place: usize, is_elsewhere: bool, other: Option<&Node>) -> Node {
+    fn start(&self, place: usize, is_remote: bool, other: Option<&Node>) -> Node {
         let (disk, clock) = (self.disks[place].words(), clock::words(&self.lab, place));
         let words: Vec<&str> = disk.iter().chain(&clock).map(String::as_str).collect();
         let dir = self.disks[place].dir.to_string_lossy();
         let mut args = vec!["--data-dir", &dir, "--workers", "2", "--memory", "64MiB"];
         let peers = other.map(|other| other.peers.clone());
         args.extend(peers.iter().flat_map(|peers| ["--join", peers]));
-        self.lab.start_on(place, Path::Direct, if is_elsewhere { 100 } else { 0 }, &words, &args)
+        self.lab.start_on(place, Path::Direct, if is_remote { 100 } else { 0 }, &words, &args)
     }
 
     /// Gives what ends with it.
@@ -104,8 +104,8 @@ impl Site {
         match fault {
             Fault::Killed | Fault::GracefulStop => {
                 node.process.wait();
-                let is_elsewhere = self.one_of(&[true, false]);
-                *node = self.start(self.lab.place(node), is_elsewhere, Some(other));
+                let is_remote = self.one_of(&[true, false]);
+                *node = self.start(self.lab.place(node), is_remote, Some(other));
             }
             Fault::Stopped => send("CONT", node.process.id()),
             Fault::Frozen(_) => {

@@ -268,12 +268,12 @@ fn the_next_release_is_everywhere(home: &Home, nodes: &[Node]) {
 
 /// One that is new to the cluster, and one of its own that was started with the build before.
 fn old_builds_are_refused(home: &Home, nodes: &mut Vec<Node>) {
-    let stranger = start_old(home, "n5", &["--join", &nodes[0].peers]);
+    let outsider = start_old(home, "n5", &["--join", &nodes[0].peers]);
     let why =
         format!("node n5 runs {OLD}, which speaks level {OLD_LEVEL}; the cluster is at {LEVEL}: start a newer build");
-    wait_until("it says why it is in no cluster", || stranger.log().contains(&why).then_some(()));
+    wait_until("it says why it is in no cluster", || outsider.log().contains(&why).then_some(()));
     assert!(status(home, &nodes[0])["nodes"].as_array().unwrap().iter().all(|node| node["name"] != "n5"));
-    drop(stranger);
+    drop(outsider);
 
     let mut gone = nodes.pop().unwrap();
     send("TERM", gone.process.id());

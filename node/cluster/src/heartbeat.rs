@@ -534,8 +534,8 @@ mod tests {
         let mut heartbeats = leader();
         step(&mut heartbeats, 1000, heard(1, 2));
         step(&mut heartbeats, 1000, Input::Confirmed { round: 1, upon: Some(cluster()) });
-        let stranger = Input::Heard { request_id: 2, cluster_id: NodeId(98), node: node(3) };
-        assert_eq!(step(&mut heartbeats, 1000, stranger), [HeartbeatOutput::Respond { request_id: 2, lease: None }]);
+        let outsider = Input::Heard { request_id: 2, cluster_id: NodeId(98), node: node(3) };
+        assert_eq!(step(&mut heartbeats, 1000, outsider), [HeartbeatOutput::Respond { request_id: 2, lease: None }]);
         let out = step(&mut heartbeats, 1600, TICKED);
         let expire = HeartbeatOutput::Propose(Command::Expire { node: NodeId(3), incarnation: Incarnation(3) });
         assert!(out.contains(&expire), "{out:?}");

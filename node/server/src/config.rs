@@ -215,7 +215,7 @@ impl Config {
                 .join("dcache")
                 .join(&name),
         };
-        let is_guarded = insecure || refuses_strangers(&data_dir, token_file.is_some() || join.is_empty());
+        let is_guarded = insecure || refuses_remote_peers(&data_dir, token_file.is_some() || join.is_empty());
         let text = options.peers.as_ref().or(file.peers.as_ref()).map_or("127.0.0.1:7402", String::as_str);
         let peers = resolve_listen_address("peers", text, "127.0.0.1:7402", is_guarded)?;
         let memcached = match options.memcached.as_ref().or(file.memcached.as_ref()) {
@@ -344,7 +344,7 @@ fn default_name() -> String {
 
 /// Whether nodes of other machines need a certificate from the start, or are refused. Not where a cluster has plain links over several
 /// nodes: the node would cut itself off.
-fn refuses_strangers(data_dir: &Path, is_new_one_guarded: bool) -> bool {
+fn refuses_remote_peers(data_dir: &Path, is_new_one_guarded: bool) -> bool {
     match Identity::peek(data_dir) {
         Ok(Some(state)) if state.cluster.is_some() => {
             are_required(data_dir) || state.known.keys().all(|node| *node == state.id)

@@ -23,8 +23,8 @@ fn a_node_of_another_cluster_at_a_lost_ones_address_is_left_alone() {
     let lost = nodes.remove(2);
     let addresses = [&lost.gateway, &lost.cluster, &lost.control, &lost.peers].map(String::clone);
     kill(lost);
-    let stranger = Node::start_at(&other, "alone", other.dcache(), addresses.each_ref().map(String::as_str), &[]);
-    let mut there = Wire::connect(&stranger.gateway);
+    let outsider = Node::start_at(&other, "alone", other.dcache(), addresses.each_ref().map(String::as_str), &[]);
+    let mut there = Wire::connect(&outsider.gateway);
     for key in &keys {
         assert_eq!(there.request(&["SET", key, "theirs"]), OK);
     }

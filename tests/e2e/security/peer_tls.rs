@@ -91,9 +91,9 @@ fn a_running_cluster_goes_over_to_encrypted_links_without_an_error() {
     assert!(nodes[0].ok(&home, &["cluster", "secure", "--yes"]).stderr.contains("encrypted already"));
 
     // Whoever has no certificate hears why it is refused.
-    let stranger = Node::start(&home, "stranger", &["--join", &nodes[0].peers]);
+    let outsider = Node::start(&home, "stranger", &["--join", &nodes[0].peers]);
     wait_until("it hears why", || {
-        stranger.log().contains("links between nodes of this cluster are encrypted").then_some(())
+        outsider.log().contains("links between nodes of this cluster are encrypted").then_some(())
     });
     let output = status(&home, &nodes[0]);
     assert_eq!(output["nodes"].as_array().unwrap().len(), 3);

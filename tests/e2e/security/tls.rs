@@ -147,7 +147,7 @@ fn clients_show_certificates_of_the_authority_that_the_node_knows() {
     let pair = |authority: &Authority, name| {
         authority.sign(&home, name, &["client"], About { common_name: name, ..About::default() })
     };
-    let (orders, stranger) = (pair(&clients, "orders"), pair(&authority, "stranger"));
+    let (orders, outsider) = (pair(&clients, "orders"), pair(&authority, "stranger"));
     let mut known = Wire::connect_tls(&node.gateway, &authority.client(Some(&orders)));
     assert_eq!(known.request(&["PING"]), "+PONG\r\n");
     assert!(known.request(&["CLIENT", "INFO"]).contains(" tls=yes cert-name=orders"));
@@ -161,7 +161,7 @@ fn clients_show_certificates_of_the_authority_that_the_node_knows() {
         assert!(orders.request(&["GET", "others:1"]).starts_with("-NOPERM"));
         assert_eq!(orders.request(&["RESET"]), "+RESET\r\n");
     }
-    for shown in [None, Some(&stranger)] {
+    for shown in [None, Some(&outsider)] {
         let mut refused = Wire::connect_tls(&node.gateway, &authority.client(shown));
         let error = refused.try_request(&["PING"]).expect_err("it is refused");
         assert!(error.to_string().contains("alert"), "{error}");

@@ -43,10 +43,10 @@ fn every_verb_works_by_tls() {
 #[test]
 fn it_says_why_a_node_is_not_trusted_and_what_to_do() {
     let home = Home::new();
-    let (authority, stranger) = (Authority::new(&home, "ca"), Authority::new(&home, "other-ca"));
+    let (authority, outsider) = (Authority::new(&home, "ca"), Authority::new(&home, "other-ca"));
     let node = start(&home, &authority, &["cache-a1.internal"], &[]);
     let cases: [(&Authority, &str, &str); 2] = [
-        (&stranger, "an authority that is not trusted here", "--cacert"),
+        (&outsider, "an authority that is not trusted here", "--cacert"),
         (&authority, "its certificate is for cache-a1.internal", "--announce NAME"),
     ];
     for (trusted, why, hint) in cases {

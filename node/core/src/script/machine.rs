@@ -187,7 +187,7 @@ impl ScriptHost {
         }
         // Alone, a node need not look whose the keys are.
         let view = (!self.node.view_of_worker(self.worker).owns_everything()).then(|| self.node.view());
-        let is_elsewhere = match &view {
+        let is_remote = match &view {
             Some(view) if !running.is_one_slot => match self.route_elsewhere(view, command, args, running) {
                 Ok(Some(_)) if self.is_worker() && !running.job.has_written() => {
                     return Err(self.end(lua, Abort::TooLong));
@@ -209,7 +209,7 @@ impl ScriptHost {
         // As Redis has it for scripts that say nothing of themselves: what was begun goes on to its end.
         if running.rules.is_plain
             && !running.job.has_written()
-            && !is_elsewhere
+            && !is_remote
             && self.node.has_no_room_for(&self.node.view_of_worker(self.worker), command, args, running.state.database)
         {
             self.node.stats().worker(self.worker).record(
@@ -241,10 +241,10 @@ impl ScriptHost {
                 Reply::new(reply, running.state.version).integer(count as i64);
                 Ok(())
             }
-            _ if is_elsewhere => self.run_elsewhere(command, args, running, reply),
+            _ if is_remote => self.run_elsewhere(command, args, running, reply),
             _ => self.run(command, args, running, reply),
         };
-        if !is_elsewhere {
+        if !is_remote {
             let outcome = if result.is_ok() { CommandOutcome::Replied } else { CommandOutcome::Failed };
             self.node.stats().worker(self.worker).record(usize::from(command.id), Duration::ZERO, outcome, 1);
         }

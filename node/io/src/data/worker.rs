@@ -438,8 +438,8 @@ async fn accept(
 pub fn admit(incoming: Incoming, listener_kind: ListenerKind, hands: &Hands, shared: &Shared) {
     shared.connections.of(listener_kind).accept(incoming.session.is_some());
     let ends = (incoming.stream.peer_addr(), incoming.stream.local_addr());
-    let is_elsewhere = matches!(ends, (Ok(remote), Ok(local)) if protected_mode::is_elsewhere(remote, local));
-    if let Some(refusal) = protected_mode::refusal(shared, listener_kind).filter(|_| is_elsewhere) {
+    let is_remote = matches!(ends, (Ok(remote), Ok(local)) if protected_mode::is_remote(remote, local));
+    if let Some(refusal) = protected_mode::refusal(shared, listener_kind).filter(|_| is_remote) {
         shared.core.clients().refuse();
         return incoming.refuse(refusal.as_bytes());
     }

@@ -13,7 +13,7 @@ pub const NO_PASSWORD: &str = "dcache has no password yet and serves this machin
 pub const NOT_KNOWN: &str = "dcache does not know its users yet. Try again in a moment";
 
 /// Whether a client is on another machine. One that reaches this machine by an address of its own comes from that very address.
-pub fn is_elsewhere(remote: SocketAddr, local: SocketAddr) -> bool {
+pub fn is_remote(remote: SocketAddr, local: SocketAddr) -> bool {
     let (remote, local) = (remote.ip().to_canonical(), local.ip().to_canonical());
     !remote.is_loopback() && remote != local
 }
@@ -48,7 +48,7 @@ mod tests {
             ("10.0.0.2:5", "10.0.0.1:6379", true),
             ("[2001:db8::1]:5", "[2001:db8::2]:6379", true),
         ] {
-            assert_eq!(is_elsewhere(at(remote), at(local)), elsewhere, "{remote}");
+            assert_eq!(is_remote(at(remote), at(local)), elsewhere, "{remote}");
         }
     }
 }

@@ -20,7 +20,7 @@ use dcache_node_io::data::tls_acceptor::is_encrypted;
 use dcache_node_io::data::worker::{Arrival, Hands};
 use dcache_node_io::net::stream::{Incoming, Wire};
 use dcache_node_io::net::tls::links::peer_of;
-use dcache_node_io::state::protected_mode::is_elsewhere;
+use dcache_node_io::state::protected_mode::is_remote;
 use dcache_node_io::sys::{sockets, threads};
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::peer::{Addressee, Hello, LinkKind, WELCOME};
@@ -166,10 +166,10 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
             (kind, Incoming { stream: stream.into_std()?, session: Some(Box::new(session.into())) })
         }
         _ => {
-            let is_stranger = !cluster.shared.is_insecure && is_elsewhere(stream.peer_addr()?, stream.local_addr()?);
+            let is_untrusted = !cluster.shared.is_insecure && is_remote(stream.peer_addr()?, stream.local_addr()?);
             let why = match links.mode() {
                 TlsMode::Required => Some(ENCRYPTED_ONLY),
-                _ => is_stranger.then_some(THIS_MACHINE_ONLY),
+                _ => is_untrusted.then_some(THIS_MACHINE_ONLY),
             };
             if let Some(why) = why {
                 links.note_refused();

@@ -264,7 +264,7 @@ pub enum CallError {
     #[error("{address} refuses this node: {why}")]
     Refused { address: String, why: String },
     #[error("{address} is another node's now: {name} answers there")]
-    Stranger { address: String, name: String },
+    WrongNode { address: String, name: String },
 }
 
 impl CallError {
@@ -417,9 +417,9 @@ async fn carry(
     let writing = async {
         while let Some(OutgoingCall { id, to, body, responder }) = next_call(&mut outgoing, &opened).await {
             if to.is_some_and(|node| node != there.id) {
-                let stranger = CallError::Stranger { address: address.into(), name: there.name.clone() };
+                let outsider = CallError::WrongNode { address: address.into(), name: there.name.clone() };
                 // A caller past its deadline is gone.
-                let _ = responder.send(Err(stranger));
+                let _ = responder.send(Err(outsider));
                 // Others do mean this node, which may have the address of one that is gone. When it goes itself, the link ends.
                 continue;
             }

@@ -40,7 +40,7 @@ pub struct Caller {
     /// Who last logged in by it.
     pub known: Arc<Mutex<Option<String>>>,
     /// It is on another machine.
-    pub is_elsewhere: bool,
+    pub is_remote: bool,
 }
 
 /// Whom a request is taken for. Handlers get it as an extension.
@@ -181,7 +181,7 @@ impl Caller {
         let shared = &self.cluster.shared;
         let view = shared.core.view();
         let users = view.users();
-        let is_served_anyway = users.have_no_password() && (!self.is_elsewhere || shared.is_insecure);
+        let is_served_anyway = users.have_no_password() && (!self.is_remote || shared.is_insecure);
         // Until this node knows its cluster's users it answers what changes nothing. One that has no cluster yet may be made part of one.
         let is_known = users.are_known() || (is_forming && !self.cluster.is_member());
         let role = if is_known { Role::Admin } else { Role::View };
@@ -215,7 +215,7 @@ impl Caller {
                     NoLogin::Wrong { user: Some(user), why }
                 })
             }
-            Credentials::Token(text) if !self.is_elsewhere && shared.admin_token.is(&text) => {
+            Credentials::Token(text) if !self.is_remote && shared.admin_token.is(&text) => {
                 Ok(Operator { user: None, role: Role::Admin, is_by_token: true })
             }
             Credentials::Token(text) => {
@@ -265,7 +265,7 @@ impl Caller {
             NoLogin::Wrong { why, .. } => (format!("{what}, and the one given is refused"), Some(why)),
         };
         let mut hints = vec!["log in: dcache login; or with --user NAME and --password-file FILE".to_owned()];
-        if !self.is_elsewhere {
+        if !self.is_remote {
             let path = self.cluster.shared.admin_token.path.display();
             hints.push(format!("when no password is known, as the user who runs the node: --token-file {path}"));
         }

@@ -58,9 +58,8 @@ pub async fn serve(listener: TcpListener, router: Router, cluster: Arc<Cluster>)
             oldest.task.abort();
         }
         let used = Arc::new(AtomicU64::new(uses.fetch_add(1, Relaxed)));
-        let is_elsewhere = stream.local_addr().is_ok_and(|local| protected_mode::is_elsewhere(remote, local));
-        let caller =
-            Caller { cluster: cluster.clone(), remote, is_encrypted: false, known: Arc::default(), is_elsewhere };
+        let is_remote = stream.local_addr().is_ok_and(|local| protected_mode::is_remote(remote, local));
+        let caller = Caller { cluster: cluster.clone(), remote, is_encrypted: false, known: Arc::default(), is_remote };
         let uses = ConnectionUse { used: used.clone(), uses: uses.clone() };
         let task = tokio::spawn(carry(stream, router.clone(), caller, uses));
         open.insert(number, OpenConnections { used, task });
