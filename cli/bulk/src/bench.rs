@@ -39,7 +39,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tally::Tally;
 use tokio::sync::{mpsc, watch};
-use worker::{BenchWorker, WorkerNews, WorkerOrder};
+use worker::{BenchWorker, WorkerOrder, WorkerReport};
 
 /// What all clients together may have on its way, in values.
 const SENT_BYTES_MAX: usize = 1 << 30;
@@ -204,20 +204,20 @@ async fn measure(
     line: &LiveLine,
 ) -> Result<BenchCounts> {
     let (orders, ordered) = watch::channel(WorkerOrder::Wait);
-    let (news, mut receiver) = mpsc::channel(64);
+    let (reports, mut receiver) = mpsc::channel(64);
     for thread in 0..plan.threads {
         let (plan, gateways) = (plan.clone(), gateways.clone());
-        BenchWorker { plan, gateways, thread, orders: ordered.clone(), news: news.clone() }.start()?;
+        BenchWorker { plan, gateways, thread, orders: ordered.clone(), reports: reports.clone() }.start()?;
     }
-    drop(news);
+    drop(reports);
     line.show(format!("connecting {} clients", plan.clients));
     let mut measured = BenchCounts::default();
     let (mut ready, mut done) = (0, 0);
     let mut end = Instant::now();
     while done < plan.threads {
         tokio::select! {
-            news = receiver.recv() => match news {
-                Some(WorkerNews::Ready) => {
+            reports = receiver.recv() => match reports {
+                Some(WorkerReport::Ready) => {
                     ready += 1;
                     if ready == plan.threads {
                         let begun = Instant::now();
@@ -225,17 +225,17 @@ async fn measure(
                         orders.send_replace(WorkerOrder::Run(begun));
                     }
                 }
-                Some(WorkerNews::Counted(tally)) => {
+                Some(WorkerReport::Counted(tally)) => {
                     measured.tally.merge(&tally);
                     line.show(progress(plan, &measured));
                 }
-                Some(WorkerNews::Done(load)) => {
+                Some(WorkerReport::Done(load)) => {
                     done += 1;
                     if load.total() > measured.load.total() {
                         measured.load = load;
                     }
                 }
-                Some(WorkerNews::Failed(error)) => return Err(error),
+                Some(WorkerReport::Failed(error)) => return Err(error),
                 None => return Err(CliError::new(Exit::Bug, "a thread ended early")),
             },
             signal = signals.next() => {

@@ -46,8 +46,8 @@ impl NewEvent {
 }
 
 impl EventLog {
-    pub fn record(&mut self, at_unix_ms: u64, news: NewEvent) {
-        let NewEvent { kind, level, node, mut count, of, detail } = news;
+    pub fn record(&mut self, at_unix_ms: u64, new_event: NewEvent) {
+        let NewEvent { kind, level, node, mut count, of, detail } = new_event;
         let goes_on = |last: &&Arc<ClusterEvent>| {
             let is_near = at_unix_ms.saturating_sub(last.at_unix_ms) <= COALESCE_WINDOW_MS;
             is_counted(kind) && is_near && last.kind == kind && last.node == node && last.detail == detail

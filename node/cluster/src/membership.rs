@@ -68,13 +68,13 @@ impl Membership {
             // Also of one that is only about to register: it is not to be judged by its silence before that.
             leases.renew((node.id, node.incarnation), now);
         }
-        let is_news = known.state != NodeState::Up
+        let has_changed = known.state != NodeState::Up
             || known.incarnation != node.incarnation
             || known.addresses != node.addresses
             || known.version != node.version
             || known.memory_bytes != node.memory_bytes
             || known.name != node.name;
-        (is_news && self.may_propose(now, node.id)).then(|| Command::Register { node: node.clone() })
+        (has_changed && self.may_propose(now, node.id)).then(|| Command::Register { node: node.clone() })
     }
 
     /// Whether a heartbeat of this process may be answered by a lease, once it is confirmed that this node still leads.

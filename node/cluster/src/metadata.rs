@@ -5,9 +5,9 @@
 
 pub mod authority;
 mod disk_recovery;
+mod events;
 pub mod join_tokens;
 pub mod libraries;
-mod news;
 mod operations;
 pub mod settings;
 mod table;
@@ -33,9 +33,9 @@ use dcache_protocol::{
     Share, Slot, namespace,
 };
 use disk_recovery::recover;
+use events::Before;
 use join_tokens::{JoinTokenChange, JoinTokenRecord};
 use libraries::{Libraries, Library, Restore};
-use news::Before;
 use serde::{Deserialize, Serialize};
 use settings::ClusterSettings;
 use std::collections::BTreeMap;
@@ -451,8 +451,8 @@ impl Metadata {
         if before.is_of_topology(self, command) {
             self.topology = self.epoch;
         }
-        for news in before.news(self, command) {
-            self.events.record(at_unix_ms, news);
+        for event in before.events(self, command) {
+            self.events.record(at_unix_ms, event);
         }
         Ok(self.epoch)
     }

@@ -630,8 +630,8 @@ impl Replica {
                 }
             }
             Body::Ack { seq, applied, attempt, has_data, config_version } if self.is_primary() => {
-                let is_news = self.is_news(from, config_version, attempt);
-                if is_news {
+                let is_current = self.is_current(from, config_version, attempt);
+                if is_current {
                     self.acked(now, from, (attempt, seq), applied, has_data, out);
                 }
             }

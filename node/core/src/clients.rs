@@ -62,7 +62,7 @@ pub struct Client {
     pub(crate) command: AtomicU32,
     pub(crate) no_evict: AtomicBool,
     pub(crate) no_touch: AtomicBool,
-    pub(crate) wants_news: AtomicBool,
+    pub(crate) wants_topology_pushes: AtomicBool,
     pub(crate) names: Mutex<ClientNames>,
     pub(crate) pushes: PushQueue,
     pub(crate) subscribed: Mutex<Subscribed>,
@@ -147,8 +147,8 @@ impl Client {
         self.killed.load(Relaxed)
     }
 
-    pub(crate) fn wants_news(&self) -> bool {
-        self.wants_news.load(Relaxed)
+    pub(crate) fn wants_topology_pushes(&self) -> bool {
+        self.wants_topology_pushes.load(Relaxed)
     }
 
     /// Has the client's connection look.
@@ -280,7 +280,7 @@ impl Clients {
             command: AtomicU32::new(0),
             no_evict: AtomicBool::new(false),
             no_touch: AtomicBool::new(false),
-            wants_news: AtomicBool::new(false),
+            wants_topology_pushes: AtomicBool::new(false),
             names: Mutex::default(),
             pushes: PushQueue::default(),
             subscribed: Mutex::default(),

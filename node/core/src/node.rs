@@ -31,8 +31,8 @@ use crate::monitoring::tracer::Tracer;
 use crate::monitoring::usage::errors::ErrorTables;
 use crate::monitoring::usage::sampler::Sampler;
 use crate::notifications::interests::Interests;
-use crate::notifications::news;
-use crate::notifications::news::TopologyNews;
+use crate::notifications::topology;
+use crate::notifications::topology::TopologyPushes;
 use crate::replication::Replication;
 use crate::time::Clock;
 use crate::view::{Alone, NamespaceIds, Published, View};
@@ -100,7 +100,7 @@ pub struct Node {
     in_force: AtomicU64,
     namespace_ids: Mutex<NamespaceIds>,
     pub(crate) clients: Clients,
-    news: TopologyNews,
+    topology_pushes: TopologyPushes,
     pub(crate) scripts: Arc<script::Scripts>,
     pub(crate) interests: Interests,
     pub(crate) memcached: MemcachedStats,
@@ -201,7 +201,7 @@ impl Node {
             view: Published::new(view, threads),
             namespace_ids: Mutex::new(namespace_ids),
             clients: Clients::new(config.clients_max),
-            news: TopologyNews::default(),
+            topology_pushes: TopologyPushes::default(),
             scripts: Arc::new(script::Scripts::new(threads, config.workers.div_ceil(2))),
             interests: Interests::default(),
             memcached: MemcachedStats::default(),
@@ -283,9 +283,9 @@ impl Node {
         self.in_force.store(next.epoch().0, Release);
         self.stir();
         self.scripts.acts_on(next.epoch(), now, self.failure_timeout());
-        if let Some(push) = news::between(&before, &next) {
-            self.news.add(push);
-            self.clients.list().iter().filter(|client| client.wants_news()).for_each(|client| client.wake());
+        if let Some(push) = topology::between(&before, &next) {
+            self.topology_pushes.add(push);
+            self.clients.list().iter().filter(|client| client.wants_topology_pushes()).for_each(|client| client.wake());
         }
     }
 
@@ -495,8 +495,8 @@ impl Node {
         command.needs_room() && self.engine().is_full(namespace())
     }
 
-    pub(crate) fn news(&self) -> &TopologyNews {
-        &self.news
+    pub(crate) fn topology_pushes(&self) -> &TopologyPushes {
+        &self.topology_pushes
     }
 
     pub(crate) fn now(&self) -> Duration {

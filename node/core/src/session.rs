@@ -360,15 +360,16 @@ impl Session {
 
     /// Whether [`Session::write_pushes`] has something to say.
     #[inline]
-    pub fn has_news(&self, node: &Node) -> bool {
-        self.client.pushes.is_waiting() || self.state.news.is_some_and(|sent| sent != node.news().count())
+    pub fn has_pushes(&self, node: &Node) -> bool {
+        self.client.pushes.is_waiting()
+            || self.state.topology_pushes.is_some_and(|sent| sent != node.topology_pushes().count())
     }
 
     /// Appends what the client asked to be told as it happens. `out` ends with a whole reply.
     pub fn write_pushes(&mut self, node: &Node, out: &mut Vec<u8>) {
         let written = out.len();
-        if let Some(sent) = self.state.news {
-            self.state.news = Some(node.news().after(sent, out));
+        if let Some(sent) = self.state.topology_pushes {
+            self.state.topology_pushes = Some(node.topology_pushes().after(sent, out));
         }
         if self.client.pushes.is_waiting() {
             self.client.pushes.take(self.state.version, OUTPUT_BYTES_MAX, out);

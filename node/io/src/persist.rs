@@ -84,9 +84,9 @@ struct DiskCounts {
 }
 
 /// What `core` tells the store.
-struct StoreNews(Weak<Store>);
+struct StoreHook(Weak<Store>);
 
-impl Keeper for StoreNews {
+impl Keeper for StoreHook {
     fn void(&self, partition: Option<PartitionId>) {
         let in_use = |store: &Arc<Store>| !store.folder.is_empty() || store.writing.is_locked();
         match (self.0.upgrade().filter(in_use), partition) {
@@ -118,7 +118,7 @@ impl Store {
             invalidations.end();
             let store =
                 Arc::new(Store { core, folder, invalidations, locked, key_sum, is_ending, writing, snapshots, counts });
-            store.core.replication().keep(Box::new(StoreNews(Arc::downgrade(&store))));
+            store.core.replication().keep(Box::new(StoreHook(Arc::downgrade(&store))));
             return Ok(store);
         }
         let records = invalidations.read();
@@ -132,7 +132,7 @@ impl Store {
         folder.files().values().for_each(|known| core.advance_invalidation_clock(known.head.logical_time));
         let store =
             Arc::new(Store { core, folder, invalidations, locked, key_sum, is_ending, writing, snapshots, counts });
-        store.core.replication().keep(Box::new(StoreNews(Arc::downgrade(&store))));
+        store.core.replication().keep(Box::new(StoreHook(Arc::downgrade(&store))));
         Ok(store)
     }
 

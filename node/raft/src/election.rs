@@ -117,8 +117,8 @@ impl Election {
             }
             let would_win = self.would_win(&voters).await;
             // Meanwhile another one may have been elected, and is not to be unseated.
-            let is_news = raft.metrics().borrow().vote != vote || heard.lock().is_some_and(|(_, at)| at > since);
-            if would_win && !is_news {
+            let has_changed = raft.metrics().borrow().vote != vote || heard.lock().is_some_and(|(_, at)| at > since);
+            if would_win && !has_changed {
                 // It fails only when the log has stopped, which is seen above.
                 let _ = raft.trigger().elect().await;
             }

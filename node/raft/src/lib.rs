@@ -482,9 +482,9 @@ fn follow(
                 next.quiet = if is_elected { standing.quiet(next.term) } else { current.quiet };
             }
             sender.send_if_modified(|current| {
-                let is_news = *current != next;
+                let has_changed = *current != next;
                 *current = next;
-                is_news
+                has_changed
             });
         }
         let why = match &metrics.borrow().running_state {

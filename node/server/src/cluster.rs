@@ -276,8 +276,8 @@ impl Cluster {
         }
         let leadership = ControlInput::Leadership { leader };
         // A log that is opened again begins with an earlier state than the one this node acts on.
-        let is_news = metadata.is_formed() && metadata.epoch >= self.metadata().epoch;
-        let committed = is_news.then(|| ControlInput::Committed(metadata.clone()));
+        let has_changed = metadata.is_formed() && metadata.epoch >= self.metadata().epoch;
+        let committed = has_changed.then(|| ControlInput::Committed(metadata.clone()));
         for input in committed.into_iter().chain([leadership]) {
             // The control loop ends only with the process.
             let _ = self.inputs.send(input);

@@ -88,22 +88,22 @@ impl Search<'_> {
     fn end(&mut self, ended: usize) {
         let mut seen = std::mem::take(&mut self.states);
         let mut open: Vec<State> = seen.iter().cloned().collect();
-        while let Some((value, happened)) = open.pop() {
-            if let Ok(place) = happened.binary_search(&ended) {
-                let mut rest = happened;
+        while let Some((value, applied)) = open.pop() {
+            if let Ok(place) = applied.binary_search(&ended) {
+                let mut rest = applied;
                 rest.remove(place);
                 self.states.insert((value, rest));
                 continue;
             }
             for index in &self.under_way {
-                let Err(place) = happened.binary_search(index) else { continue };
+                let Err(place) = applied.binary_search(index) else { continue };
                 let after = match self.operations[*index].kind {
                     Kind::Write(written) => Some(written),
                     Kind::Read(None) => None,
                     Kind::Read(Some(read)) if value == Some(read) => value,
                     Kind::Read(Some(_)) => continue,
                 };
-                let mut with = happened.clone();
+                let mut with = applied.clone();
                 with.insert(place, *index);
                 if seen.insert((after, with.clone())) {
                     open.push((after, with));

@@ -32,7 +32,7 @@ pub fn seen_of(event: &ClusterEvent) -> SeenEvent {
 
 impl App {
     /// Everything that is known to have happened, the newest first.
-    pub fn happened(&self) -> Vec<SeenEvent> {
+    pub fn events(&self) -> Vec<SeenEvent> {
         let log = self.log.iter().flatten().flatten().rev().map(seen_of);
         let mut all: Vec<SeenEvent> = self.events.iter().cloned().chain(log).collect();
         all.sort_by_key(|seen| std::cmp::Reverse(seen.unix_ms));

@@ -461,9 +461,9 @@ fn who_took_over_is_told_beside_what_the_cluster_says_itself() {
     app.update(fetched(34, Ok(served), None));
     let seen = frame(&app, 120, 40);
     assert!(seen.contains("cache-1 and cache-2 took over 341 partitions"), "{seen}");
-    let is_reported = |words: &str| app.happened().iter().any(|seen| seen.text.contains(words));
+    let is_reported = |words: &str| app.events().iter().any(|seen| seen.text.contains(words));
     assert!(is_reported("342 of its 342 partitions are served by other copies"), "the cluster's own log");
-    let times: Vec<u64> = app.happened().iter().map(|seen| seen.unix_ms).collect();
+    let times: Vec<u64> = app.events().iter().map(|seen| seen.unix_ms).collect();
     assert!(times.is_sorted_by(|a, b| a >= b), "the newest first: {times:?}");
 }
 

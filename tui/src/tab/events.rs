@@ -8,15 +8,15 @@ use ratatui::text::Line;
 use ratatui::widgets::Paragraph;
 
 pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
-    let happened = app.happened();
+    let events = app.events();
     let mut lines: Vec<Line<'_>> = match &app.log {
         Some(Err(why)) => vec![Line::styled(format!(" no answer: {why}"), app.theme.style(Meaning::Critical))],
         None => vec![Line::from(" not known yet")],
-        Some(Ok(_)) if happened.is_empty() => vec![Line::from(" nothing has happened yet")],
+        Some(Ok(_)) if events.is_empty() => vec![Line::from(" nothing has happened yet")],
         Some(Ok(_)) => Vec::new(),
     };
     lines.extend(
-        happened.iter().take(usize::from(area.height)).flat_map(|seen| super::event_lines(app, seen, area.width)),
+        events.iter().take(usize::from(area.height)).flat_map(|seen| super::event_lines(app, seen, area.width)),
     );
     frame.render_widget(Paragraph::new(lines).block(app.theme.block("Events, the newest first (dcache events)")), area);
 }

@@ -193,7 +193,7 @@ fn draw_attention(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area
 }
 
 fn draw_events(app: &App, frame: &mut Frame<'_>, area: Rect) {
-    let newest = app.happened().into_iter().take(usize::from(area.height));
+    let newest = app.events().into_iter().take(usize::from(area.height));
     let mut lines: Vec<Line<'_>> = newest.flat_map(|seen| event_lines(app, &seen, area.width)).collect();
     if lines.is_empty() {
         lines.push(Line::from(" nothing happened yet"));

@@ -29,7 +29,7 @@ pub enum WorkerOrder {
 }
 
 /// What threads tell.
-pub enum WorkerNews {
+pub enum WorkerReport {
     /// All clients are connected.
     Ready,
     /// What was counted since the last time.
@@ -45,21 +45,21 @@ pub struct BenchWorker {
     /// Its number.
     pub thread: u32,
     pub orders: watch::Receiver<WorkerOrder>,
-    pub news: mpsc::Sender<WorkerNews>,
+    pub reports: mpsc::Sender<WorkerReport>,
 }
 
 impl BenchWorker {
     pub fn start(self) -> Result<()> {
         let thread = std::thread::Builder::new().name(format!("bench-{}", self.thread));
         let started = thread.spawn(move || {
-            let news = self.news.clone();
+            let reports = self.reports.clone();
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let ended = match runtime {
                 Ok(runtime) => LocalSet::new().block_on(&runtime, self.work()),
                 Err(error) => Err(CliError::failed("cannot make a runtime").why(error)),
             };
             // Without a listener the command is over.
-            let _ = news.blocking_send(ended.map_or_else(WorkerNews::Failed, WorkerNews::Done));
+            let _ = reports.blocking_send(ended.map_or_else(WorkerReport::Failed, WorkerReport::Done));
         });
         started.map(drop).map_err(|error| CliError::failed("cannot start a thread").why(error))
     }
@@ -70,7 +70,7 @@ impl BenchWorker {
         for number in (self.thread..self.plan.clients).step_by(threads as usize) {
             clients.push(BenchClient::connect(number as usize, self.gateways.clone()).await?);
         }
-        self.report(WorkerNews::Ready).await;
+        self.report(WorkerReport::Ready).await;
         let begun = loop {
             let order = *self.orders.borrow_and_update();
             match order {
@@ -104,7 +104,7 @@ impl BenchWorker {
                     Some(Ok(result)) => result.map_err(|error| CliError::failed("a timer failed").why(error))?,
                     Some(Err(error)) => return Err(CliError::new(Exit::Bug, "a client ended early").why(error)),
                 },
-                _ = ticks.tick() => self.report(WorkerNews::Counted(Box::new(shared.tally.take()))).await,
+                _ = ticks.tick() => self.report(WorkerReport::Counted(Box::new(shared.tally.take()))).await,
                 // An error means that nobody listens any more.
                 _ = self.orders.changed(), if !is_stopped => {
                     is_stopped = true;
@@ -119,12 +119,12 @@ impl BenchWorker {
         let load = Processor::read().load_since(before);
         let mut rest = shared.tally.take();
         shared.pace.count_unsent(&mut rest);
-        self.report(WorkerNews::Counted(Box::new(rest))).await;
+        self.report(WorkerReport::Counted(Box::new(rest))).await;
         Ok(load)
     }
 
-    async fn report(&self, news: WorkerNews) {
+    async fn report(&self, reports: WorkerReport) {
         // Without a listener the command is over.
-        let _ = self.news.send(news).await;
+        let _ = self.reports.send(reports).await;
     }
 }

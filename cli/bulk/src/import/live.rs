@@ -143,7 +143,7 @@ impl Live<'_> {
             if received.is_file_whole {
                 break;
             }
-            self.news().await?;
+            self.next_received().await?;
         }
         shown.into_iter().for_each(|shown| shown.finish());
         let source = ImportSource::open(&spool.file(), None)?;
@@ -170,7 +170,7 @@ impl Live<'_> {
     }
 
     /// Waits until the link has news.
-    async fn news(&mut self) -> Result<Received> {
+    async fn next_received(&mut self) -> Result<Received> {
         tokio::select! {
             biased;
             changed = self.link.received.changed() => {
@@ -196,7 +196,7 @@ impl Live<'_> {
             }
             let there = self.link.received.borrow_and_update().commands;
             if there == self.read {
-                self.news().await?;
+                self.next_received().await?;
                 continue;
             }
             let now = (there - self.read).min(BATCH_BYTES);

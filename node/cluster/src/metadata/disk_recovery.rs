@@ -65,12 +65,12 @@ pub(super) fn recovery_events(
         };
         NewEvent { level, count, detail, ..NewEvent::of_node(EventKind::RecoveredFromDisk, &name(&node)) }
     };
-    let mut news: Vec<NewEvent> = by_node.into_iter().map(describe).collect();
+    let mut events: Vec<NewEvent> = by_node.into_iter().map(describe).collect();
     if empty > 0 {
         let lost = NewEvent::of_node(EventKind::BegunEmpty, "");
-        news.push(NewEvent { level: Severity::Critical, node: None, count: empty, ..lost });
+        events.push(NewEvent { level: Severity::Critical, node: None, count: empty, ..lost });
     }
-    news
+    events
 }
 
 /// Finds a primary where there is none. `persists`: a partition that is lost waits for what the nodes' disks have.

@@ -557,7 +557,7 @@ impl Replica {
     }
 
     /// Whether an acknowledgement is not older than what was heard before. It may be of a copy that its node has dropped since.
-    pub(super) fn is_news(&mut self, from: Member, config_version: Option<u64>, attempt: u64) -> bool {
+    pub(super) fn is_current(&mut self, from: Member, config_version: Option<u64>, attempt: u64) -> bool {
         let Some(index) = self.index_of(from) else { return false };
         let (said, known) =
             (config_version.map(|config_version| (config_version, attempt)), &mut self.peers[index].config_version);

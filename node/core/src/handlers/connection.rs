@@ -251,7 +251,7 @@ pub fn client_no_touch(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// `CLIENT MAINT_NOTIFICATIONS ON|OFF [option value ...]`: whether to be told [`crate::notifications::news`]. Options say in which form a client
+/// `CLIENT MAINT_NOTIFICATIONS ON|OFF [option value ...]`: whether to be told [`crate::notifications::topology`]. Options say in which form a client
 /// would like addresses; it gets those of `CLUSTER SLOTS`. A gateway has no such news, and as little of the subcommand.
 pub fn client_maint_notifications(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.listener_kind == ListenerKind::Gateway {
@@ -262,9 +262,9 @@ pub fn client_maint_notifications(context: &mut Context<'_>) -> Result<(), WireE
     if on && context.client.version == Version::Resp2 {
         return Err(other("ERR CLIENT MAINT_NOTIFICATIONS needs RESP3: HELLO 3 first"));
     }
-    context.client.news = on.then(|| context.node.news().count());
+    context.client.topology_pushes = on.then(|| context.node.topology_pushes().count());
     if let Some(client) = &context.client.client {
-        client.wants_news.store(on, Relaxed);
+        client.wants_topology_pushes.store(on, Relaxed);
     }
     context.reply.ok();
     Ok(())

@@ -40,8 +40,8 @@ pub struct ClientState {
     /// Copies that are new enough may answer reads of this client: `READONLY`.
     pub reads_replicas: bool,
     pub replies: Replies,
-    /// It wants [`crate::notifications::news`], and has been sent so many.
-    pub(crate) news: Option<u64>,
+    /// It wants [`crate::notifications::topology`], and has been sent so many.
+    pub(crate) topology_pushes: Option<u64>,
     /// The connection ends once the reply is written.
     pub closing: bool,
     /// What it said of the file that SYNC sends.
@@ -115,7 +115,7 @@ impl ClientState {
             access: Access::default(),
             reads_replicas: false,
             replies: Replies::All,
-            news: None,
+            topology_pushes: None,
             closing: false,
             file: FileRequest::default(),
             is_special: false,

@@ -385,9 +385,9 @@ impl<'a> Caller<'a> {
     }
 
     /// What came unasked since the last time, with `|` for the ends of lines.
-    pub fn news(&mut self) -> String {
+    pub fn pushes(&mut self) -> String {
         let mut out = Vec::new();
-        while self.session.has_news(&self.node) {
+        while self.session.has_pushes(&self.node) {
             self.session.write_pushes(&self.node, &mut out);
         }
         self.closed |= self.session.is_killed() || self.session.is_ending();

@@ -118,17 +118,17 @@ fn clients_that_keep_copies_ask_again_once_a_value_is_old() {
     pass(Duration::from_millis(1_100));
     cluster.talk();
     let expected = ">2|$10|invalidate|*1|$3|p:k|";
-    assert_eq!(reader.news(), expected, "the time of what it keeps is over");
+    assert_eq!(reader.pushes(), expected, "the time of what it keeps is over");
     assert_eq!(refresher.request("GET p:k"), "$-1|");
     assert_eq!(reader.request("GET p:k"), "$3|old|");
     cluster.talk();
-    assert_eq!(reader.news(), expected, "an old value is not to be kept");
+    assert_eq!(reader.pushes(), expected, "an old value is not to be kept");
     reader.say("GET p:k");
-    reader.news();
-    assert_eq!(subscriber.news(), "", "it is still there");
+    reader.pushes();
+    assert_eq!(subscriber.pushes(), "", "it is still there");
     pass(Duration::from_secs(60));
     cluster.talk();
-    assert_eq!(subscriber.news(), "*3|$7|message|$22|__keyevent@0__:expired|$3|p:k|");
+    assert_eq!(subscriber.pushes(), "*3|$7|message|$22|__keyevent@0__:expired|$3|p:k|");
     assert_eq!(reader.request("GET p:k"), "_|");
 }
 

@@ -108,7 +108,7 @@ fn what_a_transaction_publishes_is_told_behind_its_reply() {
     client.say("PUBLISH c 1");
     client.say("PING");
     assert_eq!(client.request("EXEC"), "*2|:1|+PONG|");
-    assert_eq!(client.news(), ">3|$7|message|$1|c|$1|1|");
+    assert_eq!(client.pushes(), ">3|$7|message|$1|c|$1|1|");
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn a_gateway_runs_it_where_the_keys_are() {
     client.say(&format!("SET {here} 7"));
     client.say("PUBLISH done x");
     assert_eq!(client.request("EXEC"), "*2|+OK|:1|");
-    assert_eq!(subscriber.news(), "*3|$7|message|$4|done|$1|x|");
+    assert_eq!(subscriber.pushes(), "*3|$7|message|$4|done|$1|x|");
 }
 
 #[test]
@@ -264,13 +264,13 @@ fn requests_on_collections_run_together() {
         assert_eq!(client.request(request), "+QUEUED|");
     }
     assert_eq!(other.request("EXISTS l m z h"), ":0|");
-    assert_eq!(listener.news(), "");
+    assert_eq!(listener.pushes(), "");
     assert_eq!(
         client.request("EXEC"),
         "*6|:2|$1|a|-WRONGTYPE Operation against a key holding the wrong kind of value|:1|*2|$1|a|$1|1|:2|"
     );
-    let news = listener.news();
-    let names: Vec<&str> = news.split("*4|").skip(1).filter_map(|event| event.split('|').nth(7)).collect();
+    let pushes = listener.pushes();
+    let names: Vec<&str> = pushes.split("*4|").skip(1).filter_map(|event| event.split('|').nth(7)).collect();
     assert_eq!(names, ["rpush", "lpush", "lpop", "zadd", "zpopmin", "del", "hincrby"]);
     assert_eq!(other.request("LRANGE m 0 -1"), "*1|$1|a|");
     other.say("SADD slow a b c");

@@ -437,8 +437,8 @@ impl Stripe {
                     let (database, key) = (layout.database(bytes), &bytes[layout.key()]);
                     let stays_until_ms = self.leases.stays_until(namespace, expires_at_ms);
                     if stays_until_ms > now_ms {
-                        let is_news = expires_at_ms >= swept_at_ms && self.watch.is_watched();
-                        if is_news && self.role((self.slot_of)(database, key)) != SlotRole::Kept {
+                        let has_changed = expires_at_ms >= swept_at_ms && self.watch.is_watched();
+                        if has_changed && self.role((self.slot_of)(database, key)) != SlotRole::Kept {
                             self.watch.stale(database, key);
                         }
                         self.sweep = Sweep { at: next, soonest: soonest.min(stays_until_ms), ..self.sweep };

@@ -34,10 +34,10 @@ pub async fn run(worker: Rc<Worker>) {
 /// Runs requests of one client, the last of which may be other nodes' to answer; the replies.
 pub async fn execute(worker: &Rc<Worker>, request: &[u8]) -> Vec<u8> {
     let core = &worker.shared.core;
-    let news = Arc::new(Notify::new());
+    let wakeup = Arc::new(Notify::new());
     let wake: Wake = {
-        let news = news.clone();
-        Arc::new(move || news.notify_one())
+        let wakeup = wakeup.clone();
+        Arc::new(move || wakeup.notify_one())
     };
     let mut session = Session::of_node(core, worker.index, wake.clone());
     let (mut consumed, mut out) = (0, Vec::new());
@@ -49,9 +49,9 @@ pub async fn execute(worker: &Rc<Worker>, request: &[u8]) -> Vec<u8> {
             Step::Pause | Step::BlockedByScript => sleep(PAUSE).await,
             Step::Forward(fanout) => {
                 let waits = carry(worker, fanout, &mut out).await;
-                return confirmed(worker, out, waits, &news, &wake).await;
+                return confirmed(worker, out, waits, &wakeup, &wake).await;
             }
-            _ => return confirmed(worker, out, (advance.holds, advance.held), &news, &wake).await,
+            _ => return confirmed(worker, out, (advance.holds, advance.held), &wakeup, &wake).await,
         }
     }
 }
@@ -84,13 +84,13 @@ async fn confirmed(
     worker: &Rc<Worker>,
     out: Vec<u8>,
     (holds, requests): ReplyWait,
-    news: &Notify,
+    wakeup: &Notify,
     wake: &Wake,
 ) -> Vec<u8> {
     let replication = worker.shared.core.replication();
     let mut held = HeldReplies::new(out, holds, replication, wake).of(requests);
     while !held.settle(replication) {
-        if timeout(worker.shared.failure_timeout().write_confirmation(), news.notified()).await.is_err() {
+        if timeout(worker.shared.failure_timeout().write_confirmation(), wakeup.notified()).await.is_err() {
             held.give_up();
         }
     }

@@ -59,10 +59,10 @@ const INPUT_GROWTH_MAX: usize = 1 << 20;
 const AHEAD_BYTES_MAX: usize = 1 << 20;
 
 /// Above this many unwritten bytes a client is told nothing new.
-const NEWS_BYTES_MAX: usize = 256 << 10;
+const PUSH_BYTES_MAX: usize = 256 << 10;
 
 /// Writes of news before another client has its turn.
-const NEWS_A_TURN_MAX: usize = 16;
+const PUSH_WRITES_PER_ITERATION: usize = 16;
 
 /// How long, and up to how many bytes, replies are gathered while the rest of their pipeline goes from node to node. Otherwise each step
 /// would cost a system call here and one at the client.
@@ -251,7 +251,7 @@ impl Connection {
         self.outbox.is_empty()
             && !self.outbox.is_cut
             && self.input.is_empty()
-            && !self.session.has_news(&self.shared.core)
+            && !self.session.has_pushes(&self.shared.core)
             && !self.session.is_killed()
             && !self.session.is_ending()
             && !self.worker.is_stopping()
@@ -337,16 +337,16 @@ impl Connection {
     /// With `before_last` it goes before the last reply, and nothing is written yet.
     fn write_pushes(&mut self, before_last: bool) -> io::Result<()> {
         let mut turns = 0;
-        while self.session.has_news(&self.shared.core) && self.outbox.unwritten_bytes() < NEWS_BYTES_MAX {
-            if turns == NEWS_A_TURN_MAX {
+        while self.session.has_pushes(&self.shared.core) && self.outbox.unwritten_bytes() < PUSH_BYTES_MAX {
+            if turns == PUSH_WRITES_PER_ITERATION {
                 self.nudge.nudge();
                 return Ok(());
             }
             turns += 1;
             if before_last || self.outbox.is_barred() {
-                let mut news = Vec::new();
-                self.session.write_pushes(&self.shared.core, &mut news);
-                self.outbox.put_before_last(news);
+                let mut pushes = Vec::new();
+                self.session.write_pushes(&self.shared.core, &mut pushes);
+                self.outbox.put_before_last(pushes);
             } else {
                 self.session.write_pushes(&self.shared.core, self.outbox.tail(&self.worker.spares));
             }

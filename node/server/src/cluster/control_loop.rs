@@ -2,7 +2,7 @@
 //! own, so a busy data plane cannot hold up the metadata log; heartbeats have another thread (`heartbeat.rs`).
 
 use crate::cluster::Cluster;
-use crate::cluster::event_log::{Happened, log_event};
+use crate::cluster::event_log::{EventLogger, log_event};
 use dcache_cluster::control::ControlInput;
 use dcache_cluster::control::{ControlEvent, ControlMachine, ControlOutput};
 use dcache_cluster::disk_recovery::LostSince;
@@ -32,7 +32,7 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
     let mut control = ControlMachine::new(cluster.metadata());
     let mut outputs = Vec::new();
     let mut discarded = 0;
-    let mut happened = Happened::new(process::unix_ms());
+    let mut logger = EventLogger::new(process::unix_ms());
     let (proposing, proposals) = (Arc::new(Semaphore::new(PROPOSALS_MAX)), Arc::new(Notify::new()));
     let notify = proposals.clone();
     cluster.shared.core.replication().on_proposal(Arc::new(move || notify.notify_one()));
@@ -56,7 +56,7 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
                 core.set_processor_time(system, user);
                 core.sample();
                 let metadata = cluster.metadata();
-                happened.news(metadata.cluster_id, &metadata.events, process::unix_ms()).into_iter().for_each(log_event);
+                logger.events(metadata.cluster_id, &metadata.events, process::unix_ms()).into_iter().for_each(log_event);
                 let stats = core.replication_stats();
                 if stats.discarded > discarded {
                     let entries = stats.discarded - discarded;

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 /// Clocks of nodes differ a little.
 const OLDER_BY_MS: u64 = 5000;
 
-pub struct Happened {
+pub struct EventLogger {
     began_unix_ms: u64,
     cluster: Option<NodeId>,
     /// All up to there are told or not to be.
@@ -20,17 +20,17 @@ pub struct Happened {
     logged: BTreeSet<u64>,
 }
 
-impl Happened {
-    pub fn new(began_unix_ms: u64) -> Happened {
-        Happened { began_unix_ms, cluster: None, settled: 0, logged: BTreeSet::new() }
+impl EventLogger {
+    pub fn new(began_unix_ms: u64) -> EventLogger {
+        EventLogger { began_unix_ms, cluster: None, settled: 0, logged: BTreeSet::new() }
     }
 
     /// What is to be told now.
-    pub fn news<'e>(&mut self, cluster: Option<NodeId>, events: &'e EventLog, unix_ms: u64) -> Vec<&'e ClusterEvent> {
+    pub fn events<'e>(&mut self, cluster: Option<NodeId>, events: &'e EventLog, unix_ms: u64) -> Vec<&'e ClusterEvent> {
         if self.cluster != cluster {
-            *self = Happened { cluster, ..Happened::new(self.began_unix_ms) };
+            *self = EventLogger { cluster, ..EventLogger::new(self.began_unix_ms) };
         }
-        let mut news = Vec::new();
+        let mut new_events = Vec::new();
         let mut waits = None;
         let mut newest = self.settled;
         for event in events.after(self.settled) {
@@ -39,12 +39,12 @@ impl Happened {
             if goes_on {
                 waits = waits.or(Some(event.seq));
             } else if self.logged.insert(event.seq) && event.at_unix_ms + OLDER_BY_MS >= self.began_unix_ms {
-                news.push(event);
+                new_events.push(event);
             }
         }
         self.settled = waits.map_or(newest, |seq| seq - 1);
         self.logged = self.logged.split_off(&(self.settled + 1));
-        news
+        new_events
     }
 }
 
@@ -76,10 +76,10 @@ mod tests {
         events.record(1000, NewEvent::of_node(EventKind::NodeJoined, "n1"));
         events.record(99_000, in_sync(3));
         events.record(99_100, NewEvent::of_node(EventKind::NodeDown, "n2"));
-        let mut happened = Happened::new(90_000);
+        let mut logger = EventLogger::new(90_000);
         let mut logged = |events: &EventLog, unix_ms| {
-            let news = happened.news(Some(NodeId(1)), events, unix_ms);
-            news.iter().map(|event| (event.kind, event.count)).collect::<Vec<_>>()
+            let new_events = logger.events(Some(NodeId(1)), events, unix_ms);
+            new_events.iter().map(|event| (event.kind, event.count)).collect::<Vec<_>>()
         };
         assert_eq!(logged(&events, 99_500), [(EventKind::NodeDown, 0)], "the first one was before this process");
         events.record(99_600, in_sync(4));

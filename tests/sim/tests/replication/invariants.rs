@@ -40,7 +40,7 @@ pub struct Invariants {
     progress: BTreeMap<(Member, u64), (u64, u64, u64)>,
     checked_version: u64,
     /// Something was acknowledged since the last check.
-    is_news: bool,
+    has_changed: bool,
     /// By member, the end of its log seen last.
     seen: BTreeMap<Member, Position>,
     /// When each member's last lease ends, by the world's clock.
@@ -50,7 +50,7 @@ pub struct Invariants {
 impl Invariants {
     pub fn acknowledge(&mut self, generation: u64, entry: Entry) {
         self.acknowledged.push((generation, entry));
-        self.is_news = true;
+        self.has_changed = true;
     }
 
     pub fn grant(&mut self, member: Member, end: u64) {
@@ -91,7 +91,7 @@ impl Invariants {
             self.checked_version = config.version;
             config.check().map_err(|wrong| format!("I6: {wrong}"))?;
             replicas.iter().try_for_each(|replica| self.held(config, replica, REMEMBERED))?;
-        } else if std::mem::take(&mut self.is_news) {
+        } else if std::mem::take(&mut self.has_changed) {
             replicas.iter().try_for_each(|replica| self.held(config, replica, RECENT))?;
         }
         let Some(replica) = replicas.iter().find(|replica| Some(replica.member) == touched) else { return Ok(()) };

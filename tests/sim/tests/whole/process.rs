@@ -376,16 +376,16 @@ impl Process {
         if holds.is_empty() {
             return out;
         }
-        let news = Arc::new(Notify::new());
+        let wakeup = Arc::new(Notify::new());
         let wake: dcache_core::clients::Wake = {
-            let news = news.clone();
-            Arc::new(move || news.notify_one())
+            let wakeup = wakeup.clone();
+            Arc::new(move || wakeup.notify_one())
         };
         let replication = self.core.replication();
         let mut held = HeldReplies::new(out, holds, replication, &wake);
         let until = now() + world.setting.failure_timeout.write_confirmation();
         while !held.settle(replication) {
-            if timeout(until.saturating_sub(now()), news.notified()).await.is_err() {
+            if timeout(until.saturating_sub(now()), wakeup.notified()).await.is_err() {
                 held.give_up();
             }
             world.net.awake(self.index).await;

@@ -40,13 +40,13 @@ fn commands_tell_what_they_did_to_a_key() {
         ("UNLINK b", "del"),
     ] {
         client.say(line);
-        let news = listener.news();
-        let shown: Vec<&str> = news.split("*4|").skip(1).filter_map(|event| event.split('|').nth(7)).collect();
+        let pushes = listener.pushes();
+        let shown: Vec<&str> = pushes.split("*4|").skip(1).filter_map(|event| event.split('|').nth(7)).collect();
         assert_eq!(shown.join(" "), events, "{line}");
     }
     client.say("CONFIG SET notify-keyspace-events ''");
     client.say("SET k 1");
-    assert_eq!(listener.news(), "");
+    assert_eq!(listener.pushes(), "");
     assert!(!client.node.keyspace.events.are_watched());
 }
 
@@ -65,7 +65,7 @@ fn changes_of_collections_tell_what_redis_tells() {
         }
         let (request, events) = line.split_once(" =>").expect("request => events");
         client.say(request);
-        let news = listener.news();
+        let pushes = listener.pushes();
         let of = |event: &str| {
             let mut parts = event.split('|').skip(5).step_by(2);
             let (channel, name) = (parts.next()?, parts.next()?);
@@ -73,7 +73,7 @@ fn changes_of_collections_tell_what_redis_tells() {
             let database = if database == "0" { String::new() } else { format!("{database}:") };
             Some(format!(" {database}{key}:{name}"))
         };
-        let published: String = news.split("*4|").filter_map(of).collect();
+        let published: String = pushes.split("*4|").filter_map(of).collect();
         expected.push_str(&format!("{request} =>{}\n", events.trim_end()));
         heard.push_str(&format!("{request} =>{published}\n"));
     }
@@ -81,7 +81,7 @@ fn changes_of_collections_tell_what_redis_tells() {
     assert!(wrong.is_empty(), "{wrong:#?}");
     client.say("SADD s a");
     let event = "*4|$8|pmessage|$12|__keyspace@*|$16|__keyspace@0__:s|$4|sadd|";
-    assert_eq!(listener.news(), event, "as it is sent");
+    assert_eq!(listener.pushes(), event, "as it is sent");
 }
 
 #[test]
@@ -103,12 +103,12 @@ fn a_client_that_asks_every_node_hears_an_event_once() {
     client.say("PUBLISH news n");
     cluster.talk();
     for (own, listener) in listeners.iter_mut().enumerate() {
-        let news = listener.news();
+        let pushes = listener.pushes();
         for (index, key) in keys.iter().enumerate() {
-            let events = news.matches(&format!("|__keyevent@0__:set|${}|{key}|", key.len())).count();
-            assert_eq!(events, usize::from(index == own), "node {own}, key {index}: {news}");
+            let events = pushes.matches(&format!("|__keyevent@0__:set|${}|{key}|", key.len())).count();
+            assert_eq!(events, usize::from(index == own), "node {own}, key {index}: {pushes}");
         }
-        assert!(news.contains("|news|$1|n|"), "messages go everywhere: {news}");
+        assert!(pushes.contains("|news|$1|n|"), "messages go everywhere: {pushes}");
     }
 }
 
@@ -127,14 +127,14 @@ fn events_of_every_node_are_told_at_every_node() {
         client.say(&format!("SET {key} v PX 50"));
     }
     cluster.talk();
-    let news = listener.news();
+    let pushes = listener.pushes();
     for key in &keys {
-        assert!(news.contains(&format!("|__keyevent@0__:set|${}|{key}|", key.len())), "{news}");
+        assert!(pushes.contains(&format!("|__keyevent@0__:set|${}|{key}|", key.len())), "{pushes}");
     }
     fixture::pass(Duration::from_millis(1100));
     cluster.talk();
-    let news = listener.news();
+    let pushes = listener.pushes();
     for key in &keys {
-        assert_eq!(news.matches(&format!("|__keyevent@0__:expired|${}|{key}|", key.len())).count(), 1, "{news}");
+        assert_eq!(pushes.matches(&format!("|__keyevent@0__:expired|${}|{key}|", key.len())).count(), 1, "{pushes}");
     }
 }

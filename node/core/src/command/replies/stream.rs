@@ -196,7 +196,7 @@ fn what_a_command_did_to_a_stream_is_told() {
         "XGROUP DESTROY s g",
     ] {
         client.say(line);
-        let pushes = listener.news();
+        let pushes = listener.pushes();
         let names: Vec<&str> = pushes.split('|').filter(|part| part.starts_with('x')).collect();
         heard.push(names.join(" "));
     }

@@ -261,11 +261,11 @@ fn subscribers_that_lose_a_channel_are_ended_and_others_are_not() {
     };
     let (mut first, mut second) = (subscriber("SUBSCRIBE news:a"), subscriber("PSUBSCRIBE one"));
     set(&mut admin, "u resetchannels &one");
-    first.news();
-    second.news();
+    first.pushes();
+    second.pushes();
     assert!(first.closed && !second.closed);
     admin.say("ACL DELUSER u");
-    second.news();
+    second.pushes();
     assert!(second.closed);
 }
 
@@ -338,7 +338,7 @@ fn nobody_is_shown_a_password() {
     ] {
         admin.say(line);
     }
-    for shown in [monitor.news(), admin.say("SLOWLOG GET -1"), admin.say("ACL LIST"), admin.say("CLIENT LIST")] {
+    for shown in [monitor.pushes(), admin.say("SLOWLOG GET -1"), admin.say("ACL LIST"), admin.say("CLIENT LIST")] {
         assert!(!shown.contains("hidden"), "{shown}");
     }
 }

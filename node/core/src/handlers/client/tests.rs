@@ -162,7 +162,7 @@ fn a_monitor_is_shown_what_others_run_and_no_secrets() {
     client.say("MULTI");
     client.say("EXEC");
     let shown: Vec<String> =
-        monitor.news().split('|').map(|line| line.split_once(' ').map_or("", |(_, rest)| rest).into()).collect();
+        monitor.pushes().split('|').map(|line| line.split_once(' ').map_or("", |(_, rest)| rest).into()).collect();
     assert_eq!(
         shown,
         [
@@ -177,9 +177,9 @@ fn a_monitor_is_shown_what_others_run_and_no_secrets() {
         ]
     );
     assert_eq!(monitor.request("RESET"), "+RESET|");
-    assert_eq!(monitor.news(), "");
+    assert_eq!(monitor.pushes(), "");
     client.say("GET k");
-    assert_eq!(monitor.news(), "");
+    assert_eq!(monitor.pushes(), "");
     assert!(!client.node.keyspace.events.are_requests_watched());
 }
 
@@ -195,7 +195,7 @@ fn a_monitor_is_shown_a_request_once_however_often_it_is_tried() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(monitor.request("MONITOR"), "+OK|");
     assert!(client.request("SET k v").starts_with('-'), "its patience ends");
-    assert_eq!(monitor.news().matches("\"SET\" \"k\" \"v\"").count(), 1);
+    assert_eq!(monitor.pushes().matches("\"SET\" \"k\" \"v\"").count(), 1);
 }
 
 fn invalidated(key: &str) -> String {
@@ -215,36 +215,36 @@ fn who_tracks_is_told_once_of_each_key_it_read() {
     reader.say("GET a");
     reader.say("MGET b c");
     writer.say("SET a 1");
-    assert_eq!(reader.news(), invalidated("a"));
+    assert_eq!(reader.pushes(), invalidated("a"));
     writer.say("SET a 2");
-    assert_eq!(reader.news(), "", "it has not read it since");
+    assert_eq!(reader.pushes(), "", "it has not read it since");
     reader.call(&["EVAL", "return redis.call('GET', 'a')", "0"]);
     writer.say("SET a 3");
-    assert_eq!(reader.news(), invalidated("a"), "a script has read it");
+    assert_eq!(reader.pushes(), invalidated("a"), "a script has read it");
     reader.call(&["EVAL", "return redis.call('SET', 'named', 1)", "2", "a", "named"]);
     reader.call(&["EVAL_RO", "return redis.call('PING')", "1", "named"]);
     writer.say("MSET a 4 named 2");
-    assert_eq!(reader.news(), "", "a script that was given keys has read none");
+    assert_eq!(reader.pushes(), "", "a script that was given keys has read none");
     writer.say("SET c 1 NX");
     writer.say("SET c 1 NX");
-    assert_eq!(reader.news(), invalidated("c"));
+    assert_eq!(reader.pushes(), invalidated("c"));
     reader.say("GET a");
     assert_eq!(reader.request("DEL a"), ":1|");
-    assert_eq!(reader.news(), invalidated("a"), "its own changes too");
+    assert_eq!(reader.pushes(), invalidated("a"), "its own changes too");
     reader.say("GET t");
     writer.say("SET t 1 PX 10");
     reader.say("GET t");
-    reader.news();
+    reader.pushes();
     crate::tests::fixture::pass(std::time::Duration::from_millis(20));
     cluster.talk();
-    assert_eq!(reader.news(), invalidated("t"), "it has expired");
+    assert_eq!(reader.pushes(), invalidated("t"), "it has expired");
     reader.say("GET b");
     writer.say("FLUSHALL");
-    assert_eq!(reader.news(), ">2|$10|invalidate|_|");
+    assert_eq!(reader.pushes(), ">2|$10|invalidate|_|");
     reader.say("CLIENT TRACKING OFF");
     reader.say("GET b");
     writer.say("SET b 1");
-    assert_eq!(reader.news(), "");
+    assert_eq!(reader.pushes(), "");
     assert!(!reader.node.keyspace.events.are_watched());
 }
 
@@ -269,11 +269,11 @@ fn what_a_transaction_reads_is_tracked_wherever_it_runs() {
             for key in &read {
                 writer.say(&format!("SET {key} 1"));
                 cluster.talk();
-                assert_eq!(reader.news(), invalidated(key), "{mode} {read:?}");
+                assert_eq!(reader.pushes(), invalidated(key), "{mode} {read:?}");
             }
             reader.say(&format!("GET {here}"));
             writer.say(&format!("SET {here} 1"));
-            let is_reported = !reader.news().is_empty();
+            let is_reported = !reader.pushes().is_empty();
             assert_eq!(is_reported, mode.is_empty(), "CLIENT CACHING is over with the transaction");
             if mode.is_empty() {
                 continue;
@@ -281,7 +281,7 @@ fn what_a_transaction_reads_is_tracked_wherever_it_runs() {
             ["CLIENT CACHING YES", "MULTI", "DISCARD"].iter().for_each(|line| drop(reader.say(line)));
             reader.say(&format!("GET {here}"));
             writer.say(&format!("SET {here} 1"));
-            assert_eq!(reader.news(), "", "or when it is discarded");
+            assert_eq!(reader.pushes(), "", "or when it is discarded");
         }
     }
 }
@@ -302,27 +302,27 @@ fn modes_of_tracking_are_redis_s() {
     reader.say("GET d");
     reader.say("SET d 1");
     ["a", "b", "c"].iter().for_each(|key| drop(writer.say(&format!("SET {key} 1"))));
-    assert_eq!(reader.news(), invalidated("b"));
+    assert_eq!(reader.pushes(), invalidated("b"));
     reader.say("CLIENT TRACKING OFF");
     reader.say("CLIENT TRACKING ON OPTOUT");
     reader.say("GET a");
     reader.say("CLIENT CACHING NO");
     reader.say("GET b");
     ["a", "b"].iter().for_each(|key| drop(writer.say(&format!("SET {key} 1"))));
-    assert_eq!(reader.news(), invalidated("a"));
+    assert_eq!(reader.pushes(), invalidated("a"));
     reader.say("CLIENT TRACKING OFF");
     assert_eq!(reader.request("CLIENT TRACKING ON BCAST PREFIX user: PREFIX item:"), "+OK|");
     writer.say("SET user:1 x");
     writer.say("SET other x");
-    assert_eq!(reader.news(), invalidated("user:1"));
+    assert_eq!(reader.pushes(), invalidated("user:1"));
     writer.say("DEL user:1");
-    assert_eq!(reader.news(), invalidated("user:1"), "without having read it");
+    assert_eq!(reader.pushes(), invalidated("user:1"), "without having read it");
     writer.say("MSET user:1 x other x item:1 x");
-    assert_eq!(reader.news(), invalidated("item:1") + &invalidated("user:1"), "a message for each prefix");
+    assert_eq!(reader.pushes(), invalidated("item:1") + &invalidated("user:1"), "a message for each prefix");
     writer.say("MSET user:1 1 user:2 1");
-    assert_eq!(reader.news(), ">2|$10|invalidate|*2|$6|user:1|$6|user:2|", "all of a request in one");
+    assert_eq!(reader.pushes(), ">2|$10|invalidate|*2|$6|user:1|$6|user:2|", "all of a request in one");
     ["MULTI", "INCR user:1", "INCR user:2", "EXEC"].iter().for_each(|line| drop(writer.say(line)));
-    assert_eq!(reader.news(), ">2|$10|invalidate|*2|$6|user:1|$6|user:2|", "all of a transaction, too");
+    assert_eq!(reader.pushes(), ">2|$10|invalidate|*2|$6|user:1|$6|user:2|", "all of a transaction, too");
     for (line, reply) in [
         (
             "CLIENT TRACKING ON BCAST PREFIX user:1",
@@ -360,14 +360,14 @@ fn changes_are_told_to_another_connection_that_speaks_resp2() {
     assert_eq!(reader.request("CLIENT GETREDIR"), format!(":{id}|"));
     reader.say("GET k");
     reader.say("SET k v");
-    assert_eq!(listener.news(), "*3|$7|message|$20|__redis__:invalidate|*1|$1|k|");
+    assert_eq!(listener.pushes(), "*3|$7|message|$20|__redis__:invalidate|*1|$1|k|");
     reader.say("FLUSHALL");
-    assert_eq!(listener.news(), "*3|$7|message|$20|__redis__:invalidate|$-1|");
+    assert_eq!(listener.pushes(), "*3|$7|message|$20|__redis__:invalidate|$-1|");
     drop(listener);
     reader.say("HELLO 3");
     reader.say("GET k");
     reader.say("SET k v");
-    assert_eq!(reader.news(), format!(">2|$21|tracking-redir-broken|:{id}|"));
+    assert_eq!(reader.pushes(), format!(">2|$21|tracking-redir-broken|:{id}|"));
     assert!(reader.request("CLIENT TRACKINGINFO").contains("broken_redirect"));
 }
 
@@ -384,18 +384,18 @@ fn keys_of_other_nodes_are_tracked_through_any_gateway() {
     reader.say(&format!("GET {key}"));
     writer.say(&format!("SET {key} v"));
     cluster.talk();
-    assert_eq!(reader.news(), invalidated(&key));
+    assert_eq!(reader.pushes(), invalidated(&key));
     reader.say(&format!("GET {key}"));
     writer.say("FLUSHALL");
     cluster.talk();
-    assert!(reader.news().contains(">2|$10|invalidate|_|"));
+    assert!(reader.pushes().contains(">2|$10|invalidate|_|"));
     reader.say(&format!("GET {key}"));
     let mut moved = fixture::metadata(3);
     moved.epoch.0 += 1;
     let its = moved.table.iter_mut().filter(|partition| partition.holder() == Some(fixture::id(1)));
     its.for_each(|partition| *partition = fixture::held_by(2));
     cluster.publish(&moved);
-    assert_eq!(reader.news(), invalidated(&key), "its slot has moved");
+    assert_eq!(reader.pushes(), invalidated(&key), "its slot has moved");
     cluster.broken.borrow_mut().insert(fixture::id(1), crate::part::ForwardError::TimedOut);
     let mut late = cluster.client(2, ListenerKind::Gateway);
     assert_eq!(late.request("CLIENT TRACKING ON"), "-TRYAGAIN not all nodes of the cluster were told in time|");
@@ -412,10 +412,10 @@ fn what_this_node_had_others_write_is_told_before_they_tell_it() {
     let (one, other) = (key_of(1, 3, 0), key_of(2, 3, 0));
     reader.say(&format!("GET {one}"));
     reader.say(&format!("SET {one} v"));
-    assert_eq!(reader.news(), invalidated(&one), "by its own write");
+    assert_eq!(reader.pushes(), invalidated(&one), "by its own write");
     reader.say(&format!("MGET {one} {other}"));
     cluster.client(0, ListenerKind::Gateway).say(&format!("MSET {one} v {other} v"));
-    let output = reader.news();
+    let output = reader.pushes();
     assert!(output.contains(&invalidated(&one)) && output.contains(&invalidated(&other)), "{output}");
     // The keys' nodes have yet to tell of these writes.
     cluster.talk();
@@ -424,7 +424,7 @@ fn what_this_node_had_others_write_is_told_before_they_tell_it() {
     reader.say(&format!("GET {one}"));
     reader.say(&format!("SET {one} v"));
     cluster.talk();
-    assert_eq!(reader.news(), "", "it knows what it wrote");
+    assert_eq!(reader.pushes(), "", "it knows what it wrote");
 }
 
 #[test]
@@ -446,10 +446,10 @@ fn noloop_holds_for_keys_of_other_nodes_and_hides_no_write_of_others() {
             // Read again before the key's node has told of the write.
             client.say(&format!("GET {key}"));
             cluster.talk();
-            assert_eq!(client.news(), "", "{mode} {write} at node {node}");
+            assert_eq!(client.pushes(), "", "{mode} {write} at node {node}");
             other.say(&format!("SET {key} w"));
             cluster.talk();
-            assert_eq!(client.news(), invalidated(&key), "{mode} after {write} at node {node}");
+            assert_eq!(client.pushes(), invalidated(&key), "{mode} after {write} at node {node}");
         }
     }
 }
@@ -468,11 +468,11 @@ fn a_node_that_could_not_be_told_of_a_change_forgets_everything() {
     let mut writer = cluster.client(1, ListenerKind::Gateway);
     writer.say(&format!("SET {key} v"));
     cluster.talk();
-    assert_eq!(reader.news(), "");
+    assert_eq!(reader.pushes(), "");
     cluster.broken.borrow_mut().clear();
     fixture::pass(std::time::Duration::from_secs(1));
     cluster.talk();
-    assert_eq!(reader.news(), ">2|$10|invalidate|_|");
+    assert_eq!(reader.pushes(), ">2|$10|invalidate|_|");
 }
 
 #[test]
@@ -499,9 +499,9 @@ fn only_what_changed_of_collections_is_told() {
         for key in ["s", "u", "none", "bits", "h"] {
             reader.say(&format!("EXISTS {key}"));
         }
-        assert_eq!(reader.news(), "", "before {request}");
+        assert_eq!(reader.pushes(), "", "before {request}");
         writer.say(request);
         let output: String = stale.split_whitespace().map(invalidated).collect();
-        assert_eq!(reader.news(), output, "{request}");
+        assert_eq!(reader.pushes(), output, "{request}");
     }
 }

@@ -15,8 +15,8 @@ fn confirmations_and_messages_are_redis_s_in_both_versions() {
     assert_eq!(one.request("SUBSCRIBE a"), "*3|$9|subscribe|$1|a|:2|", "again is no error and no more");
     assert_eq!(one.request("PSUBSCRIBE a*"), "*3|$10|psubscribe|$2|a*|:3|");
     assert_eq!(two.request("PUBLISH a hello"), ":2|");
-    assert_eq!(one.news(), "*3|$7|message|$1|a|$5|hello|*4|$8|pmessage|$2|a*|$1|a|$5|hello|");
-    assert_eq!(one.news(), "");
+    assert_eq!(one.pushes(), "*3|$7|message|$1|a|$5|hello|*4|$8|pmessage|$2|a*|$1|a|$5|hello|");
+    assert_eq!(one.pushes(), "");
     assert_eq!(two.request("PUBLISH none x"), ":0|");
     assert_eq!(one.request("UNSUBSCRIBE a none"), "*3|$11|unsubscribe|$1|a|:2|*3|$11|unsubscribe|$4|none|:2|");
     assert_eq!(one.request("UNSUBSCRIBE"), "*3|$11|unsubscribe|$1|b|:1|");
@@ -26,9 +26,9 @@ fn confirmations_and_messages_are_redis_s_in_both_versions() {
     assert_eq!(two.request("SUBSCRIBE a"), ">3|$9|subscribe|$1|a|:1|");
     assert_eq!(two.request("SET k v"), "+OK|", "RESP3 is not restricted");
     assert_eq!(one.request("PUBLISH a hi"), ":1|");
-    assert_eq!(two.news(), ">3|$7|message|$1|a|$2|hi|");
+    assert_eq!(two.pushes(), ">3|$7|message|$1|a|$2|hi|");
     assert_eq!(two.request("PUBLISH a me"), ":1|");
-    assert_eq!(two.news(), ">3|$7|message|$1|a|$2|me|", "a publisher is told behind its reply");
+    assert_eq!(two.pushes(), ">3|$7|message|$1|a|$2|me|", "a publisher is told behind its reply");
 }
 
 #[test]
@@ -72,11 +72,11 @@ fn messages_reach_subscribers_of_every_node_through_any_node_and_no_other_node()
     assert_eq!(cluster.carried.get() - before, 2);
     assert_eq!(publisher.request("PUBLISH other x"), ":0|");
     assert_eq!(cluster.carried.get() - before, 2, "nobody is interested");
-    assert_eq!(one.news(), "*3|$7|message|$4|news|$1|x|");
-    assert_eq!(two.news(), "*4|$8|pmessage|$4|new*|$4|news|$1|x|");
+    assert_eq!(one.pushes(), "*3|$7|message|$4|news|$1|x|");
+    assert_eq!(two.pushes(), "*4|$8|pmessage|$4|new*|$4|news|$1|x|");
     let mut publisher = cluster.client(2, ListenerKind::Cluster);
     assert_eq!(publisher.request("PUBLISH news y"), ":0|", "the cluster door counts its own");
-    assert_eq!((one.news().is_empty(), two.news().is_empty()), (false, false));
+    assert_eq!((one.pushes().is_empty(), two.pushes().is_empty()), (false, false));
     one.say("UNSUBSCRIBE");
     two.say("PUNSUBSCRIBE");
     cluster.talk();
@@ -96,7 +96,7 @@ fn a_node_that_was_not_told_hears_of_it_later() {
     cluster.talk();
     let mut publisher = cluster.client(1, ListenerKind::Gateway);
     assert_eq!(publisher.request("PUBLISH a x"), ":1|");
-    assert_eq!(subscriber.news(), "*3|$7|message|$1|a|$1|x|");
+    assert_eq!(subscriber.pushes(), "*3|$7|message|$1|a|$1|x|");
 }
 
 #[test]
@@ -119,11 +119,11 @@ fn shard_channels_are_where_their_slot_is() {
     let mut publisher = cluster.client(1, ListenerKind::Cluster);
     assert_eq!(publisher.request(&format!("SPUBLISH {channel} x")), ":1|");
     let message = format!("*3|$8|smessage|${length}|{channel}|$1|x|");
-    assert_eq!((owner.news(), gateway.news()), (message.clone(), message.clone()));
+    assert_eq!((owner.pushes(), gateway.pushes()), (message.clone(), message.clone()));
     let mut plain = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(plain.request(&format!("SPUBLISH {channel} x")), ":2|");
     assert_eq!(plain.request(&format!("PUBLISH {channel} x")), ":0|", "another kind");
-    assert_eq!((owner.news(), gateway.news()), (message.clone(), message));
+    assert_eq!((owner.pushes(), gateway.pushes()), (message.clone(), message));
     assert_eq!(publisher.request("PUBSUB SHARDCHANNELS"), format!("*1|${length}|{channel}|"));
     assert_eq!(
         publisher.request(&format!("PUBSUB SHARDNUMSUB {channel} a")),
@@ -133,8 +133,8 @@ fn shard_channels_are_where_their_slot_is() {
     moved.epoch = Epoch(moved.epoch.0 + 1);
     moved.table.iter_mut().for_each(|partition| *partition = fixture::held_by(0));
     cluster.publish(&moved);
-    assert_eq!(owner.news(), format!("*3|$12|sunsubscribe|${length}|{channel}|:0|"));
-    assert_eq!(gateway.news(), "", "a gateway answers for the whole cluster");
+    assert_eq!(owner.pushes(), format!("*3|$12|sunsubscribe|${length}|{channel}|:0|"));
+    assert_eq!(gateway.pushes(), "", "a gateway answers for the whole cluster");
     assert_eq!(owner.request("PING"), "+PONG|");
 }
 
@@ -167,7 +167,7 @@ fn a_subscriber_that_does_not_read_is_ended() {
     for _ in 0..40 {
         publisher.call(&["PUBLISH", "a", &message]);
     }
-    assert_eq!(slow.news(), "", "what waited is gone");
+    assert_eq!(slow.pushes(), "", "what waited is gone");
     assert!(slow.closed);
     drop(slow);
     assert_eq!(publisher.call(&["PUBLISH", "a", &message]), ":0\r\n");

@@ -73,9 +73,9 @@ fn nothing_is_published_by_a_transaction_that_does_not_run() {
         client.say(&format!("WATCH {key}"));
         cluster.client(0, ListenerKind::Gateway).say(&format!("INCR {key}"));
         assert_eq!(exec(&mut client, &[&format!("SET {key} 1"), "PUBLISH c m"]), "*-1|");
-        assert_eq!(subscriber.news(), "");
+        assert_eq!(subscriber.pushes(), "");
         assert_eq!(exec(&mut client, &["PUBLISH c m", &format!("SET {key} 1")]), "*2|:1|+OK|", "all subscribers");
-        assert_eq!(subscriber.news(), "*3|$7|message|$1|c|$1|m|");
+        assert_eq!(subscriber.pushes(), "*3|$7|message|$1|c|$1|m|");
     }
 }
 
@@ -228,6 +228,6 @@ fn clients_that_track_hear_of_it_before_it_is_answered() {
         client.say("CLIENT TRACKING ON");
         client.say(&format!("GET {key}"));
         assert_eq!(exec(&mut client, &[&format!("SET {key} 1")]), "*1|+OK|");
-        assert!(client.news().contains(&key), "node {owner}");
+        assert!(client.pushes().contains(&key), "node {owner}");
     }
 }

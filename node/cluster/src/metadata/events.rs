@@ -84,7 +84,7 @@ impl Before {
         self.topology != topology_of(metadata, command)
     }
 
-    pub fn news(self, metadata: &Metadata, command: &Command) -> Vec<NewEvent> {
+    pub fn events(self, metadata: &Metadata, command: &Command) -> Vec<NewEvent> {
         let name = |node: &NodeId| metadata.nodes.get(node).map(|node| node.name.clone()).unwrap_or_default();
         match command {
             Command::Form { spec, nodes, .. } => {
@@ -209,7 +209,7 @@ impl Before {
         changes: &[(PartitionId, u64, Change)],
         name: impl Fn(&NodeId) -> String,
     ) -> Vec<NewEvent> {
-        let mut news: Vec<NewEvent> = Vec::new();
+        let mut events: Vec<NewEvent> = Vec::new();
         for ((partition, _, change), version) in changes.iter().zip(self.versions) {
             if metadata.table.get(partition.index()).is_none_or(|held| held.version == version) {
                 continue;
@@ -222,12 +222,12 @@ impl Before {
                 Change::Settle | Change::RecoverFromDisk => continue,
             };
             let node = Some(name(&member.node));
-            match news.iter_mut().find(|news| news.kind == kind && news.node == node) {
-                Some(news) => news.count += 1,
-                None => news.push(NewEvent { kind, level, node, count: 1, of: 0, detail: detail.into() }),
+            match events.iter_mut().find(|events| events.kind == kind && events.node == node) {
+                Some(events) => events.count += 1,
+                None => events.push(NewEvent { kind, level, node, count: 1, of: 0, detail: detail.into() }),
             }
         }
-        news
+        events
     }
 }
 

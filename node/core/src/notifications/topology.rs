@@ -26,13 +26,13 @@ const KEPT_MAX: usize = 16;
 
 /// The last news of this node.
 #[derive(Debug, Default)]
-pub(crate) struct TopologyNews {
+pub(crate) struct TopologyPushes {
     /// How many there were ever; written after `kept`.
     count: AtomicU64,
     kept: Mutex<VecDeque<Arc<[u8]>>>,
 }
 
-impl TopologyNews {
+impl TopologyPushes {
     pub fn count(&self) -> u64 {
         self.count.load(Acquire)
     }
@@ -117,7 +117,7 @@ mod tests {
 
     fn read_pushes(client: &mut Caller<'_>, node: &Node) -> String {
         let mut out = Vec::new();
-        if client.session.has_news(node) {
+        if client.session.has_pushes(node) {
             client.session.write_pushes(node, &mut out);
         }
         String::from_utf8(out).expect("text")
@@ -177,13 +177,13 @@ mod tests {
 
     #[test]
     fn a_client_that_is_slow_is_told_the_last_few() {
-        let news = TopologyNews::default();
-        (0..20_u8).for_each(|n| news.add(vec![n]));
+        let pushes = TopologyPushes::default();
+        (0..20_u8).for_each(|n| pushes.add(vec![n]));
         let mut out = Vec::new();
-        assert_eq!(news.after(18, &mut out), 20);
+        assert_eq!(pushes.after(18, &mut out), 20);
         assert_eq!(out, [18, 19]);
         out.clear();
-        assert_eq!(news.after(0, &mut out), 20);
+        assert_eq!(pushes.after(0, &mut out), 20);
         assert_eq!(out, (4..20).collect::<Vec<u8>>());
     }
 }
