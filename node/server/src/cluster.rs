@@ -426,7 +426,7 @@ impl Cluster {
             },
             Call::TakeKey { sealed } => self.take_key(&sealed),
             Call::Renew => self.renew_certificate(),
-            Call::Enter { .. } => {
+            Call::Enroll { .. } => {
                 Response::Failed(unavailable("only a node without a certificate needs to enter".into()))
             }
             Call::TryFolder { dir } => match self.shared.store.try_folder(&dir, self.shared.id) {

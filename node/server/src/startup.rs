@@ -30,13 +30,13 @@ use banner::banner;
 use dcache_cluster::control::ControlInput;
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_core::{Clock, ListenerKind};
-use dcache_node_io::data::tls_acceptor::Entrance;
+use dcache_node_io::data::tls_acceptor::ClientAcceptor;
 use dcache_node_io::data::{script_threads, worker};
 use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls;
 use dcache_node_io::net::tls::ListenerTls;
 use dcache_node_io::net::tls::links::LinkTls;
-use dcache_node_io::net::tls::token::Admission;
+use dcache_node_io::net::tls::token::Enrollment;
 use dcache_node_io::net::tls::token::JoinSecret;
 use dcache_node_io::persist::Store;
 use dcache_node_io::state::admin_token::AdminToken;
@@ -77,12 +77,12 @@ pub fn run(options: StartOptions) -> Result<NodeEnd, StartError> {
     let mut identity = Identity::open(&config.data_dir, newcomer.as_ref().map(|(node, _)| *node))?;
     identity.begin_with(config.password.as_deref())?;
     let links = LinkTls::open(&identity.dir, identity.state.id)?;
-    if let Some((_, admission)) = newcomer {
+    if let Some((_, enrollment)) = newcomer {
         let failed =
             |why: String| ConfigError::failed("the certificate for links to other nodes cannot be kept").why(why);
         let addresses = bound.addresses(config.announce.as_deref()).map_err(|error| failed(error.to_string()))?;
-        links.enter_with(&admission, &certificates::hosts_of(&addresses)).map_err(failed)?;
-        identity.state.known = admission.known;
+        links.enter_with(&enrollment, &certificates::hosts_of(&addresses)).map_err(failed)?;
+        identity.state.known = enrollment.known;
         identity.save().map_err(|error| failed(error.to_string()))?;
     }
     let admin_token = AdminToken::make(&config.data_dir)?;
@@ -92,7 +92,7 @@ pub fn run(options: StartOptions) -> Result<NodeEnd, StartError> {
 }
 
 /// With a token, what a node that is in no cluster yet needs to join one, and its id there. Nothing is written before it has that.
-fn newcomer(config: &Config) -> Result<Option<(NodeId, Admission)>, StartError> {
+fn newcomer(config: &Config) -> Result<Option<(NodeId, Enrollment)>, StartError> {
     let Some(path) = &config.token_file else { return Ok(None) };
     let node = match Identity::peek(&config.data_dir)? {
         Some(state) if state.cluster.is_some() => return Ok(None),
@@ -100,8 +100,8 @@ fn newcomer(config: &Config) -> Result<Option<(NodeId, Admission)>, StartError> 
         None => NodeId(process::random_u64().map_err(|error| StartError::Failed(error.into()))?),
     };
     let token = JoinSecret::from_file(path.clone())?;
-    let admission = enroll::enter(&config.join, &token, node).map_err(StartError::Refused)?;
-    Ok(Some((node, admission)))
+    let enrollment = enroll::enroll(&config.join, &token, node).map_err(StartError::Refused)?;
+    Ok(Some((node, enrollment)))
 }
 
 /// The listeners, bound before anything else is done.
@@ -310,13 +310,13 @@ fn start_acceptor(
     hands: worker::Hands,
 ) -> anyhow::Result<JoinHandle<()>> {
     let (cluster, shared) = (cluster.clone(), cluster.shared.clone());
-    let entrance = shared.tls.as_ref().map(|tls| open_entrance(tls, &shared)).transpose()?;
+    let acceptor = shared.tls.as_ref().map(|tls| start_tls_acceptor(tls, &shared)).transpose()?;
     let runtime = timers::Runtime::new().context("making the acceptor's runtime")?;
     Ok(threads::spawn("acceptor", move || {
         runtime.block_on(async {
             tokio::spawn(watchdog::keep(Thread::Acceptor, shared.clone()));
             cluster.until_in_place().await;
-            worker::accept_all(bound, hands, entrance, shared).await;
+            worker::accept_all(bound, hands, acceptor, shared).await;
         });
     })?)
 }
@@ -345,14 +345,14 @@ impl persist::MetadataAccess for BlockingCluster {
 }
 
 /// Starts the thread that makes TLS handshakes and looks at the certificate's files. It ends with the process.
-fn open_entrance(tls: &Arc<ListenerTls>, shared: &Arc<Shared>) -> anyhow::Result<Arc<Entrance>> {
+fn start_tls_acceptor(tls: &Arc<ListenerTls>, shared: &Arc<Shared>) -> anyhow::Result<Arc<ClientAcceptor>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("making the runtime for TLS")?;
-    let entrance = Arc::new(Entrance::new(tls.clone(), runtime.handle().clone()));
+    let acceptor = Arc::new(ClientAcceptor::new(tls.clone(), runtime.handle().clone()));
     shared.core.set_certificate(tls.certificate());
     let (tls, core) = (tls.clone(), shared.core.clone());
     threads::spawn_beside("tls", move || runtime.block_on(tls::watch(tls, core)))?;
-    Ok(entrance)
+    Ok(acceptor)
 }
 
 async fn control_thread(

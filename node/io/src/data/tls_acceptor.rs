@@ -39,7 +39,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 pub const TLS_ONLY: &str = "this port takes TLS only";
 
 /// Where new clients of doors that take TLS wait until a worker can serve them.
-pub struct Entrance {
+pub struct ClientAcceptor {
     tls: Arc<ListenerTls>,
     /// Of the thread that makes handshakes.
     handshakes: Handle,
@@ -47,10 +47,10 @@ pub struct Entrance {
     failures: Mutex<Refusals>,
 }
 
-impl Entrance {
-    pub fn new(tls: Arc<ListenerTls>, handshakes: Handle) -> Entrance {
+impl ClientAcceptor {
+    pub fn new(tls: Arc<ListenerTls>, handshakes: Handle) -> ClientAcceptor {
         let failures = Mutex::new(Refusals::of("a door that takes TLS"));
-        Entrance { tls, handshakes, under_way: Semaphore::new(HANDSHAKES_MAX), failures }
+        ClientAcceptor { tls, handshakes, under_way: Semaphore::new(HANDSHAKES_MAX), failures }
     }
 
     pub fn mode(&self, listener_kind: ListenerKind) -> TlsMode {
@@ -70,7 +70,7 @@ impl Entrance {
             (Ok(Some(true)), _) => {
                 let Ok(stream) = stream.into_std() else { return };
                 let handshakes = self.handshakes.clone();
-                handshakes.spawn(async move { self.shake_hands(stream, listener_kind, arriving, shared).await });
+                handshakes.spawn(async move { self.handshake(stream, listener_kind, arriving, shared).await });
             }
             // A client that is silent this long is no encrypted one.
             (Ok(Some(false) | None), TlsMode::Off | TlsMode::Optional) => {
@@ -91,7 +91,7 @@ impl Entrance {
         }
     }
 
-    async fn shake_hands(
+    async fn handshake(
         &self,
         stream: std::net::TcpStream,
         listener_kind: ListenerKind,

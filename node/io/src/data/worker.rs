@@ -7,7 +7,7 @@
 use crate::data::forward::{self, Links};
 use crate::data::prefetch_batch::Round;
 use crate::data::reply_queue::Spares;
-use crate::data::tls_acceptor::Entrance;
+use crate::data::tls_acceptor::ClientAcceptor;
 use crate::data::{api_requests, connection, pubsub_link, replication_link, script_threads};
 use crate::net::stream::{Incoming, Wire};
 use crate::state::protected_mode;
@@ -368,26 +368,26 @@ fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>
 pub fn accept_all(
     listeners: Vec<(TcpListener, ListenerKind)>,
     hands: Hands,
-    entrance: Option<Arc<Entrance>>,
+    acceptor: Option<Arc<ClientAcceptor>>,
     shared: Arc<Shared>,
 ) -> Pin<Box<dyn Future<Output = ()>>> {
     let listeners = listeners.into_iter().flat_map(|(listener, listener_kind)| {
         sockets::with_beside(listener).into_iter().map(move |listener| (listener, listener_kind))
     });
     let accept =
-        |(listener, listener_kind)| accept(listener, listener_kind, hands.clone(), entrance.clone(), shared.clone());
+        |(listener, listener_kind)| accept(listener, listener_kind, hands.clone(), acceptor.clone(), shared.clone());
     Box::pin(join_all(listeners.map(accept)).map(drop))
 }
 
-/// Accepts on one client door until the stop signal. With an `entrance` the door may take TLS.
+/// Accepts on one client door until the stop signal. With an `acceptor` the door may take TLS.
 async fn accept(
     listener: TcpListener,
     listener_kind: ListenerKind,
     hands: Hands,
-    entrance: Option<Arc<Entrance>>,
+    acceptor: Option<Arc<ClientAcceptor>>,
     shared: Arc<Shared>,
 ) {
-    let entrance = entrance.filter(|entrance| entrance.mode(listener_kind) != TlsMode::Off);
+    let acceptor = acceptor.filter(|acceptor| acceptor.mode(listener_kind) != TlsMode::Off);
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => {
@@ -413,14 +413,14 @@ async fn accept(
                     tracing::debug!("a client left at once: {error}");
                     continue;
                 }
-                let Some(entrance) = &entrance else {
+                let Some(acceptor) = &acceptor else {
                     let Ok(stream) = stream.into_std() else { continue };
                     admit(Incoming::plain(stream), listener_kind, &hands, &shared);
                     continue;
                 };
                 match hands.arrive() {
                     Some(arriving) => {
-                        tokio::spawn(entrance.clone().receive(stream, listener_kind, arriving, shared.clone()));
+                        tokio::spawn(acceptor.clone().receive(stream, listener_kind, arriving, shared.clone()));
                     }
                     None => shared.core.clients().refuse(),
                 }

@@ -17,7 +17,7 @@ use dcache_cluster::metadata::join_tokens::JoinTokenChange;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_node_io::data::dial;
 use dcache_node_io::error::ConfigError;
-use dcache_node_io::net::tls::token::Admission;
+use dcache_node_io::net::tls::token::Enrollment;
 use dcache_node_io::net::tls::token::{JoinSecret, hash_of};
 use dcache_node_io::net::tls::trust::newcomer;
 use dcache_protocol::FailureTimeout;
@@ -54,7 +54,7 @@ enum Failed {
 }
 
 /// Asks the given doors until one answers. The error is for whoever started the node: the cluster does not let it in.
-pub fn enter(addresses: &[String], token: &JoinSecret, node: NodeId) -> Result<Admission, ConfigError> {
+pub fn enroll(addresses: &[String], token: &JoinSecret, node: NodeId) -> Result<Enrollment, ConfigError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| ConfigError::failed("cannot ask the cluster").why(error.to_string()))?;
     let config = newcomer(&token.fingerprint).map_err(|error| ConfigError::failed(error.to_string()))?;
@@ -64,7 +64,7 @@ pub fn enter(addresses: &[String], token: &JoinSecret, node: NodeId) -> Result<A
             for address in addresses {
                 let call = tokio::time::timeout(RESPONSE_TIMEOUT, request(address, &config, token, node)).await;
                 match call.unwrap_or_else(|_| Err(Failed::NotYet("no answer in time".into()))) {
-                    Ok(admission) => return Ok(admission),
+                    Ok(enrollment) => return Ok(enrollment),
                     Err(Failed::Refused(error)) => return Err(error),
                     Err(Failed::NotYet(why)) if why != said => {
                         tracing::info!(door = address, "not let into the cluster yet: {why}");
@@ -83,7 +83,7 @@ async fn request(
     config: &Arc<ClientConfig>,
     token: &JoinSecret,
     node: NodeId,
-) -> Result<Admission, Failed> {
+) -> Result<Enrollment, Failed> {
     let later = |error: io::Error| Failed::NotYet(error.to_string());
     // A node learns the cluster's failure timeout only when it joins.
     let stream = dial::connect(address, FailureTimeout::DEFAULT).await.map_err(later)?;
@@ -99,7 +99,7 @@ async fn request(
         ),
         _ => Failed::NotYet(format!("no encrypted link: {error}")),
     })?;
-    let question = Call::Enter { secret: token.secret.clone(), node };
+    let question = Call::Enroll { secret: token.secret.clone(), node };
     let respond = async {
         stream.write_all(&Hello { kind: LinkKind::Control, is_addressed: false }.encode()).await?;
         write_frame(&mut stream, QUESTION_ID, &serde_json::to_vec(&question)?).await?;
@@ -107,7 +107,7 @@ async fn request(
         Ok(serde_json::from_slice(&body)?)
     };
     match respond.await.map_err(later)? {
-        Response::Entered(admission) => Ok(*admission),
+        Response::Enrolled(enrollment) => Ok(*enrollment),
         Response::Failed(error) if error.code == ErrorCode::Forbidden => {
             let refused = ConfigError::failed(format!("the cluster does not let this node in: {}", error.message));
             Err(Failed::Refused(
@@ -123,8 +123,8 @@ async fn request(
 pub async fn respond(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), cluster: &Arc<Cluster>) -> io::Result<()> {
     let (id, body) = read_frame(stream, QUESTION_BYTES_MAX).await?;
     let response = match serde_json::from_slice(&body)? {
-        Call::Enter { secret, node } => match cluster.let_in(&secret, node).await {
-            Ok(admission) => Response::Entered(Box::new(admission)),
+        Call::Enroll { secret, node } => match cluster.let_in(&secret, node).await {
+            Ok(enrollment) => Response::Enrolled(Box::new(enrollment)),
             Err(error) => Response::Failed(error),
         },
         _ => return Err(io::Error::other("it has no certificate, and asks for more than one")),
@@ -155,7 +155,7 @@ impl Cluster {
         }
     }
 
-    async fn let_in(&self, secret: &str, node: NodeId) -> Result<Admission, ApiError> {
+    async fn let_in(&self, secret: &str, node: NodeId) -> Result<Enrollment, ApiError> {
         let hash = hash_of(secret);
         let is_known = |metadata: &Arc<Metadata>| metadata.tokens.iter().any(|token| token.hash == hash);
         // Whoever guesses writes nothing to the log.
@@ -174,7 +174,7 @@ impl Cluster {
         let cluster = metadata.cluster_id.ok_or_else(unavailable)?;
         let key = self.shared.links.key_of(cluster, &authority.sealed_key).ok_or_else(unavailable)?;
         tracing::info!(%node, "a new node has the key to make itself a certificate");
-        Ok(Admission { cluster, authority, key, known: self.known() })
+        Ok(Enrollment { cluster, authority, key, known: self.known() })
     }
 }
 

@@ -41,7 +41,7 @@ use tokio_rustls::server::TlsStream;
 const ARRIVING_MAX: usize = 256;
 
 /// Nodes without a certificate that are answered at once.
-static ENTERING: Semaphore = Semaphore::const_new(64);
+static ENROLLMENT_PERMITS: Semaphore = Semaphore::const_new(64);
 
 /// Largest first question of a node that is refused.
 const QUESTION_BYTES_MAX: usize = 64 << 10;
@@ -192,7 +192,7 @@ async fn serve(
         Greeted::Link(kind, incoming) => (kind, incoming),
         Greeted::Enters(mut encrypted) => {
             // It asks again later.
-            let _permit = ENTERING.try_acquire().map_err(io::Error::other)?;
+            let _permit = ENROLLMENT_PERMITS.try_acquire().map_err(io::Error::other)?;
             let entered = async {
                 hear_hello(&mut encrypted, &cluster).await?;
                 enroll::respond(&mut encrypted, &cluster).await

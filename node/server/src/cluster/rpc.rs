@@ -13,7 +13,7 @@ use dcache_node_io::data::dial;
 use dcache_node_io::net::stream::Wire;
 use dcache_node_io::net::tls::handover::SealedKey;
 use dcache_node_io::net::tls::links::OpenLink;
-use dcache_node_io::net::tls::token::Admission;
+use dcache_node_io::net::tls::token::Enrollment;
 use dcache_node_io::state::Shared;
 use dcache_protocol::client_errors::ClientErrors;
 use dcache_protocol::clock::ClockReading;
@@ -98,7 +98,8 @@ pub enum Call {
     /// To make itself a new certificate.
     Renew,
     /// A node without a certificate has this secret of a token, and wants what it needs for one.
-    Enter {
+    #[serde(rename = "enter")]
+    Enroll {
         secret: String,
         node: NodeId,
     },
@@ -213,7 +214,8 @@ pub enum Response {
     Renewed {
         certificate: NodeCertificate,
     },
-    Entered(Box<Admission>),
+    #[serde(rename = "entered")]
+    Enrolled(Box<Enrollment>),
     Stored {
         /// Of the process that says so.
         incarnation: Incarnation,

@@ -12,7 +12,7 @@ use super::authority::{CertificatePair, ClusterKey, certify, fingerprint, finger
 use super::handover::{Receiver, SealedKey};
 use super::trust::LinkVerifier;
 use crate::error::ConfigError;
-use crate::net::tls::token::Admission;
+use crate::net::tls::token::Enrollment;
 use crate::sys::process;
 use dcache_cluster::metadata::authority::Authority;
 use dcache_protocol::NodeId;
@@ -184,9 +184,9 @@ impl LinkTls {
     }
 
     /// What a new node got by its token.
-    pub fn enter_with(&self, admission: &Admission, hosts: &[String]) -> Result<(), String> {
-        let written = self.take_key(admission.key.clone());
-        let written = written.and_then(|()| self.follow(admission.cluster, &admission.authority));
+    pub fn enter_with(&self, enrollment: &Enrollment, hosts: &[String]) -> Result<(), String> {
+        let written = self.take_key(enrollment.key.clone());
+        let written = written.and_then(|()| self.follow(enrollment.cluster, &enrollment.authority));
         written.map_err(|error| format!("{} cannot be written: {error}", self.dir.display()))?;
         self.renew(hosts)
     }

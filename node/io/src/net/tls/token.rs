@@ -76,7 +76,7 @@ pub fn hash_of(secret: &str) -> String {
 /// The cluster identity and CA that a new node receives in exchange for its token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Admission {
+pub struct Enrollment {
     pub cluster: NodeId,
     pub authority: Authority,
     pub key: ClusterKey,
