@@ -75,7 +75,7 @@ pub use refresh::Refresh;
 pub use scan::{EntryPart, Visit};
 pub use staged::{Staged, StagedCollection};
 pub use stats::NamespaceCounters;
-pub use stripe::{FateCounts, GROUPS as MISS_GROUPS, KNOWN_MS, MissStats};
+pub use stripe::{GROUPS as MISS_GROUPS, KNOWN_MS, MissCauseCounts, MissStats};
 pub use tags::{TAGS_MAX, TagHash, Tags, TagsOf, room_for_tags};
 pub use value::packed::is_block;
 pub use value::{

@@ -17,19 +17,19 @@
 //! LOCK: everything here is reached through the stripe's mutex. Which namespace gives, and when, is in `budget.rs`.
 
 mod entries;
-mod fates;
 mod fills;
 mod heap;
 mod invalid;
 mod leases;
+mod miss_causes;
 mod reclaim;
 mod segments;
 mod slots;
 
-pub use fates::{FateCounts, GROUPS, KNOWN_MS, MissStats};
 pub use fills::{KeyMisses, Moment, Stamp};
 pub(crate) use heap::value_of;
 pub use leases::{LEASE_MS_DEFAULT, LeaseRole};
+pub use miss_causes::{GROUPS, KNOWN_MS, MissCauseCounts, MissStats};
 pub use reclaim::{Gives, Reclaimed};
 
 use crate::budget::Budget;
@@ -47,10 +47,10 @@ use crate::table::{BUCKET_BYTES, Place, SEGMENTS_MAX, Tables, Word};
 use crate::tags::{NamedTags, TagHash};
 use crate::value::Large;
 use crate::{NAMESPACES, NamespaceId, TABLE_SHARE};
-use fates::{Fate, Fates};
 use fills::FillLog;
 use heap::Garbage;
 use leases::FillLeases;
+use miss_causes::{MissTracker, RemovalCause};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
@@ -145,7 +145,7 @@ struct Space {
     passed: u64,
     stats: NamespaceCounters,
     /// Why reads miss, and how many would with other amounts of memory.
-    fates: Fates,
+    miss_tracker: MissTracker,
     curve: CurveSample,
 }
 
@@ -263,7 +263,7 @@ impl Stripe {
             invalid: invalid::Pass::default(),
             leases: FillLeases::new(bytes),
             fills: FillLog::new(bytes),
-            room_for_records: fates::room_for_records(bytes),
+            room_for_records: miss_causes::room_for_records(bytes),
             debt: 0,
         }
     }
@@ -368,7 +368,7 @@ impl Stripe {
             self.spaces.resize_with(index + 1, || None);
         }
         let (policy, shared, budget) = (self.policies[index], &self.shared[index], &self.budget);
-        let fates = Fates::new(usize::from(self.stride));
+        let miss_tracker = MissTracker::new(usize::from(self.stride));
         self.spaces[index].get_or_insert_with(|| {
             Box::new(Space {
                 policy,
@@ -385,7 +385,7 @@ impl Stripe {
                 passed: 0,
                 kept_max: KEPT_MAX,
                 stats: NamespaceCounters::default(),
-                fates,
+                miss_tracker,
                 curve: CurveSample::default(),
             })
         })
@@ -475,7 +475,7 @@ impl Stripe {
         let spaces = self.spaces.iter_mut().enumerate();
         spaces.filter_map(move |(id, space)| {
             let space = space.as_deref_mut()?;
-            Some((id, space.fates.stats(now, (space.stats.hits, space.stats.misses))))
+            Some((id, space.miss_tracker.stats(now, (space.stats.hits, space.stats.misses))))
         })
     }
 

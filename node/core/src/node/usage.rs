@@ -41,9 +41,16 @@ impl Node {
         let view = self.view();
         let now_ms = self.time.entry_ms(self.now());
         let by_id = self.engine().miss_stats(now_ms);
-        let of = |stats: &dcache_engine::FateCounts| {
-            let dcache_engine::FateCounts { new, expired, evicted, deleted, evictions, evicted_soon, expired_soon } =
-                *stats;
+        let of = |stats: &dcache_engine::MissCauseCounts| {
+            let dcache_engine::MissCauseCounts {
+                new,
+                expired,
+                evicted,
+                deleted,
+                evictions,
+                evicted_soon,
+                expired_soon,
+            } = *stats;
             MissCounts { new, expired, evicted, deleted, evictions, evicted_soon, expired_soon }
         };
         let namespaces = view.namespaces().filter_map(|(id, spec)| {

@@ -258,12 +258,12 @@ impl Stripe {
     pub fn note_written(&mut self, hash: u64, word: Word) {
         let (namespace, now) = (self.namespace_of(word), self.now);
         self.try_write(namespace, hash, word);
-        if self.space(namespace).fates.has(hash) {
+        if self.space(namespace).miss_tracker.has(hash) {
             let bytes = self.bytes_at(word);
             let expires_at_ms = Layout::read(bytes).expires_at_ms(bytes);
             let life = (expires_at_ms != NEVER).then(|| tick_of(expires_at_ms).wrapping_sub(now));
             let mut room = self.room_for_records;
-            self.space(namespace).fates.written(hash, life, now, &mut room);
+            self.space(namespace).miss_tracker.written(hash, life, now, &mut room);
             self.room_for_records = room;
         }
     }
@@ -305,25 +305,25 @@ impl Stripe {
             Cause::Expired => stats.expirations += 1,
             Cause::Invalidated => stats.invalidations += 1,
         }
-        let (is_of_curve, is_of_fates) = (space.curve.has(hash), space.fates.has(hash));
+        let (is_of_curve, is_tracked) = (space.curve.has(hash), space.miss_tracker.has(hash));
         if is_of_curve && matches!(cause, Cause::Deleted | Cause::Invalidated) {
             self.try_sizes(namespace, hash, KeyAccess::Remove);
         }
-        if !is_of_fates {
+        if !is_tracked {
             return;
         }
-        let (fate, at) = match cause {
+        let (removal_cause, at) = match cause {
             // A copy is not told why.
             Cause::Deleted if is_kept => (None, now),
-            Cause::Deleted | Cause::Invalidated => (Some(Fate::Deleted), now),
-            Cause::Evicted => (Some(Fate::Evicted), now),
+            Cause::Deleted | Cause::Invalidated => (Some(RemovalCause::Deleted), now),
+            Cause::Evicted => (Some(RemovalCause::Evicted), now),
             Cause::Expired => {
                 let bytes = self.bytes_at(word);
-                (Some(Fate::Expired), tick_of(Layout::read(bytes).expires_at_ms(bytes)))
+                (Some(RemovalCause::Expired), tick_of(Layout::read(bytes).expires_at_ms(bytes)))
             }
         };
         let (mut room, space) = (self.room_for_records, self.space(namespace));
-        space.fates.went(hash, (fate, at), now, (space.stats.hits, space.stats.misses), &mut room);
+        space.miss_tracker.went(hash, (removal_cause, at), now, (space.stats.hits, space.stats.misses), &mut room);
         self.room_for_records = room;
     }
 
@@ -331,8 +331,8 @@ impl Stripe {
     pub fn count_miss(&mut self, namespace: NamespaceId, hash: u64, is_there: bool, now: u32) {
         let space = self.space(namespace);
         space.stats.misses += 1;
-        if space.fates.has(hash) {
-            space.fates.missed(hash, is_there, now, (space.stats.hits, space.stats.misses));
+        if space.miss_tracker.has(hash) {
+            space.miss_tracker.missed(hash, is_there, now, (space.stats.hits, space.stats.misses));
         }
         if space.curve.has(hash) {
             self.now = now;

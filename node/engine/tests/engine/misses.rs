@@ -28,9 +28,9 @@ fn get(engine: &Engine, key: &[u8], now_ms: u64) -> bool {
 }
 
 /// Misses by cause: new, expired, evicted, deleted.
-fn causes(engine: &Engine, now_ms: u64) -> ([u64; 4], FateCounts) {
+fn causes(engine: &Engine, now_ms: u64) -> ([u64; 4], MissCauseCounts) {
     let stats = engine.miss_stats(now_ms)[0];
-    let mut recent = FateCounts::default();
+    let mut recent = MissCauseCounts::default();
     stats.recent.iter().for_each(|group| recent.add(group));
     assert_eq!(recent, stats.total, "all of it was lately");
     ([recent.new, recent.expired, recent.evicted, recent.deleted], recent)

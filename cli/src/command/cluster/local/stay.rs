@@ -74,11 +74,11 @@ pub(super) async fn stay(
     mut signals: CliSignals,
 ) -> Result<Exit> {
     let how = if cluster.nodes.len() == 1 { "it".into() } else { format!("all {}", cluster.nodes.len()) };
-    let fate = match cluster.keeps_data {
+    let data_note = match cluster.keeps_data {
         true => format!("data stays in {}", cluster.data_dir.display()),
         false => "data is dropped; keep it with --data-dir".into(),
     };
-    app.out.say(&format!("Running in this terminal; Ctrl-C stops {how} ({fate})."));
+    app.out.say(&format!("Running in this terminal; Ctrl-C stops {how} ({data_note})."));
     app.out.next("dcache set hello world        dcache top");
     let mut tails: Vec<Tail> = cluster.nodes.iter().map(Tail::at_end).collect();
     let relay = |tails: &mut Vec<Tail>| {

@@ -1,4 +1,4 @@
-//! Why reads miss, from what nodes count of sampled keys (`engine/src/stripe/fates.rs`), and how far off that may be.
+//! Why reads miss, from what nodes count of sampled keys (`engine/src/stripe/miss_causes.rs`), and how far off that may be.
 //!
 //! Misses of one key are alike, so their number says little of the error: a single key may have most of them. Nodes count by parts of the
 //! sampled keys. How much an estimate changes when one part is left out, for each part, gives its error (the jackknife).

@@ -38,7 +38,7 @@ const LIFE_MAX: u32 = (1 << 27) - 1;
 
 /// Misses of sampled keys, each with its weight, so these are estimates of all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FateCounts {
+pub struct MissCauseCounts {
     /// Of keys that were never there, or went long ago.
     pub new: u64,
     pub expired: u64,
@@ -52,8 +52,8 @@ pub struct FateCounts {
     pub expired_soon: u64,
 }
 
-impl FateCounts {
-    pub fn add(&mut self, other: &FateCounts) {
+impl MissCauseCounts {
+    pub fn add(&mut self, other: &MissCauseCounts) {
         self.new += other.new;
         self.expired += other.expired;
         self.evicted += other.evicted;
@@ -68,9 +68,9 @@ impl FateCounts {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MissStats {
     /// Since the engine was made.
-    pub total: FateCounts,
+    pub total: MissCauseCounts,
     /// Of the last [`KNOWN_MS`] to twice that, by parts of the sampled keys.
-    pub recent: [FateCounts; GROUPS],
+    pub recent: [MissCauseCounts; GROUPS],
     /// Misses that were seen for those of `recent`.
     pub sampled: u64,
     /// Reads of that time, all counted.
@@ -91,7 +91,7 @@ impl MissStats {
 /// What became of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
-pub enum Fate {
+pub enum RemovalCause {
     /// It was written; if it is not there, all keys were dropped at once.
     Written = 1,
     Expired,
@@ -99,7 +99,7 @@ pub enum Fate {
     Deleted,
 }
 
-const FATE: u32 = 7;
+const CAUSE_MASK: u32 = 7;
 /// It was asked for since it went.
 const REQUESTED: u32 = 8;
 /// Its last miss would have been a hit with twice the time to live. Then the next would not: the key would have expired meanwhile.
@@ -107,19 +107,19 @@ const SPARED: u32 = 16;
 const LIFE_SHIFT: u32 = 5;
 
 #[derive(Clone, Copy, Debug, Default)]
-struct FateRecord {
+struct RemovalRecord {
     tag: u32,
     /// Tick at which it was written, or went.
     at: u32,
-    /// [`FATE`], which is 0 where there is no record, the bits above, and the time to live.
+    /// [`CAUSE_MASK`], which is 0 where there is no record, the bits above, and the time to live.
     bits: u32,
 }
 
-impl FateRecord {
-    fn fate(self) -> Option<Fate> {
-        [Fate::Written, Fate::Expired, Fate::Evicted, Fate::Deleted]
+impl RemovalRecord {
+    fn cause(self) -> Option<RemovalCause> {
+        [RemovalCause::Written, RemovalCause::Expired, RemovalCause::Evicted, RemovalCause::Deleted]
             .into_iter()
-            .find(|fate| *fate as u32 == self.bits & FATE)
+            .find(|cause| *cause as u32 == self.bits & CAUSE_MASK)
     }
 
     fn age(self, now: u32) -> u32 {
@@ -133,7 +133,7 @@ impl FateRecord {
 }
 
 #[derive(Debug, Default)]
-struct FatePeriod {
+struct MissPeriod {
     counts: [[u32; 7]; GROUPS],
     sampled: u32,
     /// Hits and misses of the namespace when it began.
@@ -142,38 +142,38 @@ struct FatePeriod {
 
 /// Records that a stripe of so many bytes may have for all namespaces.
 pub fn room_for_records(stripe_bytes: u64) -> usize {
-    usize::try_from(stripe_bytes / MEMORY_SHARE).unwrap_or(usize::MAX) / size_of::<FateRecord>()
+    usize::try_from(stripe_bytes / MEMORY_SHARE).unwrap_or(usize::MAX) / size_of::<RemovalRecord>()
 }
 
 #[derive(Debug)]
-pub struct Fates {
+pub struct MissTracker {
     /// One key of 2^halvings leaves records. Misses are counted of one key of 2^counted: of keys that came to the sample lately there
     /// may be no record yet.
     halvings: u32,
     counted: u32,
     /// Buckets of [`WAYS`]; a power of two of them, or none.
-    records: Vec<FateRecord>,
+    records: Vec<RemovalRecord>,
     records_max: usize,
     /// Number of the present period, which is [`KNOWN_MS`] long.
     period: u32,
-    present: FatePeriod,
-    previous: FatePeriod,
-    total: FateCounts,
+    present: MissPeriod,
+    previous: MissPeriod,
+    total: MissCauseCounts,
 }
 
-impl Fates {
+impl MissTracker {
     /// For one of so many stripes.
-    pub fn new(stripes: usize) -> Fates {
+    pub fn new(stripes: usize) -> MissTracker {
         let most = (RECORDS / stripes.max(1)).max(RECORDS_LEAST);
-        Fates {
+        MissTracker {
             halvings: 0,
             counted: 0,
             records: Vec::new(),
             records_max: 1 << most.ilog2(),
             period: 0,
-            present: FatePeriod::default(),
-            previous: FatePeriod::default(),
-            total: FateCounts::default(),
+            present: MissPeriod::default(),
+            previous: MissPeriod::default(),
+            total: MissCauseCounts::default(),
         }
     }
 
@@ -188,19 +188,26 @@ impl Fates {
     pub fn written(&mut self, hash: u64, life: Option<u32>, now: u32, room: &mut usize) {
         let life = life.map_or(0, |ticks| ticks / LIFE_UNIT).min(LIFE_MAX);
         let spared = self.find(hash).map_or(0, |record| record.bits & SPARED);
-        self.put(hash, Fate::Written as u32 | spared | life << LIFE_SHIFT, now, now, room);
+        self.put(hash, RemovalCause::Written as u32 | spared | life << LIFE_SHIFT, now, now, room);
     }
 
     /// A key of the sample went at a tick; no fate: nobody said why. `reads`: hits and misses of the namespace.
     #[cold]
-    pub fn went(&mut self, hash: u64, (fate, at): (Option<Fate>, u32), now: u32, reads: (u64, u64), room: &mut usize) {
+    pub fn went(
+        &mut self,
+        hash: u64,
+        (cause, at): (Option<RemovalCause>, u32),
+        now: u32,
+        reads: (u64, u64),
+        room: &mut usize,
+    ) {
         self.turn(now, reads);
         let before = self.find(hash).map_or(0, |record| record.bits);
-        match fate {
-            Some(fate) => self.put(hash, before & !(FATE | REQUESTED) | fate as u32, at, now, room),
-            None => _ = self.find(hash).map(|record| *record = FateRecord::default()),
+        match cause {
+            Some(cause) => self.put(hash, before & !(CAUSE_MASK | REQUESTED) | cause as u32, at, now, room),
+            None => _ = self.find(hash).map(|record| *record = RemovalRecord::default()),
         }
-        if fate == Some(Fate::Evicted) && is_sampled(tag_of(hash), self.counted) {
+        if cause == Some(RemovalCause::Evicted) && is_sampled(tag_of(hash), self.counted) {
             self.count(hash, 4, |total| &mut total.evictions);
         }
     }
@@ -222,14 +229,14 @@ impl Fates {
         let record = *found;
         let is_first = record.bits & REQUESTED == 0;
         found.bits |= REQUESTED;
-        match record.fate() {
-            Some(Fate::Evicted) => {
+        match record.cause() {
+            Some(RemovalCause::Evicted) => {
                 self.count(hash, 2, |total| &mut total.evicted);
                 if is_first && record.age(now) <= SOON {
                     self.count(hash, 5, |total| &mut total.evicted_soon);
                 }
             }
-            Some(Fate::Expired) if !is_there => {
+            Some(RemovalCause::Expired) if !is_there => {
                 self.count(hash, 1, |total| &mut total.expired);
                 if is_first {
                     let is_spared = record.bits & SPARED == 0 && record.age(now) < record.life();
@@ -246,7 +253,7 @@ impl Fates {
         }
     }
 
-    fn count(&mut self, hash: u64, column: usize, total: fn(&mut FateCounts) -> &mut u64) {
+    fn count(&mut self, hash: u64, column: usize, total: fn(&mut MissCauseCounts) -> &mut u64) {
         let weight = 1u32 << self.counted;
         let count = &mut self.present.counts[(tag_of(hash) >> 28) as usize % GROUPS][column];
         *count = count.saturating_add(weight);
@@ -261,39 +268,39 @@ impl Fates {
             return;
         }
         let is_next = period == self.period.wrapping_add(1);
-        let ended = std::mem::replace(&mut self.present, FatePeriod { reads, ..FatePeriod::default() });
+        let ended = std::mem::replace(&mut self.present, MissPeriod { reads, ..MissPeriod::default() });
         // Nothing was missed in a period that was not begun.
-        self.previous = if is_next { ended } else { FatePeriod { reads, ..FatePeriod::default() } };
+        self.previous = if is_next { ended } else { MissPeriod { reads, ..MissPeriod::default() } };
         self.period = period;
         // By now there are records of all keys that were of the sample in the last period.
         self.counted = self.halvings;
-        let young = self.records.iter().filter(|record| record.fate().is_some() && record.age(now) < KNOWN).count();
+        let young = self.records.iter().filter(|record| record.cause().is_some() && record.age(now) < KNOWN).count();
         if young * 8 < self.records.len() && self.halvings > 0 {
             self.halvings -= 1;
         }
     }
 
     /// The records among which that of a key is; none as long as there are none at all.
-    fn bucket(&mut self, tag: u32) -> &mut [FateRecord] {
+    fn bucket(&mut self, tag: u32) -> &mut [RemovalRecord] {
         let buckets = self.records.len() / WAYS;
         let first = if buckets == 0 { 0 } else { (tag as usize & (buckets - 1)) * WAYS };
         let end = self.records.len().min(first + WAYS);
         &mut self.records[first..end]
     }
 
-    fn find(&mut self, hash: u64) -> Option<&mut FateRecord> {
+    fn find(&mut self, hash: u64) -> Option<&mut RemovalRecord> {
         let tag = tag_of(hash);
-        self.bucket(tag).iter_mut().find(|record| record.bits & FATE != 0 && record.tag == tag)
+        self.bucket(tag).iter_mut().find(|record| record.bits & CAUSE_MASK != 0 && record.tag == tag)
     }
 
     fn put(&mut self, hash: u64, bits: u32, at: u32, now: u32, room: &mut usize) {
-        let new = FateRecord { tag: tag_of(hash), at, bits };
+        let new = RemovalRecord { tag: tag_of(hash), at, bits };
         while self.has(hash) {
             if let Some(found) = self.find(hash) {
                 *found = new;
                 return;
             }
-            let age = |record: &FateRecord| if record.fate().is_none() { u32::MAX } else { record.age(now) };
+            let age = |record: &RemovalRecord| if record.cause().is_none() { u32::MAX } else { record.age(now) };
             let oldest = self.bucket(new.tag).iter_mut().max_by_key(|record| age(record));
             if let Some(oldest) = oldest.filter(|oldest| age(oldest) >= KNOWN) {
                 *oldest = new;
@@ -308,9 +315,9 @@ impl Fates {
         let (held, wanted) = (self.records.len(), (self.records.len() * 2).max(FIRST));
         if held == 0 || wanted <= self.records_max && wanted - held <= *room {
             *room = room.saturating_sub(wanted - held);
-            let before = std::mem::replace(&mut self.records, vec![FateRecord::default(); wanted]);
-            for record in before.into_iter().filter(|record| record.bits & FATE != 0) {
-                let free = self.bucket(record.tag).iter_mut().find(|record| record.bits & FATE == 0);
+            let before = std::mem::replace(&mut self.records, vec![RemovalRecord::default(); wanted]);
+            for record in before.into_iter().filter(|record| record.bits & CAUSE_MASK != 0) {
+                let free = self.bucket(record.tag).iter_mut().find(|record| record.bits & CAUSE_MASK == 0);
                 *free.expect("a bucket's records go to two") = record;
             }
             return;
@@ -319,16 +326,16 @@ impl Fates {
         self.counted = self.counted.max(self.halvings);
         let halvings = self.halvings;
         let left = self.records.iter_mut().filter(|record| !is_sampled(record.tag, halvings));
-        left.for_each(|record| *record = FateRecord::default());
+        left.for_each(|record| *record = RemovalRecord::default());
     }
 
     pub fn stats(&mut self, now: u32, reads: (u64, u64)) -> MissStats {
         self.turn(now, reads);
-        let mut recent = [FateCounts::default(); GROUPS];
+        let mut recent = [MissCauseCounts::default(); GROUPS];
         for period in [&self.previous, &self.present] {
             for (sum, counts) in recent.iter_mut().zip(&period.counts) {
                 let [new, expired, evicted, deleted, evictions, evicted_soon, expired_soon] = counts.map(u64::from);
-                sum.add(&FateCounts { new, expired, evicted, deleted, evictions, evicted_soon, expired_soon });
+                sum.add(&MissCauseCounts { new, expired, evicted, deleted, evictions, evicted_soon, expired_soon });
             }
         }
         let sampled = u64::from(self.previous.sampled) + u64::from(self.present.sampled);
