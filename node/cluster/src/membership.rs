@@ -31,7 +31,7 @@ pub struct Membership {
     seen: Option<BTreeMap<NodeId, Incarnation>>,
     proposed: BTreeMap<NodeId, Duration>,
     /// Processes whose expiry was proposed.
-    judged: BTreeMap<NodeId, Incarnation>,
+    expiry_proposed: BTreeMap<NodeId, Incarnation>,
 }
 
 impl Membership {
@@ -60,9 +60,9 @@ impl Membership {
         let known = metadata.nodes.get(&node.id)?;
         if known.state != NodeState::Up {
             // Its expiry is agreed; once it is registered again it is judged anew.
-            self.judged.remove(&node.id);
+            self.expiry_proposed.remove(&node.id);
         }
-        if self.judged.get(&node.id) != Some(&node.incarnation)
+        if self.expiry_proposed.get(&node.id) != Some(&node.incarnation)
             && let Some(leases) = &mut self.leases
         {
             // Also of one that is only about to register: it is not to be judged by its silence before that.
@@ -80,8 +80,8 @@ impl Membership {
     /// Whether a heartbeat of this process may be answered by a lease, once it is confirmed that this node still leads.
     pub fn may_grant(&self, node: NodeId, incarnation: Incarnation, metadata: &Metadata) -> bool {
         let is_up = |known: &NodeRecord| known.state == NodeState::Up && known.incarnation == incarnation;
-        let is_judged = self.judged.get(&node) == Some(&incarnation);
-        self.leases.is_some() && !is_judged && metadata.nodes.get(&node).is_some_and(is_up)
+        let is_expiry_proposed = self.expiry_proposed.get(&node) == Some(&incarnation);
+        self.leases.is_some() && !is_expiry_proposed && metadata.nodes.get(&node).is_some_and(is_up)
     }
 
     /// Nodes whose lease ran out, all in one command: which of them was lost first says nothing.
@@ -101,14 +101,14 @@ impl Membership {
             let known = metadata.nodes.get(&node);
             known.is_some_and(|known| known.state == NodeState::Up && known.incarnation == incarnation)
         };
-        self.judged.retain(|node, incarnation| is_up(*node, *incarnation));
+        self.expiry_proposed.retain(|node, incarnation| is_up(*node, *incarnation));
         let up = metadata.nodes.values().filter(|node| node.state == NodeState::Up);
         let is_overdue = |node: &&NodeRecord| {
-            self.judged.contains_key(&node.id) || leases.is_over((node.id, node.incarnation), now, timeout)
+            self.expiry_proposed.contains_key(&node.id) || leases.is_over((node.id, node.incarnation), now, timeout)
         };
         let overdue: Vec<(NodeId, Incarnation)> =
             up.filter(is_overdue).map(|node| (node.id, node.incarnation)).collect();
-        self.judged.extend(overdue.iter().copied());
+        self.expiry_proposed.extend(overdue.iter().copied());
         let member = |(node, incarnation)| Member { node, incarnation };
         let members: Vec<Member> =
             overdue.into_iter().filter(|(node, _)| self.may_propose(now, *node)).map(member).collect();

@@ -244,7 +244,7 @@ impl<'a> Context<'a> {
             result
         });
         if changed.is_ok() && matches!(key_change, KeyChange::New) {
-            self.judge_stored(guard, key, true)?;
+            self.check_stored_fill(guard, key, true)?;
         }
         match changed {
             Ok(result) => result.map(|result| (result, key_change)),

@@ -31,7 +31,7 @@ impl Context<'_> {
     #[inline]
     pub fn expiry_of_fill(&self, guard: &mut Guard<'_>, key: &[u8], expires_at_ms: Option<u64>) -> Option<u64> {
         match self.fill(key) {
-            Some(fill) => sooner(expires_at_ms, guard.judge_string(&fill)),
+            Some(fill) => sooner(expires_at_ms, guard.check_fill(&fill)),
             None => expires_at_ms,
         }
     }
@@ -43,7 +43,7 @@ impl Context<'_> {
         key: &[u8],
         expires_at_ms: Option<u64>,
     ) -> Option<u64> {
-        sooner(expires_at_ms, self.fill(key).and_then(|fill| guard.judge_string(&Fill { window_ms: 0, ..fill })))
+        sooner(expires_at_ms, self.fill(key).and_then(|fill| guard.check_fill(&Fill { window_ms: 0, ..fill })))
     }
 
     /// An expiry that a client asks for later cannot prolong the life of a value that may be old.
@@ -56,10 +56,10 @@ impl Context<'_> {
         sooner(requested_ms, self.fill(key).and_then(|fill| guard.fill_deadline(&fill)))
     }
 
-    /// See [`Guard::judge_stored`].
+    /// See [`Guard::check_stored_fill`].
     #[inline]
-    pub(crate) fn judge_stored(&self, guard: &mut Guard<'_>, key: &[u8], is_new: bool) -> Result<(), WireError> {
-        self.fill(key).map_or(Ok(()), |fill| guard.judge_stored(&fill, is_new).map_err(refused))
+    pub(crate) fn check_stored_fill(&self, guard: &mut Guard<'_>, key: &[u8], is_new: bool) -> Result<(), WireError> {
+        self.fill(key).map_or(Ok(()), |fill| guard.check_stored_fill(&fill, is_new).map_err(refused))
     }
 
     /// See [`Guard::note_deletion`].

@@ -97,7 +97,7 @@ fn change(
         let is_added = tags.len() > entry.tags().hashes().len();
         guard.set_tags(context.database, key, tags, context.now_ms).map_err(refused)?;
         if is_added {
-            context.judge_stored(&mut guard, key, false)?;
+            context.check_stored_fill(&mut guard, key, false)?;
         }
         context.notify(EventClass::GENERIC, "tag", key);
     }

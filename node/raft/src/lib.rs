@@ -120,7 +120,7 @@ pub struct LogOptions {
     /// Milliseconds since 1970.
     pub unix_ms: fn() -> u64,
     /// A write to the log failed before: what can be read of it is to be written anew.
-    pub is_doubtful: bool,
+    pub had_write_failure: bool,
     /// The cluster's failure timeout.
     pub failure_timeout: FailureTimeout,
 }
@@ -213,9 +213,9 @@ type Heard = Option<(NodeId, Instant)>;
 impl MetadataLog {
     /// Opens the log; a restart finds what it had. Must be called on the runtime that is to run it.
     pub async fn open(options: LogOptions) -> Result<MetadataLog, OpenError> {
-        let LogOptions { id, disk, transport, unix_ms, is_doubtful, failure_timeout } = options;
+        let LogOptions { id, disk, transport, unix_ms, had_write_failure, failure_timeout } = options;
         let store = LogStore::open(disk.clone())?.awaiting_snapshots();
-        if is_doubtful {
+        if had_write_failure {
             store.rewrite().map_err(StoreError::io(&disk.path("log")))?;
         }
         let state = StateMachine::open(disk.clone())?;

@@ -195,7 +195,7 @@ impl Nodes {
             disk,
             transport,
             unix_ms: || 0,
-            is_doubtful: true,
+            had_write_failure: true,
             failure_timeout: self.failure_timeout,
         })
         .await

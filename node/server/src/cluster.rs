@@ -218,7 +218,7 @@ impl Cluster {
     }
 
     /// Opens the log, maybe after a write to it failed, and takes part in it.
-    pub(crate) async fn make_log(self: &Arc<Cluster>, is_doubtful: bool) -> Result<MetadataLog, ApiError> {
+    pub(crate) async fn make_log(self: &Arc<Cluster>, had_write_failure: bool) -> Result<MetadataLog, ApiError> {
         let dir = self.identity.lock().raft_dir();
         let transport = Arc::new(RaftTransport {
             shared: self.shared.clone(),
@@ -234,7 +234,7 @@ impl Cluster {
             disk,
             transport,
             unix_ms: dcache_node_io::sys::process::unix_ms,
-            is_doubtful,
+            had_write_failure,
             failure_timeout: self.shared.failure_timeout(),
         };
         let log = MetadataLog::open(options).await.map_err(|error| failed(&error))?;

@@ -164,12 +164,12 @@ impl History {
                 continue;
             }
             self.read.fetch_add(1, SeqCst);
-            self.judge(key, &reply, acknowledged, seen);
+            self.check_read(key, &reply, acknowledged, seen);
         }
     }
 
     /// What a read that began when `acknowledged` and `seen` were known may say.
-    pub fn judge(&self, key: &Key, reply: &str, acknowledged: u64, seen: u64) {
+    pub fn check_read(&self, key: &Key, reply: &str, acknowledged: u64, seen: u64) {
         let value = value_of(reply);
         let newest = key.tried.load(SeqCst);
         let is_old = value < acknowledged || value < seen;
@@ -217,7 +217,7 @@ impl History {
                 let reply = wire.request(&["GET", &key.name]);
                 (!reply.starts_with('-')).then_some(reply)
             });
-            self.judge(key, &reply, key.acknowledged.load(SeqCst), key.seen.load(SeqCst));
+            self.check_read(key, &reply, key.acknowledged.load(SeqCst), key.seen.load(SeqCst));
         }
     }
 

@@ -7,14 +7,14 @@
 //! ```
 //!
 //! A command may count up or push, so it must be done once. When an answer is lost, or a command is of keys that lie on several nodes and cannot
-//! be done there, `doubt.rs` takes the keys in question from the source anew.
+//! be done there, `uncertain.rs` takes the keys in question from the source anew.
 
 mod address;
 mod commands;
-mod doubt;
 mod link;
 mod spool;
 mod switch;
+mod uncertain;
 
 use super::report::ImportReport;
 use super::requests::ImportFilter;
@@ -109,8 +109,8 @@ impl Live<'_> {
         let mut shown = Instant::now();
         while until.is_none_or(|until| self.applied < until) {
             let batch = self.next(u64::MAX).await?;
-            if let Err(doubtful) = self.send(&batch).await? {
-                doubt::settle(self, doubtful).await?;
+            if let Err(uncertain) = self.send(&batch).await? {
+                uncertain::settle(self, uncertain).await?;
             }
             self.acknowledge(self.read - self.reader.rest.len() as u64);
             if shown.elapsed() >= SHOW_INTERVAL {
@@ -225,7 +225,7 @@ impl Live<'_> {
             Err(error) => return Err(error),
         };
         self.selected = requests.selected();
-        let mut doubtful = Vec::new();
+        let mut uncertain = Vec::new();
         for (reply, of) in replies.iter().zip(&requests.of) {
             let (Value::Error(text), Some(index)) = (reply, of) else {
                 self.report.commands += u64::from(of.is_some());
@@ -236,17 +236,17 @@ impl Live<'_> {
             // What one server does with two keys, two nodes may not do at once: the keys are read where it was done.
             let is_apart = text.starts_with("CROSSSLOT");
             if is_apart || matches!(error.exit, Exit::Unreachable | Exit::Timeout) {
-                doubtful.push(command.clone());
+                uncertain.push(command.clone());
                 continue;
             }
             let key = command.words.get(1).map_or(&[][..], Vec::as_slice);
             self.report.skipped(&format!("{}: {}", show_bytes(&command.words[0]), error.message), key);
         }
-        Ok(match doubtful.iter().any(SourceWrite::is_flush) {
+        Ok(match uncertain.iter().any(SourceWrite::is_flush) {
             // Doing it again would take what came behind it, too.
             true => Err(commands.to_vec()),
-            false if doubtful.is_empty() => Ok(()),
-            false => Err(doubtful),
+            false if uncertain.is_empty() => Ok(()),
+            false => Err(uncertain),
         })
     }
 

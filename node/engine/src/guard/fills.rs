@@ -17,7 +17,7 @@ use crate::tags::{TagHash, Tags, encode};
 use crate::{NamespaceId, Refused};
 
 /// How long a value lives that may be older than an invalidation.
-const DOUBTFUL_MS: u64 = 2_000;
+const POSSIBLY_STALE_TTL_MS: u64 = 2_000;
 
 /// A key that a client reads or writes in a namespace that guards against the race.
 #[derive(Clone, Copy, Debug)]
@@ -61,7 +61,7 @@ impl Guard<'_> {
 
     /// Judges the string that this guard is about to write, with the tags it was given. The answer is until when it can live at most:
     /// `now_ms` if it is known to be old, none if it is new.
-    pub fn judge_string(&mut self, fill: &Fill<'_>) -> Option<u64> {
+    pub fn check_fill(&mut self, fill: &Fill<'_>) -> Option<u64> {
         let hash = self.hash(fill.database, fill.key);
         let given = if let Tagging::As(tags) = &self.tagging { Tags::of_own(tags) } else { Tags::NONE };
         let (given_time, tags): (_, Vec<TagHash>) = (given.logical_time(), given.hashes().collect());
@@ -91,7 +91,7 @@ impl Guard<'_> {
     /// Shortens the life of a value that is written in several steps, if it may be old: a collection that was just begun (`is_new`), or
     /// a value that was just given tags. It is never dropped, since the next steps would leave a part of it; and deletions do not count,
     /// since clients delete a collection before they write it anew.
-    pub fn judge_stored(&mut self, fill: &Fill<'_>, is_new: bool) -> Result<(), Refused> {
+    pub fn check_stored_fill(&mut self, fill: &Fill<'_>, is_new: bool) -> Result<(), Refused> {
         let Fill { database, key, host, window_ms, now_ms, .. } = *fill;
         let hash = self.hash(database, key);
         let Some(entry) = self.peek(database, key, now_ms) else { return Ok(()) };
@@ -126,10 +126,10 @@ impl Guard<'_> {
     }
 
     fn deadline(&self, fill: &Fill<'_>, begun: Moment, has_changed: impl Fn(Moment) -> bool) -> Option<u64> {
-        let is_doubtful = fill.window_ms > 0 && has_changed(begun);
+        let is_possibly_stale = fill.window_ms > 0 && has_changed(begun);
         let is_unsettled =
             fill.settle_ms > 0 && has_changed(self.moment_at(begun.stamp.ms().saturating_sub(fill.settle_ms)));
-        let lifetimes = [is_doubtful.then_some(DOUBTFUL_MS), is_unsettled.then_some(fill.settle_ms)];
+        let lifetimes = [is_possibly_stale.then_some(POSSIBLY_STALE_TTL_MS), is_unsettled.then_some(fill.settle_ms)];
         lifetimes.into_iter().flatten().min().map(|lifetime_ms| fill.now_ms + lifetime_ms)
     }
 

@@ -358,7 +358,7 @@ impl Mini {
         }
         let index = self.walked;
         self.walked = std::mem::replace(&mut self.entries[index as usize].next, NIL);
-        self.judge(policy, index, now);
+        self.evaluate(policy, index, now);
     }
 
     /// The first entry of the segment to reclaim, which is taken out of its queue.
@@ -372,7 +372,7 @@ impl Mini {
         filled.and_then(|queue| self.queues[queue].pop_front()).map_or(NIL, |segment| segment.first)
     }
 
-    fn judge(&mut self, policy: &mut dyn Replacement, index: u32, now: u32) {
+    fn evaluate(&mut self, policy: &mut dyn Replacement, index: u32, now: u32) {
         let entry = self.entries[index as usize];
         if entry.bytes > 0 {
             match policy.verdict(&meta(&entry), now) {

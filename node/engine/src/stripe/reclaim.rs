@@ -193,7 +193,7 @@ impl Stripe {
         }
         let now = item::tick_of(now_ms);
         for (offset, hash, slot) in ahead.into_iter().take(count) {
-            if !self.judge(
+            if !self.evaluate(
                 namespace,
                 number,
                 offset,
@@ -248,7 +248,7 @@ impl Stripe {
 
     /// What becomes of one entry of a walked segment; false when it must stay and cannot be moved.
     #[allow(clippy::too_many_arguments)]
-    fn judge(
+    fn evaluate(
         &mut self,
         namespace: NamespaceId,
         number: u32,

@@ -14,7 +14,7 @@ use dcache_sim::linearizable;
 use world::{Outcome, Setting, World};
 
 /// What is wrong in a run, by invariants first and then by what its clients saw.
-fn judged(outcome: &Outcome) -> Option<String> {
+fn find_violation(outcome: &Outcome) -> Option<String> {
     outcome.violation.clone().or_else(|| {
         let wrong = |(key, history): (&u64, &Vec<linearizable::Operation>)| {
             linearizable::check(history).err().map(|wrong| format!("key {key}: {wrong}"))
@@ -32,7 +32,7 @@ fn setting(seed: u64) -> Setting {
 #[test]
 fn a_few_seeds_are_linearizable() {
     for seed in 1..=12 {
-        assert_eq!(judged(&World::run(seed, setting(seed))), None, "seed {seed}");
+        assert_eq!(find_violation(&World::run(seed, setting(seed))), None, "seed {seed}");
     }
 }
 

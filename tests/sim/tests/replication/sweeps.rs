@@ -4,7 +4,7 @@
 //! with a trace, set `DCACHE_SIM_SEEDS=1 DCACHE_SIM_FIRST=… DCACHE_SIM_TRACE=1`.
 
 use crate::world::{Outcome, Setting, World};
-use crate::{judged, setting};
+use crate::{find_violation, setting};
 
 fn number(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(otherwise)
@@ -14,16 +14,16 @@ fn number(name: &str, otherwise: u64) -> u64 {
 fn under_faults_nothing_acknowledged_is_lost_and_every_key_is_linearizable() {
     let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 200));
     // Two at a time: each is a world of its own.
-    let judge = |from: u64| -> Vec<(u64, Option<String>, Outcome)> {
+    let check_seeds = |from: u64| -> Vec<(u64, Option<String>, Outcome)> {
         let run = |seed| {
             let outcome = World::run(seed, setting(seed));
-            (seed, judged(&outcome), Outcome { histories: Default::default(), ..outcome })
+            (seed, find_violation(&outcome), Outcome { histories: Default::default(), ..outcome })
         };
         (from..first + seeds).step_by(2).map(run).collect()
     };
     let all = std::thread::scope(|scope| {
-        let other = scope.spawn(|| judge(first + 1));
-        let mut all = judge(first);
+        let other = scope.spawn(|| check_seeds(first + 1));
+        let mut all = check_seeds(first);
         all.extend(other.join().expect("no check panics"));
         all
     });
@@ -64,7 +64,7 @@ mod mutants {
     /// The first of so many seeds that shows it.
     fn caught(setting_of: impl Fn(u64) -> Setting) -> Option<u64> {
         let seeds = number("DCACHE_SIM_SEEDS", 60);
-        (1..=seeds).find(|seed| judged(&World::run(*seed, setting_of(*seed))).is_some())
+        (1..=seeds).find(|seed| find_violation(&World::run(*seed, setting_of(*seed))).is_some())
     }
 
     #[test]

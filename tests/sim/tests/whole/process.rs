@@ -108,7 +108,7 @@ impl Process {
             disk,
             transport: Arc::new(Wire(rpcs)),
             unix_ms: net::unix_ms,
-            is_doubtful: false,
+            had_write_failure: false,
             failure_timeout: world.setting.failure_timeout,
         };
         let log = MetadataLog::open(options).await.expect("the disk keeps what it acknowledged");

@@ -2,8 +2,8 @@
 //! catches up.
 
 use super::address::SourceServer;
-use super::doubt::field;
 use super::link::NAME;
+use super::uncertain::field;
 use dcache_app::App;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;

@@ -28,7 +28,7 @@ struct Read {
 pub async fn settle(live: &mut Live<'_>, commands: Vec<SourceWrite>) -> Result<()> {
     // What is written to the key of a flushed database behind the flush is in doubt itself.
     let flushes: Vec<SourceWrite> = commands.iter().filter(|command| command.is_flush()).cloned().collect();
-    let mut doubtful: BTreeSet<SourceKey> = keys(live, &commands).await?.into_iter().flatten().collect();
+    let mut uncertain: BTreeSet<SourceKey> = keys(live, &commands).await?.into_iter().flatten().collect();
     while !flushes.is_empty() {
         live.gateway().await?;
         if live.send(&flushes).await?.is_ok() {
@@ -36,28 +36,28 @@ pub async fn settle(live: &mut Live<'_>, commands: Vec<SourceWrite>) -> Result<(
         }
         tokio::time::sleep(SHOW_INTERVAL).await;
     }
-    while !doubtful.is_empty() {
+    while !uncertain.is_empty() {
         if live.app.out.verbose > 0 {
-            live.app.out.trace(&format!("{} keys are read anew at the source", doubtful.len()));
+            live.app.out.trace(&format!("{} keys are read anew at the source", uncertain.len()));
         }
-        let (until, read) = read(live, &doubtful).await?;
+        let (until, read) = read(live, &uncertain).await?;
         let mut next = BTreeSet::new();
         while live.read - (live.reader.rest.len() as u64) < until {
             let batch = live.next(until).await?;
             let touched = keys(live, &batch).await?;
             let mut free = Vec::new();
             for (command, keys) in batch.into_iter().zip(touched) {
-                match keys.iter().any(|key| doubtful.contains(key) || next.contains(key)) {
-                    true => next.extend(keys.into_iter().filter(|key| !doubtful.contains(key))),
+                match keys.iter().any(|key| uncertain.contains(key) || next.contains(key)) {
+                    true => next.extend(keys.into_iter().filter(|key| !uncertain.contains(key))),
                     false => free.push(command),
                 }
             }
             if let Err(lost) = live.send(&free).await? {
-                next.extend(keys(live, &lost).await?.into_iter().flatten().filter(|key| !doubtful.contains(key)));
+                next.extend(keys(live, &lost).await?.into_iter().flatten().filter(|key| !uncertain.contains(key)));
             }
         }
         restore(live, &read).await?;
-        doubtful = next;
+        uncertain = next;
     }
     Ok(())
 }
