@@ -20,7 +20,7 @@
 
 use crate::pages::{Arena, Need, PAGE, PageRun};
 use crate::policy::Policy;
-use crate::stripe::{Gives, Prepared, Stripe};
+use crate::stripe::{Prepared, ReclaimUrgency, Stripe};
 use crate::{Engine, NAMESPACES, NamespaceConfig, NamespaceCounters, NamespaceId, OutOfMemory};
 use parking_lot::MutexGuard;
 use std::cmp::Reverse;
@@ -303,9 +303,9 @@ impl Budget {
     }
 
     /// What the victim gives for a write of `writer`: `what`, or no entry where it evicts none or is at its minimum.
-    fn gives(&self, victim: NamespaceId, writer: NamespaceId, what: Gives) -> Gives {
+    fn allowed_urgency(&self, victim: NamespaceId, writer: NamespaceId, what: ReclaimUrgency) -> ReclaimUrgency {
         let keeps_all = !self.is_evictable(victim) || (victim != writer && self.surplus(victim) == 0);
-        if keeps_all { Gives::DeadSpace } else { what }
+        if keeps_all { ReclaimUrgency::DeadSpace } else { what }
     }
 
     /// Whether a stripe has its share of a namespace, about.
@@ -430,14 +430,14 @@ impl Engine {
         bytes: u64,
         now_ms: u64,
     ) -> Result<(), OutOfMemory> {
-        let found = self.give_way(search, stripe, namespace, bytes, now_ms);
+        let found = self.yield_now(search, stripe, namespace, bytes, now_ms);
         found.ok_or_else(|| {
             self.budget.of(namespace).refused.fetch_add(1, Relaxed);
             OutOfMemory
         })
     }
 
-    fn give_way(
+    fn yield_now(
         &self,
         search: &mut RoomSearch,
         stripe: usize,
@@ -456,11 +456,11 @@ impl Engine {
             true => stripe,
             false => self.budget.richest(victim),
         };
-        let what = if step < PATIENT_STEPS { Gives::Now } else { Gives::AtOnce };
-        let gives = self.budget.gives(victim, namespace, what);
-        let mut reclaimed = self.stripes[from].lock().reclaim(victim, now_ms, STEP_ENTRIES, gives);
+        let what = if step < PATIENT_STEPS { ReclaimUrgency::Now } else { ReclaimUrgency::Forced };
+        let urgency = self.budget.allowed_urgency(victim, namespace, what);
+        let mut reclaimed = self.stripes[from].lock().reclaim(victim, now_ms, STEP_ENTRIES, urgency);
         if reclaimed.is_stuck {
-            reclaimed = self.reclaim_anywhere(victim, now_ms, gives);
+            reclaimed = self.reclaim_anywhere(victim, now_ms, urgency);
         }
         if reclaimed.is_stuck {
             if is_own || !self.budget.is_evictable(victim) {
@@ -490,9 +490,9 @@ impl Engine {
         let is_own = budget.must_give_itself(writer, bytes);
         let victim = if is_own { Some(writer) } else { budget.largest(writer, search.victims_below) };
         let Some(victim) = victim else { return false };
-        let gives = budget.gives(victim, writer, Gives::Now);
+        let urgency = budget.allowed_urgency(victim, writer, ReclaimUrgency::Now);
         let is_first = budget.has_its_share(victim, stripe);
-        if is_first && !locked.reclaim(victim, now_ms, STEP_ENTRIES, gives).is_stuck {
+        if is_first && !locked.reclaim(victim, now_ms, STEP_ENTRIES, urgency).is_stuck {
             return true;
         }
         let richest = budget.richest(victim);
@@ -501,7 +501,7 @@ impl Engine {
         for other in others {
             match self.stripes[other].try_lock() {
                 Some(mut other) if other.run_bytes(victim) > 0 => {
-                    if !other.reclaim(victim, now_ms, STEP_ENTRIES, gives).is_stuck {
+                    if !other.reclaim(victim, now_ms, STEP_ENTRIES, urgency).is_stuck {
                         return true;
                     }
                 }
@@ -509,7 +509,7 @@ impl Engine {
                 None => is_busy = true,
             }
         }
-        if !is_first && !locked.reclaim(victim, now_ms, STEP_ENTRIES, gives).is_stuck {
+        if !is_first && !locked.reclaim(victim, now_ms, STEP_ENTRIES, urgency).is_stuck {
             return true;
         }
         if is_busy {
@@ -521,12 +521,12 @@ impl Engine {
         !is_own && budget.is_evictable(victim)
     }
 
-    fn reclaim_anywhere(&self, victim: NamespaceId, now_ms: u64, gives: Gives) -> crate::stripe::Reclaimed {
+    fn reclaim_anywhere(&self, victim: NamespaceId, now_ms: u64, urgency: ReclaimUrgency) -> crate::stripe::Reclaimed {
         let mut last = crate::stripe::Reclaimed { is_stuck: true, ..Default::default() };
         for stripe in &self.stripes {
             let mut stripe = stripe.lock();
             if stripe.run_bytes(victim) > 0 {
-                last = stripe.reclaim(victim, now_ms, STEP_ENTRIES, gives);
+                last = stripe.reclaim(victim, now_ms, STEP_ENTRIES, urgency);
             }
             if !last.is_stuck {
                 break;
@@ -548,17 +548,17 @@ impl Engine {
         let budget = &self.budget;
         let urgency = if budget.arena.free_bytes() * 2 < budget.pressure_bytes() { 2 } else { 1 };
         locked.debt = (locked.debt + bytes * urgency).min(budget.segment_bytes_max * 2);
-        let gives = budget.gives(victim, writer, Gives::InTime);
-        if gives == Gives::DeadSpace && budget.is_evictable(victim) {
+        let allowed = budget.allowed_urgency(victim, writer, ReclaimUrgency::Background);
+        if allowed == ReclaimUrgency::DeadSpace && budget.is_evictable(victim) {
             return;
         }
         let mut visited = 0;
         while locked.debt > 0 && visited < PAY_ENTRIES {
             let reclaimed = if budget.has_its_share(victim, stripe) {
-                locked.reclaim(victim, now_ms, 16, gives)
+                locked.reclaim(victim, now_ms, 16, allowed)
             } else {
                 match self.stripes[budget.richest(victim)].try_lock() {
-                    Some(mut other) => other.reclaim(victim, now_ms, 16, gives),
+                    Some(mut other) => other.reclaim(victim, now_ms, 16, allowed),
                     None => return,
                 }
             };
@@ -589,15 +589,15 @@ impl Engine {
     /// nothing stay as they are.
     pub fn trim_step(&self, max: usize, now_ms: u64) -> usize {
         let mut visited = 0;
-        let mut reclaim = |id, gives| {
+        let mut reclaim = |id, urgency| {
             let from = self.budget.richest(id);
-            let reclaimed = self.stripes[from].lock().reclaim(id, now_ms, STEP_ENTRIES, gives);
+            let reclaimed = self.stripes[from].lock().reclaim(id, now_ms, STEP_ENTRIES, urgency);
             visited += reclaimed.visited;
             (visited < max, reclaimed.is_stuck)
         };
         for id in self.budget.ids().filter(|id| self.budget.is_evictable(*id)) {
             while self.budget.is_above_max(id) {
-                match reclaim(id, Gives::InTime) {
+                match reclaim(id, ReclaimUrgency::Background) {
                     (false, _) => return visited,
                     (true, true) => break,
                     (true, false) => {}
@@ -607,7 +607,7 @@ impl Engine {
         let mut below = u64::MAX;
         while self.budget.arena.is_above_limit() {
             let Some(id) = self.budget.largest_evictable(below) else { break };
-            match reclaim(id, Gives::Now) {
+            match reclaim(id, ReclaimUrgency::Now) {
                 (false, _) => break,
                 (true, true) => below = self.budget.surplus(id),
                 (true, false) => {}

@@ -16,7 +16,7 @@ use crate::item::{Draft, HEADER_MAX, Layout, NEVER, TICK_MS, tick_of};
 use crate::journal::{Cause, EntryChange, SlotRole};
 use crate::pages::Need;
 use crate::staged::Staged;
-use crate::stripe::{Found, Gives, Prepared, ROOM_TO_GROW, Stripe};
+use crate::stripe::{Found, Prepared, ROOM_TO_GROW, ReclaimUrgency, Stripe};
 use crate::table::Word;
 use crate::tags::Tags;
 use crate::value::ValueRef;
@@ -426,12 +426,12 @@ impl<'a> Guard<'a> {
         let need = if self.prepared.is_some() { Need::Write } else { Need::Reclaim };
         let mut run = self.prepared.as_mut().and_then(|prepared| prepared.run.take());
         let mut word = self.stripe.append(namespace, target, hash, draft, need, &mut run);
-        let gives = if self.stripe.evicts(namespace) { Gives::Now } else { Gives::DeadSpace };
+        let urgency = if self.stripe.evicts(namespace) { ReclaimUrgency::Now } else { ReclaimUrgency::DeadSpace };
         for _ in 0..RESCUES {
             if word.is_some() {
                 break;
             }
-            if self.stripe.reclaim(namespace, now_ms, 64, gives).is_stuck {
+            if self.stripe.reclaim(namespace, now_ms, 64, urgency).is_stuck {
                 break;
             }
             word = self.stripe.append(namespace, target, hash, draft, Need::Reclaim, &mut run);

@@ -30,7 +30,7 @@ pub use fills::{KeyMisses, Moment, Stamp};
 pub(crate) use heap::value_of;
 pub use leases::{LEASE_MS_DEFAULT, LeaseRole};
 pub use miss_causes::{GROUPS, KNOWN_MS, MissCauseCounts, MissStats};
-pub use reclaim::{Gives, Reclaimed};
+pub use reclaim::{ReclaimUrgency, Reclaimed};
 
 use crate::budget::Budget;
 use crate::guard::EntryUse;

@@ -128,7 +128,7 @@ impl<'a> LoadTable<'a> {
     }
 
     /// Whether a partition moves when the node gives away what is balanced.
-    fn gives(&self, partition: usize, node: NodeId) -> bool {
+    fn moves_with_donor(&self, partition: usize, node: NodeId) -> bool {
         match self.by {
             Balance::Load => self.after[partition].first() == Some(&node),
             Balance::Memory | Balance::Count => self.after[partition].contains(&node),
@@ -140,7 +140,7 @@ impl<'a> LoadTable<'a> {
             let Some(number) = self.numbers.get(&node).copied() else { continue };
             self.held[number] += self.value(partition, node);
             let stays = self.situation.is_fixed(partition) || self.giants.contains(&partition);
-            if self.gives(partition, node) && !stays {
+            if self.moves_with_donor(partition, node) && !stays {
                 self.at[number].insert(partition);
             }
         }
@@ -240,7 +240,7 @@ impl<'a> LoadTable<'a> {
             for node in self.after[partition].clone() {
                 let Some(number) = self.numbers.get(&node).copied() else { continue };
                 let value = self.value(partition, node);
-                replicas += i128::from(self.gives(partition, node));
+                replicas += i128::from(self.moves_with_donor(partition, node));
                 if value * weights > total * weight(number) {
                     floor[number] += value as u64;
                     self.giants.insert(partition);

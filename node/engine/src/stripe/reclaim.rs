@@ -14,15 +14,15 @@ const SWEEP_INTERVAL_MS: u64 = 1000;
 
 /// What reclaiming may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Gives {
+pub enum ReclaimUrgency {
     /// No entry: dead space only.
     DeadSpace,
     /// What the policy lets go, ahead of need.
-    InTime,
+    Background,
     /// Room is missing: what the policy lets go, and it cannot keep many in a row.
     Now,
     /// A write has waited for long: every other entry, whatever the policy thinks of it.
-    AtOnce,
+    Forced,
 }
 
 /// What a step of reclaiming did.
@@ -49,16 +49,16 @@ impl Stripe {
     }
 
     /// Looks at no more than `max` entries to make room.
-    pub fn reclaim(&mut self, namespace: NamespaceId, now_ms: u64, max: usize, gives: Gives) -> Reclaimed {
+    pub fn reclaim(&mut self, namespace: NamespaceId, now_ms: u64, max: usize, urgency: ReclaimUrgency) -> Reclaimed {
         let mut done = Reclaimed::default();
         self.now = item::tick_of(now_ms);
-        let keeps_all = gives == Gives::DeadSpace;
+        let keeps_all = urgency == ReclaimUrgency::DeadSpace;
         self.free_for_room(max, &mut done);
         let space = self.space(namespace);
-        space.kept_max = match gives {
-            Gives::Now => KEPT_MAX,
-            Gives::AtOnce => 1,
-            Gives::InTime | Gives::DeadSpace => KEPT_MAX.max(space.stats.items),
+        space.kept_max = match urgency {
+            ReclaimUrgency::Now => KEPT_MAX,
+            ReclaimUrgency::Forced => 1,
+            ReclaimUrgency::Background | ReclaimUrgency::DeadSpace => KEPT_MAX.max(space.stats.items),
         };
         while done.visited < max {
             let walk = match self.space(namespace).walk {

@@ -366,7 +366,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
         } else if link.is_idle() {
             return Ok(());
         }
-        input.give_way().await;
+        input.yield_now().await;
         account.set(link.unsent.borrow().capacity() + input.capacity());
         let interest = match link.unsent.borrow().is_empty() || turn.is_under_way() {
             true => Interest::READABLE,

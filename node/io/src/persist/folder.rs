@@ -176,7 +176,7 @@ impl Folder {
     }
 
     /// When something else has filled the disk, the oldest file gives way: the metadata log needs room, or the node cannot vote.
-    pub fn give_way(&self) {
+    pub fn evict_oldest(&self) {
         if self.free().is_some_and(|(free, wanted)| free < wanted / 2)
             && let Some(oldest) = self.files().into_values().min_by_key(|known| known.head.written_unix_ms)
         {

@@ -94,7 +94,7 @@ impl Store {
         written.not_before = now + WRITE_INTERVAL;
         let rules = self.rules(metadata);
         self.drop_useless(metadata, rules.as_ref());
-        self.folder.give_way();
+        self.folder.evict_oldest();
         let Some((rules, every_ms)) = rules.as_ref().and_then(|rules| Some((rules, rules.every_ms?))) else { return };
         let (files, stats, now_ms) = (self.folder.files(), self.core.partition_stats(), process::unix_ms());
         for Savable { partition, position, items, bytes } in self.core.savable() {

@@ -50,7 +50,7 @@ impl Frames {
     }
 
     /// Waiting for a socket that is ready never gives way by itself, so a peer that sends without end would have the worker.
-    pub async fn give_way(&mut self) {
+    pub async fn yield_now(&mut self) {
         if std::mem::take(&mut self.is_flooded) {
             tokio::task::yield_now().await;
         }

@@ -50,7 +50,7 @@ async fn serve_requests(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()> 
     loop {
         responder.settle();
         responder.write(wire)?;
-        input.give_way().await;
+        input.yield_now().await;
         account.set(responder.replies.capacity() + input.capacity() + responder.lines.waiting_bytes);
         let (is_full, has_replies) = (responder.is_full(), !responder.replies.is_empty());
         let interest = match (has_replies, is_full) {
