@@ -157,7 +157,7 @@ impl Walk<'_> {
     }
 
     /// Waits until a node is to be started again; none: the walk is over.
-    fn whose_turn(&self) -> Option<String> {
+    fn next_node(&self) -> Option<String> {
         wait_until("somebody's turn, or the end", || {
             let standing = self.standing();
             match (standing["state"].as_str().unwrap(), standing["doing"].as_str()) {
@@ -184,7 +184,7 @@ impl Walk<'_> {
 
     /// From the first turn to the last, with a detour: one that is done goes back while the walk is paused, and an old node joins.
     fn go(&mut self) {
-        let first = self.whose_turn().expect("a first turn");
+        let first = self.next_node().expect("a first turn");
         self.turn(&first);
         self.is_mixed();
 
@@ -203,7 +203,7 @@ impl Walk<'_> {
         self.nodes[0].ok(self.home, &["cluster", "upgrade", "resume"]);
 
         let mut turns = Vec::new();
-        while let Some(name) = self.whose_turn() {
+        while let Some(name) = self.next_node() {
             self.turn(&name);
             turns.push(name);
             let status = status(self.home, &self.nodes[0]);

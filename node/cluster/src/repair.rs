@@ -303,7 +303,7 @@ mod tests {
         };
         metadata.apply(&Command::StartOperation { start }, 0).expect("nothing is under way");
         let operation = metadata.operation().expect("under way").id;
-        let turn = Command::StepOperation { operation, step: OperationStep::Turn(NodeId(4)) };
+        let turn = Command::StepOperation { operation, step: OperationStep::BeginNodeUpgrade(NodeId(4)) };
         metadata.apply(&turn, 0).expect("under way");
         expire(&mut metadata, 4);
         repair.step(secs(1), &metadata, &log);

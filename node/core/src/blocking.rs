@@ -427,7 +427,7 @@ pub struct Blocked {
 /// How it stands with a [`Blocked`].
 #[derive(Debug)]
 pub enum Waited {
-    Still(Blocked),
+    Pending(Blocked),
     /// Its reply, and what that waits for.
     Done(Vec<u8>, Vec<Hold>),
     /// Other nodes are to be asked in its place.
@@ -517,7 +517,7 @@ impl Blocked {
             let mut standing = self.waiter.standing.lock();
             if standing.is_busy {
                 drop(standing);
-                return Waited::Still(self);
+                return Waited::Pending(self);
             }
             if let Some(end) = standing.end.take() {
                 drop(standing);
@@ -530,7 +530,7 @@ impl Blocked {
             let is_due = self.retry_at.is_some_and(|at| at <= now);
             if !standing.again && !is_due {
                 drop(standing);
-                return Waited::Still(self);
+                return Waited::Pending(self);
             }
             standing.again = false;
             standing.is_busy = true;

@@ -307,7 +307,7 @@ impl<'a> Item<'a> {
     }
 
     /// Whether this client is to make a value anew that is past its time; none: there is none of that kind.
-    fn turn_at_stale(&self, guard: &mut Guard<'_>) -> Option<bool> {
+    fn should_refresh_stale(&self, guard: &mut Guard<'_>) -> Option<bool> {
         let now_ms = self.context.now_ms;
         let expires_at_ms = guard.peek_held(0, self.key, now_ms)?.expires_at_ms()?;
         (expires_at_ms <= now_ms).then(|| guard.lease(0, self.key, self.namespace, now_ms).token.is_some())
@@ -546,7 +546,7 @@ impl<'a> Item<'a> {
             Some(_) => self.lock_with_room(0)?,
             None => self.lock(),
         };
-        let turn = self.turn_at_stale(&mut guard);
+        let turn = self.should_refresh_stale(&mut guard);
         let mut found = match turn {
             Some(_) => self.find_as(&mut guard, Lookup::Old)?,
             None => self.find(&mut guard, !options.is_untouched)?,

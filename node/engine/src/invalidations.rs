@@ -197,7 +197,7 @@ impl Invalidations {
             .map(|target| self.put_one(&forgetting, target, logical_time, now_ms))
             .fold(Ok(()), Result::and);
         self.puts.fetch_add(1, Release);
-        self.turn_when_due(&mut forgetting, now_ms);
+        self.rotate_when_due(&mut forgetting, now_ms);
         put.map(|()| after)
     }
 
@@ -369,7 +369,7 @@ impl Invalidations {
         self.forgetting.lock().aside_since
     }
 
-    fn turn_when_due(&self, forgetting: &mut Forgetting, now_ms: u64) {
+    fn rotate_when_due(&self, forgetting: &mut Forgetting, now_ms: u64) {
         let is_due = now_ms.saturating_sub(forgetting.turned_at_ms) >= KEPT_MS;
         if forgetting.aside_since.is_none()
             && is_due
@@ -447,7 +447,7 @@ impl Invalidations {
         }
         self.floor.fetch_max(all.floor, Release);
         self.puts.fetch_add(1, Release);
-        self.turn_when_due(&mut forgetting, now_ms);
+        self.rotate_when_due(&mut forgetting, now_ms);
         merged
     }
 

@@ -25,7 +25,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
-use watchdog::Turns;
+use watchdog::Watchdog;
 
 /// One per process, behind an `Arc`.
 pub struct Shared {
@@ -43,7 +43,7 @@ pub struct Shared {
     pub replication_links: ReplicationLinks,
     /// Keys on this node's disk.
     pub store: Arc<Store>,
-    pub turns: Turns,
+    pub watchdog: Watchdog,
     pub stop: watch::Receiver<StopPhase>,
     /// Other machines are served without a login.
     pub is_insecure: bool,

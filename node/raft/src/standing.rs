@@ -22,7 +22,7 @@ const DRIFT_PER_MILLE: u32 = 50;
 #[derive(Debug, Default)]
 pub struct VoterStanding {
     /// Shared while a leader is heard; alone while a vote is given or a confirmation begins.
-    turn: RwLock<()>,
+    lock: RwLock<()>,
     known: Mutex<KnownVotes>,
 }
 
@@ -38,18 +38,18 @@ impl VoterStanding {
     /// A voter that starts again may have confirmed a leader until just now.
     pub fn new(is_restart: bool) -> VoterStanding {
         let known = KnownVotes { confirmed_at: is_restart.then(Instant::now), votes: None };
-        VoterStanding { turn: RwLock::default(), known: Mutex::new(known) }
+        VoterStanding { lock: RwLock::default(), known: Mutex::new(known) }
     }
 
     /// This node, as leader, is about to ask whether it still leads.
     pub async fn begin_confirmation(&self) {
-        let _alone = self.turn.write().await;
+        let _alone = self.lock.write().await;
         self.note_confirmed();
     }
 
     /// To be held while a leader is heard; say [`VoterStanding::note_confirmed`] before it is let go.
     pub async fn hear(&self) -> RwLockReadGuard<'_, ()> {
-        self.turn.read().await
+        self.lock.read().await
     }
 
     pub fn note_confirmed(&self) {
@@ -63,7 +63,7 @@ impl VoterStanding {
 
     /// To be held while a vote is given, with how long ago a leader was confirmed here; none: too short a time ago.
     pub async fn vote(&self) -> Option<(RwLockWriteGuard<'_, ()>, Option<Duration>)> {
-        let alone = self.turn.write().await;
+        let alone = self.lock.write().await;
         let quiet = self.known.lock().confirmed_at.map(|at| at.elapsed());
         quiet.is_none_or(|quiet| quiet > ELECTION.1).then_some((alone, quiet))
     }

@@ -49,7 +49,7 @@ struct Wires {
     running: Mutex<BTreeMap<NodeId, MetadataLog>>,
     cut: Mutex<BTreeSet<NodeId>>,
     /// Who stands still: takes messages and answers none.
-    still: Mutex<BTreeSet<NodeId>>,
+    stalled: Mutex<BTreeSet<NodeId>>,
     /// Who answers at a node's address, if not the node.
     moved: Mutex<BTreeMap<NodeId, NodeId>>,
     /// How long a node takes for each entry of the log.
@@ -74,7 +74,7 @@ impl Transport for Wire {
             assert!(std::str::from_utf8(&rpc).is_ok(), "messages are text");
             let to = wires.moved.lock().get(&to).copied().unwrap_or(to);
             let is_cut = [from, to].iter().any(|node| wires.cut.lock().contains(node));
-            if [from, to].iter().any(|node| wires.still.lock().contains(node)) {
+            if [from, to].iter().any(|node| wires.stalled.lock().contains(node)) {
                 tokio::time::sleep(deadline).await;
                 return Err(unreachable());
             }
@@ -687,7 +687,7 @@ async fn a_leader_that_stands_still_is_replaced_by_one_that_is_not_unseated() {
             nodes.knows(id, |known| known.leader == Some(NodeId(old))).await;
         }
         let (since, term) = (Instant::now(), nodes.log(old).leadership().borrow().term);
-        nodes.wires.still.lock().insert(NodeId(old));
+        nodes.wires.stalled.lock().insert(NodeId(old));
         nodes.wires.running.lock().remove(&NodeId(old));
         let new = nodes.leader().await;
         let took = since.elapsed();

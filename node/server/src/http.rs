@@ -377,7 +377,7 @@ async fn locate(State(cluster): ClusterState, Query(query): Query<LocateQuery>) 
 
 /// 200 while every thread of the node turns; restarting it is the only help otherwise.
 async fn healthy(State(cluster): ClusterState) -> Response {
-    match cluster.shared.turns.standing(process::monotonic(), cluster.shared.failure_timeout()) {
+    match cluster.shared.watchdog.longest_stall(process::monotonic(), cluster.shared.failure_timeout()) {
         None => "ok\n".into_response(),
         Some((thread, pause)) => {
             let why = format!("unhealthy: thread {thread} has not turned for {} s\n", pause.as_secs());

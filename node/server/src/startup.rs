@@ -42,7 +42,7 @@ use dcache_node_io::persist::Store;
 use dcache_node_io::state::admin_token::AdminToken;
 use dcache_node_io::state::api_queue::ApiRequests;
 use dcache_node_io::state::replica_links::ReplicationLinks;
-use dcache_node_io::state::watchdog::{Thread, Turns};
+use dcache_node_io::state::watchdog::{Thread, Watchdog};
 use dcache_node_io::state::{AddressBook, Buffers, Connections, CutCounters, Shared, StopPhase};
 use dcache_node_io::state::{host, memory, watchdog};
 use dcache_node_io::sys::{os, process, sockets, threads, timers};
@@ -201,7 +201,7 @@ fn serve(
         tls: tls.clone(),
         links: Arc::new(links),
         replication_links: ReplicationLinks::default(),
-        turns: Turns::new(config.workers, process::monotonic()),
+        watchdog: Watchdog::new(config.workers, process::monotonic()),
         stop: stopping,
         is_insecure: config.insecure,
         admin_token,

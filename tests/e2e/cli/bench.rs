@@ -72,7 +72,7 @@ fn bounds_are_told_before_anything_is_sent() {
     assert_eq!(outcome.code, 4, "{outcome:?}");
 }
 
-const STILL: Duration = Duration::from_secs(1);
+const STALL: Duration = Duration::from_secs(1);
 
 /// Answers each request with 0, and once, at the fiftieth, nobody for a while.
 fn respond(mut stream: TcpStream, completed: &Mutex<u32>) {
@@ -84,7 +84,7 @@ fn respond(mut stream: TcpStream, completed: &Mutex<u32>) {
             let mut completed = completed.lock().unwrap();
             *completed += 1;
             if *completed == 50 {
-                std::thread::sleep(STILL);
+                std::thread::sleep(STALL);
             }
             // A client that has gone is its own business.
             let _ = stream.write_all(b":0\r\n");

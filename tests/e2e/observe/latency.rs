@@ -23,7 +23,7 @@ fn metric(text: &str, beginning: &str) -> f64 {
 
 #[test]
 fn a_write_that_waited_for_copies_is_as_slow_as_its_client_found_it() {
-    const STOOD_STILL: Duration = Duration::from_millis(300);
+    const STALL: Duration = Duration::from_millis(300);
     let home = Home::for_failover();
     let nodes = cluster(&home);
     let key = key_of(&status(&home, &nodes[0]), "n1", "s:own");
@@ -32,7 +32,7 @@ fn a_write_that_waited_for_copies_is_as_slow_as_its_client_found_it() {
     nodes[1..].iter().for_each(|node| send("STOP", node.process.id()));
     let begun = Instant::now();
     client.send(&request(&["SET", &key, "v"]));
-    wait_until("copies have stood still", || (begun.elapsed() > STOOD_STILL).then_some(()));
+    wait_until("copies have stood still", || (begun.elapsed() > STALL).then_some(()));
     nodes[1..].iter().for_each(|node| send("CONT", node.process.id()));
     assert_eq!(client.reply(), b"+OK\r\n");
 
@@ -41,7 +41,7 @@ fn a_write_that_waited_for_copies_is_as_slow_as_its_client_found_it() {
     let found = wait_until("it is in a slow log", || find(&["waited"]).or_else(|| find(&[])));
     assert_eq!((&found["node"], &found["client"]), (&"n1".into(), &"web-7".into()));
     // The request may have come a moment after it was sent.
-    let least = STOOD_STILL.as_secs_f64() * 0.9;
+    let least = STALL.as_secs_f64() * 0.9;
     assert!(found["stages"]["copiesUs"].as_f64().unwrap() / 1e6 > least, "{found}");
     assert!(["n2", "n3"].contains(&found["lastCopy"].as_str().unwrap()), "{found}");
     let metrics = nodes[0].ok(&home, &["stats", "--prometheus", "--endpoint", &nodes[0].control]);

@@ -59,7 +59,7 @@ impl WorkProgress {
     }
 
     /// Keeps a spinner turning while nothing can be counted.
-    pub fn turn(&self) {
+    pub fn tick(&self) {
         if let Some(bar) = &self.bar {
             bar.tick();
         }

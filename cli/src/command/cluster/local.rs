@@ -426,7 +426,7 @@ async fn await_node(
                 .why(format!("\n{}", last_lines(&node.log, 8)))
                 .hint("give it longer: --wait-timeout 2m"));
         }
-        spinner.turn();
+        spinner.tick();
         tokio::time::sleep(POLL_INTERVAL).await;
     };
     spinner.finish();
@@ -471,7 +471,7 @@ async fn await_ready(app: &App, cluster: &LocalCluster, until: Instant, waits_fo
             .hint("see what is missing: dcache cluster status, and the logs of the nodes")
             .hint("give it longer: --wait-timeout 2m"));
         }
-        spinner.turn();
+        spinner.tick();
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

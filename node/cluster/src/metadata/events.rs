@@ -255,9 +255,9 @@ fn stepped(metadata: &Metadata, id: OperationId, step: &OperationStep) -> Option
             };
             (level, format!("{state}, {how_far}{why}"))
         }
-        OperationStep::Turn(node) | OperationStep::TurnOver(node) => {
+        OperationStep::BeginNodeUpgrade(node) | OperationStep::EndNodeUpgrade(node) => {
             let name = metadata.nodes.get(node).map(|node| node.name.as_str()).unwrap_or_default();
-            let what = if matches!(step, OperationStep::Turn(_)) { "its turn" } else { "done" };
+            let what = if matches!(step, OperationStep::BeginNodeUpgrade(_)) { "its turn" } else { "done" };
             (Severity::Info, format!("{name}: {what}"))
         }
         OperationStep::Begin(_)

@@ -50,9 +50,11 @@ pub enum OperationStep {
         why: String,
     },
     /// Of an upgrade: whose turn it is.
-    Turn(NodeId),
+    #[serde(rename = "turn")]
+    BeginNodeUpgrade(NodeId),
     /// Whose turn it was runs the version, and has its copies in sync.
-    TurnOver(NodeId),
+    #[serde(rename = "turnOver")]
+    EndNodeUpgrade(NodeId),
     /// Of a snapshot: these files are whole.
     Wrote(Vec<SnapshotFile>),
     /// Of a snapshot: that node has written the manifest.
@@ -204,7 +206,7 @@ impl Metadata {
                     note(operation, at_unix_ms, text);
                 }
             }
-            OperationStep::Turn(node) | OperationStep::TurnOver(node) => {
+            OperationStep::BeginNodeUpgrade(node) | OperationStep::EndNodeUpgrade(node) => {
                 let Some(upgrade) = &mut operation.upgrade else {
                     return Err(ChangeRefused::Invalid("it is no upgrade".into()));
                 };
@@ -212,7 +214,7 @@ impl Metadata {
                 // One that went back to another build has its turn again.
                 upgrade.done.retain(|done| done != node);
                 let text = match step {
-                    OperationStep::Turn(node) => {
+                    OperationStep::BeginNodeUpgrade(node) => {
                         upgrade.current = Some(*node);
                         format!("{name}: its turn")
                     }

@@ -185,21 +185,21 @@ fn an_upgrade_takes_turns_and_knows_who_came_in_a_place_or_joined() {
         metadata.apply(&Command::StepOperation { operation, step }, 0).map(drop)
     };
     let upgrade = |metadata: &Metadata| metadata.operation().expect("under way").upgrade.clone().expect("is one");
-    step(&mut metadata, OperationStep::Turn(NodeId(1))).expect("its turn");
-    step(&mut metadata, OperationStep::TurnOver(NodeId(1))).expect("done");
-    step(&mut metadata, OperationStep::Turn(NodeId(2))).expect("its turn");
+    step(&mut metadata, OperationStep::BeginNodeUpgrade(NodeId(1))).expect("its turn");
+    step(&mut metadata, OperationStep::EndNodeUpgrade(NodeId(1))).expect("done");
+    step(&mut metadata, OperationStep::BeginNodeUpgrade(NodeId(2))).expect("its turn");
     // It lost its data directory, and has another id.
     let gone = Command::Expire { node: NodeId(2), incarnation: Incarnation(1) };
     metadata.apply(&gone, 0).expect("it was up");
     let heir = NodeRecord { name: "n2".into(), ..node(9, 1) };
     metadata.apply(&Command::Register { node: heir }, 0).expect("in its place");
     assert_eq!((upgrade(&metadata).current, upgrade(&metadata).done), (Some(NodeId(9)), vec![NodeId(1)]));
-    step(&mut metadata, OperationStep::TurnOver(NodeId(9))).expect("done");
+    step(&mut metadata, OperationStep::EndNodeUpgrade(NodeId(9))).expect("done");
     // One that went back, and one that joined.
-    step(&mut metadata, OperationStep::Turn(NodeId(1))).expect("its turn again");
+    step(&mut metadata, OperationStep::BeginNodeUpgrade(NodeId(1))).expect("its turn again");
     assert_eq!(upgrade(&metadata).done, [NodeId(9)]);
     metadata.apply(&Command::Register { node: node(4, 1) }, 0).expect("it joins");
-    step(&mut metadata, OperationStep::Turn(NodeId(4))).expect("its turn");
+    step(&mut metadata, OperationStep::BeginNodeUpgrade(NodeId(4))).expect("its turn");
     let operation = metadata.operation().expect("under way");
     assert_eq!(operation.nodes, [1, 9, 3, 4].map(NodeId));
     assert_eq!(operation.names, ["n1", "n2", "n3", "n4"]);

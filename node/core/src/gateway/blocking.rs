@@ -114,14 +114,14 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
     let pieces = match planned.unwrap_or(Err(WireError::Syntax)) {
         Ok(pieces) => pieces,
         Err(WireError::ClusterDown { .. }) if blocked.listener_kind() != ListenerKind::Cluster => {
-            return Waited::Still(later(node, blocked));
+            return Waited::Pending(later(node, blocked));
         }
         Err(error) => return blocked.over(node, WaitEnd::Failed(error)),
     };
     let trying = Trying { blocked: Some(blocked), request: request.to_vec(), pieces, found: Vec::new() };
     match trying.go_on(node, &view, origin, &mut out, &mut holds) {
         Ok(NextAttempt::Forward(fanout)) => Waited::Forward(fanout),
-        Ok(NextAttempt::Wait(blocked)) => Waited::Still(blocked),
+        Ok(NextAttempt::Wait(blocked)) => Waited::Pending(blocked),
         Ok(NextAttempt::Done) => finished(node, origin, out, holds),
         Err(error) => {
             Reply::new(&mut out, origin.version).error(&error);

@@ -21,7 +21,7 @@ pub(crate) struct Idleness {
     is_busy: AtomicBool,
     is_resting: AtomicBool,
     /// Held while a rest begins or ends, so that nobody works before the clocks were looked at.
-    turn: Mutex<()>,
+    lock: Mutex<()>,
     /// When that worker last saw that there was; milliseconds of the monotonic clock.
     busy_ms: AtomicU64,
     /// Wakes all workers.
@@ -34,7 +34,7 @@ impl Idleness {
         Idleness {
             is_busy: AtomicBool::new(true),
             is_resting: AtomicBool::default(),
-            turn: Mutex::default(),
+            lock: Mutex::default(),
             busy_ms: AtomicU64::default(),
             wake: OnceLock::new(),
         }
@@ -68,7 +68,7 @@ impl Node {
 
     #[cold]
     fn end_rest(&self) {
-        let _turn = self.rest.turn.lock();
+        let _turn = self.rest.lock.lock();
         if self.rest.is_resting.swap(false, SeqCst) {
             self.check_clocks();
             self.rest.wake.get().into_iter().for_each(|wake| wake());
@@ -86,7 +86,7 @@ impl Node {
         if idle_ms < REST_AFTER.as_millis() as u64 || self.is_resting() {
             return;
         }
-        let _turn = self.rest.turn.lock();
+        let _turn = self.rest.lock.lock();
         // Somebody may have come since.
         self.rest.is_resting.store(!self.rest.is_busy.load(SeqCst), SeqCst);
     }

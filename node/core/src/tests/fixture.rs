@@ -366,7 +366,7 @@ impl<'a> Caller<'a> {
         let mut out = Vec::new();
         loop {
             blocked = match blocked.poll(&self.node) {
-                Waited::Still(blocked) => {
+                Waited::Pending(blocked) => {
                     self.blocked = Some(blocked);
                     return String::new();
                 }

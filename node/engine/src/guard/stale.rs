@@ -132,8 +132,8 @@ impl Guard<'_> {
     pub fn acquire_refresh_lease(&mut self, database: u16, key: &[u8], namespace: NamespaceId, now_ms: u64) -> bool {
         let hash = self.hash(database, key);
         let refresh = self.stripe.leases.refresh_of(namespace);
-        let turn = self.acquire(hash, &refresh, now_ms, false);
-        let is_own = matches!(turn, LeaseRole::Refresher { .. });
+        let role = self.acquire(hash, &refresh, now_ms, false);
+        let is_own = matches!(role, LeaseRole::Refresher { .. });
         self.stripe.stats_of(namespace).leases += u64::from(is_own);
         is_own
     }

@@ -378,7 +378,7 @@ impl CurveState {
 
     fn read(&mut self, hash: u64, held: Option<SampledWrite>, of_size: [bool; SIZES.len()], now: u32) {
         self.reads += 1;
-        self.turn();
+        self.rotate();
         let counts = self.stale == 0;
         self.stale = self.stale.saturating_sub(1);
         let part = (hash >> 60) as usize % GROUPS;
@@ -396,7 +396,7 @@ impl CurveState {
     }
 
     /// Begins the next period when another size is warm, or the present one has lasted long enough.
-    fn turn(&mut self) {
+    fn rotate(&mut self) {
         let held = self.held();
         let (is_warm, is_old) = (self.reads > WARM * held, self.reads > WARM * WARM * held);
         let warm = self.sizes.iter().take_while(|size| is_warm && size.store.work.evicted > 0 || is_old).count();

@@ -197,8 +197,8 @@ mod tests {
 
     const REFRESH: Refresh = Refresh { grace_ms: 60_000, lease_ms: 5_000, ahead_ms: 0 };
 
-    fn until(turn: LeaseRole) -> Option<u64> {
-        match turn {
+    fn until(role: LeaseRole) -> Option<u64> {
+        match role {
             LeaseRole::Refresher { until_ms, .. } => Some(until_ms),
             LeaseRole::Other { .. } => None,
         }
@@ -237,8 +237,8 @@ mod tests {
     fn a_full_table_gives_up_what_ends_first() {
         let mut leases = FillLeases::new(0);
         for hash in 1..=10 * LEASES_MIN {
-            let turn = leases.acquire(hash << 20, &REFRESH, 1_000 + hash, false, 3);
-            assert_eq!(until(turn), Some(6_000 + hash));
+            let role = leases.acquire(hash << 20, &REFRESH, 1_000 + hash, false, 3);
+            assert_eq!(until(role), Some(6_000 + hash));
         }
         assert_eq!(leases.table.len() as u64, LEASES_MIN);
         assert_eq!(until(leases.acquire((10 * LEASES_MIN) << 20, &REFRESH, 2_000, false, 3)), None);

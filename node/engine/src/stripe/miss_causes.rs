@@ -201,7 +201,7 @@ impl MissTracker {
         reads: (u64, u64),
         room: &mut usize,
     ) {
-        self.turn(now, reads);
+        self.rotate(now, reads);
         let before = self.find(hash).map_or(0, |record| record.bits);
         match cause {
             Some(cause) => self.put(hash, before & !(CAUSE_MASK | REQUESTED) | cause as u32, at, now, room),
@@ -215,7 +215,7 @@ impl MissTracker {
     /// A read missed a key of the sample; `is_there`: past its time, but not gone yet.
     #[cold]
     pub fn missed(&mut self, hash: u64, is_there: bool, now: u32, reads: (u64, u64)) {
-        self.turn(now, reads);
+        self.rotate(now, reads);
         if !is_sampled(tag_of(hash), self.counted) {
             return;
         }
@@ -261,7 +261,7 @@ impl MissTracker {
     }
 
     /// Begins the next period when its time has come.
-    fn turn(&mut self, now: u32, reads: (u64, u64)) {
+    fn rotate(&mut self, now: u32, reads: (u64, u64)) {
         let period = now / KNOWN;
         // Clocks of two callers may differ where one period ends.
         if period == self.period || period.wrapping_add(1) == self.period {
@@ -330,7 +330,7 @@ impl MissTracker {
     }
 
     pub fn stats(&mut self, now: u32, reads: (u64, u64)) -> MissStats {
-        self.turn(now, reads);
+        self.rotate(now, reads);
         let mut recent = [MissCauseCounts::default(); GROUPS];
         for period in [&self.previous, &self.present] {
             for (sum, counts) in recent.iter_mut().zip(&period.counts) {

@@ -167,10 +167,10 @@ enum NextWait {
 
 impl Connection {
     async fn run(mut self) -> io::Result<()> {
-        let mut turn = NextWait::Read;
+        let mut next_wait = NextWait::Read;
         loop {
-            let event = if turn == NextWait::Read && self.is_at_rest() {
-                poll_fn(|context| self.poll_event(turn, true, context)).await?
+            let event = if next_wait == NextWait::Read && self.is_at_rest() {
+                poll_fn(|context| self.poll_event(next_wait, true, context)).await?
             } else {
                 // What happened before an answer that the client waited for is told before it.
                 let waited = self.outbox.is_barred();
@@ -180,11 +180,11 @@ impl Connection {
                 }
                 self.write_pushes(false)?;
                 self.write()?;
-                if turn == NextWait::Unblock && !self.is_blocked() {
-                    turn = self.process_buffered();
+                if next_wait == NextWait::Unblock && !self.is_blocked() {
+                    next_wait = self.process_buffered();
                     self.write()?;
                 }
-                let is_ending = turn == NextWait::Close || self.session.is_ending();
+                let is_ending = next_wait == NextWait::Close || self.session.is_ending();
                 let is_over = is_ending && (self.outbox.is_empty() || self.outbox.is_waiting());
                 if self.session.is_killed() || self.outbox.is_cut || is_over {
                     return if self.sends_file && is_over { self.send_file().await } else { Ok(()) };
@@ -197,11 +197,11 @@ impl Connection {
                 let waiting = self.outbox.waits_until(&self.shared.core);
                 // Decided once: other threads make room meanwhile, and who was refused some has to look again.
                 let may_read = self.may_read();
-                let lacks_room = !may_read || turn == NextWait::Unblock && self.lacks_room.get();
+                let lacks_room = !may_read || next_wait == NextWait::Unblock && self.lacks_room.get();
                 let is_full = self.shared.buffers.is_full();
                 let room =
                     (lacks_room || is_full && !self.input.is_empty()).then(|| Instant::now() + BUFFER_POLL_INTERVAL);
-                if is_full && self.stands_still() {
+                if is_full && self.is_stalled() {
                     self.cut(
                         &self.shared.cut.buffers_full,
                         "it stood still in a large request while others waited for room",
@@ -210,7 +210,7 @@ impl Connection {
                 }
                 let deadline =
                     unread.into_iter().chain(unconfirmed).chain(waiting).chain(room).chain(self.gathers_until).min();
-                let event = poll_fn(|context| self.poll_event(turn, may_read, context));
+                let event = poll_fn(|context| self.poll_event(next_wait, may_read, context));
                 match deadline {
                     None => event.await?,
                     Some(deadline) => match tokio::time::timeout_at(deadline.into(), event).await {
@@ -232,10 +232,10 @@ impl Connection {
             }
             match event {
                 // It may still read what it asked for.
-                ConnectionEvent::Read(0) => turn = NextWait::Close,
+                ConnectionEvent::Read(0) => next_wait = NextWait::Close,
                 ConnectionEvent::Read(length) => {
                     self.write_pushes(false)?;
-                    turn = self.process_read(length).await;
+                    next_wait = self.process_read(length).await;
                     if !self.input.is_empty() {
                         self.read_at = Instant::now();
                     }
@@ -260,7 +260,7 @@ impl Connection {
 
     fn poll_event(
         &mut self,
-        turn: NextWait,
+        next_wait: NextWait,
         may_read: bool,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<ConnectionEvent>> {
@@ -269,7 +269,7 @@ impl Connection {
         }
         // The client of a request that waits may leave, or send more.
         let waits = || self.outbox.is_waiting() && self.input.len() < AHEAD_BYTES_MAX;
-        if (turn == NextWait::Read || turn == NextWait::Unblock && waits())
+        if (next_wait == NextWait::Read || next_wait == NextWait::Unblock && waits())
             && may_read
             && let Poll::Ready(length) = self.poll_read(context)
         {
@@ -311,7 +311,7 @@ impl Connection {
     }
 
     /// It sends nothing more of a large request, though it might.
-    fn stands_still(&self) -> bool {
+    fn is_stalled(&self) -> bool {
         self.input.len() > LARGE_BYTES
             && self.read_at.elapsed() > WRITE_STALL_OVER_BOUND
             && self.outbox.is_empty()
@@ -336,13 +336,13 @@ impl Connection {
     /// What comes unasked waits elsewhere, with a bound of its own, while too much is unwritten here.
     /// With `before_last` it goes before the last reply, and nothing is written yet.
     fn write_pushes(&mut self, before_last: bool) -> io::Result<()> {
-        let mut turns = 0;
+        let mut iterations = 0;
         while self.session.has_pushes(&self.shared.core) && self.outbox.unwritten_bytes() < PUSH_BYTES_MAX {
-            if turns == PUSH_WRITES_PER_ITERATION {
+            if iterations == PUSH_WRITES_PER_ITERATION {
                 self.nudge.nudge();
                 return Ok(());
             }
-            turns += 1;
+            iterations += 1;
             if before_last || self.outbox.is_barred() {
                 let mut pushes = Vec::new();
                 self.session.write_pushes(&self.shared.core, &mut pushes);
@@ -389,14 +389,14 @@ impl Connection {
 
     /// Runs bytes that are the worker's, and keeps those that are left.
     fn process_and_keep(&mut self, input: &[u8]) -> NextWait {
-        let (consumed, turn) = self.process(input);
+        let (consumed, next_wait) = self.process(input);
         self.input.extend_from_slice(&input[consumed..]);
-        turn
+        next_wait
     }
 
     fn process_buffered(&mut self) -> NextWait {
         let mut input = std::mem::take(&mut self.input);
-        let (consumed, turn) = self.process(&input);
+        let (consumed, next_wait) = self.process(&input);
         if consumed == input.len() {
             // Memory of a finished large request is given back.
             input = if input.capacity() > (64 << 10) { Vec::new() } else { input };
@@ -405,7 +405,7 @@ impl Connection {
             input.drain(..consumed);
         }
         self.input = input;
-        turn
+        next_wait
     }
 
     /// Runs all whole requests of `input`; returns how many bytes they were.

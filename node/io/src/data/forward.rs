@@ -51,7 +51,7 @@ const DEADLINE_STEP: Duration = Duration::from_millis(50);
 
 /// How long requests may wait for those before them when one stream is to follow another, and the pause before it is tried again.
 const RETIRE_TIMEOUT: Duration = Duration::from_millis(200);
-const TURN_AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RETIRE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// What came of one part.
 type PartReply = Result<Vec<u8>, ForwardError>;
@@ -356,19 +356,19 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
         }
     };
     let (mut has_read, mut sent) = (false, 0);
-    let mut turn = StreamRetirement::default();
+    let mut retirement = StreamRetirement::default();
     loop {
-        if opened.is_outdated() && turn.may_begin() && link.unsent.borrow().is_empty() {
-            turn.begin();
+        if opened.is_outdated() && retirement.may_begin() && link.unsent.borrow().is_empty() {
+            retirement.begin();
         }
-        if !turn.is_under_way() {
+        if !retirement.is_under_way() {
             write_unsent(link, &mut wire)?;
         } else if link.is_idle() {
             return Ok(());
         }
         input.yield_now().await;
         account.set(link.unsent.borrow().capacity() + input.capacity());
-        let interest = match link.unsent.borrow().is_empty() || turn.is_under_way() {
+        let interest = match link.unsent.borrow().is_empty() || retirement.is_under_way() {
             true => Interest::READABLE,
             false => Interest::READABLE | Interest::WRITABLE,
         };
@@ -425,7 +425,7 @@ struct StreamRetirement {
 
 impl StreamRetirement {
     fn may_begin(&self) -> bool {
-        self.begun_at.is_none_or(|at| at.elapsed() >= TURN_AGAIN_AFTER)
+        self.begun_at.is_none_or(|at| at.elapsed() >= RETIRE_RETRY_DELAY)
     }
 
     fn begin(&mut self) {

@@ -31,7 +31,7 @@ const FILES_MAX: usize = 2;
 static FILES: Semaphore = Semaphore::const_new(FILES_MAX);
 
 /// Requests that run before other clients of the worker have their turn.
-const REQUESTS_A_TURN: usize = 32;
+const REQUESTS_PER_ITERATION: usize = 32;
 
 /// Bytes that are written at once, and how long the client may take for them.
 const PIECE_BYTES: usize = 1 << 20;
@@ -78,7 +78,7 @@ fn owners(view: &View) -> Vec<(NodeId, Vec<SlotRange>)> {
 
 async fn request_all(worker: &Rc<Worker>, batch: &RequestBatch) -> Vec<Value> {
     let mut replies = Vec::with_capacity(batch.requests.len());
-    for requests in batch.requests.chunks(REQUESTS_A_TURN) {
+    for requests in batch.requests.chunks(REQUESTS_PER_ITERATION) {
         replies.extend(join_all(requests.iter().map(|request| request_one(worker, batch.database, request))).await);
         tokio::task::yield_now().await;
     }

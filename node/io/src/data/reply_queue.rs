@@ -307,7 +307,7 @@ impl Outbox {
                             self.forwarded += 1;
                             OutboxEntry::Open(worker.links.send(fanout, nudge.clone(), wake, worker))
                         }
-                        Waited::Still(blocked) => OutboxEntry::Waiting(blocked),
+                        Waited::Pending(blocked) => OutboxEntry::Waiting(blocked),
                     };
                     self.queue.push_back(entry);
                     return;

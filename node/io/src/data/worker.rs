@@ -38,10 +38,10 @@ use tokio::time::Instant;
 const MAINTAIN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How often a worker's turn is marked while the node rests, about: often enough for the lease (`turns.rs`).
-const TURN_AT_REST: Duration = Duration::from_millis(150);
+const IDLE_PROGRESS_INTERVAL: Duration = Duration::from_millis(150);
 
 /// After so many of these turns the rest of its upkeep follows.
-const TURNS_AT_REST: u32 = 5;
+const IDLE_ITERATIONS_PER_UPKEEP: u32 = 5;
 
 const PULSE_INTERVAL: Duration = Duration::from_millis(90);
 
@@ -293,11 +293,11 @@ fn run(
             }
         });
         let mut stop = worker.shared.stop.clone();
-        let (mut turned_at, mut turns) = (Instant::now(), 0);
+        let (mut iterated_at, mut iterations) = (Instant::now(), 0);
         loop {
             let next = match worker.shared.core.is_resting() {
-                true => timers::after(turned_at, TURN_AT_REST),
-                false => turned_at + MAINTAIN_INTERVAL,
+                true => timers::after(iterated_at, IDLE_PROGRESS_INTERVAL),
+                false => iterated_at + MAINTAIN_INTERVAL,
             };
             tokio::select! {
                 arrival = incoming.recv() => match arrival {
@@ -305,17 +305,17 @@ fn run(
                     None => break,
                 },
                 () = tokio::time::sleep_until(next) => {
-                    worker.shared.turns.record_progress(Thread::Worker(index), process::monotonic());
-                    turned_at = Instant::now();
-                    turns += 1;
-                    if worker.shared.core.is_resting() && turns < TURNS_AT_REST {
+                    worker.shared.watchdog.record_progress(Thread::Worker(index), process::monotonic());
+                    iterated_at = Instant::now();
+                    iterations += 1;
+                    if worker.shared.core.is_resting() && iterations < IDLE_ITERATIONS_PER_UPKEEP {
                         continue;
                     }
-                    turns = 0;
+                    iterations = 0;
                     worker.shared.core.maintain(index, count);
                     worker.shared.replication_links.flush(&worker.shared.core);
                     worker.pulse.beat_when_due();
-                    turned_at = Instant::now();
+                    iterated_at = Instant::now();
                 }
                 // Then it has less time.
                 () = stirred.notified() => {}

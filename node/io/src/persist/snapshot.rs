@@ -33,7 +33,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 /// How long files are written before the cluster hears of them, and the thread looks for other work.
-const TURN: Duration = Duration::from_secs(1);
+const WRITE_SLICE: Duration = Duration::from_secs(1);
 
 /// Pause after the disk refused something, or had no room.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
@@ -132,7 +132,7 @@ impl Store {
                 memory.files.insert(part.partition, file.clone());
                 files.push(file);
             }
-            if begun.elapsed() >= TURN || !(target.goes_on)() {
+            if begun.elapsed() >= WRITE_SLICE || !(target.goes_on)() {
                 break;
             }
         }

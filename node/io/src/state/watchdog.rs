@@ -54,13 +54,13 @@ impl std::fmt::Display for Thread {
 
 /// When each thread had its last turn, in milliseconds of the monotonic clock.
 #[derive(Debug)]
-pub struct Turns(Vec<AtomicU64>);
+pub struct Watchdog(Vec<AtomicU64>);
 
-impl Turns {
+impl Watchdog {
     /// Threads count as turning from `now` on.
-    pub fn new(workers: usize, now: Duration) -> Turns {
-        let turn = || AtomicU64::new(now.as_millis() as u64);
-        Turns((0..Thread::BESIDE_WORKERS.len() + workers).map(|_| turn()).collect())
+    pub fn new(workers: usize, now: Duration) -> Watchdog {
+        let last_progress = || AtomicU64::new(now.as_millis() as u64);
+        Watchdog((0..Thread::BESIDE_WORKERS.len() + workers).map(|_| last_progress()).collect())
     }
 
     pub fn record_progress(&self, thread: Thread, now: Duration) {
@@ -68,8 +68,9 @@ impl Turns {
     }
 
     fn pauses(&self, now: Duration) -> impl Iterator<Item = (Thread, Duration)> + '_ {
-        let since = move |turn: &AtomicU64| now.saturating_sub(Duration::from_millis(turn.load(Relaxed)));
-        self.0.iter().enumerate().map(move |(place, turn)| (Thread::at(place), since(turn)))
+        let since =
+            move |last_progress: &AtomicU64| now.saturating_sub(Duration::from_millis(last_progress.load(Relaxed)));
+        self.0.iter().enumerate().map(move |(place, last_progress)| (Thread::at(place), since(last_progress)))
     }
 
     /// Whether the node may go on serving: it answers its clients and hears what is agreed.
@@ -81,19 +82,19 @@ impl Turns {
     }
 
     /// The thread that stands still longest, and for how long.
-    pub fn standing(&self, now: Duration, timeout: FailureTimeout) -> Option<(Thread, Duration)> {
-        let stands = |(thread, pause): &(Thread, Duration)| match thread {
+    pub fn longest_stall(&self, now: Duration, timeout: FailureTimeout) -> Option<(Thread, Duration)> {
+        let is_stalled = |(thread, pause): &(Thread, Duration)| match thread {
             Thread::Worker(_) => *pause > timeout.worker_hang(),
             _ => *pause > timeout.thread_hang(),
         };
-        self.pauses(now).filter(stands).max_by_key(|(_, pause)| *pause)
+        self.pauses(now).filter(is_stalled).max_by_key(|(_, pause)| *pause)
     }
 }
 
 /// Marks the turns of the thread whose runtime runs this, until the process ends.
 pub async fn keep(thread: Thread, shared: Arc<Shared>) {
     loop {
-        shared.turns.record_progress(thread, process::monotonic());
+        shared.watchdog.record_progress(thread, process::monotonic());
         sleep_until(timers::unhurried(Instant::now() + PROGRESS_INTERVAL)).await;
     }
 }
@@ -105,21 +106,21 @@ mod tests {
     #[test]
     fn a_thread_that_stands_still_costs_the_lease_and_then_the_health() {
         let (ms, timeout) = (Duration::from_millis, FailureTimeout::DEFAULT);
-        let turns = Turns::new(2, ms(0));
+        let watchdog = Watchdog::new(2, ms(0));
         let all = [Thread::Acceptor, Thread::Control, Thread::Heartbeat, Thread::Worker(0), Thread::Worker(1)];
         let record_progress =
-            |but: Thread, now| all.iter().filter(|t| **t != but).for_each(|t| turns.record_progress(*t, now));
-        assert!(turns.may_renew(ms(500), timeout) && !turns.may_renew(ms(501), timeout), "a worker's pause");
+            |but: Thread, now| all.iter().filter(|t| **t != but).for_each(|t| watchdog.record_progress(*t, now));
+        assert!(watchdog.may_renew(ms(500), timeout) && !watchdog.may_renew(ms(501), timeout), "a worker's pause");
         record_progress(Thread::Worker(1), ms(2001));
-        assert!(!turns.may_renew(ms(2001), timeout));
-        assert_eq!(turns.standing(ms(2000), timeout), None);
-        assert_eq!(turns.standing(ms(2001), timeout), Some((Thread::Worker(1), ms(2001))));
-        turns.record_progress(Thread::Worker(1), ms(2001));
-        assert!(turns.may_renew(ms(2001), timeout), "it turns again");
+        assert!(!watchdog.may_renew(ms(2001), timeout));
+        assert_eq!(watchdog.longest_stall(ms(2000), timeout), None);
+        assert_eq!(watchdog.longest_stall(ms(2001), timeout), Some((Thread::Worker(1), ms(2001))));
+        watchdog.record_progress(Thread::Worker(1), ms(2001));
+        assert!(watchdog.may_renew(ms(2001), timeout), "it turns again");
         record_progress(Thread::Control, ms(7002));
-        assert!(!turns.may_renew(ms(7002), timeout), "it would not hear of what is agreed");
-        assert_eq!(turns.standing(ms(7002), timeout), Some((Thread::Control, ms(5001))));
-        assert!(turns.may_renew(ms(7002), FailureTimeout::MAX));
-        assert_eq!(turns.standing(ms(7002), FailureTimeout::MAX), None);
+        assert!(!watchdog.may_renew(ms(7002), timeout), "it would not hear of what is agreed");
+        assert_eq!(watchdog.longest_stall(ms(7002), timeout), Some((Thread::Control, ms(5001))));
+        assert!(watchdog.may_renew(ms(7002), FailureTimeout::MAX));
+        assert_eq!(watchdog.longest_stall(ms(7002), FailureTimeout::MAX), None);
     }
 }

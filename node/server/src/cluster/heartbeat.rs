@@ -37,11 +37,11 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
         let due = timers::before(Instant::now() + wait, machine.early());
         let input = tokio::select! {
             () = tokio::time::sleep_until(due), if !cluster.is_leaving.load(Ordering::Acquire) => {
-                cluster.shared.turns.record_progress(Thread::Heartbeat, process::monotonic());
+                cluster.shared.watchdog.record_progress(Thread::Heartbeat, process::monotonic());
                 if cluster.is_leaving.load(Ordering::Acquire) {
                     continue;
                 }
-                Input::Tick { is_fit: cluster.shared.turns.may_renew(process::monotonic(), cluster.shared.failure_timeout()) }
+                Input::Tick { is_fit: cluster.shared.watchdog.may_renew(process::monotonic(), cluster.shared.failure_timeout()) }
             }
             // Its sender lives as long as `cluster`.
             _ = acting.changed() => Input::Committed(acting.borrow_and_update().clone()),

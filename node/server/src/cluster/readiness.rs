@@ -74,7 +74,7 @@ impl Cluster {
     /// Why this node is not ready; none: it is.
     pub fn unready(&self) -> Option<String> {
         let (metadata, lead, now) = (self.metadata(), self.lead(), process::monotonic());
-        if let Some((thread, pause)) = self.shared.turns.standing(now, self.shared.failure_timeout()) {
+        if let Some((thread, pause)) = self.shared.watchdog.longest_stall(now, self.shared.failure_timeout()) {
             return Some(format!("thread {thread} has not turned for {} s", pause.as_secs()));
         }
         if metadata.table.iter().any(|partition| partition.holder().is_none()) || metadata.table.is_empty() {

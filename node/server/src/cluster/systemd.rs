@@ -47,7 +47,8 @@ pub async fn report(cluster: &Arc<Cluster>) -> Infallible {
         if !is_started {
             lines.push(extended_by(EXTENDED_BY));
         }
-        if is_started && cluster.shared.turns.standing(process::monotonic(), cluster.shared.failure_timeout()).is_none()
+        if is_started
+            && cluster.shared.watchdog.longest_stall(process::monotonic(), cluster.shared.failure_timeout()).is_none()
         {
             lines.push("WATCHDOG=1".into());
         }

@@ -519,7 +519,7 @@ async fn faults(world: Rc<World>) {
                 cut(&world, |from, to| (from, to) == (node, other) || (from, to) == (other, node), lasts);
             }
             9 => disturb(&world, lasts),
-            10 => turn_clock(&world, node),
+            10 => step_clock(&world, node),
             11 => unseat(&world, node, lasts),
             _ => aimed(&world, lasts),
         }
@@ -616,7 +616,7 @@ fn disturb(world: &Rc<World>, lasts: Duration) {
     });
 }
 
-fn turn_clock(world: &Rc<World>, node: usize) {
+fn step_clock(world: &Rc<World>, node: usize) {
     let by = [-3_600_000, -1500, -300, 300, 1500, 3_600_000][world.dice(0..6) as usize];
     world.note(&format!("the wall clock of node {node} jumps by {by} ms"));
     let clock = world.clocks[node].get();

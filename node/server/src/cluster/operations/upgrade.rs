@@ -115,11 +115,11 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
     let Some(upgrade) = &operation.upgrade else { return };
     let step = match upgrade.current.and_then(|node| metadata.nodes.get(&node)) {
         None => match next(cluster.shared.id, metadata, operation, upgrade) {
-            Some(next) => OperationStep::Turn(next),
+            Some(next) => OperationStep::BeginNodeUpgrade(next),
             None => OperationStep::End { state: OperationState::Done, why: None },
         },
         Some(node) => match doing(metadata, upgrade, node) {
-            Doing::Done => OperationStep::TurnOver(node.id),
+            Doing::Done => OperationStep::EndNodeUpgrade(node.id),
             Doing::HandsOver => {
                 let held = Some(format!("{} hands over what it serves", node.name));
                 if let Err(error) = cluster.failover(&node.name).await {
