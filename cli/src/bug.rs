@@ -4,7 +4,7 @@
 //! data. In a node a panic in one thread does not end the others; only the first one is reported.
 
 use dcache_app::auth::profile::{state_dir, write_private};
-use dcache_app::output::last_words;
+use dcache_app::output::write_panic_message;
 use std::backtrace::Backtrace;
 use std::panic::PanicHookInfo;
 use std::path::PathBuf;
@@ -40,13 +40,13 @@ fn report(info: &PanicHookInfo<'_>) {
         };
         text.push_str(&format!("  hint  {hint}\n  code  BUG (exit 70)\n"));
     }
-    last_words(&text);
+    write_panic_message(&text);
 }
 
 fn write_report(message: &str, place: &str) -> Option<PathBuf> {
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
-    let mut words = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
-    let verb = words.find(|word| !word.starts_with('-')).unwrap_or_default();
+    let mut args = std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned());
+    let verb = args.find(|arg| !arg.starts_with('-')).unwrap_or_default();
     let verb: String = verb.chars().filter(char::is_ascii_alphanumeric).take(20).collect();
     let path = state_dir().ok()?.join("reports").join(format!("{now_ms}-{}.txt", std::process::id()));
     let text = format!(

@@ -44,10 +44,10 @@ fn run() -> Exit {
 
 /// Parses the command line; prints help, the version, or what is wrong with it.
 fn parse() -> Result<(Cli, Output), Exit> {
-    let words: Vec<std::ffi::OsString> = std::env::args_os().collect();
-    let (format, colour) = guess(&words);
+    let args: Vec<std::ffi::OsString> = std::env::args_os().collect();
+    let (format, colour) = guess(&args);
     let early = Output::before_parsing(format, colour);
-    let parsed = help::tree().try_get_matches_from(&words).and_then(|matches| {
+    let parsed = help::tree().try_get_matches_from(&args).and_then(|matches| {
         let mut cli = Cli::from_arg_matches(&matches)?;
         cli.global.scales_timeout = matches.value_source("timeout") == Some(ValueSource::DefaultValue);
         Ok(cli)
@@ -69,20 +69,20 @@ fn parse() -> Result<(Cli, Output), Exit> {
         },
         _ => {
             let text = error.render().to_string();
-            early.error(&pointed(usage_error(text.trim_end()), &error, &words));
+            early.error(&pointed(usage_error(text.trim_end()), &error, &args));
             Err(Exit::Usage)
         }
     }
 }
 
 /// For a word of another tool: what does its job here, instead of a word that only looks like it.
-fn pointed(cli_error: CliError, error: &clap::Error, words: &[std::ffi::OsString]) -> CliError {
-    let words: Vec<&str> = words.iter().filter_map(|word| word.to_str()).collect();
+fn pointed(cli_error: CliError, error: &clap::Error, args: &[std::ffi::OsString]) -> CliError {
+    let args: Vec<&str> = args.iter().filter_map(|arg| arg.to_str()).collect();
     let unknown = match error.get(ContextKind::InvalidSubcommand) {
-        Some(ContextValue::String(word)) => word,
+        Some(ContextValue::String(arg)) => arg,
         _ => return cli_error,
     };
-    match suggestions::to(&words, unknown) {
+    match suggestions::to(&args, unknown) {
         Some(instead) => CliError { hints: vec![instead], ..cli_error },
         None => cli_error,
     }
@@ -108,12 +108,12 @@ fn usage_error(text: &str) -> CliError {
 }
 
 /// Output format and colour as far as they can be told from words that may not parse.
-fn guess(words: &[std::ffi::OsString]) -> (Format, Colour) {
-    let words: Vec<&str> = words.iter().filter_map(|word| word.to_str()).collect();
+fn guess(args: &[std::ffi::OsString]) -> (Format, Colour) {
+    let args: Vec<&str> = args.iter().filter_map(|arg| arg.to_str()).collect();
     let value_of = |names: &[&str]| {
-        words.iter().enumerate().find_map(|(position, word)| {
-            names.iter().find_map(|name| match word.strip_prefix(name)? {
-                "" => words.get(position + 1).copied(),
+        args.iter().enumerate().find_map(|(position, arg)| {
+            names.iter().find_map(|name| match arg.strip_prefix(name)? {
+                "" => args.get(position + 1).copied(),
                 rest => rest.strip_prefix('=').or((!name.starts_with("--")).then_some(rest)),
             })
         })
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn the_format_is_told_from_words_that_do_not_parse() {
-        let guess = |words: &[&str]| guess(&words.iter().map(Into::into).collect::<Vec<_>>());
+        let guess = |args: &[&str]| guess(&args.iter().map(Into::into).collect::<Vec<_>>());
         assert_eq!(guess(&["dcache", "gte", "-o", "json"]).0, Format::Json);
         assert_eq!(guess(&["dcache", "-ojson"]).0, Format::Json);
         assert_eq!(guess(&["dcache", "--output=ndjson"]).0, Format::Ndjson);

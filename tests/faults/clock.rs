@@ -17,7 +17,7 @@ fn library() -> String {
 }
 
 /// The wall clock of a command behind these is as far ahead as [`jump`] says.
-pub fn words(lab: &Lab, place: usize) -> Vec<String> {
+pub fn command_prefix(lab: &Lab, place: usize) -> Vec<String> {
     let variables = [
         format!("LD_PRELOAD={}", library()),
         format!("FAKETIME_TIMESTAMP_FILE={}", file(lab, place).display()),
@@ -30,9 +30,9 @@ pub fn words(lab: &Lab, place: usize) -> Vec<String> {
 
 fn start(lab: &Lab, place: usize, ahead: &str) -> Node {
     jump(lab, place, ahead);
-    let words = words(lab, place);
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    lab.start_with(place, Path::Direct, &words, &[])
+    let args = command_prefix(lab, place);
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    lab.start_with(place, Path::Direct, &args, &[])
 }
 
 fn file(lab: &Lab, place: usize) -> std::path::PathBuf {

@@ -36,14 +36,14 @@ impl Disk {
     }
 
     /// A command behind these has the disk.
-    pub fn words(&self) -> Vec<String> {
+    pub fn command_prefix(&self) -> Vec<String> {
         ["nsenter", "--mount", "--target", &self.keeper.id().to_string()].map(String::from).into()
     }
 
     fn start(&self, lab: &Lab, place: usize) -> Node {
-        let words = self.words();
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        lab.start_with(place, Path::Direct, &words, &["--data-dir", &self.dir.to_string_lossy()])
+        let args = self.command_prefix();
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        lab.start_with(place, Path::Direct, &args, &["--data-dir", &self.dir.to_string_lossy()])
     }
 
     /// Where this process sees a file of it.
@@ -168,8 +168,8 @@ fn a_snapshot_waits_for_room_and_clients_notice_nothing() {
     let lab = Lab::new(1);
     // Each of 1,024 partitions takes a page at least.
     let disk = Disk::of_size(&lab, "snapshots", "16m");
-    let words = disk.words();
-    let node = lab.start_with(0, Path::Direct, &words.iter().map(String::as_str).collect::<Vec<_>>(), &[]);
+    let args = disk.command_prefix();
+    let node = lab.start_with(0, Path::Direct, &args.iter().map(String::as_str).collect::<Vec<_>>(), &[]);
     let (mut wire, value) = (Wire::connect(&node.gateway), "v".repeat(30_000));
     (0..60).for_each(|n| assert_eq!(wire.request(&["SET", &format!("k{n}"), &value]), "+OK\r\n"));
     let operation = || node.ok(&lab.home, &["op", "list", "-o", "json"]).json()["items"][0].clone();

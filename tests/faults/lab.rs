@@ -53,16 +53,16 @@ impl Lab {
         self.start_with(place, path, &[], &[])
     }
 
-    /// The node of a place, begun by `words`: its names and addresses are the same every time.
-    pub fn start_with(&self, place: usize, path: Path, words: &[&str], args: &[&str]) -> Node {
-        self.start_on(place, path, 0, words, args)
+    /// The node of a place, begun by `argv`: its names and addresses are the same every time.
+    pub fn start_with(&self, place: usize, path: Path, argv: &[&str], args: &[&str]) -> Node {
+        self.start_on(place, path, 0, argv, args)
     }
 
     /// As `start_with`, at ports that are so much higher.
-    pub fn start_on(&self, place: usize, path: Path, higher: u16, words: &[&str], args: &[&str]) -> Node {
+    pub fn start_on(&self, place: usize, path: Path, higher: u16, argv: &[&str], args: &[&str]) -> Node {
         let net = &self.nets[place];
         let mut command = self.home.program("ip");
-        command.args(["netns", "exec", &net.name]).args(words).arg(dcache_harness::binary());
+        command.args(["netns", "exec", &net.name]).args(argv).arg(dcache_harness::binary());
         let [clients, peers] = [With::Clients, With::Peers].map(|with| net.host(with));
         let hosts = [(&clients, 6379), (&clients, 7400), (&clients, 7401), (&peers, 7402)];
         let addresses = hosts.map(|(host, port)| format!("{host}:{}", port + higher));

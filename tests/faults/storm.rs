@@ -79,13 +79,13 @@ impl Site {
 
     /// On a disk and with a clock of its own, at one of two addresses, and told of another node as people do it.
     fn start(&self, place: usize, is_remote: bool, other: Option<&Node>) -> Node {
-        let (disk, clock) = (self.disks[place].words(), clock::words(&self.lab, place));
-        let words: Vec<&str> = disk.iter().chain(&clock).map(String::as_str).collect();
+        let (disk, clock) = (self.disks[place].command_prefix(), clock::command_prefix(&self.lab, place));
+        let argv: Vec<&str> = disk.iter().chain(&clock).map(String::as_str).collect();
         let dir = self.disks[place].dir.to_string_lossy();
         let mut args = vec!["--data-dir", &dir, "--workers", "2", "--memory", "64MiB"];
         let peers = other.map(|other| other.peers.clone());
         args.extend(peers.iter().flat_map(|peers| ["--join", peers]));
-        self.lab.start_on(place, Path::Direct, if is_remote { 100 } else { 0 }, &words, &args)
+        self.lab.start_on(place, Path::Direct, if is_remote { 100 } else { 0 }, &argv, &args)
     }
 
     /// Gives what ends with it.

@@ -69,11 +69,11 @@ impl CliError {
 
     /// An error reply of a node, by its code word.
     pub fn from_reply(text: &str) -> CliError {
-        let word = text.split(' ').next().unwrap_or_default();
-        let rest = text.get(word.len()..).unwrap_or_default().trim();
-        match word {
+        let code = text.split(' ').next().unwrap_or_default();
+        let rest = text.get(code.len()..).unwrap_or_default().trim();
+        match code {
             // A script that tries again on other codes must not do a change twice.
-            _ if word == "TIMEOUT" || rest.contains("outcome unknown") => {
+            _ if code == "TIMEOUT" || rest.contains("outcome unknown") => {
                 CliError::new(Exit::Timeout, rest).hint("read the key back before trying again")
             }
             "CLUSTERDOWN" | "TRYAGAIN" => {

@@ -333,7 +333,7 @@ pub fn quoted(word: &str) -> String {
 }
 
 /// A line for stderr when nothing else is known any more: from the panic hook.
-pub fn last_words(text: &str) {
+pub fn write_panic_message(text: &str) {
     talk_bytes(text.as_bytes());
 }
 

@@ -85,15 +85,15 @@ async fn run_import(app: &App, args: &Import) -> Result<Exit> {
     run(app, source, wanted, (args.dry_run, args.from_start), ["imported", "would import"]).await
 }
 
-/// Brings what is in the source into the cluster. `is_dry`: it is only told; `words`: what was done with it, and what would be.
+/// Brings what is in the source into the cluster. `is_dry`: it is only told; `args`: what was done with it, and what would be.
 pub fn run<'a>(
     app: &'a App,
     source: ImportSource,
     wanted: ImportFilter,
     modes: (bool, bool),
-    words: [&'a str; 2],
+    args: [&'a str; 2],
 ) -> CommandFuture<'a> {
-    Box::pin(load(app, source, wanted, modes, words))
+    Box::pin(load(app, source, wanted, modes, args))
 }
 
 async fn load(
@@ -101,9 +101,9 @@ async fn load(
     source: ImportSource,
     wanted: ImportFilter,
     (is_dry, from_start): (bool, bool),
-    words: [&str; 2],
+    args: [&str; 2],
 ) -> Result<Exit> {
-    let done = words[usize::from(is_dry)];
+    let done = args[usize::from(is_dry)];
     let endpoints = if is_dry { Vec::new() } else { app.target()?.endpoints };
     let kept = ProgressFile::of(&source, &format!("{wanted:?} {endpoints:?}"))?;
     let begun = if is_dry || from_start { None } else { kept.load() };
@@ -241,12 +241,12 @@ impl ImportRun<'_> {
         // What decides whether a large value is written is the last request of its batch, so its reply is known by now.
         let is_part = |purpose| matches!(purpose, Purpose::First | Purpose::Next | Purpose::Last(..));
         requests.retain(|request| !large.is_refused || !is_part(request.purpose));
-        let (words, purposes): (Vec<_>, Vec<_>) =
-            requests.into_iter().map(|request| (request.words, request.purpose)).unzip();
-        let replies = gateway.pipeline(&words).await?;
+        let (args, purposes): (Vec<_>, Vec<_>) =
+            requests.into_iter().map(|request| (request.args, request.purpose)).unzip();
+        let replies = gateway.pipeline(&args).await?;
         let mut broken = Vec::new();
-        for ((words, purpose), reply) in words.iter().zip(purposes).zip(replies) {
-            let key = words.get(1).map_or(&[][..], Vec::as_slice);
+        for ((args, purpose), reply) in args.iter().zip(purposes).zip(replies) {
+            let key = args.get(1).map_or(&[][..], Vec::as_slice);
             let error = match &reply {
                 Value::Error(text) if text.starts_with("BUSYKEY") => {
                     self.report.kept += 1;

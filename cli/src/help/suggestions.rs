@@ -95,10 +95,10 @@ const POINTERS: &[(&str, &[&str], &str)] = &[
 ];
 
 /// What does the job of a word that is no command, on this command line.
-pub fn to(words: &[&str], unknown: &str) -> Option<String> {
-    let at = words.iter().position(|word| *word == unknown)?;
+pub fn to(args: &[&str], unknown: &str) -> Option<String> {
+    let at = args.iter().position(|arg| *arg == unknown)?;
     let tree = Cli::command();
-    let noun = words[..at].iter().rev().find(|word| tree.find_subcommand(word).is_some()).copied().unwrap_or_default();
+    let noun = args[..at].iter().rev().find(|arg| tree.find_subcommand(arg).is_some()).copied().unwrap_or_default();
     let unknown = unknown.to_lowercase();
     let found = POINTERS.iter().find(|(behind, known, _)| *behind == noun && known.contains(&unknown.as_str()));
     found.map(|(_, _, instead)| instead.replace("WORD", &unknown))
@@ -111,12 +111,12 @@ mod tests {
     #[test]
     fn no_word_is_a_command_and_what_is_proposed_exists() {
         let tree = crate::help::tree();
-        for (noun, words, instead) in POINTERS {
+        for (noun, args, instead) in POINTERS {
             let command = if noun.is_empty() { Some(&tree) } else { tree.find_subcommand(noun) };
             let command = command.expect("a noun");
-            for word in *words {
-                assert!(command.find_subcommand(word).is_none(), "{noun} {word} exists");
-                for proposed in instead.replace("WORD", word).split("dcache ").skip(1) {
+            for arg in *args {
+                assert!(command.find_subcommand(arg).is_none(), "{noun} {arg} exists");
+                for proposed in instead.replace("WORD", arg).split("dcache ").skip(1) {
                     let verb = proposed.split(|c: char| !c.is_ascii_lowercase()).next().unwrap_or_default();
                     assert!(tree.find_subcommand(verb).is_some(), "{instead}: {verb}");
                 }

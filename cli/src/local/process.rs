@@ -7,9 +7,9 @@ use std::path::Path;
 /// Whether process `pid` is a node that was started with this data directory. An id may since belong to somebody else, so the
 /// command line is looked at; a process that ended and was not yet collected has none.
 pub fn is_node(pid: u32, data_dir: &Path) -> bool {
-    let Some(words) = command_line(pid) else { return false };
+    let Some(args) = command_line(pid) else { return false };
     let dir = data_dir.to_string_lossy();
-    words.iter().any(|word| word == "start") && words.iter().any(|word| *word == dir)
+    args.iter().any(|arg| arg == "start") && args.iter().any(|arg| *arg == dir)
 }
 
 /// Asks a process to end in order.
@@ -36,7 +36,7 @@ mod tests {
     #[test]
     fn a_process_is_told_by_its_command_line() {
         let me = std::process::id();
-        assert!(command_line(me).is_some_and(|words| !words.is_empty()));
+        assert!(command_line(me).is_some_and(|args| !args.is_empty()));
         assert!(!is_node(me, Path::new("/nowhere")), "this is a test, not a node");
         assert!(!is_node(u32::MAX, Path::new("/nowhere")));
     }

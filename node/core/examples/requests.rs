@@ -19,9 +19,9 @@ fn record() -> NodeRecord {
     }
 }
 
-fn request(words: &[&str]) -> String {
-    let words = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
-    format!("*{}\r\n{}", words.len(), words.collect::<String>())
+fn request(args: &[&str]) -> String {
+    let args = args.iter().map(|arg| format!("${}\r\n{arg}\r\n", arg.len()));
+    format!("*{}\r\n{}", args.len(), args.collect::<String>())
 }
 
 /// Requests for all keys in batches, as a client sends them that does not wait for each reply; in no order that memory could foresee.

@@ -375,7 +375,7 @@ impl Command {
     /// before: it sets whole values and asks nothing.
     pub fn is_absolute(&self, args: Args<'_>) -> bool {
         let units = ["ex", "px", "exat", "pxat"];
-        let is_unit = |word: &[u8]| units.iter().any(|unit| word.eq_ignore_ascii_case(unit.as_bytes()));
+        let is_unit = |arg: &[u8]| units.iter().any(|unit| arg.eq_ignore_ascii_case(unit.as_bytes()));
         match self.name {
             "mset" | "setex" | "psetex" => true,
             // With an option: only a time to live and its number.
@@ -563,9 +563,9 @@ impl KeySpec {
                 let count = usize::try_from(count).unwrap_or(0).min(args.len().saturating_sub(first + 1));
                 first + 1..first + 1 + count
             }
-            Find::Word(word) => {
+            Find::Word(argument) => {
                 let is_it =
-                    |index: &usize| args.get(*index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
+                    |index: &usize| args.get(*index).is_some_and(|arg| arg.eq_ignore_ascii_case(argument.as_bytes()));
                 // The last one counts, as it does for who runs it.
                 match (first..args.len().saturating_sub(1)).rev().find(is_it) {
                     Some(index) => index + 1..index + 2,

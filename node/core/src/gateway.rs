@@ -244,8 +244,8 @@ impl Fanout {
     }
 
     /// The same with words that are no client's.
-    pub(crate) fn forward_words(origin: Origin, to: NodeId, words: &[&[u8]]) -> Fanout {
-        Fanout { parts: vec![origin.part(to, words)], ..Fanout::new(origin, FanoutPlan::Whole) }
+    pub(crate) fn forward_args(origin: Origin, to: NodeId, args: &[&[u8]]) -> Fanout {
+        Fanout { parts: vec![origin.part(to, args)], ..Fanout::new(origin, FanoutPlan::Whole) }
     }
 
     /// Whether its parts may take as long as scripts do.
@@ -342,7 +342,7 @@ impl Fanout {
         let mut holds = Vec::new();
         let stages = self.stages(node);
         let slow = self.slow(node, &stages);
-        let words = node.tracer.is_on().then(|| self.words());
+        let args = node.tracer.is_on().then(|| self.args());
         let sampler = node.sampler.worker(origin.worker);
         let sampled = sampler.sample().map(|weight| self.sampled(node, weight));
         if origin.command.is_write() && node.has_trackers() {
@@ -380,8 +380,8 @@ impl Fanout {
         if let Some(request) = slow {
             origin.note_slow(node, &request, stages, traced.is_some());
         }
-        if let Some(words) = words.filter(|_| holds.is_empty()) {
-            origin.trace(node, &words, stages);
+        if let Some(args) = args.filter(|_| holds.is_empty()) {
+            origin.trace(node, &args, stages);
         }
         if let Some(sampled) = sampled {
             sampler.keep(sampled.on_reply(origin.command, out.get(start..).unwrap_or_default()));

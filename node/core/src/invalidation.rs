@@ -286,7 +286,7 @@ impl Node {
     ) -> Result<(), WireError> {
         let number = |index| args.get(index).and_then(dcache_keyspace::key::parse_cursor).ok_or(WireError::Syntax);
         let (logical_time, is_last) = (number(1)?, number(2)? == 1);
-        if let Some(id) = args.get(3).and_then(|word| word.strip_prefix(b"i")) {
+        if let Some(id) = args.get(3).and_then(|arg| arg.strip_prefix(b"i")) {
             self.note_done(id);
             Reply::new(out, version).ok();
             return Ok(());
@@ -370,11 +370,11 @@ impl Node {
 }
 
 /// Subjects as words of a request: all tags together, and each beginning of keys. Capital letters are soft.
-pub(crate) fn words_of(targets: &[InvalidationTarget]) -> Vec<Vec<u8>> {
+pub(crate) fn to_args(targets: &[InvalidationTarget]) -> Vec<Vec<u8>> {
     let (mut tags, mut soft) = (vec![b't'], vec![b'T']);
-    let mut words = Vec::new();
+    let mut args = Vec::new();
     let mut prefix = |kind: &[u8], database: &u16, bytes: &[u8]| {
-        words.push([kind, &database.to_le_bytes(), bytes].concat());
+        args.push([kind, &database.to_le_bytes(), bytes].concat());
     };
     for target in targets {
         match target {
@@ -384,12 +384,12 @@ pub(crate) fn words_of(targets: &[InvalidationTarget]) -> Vec<Vec<u8>> {
             InvalidationTarget::SoftPrefix(database, bytes) => prefix(b"P", database, bytes),
         }
     }
-    words.extend([tags, soft].into_iter().filter(|tags| tags.len() > 1));
-    words
+    args.extend([tags, soft].into_iter().filter(|tags| tags.len() > 1));
+    args
 }
 
-fn subjects_of(word: &[u8]) -> Option<Vec<InvalidationTarget>> {
-    match word.split_first()? {
+fn subjects_of(arg: &[u8]) -> Option<Vec<InvalidationTarget>> {
+    match arg.split_first()? {
         (kind @ (b't' | b'T'), tags) => {
             let (hashes, rest) = tags.as_chunks::<4>();
             let target = if *kind == b't' { InvalidationTarget::Tag } else { InvalidationTarget::SoftTag };
@@ -408,10 +408,10 @@ fn subjects_of(word: &[u8]) -> Option<Vec<InvalidationTarget>> {
 /// Marks one behind another: era u64, length u32, its word.
 fn append_invalidations(invalidations: &[(InvalidationTarget, u64)], bytes: &mut Vec<u8>) {
     for (target, logical_time) in invalidations {
-        let word = words_of(std::slice::from_ref(target)).concat();
+        let arg = to_args(std::slice::from_ref(target)).concat();
         bytes.extend_from_slice(&logical_time.to_le_bytes());
-        bytes.extend_from_slice(&(word.len() as u32).to_le_bytes());
-        bytes.extend_from_slice(&word);
+        bytes.extend_from_slice(&(arg.len() as u32).to_le_bytes());
+        bytes.extend_from_slice(&arg);
     }
 }
 
@@ -420,8 +420,8 @@ fn decode_invalidations(mut bytes: &[u8]) -> Option<Vec<(InvalidationTarget, u64
     while !bytes.is_empty() {
         let (logical_time, rest) = bytes.split_first_chunk::<8>()?;
         let (length, rest) = rest.split_first_chunk::<4>()?;
-        let (word, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-        invalidations.extend(subjects_of(word)?.into_iter().map(|target| (target, u64::from_le_bytes(*logical_time))));
+        let (arg, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        invalidations.extend(subjects_of(arg)?.into_iter().map(|target| (target, u64::from_le_bytes(*logical_time))));
         bytes = rest;
     }
     Some(invalidations)

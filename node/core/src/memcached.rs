@@ -122,10 +122,10 @@ static ROWS: LazyLock<[Command; 2]> = LazyLock::new(|| {
 });
 
 /// The row of a verb. `mg` reads, unless it says that it may change something.
-pub(crate) fn row_of<'w>(verb: &[u8], mut words: impl Iterator<Item = &'w [u8]>) -> &'static Command {
+pub(crate) fn row_of<'w>(verb: &[u8], mut args: impl Iterator<Item = &'w [u8]>) -> &'static Command {
     let reads = match verb {
         b"get" | b"gets" | b"me" => true,
-        b"mg" => !words.any(|word| matches!(word.first(), Some(b'N' | b'R' | b'T' | b'E'))),
+        b"mg" => !args.any(|word| matches!(word.first(), Some(b'N' | b'R' | b'T' | b'E'))),
         _ => false,
     };
     if reads { &ROWS[0] } else { &ROWS[1] }
@@ -223,7 +223,7 @@ impl<'a> Item<'a> {
         Item { context, stats, key, namespace }
     }
 
-    fn word(&self, index: usize) -> &'a [u8] {
+    fn arg(&self, index: usize) -> &'a [u8] {
         self.context.args.get(3 + index).unwrap_or_default()
     }
 
@@ -235,8 +235,8 @@ impl<'a> Item<'a> {
         match self.context.arg(2) {
             b"get" => self.get(false, None),
             b"gets" => self.get(true, None),
-            b"gat" => self.get(false, Some(self.word(0))),
-            b"gats" => self.get(true, Some(self.word(0))),
+            b"gat" => self.get(false, Some(self.arg(0))),
+            b"gats" => self.get(true, Some(self.arg(0))),
             verb @ (b"set" | b"add" | b"replace" | b"append" | b"prepend" | b"cas") => self.store(verb),
             b"incr" => self.add(false),
             b"decr" => self.add(true),
@@ -441,12 +441,12 @@ impl<'a> Item<'a> {
 
     fn store_if(&mut self, verb: &[u8]) -> MemcachedResult {
         let data = self.context.arg(self.context.args.len() - 1);
-        let flags = number_of(self.word(0)).and_then(|flags| u32::try_from(flags).ok());
+        let flags = number_of(self.arg(0)).and_then(|flags| u32::try_from(flags).ok());
         let flags = flags.ok_or(MemcachedError::Client(BAD_FORMAT))?;
-        let seconds = parse_integer(self.word(1)).ok_or(MemcachedError::Client(BAD_FORMAT))?;
+        let seconds = parse_integer(self.arg(1)).ok_or(MemcachedError::Client(BAD_FORMAT))?;
         let expires_at_ms = self.moment(seconds);
         let wanted = match verb {
-            b"cas" => Some(number_of(self.word(3)).ok_or(MemcachedError::Client(BAD_FORMAT))?),
+            b"cas" => Some(number_of(self.arg(3)).ok_or(MemcachedError::Client(BAD_FORMAT))?),
             _ => None,
         };
         let mut guard = self.lock_with_room(data.len())?;
@@ -491,7 +491,7 @@ impl<'a> Item<'a> {
 
     fn add(&mut self, is_less: bool) -> MemcachedResult {
         let by =
-            number_of(self.word(0)).ok_or(MemcachedError::Client("CLIENT_ERROR invalid numeric delta argument\r\n"))?;
+            number_of(self.arg(0)).ok_or(MemcachedError::Client("CLIENT_ERROR invalid numeric delta argument\r\n"))?;
         let mut guard = self.lock_with_room(20)?;
         let found = self.find(&mut guard, false)?;
         self.count(counted_sum(is_less, found.is_some()));
@@ -509,7 +509,7 @@ impl<'a> Item<'a> {
     }
 
     fn touch(&mut self) -> MemcachedResult {
-        let expires_at_ms = self.expiry(self.word(0))?;
+        let expires_at_ms = self.expiry(self.arg(0))?;
         let mut guard = self.lock();
         let is_there = self.is_there(&mut guard);
         if is_there {
@@ -533,9 +533,9 @@ impl<'a> Item<'a> {
 
     /// The words behind a meta command's key, or behind its length. `shows` are the flags that it answers.
     fn options(&self, first: usize, ends_before: usize, shows: &[u8]) -> MemcachedResult<MetaOptions<'a>> {
-        let words = self.context.args.iter().skip(3 + first);
+        let args = self.context.args.iter().skip(3 + first);
         let count = self.context.args.len().saturating_sub(3 + first + ends_before);
-        MetaOptions::parse(words.take(count), shows)
+        MetaOptions::parse(args.take(count), shows)
     }
 
     fn meta_get(&mut self) -> MemcachedResult {

@@ -149,7 +149,7 @@ fn reads_other_slots(command: &Command, args: Args<'_>, database: u16) -> bool {
 /// Whether a request can run on values that were brought from other nodes: it writes one key at most, or one as the other was, does not
 /// wait, and is about one database.
 fn may_be_brought(command: &'static Command, args: Args<'_>) -> bool {
-    let is_of_two = command.name == "copy" && args.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"db"));
+    let is_of_two = command.name == "copy" && args.iter().skip(3).any(|arg| arg.eq_ignore_ascii_case(b"db"));
     let writes_few = || {
         !command.is_write()
             || command.internal_flags.has(InternalFlags::RENAMES)

@@ -69,21 +69,21 @@ impl Transaction {
 }
 
 /// Requests and watched keys as they are sent to another node, or given to a script thread: see [`PeerCommand::Exec`].
-pub(crate) fn words_of<'a>(
+pub(crate) fn to_args<'a>(
     key: &[u8],
     database: u16,
     watched: &Watched,
     requests: impl Iterator<Item = &'a [u8]>,
 ) -> Vec<Vec<u8>> {
     let watched = watched.lock();
-    let mut words = vec![PeerCommand::Exec.word().to_vec(), key.to_vec(), watched.len().to_string().into_bytes()];
-    words.extend(watched.iter().flat_map(|(of, key, number)| {
+    let mut args = vec![PeerCommand::Exec.word().to_vec(), key.to_vec(), watched.len().to_string().into_bytes()];
+    args.extend(watched.iter().flat_map(|(of, key, number)| {
         // Of another database only for a thread of this node.
         let number = if *of == database { number.to_string() } else { format!("{number} {of}") };
         [key.to_vec(), number.into_bytes()]
     }));
-    words.extend(requests.map(<[u8]>::to_vec));
-    words
+    args.extend(requests.map(<[u8]>::to_vec));
+    args
 }
 
 fn other(text: impl Into<String>) -> WireError {

@@ -103,7 +103,7 @@ pub struct AddressBook {
 struct AddressEntry {
     said: Option<Addresses>,
     /// `said` is the node's own word to this process, and it was reached there since: no hearsay is newer.
-    is_own_word: bool,
+    is_first_hand: bool,
     committed: Option<Addresses>,
     /// Which of the two is tried.
     prefers_committed: bool,
@@ -125,7 +125,7 @@ impl AddressBook {
 
     /// A node says where another one is, or this one remembers it.
     pub fn learn(&self, node: NodeId, addresses: &Addresses) {
-        let knows_better = |entry: &AddressEntry| entry.is_own_word || entry.said.as_ref() == Some(addresses);
+        let knows_better = |entry: &AddressEntry| entry.is_first_hand || entry.said.as_ref() == Some(addresses);
         if self.entries.read().get(&node).is_some_and(knows_better) {
             return;
         }
@@ -136,19 +136,19 @@ impl AddressBook {
 
     /// A node says itself where it is.
     pub fn meet(&self, node: NodeId, addresses: &Addresses) {
-        let is_known = |entry: &AddressEntry| entry.is_own_word && entry.said.as_ref() == Some(addresses);
+        let is_known = |entry: &AddressEntry| entry.is_first_hand && entry.said.as_ref() == Some(addresses);
         if self.entries.read().get(&node).is_some_and(is_known) {
             return;
         }
         let mut entries = self.entries.write();
         let entry = entries.entry(node).or_default();
-        (entry.said, entry.is_own_word, entry.prefers_committed) = (Some(addresses.clone()), true, false);
+        (entry.said, entry.is_first_hand, entry.prefers_committed) = (Some(addresses.clone()), true, false);
     }
 
     /// Nodes that said themselves where they are, since this process started.
     pub fn met(&self) -> BTreeMap<NodeId, Addresses> {
         let entries = self.entries.read();
-        let met = entries.iter().filter(|(_, entry)| entry.is_own_word);
+        let met = entries.iter().filter(|(_, entry)| entry.is_first_hand);
         met.filter_map(|(node, entry)| Some((*node, entry.said.clone()?))).collect()
     }
 
@@ -168,12 +168,12 @@ impl AddressBook {
     /// The node was not reached there.
     pub fn missed(&self, node: NodeId, peer_address: &str) {
         let was_there = |entry: &AddressEntry| {
-            entry.is_own_word && entry.said.as_ref().is_some_and(|said| said.peers == peer_address)
+            entry.is_first_hand && entry.said.as_ref().is_some_and(|said| said.peers == peer_address)
         };
         if self.entries.read().get(&node).is_some_and(was_there)
             && let Some(entry) = self.entries.write().get_mut(&node).filter(|entry| was_there(entry))
         {
-            entry.is_own_word = false;
+            entry.is_first_hand = false;
         }
         let is_there =
             |addresses: &Option<Addresses>| addresses.as_ref().is_none_or(|known| known.peers == peer_address);

@@ -347,24 +347,24 @@ fn act_on_fields(context: &mut Context<'_>, only_gets: bool) -> Result<(), WireE
     let mut overflow = Overflow::Wrap;
     let mut acts: Vec<(Field, Act, Overflow)> = Vec::new();
     let mut at = 2;
-    while let Some(word) = context.args.get(at) {
+    while let Some(arg) = context.args.get(at) {
         let left = context.args.len() - at - 1;
-        if is(word, "get") && left >= 2 {
+        if is(arg, "get") && left >= 2 {
             acts.push((Field::parse(context.arg(at + 1), context.arg(at + 2))?, Act::Get, overflow));
             at += 3;
-        } else if (is(word, "set") || is(word, "incrby")) && left >= 3 {
+        } else if (is(arg, "set") || is(arg, "incrby")) && left >= 3 {
             let field = Field::parse(context.arg(at + 1), context.arg(at + 2))?;
             if only_gets {
                 return Err(error("BITFIELD_RO only supports the GET subcommand"));
             }
             let number = parse_integer(context.arg(at + 3)).ok_or(WireError::NotInteger)?;
-            acts.push((field, if is(word, "set") { Act::Set(number) } else { Act::Add(number) }, overflow));
+            acts.push((field, if is(arg, "set") { Act::Set(number) } else { Act::Add(number) }, overflow));
             at += 4;
-        } else if is(word, "overflow") && left >= 1 {
+        } else if is(arg, "overflow") && left >= 1 {
             overflow = match context.arg(at + 1) {
-                word if is(word, "wrap") => Overflow::Wrap,
-                word if is(word, "sat") => Overflow::Saturate,
-                word if is(word, "fail") => Overflow::Fail,
+                arg if is(arg, "wrap") => Overflow::Wrap,
+                arg if is(arg, "sat") => Overflow::Saturate,
+                arg if is(arg, "fail") => Overflow::Fail,
                 _ => return Err(error("Invalid OVERFLOW type specified")),
             };
             at += 2;

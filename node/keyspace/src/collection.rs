@@ -75,8 +75,8 @@ pub(super) fn error(text: impl AsRef<str>) -> WireError {
 
 /// Whether an argument is this word, in any case.
 #[inline]
-pub(super) fn is(arg: &[u8], word: &str) -> bool {
-    arg.eq_ignore_ascii_case(word.as_bytes())
+pub(super) fn is(arg: &[u8], argument: &str) -> bool {
+    arg.eq_ignore_ascii_case(argument.as_bytes())
 }
 
 /// Room for elements that are added.
@@ -364,19 +364,19 @@ impl<'a> ScanOptions<'a> {
 
     pub fn with_options(mut self, args: Args<'a>, may_omit_values: bool) -> Result<ScanOptions<'a>, WireError> {
         let walk = &mut self;
-        let mut words = args.iter().skip(3);
-        while let Some(word) = words.next() {
-            if is(word, "novalues") && may_omit_values {
+        let mut argv = args.iter().skip(3);
+        while let Some(arg) = argv.next() {
+            if is(arg, "novalues") && may_omit_values {
                 walk.has_no_values = true;
                 continue;
             }
-            let value = words.next().ok_or(WireError::Syntax)?;
-            if is(word, "count") {
+            let value = argv.next().ok_or(WireError::Syntax)?;
+            if is(arg, "count") {
                 let requested = parse_integer(value).ok_or(WireError::NotInteger)?;
                 let requested =
                     usize::try_from(requested).ok().filter(|requested| *requested > 0).ok_or(WireError::Syntax)?;
                 walk.count = requested.min(COUNT_MAX);
-            } else if is(word, "match") {
+            } else if is(arg, "match") {
                 walk.pattern = Some(value);
             } else {
                 return Err(WireError::Syntax);

@@ -117,36 +117,36 @@ const IDLE_MS_MAX: u64 = u32::MAX as u64;
 pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, payload) = (context.arg(1), context.arg(3));
     let (mut replaces, mut is_absolute, mut used, mut tags) = (false, false, None, NewTags::default());
-    let mut words = context.args.iter().skip(4);
-    while let Some(word) = words.next() {
-        if is(word, "replace") {
+    let mut args = context.args.iter().skip(4);
+    while let Some(arg) = args.next() {
+        if is(arg, "replace") {
             replaces = true;
-        } else if is(word, "absttl") {
+        } else if is(arg, "absttl") {
             is_absolute = true;
-        } else if (is(word, "idletime") || is(word, "freq")) && words.len() > 0 && used.is_none() {
-            let number = words.next().and_then(parse_integer).ok_or(WireError::NotInteger)?;
-            if is(word, "idletime") && number < 0 {
+        } else if (is(arg, "idletime") || is(arg, "freq")) && args.len() > 0 && used.is_none() {
+            let number = args.next().and_then(parse_integer).ok_or(WireError::NotInteger)?;
+            if is(arg, "idletime") && number < 0 {
                 return Err(error("Invalid IDLETIME value, must be >= 0"));
             }
-            if is(word, "freq") && !(0..=255).contains(&number) {
+            if is(arg, "freq") && !(0..=255).contains(&number) {
                 return Err(error("Invalid FREQ value, must be >= 0 and <= 255"));
             }
-            used = Some(match is(word, "freq") {
+            used = Some(match is(arg, "freq") {
                 true => EntryUse::Times(super::key::uses_of_frequency(number as u64)),
                 false => EntryUse::LastAt(
                     context.now_ms.saturating_sub((number.unsigned_abs().saturating_mul(1000)).min(IDLE_MS_MAX)),
                 ),
             });
-        } else if is(word, "taghashes") {
-            let count = count_of(words.next())?;
-            let hash = |word: &[u8]| parse_integer(word).and_then(|hash| u32::try_from(hash).ok()).map(TagHash);
-            let hashes: Vec<TagHash> = words.by_ref().take(count).filter_map(hash).collect();
+        } else if is(arg, "taghashes") {
+            let count = count_of(args.next())?;
+            let hash = |arg: &[u8]| parse_integer(arg).and_then(|hash| u32::try_from(hash).ok()).map(TagHash);
+            let hashes: Vec<TagHash> = args.by_ref().take(count).filter_map(hash).collect();
             if hashes.len() < count {
                 return Err(WireError::Syntax);
             }
             tags.add(hashes);
-        } else if is(word, "tagdump") {
-            tags.add_dump(words.next().filter(|dump| !dump.is_empty()).ok_or(WireError::Syntax)?)?;
+        } else if is(arg, "tagdump") {
+            tags.add_dump(args.next().filter(|dump| !dump.is_empty()).ok_or(WireError::Syntax)?)?;
         } else {
             return Err(WireError::Syntax);
         }

@@ -57,9 +57,9 @@ impl Keys {
         String::from_utf8(self.run(format!("{line}\r\n").as_bytes())).expect("text")
     }
 
-    pub fn request(&self, words: &[&[u8]]) -> Vec<u8> {
+    pub fn request(&self, args: &[&[u8]]) -> Vec<u8> {
         let mut request = Vec::new();
-        encode_request(words, &mut request);
+        encode_request(args, &mut request);
         self.run(&request)
     }
 

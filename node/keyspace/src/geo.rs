@@ -111,12 +111,12 @@ fn distance(one: Coordinates, other: Coordinates) -> f64 {
     2.0 * EARTH_RADIUS_M * a.sqrt().asin()
 }
 
-fn unit_of(word: &[u8]) -> Result<f64, WireError> {
-    match word {
-        _ if is(word, "m") => Ok(1.0),
-        _ if is(word, "km") => Ok(1000.0),
-        _ if is(word, "ft") => Ok(0.3048),
-        _ if is(word, "mi") => Ok(1609.34),
+fn unit_of(arg: &[u8]) -> Result<f64, WireError> {
+    match arg {
+        _ if is(arg, "m") => Ok(1.0),
+        _ if is(arg, "km") => Ok(1000.0),
+        _ if is(arg, "ft") => Ok(0.3048),
+        _ if is(arg, "mi") => Ok(1609.34),
         _ => Err(error("unsupported unit provided. please use M, KM, FT, MI")),
     }
 }
@@ -140,11 +140,11 @@ fn distance_text(value: f64) -> String {
 pub fn geoadd(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut adding = Adding::default();
     let mut at = 2;
-    while let Some(word) = context.args.get(at) {
+    while let Some(arg) = context.args.get(at) {
         match () {
-            _ if is(word, "nx") => adding.if_absent = true,
-            _ if is(word, "xx") => adding.if_present = true,
-            _ if is(word, "ch") => adding.returns_changed = true,
+            _ if is(arg, "nx") => adding.if_absent = true,
+            _ if is(arg, "xx") => adding.if_present = true,
+            _ if is(arg, "ch") => adding.returns_changed = true,
             _ => break,
         }
         at += 1;
@@ -425,17 +425,17 @@ impl<'a> GeoSearch<'a> {
     ) -> Result<(), WireError> {
         let mut at = 0;
         let stored_by_name = self.target.is_some();
-        while let Some(word) = args.get(at) {
+        while let Some(argument) = args.get(at) {
             let left = args.len() - at - 1;
             let arg = |index: usize| args.get(at + index).unwrap_or_default();
             match () {
-                _ if is(word, "withdist") => self.with_distance = true,
-                _ if is(word, "withhash") => self.with_hash = true,
-                _ if is(word, "withcoord") => self.with_place = true,
-                _ if is(word, "any") => self.takes_any = true,
-                _ if is(word, "asc") => self.order = SortOrder::Nearest,
-                _ if is(word, "desc") => self.order = SortOrder::Farthest,
-                _ if is(word, "count") && left >= 1 => {
+                _ if is(argument, "withdist") => self.with_distance = true,
+                _ if is(argument, "withhash") => self.with_hash = true,
+                _ if is(argument, "withcoord") => self.with_place = true,
+                _ if is(argument, "any") => self.takes_any = true,
+                _ if is(argument, "asc") => self.order = SortOrder::Nearest,
+                _ if is(argument, "desc") => self.order = SortOrder::Farthest,
+                _ if is(argument, "count") && left >= 1 => {
                     let count = parse_integer(arg(1)).ok_or(WireError::NotInteger)?;
                     self.count = usize::try_from(count)
                         .ok()
@@ -443,27 +443,27 @@ impl<'a> GeoSearch<'a> {
                         .ok_or_else(|| error("COUNT must be > 0"))?;
                     at += 1;
                 }
-                _ if !is_search && may_store && left >= 1 && (is(word, "store") || is(word, "storedist")) => {
+                _ if !is_search && may_store && left >= 1 && (is(argument, "store") || is(argument, "storedist")) => {
                     self.target = Some(arg(1));
-                    self.stores_distance = is(word, "storedist");
+                    self.stores_distance = is(argument, "storedist");
                     at += 1;
                 }
                 _ if is_search
                     && left >= 1
-                    && is(word, "frommember")
+                    && is(argument, "frommember")
                     && (self.member.is_some() || self.is_uncentered()) =>
                 {
                     self.member = Some(arg(1));
                     self.center = place_of_member(arg(1))?;
                     at += 1;
                 }
-                _ if is_search && left >= 2 && is(word, "fromlonlat") && self.member.is_none() => {
+                _ if is_search && left >= 2 && is(argument, "fromlonlat") && self.member.is_none() => {
                     self.center = Some(parse_place(arg(1), arg(2))?);
                     at += 2;
                 }
                 _ if is_search
                     && left >= 2
-                    && is(word, "byradius")
+                    && is(argument, "byradius")
                     && !matches!(self.shape, Some(SearchArea::Box { .. })) =>
                 {
                     self.radius(arg(1), arg(2))?;
@@ -471,7 +471,7 @@ impl<'a> GeoSearch<'a> {
                 }
                 _ if is_search
                     && left >= 3
-                    && is(word, "bybox")
+                    && is(argument, "bybox")
                     && !matches!(self.shape, Some(SearchArea::Radius(_))) =>
                 {
                     let width = parse_double(arg(1)).ok_or_else(|| error("need numeric width"))?;
@@ -483,7 +483,7 @@ impl<'a> GeoSearch<'a> {
                     self.shape = Some(SearchArea::Box { width: width * self.unit, height: height * self.unit });
                     at += 3;
                 }
-                _ if is_search && stored_by_name && is(word, "storedist") => self.stores_distance = true,
+                _ if is_search && stored_by_name && is(argument, "storedist") => self.stores_distance = true,
                 _ => return Err(WireError::Syntax),
             }
             at += 1;

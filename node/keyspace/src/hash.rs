@@ -278,7 +278,7 @@ const NO_COUNT: &str = "Parameter `numFields` should be greater than 0";
 
 /// The fields behind `FIELDS n` at a place: as many as it says, `width` arguments each. `no_count` is said where it says nothing.
 fn fields_at<'a>(args: Args<'a>, at: usize, width: usize, no_count: &str) -> Result<Vec<&'a [u8]>, WireError> {
-    if !args.get(at).is_some_and(|word| is(word, "fields")) {
+    if !args.get(at).is_some_and(|arg| is(arg, "fields")) {
         return Err(error("Mandatory argument FIELDS is missing or not at the right position"));
     }
     let count = args.get(at + 1).and_then(parse_integer).filter(|count| *count > 0);
@@ -327,7 +327,7 @@ fn expire_fields(
     command: &'static str,
 ) -> Result<(), WireError> {
     let condition = context.arg(3);
-    let condition = ["nx", "xx", "gt", "lt"].into_iter().find(|word| is(condition, word));
+    let condition = ["nx", "xx", "gt", "lt"].into_iter().find(|arg| is(condition, arg));
     let at_ms = field_expiry(context.arg(2), unit_ms, base_ms, command)?;
     let fields = fields_at(context.args, if condition.is_some() { 4 } else { 3 }, 1, NO_COUNT)?;
     let now_ms = context.now_ms;
@@ -440,27 +440,27 @@ impl Lasting {
             fields_at: context.args.len(),
         };
         let mut at = 2;
-        while let Some(word) = context.args.get(at) {
+        while let Some(arg) = context.args.get(at) {
             let is_free = lasting.expires_at_ms.is_none() && !lasting.persists && !lasting.keeps;
             let (now_ms, epoch_ms) = (context.now_ms as i64, context.keyspace.unix.epoch_ms());
             let units = [("ex", 1000, now_ms), ("px", 1, now_ms), ("exat", 1000, epoch_ms), ("pxat", 1, epoch_ms)];
-            if is(word, "fields") {
+            if is(arg, "fields") {
                 lasting.fields_at = at;
                 break;
-            } else if let Some((_, unit_ms, base_ms)) = units.into_iter().find(|unit| is(word, unit.0) && is_free) {
+            } else if let Some((_, unit_ms, base_ms)) = units.into_iter().find(|unit| is(arg, unit.0) && is_free) {
                 let number = context.args.get(at + 1).ok_or(WireError::Syntax)?;
                 lasting.expires_at_ms = Some(field_expiry(number, unit_ms, base_ms, command)?);
                 at += 1;
-            } else if is(word, "persist") && !sets && is_free {
+            } else if is(arg, "persist") && !sets && is_free {
                 lasting.persists = true;
-            } else if is(word, "keepttl") && sets && is_free {
+            } else if is(arg, "keepttl") && sets && is_free {
                 lasting.keeps = true;
             } else if let Some(condition) =
-                ["fnx", "fxx"].into_iter().find(|condition| sets && is(word, condition) && lasting.condition.is_none())
+                ["fnx", "fxx"].into_iter().find(|condition| sets && is(arg, condition) && lasting.condition.is_none())
             {
                 lasting.condition = Some(condition);
             } else {
-                return Err(error(format!("unknown argument: {}", String::from_utf8_lossy(word))));
+                return Err(error(format!("unknown argument: {}", String::from_utf8_lossy(arg))));
             }
             at += 1;
         }

@@ -115,16 +115,16 @@ struct ExpireOnly {
 }
 
 impl ExpireOnly {
-    fn parse<'a>(words: impl Iterator<Item = &'a [u8]>) -> Result<ExpireOnly, WireError> {
+    fn parse<'a>(args: impl Iterator<Item = &'a [u8]>) -> Result<ExpireOnly, WireError> {
         let mut only = ExpireOnly::default();
-        for word in words {
-            let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+        for arg in args {
+            let is = |name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
             let condition = match () {
                 _ if is("nx") => &mut only.if_none,
                 _ if is("xx") => &mut only.if_some,
                 _ if is("gt") => &mut only.if_later,
                 _ if is("lt") => &mut only.if_earlier,
-                _ => return Err(other(format!("Unsupported option {}", text(word, 128)))),
+                _ => return Err(other(format!("Unsupported option {}", text(arg, 128)))),
             };
             *condition = true;
         }
@@ -200,10 +200,10 @@ pub fn scan(context: &mut Context<'_>) -> Result<(), WireError> {
     let cursor = parse_cursor(context.arg(1)).ok_or(WireError::InvalidCursor)?;
     let mut count = SCAN_COUNT_DEFAULT;
     let (mut pattern, mut kind) = (None, None);
-    let mut words = context.args.iter().skip(2);
-    while let Some(word) = words.next() {
-        let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
-        let value = words.next().ok_or(WireError::Syntax)?;
+    let mut args = context.args.iter().skip(2);
+    while let Some(arg) = args.next() {
+        let is = |name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
+        let value = args.next().ok_or(WireError::Syntax)?;
         if is("count") {
             let requested = parse_integer(value).ok_or(WireError::NotInteger)?;
             let requested =
@@ -444,13 +444,13 @@ fn read_value(context: &Context<'_>, guard: &mut Guard<'_>, key: &[u8]) -> Resul
 pub fn copy(context: &mut Context<'_>) -> Result<(), WireError> {
     let (source, target) = (context.arg(1), context.arg(2));
     let (mut database, mut replaces) = (context.database, false);
-    let mut words = context.args.iter().skip(3);
-    while let Some(word) = words.next() {
-        if word.eq_ignore_ascii_case(b"replace") {
+    let mut args = context.args.iter().skip(3);
+    while let Some(arg) = args.next() {
+        if arg.eq_ignore_ascii_case(b"replace") {
             replaces = true;
             continue;
         }
-        let number = words.next().filter(|_| word.eq_ignore_ascii_case(b"db")).ok_or(WireError::Syntax)?;
+        let number = args.next().filter(|_| arg.eq_ignore_ascii_case(b"db")).ok_or(WireError::Syntax)?;
         let number = parse_integer(number).ok_or(WireError::NotInteger)?;
         let number = u16::try_from(number).ok().filter(|n| *n < DATABASES).ok_or(WireError::InvalidDatabase)?;
         database = context.namespaces.database(number);

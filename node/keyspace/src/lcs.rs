@@ -10,7 +10,7 @@ const CELLS_MAX: usize = 32 << 20;
 
 pub fn lcs(context: &mut Context<'_>) -> Result<(), WireError> {
     let (mut wants_length, mut wants_places, mut has_lengths, mut least) = (false, false, false, 0);
-    let mut words = context.args.iter().skip(3);
+    let mut args = context.args.iter().skip(3);
     let mut texts: Vec<Vec<u8>> = Vec::new();
     let mut kept = SlotLock::new();
     for key in [context.arg(1), context.arg(2)] {
@@ -23,13 +23,13 @@ pub fn lcs(context: &mut Context<'_>) -> Result<(), WireError> {
         });
     }
     drop(kept);
-    while let Some(word) = words.next() {
-        match word {
-            _ if is(word, "len") => wants_length = true,
-            _ if is(word, "idx") => wants_places = true,
-            _ if is(word, "withmatchlen") => has_lengths = true,
-            _ if is(word, "minmatchlen") && words.len() > 0 => {
-                let number = parse_integer(words.next().unwrap_or_default()).ok_or(WireError::NotInteger)?;
+    while let Some(arg) = args.next() {
+        match arg {
+            _ if is(arg, "len") => wants_length = true,
+            _ if is(arg, "idx") => wants_places = true,
+            _ if is(arg, "withmatchlen") => has_lengths = true,
+            _ if is(arg, "minmatchlen") && args.len() > 0 => {
+                let number = parse_integer(args.next().unwrap_or_default()).ok_or(WireError::NotInteger)?;
                 least = usize::try_from(number).unwrap_or(0);
             }
             _ => return Err(WireError::Syntax),

@@ -35,10 +35,10 @@ pub(super) enum ListEnd {
 }
 
 impl ListEnd {
-    pub fn parse(word: &[u8]) -> Result<ListEnd, WireError> {
-        match word {
-            _ if is(word, "left") => Ok(ListEnd::Left),
-            _ if is(word, "right") => Ok(ListEnd::Right),
+    pub fn parse(arg: &[u8]) -> Result<ListEnd, WireError> {
+        match arg {
+            _ if is(arg, "left") => Ok(ListEnd::Left),
+            _ if is(arg, "right") => Ok(ListEnd::Right),
             _ => Err(WireError::Syntax),
         }
     }
@@ -290,11 +290,11 @@ pub fn ltrim(context: &mut Context<'_>) -> Result<(), WireError> {
 pub fn lpos(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, item) = (context.arg(1), context.arg(2));
     let (mut rank, mut count, mut compared_max) = (1i64, None, 0);
-    let mut words = context.args.iter().skip(3);
-    while let Some(word) = words.next() {
-        let value = words.next().ok_or(WireError::Syntax)?;
+    let mut args = context.args.iter().skip(3);
+    while let Some(arg) = args.next() {
+        let value = args.next().ok_or(WireError::Syntax)?;
         let number = || parse_integer(value).ok_or(WireError::NotInteger);
-        if is(word, "rank") {
+        if is(arg, "rank") {
             rank = number()?;
             if rank == 0 {
                 return Err(error(
@@ -307,10 +307,10 @@ pub fn lpos(context: &mut Context<'_>) -> Result<(), WireError> {
                     "value is out of range, value must between -9223372036854775807 and 9223372036854775807",
                 ));
             }
-        } else if is(word, "count") {
+        } else if is(arg, "count") {
             let requested = parse_integer(value).ok_or_else(|| error("COUNT can't be negative"))?;
             count = Some(usize::try_from(requested).map_err(|_| error("COUNT can't be negative"))?);
-        } else if is(word, "maxlen") {
+        } else if is(arg, "maxlen") {
             let requested = parse_integer(value).ok_or_else(|| error("MAXLEN can't be negative"))?;
             compared_max = usize::try_from(requested).map_err(|_| error("MAXLEN can't be negative"))?;
         } else {

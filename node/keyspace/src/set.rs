@@ -296,9 +296,9 @@ pub fn sintercard(context: &mut Context<'_>) -> Result<(), WireError> {
     let count = count.ok_or_else(|| error("Number of keys can't be greater than number of args"))?;
     let rest = context.args.from(2 + count);
     let mut limit = usize::MAX;
-    let mut words = rest.iter();
-    while let Some(word) = words.next() {
-        let value = words.next().filter(|_| is(word, "limit")).ok_or(WireError::Syntax)?;
+    let mut args = rest.iter();
+    while let Some(arg) = args.next() {
+        let value = args.next().filter(|_| is(arg, "limit")).ok_or(WireError::Syntax)?;
         let requested = parse_integer(value).ok_or_else(|| error("LIMIT can't be negative"))?;
         limit = match usize::try_from(requested).map_err(|_| error("LIMIT can't be negative"))? {
             0 => usize::MAX,

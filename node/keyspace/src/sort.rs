@@ -36,28 +36,28 @@ fn parse<'a>(context: &Context<'a>, may_store: bool) -> Result<SortOptions<'a>, 
     let mut options = SortOptions::default();
     let args = context.args;
     let mut at = 2;
-    while let Some(word) = args.get(at) {
+    while let Some(arg) = args.get(at) {
         let left = args.len() - at - 1;
-        if is(word, "asc") {
+        if is(arg, "asc") {
             options.is_descending = false;
-        } else if is(word, "desc") {
+        } else if is(arg, "desc") {
             options.is_descending = true;
-        } else if is(word, "alpha") {
+        } else if is(arg, "alpha") {
             options.is_alphabetic = true;
-        } else if is(word, "limit") && left >= 2 {
+        } else if is(arg, "limit") && left >= 2 {
             let number = |at: usize| args.get(at).and_then(parse_integer).ok_or(WireError::NotInteger);
             (options.offset, options.count) = (number(at + 1)?, Some(number(at + 2)?));
             at += 2;
-        } else if is(word, "store") && left >= 1 && may_store {
+        } else if is(arg, "store") && left >= 1 && may_store {
             options.target = args.get(at + 1);
             at += 1;
-        } else if is(word, "by") && left >= 1 {
+        } else if is(arg, "by") && left >= 1 {
             options.by = args.get(at + 1);
             if options.by.is_some_and(|pattern| pattern.contains(&b'*')) {
                 check_pattern(context, context.arg(at + 1), "BY")?;
             }
             at += 1;
-        } else if is(word, "get") && left >= 1 {
+        } else if is(arg, "get") && left >= 1 {
             let pattern = context.arg(at + 1);
             if pattern.contains(&b'*') {
                 check_pattern(context, pattern, "GET")?;
@@ -92,10 +92,10 @@ fn stays_with(pattern: &[u8], key: &[u8], slot_of: impl Fn(&[u8]) -> Slot) -> bo
 /// The patterns of a request's BY and GET that name keys.
 fn patterns(args: Args<'_>) -> Vec<&[u8]> {
     let (mut found, mut at) = (Vec::new(), 2);
-    while let Some(word) = args.get(at) {
-        let is_pattern = is(word, "by") || is(word, "get");
+    while let Some(arg) = args.get(at) {
+        let is_pattern = is(arg, "by") || is(arg, "get");
         found.extend(args.get(at + 1).filter(|pattern| is_pattern && pattern.contains(&b'*')));
-        at += if is(word, "limit") { 3 } else { 1 + usize::from(is_pattern || is(word, "store")) };
+        at += if is(arg, "limit") { 3 } else { 1 + usize::from(is_pattern || is(arg, "store")) };
     }
     found
 }

@@ -94,14 +94,14 @@ impl Adding {
 pub fn zadd(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut adding = Adding::default();
     let mut at = 2;
-    while let Some(word) = context.args.get(at) {
+    while let Some(arg) = context.args.get(at) {
         match () {
-            _ if is(word, "nx") => adding.if_absent = true,
-            _ if is(word, "xx") => adding.if_present = true,
-            _ if is(word, "ch") => adding.returns_changed = true,
-            _ if is(word, "incr") => adding.adds_up = true,
-            _ if is(word, "gt") => adding.if_greater = true,
-            _ if is(word, "lt") => adding.if_less = true,
+            _ if is(arg, "nx") => adding.if_absent = true,
+            _ if is(arg, "xx") => adding.if_present = true,
+            _ if is(arg, "ch") => adding.returns_changed = true,
+            _ if is(arg, "incr") => adding.adds_up = true,
+            _ if is(arg, "gt") => adding.if_greater = true,
+            _ if is(arg, "lt") => adding.if_less = true,
             _ => break,
         }
         at += 1;
@@ -348,18 +348,18 @@ impl<'a> RangeQuery<'a> {
         let (mut said_by, mut said_reverse) = (by, is_reverse);
         let (mut has_scores, mut offset, mut count) = (false, 0, -1);
         let mut at = 2;
-        while let Some(word) = args.get(at) {
-            if is(word, "withscores") && !is_stored {
+        while let Some(arg) = args.get(at) {
+            if is(arg, "withscores") && !is_stored {
                 has_scores = true;
-            } else if is(word, "limit") && args.len() > at + 2 {
+            } else if is(arg, "limit") && args.len() > at + 2 {
                 let number = |at: usize| parse_integer(&args[at]).ok_or(WireError::NotInteger);
                 (offset, count) = (number(at + 1)?, number(at + 2)?);
                 at += 2;
-            } else if is(word, "rev") && said_reverse.is_none() {
+            } else if is(arg, "rev") && said_reverse.is_none() {
                 said_reverse = Some(true);
-            } else if is(word, "bylex") && said_by.is_none() {
+            } else if is(arg, "bylex") && said_by.is_none() {
                 said_by = Some(By::Member);
-            } else if is(word, "byscore") && said_by.is_none() {
+            } else if is(arg, "byscore") && said_by.is_none() {
                 said_by = Some(By::Score);
             } else {
                 return Err(WireError::Syntax);
@@ -607,8 +607,8 @@ pub(super) fn counted_keys<'a>(args: Args<'a>, at: usize) -> Result<(Vec<&'a [u8
 
 /// `COUNT n` behind the end that is popped, if anything is there.
 pub(super) fn pop_count(rest: Args<'_>) -> Result<usize, WireError> {
-    let Some(word) = rest.get(0) else { return Ok(1) };
-    let count = rest.get(1).filter(|_| is(word, "count")).ok_or(WireError::Syntax)?;
+    let Some(arg) = rest.get(0) else { return Ok(1) };
+    let count = rest.get(1).filter(|_| is(arg, "count")).ok_or(WireError::Syntax)?;
     let count = parse_integer(count).filter(|count| *count > 0);
     let count = count.ok_or_else(|| error("count should be greater than 0"))?;
     if rest.len() > 2 { Err(WireError::Syntax) } else { Ok(count as usize) }
@@ -622,8 +622,8 @@ pub fn zmpop(context: &mut Context<'_>) -> Result<(), WireError> {
 pub(super) fn pop_first<'a>(context: &mut Context<'a>, at: usize) -> Result<Option<Vec<&'a [u8]>>, WireError> {
     let (keys, rest) = counted_keys(context.args, at)?;
     let is_highest = match rest.get(0) {
-        Some(word) if is(word, "min") => false,
-        Some(word) if is(word, "max") => true,
+        Some(arg) if is(arg, "min") => false,
+        Some(arg) if is(arg, "max") => true,
         _ => return Err(WireError::Syntax),
     };
     let count = pop_count(rest.from(1))?;

@@ -137,31 +137,31 @@ impl AddOptions {
         let arg = |at: usize| args.get(at).unwrap_or_default();
         let mut at = 2;
         while at < args.len() {
-            let (word, more) = (arg(at), args.len() - 1 - at);
-            if is_add && word == b"*" {
+            let (argument, more) = (arg(at), args.len() - 1 - at);
+            if is_add && argument == b"*" {
                 break;
             }
-            if more > 0 && (is(word, "maxlen") || is(word, "minid")) {
+            if more > 0 && (is(argument, "maxlen") || is(argument, "minid")) {
                 if keep.is_some() {
                     return Err(error("syntax error, MAXLEN and MINID options at the same time are not compatible"));
                 }
                 is_about = more > 1 && arg(at + 1) == b"~";
                 at += 1 + usize::from(more > 1 && matches!(arg(at + 1), b"~" | b"="));
-                keep = Some(if is(word, "maxlen") {
+                keep = Some(if is(argument, "maxlen") {
                     let length = parse_integer(arg(at)).ok_or(WireError::NotInteger)?;
                     let length = u64::try_from(length);
                     Keep::Length(length.map_err(|_| error("The MAXLEN argument must be >= 0."))?)
                 } else {
                     Keep::From(parse_id(arg(at), 0)?)
                 });
-            } else if more > 0 && is(word, "limit") {
+            } else if more > 0 && is(argument, "limit") {
                 at += 1;
                 let number = parse_integer(arg(at)).ok_or(WireError::NotInteger)?;
                 limit = Some(u64::try_from(number).map_err(|_| error("The LIMIT argument must be >= 0."))?);
-            } else if is_add && is(word, "nomkstream") {
+            } else if is_add && is(argument, "nomkstream") {
                 options.only_if_there = true;
             } else if is_add {
-                options.id = NewId::parse(word)?;
+                options.id = NewId::parse(argument)?;
                 break;
             } else {
                 return Err(WireError::Syntax);
@@ -281,13 +281,13 @@ pub fn xsetid(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, args) = (context.arg(1), context.args);
     let id = parse_id(context.arg(2), 0)?;
     let (mut added, mut max_deleted) = (None, None);
-    let mut words = args.iter().skip(3);
-    while let Some(word) = words.next() {
-        let value = words.next().ok_or(WireError::Syntax)?;
-        if is(word, "entriesadded") {
+    let mut argv = args.iter().skip(3);
+    while let Some(arg) = argv.next() {
+        let value = argv.next().ok_or(WireError::Syntax)?;
+        if is(arg, "entriesadded") {
             let number = parse_integer(value).ok_or(WireError::NotInteger)?;
             added = Some(u64::try_from(number).map_err(|_| error("entries_added must be positive"))?);
-        } else if is(word, "maxdeletedid") {
+        } else if is(arg, "maxdeletedid") {
             let deleted = parse_id(value, 0)?;
             if id < deleted {
                 let text = "The ID specified in XSETID is smaller than the provided max_deleted_entry_id";
@@ -331,9 +331,9 @@ pub fn xsetid(context: &mut Context<'_>) -> Result<(), WireError> {
 fn reply_range(context: &mut Context<'_>, ids: RangeInclusive<StreamId>, is_back: bool) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut count = None;
-    let mut words = context.args.iter().skip(4);
-    while let Some(word) = words.next() {
-        let value = words.next().filter(|_| is(word, "count")).ok_or(WireError::Syntax)?;
+    let mut args = context.args.iter().skip(4);
+    while let Some(arg) = args.next() {
+        let value = args.next().filter(|_| is(arg, "count")).ok_or(WireError::Syntax)?;
         count = Some(parse_count(value)?);
     }
     let mut guard = context.lock(key);

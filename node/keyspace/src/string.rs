@@ -154,14 +154,12 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Whether a SET gives its value tags by their names or by a dump.
 pub fn is_tagged_set(args: Args<'_>) -> bool {
-    args.iter()
-        .skip(SET_OPTIONS)
-        .any(|word| word.eq_ignore_ascii_case(b"tags") || word.eq_ignore_ascii_case(b"tagdump"))
+    args.iter().skip(SET_OPTIONS).any(|arg| arg.eq_ignore_ascii_case(b"tags") || arg.eq_ignore_ascii_case(b"tagdump"))
 }
 
 /// Where in a SET the keys behind TAGSOF are; nowhere if it has none, or cannot be read.
 pub fn parts_of_set(args: Args<'_>) -> Range<usize> {
-    if !args.iter().skip(SET_OPTIONS).any(|word| word.eq_ignore_ascii_case(b"tagsof")) {
+    if !args.iter().skip(SET_OPTIONS).any(|arg| arg.eq_ignore_ascii_case(b"tagsof")) {
         return 0..0;
     }
     let parts = SetOptions::parse(args.from(SET_OPTIONS), OptionsOf::Set).map_or(0..0, |options| options.parts);
@@ -576,8 +574,8 @@ impl<'a> SetOptions<'a> {
         let mut options =
             SetOptions { condition, returns_old: false, expiry: Expiry::None, tags, parts: 0..0, lease: None };
         let (total, mut args) = (args.len(), args.iter());
-        while let Some(word) = args.next() {
-            let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+        while let Some(arg) = args.next() {
+            let is = |name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
             // Saying the same again is no error in Redis; saying two different things is.
             let (condition, expiry) = (&options.condition, &options.expiry);
             let conditions_free = form == OptionsOf::Set && matches!(condition, Condition::None);
@@ -614,7 +612,7 @@ impl<'a> SetOptions<'a> {
             } else if is("persist") && !is_set && matches!(expiry, Expiry::None | Expiry::Persist) {
                 options.expiry = Expiry::Persist;
             } else {
-                let next = expiry.successor(word, args.next().ok_or(WireError::Syntax)?);
+                let next = expiry.successor(arg, args.next().ok_or(WireError::Syntax)?);
                 options.expiry = next.ok_or(WireError::Syntax)?;
             }
         }
@@ -624,8 +622,8 @@ impl<'a> SetOptions<'a> {
 
 impl<'a> Expiry<'a> {
     /// What `EX`, `PX`, `EXAT` or `PXAT` makes of it; none if that is another word, or contradicts what was said before.
-    fn successor(&self, word: &[u8], number: &'a [u8]) -> Option<Expiry<'a>> {
-        let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+    fn successor(&self, arg: &[u8], number: &'a [u8]) -> Option<Expiry<'a>> {
+        let is = |name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
         let next = match () {
             _ if is("ex") => Expiry::In(TimeUnit::Seconds, number),
             _ if is("px") => Expiry::In(TimeUnit::Milliseconds, number),

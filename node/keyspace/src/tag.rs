@@ -37,14 +37,14 @@ pub fn hashes_of<'a>(names: impl Iterator<Item = &'a [u8]>) -> Result<Vec<TagHas
 }
 
 /// How many tags follow, as `TAGS` says.
-pub(crate) fn count_of(word: Option<&[u8]>) -> Result<usize, WireError> {
-    let count = word.ok_or(WireError::Syntax).and_then(|word| parse_integer(word).ok_or(WireError::NotInteger))?;
+pub(crate) fn count_of(arg: Option<&[u8]>) -> Result<usize, WireError> {
+    let count = arg.ok_or(WireError::Syntax).and_then(|arg| parse_integer(arg).ok_or(WireError::NotInteger))?;
     usize::try_from(count).ok().filter(|count| *count <= TAGS_MAX).ok_or_else(too_many)
 }
 
 /// How many keys follow, as `TAGSOF` says.
-pub(crate) fn count_of_parts(word: Option<&[u8]>) -> Result<usize, WireError> {
-    let count = parse_integer(word.ok_or(WireError::Syntax)?).ok_or(WireError::NotInteger)?;
+pub(crate) fn count_of_parts(arg: Option<&[u8]>) -> Result<usize, WireError> {
+    let count = parse_integer(arg.ok_or(WireError::Syntax)?).ok_or(WireError::NotInteger)?;
     let count = usize::try_from(count).ok().filter(|count| *count <= PARTS_MAX);
     count.ok_or_else(|| error(format_args!("TAGSOF takes 0 to {PARTS_MAX} keys")))
 }

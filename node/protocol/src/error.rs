@@ -111,6 +111,6 @@ impl std::error::Error for WireError {}
 /// The first word of an error reply.
 pub fn error_kind(text: &[u8]) -> Cow<'_, str> {
     let text = text.strip_prefix(b"-").unwrap_or(text);
-    let word = text.split(|b| matches!(b, b' ' | b'\r' | b'\n')).next().unwrap_or_default();
-    String::from_utf8_lossy(&word[..word.len().min(32)])
+    let code = text.split(|b| matches!(b, b' ' | b'\r' | b'\n')).next().unwrap_or_default();
+    String::from_utf8_lossy(&code[..code.len().min(32)])
 }

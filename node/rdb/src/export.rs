@@ -18,7 +18,7 @@ use self::large::{ExportedPart, LargeExport};
 use super::payload::{PayloadReader, body_of, libraries_of};
 use super::write::{EncodedValue, FileWriter, ValueWriter};
 use super::{Interruption, RdbKind, RdbVersion, types};
-use dcache_protocol::resp::value::{Value, owned_words as words};
+use dcache_protocol::resp::value::{Value, owned_args};
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
 /// Names asked for at once.
@@ -121,7 +121,7 @@ impl Export {
     /// What is to be asked next; none at the end.
     pub fn next_batch(&mut self) -> Option<RequestBatch> {
         if self.at == ExportPhase::Libraries {
-            return Some(RequestBatch { database: 0, requests: vec![words(&[b"FUNCTION", b"DUMP"])] });
+            return Some(RequestBatch { database: 0, requests: vec![owned_args(&[b"FUNCTION", b"DUMP"])] });
         }
         loop {
             let Some(&database) = self.wanted.databases.get(self.index) else {
@@ -142,12 +142,12 @@ impl Export {
                 self.values()
             } else if !self.page.is_empty() {
                 self.at = ExportPhase::Sizes;
-                self.page.iter().map(|key| words(&[b"MEMORY", b"USAGE", key])).collect()
+                self.page.iter().map(|key| owned_args(&[b"MEMORY", b"USAGE", key])).collect()
             } else if let Some(cursor) = &self.cursor {
                 self.at = ExportPhase::Page;
-                let mut request = words(&[b"SCAN", cursor, b"COUNT", PAGE.to_string().as_bytes()]);
+                let mut request = owned_args(&[b"SCAN", cursor, b"COUNT", PAGE.to_string().as_bytes()]);
                 if let Some(pattern) = &self.wanted.pattern {
-                    request.extend(words(&[b"MATCH", pattern]));
+                    request.extend(owned_args(&[b"MATCH", pattern]));
                 }
                 vec![request]
             } else {
@@ -176,7 +176,10 @@ impl Export {
             bytes += size;
             self.requested.push(key);
         }
-        self.requested.iter().flat_map(|key| [words(&[b"DUMP", key]), words(&[b"PEXPIRETIME", key])]).collect()
+        self.requested
+            .iter()
+            .flat_map(|key| [owned_args(&[b"DUMP", key]), owned_args(&[b"PEXPIRETIME", key])])
+            .collect()
     }
 
     /// Takes the replies to what was asked last. The error says why there can be no whole file.

@@ -8,34 +8,34 @@ const REGISTRATIONS: [&str; 2] = ["\"$program\" completions bash --dynamic", "dc
 /// Calls the registered function for a line with the cursor at its end. Words are split as bash does with its usual
 /// COMP_WORDBREAKS, where `:` and `=` are words of their own.
 fn complete(home: &Home, registration: &str, line: &str) -> Outcome {
-    let mut words: Vec<String> = vec![String::new()];
+    let mut args: Vec<String> = vec![String::new()];
     for c in line.chars() {
         match c {
-            ' ' => words.push(String::new()),
+            ' ' => args.push(String::new()),
             ':' | '=' => {
-                if words.last().is_some_and(String::is_empty) {
-                    words.pop();
+                if args.last().is_some_and(String::is_empty) {
+                    args.pop();
                 }
-                words.extend([c.to_string(), String::new()]);
+                args.extend([c.to_string(), String::new()]);
             }
-            c => words.last_mut().unwrap().push(c),
+            c => args.last_mut().unwrap().push(c),
         }
     }
     // Bash gives the mark itself as the last word when nothing follows it.
-    if words.len() > 1 && words.last().is_some_and(String::is_empty) && line.ends_with([':', '=']) {
-        words.pop();
+    if args.len() > 1 && args.last().is_some_and(String::is_empty) && line.ends_with([':', '=']) {
+        args.pop();
     }
-    let quoted: Vec<String> = words.iter().map(|word| format!("'{word}'")).collect();
+    let quoted: Vec<String> = args.iter().map(|word| format!("'{word}'")).collect();
     let (last, before) = (&quoted[quoted.len() - 1], &quoted[quoted.len().saturating_sub(2)]);
     let script = format!(
         "program='{program}'; PATH=\"${{program%/*}}:$PATH\"\n\
          source <({registration})\n\
          COMP_WORDBREAKS=$' \\t\\n\"\\'><=;|&(:'\n\
-         COMP_WORDS=({words}); COMP_CWORD={index}; COMP_LINE='{line}'; COMP_POINT=${{#COMP_LINE}}; COMP_TYPE=9\n\
+         COMP_WORDS=({args}); COMP_CWORD={index}; COMP_LINE='{line}'; COMP_POINT=${{#COMP_LINE}}; COMP_TYPE=9\n\
          _dcache_complete_dcache dcache {last} {before}\n\
          printf '%s\\n' \"${{COMPREPLY[@]}}\"",
         program = dcache_harness::binary(),
-        words = quoted.join(" "),
+        args = quoted.join(" "),
         index = quoted.len() - 1,
     );
     let outcome = run(home.program("bash").args(["--norc", "-c", &script]));

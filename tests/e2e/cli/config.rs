@@ -36,8 +36,8 @@ fn a_setting_holds_on_all_nodes_whoever_changes_it_and_can_be_taken_back() {
         assert_eq!(read(node, "client-output-buffer-limit"), "normal 67108864 0 0 slave 0 0 0 pubsub 1048576 0 0");
     }
     // Within a transaction nothing waits, and the others follow.
-    for words in [&["MULTI"][..], &["CONFIG", "SET", "notify-keyspace-events", "KEA"], &["EXEC"]] {
-        wire.request(words);
+    for args in [&["MULTI"][..], &["CONFIG", "SET", "notify-keyspace-events", "KEA"], &["EXEC"]] {
+        wire.request(args);
     }
     wait_until("every node publishes events", || {
         nodes.iter().all(|node| read(node, "notify-keyspace-events") == "AKE").then_some(())
@@ -79,7 +79,7 @@ fn a_setting_holds_on_all_nodes_whoever_changes_it_and_can_be_taken_back() {
 fn what_cannot_be_set_is_said_and_changes_nothing() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    for (words, code, said) in [
+    for (args, code, said) in [
         (&["config", "set", "timeuot=5"][..], 3, "did you mean timeout?"),
         (&["config", "set", "timeout=soon"], 2, "timeout cannot be \"soon\""),
         (&["config", "set", "timeout", "slowlog-max-len", "5"], 2, "write timeout=VALUE"),
@@ -89,8 +89,8 @@ fn what_cannot_be_set_is_said_and_changes_nothing() {
         (&["config", "set", "timeout", "5", "--dry-run", "--exit-code"], 10, "timeout  0 -> 5"),
         (&["config", "set", "timeout", "0", "--dry-run", "--exit-code"], 0, "nothing would change"),
     ] {
-        let outcome = node.run(&home, words);
-        assert!(outcome.code == code && outcome.stderr.contains(said), "{words:?} {outcome:?}");
+        let outcome = node.run(&home, args);
+        assert!(outcome.code == code && outcome.stderr.contains(said), "{args:?} {outcome:?}");
     }
     assert_eq!((revision(&home, &node), read(&node, "timeout")), (0, "0".into()));
 }
@@ -99,8 +99,8 @@ fn what_cannot_be_set_is_said_and_changes_nothing() {
 fn settings_and_namespaces_are_changed_in_an_editor() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    let edit = |words: &str, script: &str| {
-        let line = format!("'{}' {words} --endpoint {}", dcache_harness::binary(), node.control);
+    let edit = |args: &str, script: &str| {
+        let line = format!("'{}' {args} --endpoint {}", dcache_harness::binary(), node.control);
         let mut command = home.program("script");
         command
             .args(["--quiet", "--return", "--command", &line, "/dev/null"])

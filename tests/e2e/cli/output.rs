@@ -97,8 +97,8 @@ fn every_verb_that_answers_describes_its_answer_without_asking_a_node() {
         "context list",
         "version",
     ] {
-        let words: Vec<&str> = verb.split(' ').chain(["-o", "help", "--endpoint", &closed]).collect();
-        let outcome = home.ok(&words);
+        let args: Vec<&str> = verb.split(' ').chain(["-o", "help", "--endpoint", &closed]).collect();
+        let outcome = home.ok(&args);
         assert!(outcome.text().contains("kind "), "{verb}: {outcome:?}");
     }
 }

@@ -44,8 +44,8 @@ impl Screen {
             listed.split_whitespace().filter_map(|pid| pid.parse().ok()).collect()
         };
         let is_top = |pid: &u32| {
-            let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            words.split(|byte| *byte == 0).nth(1) == Some(b"top")
+            let args = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            args.split(|byte| *byte == 0).nth(1) == Some(b"top")
         };
         wait_until("the dashboard runs", || children(self.shell.id()).into_iter().flat_map(children).find(is_top))
     }

@@ -43,16 +43,16 @@ fn allowed_mib(limit_mib: u64) -> u64 {
     limit_mib * 115 / 100 + 28
 }
 
-/// Writes so many bytes of values in requests that `words` makes, some at a time.
-fn fill(address: &str, bytes: u64, seed: u64, words: impl Fn(&mut Dice) -> (Vec<String>, usize)) {
+/// Writes so many bytes of values in requests that `args` makes, some at a time.
+fn fill(address: &str, bytes: u64, seed: u64, args: impl Fn(&mut Dice) -> (Vec<String>, usize)) {
     const AT_ONCE: usize = 32;
     let (mut wire, mut dice, mut written) = (Wire::connect(address), Dice(seed), 0);
     while written < bytes {
         let mut requests = Vec::new();
         for _ in 0..AT_ONCE {
-            let (words, length) = words(&mut dice);
+            let (args, length) = args(&mut dice);
             written += length as u64;
-            requests.extend(request(&words.iter().map(String::as_str).collect::<Vec<_>>()));
+            requests.extend(request(&args.iter().map(String::as_str).collect::<Vec<_>>()));
         }
         wire.send(&requests);
         for _ in 0..AT_ONCE {
@@ -94,15 +94,15 @@ fn memory_of_collections_is_there_for_strings_once_they_are_gone() {
     for round in 0..3u64 {
         let hash = |dice: &mut Dice| {
             let key = format!("h:{}", dice.next() % 3000);
-            let mut words = vec!["HSET".into(), key];
-            (0..20).for_each(|_| words.extend([format!("{:x}", dice.next()), "v".repeat(40)]));
-            (words, 20 * 100)
+            let mut args = vec!["HSET".into(), key];
+            (0..20).for_each(|_| args.extend([format!("{:x}", dice.next()), "v".repeat(40)]));
+            (args, 20 * 100)
         };
         fill(&node.gateway, LIMIT_MIB * MIB, round + 1, hash);
         // Half of them one by one, so that what stays lies between.
         let gone: Vec<String> = (0..3000).step_by(2).map(|number| format!("h:{number}")).collect();
-        let words: Vec<&str> = ["DEL"].into_iter().chain(gone.iter().map(String::as_str)).collect();
-        assert!(wire.request(&words).starts_with(':'));
+        let args: Vec<&str> = ["DEL"].into_iter().chain(gone.iter().map(String::as_str)).collect();
+        assert!(wire.request(&args).starts_with(':'));
         let set = |dice: &mut Dice| (vec!["SET".into(), format!("{:x}", dice.next()), "s".repeat(2000)], 2050);
         fill(&node.gateway, 2 * LIMIT_MIB * MIB, round + 100, set);
         wait_until("it is near its limit again", || (resident_mib(&node) <= allowed_mib(LIMIT_MIB)).then_some(()));
@@ -154,12 +154,12 @@ fn many_who_fetch_much_at_the_same_moment_are_all_served() {
     for key in &keys {
         assert_eq!(wire.request(&["SET", key, &"p".repeat(100_000)]), "+OK\r\n");
     }
-    let words: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+    let args: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
     std::thread::scope(|scope| {
         for _ in 0..READERS {
             scope.spawn(|| {
                 let mut reader = Wire::connect(&node.gateway);
-                reader.send(&request(&words).repeat(3));
+                reader.send(&request(&args).repeat(3));
                 for _ in 0..3 {
                     assert!(reader.reply().len() > 5_000_000);
                 }

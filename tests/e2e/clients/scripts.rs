@@ -224,7 +224,7 @@ fn assert_replies_in_order(address: &str, keys: &[String; 3]) {
     for number in 1..=400u64 {
         let of = (number as usize * 7 / 3) % 3;
         let (key, text) = (&keys[of], number.to_string());
-        let words: Vec<&str> = match number % 8 {
+        let args: Vec<&str> = match number % 8 {
             0 | 1 => vec!["EVAL", up, "1", key, &text],
             2 => vec!["INCRBY", key, &text],
             3 => vec!["ECHO", &text],
@@ -244,8 +244,8 @@ fn assert_replies_in_order(address: &str, keys: &[String; 3]) {
             6 => "-NOSCRIPT".into(),
             _ => "-WRONGTYPE".into(),
         };
-        pipeline.extend(request(&words));
-        expected.push((words.join(" "), reply));
+        pipeline.extend(request(&args));
+        expected.push((args.join(" "), reply));
     }
     client.send(&pipeline);
     for (request, expected) in expected {

@@ -14,8 +14,8 @@ fn clients(nodes: &[Node]) -> Vec<Wire> {
 
 /// How many of these keys exist, asked through each node.
 fn there(clients: &mut [Wire], keys: &[String]) -> Vec<String> {
-    let words: Vec<&str> = std::iter::once("EXISTS").chain(keys.iter().map(String::as_str)).collect();
-    clients.iter_mut().map(|client| client.request(&words).trim().to_owned()).collect()
+    let args: Vec<&str> = std::iter::once("EXISTS").chain(keys.iter().map(String::as_str)).collect();
+    clients.iter_mut().map(|client| client.request(&args).trim().to_owned()).collect()
 }
 
 fn post(node: &Node, path: &str, body: &str) -> serde_json::Value {

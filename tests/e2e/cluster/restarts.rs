@@ -22,8 +22,8 @@ fn kept(address: &str, prefix: &str) -> usize {
     let mut wire = Wire::connect(address);
     let keys: Vec<String> = (0..KEYS).map(|n| format!("{prefix}{n}")).collect();
     let count = |keys: &[String]| {
-        let words: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
-        let reply = wire.request(&words);
+        let args: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+        let reply = wire.request(&args);
         reply.trim_start_matches(':').trim().parse::<usize>().unwrap_or_else(|_| panic!("{reply}"))
     };
     keys.chunks(1000).map(count).sum()
@@ -121,8 +121,8 @@ fn one_command_starts_all_nodes_again_and_loses_nothing() {
     );
     let mut wire = Wire::connect(&addresses[1]);
     let keys: Vec<String> = (0..500).map(|n| format!("k{n}")).collect();
-    let words: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
-    assert_eq!(wire.request(&words), ":500\r\n");
+    let args: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+    assert_eq!(wire.request(&args), ":500\r\n");
 }
 
 #[test]

@@ -252,12 +252,12 @@ fn with_key_names_hidden_no_operator_sees_one() {
         traced.join().unwrap()
     });
     let mut shown = vec![traced];
-    for words in [&["keys", "hot"][..], &["keys", "big"], &["keys", "groups"], &["slowlog", "--limit", "1000"]] {
-        shown.push(nodes[2].ok(&home, words));
+    for args in [&["keys", "hot"][..], &["keys", "big"], &["keys", "groups"], &["slowlog", "--limit", "1000"]] {
+        shown.push(nodes[2].ok(&home, args));
     }
     assert!(shown.iter().all(|output| output.text().contains("user:*")), "{shown:?}");
-    for words in [&["doctor"][..], &["stats", "errors"], &["keys", "sample"], &["events"], &["node", "logs"]] {
-        shown.push(nodes[2].run(&home, words));
+    for args in [&["doctor"][..], &["stats", "errors"], &["keys", "sample"], &["events"], &["node", "logs"]] {
+        shown.push(nodes[2].run(&home, args));
     }
     assert!(!format!("{shown:?}").contains("lovelace"), "{shown:?}");
 }

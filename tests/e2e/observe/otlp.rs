@@ -88,10 +88,10 @@ fn nanoseconds() -> u64 {
 }
 
 /// A request with a parent.
-fn traced(client: &mut Wire, words: &[&str]) -> String {
+fn traced(client: &mut Wire, args: &[&str]) -> String {
     let parent = format!("00-{TRACE}-{PARENT}-01");
     assert_eq!(client.request(&["CLIENT", "TRACEPARENT", &parent]), "+OK\r\n");
-    client.request(words)
+    client.request(args)
 }
 
 #[test]

@@ -24,8 +24,8 @@ fn fill(address: &str, prefix: &str, value: &str) {
 fn count(address: &str, prefix: &str) -> Option<usize> {
     let mut wire = Wire::connect(address);
     let keys: Vec<String> = (0..KEYS).map(|n| format!("{prefix}{n}")).collect();
-    let words: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
-    wire.request(&words).trim().strip_prefix(':')?.parse().ok()
+    let args: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+    wire.request(&args).trim().strip_prefix(':')?.parse().ok()
 }
 
 fn served(address: &str, prefix: &str) -> usize {
@@ -418,9 +418,9 @@ fn what_was_invalidated_stays_so_after_all_nodes_were_killed() {
     start_all(&home, &mut nodes);
     let count = |prefix: &str, first: usize| {
         let keys: Vec<String> = (first..200).step_by(2).map(|n| format!("{prefix}{n}")).collect();
-        let words: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+        let args: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
         wait_until("they are served", || {
-            Wire::connect(&nodes[1].gateway).request(&words).trim().strip_prefix(':')?.parse::<usize>().ok()
+            Wire::connect(&nodes[1].gateway).request(&args).trim().strip_prefix(':')?.parse::<usize>().ok()
         })
     };
     // A node hides all tagged values until it has the marks of the others, so the invalidated ones are counted after the living ones.

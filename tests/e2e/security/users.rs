@@ -102,12 +102,12 @@ fn rules_set_at_one_node_hold_at_another_and_when_the_leader_is_gone() {
     assert_eq!(admin.request(&set), "+OK\r\n");
     let holds = |node: &Node| {
         let mut app = login(node, "app", "pw of app");
-        for (words, reply) in [
+        for (args, reply) in [
             (&["GET", "x"][..], "-NOPERM No permissions to access a key\r\n"),
             (&["FLUSHALL"], "-NOPERM User app has no permissions to run the 'flushall' command\r\n"),
             (&["ACL", "WHOAMI"], "$3\r\napp\r\n"),
         ] {
-            assert_eq!(app.request(words), reply, "{words:?} at {}", node.name);
+            assert_eq!(app.request(args), reply, "{args:?} at {}", node.name);
         }
     };
     nodes.iter().for_each(holds);
@@ -317,7 +317,7 @@ fn no_password_is_kept_or_shown_anywhere() {
     while !seen.contains("the end") {
         seen += &String::from_utf8_lossy(&monitor.reply());
     }
-    for words in [
+    for args in [
         &["SLOWLOG", "GET", "-1"][..],
         &["COMMANDLOG", "GET", "100", "large-request"],
         &["CLIENT", "LIST"],
@@ -325,7 +325,7 @@ fn no_password_is_kept_or_shown_anywhere() {
         &["INFO", "everything"],
         &["CONFIG", "GET", "*"],
     ] {
-        seen += &client.request(words);
+        seen += &client.request(args);
     }
     for args in [
         &["cluster", "status", "-o", "json"][..],

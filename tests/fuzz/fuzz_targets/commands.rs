@@ -15,7 +15,7 @@ use std::cell::RefCell;
 use std::sync::{Arc, OnceLock};
 
 /// What stands where anything may.
-const WORDS: [&[u8]; 48] = [
+const ARGS: [&[u8]; 48] = [
     b"",
     b"0",
     b"1",
@@ -96,33 +96,33 @@ impl<'a> Choices<'a> {
         taken
     }
 
-    fn word(&mut self) -> Vec<u8> {
+    fn vocabulary_arg(&mut self) -> Vec<u8> {
         match self.byte() {
-            byte @ 0..=191 => WORDS[byte % WORDS.len()].to_vec(),
+            byte @ 0..=191 => ARGS[byte % ARGS.len()].to_vec(),
             192..=215 => b"x".repeat(self.byte() * 16),
             _ => self.bytes().to_vec(),
         }
     }
 
-    fn arg(&mut self, arg: &Arg, words: &mut Vec<Vec<u8>>, depth: usize) {
+    fn arg(&mut self, arg: &Arg, args: &mut Vec<Vec<u8>>, depth: usize) {
         if arg.optional && self.byte() & 1 == 0 || depth > 6 {
             return;
         }
         let times = if arg.multiple { 1 + self.byte() % 4 } else { 1 };
         for index in 0..times {
             if let Some(token) = arg.token.filter(|token| !token.is_empty() && (index == 0 || arg.repeats_token)) {
-                words.push(token.as_bytes().to_vec());
+                args.push(token.as_bytes().to_vec());
             }
             match arg.kind {
                 "pure-token" => {}
                 "oneof" if !arg.args.is_empty() => {
                     let pick = &arg.args[self.byte() % arg.args.len()];
-                    self.arg(pick, words, depth + 1);
+                    self.arg(pick, args, depth + 1);
                 }
-                "block" => arg.args.iter().for_each(|inner| self.arg(inner, words, depth + 1)),
-                "key" => words.push(KEYS[self.byte() % KEYS.len()].into()),
-                _ if arg.name == "script" => words.push(SCRIPTS[self.byte() % SCRIPTS.len()].into()),
-                _ => words.push(self.word()),
+                "block" => arg.args.iter().for_each(|inner| self.arg(inner, args, depth + 1)),
+                "key" => args.push(KEYS[self.byte() % KEYS.len()].into()),
+                _ if arg.name == "script" => args.push(SCRIPTS[self.byte() % SCRIPTS.len()].into()),
+                _ => args.push(self.vocabulary_arg()),
             }
         }
     }
@@ -130,26 +130,26 @@ impl<'a> Choices<'a> {
     fn request(&mut self, commands: &[&'static Command]) -> Vec<u8> {
         let pick = self.byte() << 8 | self.byte();
         let command = commands[pick % commands.len()];
-        let mut words: Vec<Vec<u8>> = command.name.split('|').map(|word| word.as_bytes().to_vec()).collect();
-        command.docs.args.iter().for_each(|arg| self.arg(arg, &mut words, 0));
+        let mut args: Vec<Vec<u8>> = command.name.split('|').map(|word| word.as_bytes().to_vec()).collect();
+        command.docs.args.iter().for_each(|arg| self.arg(arg, &mut args, 0));
         // Numbers of keys are mostly right.
         if self.byte() & 3 > 0
             && let Some(at) = command.docs.args.iter().position(|arg| arg.name == "numkeys")
-            && let Some(word) = words.get_mut(at + 1)
+            && let Some(word) = args.get_mut(at + 1)
         {
             *word = b"1".to_vec();
         }
         match self.byte() {
-            0..=7 => _ = words.pop(),
-            8..=15 => words.push(self.word()),
+            0..=7 => _ = args.pop(),
+            8..=15 => args.push(self.vocabulary_arg()),
             16..=23 => {
-                let at = self.byte() % words.len();
-                words[at] = self.word();
+                let at = self.byte() % args.len();
+                args[at] = self.vocabulary_arg();
             }
             _ => {}
         }
-        let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words {
+        let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
+        for word in args {
             bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
             bytes.extend_from_slice(&word);
             bytes.extend_from_slice(b"\r\n");

@@ -9,7 +9,7 @@ use libfuzzer_sys::fuzz_target;
 use node::{check_memory, node};
 use std::sync::Arc;
 
-const WORDS: [&str; 24] = [
+const ARGS: [&str; 24] = [
     "get ",
     "gets ",
     "gat ",
@@ -38,7 +38,7 @@ const WORDS: [&str; 24] = [
 
 fn lines(input: &[u8]) -> Vec<u8> {
     let of = |byte: &u8| match byte {
-        128.. => WORDS[usize::from(*byte) % WORDS.len()].as_bytes().to_vec(),
+        128.. => ARGS[usize::from(*byte) % ARGS.len()].as_bytes().to_vec(),
         byte => vec![*byte],
     };
     input.iter().flat_map(of).collect()

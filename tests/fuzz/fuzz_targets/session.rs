@@ -14,17 +14,17 @@ fn requests(input: &[u8]) -> Vec<u8> {
     let names: Vec<&str> = dcache_core::command::COMMANDS.iter().map(|command| command.name).collect();
     let mut bytes = Vec::new();
     for line in input.split(|&b| b == b'\n') {
-        let mut words: Vec<Vec<u8>> = line.split(|&b| b == b' ').map(<[u8]>::to_vec).collect();
-        if let Some(first) = words.first_mut()
+        let mut args: Vec<Vec<u8>> = line.split(|&b| b == b' ').map(<[u8]>::to_vec).collect();
+        if let Some(first) = args.first_mut()
             && let [pick, page, ..] = first[..]
             && pick >= 128
         {
             *first = names[(usize::from(pick) << 8 | usize::from(page)) % names.len()].as_bytes().to_vec();
         }
-        bytes.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-        for word in words {
-            bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-            bytes.extend_from_slice(&word);
+        bytes.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
+        for arg in args {
+            bytes.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+            bytes.extend_from_slice(&arg);
             bytes.extend_from_slice(b"\r\n");
         }
     }

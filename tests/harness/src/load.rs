@@ -294,23 +294,23 @@ impl Client {
     }
 
     /// A request whose only right reply is known. False: it was certainly not done.
-    fn expect(&mut self, load: &Load, words: &[&str], right: &str) -> bool {
+    fn expect(&mut self, load: &Load, args: &[&str], right: &str) -> bool {
         let began = Instant::now();
         let reply = {
             let endpoints = load.endpoints.read().unwrap();
             match self.client_kind {
-                ClientKind::Gateway => self.request_via_gateway(&endpoints, words),
-                ClientKind::Cluster => self.request_via_cluster(&endpoints, words),
+                ClientKind::Gateway => self.request_via_gateway(&endpoints, args),
+                ClientKind::Cluster => self.request_via_cluster(&endpoints, args),
             }
         };
         self.seen.requests += 1;
-        let is_timed = words.iter().map(|word| word.len()).sum::<usize>() + right.len() <= TIMED_BYTES_MAX;
+        let is_timed = args.iter().map(|arg| arg.len()).sum::<usize>() + right.len() <= TIMED_BYTES_MAX;
         if is_timed {
             self.seen.times.push((Instant::now(), began.elapsed()));
         }
         let shown = |text: &str| format!("{} B {:?}", text.len(), text.chars().take(60).collect::<String>());
         let (at, took) = (began.duration_since(load.began), began.elapsed());
-        let request = format!("at {at:?} for {took:?} {:?} {} {}", self.client_kind, words[0], words[1]);
+        let request = format!("at {at:?} for {took:?} {:?} {} {}", self.client_kind, args[0], args[1]);
         let is_refused = reply.as_ref().map_or_else(|error| error.to_string() == AGAIN, |reply| reply.starts_with('-'));
         match reply {
             Ok(reply) if reply == right => {}
@@ -321,19 +321,19 @@ impl Client {
         !is_refused
     }
 
-    fn request_via_gateway(&mut self, endpoints: &Endpoints, words: &[&str]) -> std::io::Result<String> {
+    fn request_via_gateway(&mut self, endpoints: &Endpoints, args: &[&str]) -> std::io::Result<String> {
         let client_kind = endpoints.gateways[self.dice.next() as usize % endpoints.gateways.len()].clone();
-        self.request_at(&client_kind, words)
+        self.request_at(&client_kind, args)
     }
 
     /// As a cluster-aware client does: to the node that served the slot last, and to where that one sends it. A node that is
     /// gone held nothing at its end, so nothing can have been done there, and any other knows who does.
-    fn request_via_cluster(&mut self, endpoints: &Endpoints, words: &[&str]) -> std::io::Result<String> {
-        let slot = slot_of(words[1].as_bytes()).number();
+    fn request_via_cluster(&mut self, endpoints: &Endpoints, args: &[&str]) -> std::io::Result<String> {
+        let slot = slot_of(args[1].as_bytes()).number();
         for chain in 0..REDIRECTS_MAX {
             let any = &endpoints.clusters[self.dice.next() as usize % endpoints.clusters.len()];
             let client_kind = self.owners.get(&slot).unwrap_or(any).clone();
-            let reply = match self.request_at(&client_kind, words) {
+            let reply = match self.request_at(&client_kind, args) {
                 Err(_) if endpoints.leaving.contains(&client_kind) => {
                     self.owners.retain(|_, owner| *owner != client_kind);
                     continue;
@@ -356,12 +356,12 @@ impl Client {
         Err(std::io::Error::other(AGAIN))
     }
 
-    fn request_at(&mut self, address: &str, words: &[&str]) -> std::io::Result<String> {
+    fn request_at(&mut self, address: &str, args: &[&str]) -> std::io::Result<String> {
         if !self.wires.contains_key(address) {
             let wire = Wire::try_connect(address, TIMEOUT).ok_or_else(|| std::io::Error::other("cannot be reached"))?;
             self.wires.insert(address.to_string(), wire);
         }
-        let reply = self.wires.get_mut(address).unwrap().try_request(words);
+        let reply = self.wires.get_mut(address).unwrap().try_request(args);
         if reply.is_err() {
             self.wires.remove(address);
         }

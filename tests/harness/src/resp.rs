@@ -92,8 +92,8 @@ impl Wire {
     }
 
     /// One request as an array of bulk strings, and its whole reply as it came.
-    pub fn request(&mut self, words: &[&str]) -> String {
-        self.send(&request(words));
+    pub fn request(&mut self, args: &[&str]) -> String {
+        self.send(&request(args));
         String::from_utf8_lossy(&self.reply()).into_owned()
     }
 
@@ -103,8 +103,8 @@ impl Wire {
     }
 
     /// As `request`, of a node that may be gone, which is an error.
-    pub fn try_request(&mut self, words: &[&str]) -> std::io::Result<String> {
-        self.stream.write_all(&request(words))?;
+    pub fn try_request(&mut self, args: &[&str]) -> std::io::Result<String> {
+        self.stream.write_all(&request(args))?;
         self.stream.flush()?;
         Ok(String::from_utf8_lossy(&self.try_reply()?).into_owned())
     }
@@ -124,8 +124,8 @@ impl Wire {
     }
 }
 
-pub fn request(words: &[&str]) -> Vec<u8> {
+pub fn request(args: &[&str]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    dcache_protocol::resp::value::encode_request(words, &mut bytes);
+    dcache_protocol::resp::value::encode_request(args, &mut bytes);
     bytes
 }

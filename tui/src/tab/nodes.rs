@@ -62,7 +62,7 @@ fn identity(app: &App, node: &NodeStatus) -> Vec<Line<'static>> {
             node.partitions, node.addresses.gateway, node.addresses.cluster, node.addresses.control
         )),
     ];
-    let words = table::state_in_words(node);
+    let words = table::describe_state(node);
     lines.extend(words.map(|words| Line::styled(format!("   {words}"), app.theme.style(Meaning::Warning))));
     lines
 }

@@ -186,7 +186,7 @@ pub fn state(app: &App, node: &NodeStatus) -> (&'static str, Meaning) {
 }
 
 /// What its state means, where that is more than up or lost.
-pub fn state_in_words(node: &NodeStatus) -> Option<String> {
+pub fn describe_state(node: &NodeStatus) -> Option<String> {
     if node.maintenance_until_unix_ms > 0 {
         return Some(format!("is being worked on until {}Z", super::clock(node.maintenance_until_unix_ms)));
     }

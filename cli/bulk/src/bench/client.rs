@@ -52,10 +52,10 @@ impl BenchClient {
                 reads.push(shared.requests.borrow_mut().add(&shared.data, &mut bytes));
             }
             shared.tally.borrow_mut().bytes_sent += bytes.len() as u64;
-            let mut sent = Sent { tally: &shared.tally, due: &due, reads: &reads, completed: 0, word: NO_REPLY };
+            let mut sent = Sent { tally: &shared.tally, due: &due, reads: &reads, completed: 0, code: NO_REPLY };
             let result = self.connection.pipeline_encoded(&bytes, due.len(), |reply| sent.take_reply(reply)).await;
             if let Err(error) = result {
-                sent.word = word_of(&error);
+                sent.code = error_code(&error);
                 drop(sent);
                 self.connect_again(&shared).await;
             }
@@ -77,7 +77,7 @@ impl BenchClient {
     }
 }
 
-fn word_of(error: &ClientError) -> &'static str {
+fn error_code(error: &ClientError) -> &'static str {
     match error {
         ClientError::Timeout { .. } => "TIMEOUT",
         ClientError::Malformed { .. } => "MALFORMED",
@@ -91,7 +91,7 @@ struct Sent<'a> {
     due: &'a [Instant],
     reads: &'a [bool],
     completed: usize,
-    word: &'static str,
+    code: &'static str,
 }
 
 impl Sent<'_> {
@@ -104,6 +104,6 @@ impl Sent<'_> {
 impl Drop for Sent<'_> {
     fn drop(&mut self) {
         let mut tally = self.tally.borrow_mut();
-        self.due[self.completed..].iter().for_each(|due| tally.on_no_reply(self.word, *due));
+        self.due[self.completed..].iter().for_each(|due| tally.on_no_reply(self.code, *due));
     }
 }

@@ -221,10 +221,10 @@ impl BenchReport {
             }
             table.row(row);
         }
-        for (word, times) in &self.errors {
-            let mut row = vec![format!("  {}", clean(word)), times.to_string()];
+        for (code, times) in &self.errors {
+            let mut row = vec![format!("  {}", clean(code)), times.to_string()];
             if let Some(before) = before {
-                row.extend([before.errors.get(word).copied().unwrap_or_default().to_string(), String::new()]);
+                row.extend([before.errors.get(code).copied().unwrap_or_default().to_string(), String::new()]);
             }
             table.row(row);
         }

@@ -66,7 +66,7 @@ impl Tally {
         self.last_reply = Some(now);
         if let [b'-' | b'!', text @ ..] = reply {
             // How quickly something is refused says nothing about how quickly it is done.
-            return self.failed(word_of(text), 1);
+            return self.failed(error_code(text), 1);
         }
         self.waits.add(now.saturating_duration_since(due));
         match is_read {
@@ -78,9 +78,9 @@ impl Tally {
         }
     }
 
-    pub fn on_no_reply(&mut self, word: &str, due: Instant) {
+    pub fn on_no_reply(&mut self, code: &str, due: Instant) {
         self.waits.add(due.elapsed());
-        self.failed(word, 1);
+        self.failed(code, 1);
     }
 
     /// Requests that were due and not sent: the last of them `waited` until now, each one before it `step` longer.
@@ -95,10 +95,10 @@ impl Tally {
         }
     }
 
-    pub fn failed(&mut self, word: &str, times: u64) {
-        let is_new = !self.errors.contains_key(word);
-        let word = if is_new && self.errors.len() >= ERRORS_MAX { OTHER } else { word };
-        *self.errors.entry(word.into()).or_default() += times;
+    pub fn failed(&mut self, code: &str, times: u64) {
+        let is_new = !self.errors.contains_key(code);
+        let code = if is_new && self.errors.len() >= ERRORS_MAX { OTHER } else { code };
+        *self.errors.entry(code.into()).or_default() += times;
     }
 
     pub fn merge(&mut self, other: &Tally) {
@@ -110,7 +110,7 @@ impl Tally {
         self.bytes_sent += other.bytes_sent;
         self.bytes_received += other.bytes_received;
         self.last_reply = self.last_reply.max(other.last_reply);
-        other.errors.iter().for_each(|(word, times)| self.failed(word, *times));
+        other.errors.iter().for_each(|(code, times)| self.failed(code, *times));
     }
 
     /// Requests that were done.
@@ -120,10 +120,10 @@ impl Tally {
 }
 
 /// The code word that an error reply begins with.
-fn word_of(text: &[u8]) -> &str {
+fn error_code(text: &[u8]) -> &str {
     let end = text.iter().position(|byte| !byte.is_ascii_uppercase()).unwrap_or(text.len());
-    let word = std::str::from_utf8(&text[..end.min(WORD_BYTES_MAX)]).unwrap_or_default();
-    if word.is_empty() { OTHER } else { word }
+    let code = std::str::from_utf8(&text[..end.min(WORD_BYTES_MAX)]).unwrap_or_default();
+    if code.is_empty() { OTHER } else { code }
 }
 
 fn is_null(reply: &[u8]) -> bool {
@@ -157,7 +157,7 @@ mod tests {
             let letters: String = (0..4).map(|at| char::from(b'A' + (number >> (4 * at) & 15) as u8)).collect();
             tally.on_reply(true, Instant::now(), format!("-{letters}{} x\r\n", "X".repeat(100)).as_bytes());
         }
-        assert!(tally.errors.len() <= ERRORS_MAX + 1 && tally.errors.keys().all(|word| word.len() <= WORD_BYTES_MAX));
+        assert!(tally.errors.len() <= ERRORS_MAX + 1 && tally.errors.keys().all(|code| code.len() <= WORD_BYTES_MAX));
         assert_eq!(tally.errors.values().sum::<u64>(), 1_000);
     }
 }

@@ -212,10 +212,10 @@ impl Live<'_> {
         let mut requests = CommandTranslator::new(&self.wanted, selected);
         for (index, command) in commands.iter().enumerate() {
             if let Err(why) = requests.add(index, command) {
-                self.report.skipped(&why, command.words.get(1).map_or(&[][..], Vec::as_slice));
+                self.report.skipped(&why, command.args.get(1).map_or(&[][..], Vec::as_slice));
             }
         }
-        let replies = match gateway.pipeline(&requests.words).await {
+        let replies = match gateway.pipeline(&requests.args).await {
             Ok(replies) => replies,
             Err(error) if matches!(error.exit, Exit::Unreachable | Exit::Timeout) => {
                 self.gateway = None;
@@ -239,8 +239,8 @@ impl Live<'_> {
                 uncertain.push(command.clone());
                 continue;
             }
-            let key = command.words.get(1).map_or(&[][..], Vec::as_slice);
-            self.report.skipped(&format!("{}: {}", show_bytes(&command.words[0]), error.message), key);
+            let key = command.args.get(1).map_or(&[][..], Vec::as_slice);
+            self.report.skipped(&format!("{}: {}", show_bytes(&command.args[0]), error.message), key);
         }
         Ok(match uncertain.iter().any(SourceWrite::is_flush) {
             // Doing it again would take what came behind it, too.

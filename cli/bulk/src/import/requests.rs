@@ -8,7 +8,7 @@
 use super::report::ImportReport;
 use dcache_protocol::glob::{Case, matches};
 use dcache_protocol::namespace::DATABASES;
-use dcache_protocol::resp::value::owned_words as words;
+use dcache_protocol::resp::value::owned_args;
 use dcache_rdb::file::{Bookmark, Checksum, KeyRecord, LastUse, Record};
 use dcache_rdb::payload::of_value;
 use dcache_rdb::value::{Element, StreamCounts};
@@ -19,7 +19,7 @@ use dcache_rdb::{Id, RdbKind, RdbVersion};
 const WHOLE_BYTES: usize = 8 << 20;
 
 /// Words and bytes of one request that adds to a large value.
-const PART_WORDS: usize = 1000;
+const PART_ARGS: usize = 1000;
 const PART_BYTES: usize = 1 << 20;
 
 /// Requests and bytes that are sent at once.
@@ -66,7 +66,7 @@ pub enum Purpose {
 
 #[derive(Debug, PartialEq)]
 pub struct ImportRequest {
-    pub words: Vec<Vec<u8>>,
+    pub args: Vec<Vec<u8>>,
     pub purpose: Purpose,
 }
 
@@ -158,7 +158,7 @@ impl ImportRequests {
                 }
             }
             Record::Library(code) => {
-                let mut request = words(&[b"FUNCTION", b"LOAD"]);
+                let mut request = owned_args(&[b"FUNCTION", b"LOAD"]);
                 if self.wanted.replaces {
                     request.push(b"REPLACE".to_vec());
                 }
@@ -189,9 +189,9 @@ impl ImportRequests {
         self.ready.push(std::mem::take(&mut self.batch));
     }
 
-    fn push(&mut self, words: Vec<Vec<u8>>, purpose: Purpose) {
-        self.batch.bytes += words.iter().map(Vec::len).sum::<usize>();
-        self.batch.requests.push(ImportRequest { words, purpose });
+    fn push(&mut self, args: Vec<Vec<u8>>, purpose: Purpose) {
+        self.batch.bytes += args.iter().map(Vec::len).sum::<usize>();
+        self.batch.requests.push(ImportRequest { args, purpose });
     }
 
     fn begin(&mut self, key: KeyRecord) {
@@ -213,7 +213,7 @@ impl ImportRequests {
             (_, Err(what)) => return report.skipped(&format!("{what}, which dcache does not have"), &key.name),
         };
         if self.selected != Some(target) {
-            self.push(words(&[b"SELECT", target.to_string().as_bytes()]), Purpose::Select);
+            self.push(owned_args(&[b"SELECT", target.to_string().as_bytes()]), Purpose::Select);
             self.selected = Some(target);
         }
         self.current = Some(Current {
@@ -239,7 +239,10 @@ impl ImportRequests {
                     let payload = current.first_part(element);
                     // Each reply is to be known before the next request.
                     if !self.replaces(&current.key) {
-                        self.push(words(&[b"EXISTS", &current.key.name]), Purpose::CheckExists(current.key.database));
+                        self.push(
+                            owned_args(&[b"EXISTS", &current.key.name]),
+                            Purpose::CheckExists(current.key.database),
+                        );
                         self.flush();
                     }
                     self.push(self.restore(&current.key, payload), Purpose::First);
@@ -247,8 +250,8 @@ impl ImportRequests {
                 }
             }
             None => {
-                for words in current.add(element) {
-                    self.push(words, Purpose::Next);
+                for args in current.add(element) {
+                    self.push(args, Purpose::Next);
                 }
                 if self.batch.bytes >= BATCH_BYTES {
                     self.flush();
@@ -297,8 +300,8 @@ impl ImportRequests {
                 self.push(self.restore(&current.key, payload), Purpose::Whole(current.kind));
             }
             None => {
-                if let Some(words) = current.take_part() {
-                    self.push(words, Purpose::Next);
+                if let Some(args) = current.take_part() {
+                    self.push(args, Purpose::Next);
                 }
                 let length_of: &[u8] = match current.kind {
                     RdbKind::String => b"STRLEN",
@@ -309,7 +312,7 @@ impl ImportRequests {
                     RdbKind::Stream => b"XLEN",
                 };
                 let purpose = Purpose::Last(current.kind, current.length);
-                self.push(words(&[length_of, &current.key.name]), purpose);
+                self.push(owned_args(&[length_of, &current.key.name]), purpose);
             }
         }
     }
@@ -348,51 +351,51 @@ impl Current {
     fn add(&mut self, element: &Element) -> Vec<Vec<Vec<u8>>> {
         let key = self.key.name.clone();
         let (command, elements): (&[u8], Vec<Vec<u8>>) = match element {
-            Element::Text(text) => return vec![words(&[b"APPEND", &key, text])],
+            Element::Text(text) => return vec![owned_args(&[b"APPEND", &key, text])],
             Element::Item(item) => (b"RPUSH", vec![item.clone()]),
             Element::Member(member) => (b"SADD", vec![member.clone()]),
             Element::Scored { member, score } => (b"ZADD", vec![format!("{score:e}").into_bytes(), member.clone()]),
             Element::Field { field, value, expires_at_ms: None } => (b"HSET", vec![field.clone(), value.clone()]),
             Element::Field { field, value, expires_at_ms: Some(at) } => {
-                let expire = words(&[b"HPEXPIREAT", &key, &number(*at), b"FIELDS", b"1", field]);
-                return vec![words(&[b"HSET", &key, field, value]), expire];
+                let expire = owned_args(&[b"HPEXPIREAT", &key, &number(*at), b"FIELDS", b"1", field]);
+                return vec![owned_args(&[b"HSET", &key, field, value]), expire];
             }
             Element::Entry { id, fields, .. } => {
-                let mut request = words(&[b"XADD", &key, &id_text(*id)]);
+                let mut request = owned_args(&[b"XADD", &key, &id_text(*id)]);
                 fields.iter().for_each(|(name, value)| request.extend([name.clone(), value.clone()]));
                 return vec![request];
             }
             Element::State { last_id, counts } => {
-                let mut request = words(&[b"XSETID", &key, &id_text(*last_id)]);
+                let mut request = owned_args(&[b"XSETID", &key, &id_text(*last_id)]);
                 if let Some(StreamCounts { max_deleted_id, entries_added }) = counts {
-                    request.extend(words(&[b"ENTRIESADDED", &number(*entries_added)]));
-                    request.extend(words(&[b"MAXDELETEDID", &id_text(*max_deleted_id)]));
+                    request.extend(owned_args(&[b"ENTRIESADDED", &number(*entries_added)]));
+                    request.extend(owned_args(&[b"MAXDELETEDID", &id_text(*max_deleted_id)]));
                 }
                 return vec![request];
             }
             Element::Group { name, last_delivered, entries_read } => {
-                let mut request = words(&[b"XGROUP", b"CREATE", &key, name, &id_text(*last_delivered)]);
+                let mut request = owned_args(&[b"XGROUP", b"CREATE", &key, name, &id_text(*last_delivered)]);
                 if let Some(read) = entries_read {
-                    request.extend(words(&[b"ENTRIESREAD", &number(*read)]));
+                    request.extend(owned_args(&[b"ENTRIESREAD", &number(*read)]));
                 }
                 return vec![request];
             }
             Element::Consumer { name, .. } => {
-                return vec![words(&[b"XGROUP", b"CREATECONSUMER", &key, &self.group, name])];
+                return vec![owned_args(&[b"XGROUP", b"CREATECONSUMER", &key, &self.group, name])];
             }
             Element::Pending { id, delivered_ms, count } => {
-                let mut request = words(&[b"XCLAIM", &key, &self.group, &self.consumer, b"0", &id_text(*id)]);
-                request.extend(words(&[b"TIME", &number(*delivered_ms), b"RETRYCOUNT", &number(*count)]));
-                request.extend(words(&[b"FORCE", b"JUSTID"]));
+                let mut request = owned_args(&[b"XCLAIM", &key, &self.group, &self.consumer, b"0", &id_text(*id)]);
+                request.extend(owned_args(&[b"TIME", &number(*delivered_ms), b"RETRYCOUNT", &number(*count)]));
+                request.extend(owned_args(&[b"FORCE", b"JUSTID"]));
                 return vec![request];
             }
         };
         if self.part.is_empty() {
-            self.part = words(&[command, &key]);
+            self.part = owned_args(&[command, &key]);
         }
         self.part_bytes += elements.iter().map(Vec::len).sum::<usize>();
         self.part.extend(elements);
-        match self.part.len() >= PART_WORDS || self.part_bytes >= PART_BYTES {
+        match self.part.len() >= PART_ARGS || self.part_bytes >= PART_BYTES {
             true => self.take_part().into_iter().collect(),
             false => Vec::new(),
         }

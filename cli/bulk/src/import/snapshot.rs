@@ -11,7 +11,7 @@ use super::requests::{ImportBatch, ImportRequests};
 use dcache_app::error::CliError;
 use dcache_node::snapshot::{LoadedSnapshot, Opened};
 use dcache_protocol::namespace::DATABASES;
-use dcache_protocol::resp::value::owned_words as words;
+use dcache_protocol::resp::value::owned_args;
 use dcache_protocol::snapshot::SnapshotFile;
 use dcache_rdb::RdbVersion;
 use dcache_rdb::export::{Export, ExportFilter};
@@ -104,7 +104,7 @@ fn send_requests(
     requests: &mut ImportRequests,
     send: &mut dyn FnMut(ImportBatch) -> bool,
 ) -> Result<bool, CliError> {
-    let size = [words(&[b"DBSIZE"])];
+    let size = [owned_args(&[b"DBSIZE"])];
     let has_keys = |database: &u16| loaded.request(*database, &size).iter().any(|size| size.as_integer() > Some(0));
     let databases: Vec<u16> = (0..DATABASES).filter(has_keys).collect();
     let version = Some(RdbVersion::REDIS_7_4);

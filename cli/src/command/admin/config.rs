@@ -140,11 +140,9 @@ fn typed(args: &ConfigSet) -> Result<SettingValues> {
         return Ok(SettingValues::from([(name.clone(), Some(value.clone()))]));
     }
     let mut values = SettingValues::new();
-    for word in &args.settings {
-        let Some((name, value)) = word.split_once('=') else {
-            return Err(
-                CliError::usage(format!("{word:?} says no value")).hint(format!("write {}=VALUE", quoted(word)))
-            );
+    for arg in &args.settings {
+        let Some((name, value)) = arg.split_once('=') else {
+            return Err(CliError::usage(format!("{arg:?} says no value")).hint(format!("write {}=VALUE", quoted(arg))));
         };
         if values.insert(name.into(), Some(value.into())).is_some() {
             return Err(CliError::usage(format!("{name} is there twice")));

@@ -325,12 +325,12 @@ async fn import(app: &App, control: &Control, args: &UserImport) -> Result<Exit>
 fn users_in(text: &str) -> std::result::Result<UserChange, (usize, String)> {
     let mut change = UserChange::default();
     for (line, number) in text.trim_start_matches('\u{feff}').lines().zip(1..) {
-        let mut words = line.split_ascii_whitespace();
-        if !words.next().is_some_and(|word| word.eq_ignore_ascii_case("user")) {
+        let mut args = line.split_ascii_whitespace();
+        if !args.next().is_some_and(|arg| arg.eq_ignore_ascii_case("user")) {
             continue;
         }
-        let name = words.next().ok_or_else(|| (number, "a user without a name".to_owned()))?;
-        let rules: std::result::Result<Vec<String>, _> = words.map(|word| hash_rule(word.as_bytes())).collect();
+        let name = args.next().ok_or_else(|| (number, "a user without a name".to_owned()))?;
+        let rules: std::result::Result<Vec<String>, _> = args.map(|arg| hash_rule(arg.as_bytes())).collect();
         let rules = rules.map_err(|why| (number, why.to_string()))?;
         let all: Vec<String> = std::iter::once("reset".to_owned()).chain(rules).collect();
         let joined = joined_rules(&all).map_err(|why| (number, why))?;

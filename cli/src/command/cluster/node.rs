@@ -64,9 +64,9 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
     match dcache_node::run(options)? {
         NodeEnd::Stopped => Ok(Exit::Ok),
         NodeEnd::Restarts => {
-            let mut words = std::env::args_os();
+            let mut argv = std::env::args_os();
             let mut successor = Command::new(&program);
-            successor.arg0(words.next().unwrap_or_else(|| program.clone().into())).args(words);
+            successor.arg0(argv.next().unwrap_or_else(|| program.clone().into())).args(argv);
             let error = successor.exec();
             Err(CliError::failed(format!("cannot start {} again", program.display())).why(error))
         }

@@ -2,10 +2,10 @@
 //!
 //! The cluster has the work: this program starts it (`operation/start.rs`), watches it (`operation/watch.rs`) and may leave at any time.
 
+mod describe;
 mod stages;
 mod start;
 pub mod watch;
-mod words;
 
 use crate::args::operation::{OpCancel, OpName, OpShow, OpThrottle, OpVerb, OpWatch, WaitFlags, WatchFlags};
 use dcache_app::error::{CliError, Result};
@@ -17,12 +17,12 @@ use dcache_client::Control;
 use dcache_protocol::operation::{MoveState, MoveStatus, OperationKind, OperationState, OperationStatus, Pace};
 use dcache_protocol::size::format_size;
 use dcache_protocol::time::rfc3339_seconds;
+pub use describe::{how_far, named, took, upgrade_step};
+use describe::{moves_nothing, next, outcome, steps};
 pub use stages::OperationStages;
 pub use start::{Confirmation, begun, start};
 use std::time::Duration;
 use watch::WatchEnd;
-pub use words::{how_far, named, took, upgrade_step};
-use words::{moves_nothing, next, outcome, steps};
 
 /// How long one node may take to answer somebody who watches, before another one is asked.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -232,7 +232,7 @@ fn print(app: &App, status: &OperationStatus) -> Result<()> {
         None => fact("for", took(status))?,
     }
     for (number, each) in status.moving.iter().enumerate() {
-        fact(if number == 0 { "now" } else { "" }, words::moving(each))?;
+        fact(if number == 0 { "now" } else { "" }, describe::moving(each))?;
     }
     for (number, note) in status.notes.iter().enumerate() {
         let text = format!("{}  {}", rfc3339_seconds(note.at_unix_ms), clean(&note.text));
@@ -248,7 +248,7 @@ fn facts_of_moves(status: &OperationStatus) -> Vec<(&'static str, String)> {
     let mut facts = vec![("moves", moves), ("bytes", bytes)];
     if !status.state.is_over() {
         facts.push(("rate", format!("{}/s", format_size(status.bytes_a_second))));
-        facts.push(("guard", words::guard(status)));
+        facts.push(("guard", describe::guard(status)));
     }
     facts.push(("pace", pace(&status.pace)));
     facts

@@ -230,8 +230,8 @@ pub async fn set(app: &App, args: &Set) -> Result<Exit> {
     if let Some(ttl) = args.ttl {
         request.extend([b"PX".to_vec(), ttl.as_millis().to_string().into_bytes()]);
     }
-    let words = [(args.if_absent, "NX"), (args.if_present, "XX"), (args.get, "GET")];
-    request.extend(words.iter().filter(|(is_given, _)| *is_given).map(|(_, word)| word.as_bytes().to_vec()));
+    let argv = [(args.if_absent, "NX"), (args.if_present, "XX"), (args.get, "GET")];
+    request.extend(argv.iter().filter(|(is_given, _)| *is_given).map(|(_, arg)| arg.as_bytes().to_vec()));
     if !args.tags.is_empty() {
         request.extend([b"TAGS".to_vec(), args.tags.len().to_string().into_bytes()]);
         request.extend(args.tags.iter().map(|tag| tag.as_bytes().to_vec()));
@@ -433,8 +433,8 @@ pub async fn exists(app: &App, args: &Exists) -> Result<Exit> {
     for (key, reply) in keys.iter().zip(&replies) {
         let is_there = reply.as_integer() == Some(1);
         let error = found.count(app, key, reply, is_there, true);
-        let word = error.clone().unwrap_or_else(|| if is_there { "yes" } else { "no" }.into());
-        table.row(vec![show_bytes(key), word]);
+        let arg = error.clone().unwrap_or_else(|| if is_there { "yes" } else { "no" }.into());
+        table.row(vec![show_bytes(key), arg]);
         let encoded = Encoded::new(key);
         let key_encoding = encoded.unusual();
         rows.push(KeyRow { key: encoded.text, key_encoding, exists: error.is_none().then_some(is_there), error });

@@ -87,8 +87,8 @@ pub(crate) fn actual_flags(command: &Command, spec: &KeySpec, request: Args<'_>)
     if !spec.flags.contains(&"variable_flags") {
         return spec.flags;
     }
-    let has = |first: usize, words: [&str; 2]| {
-        let is_one = |word: &[u8]| words.iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes()));
+    let has = |first: usize, args: [&str; 2]| {
+        let is_one = |arg: &[u8]| args.iter().any(|known| arg.eq_ignore_ascii_case(known.as_bytes()));
         request.iter().skip(first).any(is_one)
     };
     match command.name {

@@ -80,9 +80,9 @@ pub(crate) fn begin(
     out: &mut Vec<u8>,
     holds: &mut Vec<Hold>,
 ) -> Result<NextAttempt, WireError> {
-    let words: Vec<&[u8]> = args.iter().collect();
+    let argv: Vec<&[u8]> = args.iter().collect();
     let mut request = Vec::new();
-    encode_request(&words, &mut request);
+    encode_request(&argv, &mut request);
     let pieces = pieces_of(view, origin.database, origin.command, args)?;
     let trying = Trying { blocked, request, pieces, found: Vec::new() };
     let (start, mut held) = (out.len(), Vec::new());
@@ -173,10 +173,10 @@ fn pieces_of(
     }
     let is_whole = groups.len() == 1;
     let piece = |(owner, indexes): (Option<NodeId>, Vec<usize>)| {
-        let words = if is_whole { args.iter().map(<[u8]>::to_vec).collect() } else { part_of(command, args, &indexes) };
-        let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        let argv = if is_whole { args.iter().map(<[u8]>::to_vec).collect() } else { part_of(command, args, &indexes) };
+        let argv: Vec<&[u8]> = argv.iter().map(Vec::as_slice).collect();
         let mut request = Vec::new();
-        encode_request(&words, &mut request);
+        encode_request(&argv, &mut request);
         WaitingPart { owner, request }
     };
     Ok(groups.into_iter().map(piece).collect())
@@ -197,15 +197,15 @@ fn with_ids_of(request: &[u8], piece: &[u8]) -> Vec<u8> {
     let ids = ids.unwrap_or_default();
     let rewritten = with_request(request, |command, args| {
         let keys: Vec<usize> = key_indexes(command, args).collect();
-        let mut words: Vec<&[u8]> = args.iter().collect();
+        let mut argv: Vec<&[u8]> = args.iter().collect();
         for &index in &keys {
             let known = ids.iter().find(|(key, _)| args.get(index) == Some(key));
-            if let (Some((_, id)), Some(word)) = (known, words.get_mut(index + keys.len())) {
-                *word = id;
+            if let (Some((_, id)), Some(arg)) = (known, argv.get_mut(index + keys.len())) {
+                *arg = id;
             }
         }
         let mut bytes = Vec::new();
-        encode_request(&words, &mut bytes);
+        encode_request(&argv, &mut bytes);
         bytes
     });
     rewritten.unwrap_or_else(|| request.to_vec())
@@ -233,13 +233,13 @@ fn part_of(command: &'static Command, args: Args<'_>, indexes: &[usize]) -> Vec<
     let keys: Vec<usize> = key_indexes(command, args).collect();
     let has_ids = reads_streams(command);
     let is_left_out = |index: &usize| keys.contains(index) && !indexes.contains(index);
-    let word = |(index, word): (usize, &[u8])| match index {
+    let arg = |(index, arg): (usize, &[u8])| match index {
         index if Some(index) == counted => Some(indexes.len().to_string().into_bytes()),
         index if is_left_out(&index) => None,
         index if has_ids && index.checked_sub(keys.len()).is_some_and(|key| is_left_out(&key)) => None,
-        _ => Some(word.to_vec()),
+        _ => Some(arg.to_vec()),
     };
-    args.iter().enumerate().filter_map(word).collect()
+    args.iter().enumerate().filter_map(arg).collect()
 }
 
 impl Trying {
@@ -432,11 +432,11 @@ fn peer_request(requester: Requester, request: &[u8]) -> Vec<u8> {
     let numbers = [requester.node.to_string(), requester.incarnation.to_string(), requester.token.to_string()];
     let mut bytes = Vec::with_capacity(request.len() + 128);
     with_request(request, |_, args| {
-        let words: Vec<&[u8]> = std::iter::once(PeerCommand::Block.word())
+        let argv: Vec<&[u8]> = std::iter::once(PeerCommand::Block.word())
             .chain(numbers.iter().map(String::as_bytes))
             .chain(args.iter())
             .collect();
-        encode_request(&words, &mut bytes);
+        encode_request(&argv, &mut bytes);
     });
     bytes
 }

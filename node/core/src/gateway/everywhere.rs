@@ -59,13 +59,13 @@ fn begin(
     view: &View,
     origin: Origin,
     gather: Gather,
-    words: &[&[u8]],
+    args: &[&[u8]],
     first: Option<FirstReply>,
     out: &mut Vec<u8>,
 ) -> Result<Option<Fanout>, WireError> {
     let mut request = Vec::new();
-    encode_request(words, &mut request);
-    let run_here = |words: &[&[u8]], holds: &mut Vec<Hold>| origin.run_here(node, view, words, holds).map(Some);
+    encode_request(args, &mut request);
+    let run_here = |args: &[&[u8]], holds: &mut Vec<Hold>| origin.run_here(node, view, args, holds).map(Some);
     let fanout = plan(view, origin, gather, request, first, run_here)?;
     if fanout.parts.is_empty() && fanout.holds.is_empty() {
         return fanout.settle(node, Vec::new(), out, &mut Vec::new());
@@ -97,13 +97,13 @@ fn plan(
         None => (None, Vec::new(), Vec::new()),
     };
     let mut parser = Parser::new(Limits::default());
-    let words: Vec<&[u8]> = own_request(&mut parser, &request).iter().collect();
+    let args: Vec<&[u8]> = own_request(&mut parser, &request).iter().collect();
     let is_requested = |owner: &&&ViewNode| Some(owner.id) != completed && view.is_reachable(owner);
     let others = owners.iter().filter(is_requested).filter(|owner| owner.id != view.me);
-    let part = |to| if is_of_slots { origin.part_of_slots(view, to, &words) } else { origin.part(to, &words) };
+    let part = |to| if is_of_slots { origin.part_of_slots(view, to, &args) } else { origin.part(to, &args) };
     let mut parts: Vec<_> = others.map(|owner| part(owner.id)).collect();
     if owners.iter().filter(is_requested).any(|owner| owner.id == view.me) {
-        match run_here(&words, &mut holds)? {
+        match run_here(&args, &mut holds)? {
             Some(reply) => here.push(reply),
             None => parts.push(part(view.me)),
         }
@@ -170,14 +170,14 @@ impl CompletedFanout<'_> {
     fn retry_all(&self, all: Everywhere, holds: &mut Vec<Hold>) -> Result<Option<Fanout>, WireError> {
         holds.clear();
         let origin = self.retried();
-        let run_here = |words: &[&[u8]], holds: &mut Vec<Hold>| {
+        let run_here = |argv: &[&[u8]], holds: &mut Vec<Hold>| {
             // As part of the worker's batches, which a transaction waits for.
             let _turn = self.node.view_of_worker(origin.worker);
             let mut parser = Parser::new(Limits::default());
             let args = own_request(&mut parser, &all.request);
             let slots = route::slots_of(origin.command, args, origin.database);
             let Some(_within) = self.node.scripts.queue.enter_within(origin.worker, &slots) else { return Ok(None) };
-            match origin.run_here(self.node, self.view, words, holds) {
+            match origin.run_here(self.node, self.view, argv, holds) {
                 Err(WireError::NotServing | WireError::NoLease) => Ok(None),
                 ran => ran.map(Some),
             }

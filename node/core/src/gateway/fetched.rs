@@ -135,9 +135,9 @@ pub(crate) fn fetched(
     out: &mut Vec<u8>,
     holds: &mut Vec<Hold>,
 ) -> Result<Option<Fanout>, WireError> {
-    let words: Vec<&[u8]> = args.iter().collect();
+    let argv: Vec<&[u8]> = args.iter().collect();
     let mut request = Vec::new();
-    encode_request(&words, &mut request);
+    encode_request(&argv, &mut request);
     if origin.command.internal_flags.has(InternalFlags::TAGS_OF_PARTS) {
         dcache_keyspace::tag::check_level(view.level())?;
     }
@@ -163,10 +163,10 @@ impl Fetched {
         for brought in self.keys.iter_mut().filter(|brought| brought.replies.is_empty()) {
             match view.owner(slot_in(origin.database, &brought.key)) {
                 Owner::Me => {
-                    let replies = brought.requests().map(|words| origin.run_here(node, view, &words, holds));
+                    let replies = brought.requests().map(|args| origin.run_here(node, view, &args, holds));
                     brought.replies = replies.collect::<Result<_, _>>()?;
                 }
-                Owner::Other(owner) => parts.extend(brought.requests().map(|words| origin.part(owner.id, &words))),
+                Owner::Other(owner) => parts.extend(brought.requests().map(|args| origin.part(owner.id, &args))),
                 Owner::Down(owner) => return Err(route::down(owner)),
                 Owner::Nobody => return Err(route::nobody()),
             }
@@ -252,10 +252,10 @@ impl CompletedFanout<'_> {
         holds: &mut Vec<Hold>,
     ) -> Result<Option<Fanout>, WireError> {
         let origin = self.retried();
-        while let Some(words) = made.writes.last() {
-            let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-            let to = match self.view.owner(slot_in(origin.database, words[1])) {
-                Owner::Me => match origin.run_here(self.node, self.view, &words, holds) {
+        while let Some(args) = made.writes.last() {
+            let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+            let to = match self.view.owner(slot_in(origin.database, args[1])) {
+                Owner::Me => match origin.run_here(self.node, self.view, &args, holds) {
                     Ok(reply) => {
                         made.on_reply(reply);
                         continue;
@@ -271,7 +271,7 @@ impl CompletedFanout<'_> {
                 Owner::Down(owner) => return Err(route::down(owner)),
                 Owner::Nobody => return Err(route::nobody()),
             };
-            let parts = vec![origin.part(to, &words)];
+            let parts = vec![origin.part(to, &args)];
             let sent = Fetched { request: request.to_vec(), keys: Vec::new(), is_complete: true, made: Some(made) };
             return Ok(Some(Fanout { delay, ..sent.with(origin, parts, std::mem::take(holds)) }));
         }
@@ -300,7 +300,7 @@ impl CompletedFanout<'_> {
             Err(WireError::NotServing | WireError::NoLease) => {
                 let (keys, origin) = (FetchedKey::all_of(self.view, self.origin.command, args), self.retried());
                 let requests = keys.iter().flat_map(FetchedKey::requests);
-                let parts = requests.map(|words| origin.part(self.view.me, &words)).collect();
+                let parts = requests.map(|argv| origin.part(self.view.me, &argv)).collect();
                 let request = request.to_vec();
                 let again = Fetched { request, keys, is_complete: false, made: None }.with(origin, parts, Vec::new());
                 Ok(Some(Fanout { delay: RETRY_INTERVAL, ..again }))

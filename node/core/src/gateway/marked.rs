@@ -4,7 +4,7 @@
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, own_request, split};
 use crate::command::{self, Merge};
 use crate::handlers::invalidate::Invalidates;
-use crate::invalidation::words_of;
+use crate::invalidation::to_args;
 use crate::node::Node;
 use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
@@ -120,11 +120,11 @@ impl InvalidationRounds {
     /// Those that have not confirmed this round. None: there is nobody to ask.
     fn send_round(mut self, view: &View, origin: Origin, delay: Duration) -> Option<Fanout> {
         let numbers = [self.logical_time.to_string(), u8::from(self.is_last).to_string()];
-        let mut targets = words_of(&self.targets);
+        let mut targets = to_args(&self.targets);
         if let Some(id) = self.id.as_ref().filter(|_| self.is_done) {
             targets = vec![[b"i", &id[..]].concat()];
         }
-        let words: Vec<&[u8]> = std::iter::once(PeerCommand::Invalidate.word())
+        let args: Vec<&[u8]> = std::iter::once(PeerCommand::Invalidate.word())
             .chain(numbers.iter().map(String::as_bytes))
             .chain(targets.iter().map(Vec::as_slice))
             .collect();
@@ -132,10 +132,10 @@ impl InvalidationRounds {
         let others = view.nodes().iter().filter(|node| node.is_up && is_requested(node.id)).map(|node| node.id);
         let queried: Vec<NodeId> = others.collect();
         let part = |id: &NodeId| match self.via.get(id) {
-            None => origin.part(*id, &words),
+            None => origin.part(*id, &args),
             Some(via) => {
                 let mut request = Vec::new();
-                encode_request(&words, &mut request);
+                encode_request(&args, &mut request);
                 origin.part(*via, &[PeerCommand::InvalidateVia.word(), id.0.to_string().as_bytes(), &request])
             }
         };

@@ -50,9 +50,9 @@ pub(crate) fn wait(
     written: &WrittenPartitions,
     args: Args<'_>,
 ) -> Result<Fanout, WireError> {
-    let word = |index: usize| number::parse_integer(args.get(index).unwrap_or_default());
-    let least = word(1).ok_or(WireError::NotInteger)?;
-    let timeout = match word(2) {
+    let arg = |index: usize| number::parse_integer(args.get(index).unwrap_or_default());
+    let least = arg(1).ok_or(WireError::NotInteger)?;
+    let timeout = match arg(2) {
         None => return Err(WireError::Other("ERR timeout is not an integer or out of range".into())),
         Some(timeout) if timeout < 0 => return Err(WireError::Other("ERR timeout is negative".into())),
         Some(0) => WAIT_MAX,
@@ -81,12 +81,12 @@ impl AwaitedReplicas {
         let mut parts = Vec::new();
         self.queried.clear();
         for (owner, numbers) in by_owner {
-            let words = numbers.iter().flat_map(|number| {
+            let args = numbers.iter().flat_map(|number| {
                 let Reached { term, seq, .. } = self.partitions[number];
                 [u64::from(number.0), term, seq].map(|number| number.to_string().into_bytes())
             });
-            let words: Vec<Vec<u8>> = std::iter::once(PeerCommand::ReplicaAcks.word().to_vec()).chain(words).collect();
-            parts.push(origin.part(owner, &words.iter().map(Vec::as_slice).collect::<Vec<_>>()));
+            let args: Vec<Vec<u8>> = std::iter::once(PeerCommand::ReplicaAcks.word().to_vec()).chain(args).collect();
+            parts.push(origin.part(owner, &args.iter().map(Vec::as_slice).collect::<Vec<_>>()));
             self.queried.push(numbers);
         }
         Fanout { parts, barrier: true, delay, ..Fanout::new(origin, FanoutPlan::WaitForReplicas(self)) }
@@ -132,14 +132,13 @@ impl AwaitedReplicas {
 
 /// Answers another node's question.
 pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
-    let words: Option<Vec<u64>> =
-        args.iter().skip(1).map(|word| std::str::from_utf8(word).ok()?.parse().ok()).collect();
-    let words = words.filter(|words| words.len().is_multiple_of(3)).ok_or(WireError::Syntax)?;
+    let argv: Option<Vec<u64>> = args.iter().skip(1).map(|arg| std::str::from_utf8(arg).ok()?.parse().ok()).collect();
+    let argv = argv.filter(|argv| argv.len().is_multiple_of(3)).ok_or(WireError::Syntax)?;
     let mut reply = Reply::new(out, version);
-    reply.array(words.len());
-    for word in words.chunks_exact(3) {
-        let number = u16::try_from(word[0]).map(PartitionId).map_err(|_| WireError::Syntax)?;
-        let Reached { term, seq, replicas } = node.replication().reached(number, word[1], word[2]);
+    reply.array(argv.len());
+    for arg in argv.chunks_exact(3) {
+        let number = u16::try_from(arg[0]).map(PartitionId).map_err(|_| WireError::Syntax)?;
+        let Reached { term, seq, replicas } = node.replication().reached(number, arg[1], arg[2]);
         [term, seq, replicas].into_iter().for_each(|number| reply.integer(i64::try_from(number).unwrap_or(i64::MAX)));
     }
     Ok(())

@@ -43,11 +43,11 @@ pub(super) fn scan(
 ) -> Result<Option<Fanout>, WireError> {
     let cursor = std::str::from_utf8(args.get(1).unwrap_or_default()).ok().and_then(|text| text.parse::<u64>().ok());
     let cursor = cursor.ok_or(WireError::InvalidCursor)?;
-    let words: Vec<&[u8]> = args.iter().collect();
+    let argv: Vec<&[u8]> = args.iter().collect();
     let mut request = Vec::new();
-    encode_request(&words, &mut request);
-    let count = words.iter().rposition(|word| word.eq_ignore_ascii_case(b"count"));
-    let count = count.and_then(|at| parse_integer(words.get(at + 1)?)).unwrap_or(COUNT);
+    encode_request(&argv, &mut request);
+    let count = argv.iter().rposition(|arg| arg.eq_ignore_ascii_case(b"count"));
+    let count = count.and_then(|at| parse_integer(argv.get(at + 1)?)).unwrap_or(COUNT);
     let wanted = usize::try_from(count).unwrap_or(1);
     Page { request, wanted, cursor, tag: 0, found: 0, keys: Vec::new() }.go_on(node, view, origin, cursor, out)
 }
@@ -82,13 +82,13 @@ impl Page {
             }
             (self.cursor, self.tag) = (cursor, owner.tag);
             let own_cursor = if u64::from(owner.tag) == tag { own_cursor } else { 0 }.to_string();
-            let mut words: Vec<&[u8]> = args.iter().collect();
-            words[1] = own_cursor.as_bytes();
+            let mut argv: Vec<&[u8]> = args.iter().collect();
+            argv[1] = own_cursor.as_bytes();
             if owner.id != view.me {
-                let parts = vec![origin.part_of_slots(view, owner.id, &words)];
+                let parts = vec![origin.part_of_slots(view, owner.id, &argv)];
                 return Ok(Some(Fanout { parts, barrier: true, ..Fanout::new(origin, FanoutPlan::Cursor(self)) }));
             }
-            let reply = origin.run_here(node, view, &words, &mut Vec::new())?;
+            let reply = origin.run_here(node, view, &argv, &mut Vec::new())?;
             match self.add(&reply, &owners)? {
                 Some(next) if self.goes_on_at(next) => cursor = next,
                 next => {

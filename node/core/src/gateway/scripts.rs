@@ -185,9 +185,9 @@ impl CompletedFanout<'_> {
         let args = own_request(&mut parser, &search.request.bytes);
         let is_reader = args.get(0).is_some_and(|name| name.len() == b"evalsha_ro".len());
         let name: &[u8] = if is_reader { b"eval_ro" } else { b"eval" };
-        let words: Vec<&[u8]> = [name, &text[..]].into_iter().chain(args.iter().skip(2)).collect();
+        let argv: Vec<&[u8]> = [name, &text[..]].into_iter().chain(args.iter().skip(2)).collect();
         let mut bytes = Vec::new();
-        encode_request(&words, &mut bytes);
+        encode_request(&argv, &mut bytes);
         self.plan_anew(EncodedRequest { bytes, ..search.request.clone() })
             .map(|fanout| Some(Fanout { delay: Duration::ZERO, ..fanout }))
     }
@@ -287,8 +287,8 @@ pub(crate) fn is_mine(view: &View, slot: u16) -> bool {
 
 /// Whether what stands behind the first length is a script's name, or a transaction's.
 fn may_be_script(bytes: &[u8]) -> bool {
-    let word = bytes.splitn(3, |byte| *byte == b'\n').nth(2).unwrap_or_default();
-    let is = |name: &[u8]| word.len() >= name.len() && word[..name.len()].eq_ignore_ascii_case(name);
+    let arg = bytes.splitn(3, |byte| *byte == b'\n').nth(2).unwrap_or_default();
+    let is = |name: &[u8]| arg.len() >= name.len() && arg[..name.len()].eq_ignore_ascii_case(name);
     is(b"ev") || is(b"fc") || is(PeerCommand::Exec.word())
 }
 

@@ -37,22 +37,22 @@ impl Fanout {
 
     /// The client's request as it is traced: in whole, or the command with the keys that other nodes have.
     #[cold]
-    pub(super) fn words(&self) -> Vec<u8> {
+    pub(super) fn args(&self) -> Vec<u8> {
         let first = self.parts.first().map(|part| part.request.clone()).unwrap_or_default();
         let is_exec = std::ptr::eq(self.origin.command, &*transaction::ROW);
         if matches!(self.plan, FanoutPlan::Whole) && !first.is_empty() && !is_exec && !self.origin.is_memcached {
             return first;
         }
-        let mut words = vec![self.origin.command.name.as_bytes().to_vec()];
+        let mut argv = vec![self.origin.command.name.as_bytes().to_vec()];
         if matches!(self.plan, FanoutPlan::Split { .. }) {
             for part in self.parts.iter().filter(|part| !part.request.is_empty()) {
                 let mut parser = Parser::new(Limits::default());
                 let args = own_request(&mut parser, &part.request);
-                words.extend(keys_of(self.origin.command, args).map(<[u8]>::to_vec));
+                argv.extend(keys_of(self.origin.command, args).map(<[u8]>::to_vec));
             }
         }
         let mut request = Vec::new();
-        encode_request(&words.iter().map(Vec::as_slice).collect::<Vec<_>>(), &mut request);
+        encode_request(&argv.iter().map(Vec::as_slice).collect::<Vec<_>>(), &mut request);
         request
     }
 

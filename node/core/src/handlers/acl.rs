@@ -106,17 +106,17 @@ fn write_selector(reply: &mut Reply<'_>, selector: &Selector) {
 pub(crate) fn change_of_user(view: &View, args: Args<'_>) -> Result<Change, String> {
     let name = std::str::from_utf8(args.get(2).unwrap_or_default()).map_err(|_| "a user's name has to be UTF-8")?;
     check_user_name(name)?;
-    let text = |word: &[u8]| match std::str::from_utf8(word) {
-        Err(_) if !word.starts_with(b">") && !word.starts_with(b"<") => {
-            Err(misfit(&String::from_utf8_lossy(word), RuleError::Syntax))
+    let text = |arg: &[u8]| match std::str::from_utf8(arg) {
+        Err(_) if !arg.starts_with(b">") && !arg.starts_with(b"<") => {
+            Err(misfit(&String::from_utf8_lossy(arg), RuleError::Syntax))
         }
-        _ => Ok(String::from_utf8_lossy(word).into_owned()),
+        _ => Ok(String::from_utf8_lossy(arg).into_owned()),
     };
-    let words = args.iter().skip(3).map(text).collect::<Result<Vec<String>, String>>()?;
-    let typed = joined_rules(&words)?;
+    let argv = args.iter().skip(3).map(text).collect::<Result<Vec<String>, String>>()?;
+    let typed = joined_rules(&argv)?;
     let is_whole = |rule: &str| !rule.starts_with(['>', '<']);
     // Passwords may be any bytes, and are never part of a selector.
-    let mut secrets = args.iter().skip(3).filter(|word| matches!(word.first(), Some(b'>' | b'<')));
+    let mut secrets = args.iter().skip(3).filter(|arg| matches!(arg.first(), Some(b'>' | b'<')));
     let mut rules = Vec::with_capacity(typed.len());
     let mut user = users::find(&view.metadata.users, name).map_or_else(User::default, |user| user.rules.clone());
     for rule in &typed {
@@ -163,7 +163,7 @@ pub fn acl_kept(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// `ACL DRYRUN user command [argument ...]`
 pub fn acl_dryrun(context: &mut Context<'_>) -> Result<(), WireError> {
-    let shown = |word: &[u8]| dcache_keyspace::text(word, 128);
+    let shown = |arg: &[u8]| dcache_keyspace::text(arg, 128);
     let name = context.arg(2);
     let user = named(context.view, name).ok_or_else(|| other(format!("ERR User '{}' not found", shown(name))))?;
     let request = context.args.from(3);
@@ -249,7 +249,7 @@ pub fn acl_genpass(context: &mut Context<'_>) -> Result<(), WireError> {
         Some(_) if context.args.len() > 3 => {
             return Err(unknown_subcommand_or_arity("ACL", context.arg(1)));
         }
-        Some(word) => parse_integer(word).and_then(|bits| usize::try_from(bits).ok()),
+        Some(arg) => parse_integer(arg).and_then(|bits| usize::try_from(bits).ok()),
     };
     let bits = bits.filter(|bits| (1..=PASSWORD_BITS_MAX).contains(bits)).ok_or_else(|| {
         let text =
@@ -272,12 +272,12 @@ pub fn acl_log(context: &mut Context<'_>) -> Result<(), WireError> {
     let most = match context.args.get(2) {
         _ if context.args.len() > 3 => return Err(unknown_subcommand_or_arity("ACL", context.arg(1))),
         None => ENTRIES,
-        Some(word) if word.eq_ignore_ascii_case(b"reset") => {
+        Some(arg) if arg.eq_ignore_ascii_case(b"reset") => {
             log.clear();
             context.reply.ok();
             return Ok(());
         }
-        Some(word) => usize::try_from(parse_integer(word).ok_or(WireError::NotInteger)?).unwrap_or(0),
+        Some(arg) => usize::try_from(parse_integer(arg).ok_or(WireError::NotInteger)?).unwrap_or(0),
     };
     let entries = log.entries(most);
     let now_ms = context.node.wall_ms();

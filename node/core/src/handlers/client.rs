@@ -31,8 +31,8 @@ fn other(text: impl Into<String>) -> WireError {
     WireError::Other(text.into())
 }
 
-fn is(arg: &[u8], word: &str) -> bool {
-    arg.eq_ignore_ascii_case(word.as_bytes())
+fn is(arg: &[u8], argument: &str) -> bool {
+    arg.eq_ignore_ascii_case(argument.as_bytes())
 }
 
 fn shown(arg: &[u8]) -> String {
@@ -58,35 +58,35 @@ impl<'a> Filter<'a> {
         let mut filter = Filter::default();
         let mut at = first;
         while at < context.args.len() {
-            let (word, value) = (context.arg(at), context.args.get(at + 1).ok_or(WireError::Syntax)?);
+            let (argument, value) = (context.arg(at), context.args.get(at + 1).ok_or(WireError::Syntax)?);
             at += 2;
-            if is(word, "id") {
+            if is(argument, "id") {
                 let ids = filter.ids.get_or_insert_default();
                 ids.insert(id_of(value, first)?);
                 while let Some(id) = context.args.get(at).filter(|arg| arg.first().is_some_and(u8::is_ascii_digit)) {
                     ids.insert(id_of(id, first)?);
                     at += 1;
                 }
-            } else if is(word, "type") {
+            } else if is(argument, "type") {
                 match () {
                     _ if is(value, "normal") => filter.is_pubsub = Some(false),
                     _ if is(value, "pubsub") => filter.is_pubsub = Some(true),
                     _ if ["master", "replica", "slave"].iter().any(|kind| is(value, kind)) => filter.is_nobody = true,
                     _ => return Err(other(format!("ERR Unknown client type '{}'", shown(value)))),
                 }
-            } else if is(word, "user") {
+            } else if is(argument, "user") {
                 let user = std::str::from_utf8(value).ok().and_then(|name| context.view.users.find(name));
                 let user = user.ok_or_else(|| other(format!("ERR No such user '{}'", shown(value))))?;
                 filter.user = Some(Arc::clone(&user.name));
-            } else if is(word, "addr") {
+            } else if is(argument, "addr") {
                 filter.remote = Some(value);
-            } else if is(word, "laddr") {
+            } else if is(argument, "laddr") {
                 filter.local = Some(value);
-            } else if is(word, "maxage") {
+            } else if is(argument, "maxage") {
                 let age = parse_integer(value).ok_or_else(|| other("ERR maxage is not an integer or out of range"))?;
                 let age = u64::try_from(age).ok().filter(|age| *age > 0);
                 filter.age_min = Some(age.ok_or_else(|| other("ERR maxage should be greater than 0"))?);
-            } else if is(word, "skipme") && (is(value, "yes") || is(value, "no")) {
+            } else if is(argument, "skipme") && (is(value, "yes") || is(value, "no")) {
                 filter.skips_me = Some(is(value, "yes"));
             } else {
                 return Err(WireError::Syntax);
@@ -296,24 +296,24 @@ pub fn client_tracking(context: &mut Context<'_>) -> Result<(), WireError> {
 
 fn parse_tracking(context: &Context<'_>) -> Result<Mode, WireError> {
     let mut mode = Mode::default();
-    let mut words = context.args.iter().skip(3);
-    while let Some(word) = words.next() {
-        if is(word, "redirect") && words.len() > 0 {
+    let mut args = context.args.iter().skip(3);
+    while let Some(arg) = args.next() {
+        if is(arg, "redirect") && args.len() > 0 {
             if mode.redirect.is_some() {
                 return Err(other("ERR A client can only redirect to a single other client"));
             }
-            let id = parse_integer(words.next().unwrap_or_default()).ok_or(WireError::NotInteger)?;
+            let id = parse_integer(args.next().unwrap_or_default()).ok_or(WireError::NotInteger)?;
             let id = u64::try_from(id).ok().filter(|id| context.node.clients().find(*id).is_some());
             mode.redirect = Some(id.ok_or_else(|| other("ERR The client ID you want redirect to does not exist"))?);
-        } else if is(word, "prefix") && words.len() > 0 {
-            mode.prefixes.push(words.next().unwrap_or_default().into());
-        } else if is(word, "bcast") {
+        } else if is(arg, "prefix") && args.len() > 0 {
+            mode.prefixes.push(args.next().unwrap_or_default().into());
+        } else if is(arg, "bcast") {
             mode.broadcasts = true;
-        } else if is(word, "optin") {
+        } else if is(arg, "optin") {
             mode.opts_in = true;
-        } else if is(word, "optout") {
+        } else if is(arg, "optout") {
             mode.opts_out = true;
-        } else if is(word, "noloop") {
+        } else if is(arg, "noloop") {
             mode.no_loop = true;
         } else {
             return Err(WireError::Syntax);
@@ -348,8 +348,8 @@ pub fn client_caching(context: &mut Context<'_>) -> Result<(), WireError> {
         let text = "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled";
         return Err(other(text));
     };
-    let word = context.args.get(2).unwrap_or_default();
-    mode.caching = match (is(word, "yes"), is(word, "no")) {
+    let arg = context.args.get(2).unwrap_or_default();
+    mode.caching = match (is(arg, "yes"), is(arg, "no")) {
         (true, _) if mode.opts_in => Some(true),
         (true, _) => return Err(other("ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.")),
         (_, true) if mode.opts_out => Some(false),

@@ -231,14 +231,14 @@ pub(crate) fn proposed_change(
             changed_namespace(node, database, args)?.map(|spec| ClusterCommand::SetNamespace { spec: Box::new(spec) })
         );
     }
-    let words: Vec<&[u8]> = args.iter().skip(2).collect();
-    if !words.len().is_multiple_of(2) {
+    let argv: Vec<&[u8]> = args.iter().skip(2).collect();
+    if !argv.len().is_multiple_of(2) {
         return Err("syntax error".into());
     }
     let mut values = SettingValues::new();
-    for (index, pair) in words.chunks(2).enumerate() {
+    for (index, pair) in argv.chunks(2).enumerate() {
         let name = String::from_utf8_lossy(pair[0]).to_ascii_lowercase();
-        let is_double = words[..2 * index].chunks(2).any(|before| before[0].eq_ignore_ascii_case(pair[0]));
+        let is_double = argv[..2 * index].chunks(2).any(|before| before[0].eq_ignore_ascii_case(pair[0]));
         let row = row_of(pair[0]).filter(|_| !is_double).ok_or_else(|| failed(&name, "duplicate parameter"))?;
         let value = String::from_utf8_lossy(pair[1]).into_owned();
         values.insert(row.name.into(), Some(row.proposed_value(node, &value).map_err(|why| failed(&name, &why))?));
@@ -248,23 +248,23 @@ pub(crate) fn proposed_change(
 
 /// The namespace as such a `CONFIG SET` has it.
 fn changed_namespace(node: &Node, database: u16, args: Args<'_>) -> Result<Option<NamespaceSpec>, String> {
-    let words: Vec<&[u8]> = args.iter().skip(2).collect();
-    if !words.len().is_multiple_of(2) {
+    let argv: Vec<&[u8]> = args.iter().skip(2).collect();
+    if !argv.len().is_multiple_of(2) {
         return Err("syntax error".into());
     }
-    namespace_with(node, database, &words)
+    namespace_with(node, database, &argv)
 }
 
 /// The same by names and values of such settings.
-fn namespace_with(node: &Node, database: u16, words: &[&[u8]]) -> Result<Option<NamespaceSpec>, String> {
+fn namespace_with(node: &Node, database: u16, args: &[&[u8]]) -> Result<Option<NamespaceSpec>, String> {
     let view = node.view();
     let before = view.namespace(view.namespace_of(database, b""));
     let mut after = before.clone();
-    for (index, pair) in words.chunks(2).enumerate() {
+    for (index, pair) in args.chunks(2).enumerate() {
         let name = String::from_utf8_lossy(pair[0]).to_ascii_lowercase();
         let value = String::from_utf8_lossy(pair[1]);
         let failed = |why: &str| failed(&name, why);
-        if words[..2 * index].chunks(2).any(|before| before[0].eq_ignore_ascii_case(pair[0])) {
+        if args[..2 * index].chunks(2).any(|before| before[0].eq_ignore_ascii_case(pair[0])) {
             return Err(failed("duplicate parameter"));
         }
         match name.as_str() {

@@ -26,8 +26,8 @@ fn other(text: impl Into<String>) -> WireError {
     WireError::Other(text.into())
 }
 
-fn is(arg: &[u8], word: &str) -> bool {
-    arg.eq_ignore_ascii_case(word.as_bytes())
+fn is(arg: &[u8], argument: &str) -> bool {
+    arg.eq_ignore_ascii_case(argument.as_bytes())
 }
 
 /// `HELLO [protover [AUTH username password] [SETNAME name]]`; nothing changes unless all of it is valid.

@@ -22,14 +22,14 @@ pub fn change(_: &mut Context<'_>) -> Result<(), WireError> {
 
 pub fn list(context: &mut Context<'_>) -> Result<(), WireError> {
     let (mut has_code, mut pattern) = (false, None);
-    let mut words = context.args.iter().skip(2);
-    while let Some(word) = words.next() {
-        if !has_code && word.eq_ignore_ascii_case(b"withcode") {
+    let mut args = context.args.iter().skip(2);
+    while let Some(arg) = args.next() {
+        if !has_code && arg.eq_ignore_ascii_case(b"withcode") {
             has_code = true;
-        } else if pattern.is_none() && word.eq_ignore_ascii_case(b"libraryname") {
-            pattern = Some(words.next().ok_or_else(|| other("ERR library name argument was not given"))?);
+        } else if pattern.is_none() && arg.eq_ignore_ascii_case(b"libraryname") {
+            pattern = Some(args.next().ok_or_else(|| other("ERR library name argument was not given"))?);
         } else {
-            return Err(other(format!("ERR Unknown argument {}", String::from_utf8_lossy(word))));
+            return Err(other(format!("ERR Unknown argument {}", String::from_utf8_lossy(arg))));
         }
     }
     let is_requested =
@@ -89,7 +89,7 @@ pub fn stats(context: &mut Context<'_>) -> Result<(), WireError> {
         Some(job) => {
             let mut parser = Parser::new(Limits::default());
             let bytes = &job.request().bytes;
-            let words: Vec<&[u8]> = match parser.parse(bytes) {
+            let args: Vec<&[u8]> = match parser.parse(bytes) {
                 Ok(Progress::Request { .. }) => parser.args(bytes).iter().collect(),
                 _ => Vec::new(),
             };
@@ -97,8 +97,8 @@ pub fn stats(context: &mut Context<'_>) -> Result<(), WireError> {
             context.reply.bulk("name");
             context.reply.bulk(job.function().unwrap_or_default());
             context.reply.bulk("command");
-            context.reply.array(words.len());
-            words.iter().for_each(|word| context.reply.bulk(word));
+            context.reply.array(args.len());
+            args.iter().for_each(|arg| context.reply.bulk(arg));
             context.reply.bulk("duration_ms");
             let ran = context.node.now().saturating_sub(job.began());
             context.reply.integer(i64::try_from(millis(ran)).unwrap_or(i64::MAX));

@@ -373,17 +373,17 @@ fn latencystats_section(context: &Context<'_>, lines: &mut InfoLines) {
 
 /// Errors that were told since the figures were reset, by their first word. What a script fails by is told once.
 fn errors_since(base: &InfoBase, context: &Context<'_>) -> Vec<(Box<str>, u64)> {
-    let since = |(word, count): (Box<str>, u64)| {
-        let before = base.errors.get(&word).copied().unwrap_or(0);
-        (word, count.saturating_sub(before))
+    let since = |(code, count): (Box<str>, u64)| {
+        let before = base.errors.get(&code).copied().unwrap_or(0);
+        (code, count.saturating_sub(before))
     };
     context.node.stats().errors().into_iter().map(since).collect()
 }
 
 fn errorstats_section(context: &Context<'_>, lines: &mut InfoLines) {
     let base = context.node.info_base.lock();
-    for (word, count) in errors_since(&base, context).into_iter().filter(|(_, count)| *count > 0) {
-        write!(lines.0, "errorstat_{word}:count={count}\r\n").expect("a String takes everything");
+    for (code, count) in errors_since(&base, context).into_iter().filter(|(_, count)| *count > 0) {
+        write!(lines.0, "errorstat_{code}:count={count}\r\n").expect("a String takes everything");
     }
 }
 

@@ -58,10 +58,10 @@ pub fn invalidate(context: &mut Context<'_>) -> Result<(), WireError> {
         let targets = names().map(target).collect::<Result<_, WireError>>()?;
         Invalidates::Recorded { targets, id }
     } else if is("key") && id.is_none() {
-        let words: Vec<&[u8]> =
+        let args: Vec<&[u8]> =
             std::iter::once(if is_soft { &b"STALE"[..] } else { b"UNLINK" }).chain(names()).collect();
         let mut request = Vec::new();
-        encode_request(&words, &mut request);
+        encode_request(&args, &mut request);
         Invalidates::Keys(request)
     } else if is("key") {
         return Err(error(

@@ -68,8 +68,8 @@ pub fn slowlog_help(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-fn log_of(word: &[u8]) -> Result<SlowLogKind, WireError> {
-    let found = SlowLogKind::ALL.into_iter().find(|log| word.eq_ignore_ascii_case(log.name().as_bytes()));
+fn log_of(arg: &[u8]) -> Result<SlowLogKind, WireError> {
+    let found = SlowLogKind::ALL.into_iter().find(|log| arg.eq_ignore_ascii_case(log.name().as_bytes()));
     found.ok_or_else(|| other("ERR type should be one of the following: slow, large-request, large-reply"))
 }
 

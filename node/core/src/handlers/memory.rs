@@ -14,9 +14,9 @@ const OVERHEAD_BYTES: u64 = 17;
 /// Strings are not sampled, so SAMPLES changes nothing; it is checked as Redis does.
 pub fn memory_usage(context: &mut dcache_keyspace::Context<'_>) -> Result<(), WireError> {
     let key = context.arg(2);
-    let mut words = context.args.iter().skip(3);
-    while let Some(word) = words.next() {
-        let samples = words.next().filter(|_| word.eq_ignore_ascii_case(b"samples")).ok_or(WireError::Syntax)?;
+    let mut args = context.args.iter().skip(3);
+    while let Some(arg) = args.next() {
+        let samples = args.next().filter(|_| arg.eq_ignore_ascii_case(b"samples")).ok_or(WireError::Syntax)?;
         if parse_integer(samples).ok_or(WireError::NotInteger)? < 0 {
             return Err(WireError::Syntax);
         }

@@ -39,8 +39,8 @@ pub fn script_exists(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn script_flush(context: &mut Context<'_>) -> Result<(), WireError> {
-    let is_mode = |word: &[u8]| [&b"sync"[..], b"async"].iter().any(|mode| word.eq_ignore_ascii_case(mode));
-    if context.args.len() > 3 || context.args.get(2).is_some_and(|word| !is_mode(word)) {
+    let is_mode = |arg: &[u8]| [&b"sync"[..], b"async"].iter().any(|mode| arg.eq_ignore_ascii_case(mode));
+    if context.args.len() > 3 || context.args.get(2).is_some_and(|arg| !is_mode(arg)) {
         return Err(other("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
     context.node.scripts.cache.lock().clear();

@@ -8,8 +8,8 @@ use super::Context;
 use crate::clients::listener_kind::ListenerKind;
 use dcache_protocol::error::WireError;
 
-fn is(arg: &[u8], word: &str) -> bool {
-    arg.eq_ignore_ascii_case(word.as_bytes())
+fn is(arg: &[u8], argument: &str) -> bool {
+    arg.eq_ignore_ascii_case(argument.as_bytes())
 }
 
 /// What a client said of the file that it wants.
@@ -25,8 +25,8 @@ pub struct FileRequest {
 
 /// `REPLCONF option value ...`
 pub fn replconf(context: &mut Context<'_>) -> Result<(), WireError> {
-    let words: Vec<&[u8]> = context.args.iter().skip(1).collect();
-    let (pairs, rest) = words.as_chunks::<2>();
+    let args: Vec<&[u8]> = context.args.iter().skip(1).collect();
+    let (pairs, rest) = args.as_chunks::<2>();
     if !rest.is_empty() || pairs.is_empty() {
         return Err(WireError::Syntax);
     }

@@ -4,7 +4,7 @@ use super::{MemcachedError, MemcachedResult, number_of};
 use dcache_keyspace::number::parse_integer;
 
 /// Most words of a meta command, its name and key included.
-const WORDS_MAX: usize = 20;
+const ARGS_MAX: usize = 20;
 
 /// Longest token that a client gets back as it sent it, its letter included.
 const OPAQUE_BYTES_MAX: usize = 32;
@@ -35,13 +35,13 @@ pub(super) struct MetaOptions<'a> {
 
 impl<'a> MetaOptions<'a> {
     /// `shows` are the letters that this command answers; the others are taken and not answered.
-    pub fn parse(words: impl Iterator<Item = &'a [u8]>, shows: &[u8]) -> MemcachedResult<MetaOptions<'a>> {
+    pub fn parse(args: impl Iterator<Item = &'a [u8]>, shows: &[u8]) -> MemcachedResult<MetaOptions<'a>> {
         let mut options = MetaOptions { delta: 1, ..MetaOptions::default() };
         let bad = || MemcachedError::Client("CLIENT_ERROR bad token in command line format\r\n");
         let mut seen = 0_u128;
-        for (count, word) in words.enumerate() {
-            let Some((&flag, token)) = word.split_first() else { continue };
-            if count + 2 >= WORDS_MAX {
+        for (count, arg) in args.enumerate() {
+            let Some((&flag, token)) = arg.split_first() else { continue };
+            if count + 2 >= ARGS_MAX {
                 return Err(MemcachedError::Client("CLIENT_ERROR options flags are too long\r\n"));
             }
             if flag >= 128 || seen >> flag & 1 == 1 {
@@ -54,12 +54,12 @@ impl<'a> MetaOptions<'a> {
                 b'q' => options.is_quiet = true,
                 b'v' => options.shows_value = true,
                 b'u' => options.is_untouched = true,
-                b'O' if word.len() > OPAQUE_BYTES_MAX => {
+                b'O' if arg.len() > OPAQUE_BYTES_MAX => {
                     return Err(MemcachedError::Client("CLIENT_ERROR opaque token too long\r\n"));
                 }
-                b'O' => options.shown.push(word),
+                b'O' => options.shown.push(arg),
                 b'c' | b'f' | b'h' | b'k' | b'l' | b's' | b't' if shows.contains(&flag) => {
-                    options.shown.push(&word[..1]);
+                    options.shown.push(&arg[..1]);
                 }
                 b'b' | b'c' | b'f' | b'h' | b'k' | b'l' | b's' | b't' => {}
                 // Put there by the session: the key before it was decoded.

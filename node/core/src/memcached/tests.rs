@@ -539,14 +539,14 @@ fn requests_may_be_cut_anywhere_and_be_anything() {
     let mut state = 7_u64;
     for _ in 0..2000 {
         let mut client = cluster.client(0, ListenerKind::Memcached);
-        let words = [
+        let args = [
             "get", "set", "ms", "mg", "md", "ma", "cas", "a", " ", "0", "1", "\r\n", "x", "T", "N5", "I", "b", "\0",
             "-1", "noreply",
         ];
         let text: String = (0..12)
             .map(|_| {
                 state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                words[(state >> 40) as usize % words.len()].to_string() + if state >> 63 == 0 { " " } else { "" }
+                args[(state >> 40) as usize % args.len()].to_string() + if state >> 63 == 0 { " " } else { "" }
             })
             .collect();
         client.send(text.as_bytes());

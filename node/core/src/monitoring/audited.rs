@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn events_name_what_was_changed_and_no_secret() {
-        for (words, event, target) in [
+        for (args, event, target) in [
             (&["CONFIG", "SET", "requirepass", "secret"][..], "config.set", "requirepass"),
             (&["ACL", "SETUSER", "ana", ">secret"], "user.set", "ana"),
             (&["FLUSHDB"], "flush", "flushdb"),
@@ -117,9 +117,9 @@ mod tests {
             (&["FUNCTION", "LOAD", "#!lua"], "function.load", "function load"),
         ] {
             let mut request = Vec::new();
-            encode_request(words, &mut request);
+            encode_request(args, &mut request);
             let described = with_request(&request, described).expect("a command");
-            assert_eq!(described, (event.to_owned(), target.to_owned()), "{words:?}");
+            assert_eq!(described, (event.to_owned(), target.to_owned()), "{args:?}");
         }
         assert!(
             lookup(b"get").is_some_and(|command| !command.internal_flags.has(crate::command::InternalFlags::AUDITED))

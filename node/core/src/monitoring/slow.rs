@@ -270,7 +270,7 @@ impl SlowLogs {
         let mut latencies = self.latencies.lock();
         let before = latencies.len();
         let is_meant =
-            |kind: &str| kinds.is_empty() || kinds.iter().any(|word| word.eq_ignore_ascii_case(kind.as_bytes()));
+            |kind: &str| kinds.is_empty() || kinds.iter().any(|arg| arg.eq_ignore_ascii_case(kind.as_bytes()));
         latencies.retain(|kind, _| !is_meant(kind));
         before - latencies.len()
     }

@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// Kinds of error word (`ERR`, `MOVED`, …) counted apart; as Redis's `errorstats`, what comes after is not.
-const ERROR_WORDS_MAX: usize = 128;
+const ERROR_CODES_MAX: usize = 128;
 
 /// Partitions a cluster may have at most, so counters for them never need to grow.
 const PARTITIONS_MAX: usize = dcache_protocol::SLOTS as usize;
@@ -209,8 +209,8 @@ impl Stats {
     pub fn errors(&self) -> BTreeMap<Box<str>, u64> {
         let mut sum: BTreeMap<Box<str>, u64> = BTreeMap::new();
         for worker in &self.workers {
-            for (word, count) in worker.errors.lock().iter() {
-                *sum.entry(word.clone()).or_default() += count;
+            for (code, count) in worker.errors.lock().iter() {
+                *sum.entry(code.clone()).or_default() += count;
             }
         }
         sum
@@ -289,12 +289,12 @@ impl WorkerStats {
 
     /// Counts an error reply by its first word. `text` is the reply's line, with or without the leading `-`.
     pub fn record_error(&self, text: &[u8]) {
-        let word = error_kind(text);
+        let code = error_kind(text);
         let mut errors = self.errors.lock();
-        if let Some(count) = errors.get_mut(word.as_ref()) {
+        if let Some(count) = errors.get_mut(code.as_ref()) {
             *count += 1;
-        } else if errors.len() < ERROR_WORDS_MAX {
-            errors.insert(word.into(), 1);
+        } else if errors.len() < ERROR_CODES_MAX {
+            errors.insert(code.into(), 1);
         }
     }
 
@@ -494,7 +494,7 @@ mod tests {
         }
         let errors = stats.errors();
         assert_eq!(errors.get("MOVED"), Some(&2));
-        assert_eq!(errors.len(), ERROR_WORDS_MAX);
+        assert_eq!(errors.len(), ERROR_CODES_MAX);
     }
 
     #[test]

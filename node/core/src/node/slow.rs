@@ -87,9 +87,9 @@ impl Node {
 }
 
 /// The command and its keys, and how many bytes its other words have.
-pub(crate) fn without_values(words: &[Vec<u8>], hides_keys: bool) -> String {
+pub(crate) fn without_values(argv: &[Vec<u8>], hides_keys: bool) -> String {
     let mut request = Vec::new();
-    encode_request(&words.iter().map(Vec::as_slice).collect::<Vec<_>>(), &mut request);
+    encode_request(&argv.iter().map(Vec::as_slice).collect::<Vec<_>>(), &mut request);
     let mut parser = Parser::new(Limits::default());
     if !matches!(parser.parse(&request), Ok(Progress::Request { .. })) {
         return String::new();
@@ -97,16 +97,16 @@ pub(crate) fn without_values(words: &[Vec<u8>], hides_keys: bool) -> String {
     let args = parser.args(&request);
     let command = command::find(args);
     let keys: Vec<usize> = command.map(|command| command::key_indexes(command, args).collect()).unwrap_or_default();
-    let name = command.map_or_else(|| String::from_utf8_lossy(&words[0]).to_uppercase(), |row| row.name.to_uppercase());
+    let name = command.map_or_else(|| String::from_utf8_lossy(&argv[0]).to_uppercase(), |row| row.name.to_uppercase());
     let (mut text, mut bytes) = (name.replace('|', " "), 0);
     let first = 1 + usize::from(command.is_some_and(|command| command.container().is_some()));
-    for (index, word) in words.iter().enumerate().skip(first) {
+    for (index, arg) in argv.iter().enumerate().skip(first) {
         if keys.contains(&index) {
             text.push(' ');
-            let key = name_text(&word[..word.len().min(KEY_BYTES)]);
+            let key = name_text(&arg[..arg.len().min(KEY_BYTES)]);
             text.push_str(&if hides_keys { groups::hidden(&key) } else { key.into() });
         } else {
-            bytes += length_of(word);
+            bytes += length_of(arg);
         }
     }
     if bytes > 0 {
@@ -121,9 +121,8 @@ mod tests {
 
     #[test]
     fn values_are_left_out() {
-        let text = |words: &[&str]| {
-            without_values(&words.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>(), false)
-        };
+        let text =
+            |args: &[&str]| without_values(&args.iter().map(|arg| arg.as_bytes().to_vec()).collect::<Vec<_>>(), false);
         assert_eq!(text(&["set", "cart:81", "secret", "PX", "600"]), "SET cart:81 <11 B>");
         assert_eq!(text(&["MGET", "a", "b"]), "MGET a b");
         assert_eq!(text(&["config", "get", "*"]), "CONFIG GET <1 B>");

@@ -118,7 +118,7 @@ impl Node {
 
     /// What other nodes must know before a client is told that it is subscribed or tracks.
     pub(crate) fn announce(&self, view: &View, additions: &[(u64, Addition)]) -> PartRequests {
-        let mut words: Vec<Vec<u8>> = vec![b"add".to_vec(), self.config.incarnation.to_string().into_bytes()];
+        let mut args: Vec<Vec<u8>> = vec![b"add".to_vec(), self.config.incarnation.to_string().into_bytes()];
         for (generation, addition) in additions {
             let (kind, subject) = match addition {
                 Addition::Bucket(bucket) => ("b", bucket.to_string().into_bytes()),
@@ -126,10 +126,10 @@ impl Node {
                 Addition::Tracks => ("t", Vec::new()),
                 Addition::Wanted(wanted, at_ms) => ("w", format!("{} {at_ms}", wanted.0).into_bytes()),
             };
-            words.extend([generation.to_string().into_bytes(), kind.into(), subject]);
+            args.extend([generation.to_string().into_bytes(), kind.into(), subject]);
         }
-        let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-        others(view).map(|id| (id, self.request(&words))).collect()
+        let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+        others(view).map(|id| (id, self.request(&args))).collect()
     }
 
     /// What to ask other nodes about their subscribers.
@@ -139,16 +139,16 @@ impl Node {
         question: &[&'a [u8]],
         more: impl IntoIterator<Item = &'a [u8]>,
     ) -> PartRequests {
-        let words: Vec<&[u8]> = question.iter().copied().chain(more).collect();
-        others(view).map(|id| (id, self.request(&words))).collect()
+        let args: Vec<&[u8]> = question.iter().copied().chain(more).collect();
+        others(view).map(|id| (id, self.request(&args))).collect()
     }
 
-    fn request(&self, words: &[&[u8]]) -> Vec<u8> {
+    fn request(&self, args: &[&[u8]]) -> Vec<u8> {
         let me = self.config.id.to_string();
-        let words: Vec<&[u8]> =
-            [PeerCommand::Talk.word(), me.as_bytes()].into_iter().chain(words.iter().copied()).collect();
+        let args: Vec<&[u8]> =
+            [PeerCommand::Talk.word(), me.as_bytes()].into_iter().chain(args.iter().copied()).collect();
         let mut request = Vec::new();
-        encode_request(&words, &mut request);
+        encode_request(&args, &mut request);
         request
     }
 
@@ -268,9 +268,9 @@ impl Node {
                 peer.sending = Some(Sending::Batch);
                 let lost: &[u8] = if std::mem::take(&mut peer.has_lost) { b"1" } else { b"0" };
                 let batch = peer.take_batch();
-                let words: Vec<&[u8]> =
+                let args: Vec<&[u8]> =
                     [b"told", lost].into_iter().chain(batch.iter().flatten().map(AsRef::as_ref)).collect();
-                self.request(&words)
+                self.request(&args)
             } else {
                 continue;
             };
@@ -286,11 +286,11 @@ impl Node {
             [own.generation, u64::from(interest.tracks), u64::from(self.keyspace.events.wanted().0), own.wanted_at_ms];
         let numbers: Vec<String> = numbers.iter().map(u64::to_string).collect();
         let incarnation = self.config.incarnation.to_string();
-        let mut words: Vec<&[u8]> = vec![b"interest", incarnation.as_bytes()];
-        words.extend(numbers.iter().map(String::as_bytes));
-        words.push(&interest.bits);
-        words.extend(interest.prefixes.iter().map(AsRef::as_ref));
-        self.request(&words)
+        let mut args: Vec<&[u8]> = vec![b"interest", incarnation.as_bytes()];
+        args.extend(numbers.iter().map(String::as_bytes));
+        args.push(&interest.bits);
+        args.extend(interest.prefixes.iter().map(AsRef::as_ref));
+        self.request(&args)
     }
 
     /// What came of a part of [`Node::interest_parts`].
@@ -350,20 +350,19 @@ impl Node {
     /// Another node's request that is a [`PeerCommand::Talk`]: takes in what it says.
     pub(crate) fn hear(&self, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
         let malformed = || WireError::Other("ERR malformed talk of a node".into());
-        let word = |index: usize| args.get(index).unwrap_or_default();
-        let text = |index: usize| std::str::from_utf8(word(index)).unwrap_or_default();
-        let number =
-            |index: usize| parse_integer(word(index)).and_then(|n| u64::try_from(n).ok()).ok_or_else(malformed);
+        let arg = |index: usize| args.get(index).unwrap_or_default();
+        let text = |index: usize| std::str::from_utf8(arg(index)).unwrap_or_default();
+        let number = |index: usize| parse_integer(arg(index)).and_then(|n| u64::try_from(n).ok()).ok_or_else(malformed);
         let from: NodeId = text(1).parse().map_err(|_| malformed())?;
         let mut reply = Reply::new(out, version);
-        match word(2) {
+        match arg(2) {
             b"publish" => {
-                let kind = if word(3) == b"shard" { SubscriptionKind::Shard } else { SubscriptionKind::Channel };
-                reply.integer(self.deliver(kind, word(4), word(5)) as i64);
+                let kind = if arg(3) == b"shard" { SubscriptionKind::Shard } else { SubscriptionKind::Channel };
+                reply.integer(self.deliver(kind, arg(4), arg(5)) as i64);
                 return Ok(());
             }
             question @ (b"names" | b"counts") => {
-                let of_kind = |kind: &SubscriptionKind| kind.words().0.as_bytes() == word(3);
+                let of_kind = |kind: &SubscriptionKind| kind.words().0.as_bytes() == arg(3);
                 let kind = SubscriptionKind::ALL.into_iter().find(of_kind).ok_or_else(malformed)?;
                 match question {
                     b"names" => self.subscribed_names(kind, args.get(4), &mut reply),
@@ -373,7 +372,7 @@ impl Node {
             }
             b"waits" => {
                 let incarnation: Incarnation = text(3).parse().map_err(|_| malformed())?;
-                reply.bulk(self.blocking.hear_listing(from, incarnation, word(4), self.now()));
+                reply.bulk(self.blocking.hear_listing(from, incarnation, arg(4), self.now()));
                 return Ok(());
             }
             b"interest" => {
@@ -381,7 +380,7 @@ impl Node {
                 let (generation, tracks) = (number(4)?, number(5)? == 1);
                 let wanted = EventFilter(u32::try_from(number(6)?).map_err(|_| malformed())?);
                 self.learn_wanted(wanted, number(7)?);
-                let bits = word(8);
+                let bits = arg(8);
                 if !bits.is_empty() && bits.len() != BUCKETS / 8 || args.len() > 9 + PREFIXES_MAX {
                     return Err(malformed());
                 }
@@ -393,9 +392,9 @@ impl Node {
             b"add" => {
                 let incarnation: Incarnation = text(3).parse().map_err(|_| malformed())?;
                 for at in (4..args.len()).step_by(3) {
-                    let addition = match word(at + 1) {
+                    let addition = match arg(at + 1) {
                         b"b" => Addition::Bucket(u16::try_from(number(at + 2)?).map_err(|_| malformed())?),
-                        b"p" => Addition::Prefix(word(at + 2).into()),
+                        b"p" => Addition::Prefix(arg(at + 2).into()),
                         b"t" => Addition::Tracks,
                         b"w" => {
                             let (wanted, at_ms) = text(at + 2).split_once(' ').ok_or_else(malformed)?;
@@ -413,16 +412,16 @@ impl Node {
                 self.after_hearing();
             }
             b"told" => {
-                if word(3) == b"1" {
+                if arg(3) == b"1" {
                     self.all_stale_here();
                     self.blocking.may_have_turns(from);
                 }
-                let token = |index: usize| word(index).try_into().map(u64::from_le_bytes).map_err(|_| malformed());
+                let token = |index: usize| arg(index).try_into().map(u64::from_le_bytes).map_err(|_| malformed());
                 let mut stale = Vec::new();
                 for at in (4..args.len()).step_by(3) {
-                    match word(at) {
-                        b"e" => self.deliver_event(word(at + 1), word(at + 2)),
-                        b"i" => stale.push((word(at + 1), token(at + 2).unwrap_or(0))),
+                    match arg(at) {
+                        b"e" => self.deliver_event(arg(at + 1), arg(at + 2)),
+                        b"i" => stale.push((arg(at + 1), token(at + 2).unwrap_or(0))),
                         b"f" => self.all_stale_here(),
                         b"w" => self.blocking.has_turn(token(at + 1)?, from),
                         b"x" => self.blocking.withdraw(from, token(at + 1)?),

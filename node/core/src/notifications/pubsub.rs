@@ -90,8 +90,8 @@ impl Subscriptions {
     ) -> usize {
         let tables = self.tables.read();
         let mut count = 0;
-        let mut send = |receivers: &Receivers, words: &[&[u8]]| {
-            let push = Push::Versioned(push(words));
+        let mut send = |receivers: &Receivers, args: &[&[u8]]| {
+            let push = Push::Versioned(push(args));
             receivers.values().for_each(|client| post(client, push.clone()));
             count += receivers.len();
         };
@@ -142,18 +142,18 @@ impl Subscriptions {
 }
 
 /// A RESP3 push of these strings.
-pub(crate) fn push(words: &[&[u8]]) -> Arc<[u8]> {
-    let mut bytes = Vec::with_capacity(words.iter().map(|word| word.len() + 16).sum());
+pub(crate) fn push(args: &[&[u8]]) -> Arc<[u8]> {
+    let mut bytes = Vec::with_capacity(args.iter().map(|arg| arg.len() + 16).sum());
     let mut reply = Reply::new(&mut bytes, Version::Resp3);
-    reply.push(words.len());
-    words.iter().for_each(|word| reply.bulk(word));
+    reply.push(args.len());
+    args.iter().for_each(|arg| reply.bulk(arg));
     bytes.into()
 }
 
 /// A RESP3 push that confirms a change of a subscription.
-pub(crate) fn confirmation(word: &str, name: Option<&[u8]>, count: usize, reply: &mut Reply<'_>) {
+pub(crate) fn confirmation(arg: &str, name: Option<&[u8]>, count: usize, reply: &mut Reply<'_>) {
     reply.push(3);
-    reply.bulk(word);
+    reply.bulk(arg);
     match name {
         Some(name) => reply.bulk(name),
         None => reply.null(),

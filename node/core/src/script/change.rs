@@ -216,16 +216,16 @@ impl Machine {
         repeats: Option<&Repeats>,
         args: Args<'_>,
     ) -> Result<(String, Option<Change>), String> {
-        let mut words = args.iter().skip(2).peekable();
+        let mut argv = args.iter().skip(2).peekable();
         let mut replaces = false;
-        while words.len() > 1 {
-            let word = words.next().unwrap_or_default();
-            if !word.eq_ignore_ascii_case(b"replace") {
-                return Err(format!("Unknown option given: {}", String::from_utf8_lossy(word)));
+        while argv.len() > 1 {
+            let arg = argv.next().unwrap_or_default();
+            if !arg.eq_ignore_ascii_case(b"replace") {
+                return Err(format!("Unknown option given: {}", String::from_utf8_lossy(arg)));
             }
             replaces = true;
         }
-        let code = words.next().ok_or("Function code is missing")?;
+        let code = argv.next().ok_or("Function code is missing")?;
         let known = node.view().metadata.clone();
         if let Some(repeats) = repeats
             && let Some(name) = is_repeated(repeats, code, &known.libraries)?
@@ -319,7 +319,7 @@ fn change_to_flush(node: &Node, repeats: Option<&Repeats>, args: Args<'_>) -> Re
     if args.len() > 3 {
         return Err(misfit(args));
     }
-    let is_mode = |word: &[u8]| word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async");
+    let is_mode = |arg: &[u8]| arg.eq_ignore_ascii_case(b"sync") || arg.eq_ignore_ascii_case(b"async");
     match args.get(2).is_none_or(is_mode) {
         true => {
             if let Some(repeats) = repeats {

@@ -17,9 +17,9 @@ pub(super) fn names_its_keys(text: &[u8]) -> bool {
         let behind = &tokens[at + 1..];
         match token {
             LuaToken::Word(b"call" | b"pcall") => {
-                let Some(words) = arguments(behind) else { return false };
-                let Some(command) = words.first().and_then(|word| command_of(word)) else { return false };
-                if has_written && !has_declared_keys(command, &words, &names) {
+                let Some(args) = arguments(behind) else { return false };
+                let Some(command) = args.first().and_then(|word| command_of(word)) else { return false };
+                if has_written && !has_declared_keys(command, &args, &names) {
                     return false;
                 }
                 has_written |= command.is_none_or(Command::may_write);
@@ -51,17 +51,17 @@ pub(super) fn names_its_keys(text: &[u8]) -> bool {
 /// The arguments of a call, each as its tokens; none: this is no plain call.
 fn arguments<'t, 'a>(tokens: &'t [LuaToken<'a>]) -> Option<Vec<&'t [LuaToken<'a>]>> {
     let inner = tokens.strip_prefix(&[LuaToken::Sign(b'(')])?;
-    let (mut depth, mut start, mut words) = (0, 0, Vec::new());
+    let (mut depth, mut start, mut args) = (0, 0, Vec::new());
     for (at, token) in inner.iter().enumerate() {
         match token {
             LuaToken::Sign(b'(' | b'[' | b'{') => depth += 1,
             LuaToken::Sign(b')') if depth == 0 => {
-                words.push(&inner[start..at]);
-                return Some(words);
+                args.push(&inner[start..at]);
+                return Some(args);
             }
             LuaToken::Sign(b')' | b']' | b'}') => depth -= 1,
             LuaToken::Sign(b',') if depth == 0 => {
-                words.push(&inner[start..at]);
+                args.push(&inner[start..at]);
                 start = at + 1;
             }
             _ => {}
@@ -78,20 +78,20 @@ fn command_of(word: &[LuaToken<'_>]) -> Option<Option<&'static Command>> {
     }
 }
 
-fn has_declared_keys(command: Option<&'static Command>, words: &[&[LuaToken<'_>]], names: &[&[u8]]) -> bool {
+fn has_declared_keys(command: Option<&'static Command>, args: &[&[LuaToken<'_>]], names: &[&[u8]]) -> bool {
     let Some(command) = command else { return true };
     // How many words an `unpack` stands for is not known.
-    let is_counted = !words.iter().any(|word| word.contains(&LuaToken::Word(b"unpack")));
+    let is_counted = !args.iter().any(|word| word.contains(&LuaToken::Word(b"unpack")));
     command.keys.iter().all(|spec| {
         let first = usize::from(spec.first);
         let end = match usize::try_from(spec.last) {
             Ok(last) => first + last + 1,
-            Err(_) if is_counted => (words.len() + 1).saturating_sub(usize::from(spec.last.unsigned_abs())),
+            Err(_) if is_counted => (args.len() + 1).saturating_sub(usize::from(spec.last.unsigned_abs())),
             Err(_) => return false,
         };
         let places = (first..end).step_by(usize::from(spec.step));
         spec.find == Find::Range
-            && places.into_iter().all(|at| words.get(at).is_none_or(|word| is_declared(word, names)))
+            && places.into_iter().all(|at| args.get(at).is_none_or(|word| is_declared(word, names)))
     })
 }
 

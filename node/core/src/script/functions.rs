@@ -50,11 +50,11 @@ pub(super) fn head_of(text: &str) -> std::result::Result<(String, &str), String>
         return Err(INVALID.into());
     }
     let args = parser.args(line.as_bytes());
-    let mut words = args.iter().map(String::from_utf8_lossy);
-    let engine = words.next().unwrap_or_default();
+    let mut argv = args.iter().map(String::from_utf8_lossy);
+    let engine = argv.next().unwrap_or_default();
     let engine = engine.get(2..).unwrap_or_default();
     let mut name = None;
-    for part in words {
+    for part in argv {
         match part.split_at_checked(5) {
             Some((key, value)) if key.eq_ignore_ascii_case("name=") => {
                 if name.replace(value.to_owned()).is_some() {

@@ -244,8 +244,8 @@ pub(super) fn redis(lua: &Lua, host: &Rc<ScriptHost>) -> Result<Table> {
         if !(0.0..4.0).contains(&level) {
             return Err(reply_error("ERR Invalid debug level."));
         }
-        let words: Vec<Vec<u8>> = args.iter().skip(1).filter_map(text_of).collect();
-        let mut line = words.join(&b' ');
+        let argv: Vec<Vec<u8>> = args.iter().skip(1).filter_map(text_of).collect();
+        let mut line = argv.join(&b' ');
         line.truncate(LOG_BYTES_MAX);
         host.log(level as u8, &line);
         Ok(Value::Nil)

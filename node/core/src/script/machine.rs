@@ -659,15 +659,15 @@ impl Machine {
                     None => return Ok(()),
                 },
             };
-            let bytes: usize = keys.iter().chain(arguments).map(|word| word.len() + VALUE_BYTES).sum();
+            let bytes: usize = keys.iter().chain(arguments).map(|arg| arg.len() + VALUE_BYTES).sum();
             if bytes > STATE_BYTES_MAX {
                 return Err(reply_error(NO_MEMORY));
             }
             let unbounded = Unbounded::new(&state.lua);
-            let list = |words: &[&[u8]]| -> Result<Table> {
-                let table = state.lua.create_table_with_capacity(words.len(), 0)?;
-                for (word, index) in words.iter().zip(1..) {
-                    table.raw_set(index, state.lua.create_string(word)?)?;
+            let list = |args: &[&[u8]]| -> Result<Table> {
+                let table = state.lua.create_table_with_capacity(args.len(), 0)?;
+                for (arg, index) in args.iter().zip(1..) {
+                    table.raw_set(index, state.lua.create_string(arg)?)?;
                 }
                 Ok(table)
             };
@@ -851,15 +851,15 @@ pub(super) fn first_line(text: &[u8]) -> std::result::Result<(ScriptRules, &[u8]
         return Err("ERR Invalid script shebang".into());
     };
     let line = String::from_utf8_lossy(&text[..end]).into_owned();
-    let mut words = line.split_ascii_whitespace();
-    let engine = words.next().unwrap_or_default();
+    let mut args = line.split_ascii_whitespace();
+    let engine = args.next().unwrap_or_default();
     if engine != "#!lua" {
         return Err(format!("ERR Unexpected engine in script shebang: {engine}"));
     }
     let mut rules = ScriptRules::default();
-    for word in words {
-        let Some(flags) = word.strip_prefix("flags=") else {
-            return Err(format!("ERR Unknown lua shebang option: {word}"));
+    for arg in args {
+        let Some(flags) = arg.strip_prefix("flags=") else {
+            return Err(format!("ERR Unknown lua shebang option: {arg}"));
         };
         for flag in flags.split(',').filter(|flag| !flag.is_empty()) {
             match flag {

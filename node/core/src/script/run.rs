@@ -390,8 +390,8 @@ impl Machine {
                 node.stats().worker(self.host.worker).record_partition(partition);
             }
         }
-        let words: Vec<&[u8]> = args.iter().skip(3).collect();
-        let (keys, arguments) = words.split_at(keys.min(words.len()));
+        let argv: Vec<&[u8]> = args.iter().skip(3).collect();
+        let (keys, arguments) = argv.split_at(keys.min(argv.len()));
         if let Some(name) = &name {
             job.set_function(name);
         }

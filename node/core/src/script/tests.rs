@@ -12,9 +12,9 @@ use dcache_protocol::resp::value::encode_request;
 use std::sync::Arc;
 use std::time::Duration;
 
-fn eval(client: &mut Caller<'_>, script: &str, words: &[&str]) -> String {
-    let keys = words.len().to_string();
-    let all: Vec<&str> = ["EVAL", script, &keys].into_iter().chain(words.iter().copied()).collect();
+fn eval(client: &mut Caller<'_>, script: &str, args: &[&str]) -> String {
+    let keys = args.len().to_string();
+    let all: Vec<&str> = ["EVAL", script, &keys].into_iter().chain(args.iter().copied()).collect();
     client.call(&all).replace("\r\n", "|")
 }
 
@@ -212,9 +212,9 @@ fn transactions_may_have_scripts() {
 }
 
 /// One request of a session, whose script nobody has run yet.
-fn begin(client: &mut Caller<'_>, words: &[&str]) -> (Vec<u8>, Step, Vec<u8>) {
+fn begin(client: &mut Caller<'_>, args: &[&str]) -> (Vec<u8>, Step, Vec<u8>) {
     let mut request = Vec::new();
-    encode_request(words, &mut request);
+    encode_request(args, &mut request);
     let mut out = Vec::new();
     let advance = client.session.advance(&client.node, &request, &mut out);
     (request.split_off(advance.consumed), advance.step, out)
@@ -307,8 +307,8 @@ fn behind_a_gateway_a_script_may_use_keys_of_other_nodes() {
         }
     }
     let lengths = "local all = {} for i, key in ipairs(ARGV) do all[i] = redis.call('LLEN', key) end return all";
-    let words: Vec<&str> = ["EVAL", lengths, "0"].into_iter().chain(queues.iter().map(String::as_str)).collect();
-    assert_eq!(client.call(&words), format!("*9\r\n{}", ":4\r\n".repeat(9)));
+    let args: Vec<&str> = ["EVAL", lengths, "0"].into_iter().chain(queues.iter().map(String::as_str)).collect();
+    assert_eq!(client.call(&args), format!("*9\r\n{}", ":4\r\n".repeat(9)));
     let names = format!("'{}', '{}', '{}'", queues[0], queues[1], queues[2]);
     for (call, reply) in [
         (format!("return redis.call('EXISTS', {names})"), ":3|"),

@@ -58,9 +58,9 @@ impl Request<'_> {
         holds: &mut Vec<Hold>,
     ) -> Result<Option<Fanout>, WireError> {
         let name: &[u8] = if command.name == "lmpop" { b"BLMPOP" } else { b"BZMPOP" };
-        let words: Vec<&[u8]> = [name, b"0"].into_iter().chain(self.args.iter().skip(1)).collect();
+        let argv: Vec<&[u8]> = [name, b"0"].into_iter().chain(self.args.iter().skip(1)).collect();
         let mut request = Vec::new();
-        encode_request(&words, &mut request);
+        encode_request(&argv, &mut request);
         let begun = with_request(&request, |waiting, args| {
             begin(self.node, self.view, self.origin(waiting, state), None, args, out, holds)
         });

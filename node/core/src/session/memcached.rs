@@ -173,15 +173,15 @@ impl Session {
             out.extend_from_slice(reply.as_bytes());
             return Ran::Done;
         }
-        let words = &request.words;
-        let is_silent = is_silent(words);
+        let args = &request.args;
+        let is_silent = is_silent(args);
         let mut say = |text: &str| {
             if !is_silent {
                 out.extend_from_slice(text.as_bytes());
             }
             Ran::Done
         };
-        let Some((&verb, rest)) = words.split_first() else { return say(BAD_FORMAT) };
+        let Some((&verb, rest)) = args.split_first() else { return say(BAD_FORMAT) };
         let rest = if is_silent { &rest[..rest.len() - 1] } else { rest };
         if request.excess > 0 {
             node.memcached.count(MemcachedCounter::TooLarge);
@@ -258,7 +258,7 @@ impl Session {
         }
         let sampler = node.sampler.worker(self.worker);
         if let Some(weight) = sampler.sample() {
-            let bytes_in = before.iter().chain(keys).chain(&request.data).map(|word| word.len()).sum();
+            let bytes_in = before.iter().chain(keys).chain(&request.data).map(|arg| arg.len()).sum();
             let key = keys.first().map(|key| (0, *key));
             let sampled = node.sampled(view, weight, key, self.client.id, bytes_in);
             sampler.keep(sampled.on_reply(row, out.get(start..).unwrap_or_default()));
@@ -271,7 +271,7 @@ impl Session {
         stats.count(row, CommandOutcome::Replied, 1);
         stats.time(row, &stages, 1);
         if node.tracer.is_on() || stages.total() >= node.slow.bounds().took {
-            self.show(node, &CompletedRequest { verb: words[0], keys, data: request.data, stages });
+            self.show(node, &CompletedRequest { verb: args[0], keys, data: request.data, stages });
         }
         Ran::Done
     }

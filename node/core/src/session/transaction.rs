@@ -68,15 +68,15 @@ impl Request<'_> {
         let is_whole = shares.iter().all(|share| *share == RequestPlace::Together);
         let (node, fanout) = match &place {
             TransactionPlace::There(there) => {
-                let words = transaction::words_of(&there.key, there.database, &transaction.watched, together());
-                let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+                let args = transaction::to_args(&there.key, there.database, &transaction.watched, together());
+                let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
                 let origin = Origin {
                     command: &transaction::ROW,
                     database: there.database,
                     is_silent: is_whole && state.replies.is_silent(),
                     ..self.origin(command, state)
                 };
-                (there.node, Fanout::forward_words(origin, there.node, &words).may_take_long(has_script))
+                (there.node, Fanout::forward_args(origin, there.node, &args).may_take_long(has_script))
             }
             TransactionPlace::Here | TransactionPlace::Split => {
                 (self.view.me, self.transaction_with_script(command, &transaction, together(), state, is_whole))

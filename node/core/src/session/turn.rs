@@ -146,7 +146,7 @@ impl Request<'_> {
         is_whole: bool,
     ) -> Fanout {
         let mut bytes = Vec::new();
-        encode_request(&transaction::words_of(b"", state.database, &transaction.watched, together), &mut bytes);
+        encode_request(&transaction::to_args(b"", state.database, &transaction.watched, together), &mut bytes);
         let watched = transaction.watched.lock().iter().map(|(of, key, _)| slot_in(*of, key).number()).collect();
         let requests = transaction.requests.iter().map(Vec::as_slice);
         let slots = slots_with_scripts(self.view, state.database, watched, requests);

@@ -28,10 +28,10 @@ impl Default for ApiRequests {
 
 impl ApiRequests {
     /// The reply as a client of RESP2 reads it, in that database; none: too many wait, or the node stops.
-    pub async fn request(&self, database: &str, words: &[&[u8]]) -> Option<Vec<u8>> {
+    pub async fn request(&self, database: &str, args: &[&[u8]]) -> Option<Vec<u8>> {
         let mut request = Vec::new();
         encode_request(&[b"SELECT", database.as_bytes()], &mut request);
-        encode_request(words, &mut request);
+        encode_request(args, &mut request);
         let (reply, receiver) = oneshot::channel();
         self.sender.try_send(ApiRequest { request, reply }).ok()?;
         let replies = receiver.await.ok()?;

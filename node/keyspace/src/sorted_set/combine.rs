@@ -71,25 +71,25 @@ impl<'a> Joining<'a> {
         let rest = args.from(at + 1 + count);
         let mut at = 0;
         let weighs = operation != SetOperation::Difference && !is_counted;
-        while let Some(word) = rest.get(at) {
+        while let Some(arg) = rest.get(at) {
             let left = rest.len() - at - 1;
-            if weighs && is(word, "weights") && left >= count {
+            if weighs && is(arg, "weights") && left >= count {
                 for (number, weight) in joining.weights.iter_mut().enumerate() {
                     *weight =
                         parse_double(&rest[at + 1 + number]).ok_or_else(|| error("weight value is not a float"))?;
                 }
                 at += count;
-            } else if weighs && is(word, "aggregate") && left >= 1 {
+            } else if weighs && is(arg, "aggregate") && left >= 1 {
                 joining.aggregate = match &rest[at + 1] {
-                    word if is(word, "sum") => Aggregate::Sum,
-                    word if is(word, "min") => Aggregate::Least,
-                    word if is(word, "max") => Aggregate::Most,
+                    arg if is(arg, "sum") => Aggregate::Sum,
+                    arg if is(arg, "min") => Aggregate::Least,
+                    arg if is(arg, "max") => Aggregate::Most,
                     _ => return Err(WireError::Syntax),
                 };
                 at += 1;
-            } else if !is_stored && !is_counted && is(word, "withscores") {
+            } else if !is_stored && !is_counted && is(arg, "withscores") {
                 joining.has_scores = true;
-            } else if is_counted && is(word, "limit") && left >= 1 {
+            } else if is_counted && is(arg, "limit") && left >= 1 {
                 let limit = parse_integer(&rest[at + 1]).ok_or_else(|| error("LIMIT can't be negative"))?;
                 joining.limit = usize::try_from(limit).map_err(|_| error("LIMIT can't be negative"))?;
                 at += 1;

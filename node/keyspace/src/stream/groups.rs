@@ -47,13 +47,13 @@ fn parse_read(text: &[u8]) -> Result<Option<u64>, WireError> {
 /// MKSTREAM, where that is allowed, and ENTRIESREAD.
 fn group_options(context: &Context<'_>, may_make: bool) -> Result<(bool, Option<u64>), WireError> {
     let (mut makes, mut read) = (false, None);
-    let mut words = context.args.iter().skip(5);
+    let mut args = context.args.iter().skip(5);
     let misfit = || unknown_subcommand_or_arity("XGROUP", context.arg(1));
-    while let Some(word) = words.next() {
-        if may_make && is(word, "mkstream") {
+    while let Some(arg) = args.next() {
+        if may_make && is(arg, "mkstream") {
             makes = true;
-        } else if is(word, "entriesread") {
-            read = parse_read(words.next().ok_or_else(misfit)?)?;
+        } else if is(arg, "entriesread") {
+            read = parse_read(args.next().ok_or_else(misfit)?)?;
         } else {
             return Err(misfit());
         }
@@ -388,37 +388,37 @@ pub fn xclaim(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, group, consumer, now_ms) = (context.arg(1), context.arg(2), context.arg(3), context.now_ms);
     let mut guard = lock_of_group(context, key, group)?;
     let min_idle_ms = min_idle(context.arg(4), "XCLAIM")?;
-    let mut words = context.args.iter().skip(5).peekable();
+    let mut args = context.args.iter().skip(5).peekable();
     let mut ids = Vec::new();
-    while let Some(id) = words.peek().and_then(|text| StreamId::parse(text, 0)) {
+    while let Some(id) = args.peek().and_then(|text| StreamId::parse(text, 0)) {
         ids.push(id);
-        words.next();
+        args.next();
     }
     let mut claim = Claim::new(context, min_idle_ms);
     let mut last_id = StreamId::MIN;
-    while let Some(word) = words.next() {
+    while let Some(arg) = args.next() {
         let number = |text: &[u8], option: &str| {
             parse_integer(text).ok_or_else(|| error(format!("Invalid {option} option argument for XCLAIM")))
         };
         // What is in the future or before all time is now.
         let moment = |at: Option<i64>| at.and_then(|at| u64::try_from(at).ok()).filter(|at| *at <= now_ms);
-        if is(word, "force") {
+        if is(arg, "force") {
             claim.forces = true;
-        } else if is(word, "justid") {
+        } else if is(arg, "justid") {
             claim.only_ids = true;
-        } else if is(word, "idle") && words.peek().is_some() {
-            let idle = number(words.next().unwrap_or_default(), "IDLE")?;
+        } else if is(arg, "idle") && args.peek().is_some() {
+            let idle = number(args.next().unwrap_or_default(), "IDLE")?;
             claim.delivered_ms = moment((now_ms as i64).checked_sub(idle)).unwrap_or(now_ms);
-        } else if is(word, "time") && words.peek().is_some() {
-            let time = number(words.next().unwrap_or_default(), "TIME")?;
+        } else if is(arg, "time") && args.peek().is_some() {
+            let time = number(args.next().unwrap_or_default(), "TIME")?;
             claim.delivered_ms = moment(time.checked_add(context.keyspace.unix.epoch_ms())).unwrap_or(now_ms);
-        } else if is(word, "retrycount") && words.peek().is_some() {
-            let count = number(words.next().unwrap_or_default(), "RETRYCOUNT")?;
+        } else if is(arg, "retrycount") && args.peek().is_some() {
+            let count = number(args.next().unwrap_or_default(), "RETRYCOUNT")?;
             claim.retry_count = u64::try_from(count).ok();
-        } else if is(word, "lastid") && words.peek().is_some() {
-            last_id = parse_id(words.next().unwrap_or_default(), 0)?;
+        } else if is(arg, "lastid") && args.peek().is_some() {
+            last_id = parse_id(args.next().unwrap_or_default(), 0)?;
         } else {
-            return Err(error(format!("Unrecognized XCLAIM option '{}'", text(word, SHOWN))));
+            return Err(error(format!("Unrecognized XCLAIM option '{}'", text(arg, SHOWN))));
         }
     }
     let room = claim_room(if claim.forces { ids.len() } else { 0 }, consumer);
@@ -445,15 +445,15 @@ pub fn xautoclaim(context: &mut Context<'_>) -> Result<(), WireError> {
     let min_idle_ms = min_idle(context.arg(4), "XAUTOCLAIM")?;
     let start = parse_start(context.arg(5))?;
     let (mut count, mut only_ids) = (100, false);
-    let mut words = context.args.iter().skip(6);
-    while let Some(word) = words.next() {
-        if is(word, "count") && words.len() > 0 {
+    let mut args = context.args.iter().skip(6);
+    while let Some(arg) = args.next() {
+        if is(arg, "count") && args.len() > 0 {
             let requested =
-                words.next().and_then(parse_integer).filter(|requested| (1..=i64::MAX / 16).contains(requested));
+                args.next().and_then(parse_integer).filter(|requested| (1..=i64::MAX / 16).contains(requested));
             count = requested
                 .and_then(|requested| usize::try_from(requested).ok())
                 .ok_or_else(|| error("COUNT must be > 0"))?;
-        } else if is(word, "justid") {
+        } else if is(arg, "justid") {
             only_ids = true;
         } else {
             return Err(WireError::Syntax);

@@ -54,14 +54,14 @@ impl<'a> ReadOptions<'a> {
         };
         let mut at = 1;
         while at < args.len() {
-            let (word, more) = (arg(at), args.len() - 1 - at);
-            if is(word, "block") && more > 0 {
+            let (argument, more) = (arg(at), args.len() - 1 - at);
+            if is(argument, "block") && more > 0 {
                 at += 1;
                 options.until = Some(until(context, arg(at))?);
-            } else if is(word, "count") && more > 0 {
+            } else if is(argument, "count") && more > 0 {
                 at += 1;
                 options.count = parse_count(arg(at))?;
-            } else if is(word, "streams") && more > 0 {
+            } else if is(argument, "streams") && more > 0 {
                 if more % 2 != 0 {
                     let (name, ids) =
                         if of_group { ("xreadgroup", "an ID or '>'") } else { ("xread", "an ID, '+', or '$'") };
@@ -73,13 +73,13 @@ impl<'a> ReadOptions<'a> {
                 options.keys = (at + 1..options.ids_at).map(arg).collect();
                 options.ids = (options.ids_at..args.len()).map(arg).collect();
                 break;
-            } else if is(word, "group") && more > 1 {
+            } else if is(argument, "group") && more > 1 {
                 if !of_group {
                     return Err(only("GROUP"));
                 }
                 options.group = Some((arg(at + 1), arg(at + 2)));
                 at += 2;
-            } else if is(word, "noack") {
+            } else if is(argument, "noack") {
                 if !of_group {
                     return Err(only("NOACK"));
                 }
@@ -145,9 +145,9 @@ impl<'a> ReadOptions<'a> {
             From::New => b">".to_vec(),
         };
         let ids: Vec<Vec<u8>> = froms.iter().map(text).collect();
-        let words: Vec<&[u8]> = args.iter().take(self.ids_at).chain(ids.iter().map(Vec::as_slice)).collect();
+        let argv: Vec<&[u8]> = args.iter().take(self.ids_at).chain(ids.iter().map(Vec::as_slice)).collect();
         let mut request = Vec::new();
-        encode_request(&words, &mut request);
+        encode_request(&argv, &mut request);
         Some(request)
     }
 }
@@ -155,13 +155,13 @@ impl<'a> ReadOptions<'a> {
 /// The options before STREAMS, by where they are, and where what is behind it begins.
 fn each_option(args: Args<'_>, mut visit: impl FnMut(&[u8])) -> Option<usize> {
     let mut at = 1;
-    while let Some(word) = args.get(at) {
-        visit(word);
+    while let Some(arg) = args.get(at) {
+        visit(arg);
         at += match () {
-            () if is(word, "streams") => return Some(at + 1),
-            () if is(word, "block") || is(word, "count") => 2,
-            () if is(word, "group") => 3,
-            () if is(word, "noack") => 1,
+            () if is(arg, "streams") => return Some(at + 1),
+            () if is(arg, "block") || is(arg, "count") => 2,
+            () if is(arg, "group") => 3,
+            () if is(arg, "noack") => 1,
             () => return None,
         };
     }

@@ -76,25 +76,25 @@ pub fn skip_value(input: &[u8]) -> Result<Option<usize>, ProtocolError> {
 }
 
 /// Words of a request as a client owns them.
-pub fn owned_words(words: &[&[u8]]) -> Vec<Vec<u8>> {
-    words.iter().map(|word| word.to_vec()).collect()
+pub fn owned_args(args: &[&[u8]]) -> Vec<Vec<u8>> {
+    args.iter().map(|arg| arg.to_vec()).collect()
 }
 
 /// Appends a request: an array of bulk strings.
 pub fn encode_request<A: AsRef<[u8]>>(args: &[A], out: &mut Vec<u8>) {
-    encode_words(args.iter().map(AsRef::as_ref), out);
+    encode_args(args.iter().map(AsRef::as_ref), out);
 }
 
 impl Args<'_> {
     /// The request, encoded anew.
     pub fn encoded(&self) -> Vec<u8> {
         let mut request = Vec::new();
-        encode_words(self.iter(), &mut request);
+        encode_args(self.iter(), &mut request);
         request
     }
 }
 
-fn encode_words<'a>(args: impl ExactSizeIterator<Item = &'a [u8]> + Clone, out: &mut Vec<u8>) {
+fn encode_args<'a>(args: impl ExactSizeIterator<Item = &'a [u8]> + Clone, out: &mut Vec<u8>) {
     out.reserve(16 + args.clone().map(|arg| arg.len() + 16).sum::<usize>());
     out.push(b'*');
     push_integer(args.len() as i64, out);

@@ -6,7 +6,7 @@
 use crate::RdbKind;
 use crate::write::{EncodedValue, ValueWriter};
 use crate::{RdbVersion, checksum};
-use dcache_protocol::resp::value::{Value, owned_words as words};
+use dcache_protocol::resp::value::{Value, owned_args};
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -92,7 +92,7 @@ impl LargeExport {
     pub fn requests(&self) -> Vec<Vec<Vec<u8>>> {
         let (key, count) = (&self.key[..], self.part_elements.to_string().into_bytes());
         match &self.at {
-            LargePhase::Kind => vec![words(&[b"TYPE", key]), words(&[b"PEXPIRETIME", key])],
+            LargePhase::Kind => vec![owned_args(&[b"TYPE", key]), owned_args(&[b"PEXPIRETIME", key])],
             LargePhase::Length => {
                 let command: &[u8] = match self.kind {
                     RdbKind::List => b"LLEN",
@@ -100,19 +100,19 @@ impl LargeExport {
                     RdbKind::SortedSet => b"ZCARD",
                     _ => b"HLEN",
                 };
-                vec![words(&[command, key])]
+                vec![owned_args(&[command, key])]
             }
             LargePhase::Part => {
                 let (first, last) = (self.items.to_string(), (self.items + self.part_elements - 1).to_string());
                 vec![match self.kind {
-                    RdbKind::List => words(&[b"LRANGE", key, first.as_bytes(), last.as_bytes()]),
-                    RdbKind::Set => words(&[b"SSCAN", key, &self.cursor, b"COUNT", &count]),
-                    RdbKind::SortedSet => words(&[b"ZSCAN", key, &self.cursor, b"COUNT", &count]),
-                    _ => words(&[b"HSCAN", key, &self.cursor, b"COUNT", &count]),
+                    RdbKind::List => owned_args(&[b"LRANGE", key, first.as_bytes(), last.as_bytes()]),
+                    RdbKind::Set => owned_args(&[b"SSCAN", key, &self.cursor, b"COUNT", &count]),
+                    RdbKind::SortedSet => owned_args(&[b"ZSCAN", key, &self.cursor, b"COUNT", &count]),
+                    _ => owned_args(&[b"HSCAN", key, &self.cursor, b"COUNT", &count]),
                 }]
             }
             LargePhase::Expiries(fields) => {
-                let mut request = words(&[b"HPEXPIRETIME", key, b"FIELDS", fields.len().to_string().as_bytes()]);
+                let mut request = owned_args(&[b"HPEXPIRETIME", key, b"FIELDS", fields.len().to_string().as_bytes()]);
                 request.extend(fields.iter().map(|(field, _)| field.clone()));
                 vec![request]
             }

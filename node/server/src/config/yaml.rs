@@ -71,7 +71,7 @@ pub(crate) fn parse_yaml<T: DeserializeOwned>(text: &str, file: &str) -> Result<
         let printed = error.to_string();
         // The library prints a headline, then `--> <input>:line:column` and the excerpt.
         let excerpt = printed.split_once('\n').map_or("", |(_, excerpt)| excerpt);
-        let (message, near) = in_words(error.without_snippet(), &text);
+        let (message, near) = describe_error(error.without_snippet(), &text);
         let mut result = ConfigError::usage(format!("{file}: {message}"));
         if !excerpt.is_empty() {
             // What stands behind the caret is the message again.
@@ -127,7 +127,7 @@ fn address_length(text: &str) -> Option<usize> {
 }
 
 /// What is wrong in the words of the file, and the name that was probably meant.
-fn in_words(error: &Error, text: &str) -> (String, Option<String>) {
+fn describe_error(error: &Error, text: &str) -> (String, Option<String>) {
     let line_of = |line: u64| text.lines().nth(usize::try_from(line).unwrap_or(usize::MAX).saturating_sub(1));
     let line = error.location().map_or(0, |location| location.line());
     let field = || {

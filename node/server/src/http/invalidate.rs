@@ -37,11 +37,11 @@ async fn carry_out(cluster: &Cluster, request: &InvalidateRequest) -> Result<Inv
     let database = request.database.to_string();
     for (kind, names) in [("KEY", &request.keys), ("PREFIX", &request.prefixes), ("TAG", &request.tags)] {
         for names in names.chunks(NAMES_MAX) {
-            let mut words: Vec<&[u8]> = vec![b"INVALIDATE"];
-            words.extend(request.soft.then_some(&b"SOFT"[..]));
-            words.push(kind.as_bytes());
-            words.extend(names.iter().map(String::as_bytes));
-            execute(cluster, &database, &words).await?;
+            let mut args: Vec<&[u8]> = vec![b"INVALIDATE"];
+            args.extend(request.soft.then_some(&b"SOFT"[..]));
+            args.push(kind.as_bytes());
+            args.extend(names.iter().map(String::as_bytes));
+            execute(cluster, &database, &args).await?;
         }
     }
     if !id.is_empty() {
@@ -51,8 +51,8 @@ async fn carry_out(cluster: &Cluster, request: &InvalidateRequest) -> Result<Inv
     Ok(Invalidation { tags, prefixes, keys, was_done: false })
 }
 
-async fn execute(cluster: &Cluster, database: &str, words: &[&[u8]]) -> Result<(), Failure> {
-    let reply = cluster.shared.requests.request(database, words).await;
+async fn execute(cluster: &Cluster, database: &str, args: &[&[u8]]) -> Result<(), Failure> {
+    let reply = cluster.shared.requests.request(database, args).await;
     let reply =
         reply.ok_or_else(|| Failure::new(ErrorCode::Unavailable, "too many invalidations wait already".into()))?;
     let Some(error) = reply.strip_prefix(b"-") else { return Ok(()) };

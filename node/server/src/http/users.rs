@@ -98,8 +98,8 @@ async fn user_can(
     Json(question): Json<UserCheckRequest>,
 ) -> ApiResult<UserCheckResult> {
     named(&cluster, &name)?;
-    let words: Vec<&[u8]> = question.command.iter().map(String::as_bytes).collect();
-    let why = cluster.shared.core.why_denied(&name, &words).map_err(Failure::invalid)?;
+    let args: Vec<&[u8]> = question.command.iter().map(String::as_bytes).collect();
+    let why = cluster.shared.core.why_denied(&name, &args).map_err(Failure::invalid)?;
     wrap("UserAnswer", UserCheckResult { allowed: why.is_none(), why })
 }
 

@@ -47,9 +47,9 @@ impl Connection {
     }
 
     /// None: no answer came, and the connection is of no use any more.
-    pub async fn request(&mut self, world: &Rc<World>, words: &[&str], time_limit: Duration) -> Option<String> {
+    pub async fn request(&mut self, world: &Rc<World>, args: &[&str], time_limit: Duration) -> Option<String> {
         let mut request = Vec::new();
-        encode_request(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>(), &mut request);
+        encode_request(&args.iter().map(|arg| arg.as_bytes()).collect::<Vec<_>>(), &mut request);
         let completed = timeout(time_limit, self.process.respond(world, &mut self.session, &request)).await;
         let is_alive = self.process.is_alive.get();
         completed.ok().filter(|_| is_alive).map(|reply| String::from_utf8_lossy(&reply).into_owned())

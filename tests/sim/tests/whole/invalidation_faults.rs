@@ -20,9 +20,9 @@ pub async fn run(world: Rc<World>) {
     }
 }
 
-async fn request(world: &Rc<World>, node: usize, words: &[&str]) -> Option<String> {
-    let reply = Connection::open(world.process(node)?).request(world, words, MS * 5000).await;
-    world.note(&format!("{words:?} at node {node}: {reply:?}"));
+async fn request(world: &Rc<World>, node: usize, args: &[&str]) -> Option<String> {
+    let reply = Connection::open(world.process(node)?).request(world, args, MS * 5000).await;
+    world.note(&format!("{args:?} at node {node}: {reply:?}"));
     reply
 }
 

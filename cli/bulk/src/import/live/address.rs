@@ -60,18 +60,18 @@ impl SourceServer {
         let data = Data::connect_by(std::slice::from_ref(&self.name), timeout, self.tls.as_ref()).await;
         let mut data = data.map_err(|error| self.away(&error))?;
         if let Some((user, password)) = &self.login {
-            let words = [Some("AUTH"), user.as_deref(), Some(password)];
-            let words: Vec<&str> = words.into_iter().flatten().collect();
-            self.request(&mut data, &words).await?;
+            let args = [Some("AUTH"), user.as_deref(), Some(password)];
+            let args: Vec<&str> = args.into_iter().flatten().collect();
+            self.request(&mut data, &args).await?;
         }
         self.request(&mut data, &["PING"]).await?;
         Ok(data)
     }
 
     /// What the server answers; its refusal is an error that tells whose it is.
-    pub async fn request(&self, data: &mut Data, words: &[&str]) -> Result<Value> {
-        match data.call(words).await.map_err(|error| self.away(&error.of_read()))? {
-            Value::Error(text) => Err(self.refused(words[0], &text)),
+    pub async fn request(&self, data: &mut Data, args: &[&str]) -> Result<Value> {
+        match data.call(args).await.map_err(|error| self.away(&error.of_read()))? {
+            Value::Error(text) => Err(self.refused(args[0], &text)),
             value => Ok(value),
         }
     }

@@ -3,7 +3,7 @@
 use crate::import::requests::ImportFilter;
 use dcache_app::error::{CliError, Result};
 use dcache_protocol::resp::parse::Limits;
-use dcache_protocol::resp::value::{Value, owned_words, parse_value};
+use dcache_protocol::resp::value::{Value, owned_args, parse_value};
 
 /// Requests and bytes that are sent at once.
 const BATCH_COMMANDS: usize = 1000;
@@ -13,13 +13,13 @@ pub const BATCH_BYTES: u64 = 4 << 20;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceWrite {
     pub database: u64,
-    pub words: Vec<Vec<u8>>,
+    pub args: Vec<Vec<u8>>,
 }
 
 impl SourceWrite {
     /// Its name in capital letters.
     pub fn name(&self) -> String {
-        String::from_utf8_lossy(&self.words[0]).to_ascii_uppercase()
+        String::from_utf8_lossy(&self.args[0]).to_ascii_uppercase()
     }
 
     /// Whether it changes whole databases, and doing it again changes no more.
@@ -51,14 +51,13 @@ impl CommandReader {
             let strange = |why: &str| CliError::failed("what the source sends cannot be understood").why(why);
             let Some((value, length)) = parsed.map_err(|error| strange(&error.to_string()))? else { break };
             at += length;
-            let words: Option<Vec<Vec<u8>>> = value
-                .as_slice()
-                .and_then(|words| words.iter().map(|word| word.as_bytes().map(<[u8]>::to_vec)).collect());
-            let words = words.filter(|words| !words.is_empty()).ok_or_else(|| strange("a command has words"))?;
-            let command = SourceWrite { database: self.database, words };
+            let args: Option<Vec<Vec<u8>>> =
+                value.as_slice().and_then(|args| args.iter().map(|arg| arg.as_bytes().map(<[u8]>::to_vec)).collect());
+            let args = args.filter(|args| !args.is_empty()).ok_or_else(|| strange("a command has words"))?;
+            let command = SourceWrite { database: self.database, args };
             match &*command.name() {
                 "SELECT" => {
-                    let number = command.words.get(1).and_then(|word| std::str::from_utf8(word).ok()?.parse().ok());
+                    let number = command.args.get(1).and_then(|arg| std::str::from_utf8(arg).ok()?.parse().ok());
                     self.database = number.ok_or_else(|| strange("SELECT without a number"))?;
                 }
                 // What a transaction did comes one by one.
@@ -76,24 +75,24 @@ pub struct CommandTranslator<'a> {
     wanted: &'a ImportFilter,
     /// None: of a new connection.
     selected: Option<u16>,
-    pub words: Vec<Vec<Vec<u8>>>,
+    pub args: Vec<Vec<Vec<u8>>>,
     /// The command that a request is for.
     pub of: Vec<Option<usize>>,
 }
 
 impl<'a> CommandTranslator<'a> {
     pub fn new(wanted: &'a ImportFilter, selected: Option<u16>) -> CommandTranslator<'a> {
-        CommandTranslator { wanted, selected, words: Vec::new(), of: Vec::new() }
+        CommandTranslator { wanted, selected, args: Vec::new(), of: Vec::new() }
     }
 
-    fn push(&mut self, words: Vec<Vec<u8>>, of: Option<usize>) {
-        self.words.push(words);
+    fn push(&mut self, args: Vec<Vec<u8>>, of: Option<usize>) {
+        self.args.push(args);
         self.of.push(of);
     }
 
     pub fn select(&mut self, database: u16) {
         if self.selected != Some(database) {
-            self.push(owned_words(&[b"SELECT", database.to_string().as_bytes()]), None);
+            self.push(owned_args(&[b"SELECT", database.to_string().as_bytes()]), None);
             self.selected = Some(database);
         }
     }
@@ -109,29 +108,29 @@ impl<'a> CommandTranslator<'a> {
         if name == "FLUSHALL" && is_renumbered {
             for (_, to) in &self.wanted.databases {
                 self.select(*to);
-                self.push(owned_words(&[b"FLUSHDB"]), Some(index));
+                self.push(owned_args(&[b"FLUSHDB"]), Some(index));
             }
             return Ok(());
         }
         let Some(target) = self.wanted.target(command.database) else { return Ok(()) };
         let has_number = match &*name {
             "MOVE" | "SWAPDB" => true,
-            "COPY" => command.words.iter().any(|word| word.eq_ignore_ascii_case(b"DB")),
+            "COPY" => command.args.iter().any(|arg| arg.eq_ignore_ascii_case(b"DB")),
             _ => false,
         };
         if has_number && is_renumbered {
             return Err(format!("{name} from one database to another, with --database"));
         }
         self.select(target?);
-        self.push(command.words.clone(), Some(index));
+        self.push(command.args.clone(), Some(index));
         Ok(())
     }
 }
 
 /// The keys in an answer to `COMMAND GETKEYS`; of commands without keys that is an error.
 pub fn keys_in(reply: &Value) -> Vec<Vec<u8>> {
-    let words = reply.as_slice().unwrap_or_default();
-    words.iter().filter_map(|word| word.as_bytes().map(<[u8]>::to_vec)).collect()
+    let args = reply.as_slice().unwrap_or_default();
+    args.iter().filter_map(|arg| arg.as_bytes().map(<[u8]>::to_vec)).collect()
 }
 
 #[cfg(test)]
@@ -151,8 +150,8 @@ mod tests {
         let refused =
             commands.iter().enumerate().filter(|(index, command)| requests.add(*index, command).is_err()).count();
         let text =
-            |words: &Vec<Vec<u8>>| words.iter().map(|word| String::from_utf8_lossy(word)).collect::<Vec<_>>().join(" ");
-        (requests.words.iter().map(text).collect(), refused)
+            |args: &Vec<Vec<u8>>| args.iter().map(|arg| String::from_utf8_lossy(arg)).collect::<Vec<_>>().join(" ");
+        (requests.args.iter().map(text).collect(), refused)
     }
 
     #[test]
@@ -178,10 +177,7 @@ mod tests {
     fn databases_go_where_they_were_asked_to() {
         let commands: Vec<SourceWrite> =
             [(0, "SET a 1"), (3, "SET b 2"), (3, "MOVE b 4"), (0, "FLUSHALL"), (20, "DEL c")]
-                .map(|(database, text)| SourceWrite {
-                    database,
-                    words: text.split(' ').map(|word| word.into()).collect(),
-                })
+                .map(|(database, text)| SourceWrite { database, args: text.split(' ').map(|arg| arg.into()).collect() })
                 .into();
         let all = ["SELECT 0", "SET a 1", "SELECT 3", "SET b 2", "MOVE b 4", "SELECT 0", "FLUSHALL"];
         assert_eq!(requests(&ImportFilter::default(), &commands), (all.map(String::from).into(), 1));

@@ -122,9 +122,9 @@ impl SourceStream {
         }
     }
 
-    async fn send(&mut self, words: &[&str]) -> std::result::Result<(), String> {
+    async fn send(&mut self, args: &[&str]) -> std::result::Result<(), String> {
         let mut bytes = Vec::new();
-        encode_request(words, &mut bytes);
+        encode_request(args, &mut bytes);
         let written = async {
             self.stream.write_all(&bytes).await?;
             self.stream.flush().await
@@ -172,9 +172,9 @@ impl ReplicaConnection {
     async fn psync(&self, id: &str, after: &str) -> Result<(SourceStream, String)> {
         let mut data = self.server.connect(self.timeout).await?;
         for options in [&["ip-address", NAME][..], &["capa", "eof", "capa", "psync2"], &["version", KNOWS]] {
-            let words = [&["REPLCONF"], options].concat();
+            let args = [&["REPLCONF"], options].concat();
             // Older servers know less of it, and do without.
-            data.call(&words).await.map_err(|error| self.server.away(&error.of_read()))?;
+            data.call(&args).await.map_err(|error| self.server.away(&error.of_read()))?;
         }
         let (stream, received) = data.into_stream();
         let mut wire = SourceStream { stream: Box::new(stream), received };
@@ -195,8 +195,8 @@ impl ReplicaConnection {
             CliError::failed(format!("{} does not answer as a Redis server does", self.server.name))
                 .why(format!("{line:?}"))
         };
-        let words: Vec<&str> = line.split(' ').collect();
-        let ["+FULLRESYNC", id, offset] = words[..] else { return Err(strange(&line)) };
+        let args: Vec<&str> = line.split(' ').collect();
+        let ["+FULLRESYNC", id, offset] = args[..] else { return Err(strange(&line)) };
         let begin = offset.parse().map_err(|_| strange(&line))?;
         let length = wire.line().await.map_err(|why| self.lost(&why))?;
         let (bytes, eof_marker) = match length.strip_prefix("$EOF:") {

@@ -9,7 +9,7 @@ use super::{Live, SHOW_INTERVAL};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_client::Value;
-use dcache_protocol::resp::value::owned_words;
+use dcache_protocol::resp::value::owned_args;
 use std::collections::BTreeSet;
 
 /// Database of the source, and name.
@@ -65,9 +65,9 @@ pub async fn settle(live: &mut Live<'_>, commands: Vec<SourceWrite>) -> Result<(
 /// The keys of each command.
 async fn keys(live: &mut Live<'_>, commands: &[SourceWrite]) -> Result<Vec<Vec<SourceKey>>> {
     let request = |command: &SourceWrite| {
-        let mut words = owned_words(&[b"COMMAND", b"GETKEYS"]);
-        words.extend(command.words.iter().cloned());
-        words
+        let mut args = owned_args(&[b"COMMAND", b"GETKEYS"]);
+        args.extend(command.args.iter().cloned());
+        args
     };
     let questions: Vec<_> = commands.iter().map(request).collect();
     let replies = again(live, &questions).await?;
@@ -108,15 +108,15 @@ async fn read(live: &Live<'_>, keys: &BTreeSet<SourceKey>) -> Result<(u64, Vec<R
     // Servers before 7 only tell how long it is until then.
     let knows_moments = server.request(&mut source, &["PEXPIRETIME", "dcache"]).await.is_ok();
     let expiry: &[u8] = if knows_moments { b"PEXPIRETIME" } else { b"PTTL" };
-    let mut requests = vec![owned_words(&[b"MULTI"])];
+    let mut requests = vec![owned_args(&[b"MULTI"])];
     for (database, key) in keys {
-        requests.push(owned_words(&[b"SELECT", database.to_string().as_bytes()]));
-        requests.push(owned_words(&[b"DUMP", key]));
-        requests.push(owned_words(&[expiry, key]));
+        requests.push(owned_args(&[b"SELECT", database.to_string().as_bytes()]));
+        requests.push(owned_args(&[b"DUMP", key]));
+        requests.push(owned_args(&[expiry, key]));
     }
-    requests.push(owned_words(&[b"TIME"]));
-    requests.push(owned_words(&[b"INFO", b"replication"]));
-    requests.push(owned_words(&[b"EXEC"]));
+    requests.push(owned_args(&[b"TIME"]));
+    requests.push(owned_args(&[b"INFO", b"replication"]));
+    requests.push(owned_args(&[b"EXEC"]));
     let mut replies = source.pipeline(&requests).await.map_err(|error| server.away(&error.of_read()))?;
     let replies = match replies.pop() {
         Some(Value::Array(replies)) => replies,
@@ -153,12 +153,12 @@ async fn restore(live: &mut Live<'_>, read: &[Read]) -> Result<()> {
     let mut requests = Vec::new();
     for Read { key: (database, key), payload, expires_at_ms } in read {
         let Some(Ok(database)) = live.wanted.target(*database) else { continue };
-        requests.push(owned_words(&[b"SELECT", database.to_string().as_bytes()]));
+        requests.push(owned_args(&[b"SELECT", database.to_string().as_bytes()]));
         requests.push(match payload {
             Some(payload) => {
-                owned_words(&[b"RESTORE", key, expires_at_ms.to_string().as_bytes(), payload, b"REPLACE", b"ABSTTL"])
+                owned_args(&[b"RESTORE", key, expires_at_ms.to_string().as_bytes(), payload, b"REPLACE", b"ABSTTL"])
             }
-            None => owned_words(&[b"UNLINK", key]),
+            None => owned_args(&[b"UNLINK", key]),
         });
     }
     let replies = again(live, &requests).await?;

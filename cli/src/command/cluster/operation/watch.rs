@@ -4,7 +4,7 @@
 //! On a terminal a board is drawn; elsewhere there is one line at the start, then at most one each ten seconds or ten percent,
 //! then the result. `--progress json` writes each change as a line of JSON instead.
 
-use super::words::{ended, guard, how_far, moves_nothing, moving, named, percent, started, steps, upgrade_step};
+use super::describe::{ended, guard, how_far, moves_nothing, moving, named, percent, started, steps, upgrade_step};
 use crate::args::operation::{ProgressForm, WatchFlags};
 use dcache_app::App;
 use dcache_app::error::{CliError, Result};

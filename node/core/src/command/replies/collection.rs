@@ -159,9 +159,9 @@ fn collections_grow_large_and_say_so() {
     let mut cursor = "0".to_owned();
     loop {
         let page = client.call(&["HSCAN", "h", &cursor, "COUNT", "20", "NOVALUES"]);
-        let words: Vec<&str> = page.split("\r\n").collect();
-        met.extend(words.iter().filter(|word| word.starts_with('f')).map(|word| (*word).to_owned()));
-        cursor = words[2].to_owned();
+        let args: Vec<&str> = page.split("\r\n").collect();
+        met.extend(args.iter().filter(|word| word.starts_with('f')).map(|word| (*word).to_owned()));
+        cursor = args[2].to_owned();
         if cursor == "0" {
             break;
         }

@@ -182,8 +182,8 @@ fn how_a_value_is_kept_depends_on_the_policy_of_its_namespace() {
         ("lfu:d", "FREQ", "255", "OBJECT FREQ lfu:d"),
     ] {
         let mut request = Vec::new();
-        let words = [b"RESTORE", key.as_bytes(), b"0", dumped, option.as_bytes(), value.as_bytes()];
-        dcache_protocol::resp::value::encode_request(&words, &mut request);
+        let args = [b"RESTORE", key.as_bytes(), b"0", dumped, option.as_bytes(), value.as_bytes()];
+        dcache_protocol::resp::value::encode_request(&args, &mut request);
         assert_eq!(client.send(&request), b"+OK\r\n");
         assert_eq!(client.request(shown), format!(":{value}|"));
     }

@@ -444,7 +444,7 @@ fn what_nodes_say_of_waiters_is_no_client_s_to_say() {
     let key = key_of(1, 2, 0);
     let node = cluster.nodes[1].config();
     let (me, process) = (node.id.to_string(), node.incarnation.to_string());
-    for words in [
+    for args in [
         vec!["dcache.block"],
         vec!["dcache.block", "x", &process, "1", "BLPOP", &key, "0"],
         vec!["dcache.block", &me, &process, "1", "GET", &key],
@@ -452,10 +452,10 @@ fn what_nodes_say_of_waiters_is_no_client_s_to_say() {
         vec!["dcache.block", &me, &process, "-1", "BLPOP", &key, "0"],
     ] {
         let mut request = Vec::new();
-        encode_request(&words, &mut request);
+        encode_request(&args, &mut request);
         let part = Part::new(id(1), 0, 2, request);
         let reply = cluster.carry(&part).expect("an answer");
-        assert_eq!(reply.first(), Some(&b'-'), "{words:?}");
+        assert_eq!(reply.first(), Some(&b'-'), "{args:?}");
     }
     assert!(!cluster.nodes[1].blocking.has_waiters());
 }
@@ -469,8 +469,8 @@ fn a_request_is_cut_into_pieces_of_the_same_kind() {
     ] {
         let mut request = Vec::new();
         encode_request(&line.split(' ').collect::<Vec<_>>(), &mut request);
-        let words = with_request(&request, |command, args| part_of(command, args, &indexes)).expect("a command");
-        assert_eq!(words.join(&b' '), piece.as_bytes(), "{line}");
+        let args = with_request(&request, |command, args| part_of(command, args, &indexes)).expect("a command");
+        assert_eq!(args.join(&b' '), piece.as_bytes(), "{line}");
     }
 }
 

@@ -94,7 +94,7 @@ impl ScratchNode {
             for key in written {
                 let known = fetched.keys.iter().find(|known| known.key == key);
                 let mut after = FetchedKey::new(key, VALUE);
-                after.replies = after.requests().map(|words| scratch.request(&words)).collect();
+                after.replies = after.requests().map(|argv| scratch.request(&argv)).collect();
                 let after = after.held();
                 // A value that is replaced by an equal one still gets the other's tags.
                 let is_retagged = tags.is_some() && after.is_some() && reply != b":0\r\n";
@@ -114,18 +114,18 @@ impl ScratchNode {
 fn write_of(key: Vec<u8>, held: DumpedValue, tag_dump: Option<&[u8]>) -> Vec<Vec<u8>> {
     let Some((payload, expires_at)) = held else { return vec!["DEL".into(), key] };
     let expires_at = expires_at.max(0).to_string();
-    let mut words = vec!["RESTORE".into(), key, expires_at.into(), payload, "REPLACE".into(), "ABSTTL".into()];
-    words.extend(tag_dump.into_iter().flat_map(|dump| ["TAGDUMP".into(), dump.to_vec()]));
-    words
+    let mut args = vec!["RESTORE".into(), key, expires_at.into(), payload, "REPLACE".into(), "ABSTTL".into()];
+    args.extend(tag_dump.into_iter().flat_map(|dump| ["TAGDUMP".into(), dump.to_vec()]));
+    args
 }
 
 /// The scratch node in use. Dropped: it is empty again.
 struct Cleared<'a>(&'a Node);
 
 impl Cleared<'_> {
-    fn request(&self, words: &[&[u8]]) -> Vec<u8> {
+    fn request(&self, args: &[&[u8]]) -> Vec<u8> {
         let mut request = Vec::new();
-        encode_request(words, &mut request);
+        encode_request(args, &mut request);
         self.request_as(&request, Version::Resp2)
     }
 

@@ -161,7 +161,7 @@ fn of_a_pinned_database_as_a_whole_its_owner_alone_is_asked() {
         client.call(&["SET", key, "v"]);
     }
     cluster.broken.borrow_mut().insert(id(other), ForwardError::Unreachable);
-    for (words, reply) in [
+    for (args, reply) in [
         (&["DBSIZE"][..], ":2|"),
         (&["KEYS", "a*"], "*1|$1|a|"),
         (&["SCAN", "0", "MATCH", "b"], "*2|$1|0|*1|$1|b|"),
@@ -170,8 +170,8 @@ fn of_a_pinned_database_as_a_whole_its_owner_alone_is_asked() {
         (&["RANDOMKEY"], "$-1|"),
     ] {
         let before = cluster.carried.get();
-        assert_eq!(client.call(words).replace("\r\n", "|"), reply, "{words:?}");
-        assert_eq!(cluster.carried.get() - before, 1, "{words:?}");
+        assert_eq!(client.call(args).replace("\r\n", "|"), reply, "{args:?}");
+        assert_eq!(cluster.carried.get() - before, 1, "{args:?}");
     }
     client.call(&["SELECT", "0"]);
     assert!(client.call(&["DBSIZE"]).starts_with("-CLUSTERDOWN"), "of others all are asked");

@@ -254,8 +254,8 @@ fn transactions_call_functions_and_change_libraries() {
 }
 
 /// The job of a request that nobody has run yet.
-fn job_of(client: &mut Caller<'_>, words: &[&str]) -> Arc<Job> {
-    let (_, step, _) = begin(client, words);
+fn job_of(client: &mut Caller<'_>, args: &[&str]) -> Arc<Job> {
+    let (_, step, _) = begin(client, args);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
     let job = fanout.job().expect("a job").clone();
     client.node.scripts().submit(&job, Arc::new(|| {}));

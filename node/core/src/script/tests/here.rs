@@ -14,9 +14,9 @@ use std::time::Duration;
 const OUTSIDE: Outside = Outside { pause: |_| panic!("a worker does not wait"), log: |_, _| () };
 
 /// The job that the script is, nowhere yet.
-fn job_of(cluster: &Cluster, words: &[&str]) -> Arc<Job> {
+fn job_of(cluster: &Cluster, args: &[&str]) -> Arc<Job> {
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    let (_, step, _) = begin(&mut client, words);
+    let (_, step, _) = begin(&mut client, args);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
     Arc::clone(fanout.job().expect("a script"))
 }

@@ -37,9 +37,9 @@ fn machine(node: &Arc<Node>) -> Machine {
     Machine::new(node, 0, Outside { pause: |_| (), log: |_, _| () })
 }
 
-fn encoded(words: &[&str]) -> Vec<u8> {
+fn encoded(args: &[&str]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    encode_request(words, &mut bytes);
+    encode_request(args, &mut bytes);
     bytes
 }
 

@@ -106,7 +106,7 @@ impl Session {
                 "CLIENT_ERROR slab reassignment disabled\r\n".into()
             }
             // What a web page has a browser send here.
-            _ if rest.last().is_some_and(|word| word.starts_with(b"HTTP/")) => return Ran::Close,
+            _ if rest.last().is_some_and(|arg| arg.starts_with(b"HTTP/")) => return Ran::Close,
             _ => "ERROR\r\n".into(),
         };
         if !is_silent {

@@ -30,7 +30,7 @@ impl Session {
         view: &View,
         request: &MemcachedRequest<'_>,
     ) -> Option<String> {
-        let (verb, rest) = request.words.split_first()?;
+        let (verb, rest) = request.args.split_first()?;
         match &self.state.access.limits {
             AccessChecks::None => None,
             _ if matches!(*verb, b"version" | b"quit" | b"mn") => None,
@@ -55,8 +55,8 @@ impl Session {
     }
 
     fn log_in_by_set(&mut self, node: &Node, view: &View, value: &[u8]) -> &'static str {
-        let mut words = value.splitn(2, |byte| *byte == b' ');
-        let (name, password) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+        let mut args = value.splitn(2, |byte| *byte == b' ');
+        let (name, password) = (args.next().unwrap_or_default(), args.next().unwrap_or_default());
         let name = String::from_utf8_lossy(name);
         match view.users.find(&name).filter(|user| user.account.accepts(password, node.unix_ms())) {
             Some(user) => {
@@ -73,9 +73,9 @@ impl Session {
 
 /// Requests of Redis that do what a line does, as far as rights go.
 fn requests_like(verb: &[u8], rest: &[&[u8]]) -> Vec<Vec<u8>> {
-    let encoded = |words: &[&[u8]]| {
+    let encoded = |args: &[&[u8]]| {
         let mut request = Vec::new();
-        encode_request(words, &mut request);
+        encode_request(args, &mut request);
         request
     };
     let key = rest.first().copied().unwrap_or_default();

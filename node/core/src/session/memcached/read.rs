@@ -15,7 +15,7 @@ const UNFINISHED_BYTES_MAX: usize = 2 << 10;
 const RETRIEVAL_BYTES_MAX: usize = 64 << 20;
 
 /// Most words of a line, as of a request in Redis's protocol.
-const WORDS_MAX: usize = 1 << 20;
+const ARGS_MAX: usize = 1 << 20;
 
 /// Longest value that memcached's lengths can say.
 const LENGTH_MAX: usize = i32::MAX as usize - 2;
@@ -30,7 +30,7 @@ const BINARY_REFUSAL: &[u8] = b"Unknown command: this server speaks memcached's 
 
 /// A request that stands whole in the input.
 pub(super) struct MemcachedRequest<'a> {
-    pub words: Vec<&'a [u8]>,
+    pub args: Vec<&'a [u8]>,
     pub data: Option<&'a [u8]>,
     /// So many bytes behind it are a value that is too large for any server; 0: it is none.
     pub excess: usize,
@@ -69,24 +69,24 @@ pub(super) fn next<'a>(input: &'a [u8], searched: &mut usize) -> NextInInput<'a>
         return NextInInput::Wanted(1);
     };
     let line = input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]);
-    let words = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
-    let words: Vec<&[u8]> = words.take(WORDS_MAX + 1).collect();
-    if words.len() > WORDS_MAX {
+    let args = line.split(|byte| *byte == b' ').filter(|arg| !arg.is_empty());
+    let args: Vec<&[u8]> = args.take(ARGS_MAX + 1).collect();
+    if args.len() > ARGS_MAX {
         return NextInInput::Closed(b"CLIENT_ERROR line too long\r\n".to_vec());
     }
     let at = end + 1;
-    let length = match (words.first().copied().unwrap_or_default(), words.len()) {
-        (b"set" | b"add" | b"replace" | b"append" | b"prepend" | b"cas", 5..) => words[4],
-        (b"ms", 3..) => words[2],
+    let length = match (args.first().copied().unwrap_or_default(), args.len()) {
+        (b"set" | b"add" | b"replace" | b"append" | b"prepend" | b"cas", 5..) => args[4],
+        (b"ms", 3..) => args[2],
         (b"ms", 2) => return NextInInput::Refused(BAD_FORMAT, at),
-        _ => return NextInInput::Request(MemcachedRequest { words, data: None, excess: 0 }, at),
+        _ => return NextInInput::Request(MemcachedRequest { args, data: None, excess: 0 }, at),
     };
     let length = number_of(length).and_then(|length| usize::try_from(length).ok());
     let Some(length) = length.filter(|length| *length <= LENGTH_MAX) else {
-        return NextInInput::Refused(if is_silent(&words) { "" } else { BAD_FORMAT }, at);
+        return NextInInput::Refused(if is_silent(&args) { "" } else { BAD_FORMAT }, at);
     };
     if length > VALUE_BYTES_MAX {
-        return NextInInput::Request(MemcachedRequest { words, data: None, excess: length + 2 }, at);
+        return NextInInput::Request(MemcachedRequest { args, data: None, excess: length + 2 }, at);
     }
     let whole = at + length + 2;
     if input.len() < whole {
@@ -98,7 +98,7 @@ pub(super) fn next<'a>(input: &'a [u8], searched: &mut usize) -> NextInInput<'a>
             input[at + length..].iter().position(|byte| *byte == b'\n').map_or(length + 2, |end| length + end + 1);
         return NextInInput::Refused("CLIENT_ERROR bad data chunk\r\n", at + skipped);
     }
-    NextInInput::Request(MemcachedRequest { words, data: Some(&input[at..at + length]), excess: 0 }, whole)
+    NextInInput::Request(MemcachedRequest { args, data: Some(&input[at..at + length]), excess: 0 }, whole)
 }
 
 fn is_retrieval_command(input: &[u8]) -> bool {
@@ -108,13 +108,13 @@ fn is_retrieval_command(input: &[u8]) -> bool {
 
 /// Whether the client wants no reply: the last word is `noreply`, behind as many as a command has at least. Commands that ask for
 /// something have a reply at any rate.
-pub(super) fn is_silent(words: &[&[u8]]) -> bool {
-    let before = match words.first().copied().unwrap_or_default() {
+pub(super) fn is_silent(args: &[&[u8]]) -> bool {
+    let before = match args.first().copied().unwrap_or_default() {
         b"set" | b"add" | b"replace" | b"append" | b"prepend" | b"cas" | b"incr" | b"decr" | b"touch" | b"delete" => 2,
         b"flush_all" | b"verbosity" | b"cache_memlimit" | b"slabs" | b"lru" => 1,
         _ => return false,
     };
-    words.len() > before && words.last() == Some(&&b"noreply"[..])
+    args.len() > before && args.last() == Some(&&b"noreply"[..])
 }
 
 /// The response to a request in the binary protocol, in that protocol: its client reports the status instead of waiting.

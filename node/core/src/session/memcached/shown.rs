@@ -28,9 +28,9 @@ impl Session {
             _ => (b"SET", Some(completed.data.unwrap_or_default())),
         };
         let keys = if name == b"MGET" { completed.keys } else { &completed.keys[..completed.keys.len().min(1)] };
-        let words: Vec<&[u8]> = std::iter::once(name).chain(keys.iter().copied()).chain(more).collect();
+        let argv: Vec<&[u8]> = std::iter::once(name).chain(keys.iter().copied()).chain(more).collect();
         let (mut request, mut parser) = (Vec::new(), Parser::new(Limits::default()));
-        encode_request(&words, &mut request);
+        encode_request(&argv, &mut request);
         let Ok(Progress::Request { .. }) = parser.parse(&request) else { return };
         let args = parser.args(&request);
         let Some(command) = find(args) else { return };

@@ -34,7 +34,7 @@ fn a_row_of_requests_is_answered_and_counted_as_each_of_them_alone() {
         &["GET", "k"],
         &["GET", "l"],
     ];
-    let requests: Vec<Vec<u8>> = rows.iter().map(|words| request(words)).collect();
+    let requests: Vec<Vec<u8>> = rows.iter().map(|args| request(args)).collect();
     let replies = |pieces: &[Vec<u8>]| {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
