@@ -64,7 +64,7 @@ fn cli_modules_import_downwards() {
 #[test]
 fn core_modules_import_downwards() {
     let order = "session gateway memcached script blocking handlers transaction route invalidation notifications \
-        replication node monitoring view clients access command part time";
+        replication node monitoring view clients access command sub_request time";
     let known = [
         // Rows of the command table name their handlers.
         ("command", "handlers"),

@@ -58,8 +58,8 @@ use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
 use crate::monitoring::usage::sampler::SampledRequest;
 use crate::node::Node;
-use crate::part::{ForwardError, Part};
 use crate::replication::hold::Hold;
+use crate::sub_request::{ForwardError, SubRequest};
 use crate::transaction::WatchedKeys;
 use crate::view::{View, ViewNode};
 use crate::{memcached, transaction};
@@ -90,7 +90,7 @@ pub struct Fanout {
     /// What to send where. What is this node's own already ran, but a part that is for this node itself, which did not serve it
     /// at that moment: answer it with [`ForwardError::NotOwner`], after the delay. Leave them in place: a part that reached the
     /// wrong node is planned anew from its request.
-    pub parts: Vec<Part>,
+    pub sub_requests: Vec<SubRequest>,
     /// The caller must not advance the session again before this is finished.
     pub barrier: bool,
     /// The parts are to be sent so much later.
@@ -158,7 +158,7 @@ enum FanoutPlan {
     /// The one part's answer is the reply.
     Whole,
     /// The request's keys in pieces, one a node.
-    Split { merge: Merge, pieces: Vec<Piece> },
+    Split { merge: Merge, fragments: Vec<Fragment> },
     /// All nodes, each for all it has.
     Everywhere(everywhere::Everywhere),
     /// `SCAN` on one node.
@@ -187,7 +187,7 @@ enum FanoutPlan {
 
 /// The keys of a split request that one node has.
 #[derive(Debug)]
-struct Piece {
+struct Fragment {
     /// Their places among the request's keys, ascending.
     places: Vec<usize>,
     reply: FragmentReply,
@@ -197,15 +197,15 @@ struct Piece {
 enum FragmentReply {
     Have(Vec<u8>),
     /// That of the part with this index.
-    OfPart(usize),
+    OfSubRequest(usize),
 }
 
-impl Piece {
+impl Fragment {
     /// Its keys' places and its reply, once there is one.
     fn completed_reply(&self) -> Option<(&[usize], &[u8])> {
         match &self.reply {
             FragmentReply::Have(reply) => Some((&self.places, reply)),
-            FragmentReply::OfPart(_) => None,
+            FragmentReply::OfSubRequest(_) => None,
         }
     }
 }
@@ -220,9 +220,9 @@ enum Destination {
 impl Fanout {
     /// Without parts, and later requests may go on meanwhile.
     fn new(origin: Origin, plan: FanoutPlan) -> Fanout {
-        let (parts, holds) = (Vec::new(), Vec::new());
+        let (sub_requests, holds) = (Vec::new(), Vec::new());
         Fanout {
-            parts,
+            sub_requests,
             barrier: false,
             delay: Duration::ZERO,
             holds,
@@ -238,20 +238,20 @@ impl Fanout {
 
     /// The whole request, for another node.
     pub(crate) fn whole(origin: Origin, to: &ViewNode, args: Args<'_>) -> Fanout {
-        let parts = vec![origin.encoded_part(to.id, args.encoded())];
-        Fanout { parts, ..Fanout::new(origin, FanoutPlan::Whole) }
+        let sub_requests = vec![origin.encoded_sub_request(to.id, args.encoded())];
+        Fanout { sub_requests, ..Fanout::new(origin, FanoutPlan::Whole) }
             .may_take_long(origin.command.gateway == command::Gateway::Script)
     }
 
     /// The same with words that are no client's.
     pub(crate) fn forward_args(origin: Origin, to: NodeId, args: &[&[u8]]) -> Fanout {
-        Fanout { parts: vec![origin.part(to, args)], ..Fanout::new(origin, FanoutPlan::Whole) }
+        Fanout { sub_requests: vec![origin.sub_request(to, args)], ..Fanout::new(origin, FanoutPlan::Whole) }
     }
 
     /// Whether its parts may take as long as scripts do.
     pub(crate) fn may_take_long(mut self, may: bool) -> Fanout {
         if may {
-            self.parts.iter_mut().for_each(|part| part.extra_timeout = scripts::EXTRA_TIMEOUT);
+            self.sub_requests.iter_mut().for_each(|sub_request| sub_request.extra_timeout = scripts::EXTRA_TIMEOUT);
         }
         self
     }
@@ -259,7 +259,7 @@ impl Fanout {
     /// Has later requests of the client look at what this one is about before they go on.
     pub(crate) fn followed(self, order: &Option<Arc<RequestOrder>>) -> Fanout {
         let is_read = self.origin.command.is_read();
-        let place = match (&self.plan, self.parts.first()) {
+        let place = match (&self.plan, self.sub_requests.first()) {
             // Messages reach their subscribers when they do.
             (FanoutPlan::Broadcast(_), _) => return self,
             (FanoutPlan::Invalidate(_), _) => OrderedTarget::AllNodes,
@@ -267,7 +267,9 @@ impl Fanout {
                 [slot] => OrderedTarget::Slot(slot),
                 _ => OrderedTarget::Several,
             },
-            (FanoutPlan::Whole, Some(part)) if self.parts.len() == 1 => OrderedTarget::Node(part.to),
+            (FanoutPlan::Whole, Some(sub_request)) if self.sub_requests.len() == 1 => {
+                OrderedTarget::Node(sub_request.to)
+            }
             _ => OrderedTarget::Several,
         };
         Fanout { underway: order.as_ref().map(|order| order.begin(place, is_read)), ..self }
@@ -359,7 +361,7 @@ impl Fanout {
         };
         match result {
             Ok(Some(again)) => {
-                stats.forwarded.add(again.parts.len() as u64);
+                stats.forwarded.add(again.sub_requests.len() as u64);
                 return FanoutOutcome::Again(again);
             }
             Ok(None) => {}
@@ -392,18 +394,18 @@ impl Fanout {
     /// Who keeps copies here of what other nodes have written for this client is told before the client is answered.
     #[cold]
     fn invalidate_tracked_keys(&self, node: &Node, replies: &[Result<Vec<u8>, ForwardError>]) {
-        for (part, reply) in self.parts.iter().zip(replies) {
-            if part.request.is_empty() || !reply.as_ref().is_ok_and(|reply| !reply.starts_with(b"-")) {
+        for (sub_request, reply) in self.sub_requests.iter().zip(replies) {
+            if sub_request.request.is_empty() || !reply.as_ref().is_ok_and(|reply| !reply.starts_with(b"-")) {
                 continue;
             }
             let mut parser = Parser::new(Limits::default());
-            let args = own_request(&mut parser, &part.request);
+            let args = own_request(&mut parser, &sub_request.request);
             let broadcast = |command: &'static Command, args: Args<'_>| {
                 let keys = command::keys_of(command, args).filter(|_| command.is_write());
                 keys.for_each(|key| node.written_elsewhere(key, self.origin.client));
             };
             match args.get(0).and_then(PeerCommand::of) {
-                Some(PeerCommand::Exec) => transaction::parts_of(part.database, args).1.for_each(|request| {
+                Some(PeerCommand::Exec) => transaction::parts_of(sub_request.database, args).1.for_each(|request| {
                     transaction::with_request(request, broadcast);
                 }),
                 _ => command::find(args).into_iter().for_each(|command| broadcast(command, args)),
@@ -415,13 +417,13 @@ impl Fanout {
     #[cold]
     fn sampled(&self, node: &Node, weight: u32) -> SampledRequest {
         let mut parser = Parser::new(Limits::default());
-        let first = self.parts.first().filter(|part| !part.request.is_empty());
-        let args = first.map(|part| (part.database, own_request(&mut parser, &part.request)));
+        let first = self.sub_requests.first().filter(|sub_request| !sub_request.request.is_empty());
+        let args = first.map(|sub_request| (sub_request.database, own_request(&mut parser, &sub_request.request)));
         let key = args.and_then(|(database, args)| match self.origin.is_memcached {
             true => Some((database, args.get(1)?)),
             false => Some((database, command::find(args)?.first_key(args)?)),
         });
-        let bytes_in = self.parts.iter().map(|part| part.request.len()).sum();
+        let bytes_in = self.sub_requests.iter().map(|sub_request| sub_request.request.len()).sum();
         node.sampled(&node.view(), weight, key, self.origin.client, bytes_in)
     }
 
@@ -433,12 +435,12 @@ impl Fanout {
         out: &mut Vec<u8>,
         holds: &mut Vec<Hold>,
     ) -> Result<blocking::NextAttempt, WireError> {
-        let Fanout { parts, plan: FanoutPlan::Blocking(trying), origin, holds: held, .. } = self else {
+        let Fanout { sub_requests, plan: FanoutPlan::Blocking(trying), origin, holds: held, .. } = self else {
             return Err(WireError::Syntax);
         };
         *holds = held;
         let view = node.view();
-        let completed = CompletedFanout { node, view: &view, parts: &parts, origin };
+        let completed = CompletedFanout { node, view: &view, sub_requests: &sub_requests, origin };
         let reply = replies.into_iter().next();
         trying.settle(node, origin, reply, |error| completed.explain(0, error), out, holds)
     }
@@ -452,12 +454,12 @@ impl Fanout {
         holds: &mut Vec<Hold>,
     ) -> Result<Option<Fanout>, WireError> {
         let view = node.view();
-        let Fanout { parts, plan, origin, holds: held, .. } = self;
-        let completed = CompletedFanout { node, view: &view, parts: &parts, origin };
+        let Fanout { sub_requests, plan, origin, holds: held, .. } = self;
+        let completed = CompletedFanout { node, view: &view, sub_requests: &sub_requests, origin };
         *holds = held;
         match plan {
             FanoutPlan::Whole => completed.settle_whole(replies, out, holds),
-            FanoutPlan::Split { merge, pieces } => completed.settle_split(merge, pieces, replies, out, holds),
+            FanoutPlan::Split { merge, fragments } => completed.settle_split(merge, fragments, replies, out, holds),
             FanoutPlan::Everywhere(all) => completed.settle_everywhere(all, replies, out, holds),
             FanoutPlan::Cursor(page) => {
                 let reply = replies.into_iter().next().unwrap_or(Err(ForwardError::Unreachable));
@@ -516,8 +518,8 @@ fn done(
 }
 
 /// Has a reply wait for all that its pieces do: one of them may wait for this, another for that, but it is one reply.
-fn hold_whole(reply: Range<usize>, pieces: Vec<Hold>, holds: &mut Vec<Hold>) {
-    holds.extend(pieces.into_iter().map(|hold| Hold { start: reply.start, end: reply.end, ..hold }));
+fn hold_whole(reply: Range<usize>, fragments: Vec<Hold>, holds: &mut Vec<Hold>) {
+    holds.extend(fragments.into_iter().map(|hold| Hold { start: reply.start, end: reply.end, ..hold }));
 }
 
 impl Origin {
@@ -526,20 +528,20 @@ impl Origin {
         node.clients().find(self.client)
     }
 
-    fn part(&self, to: NodeId, args: &[&[u8]]) -> Part {
+    fn sub_request(&self, to: NodeId, args: &[&[u8]]) -> SubRequest {
         let mut request = Vec::new();
         encode_request(args, &mut request);
-        self.encoded_part(to, request)
+        self.encoded_sub_request(to, request)
     }
 
-    fn encoded_part(&self, to: NodeId, request: Vec<u8>) -> Part {
+    fn encoded_sub_request(&self, to: NodeId, request: Vec<u8>) -> SubRequest {
         let DataHeader { database, resp, user, host, writer, .. } = self.header();
-        Part { user, host, writer, ..Part::new(to, database, resp, request) }
+        SubRequest { user, host, writer, ..SubRequest::new(to, database, resp, request) }
     }
 
     /// Of all that a node serves: for one that knows as well as this view what that is.
-    fn part_of_slots(&self, view: &View, to: NodeId, args: &[&[u8]]) -> Part {
-        Part { epoch: view.epoch_named(), ..self.part(to, args) }
+    fn slot_sub_request(&self, view: &View, to: NodeId, args: &[&[u8]]) -> SubRequest {
+        SubRequest { epoch: view.epoch_named(), ..self.sub_request(to, args) }
     }
 
     /// Of a piece, wherever it runs: its user is named where more than its keys depends on the user's rights.

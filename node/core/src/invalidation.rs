@@ -23,7 +23,7 @@ mod relay;
 mod tests;
 
 use crate::node::Node;
-use crate::part::ForwardError;
+use crate::sub_request::ForwardError;
 use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_engine::{InvalidationTarget, KnownInvalidations, TagHash};

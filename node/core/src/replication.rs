@@ -151,7 +151,7 @@ pub struct Replication {
     keeper: KeeperSlot,
     /// Generations of the files that there were at the start.
     files: Mutex<BTreeMap<PartitionId, u64>>,
-    pieces: Mutex<VecDeque<WantedChunk>>,
+    chunks: Mutex<VecDeque<WantedChunk>>,
     rests: Mutex<VecDeque<UnreplicatedChunk>>,
     /// Of what goes along with partitions that move.
     throttle: Throttle,
@@ -428,7 +428,7 @@ impl Replication {
             proposals: Proposals::default(),
             keeper: KeeperSlot::default(),
             files: Mutex::default(),
-            pieces: Mutex::default(),
+            chunks: Mutex::default(),
             rests: Mutex::default(),
             throttle: Throttle::default(),
             queues: Queues::new(memory_bytes),
@@ -584,7 +584,7 @@ impl Replication {
                     }
                 }
                 ReplicaOutput::ReadChunk { to, attempt, cursor } => {
-                    self.pieces.lock().push_back(WantedChunk { partition: number, to, attempt, cursor });
+                    self.chunks.lock().push_back(WantedChunk { partition: number, to, attempt, cursor });
                 }
                 ReplicaOutput::ReadRest { to, cursor } => {
                     self.rests.lock().push_back(UnreplicatedChunk { partition: number, to, cursor });

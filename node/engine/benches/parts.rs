@@ -17,7 +17,7 @@ const NS: NamespaceId = NamespaceId::DEFAULT;
 
 /// As a full sync has them.
 const PART: usize = 256 << 10;
-const PIECE: usize = 64 << 10;
+const CHUNK: usize = 64 << 10;
 
 fn on_core() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
@@ -61,15 +61,15 @@ fn longest_read(engine: &Engine, is_over: &AtomicBool) -> Duration {
 
 fn whole(source: &Engine, target: &Engine) -> (Duration, Duration) {
     let (mut read, mut stored) = (Duration::ZERO, Duration::ZERO);
-    let mut piece = Vec::new();
+    let mut chunk = Vec::new();
     timed(&mut read, || {
         source.copy_slots(0, 1, (usize::MAX, usize::MAX), &|_| true, &mut |entry, _| {
             if entry.key == b"long" {
-                piece = entry.value.as_string().unwrap().to_vec();
+                chunk = entry.value.as_string().unwrap().to_vec();
             }
         });
     });
-    timed(&mut stored, || set(target, b"long", &piece));
+    timed(&mut stored, || set(target, b"long", &chunk));
     (read, stored)
 }
 
@@ -77,19 +77,19 @@ fn in_parts(source: &Engine, target: &Engine) -> (Duration, Duration) {
     let (mut read, mut stored) = (Duration::ZERO, Duration::ZERO);
     let (mut staged, mut cursor) = (None, Some(0));
     while let Some(at) = cursor {
-        let (mut piece, mut total) = (Vec::new(), 0);
+        let (mut chunk, mut total) = (Vec::new(), 0);
         cursor = timed(&mut read, || {
-            source.copy_slots(at, 1, (PIECE, PART), &|_| true, &mut |entry, part| {
+            source.copy_slots(at, 1, (CHUNK, PART), &|_| true, &mut |entry, part| {
                 let EntryPart::Bytes(range) = part else { return };
                 if entry.key == b"long" {
                     total = entry.value.bytes();
-                    piece = entry.value.as_string().unwrap()[range].to_vec();
+                    chunk = entry.value.as_string().unwrap()[range].to_vec();
                 }
             })
         });
         if total > 0 {
             let of = staged.get_or_insert_with(|| target.stage((0, 0, b"long"), NS, total, 0).unwrap());
-            timed(&mut stored, || target.fill(of, &piece, 0)).unwrap();
+            timed(&mut stored, || target.fill(of, &chunk, 0)).unwrap();
         }
     }
     timed(&mut stored, || target.enter(staged.unwrap(), None, Tags::NONE, 0)).unwrap();
@@ -129,13 +129,13 @@ fn full_slot(keys: usize) {
     }
     let mut cursor = Some(0);
     while let Some(at) = cursor {
-        let mut piece = Vec::new();
+        let mut chunk = Vec::new();
         cursor = timed(&mut read, || {
-            source.copy_slots(at, 1, (PIECE, PART), &|_| true, &mut |entry, _| {
-                piece.push((entry.key.to_vec(), entry.value.as_string().unwrap().to_vec()));
+            source.copy_slots(at, 1, (CHUNK, PART), &|_| true, &mut |entry, _| {
+                chunk.push((entry.key.to_vec(), entry.value.as_string().unwrap().to_vec()));
             })
         });
-        for (key, value) in piece {
+        for (key, value) in chunk {
             timed(&mut stored, || set(&target, &key, &value));
         }
     }

@@ -13,10 +13,10 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 /// All records of a file that comes in pieces, and how it ended.
-fn records(bytes: &[u8], piece: usize) -> (Vec<Record>, Result<(), String>) {
+fn records(bytes: &[u8], chunk: usize) -> (Vec<Record>, Result<(), String>) {
     let (mut reader, mut found) = (FileReader::new(), Vec::new());
-    for piece in bytes.chunks(piece) {
-        reader.feed(piece);
+    for chunk in bytes.chunks(chunk) {
+        reader.feed(chunk);
         loop {
             match reader.next_record() {
                 Ok(Some(record)) => found.push(record),
@@ -120,7 +120,7 @@ proptest! {
     #[test]
     fn files_are_read_as_they_were_written(
         keys in vec((0..3u64, text(), any::<Option<u32>>(), value()), 0..12),
-        piece in 1..200usize,
+        chunk in 1..200usize,
     ) {
         let mut writer = FileWriter::new(RdbVersion::REDIS_7_4);
         writer.note("redis-ver", "7.4.0");
@@ -140,10 +140,10 @@ proptest! {
         }
         bytes.extend(writer.finish());
         expected.push(Record::End(Checksum::Right));
-        let (read, end) = records(&bytes, piece);
+        let (read, end) = records(&bytes, chunk);
         prop_assert_eq!(end, Ok(()));
         prop_assert_eq!(read, expected);
-        let cut = records(&bytes[..bytes.len() - 1], piece);
+        let cut = records(&bytes[..bytes.len() - 1], chunk);
         prop_assert_eq!(cut.1, Err(format!("the file ends in the middle, at byte {}", bytes.len() - 1)));
     }
 
@@ -272,8 +272,8 @@ fn what_a_file_says_beside_its_keys_is_passed_over() {
         end,
         Record::End(Checksum::None),
     ];
-    for piece in [1, 7, file.len()] {
-        let (records, end) = records(&file, piece);
+    for chunk in [1, 7, file.len()] {
+        let (records, end) = records(&file, chunk);
         assert_eq!((&records[..], end), (&expected[..], Ok(())));
     }
 }

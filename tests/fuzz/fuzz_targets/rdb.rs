@@ -12,10 +12,10 @@ use libfuzzer_sys::fuzz_target;
 /// Most records that are looked at: a few bytes can stand for many elements, as compressed ones do.
 const RECORDS_MAX: usize = 100_000;
 
-fn records(bytes: &[u8], piece: usize) -> (Vec<Record>, bool) {
+fn records(bytes: &[u8], chunk: usize) -> (Vec<Record>, bool) {
     let (mut reader, mut found) = (FileReader::new(), Vec::new());
-    for piece in bytes.chunks(piece) {
-        reader.feed(piece);
+    for chunk in bytes.chunks(chunk) {
+        reader.feed(chunk);
         loop {
             match reader.next_record() {
                 Ok(Some(record)) => found.push(record),
@@ -44,12 +44,12 @@ fn elements(body: &[u8], version: RdbVersion) -> Option<(dcache_rdb::RdbKind, Ve
 }
 
 fuzz_target!(|input: (u8, u16, &[u8])| {
-    let (piece, version, bytes) = input;
+    let (chunk, version, bytes) = input;
     let version = RdbVersion(version % 90);
     let magic = if version.is_valkey() { format!("VALKEY{:03}", version.0) } else { format!("REDIS{:04}", version.0) };
     let file = [magic.as_bytes(), bytes].concat();
-    assert_eq!(records(&file, file.len()), records(&file, usize::from(piece).max(1)));
-    let _ = records(bytes, usize::from(piece).max(1));
+    assert_eq!(records(&file, file.len()), records(&file, usize::from(chunk).max(1)));
+    let _ = records(bytes, usize::from(chunk).max(1));
     if let Some((kind, found)) = elements(bytes, version) {
         let write = |elements: &[Element]| {
             let mut writer = ValueWriter::new(kind, RdbVersion::REDIS_7_4);

@@ -6,8 +6,8 @@ use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_protocol::resp::value;
 use libfuzzer_sys::fuzz_target;
 
-/// Every request of `bytes`, fed in pieces of `piece` bytes, and whether the stream ended in an error.
-fn requests(bytes: &[u8], piece: usize) -> (Vec<Vec<Vec<u8>>>, bool) {
+/// Every request of `bytes`, fed in pieces of `chunk` bytes, and whether the stream ended in an error.
+fn requests(bytes: &[u8], chunk: usize) -> (Vec<Vec<Vec<u8>>>, bool) {
     let mut parser = Parser::new(Limits::default());
     let mut found = Vec::new();
     let (mut start, mut end) = (0, 0);
@@ -24,7 +24,7 @@ fn requests(bytes: &[u8], piece: usize) -> (Vec<Vec<Vec<u8>>>, bool) {
                 start += consumed;
             }
             Ok(Progress::Incomplete { .. }) if end == bytes.len() => return (found, false),
-            Ok(Progress::Incomplete { .. }) => end = (end + piece).min(bytes.len()),
+            Ok(Progress::Incomplete { .. }) => end = (end + chunk).min(bytes.len()),
             Err(_) => return (found, true),
         }
         assert!(start <= end);
@@ -32,9 +32,9 @@ fn requests(bytes: &[u8], piece: usize) -> (Vec<Vec<Vec<u8>>>, bool) {
 }
 
 fuzz_target!(|input: (u8, &[u8])| {
-    let (piece, bytes) = input;
+    let (chunk, bytes) = input;
     let whole = requests(bytes, bytes.len().max(1));
-    let cut = requests(bytes, usize::from(piece).max(1));
+    let cut = requests(bytes, usize::from(chunk).max(1));
     assert_eq!(whole, cut);
     let _ = value::parse_value(bytes, &Limits::default());
     let _ = value::skip_value(bytes);

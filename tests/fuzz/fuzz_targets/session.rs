@@ -49,7 +49,7 @@ fuzz_target!(|input: (bool, bool, &[u8])| {
             // A script, which no thread runs here.
             Step::Forward(fanout) if fanout.job().is_some() => {}
             Step::Forward(fanout) => {
-                assert!(fanout.parts.is_empty(), "a single node has nobody to forward to");
+                assert!(fanout.sub_requests.is_empty(), "a single node has nobody to forward to");
                 // The reply to a wrong password comes late.
                 assert!(matches!(fanout.finish(node, Vec::new(), &mut out), FanoutOutcome::Done(..)));
             }

@@ -5,7 +5,7 @@ use dcache_protocol::{Incarnation, NodeId};
 use std::collections::BTreeMap;
 
 /// Bytes of a piece of the store.
-const PIECE: usize = 3;
+const CHUNK: usize = 3;
 
 fn member(node: u64) -> Member {
     Member { node: NodeId(node), incarnation: Incarnation(node) }
@@ -100,9 +100,9 @@ impl Pair {
                 ReplicaOutput::Load(state) => store.extend(state.iter()),
                 ReplicaOutput::ReadChunk { to, attempt, cursor } => {
                     let from = cursor.unwrap_or(0) as usize;
-                    let piece = &store[from..(from + PIECE).min(store.len())];
-                    let next = (from + PIECE < store.len()).then_some((from + PIECE) as u64);
-                    replica.send_chunk(ms(100), to, attempt, EffectBytes::copy_from_slice(piece), next, &mut follows);
+                    let chunk = &store[from..(from + CHUNK).min(store.len())];
+                    let next = (from + CHUNK < store.len()).then_some((from + CHUNK) as u64);
+                    replica.send_chunk(ms(100), to, attempt, EffectBytes::copy_from_slice(chunk), next, &mut follows);
                 }
                 ReplicaOutput::ReadRest { to, cursor } => self.rests.push((to, cursor)),
                 ReplicaOutput::FetchConfiguration => {}

@@ -38,10 +38,10 @@ impl CompletedFanout<'_> {
         let epoch = self.view.epoch().0.to_string();
         let others = self.view.nodes().iter().filter(|node| node.is_up && node.id != self.view.me);
         let origin = self.retried();
-        let parts: Vec<_> =
-            others.map(|node| origin.part(node.id, &[PeerCommand::Acts.word(), epoch.as_bytes()])).collect();
+        let sub_requests: Vec<_> =
+            others.map(|node| origin.sub_request(node.id, &[PeerCommand::Acts.word(), epoch.as_bytes()])).collect();
         let plan = FanoutPlan::Acted(spread);
-        (!parts.is_empty()).then(|| Fanout { parts, barrier: true, delay, ..Fanout::new(origin, plan) })
+        (!sub_requests.is_empty()).then(|| Fanout { sub_requests, barrier: true, delay, ..Fanout::new(origin, plan) })
     }
 
     pub(super) fn settle_spread(

@@ -4,7 +4,8 @@
 use super::serve::serve;
 use super::split::Split;
 use super::{
-    Fanout, FanoutPlan, ForwardError, FragmentReply, Origin, Part, Piece, RETRY_INTERVAL, merge, own_request, scripts,
+    Fanout, FanoutPlan, ForwardError, Fragment, FragmentReply, Origin, RETRY_INTERVAL, SubRequest, merge, own_request,
+    scripts,
 };
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Merge};
@@ -26,7 +27,7 @@ use std::time::Duration;
 pub(super) struct CompletedFanout<'a> {
     pub(super) node: &'a Node,
     pub(super) view: &'a View,
-    pub(super) parts: &'a [Part],
+    pub(super) sub_requests: &'a [SubRequest],
     pub(super) origin: Origin,
 }
 
@@ -55,7 +56,7 @@ impl CompletedFanout<'_> {
     }
 
     fn retry_whole(&self, out: &mut Vec<u8>, holds: &mut Vec<Hold>) -> Result<Option<Fanout>, WireError> {
-        let request = &self.parts[0].request;
+        let request = &self.sub_requests[0].request;
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, request);
         let origin = self.retried();
@@ -63,7 +64,7 @@ impl CompletedFanout<'_> {
         let among = (database, command.first_key(args).map(|key| slot_in(database, key)));
         match route::route(self.view, ListenerKind::Gateway, command, args, among, self.node.now())? {
             Route::There(to) => {
-                let takes_long = !self.parts[0].extra_timeout.is_zero();
+                let takes_long = !self.sub_requests[0].extra_timeout.is_zero();
                 Ok(Some(Fanout::whole(origin, to, args).may_take_long(takes_long).with_barrier(self.delay())))
             }
             _ => {
@@ -88,19 +89,19 @@ impl CompletedFanout<'_> {
     }
 
     fn whole_in_a_moment(&self) -> Fanout {
-        let parts = vec![self.in_a_moment(0)];
-        Fanout { parts, barrier: true, delay: RETRY_INTERVAL, ..Fanout::new(self.retried(), FanoutPlan::Whole) }
+        let sub_requests = vec![self.in_a_moment(0)];
+        Fanout { sub_requests, barrier: true, delay: RETRY_INTERVAL, ..Fanout::new(self.retried(), FanoutPlan::Whole) }
     }
 
     /// The same part for this node itself, which is to serve it and does not at this moment.
-    pub(super) fn in_a_moment(&self, part: usize) -> Part {
-        Part { to: self.view.me, ..self.parts[part].clone() }
+    pub(super) fn in_a_moment(&self, sub_request: usize) -> SubRequest {
+        SubRequest { to: self.view.me, ..self.sub_requests[sub_request].clone() }
     }
 
     pub(super) fn settle_split(
         &self,
         merge: Merge,
-        pieces: Vec<Piece>,
+        fragments: Vec<Fragment>,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
         holds: &mut Vec<Hold>,
@@ -108,43 +109,46 @@ impl CompletedFanout<'_> {
         let mut replies: Vec<Option<Result<Vec<u8>, ForwardError>>> = replies.into_iter().map(Some).collect();
         let held = std::mem::take(holds);
         let origin = self.retried();
-        let mut again = Split { origin, is_again: true, parts: Vec::new(), pieces: Vec::new(), holds: held };
+        let mut again = Split { origin, is_again: true, sub_requests: Vec::new(), fragments: Vec::new(), holds: held };
         let mut delay = self.delay();
-        for piece in pieces {
-            let index = match piece.reply {
+        for fragment in fragments {
+            let index = match fragment.reply {
                 FragmentReply::Have(reply) => {
-                    again.pieces.push(Piece { places: piece.places, reply: FragmentReply::Have(reply) });
+                    again.fragments.push(Fragment { places: fragment.places, reply: FragmentReply::Have(reply) });
                     continue;
                 }
-                FragmentReply::OfPart(index) => index,
+                FragmentReply::OfSubRequest(index) => index,
             };
             let reply = replies.get_mut(index).and_then(Option::take).unwrap_or(Err(ForwardError::Unreachable));
             match reply {
-                Ok(reply) => again.pieces.push(Piece { places: piece.places, reply: FragmentReply::Have(reply) }),
+                Ok(reply) => {
+                    again.fragments.push(Fragment { places: fragment.places, reply: FragmentReply::Have(reply) })
+                }
                 Err(error) if self.may_retry(index, error) => {
                     let mut parser = Parser::new(Limits::default());
-                    let args = own_request(&mut parser, &self.parts[index].request);
+                    let args = own_request(&mut parser, &self.sub_requests[index].request);
                     let Origin { worker, database, command, .. } = self.origin;
                     let _turn = self.node.view_of_worker(worker);
                     let slots = route::slots_of(command, args, database);
                     let Some(_within) = self.node.scripts.queue.enter_within(worker, &slots) else {
                         // Scripts are before it here, if it is here.
-                        again.parts.push(self.in_a_moment(index));
-                        let response = FragmentReply::OfPart(again.parts.len() - 1);
-                        again.pieces.push(Piece { places: piece.places, reply: response });
+                        again.sub_requests.push(self.in_a_moment(index));
+                        let response = FragmentReply::OfSubRequest(again.sub_requests.len() - 1);
+                        again.fragments.push(Fragment { places: fragment.places, reply: response });
                         delay = RETRY_INTERVAL;
                         continue;
                     };
-                    if again.add(self.node, self.view, args, &piece.places)? {
+                    if again.add(self.node, self.view, args, &fragment.places)? {
                         delay = RETRY_INTERVAL;
                     }
                 }
                 Err(error) => return Err(self.explain(index, error)),
             }
         }
-        if again.parts.is_empty() {
-            let pieces: Vec<(&[usize], &[u8])> = again.pieces.iter().filter_map(Piece::completed_reply).collect();
-            merge::merged(merge, &pieces, self.origin.version, out)?;
+        if again.sub_requests.is_empty() {
+            let fragments: Vec<(&[usize], &[u8])> =
+                again.fragments.iter().filter_map(Fragment::completed_reply).collect();
+            merge::merged(merge, &fragments, self.origin.version, out)?;
             *holds = again.holds;
             return Ok(None);
         }
@@ -154,7 +158,7 @@ impl CompletedFanout<'_> {
     /// The request of the one part, as a script's.
     fn script_request(&self) -> EncodedRequest {
         EncodedRequest {
-            bytes: self.parts.first().map(|part| part.request.clone()).unwrap_or_default(),
+            bytes: self.sub_requests.first().map(|sub_request| sub_request.request.clone()).unwrap_or_default(),
             database: self.origin.database,
             version: self.origin.version,
             is_of_peer: false,
@@ -170,17 +174,21 @@ impl CompletedFanout<'_> {
     }
 
     /// Whether a part without an answer can be planned anew.
-    fn may_retry(&self, part: usize, error: ForwardError) -> bool {
-        let Some(part) = self.parts.get(part).filter(|part| !part.request.is_empty()) else { return false };
+    fn may_retry(&self, sub_request: usize, error: ForwardError) -> bool {
+        let Some(sub_request) =
+            self.sub_requests.get(sub_request).filter(|sub_request| !sub_request.request.is_empty())
+        else {
+            return false;
+        };
         if !self.has_time() {
             return false;
         }
         match error {
             ForwardError::NotOwner => true,
-            ForwardError::Unreachable => self.is_replicated(part),
+            ForwardError::Unreachable => self.is_replicated(sub_request),
             ForwardError::LinkLost | ForwardError::TimedOut => {
                 let is_safe = !self.origin.command.may_write() || is_broken(Rule::WritesRunOnce);
-                (is_safe || self.may_run_twice(part)) && self.is_replicated(part)
+                (is_safe || self.may_run_twice(sub_request)) && self.is_replicated(sub_request)
             }
             ForwardError::Overloaded => false,
         }
@@ -193,18 +201,18 @@ impl CompletedFanout<'_> {
 
     /// Whether a write says the same and is answered the same when it runs again, in namespaces that are only eventual: there
     /// an older value may come back for a moment anyway while a partition changes hands.
-    fn may_run_twice(&self, part: &Part) -> bool {
+    fn may_run_twice(&self, sub_request: &SubRequest) -> bool {
         let mut parser = Parser::new(Limits::default());
-        let args = own_request(&mut parser, &part.request);
+        let args = own_request(&mut parser, &sub_request.request);
         let is_eventual =
             |key: &[u8]| !self.node.replication().is_strong(self.view.namespace_of(self.origin.database, key));
         self.origin.command.is_absolute(args) && command::keys_of(self.origin.command, args).all(is_eventual)
     }
 
     /// Whether another node may take over what a part is about.
-    fn is_replicated(&self, part: &Part) -> bool {
+    fn is_replicated(&self, sub_request: &SubRequest) -> bool {
         let mut parser = Parser::new(Limits::default());
-        let args = own_request(&mut parser, &part.request);
+        let args = own_request(&mut parser, &sub_request.request);
         let first = self.origin.command.first_key(args).map(|key| slot_in(self.origin.database, key));
         first.is_some_and(|slot| self.view.metadata.of_slot(slot).is_replicated())
     }
@@ -221,11 +229,11 @@ impl CompletedFanout<'_> {
     }
 
     fn is_shared(&self) -> bool {
-        self.origin.is_shared || self.parts.len() > 1
+        self.origin.is_shared || self.sub_requests.len() > 1
     }
 
-    pub(super) fn explain(&self, part: usize, error: ForwardError) -> WireError {
-        let id = self.parts.get(part).map(|part| part.to);
+    pub(super) fn explain(&self, sub_request: usize, error: ForwardError) -> WireError {
+        let id = self.sub_requests.get(sub_request).map(|sub_request| sub_request.to);
         let name = match id.and_then(|id| self.view.node(id)) {
             Some(node) => node.name.clone(),
             None => id.map_or_else(String::new, |id| id.to_string()),

@@ -11,7 +11,7 @@
 //! asked wins.
 
 use super::merge::{malformed, read_length};
-use super::{Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, Part, RETRY_INTERVAL, hold_whole};
+use super::{Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, SubRequest, hold_whole};
 use crate::blocking::{Blocked, Requester, WaitEnd, Waited};
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command, Find, Flags, key_indexes};
@@ -38,7 +38,7 @@ use std::time::Duration;
 const NOTHING: &[u8] = b"+dcache.waits ";
 
 /// Pieces in the order of the keys; with more of them, each node is asked once for all its keys.
-const PIECES_MAX: usize = 64;
+const FRAGMENTS_MAX: usize = 64;
 
 /// When somebody could not be asked for a client that waits.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -50,13 +50,13 @@ pub(super) struct Trying {
     blocked: Option<Blocked>,
     request: Vec<u8>,
     /// Not answered yet; the first is the one under way.
-    pieces: VecDeque<WaitingPart>,
+    fragments: VecDeque<WaitingFragment>,
     /// XREAD and XREADGROUP: what streams had; all of it makes one reply.
     found: Vec<Vec<u8>>,
 }
 
 #[derive(Debug)]
-struct WaitingPart {
+struct WaitingFragment {
     /// None: here.
     owner: Option<NodeId>,
     request: Vec<u8>,
@@ -83,8 +83,8 @@ pub(crate) fn begin(
     let argv: Vec<&[u8]> = args.iter().collect();
     let mut request = Vec::new();
     encode_request(&argv, &mut request);
-    let pieces = pieces_of(view, origin.database, origin.command, args)?;
-    let trying = Trying { blocked, request, pieces, found: Vec::new() };
+    let fragments = fragments_of(view, origin.database, origin.command, args)?;
+    let trying = Trying { blocked, request, fragments, found: Vec::new() };
     let (start, mut held) = (out.len(), Vec::new());
     let next = trying.go_on(node, view, origin, out, &mut held)?;
     if matches!(next, NextAttempt::Done) {
@@ -108,17 +108,17 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
             }
             _ => Ok(()),
         };
-        routed.and_then(|()| pieces_of(&view, origin.database, command, args))
+        routed.and_then(|()| fragments_of(&view, origin.database, command, args))
     });
     let (mut out, mut holds) = (Vec::new(), Vec::new());
-    let pieces = match planned.unwrap_or(Err(WireError::Syntax)) {
-        Ok(pieces) => pieces,
+    let fragments = match planned.unwrap_or(Err(WireError::Syntax)) {
+        Ok(fragments) => fragments,
         Err(WireError::ClusterDown { .. }) if blocked.listener_kind() != ListenerKind::Cluster => {
             return Waited::Pending(later(node, blocked));
         }
         Err(error) => return blocked.over(node, WaitEnd::Failed(error)),
     };
-    let trying = Trying { blocked: Some(blocked), request: request.to_vec(), pieces, found: Vec::new() };
+    let trying = Trying { blocked: Some(blocked), request: request.to_vec(), fragments, found: Vec::new() };
     match trying.go_on(node, &view, origin, &mut out, &mut holds) {
         Ok(NextAttempt::Forward(fanout)) => Waited::Forward(fanout),
         Ok(NextAttempt::Wait(blocked)) => Waited::Pending(blocked),
@@ -148,12 +148,12 @@ fn later(node: &Node, mut blocked: Blocked) -> Blocked {
 }
 
 /// A request in pieces by whose keys are in it, in the order of the keys.
-fn pieces_of(
+fn fragments_of(
     view: &View,
     database: u16,
     command: &'static Command,
     args: Args<'_>,
-) -> Result<VecDeque<WaitingPart>, WireError> {
+) -> Result<VecDeque<WaitingFragment>, WireError> {
     let mut groups: Vec<(Option<NodeId>, Vec<usize>)> = Vec::new();
     for index in key_indexes(command, args) {
         let owner = match view.owner(slot_in(database, args.get(index).unwrap_or_default())) {
@@ -162,7 +162,7 @@ fn pieces_of(
             Owner::Down(owner) => return Err(route::down(owner)),
             Owner::Nobody => return Err(route::nobody()),
         };
-        let place = match groups.len() < PIECES_MAX {
+        let place = match groups.len() < FRAGMENTS_MAX {
             true => groups.last_mut().filter(|last| last.0 == owner),
             false => groups.iter_mut().find(|known| known.0 == owner),
         };
@@ -172,14 +172,15 @@ fn pieces_of(
         }
     }
     let is_whole = groups.len() == 1;
-    let piece = |(owner, indexes): (Option<NodeId>, Vec<usize>)| {
-        let argv = if is_whole { args.iter().map(<[u8]>::to_vec).collect() } else { part_of(command, args, &indexes) };
+    let fragment = |(owner, indexes): (Option<NodeId>, Vec<usize>)| {
+        let argv =
+            if is_whole { args.iter().map(<[u8]>::to_vec).collect() } else { fragment_args(command, args, &indexes) };
         let argv: Vec<&[u8]> = argv.iter().map(Vec::as_slice).collect();
         let mut request = Vec::new();
         encode_request(&argv, &mut request);
-        WaitingPart { owner, request }
+        WaitingFragment { owner, request }
     };
-    Ok(groups.into_iter().map(piece).collect())
+    Ok(groups.into_iter().map(fragment).collect())
 }
 
 /// Whether a request reads streams: each key has an ID, and all that have something make one reply.
@@ -188,8 +189,8 @@ fn reads_streams(command: &Command) -> bool {
 }
 
 /// A request for streams, with the IDs of a piece of it that says `$` no more.
-fn with_ids_of(request: &[u8], piece: &[u8]) -> Vec<u8> {
-    let ids = with_request(piece, |command, args| {
+fn with_ids_of(request: &[u8], fragment: &[u8]) -> Vec<u8> {
+    let ids = with_request(fragment, |command, args| {
         let keys: Vec<usize> = key_indexes(command, args).collect();
         let id_of = |index: &usize| Some((args.get(*index)?.to_vec(), args.get(index + keys.len())?.to_vec()));
         keys.iter().filter_map(id_of).collect::<Vec<_>>()
@@ -228,7 +229,7 @@ fn join_streams(found: &[Vec<u8>], version: Version, out: &mut Vec<u8>) -> Resul
 }
 
 /// The same request of some of its keys alone.
-fn part_of(command: &'static Command, args: Args<'_>, indexes: &[usize]) -> Vec<Vec<u8>> {
+fn fragment_args(command: &'static Command, args: Args<'_>, indexes: &[usize]) -> Vec<Vec<u8>> {
     let counted = command.keys.iter().find(|spec| spec.find == Find::Count).map(|spec| usize::from(spec.first));
     let keys: Vec<usize> = key_indexes(command, args).collect();
     let has_ids = reads_streams(command);
@@ -253,7 +254,7 @@ impl Trying {
         holds: &mut Vec<Hold>,
     ) -> Result<NextAttempt, WireError> {
         loop {
-            let Some(piece) = self.pieces.front() else {
+            let Some(fragment) = self.fragments.front() else {
                 if self.found.is_empty() {
                     return Ok(self.nothing(origin, out));
                 }
@@ -261,19 +262,19 @@ impl Trying {
                 return Ok(NextAttempt::Done);
             };
             let requester = self.requester(node);
-            if let Some(owner) = piece.owner {
-                let request = peer_request(requester, &piece.request);
-                let part = Part::new(owner, origin.database, origin.version.number(), request);
+            if let Some(owner) = fragment.owner {
+                let request = peer_request(requester, &fragment.request);
+                let sub_request = SubRequest::new(owner, origin.database, origin.version.number(), request);
                 let (plan, holds) = (FanoutPlan::Blocking(Box::new(self)), std::mem::take(holds));
                 return Ok(NextAttempt::Forward(Fanout {
-                    parts: vec![part],
+                    sub_requests: vec![sub_request],
                     barrier: true,
                     holds,
                     ..Fanout::new(origin, plan)
                 }));
             }
             let start = out.len();
-            let ran = with_request(&piece.request, |command, args| {
+            let ran = with_request(&fragment.request, |command, args| {
                 try_or_wait(
                     node,
                     view,
@@ -291,7 +292,7 @@ impl Trying {
                 // What streams before this one gave is not taken back.
                 Err(_) if !self.found.is_empty() => {
                     out.truncate(start);
-                    self.pieces.pop_front();
+                    self.fragments.pop_front();
                     continue;
                 }
                 Err(why @ (WireError::NotServing | WireError::NoLease)) => {
@@ -303,7 +304,7 @@ impl Trying {
             let reply = out.split_off(start);
             match self.has_found(origin, &reply) {
                 true if reads_streams(origin.command) => {
-                    self.pieces.pop_front();
+                    self.fragments.pop_front();
                     self.found.push(reply);
                 }
                 true => {
@@ -330,7 +331,7 @@ impl Trying {
 
     /// Somebody has nothing.
     fn note_nothing(&mut self, node: &Node, at: Option<NodeId>, reply: &[u8]) {
-        self.pieces.pop_front();
+        self.fragments.pop_front();
         if !reply.starts_with(NOTHING) {
             // It does not want to wait.
             return self.blocked = None;
@@ -374,7 +375,7 @@ impl Trying {
                     return Err(why);
                 }
                 // Planned anew in a moment: a fan-out of nothing, which is settled then.
-                let trying = Trying { blocked, request: self.request, pieces: VecDeque::new(), found: Vec::new() };
+                let trying = Trying { blocked, request: self.request, fragments: VecDeque::new(), found: Vec::new() };
                 let plan = FanoutPlan::Blocking(Box::new(trying));
                 Ok(NextAttempt::Forward(Fanout { barrier: true, delay: RETRY_INTERVAL, ..Fanout::new(origin, plan) }))
             }
@@ -392,21 +393,22 @@ impl Trying {
         holds: &mut Vec<Hold>,
     ) -> Result<NextAttempt, WireError> {
         let view = node.view_of_worker(origin.worker);
-        let owner = self.pieces.front().and_then(|piece| piece.owner);
+        let owner = self.fragments.front().and_then(|fragment| fragment.owner);
         match reply {
             // It was to be planned anew.
             None => {
                 let request = std::mem::take(&mut self.request);
-                let pieces = with_request(&request, |command, args| pieces_of(&view, origin.database, command, args));
-                self.pieces = pieces.unwrap_or(Err(WireError::Syntax))?;
+                let fragments =
+                    with_request(&request, |command, args| fragments_of(&view, origin.database, command, args));
+                self.fragments = fragments.unwrap_or(Err(WireError::Syntax))?;
                 self.request = request;
             }
             Some(Ok(reply)) if !self.has_found(origin, &reply) => self.note_nothing(node, owner, &reply),
             Some(Ok(reply)) if reads_streams(origin.command) && !reply.starts_with(b"-") => {
-                self.pieces.pop_front();
+                self.fragments.pop_front();
                 self.found.push(reply);
             }
-            Some(_) if !self.found.is_empty() => drop(self.pieces.pop_front()),
+            Some(_) if !self.found.is_empty() => drop(self.fragments.pop_front()),
             Some(Ok(reply)) => {
                 if let (Some(blocked), Some(owner)) = (&self.blocked, owner) {
                     blocked.is_unknown_at(owner);

@@ -67,7 +67,7 @@ fn begin(
     encode_request(args, &mut request);
     let run_here = |args: &[&[u8]], holds: &mut Vec<Hold>| origin.run_here(node, view, args, holds).map(Some);
     let fanout = plan(view, origin, gather, request, first, run_here)?;
-    if fanout.parts.is_empty() && fanout.holds.is_empty() {
+    if fanout.sub_requests.is_empty() && fanout.holds.is_empty() {
         return fanout.settle(node, Vec::new(), out, &mut Vec::new());
     }
     Ok(Some(fanout))
@@ -100,16 +100,17 @@ fn plan(
     let args: Vec<&[u8]> = own_request(&mut parser, &request).iter().collect();
     let is_requested = |owner: &&&ViewNode| Some(owner.id) != completed && view.is_reachable(owner);
     let others = owners.iter().filter(is_requested).filter(|owner| owner.id != view.me);
-    let part = |to| if is_of_slots { origin.part_of_slots(view, to, &args) } else { origin.part(to, &args) };
-    let mut parts: Vec<_> = others.map(|owner| part(owner.id)).collect();
+    let sub_request =
+        |to| if is_of_slots { origin.slot_sub_request(view, to, &args) } else { origin.sub_request(to, &args) };
+    let mut sub_requests: Vec<_> = others.map(|owner| sub_request(owner.id)).collect();
     if owners.iter().filter(is_requested).any(|owner| owner.id == view.me) {
         match run_here(&args, &mut holds)? {
             Some(reply) => here.push(reply),
-            None => parts.push(part(view.me)),
+            None => sub_requests.push(sub_request(view.me)),
         }
     }
     let plan = FanoutPlan::Everywhere(Everywhere { gather, request, first, here, unreached });
-    Ok(Fanout { parts, holds, ..Fanout::new(origin, plan) })
+    Ok(Fanout { sub_requests, holds, ..Fanout::new(origin, plan) })
 }
 
 /// Whether the answers are to be about all slots, each once.

@@ -116,10 +116,11 @@ fn bulk_of(reply: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// `SET … TAGSOF n key…` with the tags of these keys in their place.
-fn with_tag_dumps(args: Args<'_>, parts: &[FetchedKey]) -> Made {
+fn with_tag_dumps(args: Args<'_>, sub_requests: &[FetchedKey]) -> Made {
     let keys = string::parts_of_set(args);
     let others = args.iter().take(keys.start - 2).chain(args.iter().skip(keys.end)).map(<[u8]>::to_vec);
-    let dumps = parts.iter().flat_map(|part| [b"TAGDUMP".to_vec(), part.tag_dump().unwrap_or_default()]);
+    let dumps =
+        sub_requests.iter().flat_map(|sub_request| [b"TAGDUMP".to_vec(), sub_request.tag_dump().unwrap_or_default()]);
     Made { reply: None, writes: vec![others.chain(dumps).collect()] }
 }
 
@@ -159,27 +160,29 @@ impl Fetched {
         out: &mut Vec<u8>,
         holds: &mut Vec<Hold>,
     ) -> Result<Option<Fanout>, WireError> {
-        let mut parts = Vec::new();
+        let mut sub_requests = Vec::new();
         for brought in self.keys.iter_mut().filter(|brought| brought.replies.is_empty()) {
             match view.owner(slot_in(origin.database, &brought.key)) {
                 Owner::Me => {
                     let replies = brought.requests().map(|args| origin.run_here(node, view, &args, holds));
                     brought.replies = replies.collect::<Result<_, _>>()?;
                 }
-                Owner::Other(owner) => parts.extend(brought.requests().map(|args| origin.part(owner.id, &args))),
+                Owner::Other(owner) => {
+                    sub_requests.extend(brought.requests().map(|args| origin.sub_request(owner.id, &args)))
+                }
                 Owner::Down(owner) => return Err(route::down(owner)),
                 Owner::Nobody => return Err(route::nobody()),
             }
         }
-        let fanout = self.with(origin, parts, std::mem::take(holds));
-        match fanout.parts.is_empty() {
+        let fanout = self.with(origin, sub_requests, std::mem::take(holds));
+        match fanout.sub_requests.is_empty() {
             true => fanout.settle(node, Vec::new(), out, holds),
             false => Ok(Some(fanout)),
         }
     }
 
-    fn with(self, origin: Origin, parts: Vec<super::Part>, holds: Vec<Hold>) -> Fanout {
-        Fanout { parts, barrier: true, holds, ..Fanout::new(origin, FanoutPlan::Fetched(Box::new(self))) }
+    fn with(self, origin: Origin, sub_requests: Vec<super::SubRequest>, holds: Vec<Hold>) -> Fanout {
+        Fanout { sub_requests, barrier: true, holds, ..Fanout::new(origin, FanoutPlan::Fetched(Box::new(self))) }
     }
 }
 
@@ -271,9 +274,9 @@ impl CompletedFanout<'_> {
                 Owner::Down(owner) => return Err(route::down(owner)),
                 Owner::Nobody => return Err(route::nobody()),
             };
-            let parts = vec![origin.part(to, &args)];
+            let sub_requests = vec![origin.sub_request(to, &args)];
             let sent = Fetched { request: request.to_vec(), keys: Vec::new(), is_complete: true, made: Some(made) };
-            return Ok(Some(Fanout { delay, ..sent.with(origin, parts, std::mem::take(holds)) }));
+            return Ok(Some(Fanout { delay, ..sent.with(origin, sub_requests, std::mem::take(holds)) }));
         }
         out.extend_from_slice(&made.reply.unwrap_or_default());
         Ok(None)
@@ -300,9 +303,10 @@ impl CompletedFanout<'_> {
             Err(WireError::NotServing | WireError::NoLease) => {
                 let (keys, origin) = (FetchedKey::all_of(self.view, self.origin.command, args), self.retried());
                 let requests = keys.iter().flat_map(FetchedKey::requests);
-                let parts = requests.map(|argv| origin.part(self.view.me, &argv)).collect();
+                let sub_requests = requests.map(|argv| origin.sub_request(self.view.me, &argv)).collect();
                 let request = request.to_vec();
-                let again = Fetched { request, keys, is_complete: false, made: None }.with(origin, parts, Vec::new());
+                let again =
+                    Fetched { request, keys, is_complete: false, made: None }.with(origin, sub_requests, Vec::new());
                 Ok(Some(Fanout { delay: RETRY_INTERVAL, ..again }))
             }
             planned => planned.map(|planned| planned.map(|fanout| Fanout { delay: RETRY_INTERVAL, ..fanout })),

@@ -2,7 +2,7 @@
 
 use super::serve;
 use crate::node::Node;
-use crate::part::flush_request;
+use crate::sub_request::flush_request;
 use dcache_protocol::SLOTS;
 use dcache_protocol::peer::{DataHeader, DataStatus};
 

@@ -13,7 +13,7 @@ use dcache_protocol::slot_of;
 /// Answers in the order of the keys.
 #[derive(Debug)]
 pub(crate) struct InOrder {
-    pieces: Vec<OrderedReply>,
+    fragments: Vec<OrderedReply>,
     tail: &'static str,
 }
 
@@ -21,7 +21,7 @@ pub(crate) struct InOrder {
 enum OrderedReply {
     Have(Vec<u8>),
     /// That of the part with this index.
-    OfPart(usize),
+    OfSubRequest(usize),
 }
 
 impl Fanout {
@@ -37,7 +37,7 @@ impl Fanout {
         out: &mut Vec<u8>,
     ) -> Result<Option<Fanout>, WireError> {
         let mut fanout = Fanout::new(origin, FanoutPlan::Whole);
-        let mut pieces: Vec<OrderedReply> = Vec::new();
+        let mut fragments: Vec<OrderedReply> = Vec::new();
         // Nothing runs of what cannot run as a whole.
         for key in keys {
             match view.owner(slot_of(key)) {
@@ -49,37 +49,37 @@ impl Fanout {
         for key in keys {
             frame[1] = key;
             // Answers that are there already become one: a client may ask for a million keys.
-            match (fanout.place(node, view, &frame)?, pieces.last_mut()) {
+            match (fanout.place(node, view, &frame)?, fragments.last_mut()) {
                 (OrderedReply::Have(more), Some(OrderedReply::Have(bytes))) => bytes.extend_from_slice(&more),
-                (piece, _) => pieces.push(piece),
+                (fragment, _) => fragments.push(fragment),
             }
         }
-        if fanout.parts.is_empty() && fanout.holds.is_empty() {
-            pieces.iter().for_each(|piece| out.extend_from_slice(piece.bytes()));
+        if fanout.sub_requests.is_empty() && fanout.holds.is_empty() {
+            fragments.iter().for_each(|fragment| out.extend_from_slice(fragment.bytes()));
             out.extend_from_slice(tail.as_bytes());
             return Ok(None);
         }
-        Ok(Some(Fanout { plan: FanoutPlan::InOrder(InOrder { pieces, tail }), ..fanout }))
+        Ok(Some(Fanout { plan: FanoutPlan::InOrder(InOrder { fragments, tail }), ..fanout }))
     }
 
     fn place(&mut self, node: &Node, view: &View, request: &[&[u8]]) -> Result<OrderedReply, WireError> {
         match view.owner(slot_of(request[1])) {
             Owner::Me => {
-                let is_first = self.parts.is_empty() && self.holds.is_empty();
+                let is_first = self.sub_requests.is_empty() && self.holds.is_empty();
                 match self.origin.run_here(node, view, request, &mut self.holds) {
                     Ok(reply) => Ok(OrderedReply::Have(reply)),
                     Err(error) if is_first => Err(error),
                     Err(WireError::NotServing | WireError::NoLease) => {
                         (self.barrier, self.delay) = (true, RETRY_INTERVAL);
-                        self.parts.push(self.origin.part(view.me, request));
-                        Ok(OrderedReply::OfPart(self.parts.len() - 1))
+                        self.sub_requests.push(self.origin.sub_request(view.me, request));
+                        Ok(OrderedReply::OfSubRequest(self.sub_requests.len() - 1))
                     }
                     Err(error) => Ok(OrderedReply::Have(memcached::error_line(&error).into_bytes())),
                 }
             }
             Owner::Other(owner) => {
-                self.parts.push(self.origin.part(owner.id, request));
-                Ok(OrderedReply::OfPart(self.parts.len() - 1))
+                self.sub_requests.push(self.origin.sub_request(owner.id, request));
+                Ok(OrderedReply::OfSubRequest(self.sub_requests.len() - 1))
             }
             Owner::Down(owner) => Err(route::down(owner)),
             Owner::Nobody => Err(route::nobody()),
@@ -91,7 +91,7 @@ impl OrderedReply {
     fn bytes(&self) -> &[u8] {
         match self {
             OrderedReply::Have(bytes) => bytes,
-            OrderedReply::OfPart(_) => b"",
+            OrderedReply::OfSubRequest(_) => b"",
         }
     }
 }
@@ -105,7 +105,7 @@ impl CompletedFanout<'_> {
         out: &mut Vec<u8>,
         holds: &mut Vec<Hold>,
     ) -> Option<Fanout> {
-        let InOrder { pieces, tail } = responses;
+        let InOrder { fragments, tail } = responses;
         let held = std::mem::take(holds);
         let mut again = Fanout {
             barrier: true,
@@ -118,13 +118,13 @@ impl CompletedFanout<'_> {
         let mut replies: Vec<_> = replies.into_iter().map(Some).collect();
         let mut responses = Vec::new();
         let mut failure = None;
-        for piece in pieces {
-            let index = match piece {
+        for fragment in fragments {
+            let index = match fragment {
                 OrderedReply::Have(_) => {
-                    responses.push(piece);
+                    responses.push(fragment);
                     continue;
                 }
-                OrderedReply::OfPart(index) => index,
+                OrderedReply::OfSubRequest(index) => index,
             };
             match replies.get_mut(index).and_then(Option::take).unwrap_or(Err(ForwardError::Unreachable)) {
                 // What waited for other copies in vain is said in Redis's words.
@@ -135,20 +135,20 @@ impl CompletedFanout<'_> {
                 Ok(reply) => responses.push(OrderedReply::Have(reply)),
                 Err(ForwardError::NotOwner) if may_wait => {
                     let mut parser = Parser::new(Limits::default());
-                    let args: Vec<&[u8]> = own_request(&mut parser, &self.parts[index].request).iter().collect();
+                    let args: Vec<&[u8]> = own_request(&mut parser, &self.sub_requests[index].request).iter().collect();
                     let _turn = self.node.view_of_worker(self.origin.worker);
                     let slot = slot_of(args[1]).number();
                     let Some(_within) = self.node.scripts.queue.enter_within(self.origin.worker, &[slot]) else {
                         // Scripts are before it here, if it is here.
-                        again.parts.push(self.in_a_moment(index));
-                        responses.push(OrderedReply::OfPart(again.parts.len() - 1));
+                        again.sub_requests.push(self.in_a_moment(index));
+                        responses.push(OrderedReply::OfSubRequest(again.sub_requests.len() - 1));
                         continue;
                     };
                     match again.place(self.node, self.view, &args) {
-                        Ok(piece) => responses.push(piece),
+                        Ok(fragment) => responses.push(fragment),
                         Err(WireError::NotServing | WireError::NoLease) => {
-                            again.parts.push(self.in_a_moment(index));
-                            responses.push(OrderedReply::OfPart(again.parts.len() - 1));
+                            again.sub_requests.push(self.in_a_moment(index));
+                            responses.push(OrderedReply::OfSubRequest(again.sub_requests.len() - 1));
                         }
                         Err(error) => {
                             out.extend_from_slice(memcached::error_line(&error).as_bytes());
@@ -163,12 +163,12 @@ impl CompletedFanout<'_> {
                 return None;
             }
         }
-        if again.parts.is_empty() {
-            responses.iter().for_each(|piece| out.extend_from_slice(piece.bytes()));
+        if again.sub_requests.is_empty() {
+            responses.iter().for_each(|fragment| out.extend_from_slice(fragment.bytes()));
             out.extend_from_slice(tail.as_bytes());
             *holds = again.holds;
             return None;
         }
-        Some(Fanout { plan: FanoutPlan::InOrder(InOrder { pieces: responses, tail }), ..again })
+        Some(Fanout { plan: FanoutPlan::InOrder(InOrder { fragments: responses, tail }), ..again })
     }
 }

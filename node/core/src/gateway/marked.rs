@@ -131,18 +131,18 @@ impl InvalidationRounds {
         let is_requested = |id: NodeId| id != view.me && !self.confirmed.contains(&id);
         let others = view.nodes().iter().filter(|node| node.is_up && is_requested(node.id)).map(|node| node.id);
         let queried: Vec<NodeId> = others.collect();
-        let part = |id: &NodeId| match self.via.get(id) {
-            None => origin.part(*id, &args),
+        let sub_request = |id: &NodeId| match self.via.get(id) {
+            None => origin.sub_request(*id, &args),
             Some(via) => {
                 let mut request = Vec::new();
                 encode_request(&args, &mut request);
-                origin.part(*via, &[PeerCommand::InvalidateVia.word(), id.0.to_string().as_bytes(), &request])
+                origin.sub_request(*via, &[PeerCommand::InvalidateVia.word(), id.0.to_string().as_bytes(), &request])
             }
         };
-        let parts: Vec<_> = queried.iter().map(part).collect();
+        let sub_requests: Vec<_> = queried.iter().map(sub_request).collect();
         self.queried = queried;
         let plan = FanoutPlan::Invalidate(Box::new(self));
-        (!parts.is_empty()).then(|| Fanout { parts, barrier: true, delay, ..Fanout::new(origin, plan) })
+        (!sub_requests.is_empty()).then(|| Fanout { sub_requests, barrier: true, delay, ..Fanout::new(origin, plan) })
     }
 }
 
@@ -157,7 +157,7 @@ impl CompletedFanout<'_> {
         replies: &[Result<Vec<u8>, ForwardError>],
         out: &mut Vec<u8>,
     ) -> Result<Option<Fanout>, WireError> {
-        let CompletedFanout { node, view, parts, .. } = self;
+        let CompletedFanout { node, view, sub_requests, .. } = self;
         if rounds.is_done {
             Reply::new(out, self.origin.version).ok();
             return Ok(None);
@@ -166,10 +166,10 @@ impl CompletedFanout<'_> {
         let mut is_same = rounds.members == node.members() || ignores_changes;
         let queried = std::mem::take(&mut rounds.queried);
         let mut unreached = Vec::new();
-        for ((id, part), reply) in queried.into_iter().zip(*parts).zip(replies) {
+        for ((id, sub_request), reply) in queried.into_iter().zip(*sub_requests).zip(replies) {
             let Ok(reply) = reply else {
                 rounds.via.remove(&id);
-                unreached.extend((part.to == id).then_some(id));
+                unreached.extend((sub_request.to == id).then_some(id));
                 continue;
             };
             if let Some(error) = reply.strip_prefix(b"-") {

@@ -12,11 +12,11 @@ use dcache_protocol::resp::value::skip_value;
 /// Makes one reply of the replies to a split request's pieces, each with its keys' places in the client's request.
 pub(super) fn merged(
     merge: Merge,
-    pieces: &[(&[usize], &[u8])],
+    fragments: &[(&[usize], &[u8])],
     version: Version,
     out: &mut Vec<u8>,
 ) -> Result<(), WireError> {
-    let replies = pieces.iter().map(|(_, reply)| *reply);
+    let replies = fragments.iter().map(|(_, reply)| *reply);
     if let Some(error) = replies.clone().find(|reply| reply.first() == Some(&b'-')) {
         out.extend_from_slice(error);
         return Ok(());
@@ -28,9 +28,9 @@ pub(super) fn merged(
             Ok(())
         }
         Merge::InOrder => {
-            let total = pieces.iter().map(|(places, _)| places.len()).sum();
+            let total = fragments.iter().map(|(places, _)| places.len()).sum();
             let mut elements: Vec<&[u8]> = vec![&[]; total];
-            for (places, reply) in pieces {
+            for (places, reply) in fragments {
                 let mut rest = elements_of(reply, places.len()).ok_or_else(malformed)?;
                 for &place in *places {
                     let length = skip_value(rest).ok().flatten().ok_or_else(malformed)?;

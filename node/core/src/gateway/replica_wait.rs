@@ -78,7 +78,7 @@ impl AwaitedReplicas {
                 by_owner.entry(owner.id).or_default().push(*number);
             }
         }
-        let mut parts = Vec::new();
+        let mut sub_requests = Vec::new();
         self.queried.clear();
         for (owner, numbers) in by_owner {
             let args = numbers.iter().flat_map(|number| {
@@ -86,10 +86,10 @@ impl AwaitedReplicas {
                 [u64::from(number.0), term, seq].map(|number| number.to_string().into_bytes())
             });
             let args: Vec<Vec<u8>> = std::iter::once(PeerCommand::ReplicaAcks.word().to_vec()).chain(args).collect();
-            parts.push(origin.part(owner, &args.iter().map(Vec::as_slice).collect::<Vec<_>>()));
+            sub_requests.push(origin.sub_request(owner, &args.iter().map(Vec::as_slice).collect::<Vec<_>>()));
             self.queried.push(numbers);
         }
-        Fanout { parts, barrier: true, delay, ..Fanout::new(origin, FanoutPlan::WaitForReplicas(self)) }
+        Fanout { sub_requests, barrier: true, delay, ..Fanout::new(origin, FanoutPlan::WaitForReplicas(self)) }
     }
 
     /// Answers, or asks again.

@@ -85,8 +85,12 @@ impl Page {
             let mut argv: Vec<&[u8]> = args.iter().collect();
             argv[1] = own_cursor.as_bytes();
             if owner.id != view.me {
-                let parts = vec![origin.part_of_slots(view, owner.id, &argv)];
-                return Ok(Some(Fanout { parts, barrier: true, ..Fanout::new(origin, FanoutPlan::Cursor(self)) }));
+                let sub_requests = vec![origin.slot_sub_request(view, owner.id, &argv)];
+                return Ok(Some(Fanout {
+                    sub_requests,
+                    barrier: true,
+                    ..Fanout::new(origin, FanoutPlan::Cursor(self))
+                }));
             }
             let reply = origin.run_here(node, view, &argv, &mut Vec::new())?;
             match self.add(&reply, &owners)? {

@@ -118,9 +118,9 @@ impl CompletedFanout<'_> {
         {
             return false;
         }
-        let Some(part) = self.parts.first() else { return false };
+        let Some(sub_request) = self.sub_requests.first() else { return false };
         let mut parser = Parser::new(Limits::default());
-        let args = own_request(&mut parser, &part.request);
+        let args = own_request(&mut parser, &sub_request.request);
         let name = args.get(1).and_then(|name| std::str::from_utf8(name).ok());
         name.is_some_and(|name| libraries::find(&self.view.metadata.libraries, name).is_some())
     }
@@ -159,11 +159,16 @@ impl CompletedFanout<'_> {
         };
         let others = self.view.nodes().iter().filter(|node| node.id != self.view.me && node.is_up);
         let origin = self.retried();
-        let parts: Vec<_> = others.map(|other| origin.part(other.id, &[PeerCommand::Script.word(), &sum])).collect();
+        let sub_requests: Vec<_> =
+            others.map(|other| origin.sub_request(other.id, &[PeerCommand::Script.word(), &sum])).collect();
         // One that ran elsewhere may be known here.
         let is_here = self.node.scripts.cache.lock().has(&sum);
         let plan = FanoutPlan::Search(ScriptSearch { sum, request });
-        (!parts.is_empty() || is_here).then(|| Fanout { parts, barrier: true, ..Fanout::new(origin, plan) })
+        (!sub_requests.is_empty() || is_here).then(|| Fanout {
+            sub_requests,
+            barrier: true,
+            ..Fanout::new(origin, plan)
+        })
     }
 
     pub(super) fn settle_search(

@@ -1,6 +1,6 @@
 //! Plans of requests whose keys several nodes have: split by their owners. Left out: requests for every node (`everywhere.rs`).
 
-use super::{Destination, Fanout, FanoutPlan, FragmentReply, Origin, Part, Piece, brief};
+use super::{Destination, Fanout, FanoutPlan, Fragment, FragmentReply, Origin, SubRequest, brief};
 use crate::command::{self, Merge};
 use crate::node::Node;
 use crate::replication::hold::Hold;
@@ -22,7 +22,8 @@ pub(crate) fn split(
     if !(args.len() - 1).is_multiple_of(keys.max(1)) {
         return Err(command::wrong_arity(origin.command.name));
     }
-    let mut split = Split { origin, is_again: false, parts: Vec::new(), pieces: Vec::new(), holds: Vec::new() };
+    let mut split =
+        Split { origin, is_again: false, sub_requests: Vec::new(), fragments: Vec::new(), holds: Vec::new() };
     split.add(node, view, args, &(0..keys).collect::<Vec<usize>>())?;
     Ok(split.into_fanout(merge))
 }
@@ -32,8 +33,8 @@ pub(super) struct Split {
     pub(super) origin: Origin,
     /// Some of it was asked already.
     pub(super) is_again: bool,
-    pub(super) parts: Vec<Part>,
-    pub(super) pieces: Vec<Piece>,
+    pub(super) sub_requests: Vec<SubRequest>,
+    pub(super) fragments: Vec<Fragment>,
     pub(super) holds: Vec<Hold>,
 }
 
@@ -70,13 +71,13 @@ impl Split {
             let request: Vec<&[u8]> = name.chain(indexes.iter().flat_map(of_key)).collect();
             let reply = match target {
                 Destination::Here => {
-                    let is_first = self.pieces.iter().all(|piece| piece.completed_reply().is_none());
+                    let is_first = self.fragments.iter().all(|fragment| fragment.completed_reply().is_none());
                     match self.origin.run_here(node, view, &request, &mut self.holds) {
                         Ok(reply) => FragmentReply::Have(reply),
                         Err(WireError::NotServing | WireError::NoLease) if self.is_again => {
                             is_late = true;
-                            self.parts.push(self.origin.part(view.me, &request));
-                            FragmentReply::OfPart(self.parts.len() - 1)
+                            self.sub_requests.push(self.origin.sub_request(view.me, &request));
+                            FragmentReply::OfSubRequest(self.sub_requests.len() - 1)
                         }
                         Err(error) if is_first && !self.origin.is_shared => return Err(error),
                         Err(error) => {
@@ -86,17 +87,17 @@ impl Split {
                     }
                 }
                 Destination::There(id) => {
-                    self.parts.push(self.origin.part(id, &request));
-                    FragmentReply::OfPart(self.parts.len() - 1)
+                    self.sub_requests.push(self.origin.sub_request(id, &request));
+                    FragmentReply::OfSubRequest(self.sub_requests.len() - 1)
                 }
             };
-            self.pieces.push(Piece { places: indexes.iter().map(|&index| places[index]).collect(), reply });
+            self.fragments.push(Fragment { places: indexes.iter().map(|&index| places[index]).collect(), reply });
         }
         Ok(is_late)
     }
 
     pub(super) fn into_fanout(self, merge: Merge) -> Fanout {
-        let plan = FanoutPlan::Split { merge, pieces: self.pieces };
-        Fanout { parts: self.parts, holds: self.holds, ..Fanout::new(self.origin, plan) }
+        let plan = FanoutPlan::Split { merge, fragments: self.fragments };
+        Fanout { sub_requests: self.sub_requests, holds: self.holds, ..Fanout::new(self.origin, plan) }
     }
 }

@@ -28,9 +28,12 @@ fn value_of(reply: &str) -> Value {
 
 /// Keys and cursor of a `SCAN` reply.
 fn page_of(reply: &str) -> (u64, Vec<String>) {
-    let Value::Array(parts) = value_of(reply) else { panic!("{reply}") };
+    let Value::Array(sub_requests) = value_of(reply) else { panic!("{reply}") };
     let text = |value: &Value| String::from_utf8(value.as_bytes().expect("a string").to_vec()).expect("text");
-    (text(&parts[0]).parse().expect("a cursor"), parts[1].as_slice().expect("keys").iter().map(text).collect())
+    (
+        text(&sub_requests[0]).parse().expect("a cursor"),
+        sub_requests[1].as_slice().expect("keys").iter().map(text).collect(),
+    )
 }
 
 fn gateway(cluster: &Cluster) -> Caller<'_> {

@@ -29,7 +29,7 @@ impl Fanout {
         let took = node.now().saturating_sub(self.origin.started);
         let stages = match &self.plan {
             FanoutPlan::Script(running) => running.job.stages(node.now()),
-            _ if self.parts.is_empty() => Stages::run(took),
+            _ if self.sub_requests.is_empty() => Stages::run(took),
             _ => Stages::of_other(took, self.served),
         };
         Stages { queue: stages.queue + self.origin.queue, ..stages }
@@ -38,16 +38,16 @@ impl Fanout {
     /// The client's request as it is traced: in whole, or the command with the keys that other nodes have.
     #[cold]
     pub(super) fn args(&self) -> Vec<u8> {
-        let first = self.parts.first().map(|part| part.request.clone()).unwrap_or_default();
+        let first = self.sub_requests.first().map(|sub_request| sub_request.request.clone()).unwrap_or_default();
         let is_exec = std::ptr::eq(self.origin.command, &*transaction::ROW);
         if matches!(self.plan, FanoutPlan::Whole) && !first.is_empty() && !is_exec && !self.origin.is_memcached {
             return first;
         }
         let mut argv = vec![self.origin.command.name.as_bytes().to_vec()];
         if matches!(self.plan, FanoutPlan::Split { .. }) {
-            for part in self.parts.iter().filter(|part| !part.request.is_empty()) {
+            for sub_request in self.sub_requests.iter().filter(|sub_request| !sub_request.request.is_empty()) {
                 let mut parser = Parser::new(Limits::default());
-                let args = own_request(&mut parser, &part.request);
+                let args = own_request(&mut parser, &sub_request.request);
                 argv.extend(keys_of(self.origin.command, args).map(<[u8]>::to_vec));
             }
         }
@@ -62,7 +62,7 @@ impl Fanout {
         let is_clients =
             matches!(self.plan, FanoutPlan::Whole) && !std::ptr::eq(self.origin.command, &*transaction::ROW);
         let is_slow = is_clients && stages.total() >= node.slow.bounds().took;
-        is_slow.then(|| Some(self.parts.first()?.request.clone()))?
+        is_slow.then(|| Some(self.sub_requests.first()?.request.clone()))?
     }
 }
 

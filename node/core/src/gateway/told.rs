@@ -2,7 +2,7 @@
 
 use super::{Fanout, FanoutPlan, ForwardError, Origin};
 use crate::handlers::info::joined;
-use crate::part::{Broadcast, ReplyPolicy};
+use crate::sub_request::{Broadcast, ReplyPolicy};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::reply::{Reply, Version};
@@ -27,11 +27,11 @@ impl Fanout {
     pub(crate) fn notify(origin: Origin, broadcast: Broadcast, reply: Vec<u8>) -> Fanout {
         // Some figures are about the client's database.
         let database = if broadcast.policy == ReplyPolicy::Stats { origin.database } else { 0 };
-        let part = |(to, request)| super::Part::new(to, database, Version::Resp2.number(), request);
-        let parts = broadcast.requests.into_iter().map(part);
+        let sub_request = |(to, request)| super::SubRequest::new(to, database, Version::Resp2.number(), request);
+        let sub_requests = broadcast.requests.into_iter().map(sub_request);
         let plan = FanoutPlan::Broadcast(BroadcastReply { reply, policy: broadcast.policy });
         let barrier = !matches!(broadcast.policy, ReplyPolicy::Added | ReplyPolicy::Ignored);
-        Fanout { parts: parts.collect(), barrier, ..Fanout::new(origin, plan) }
+        Fanout { sub_requests: sub_requests.collect(), barrier, ..Fanout::new(origin, plan) }
     }
 }
 

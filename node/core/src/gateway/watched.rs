@@ -13,13 +13,13 @@ use dcache_protocol::slot_in;
 
 impl Fanout {
     pub(crate) fn watched(view: &View, origin: Origin, watched: WatchedKeys) -> Result<Fanout, WireError> {
-        let part = |key: &[u8]| match view.owner(slot_in(origin.database, key)) {
-            Owner::Other(owner) => Ok(origin.part(owner.id, &[PeerCommand::Watch.word(), key])),
+        let sub_request = |key: &[u8]| match view.owner(slot_in(origin.database, key)) {
+            Owner::Other(owner) => Ok(origin.sub_request(owner.id, &[PeerCommand::Watch.word(), key])),
             Owner::Down(owner) => Err(route::down(owner)),
             Owner::Me | Owner::Nobody => Err(route::nobody()),
         };
-        let parts = watched.keys.iter().map(|key| part(key)).collect::<Result<_, _>>()?;
-        Ok(Fanout { parts, barrier: true, ..Fanout::new(origin, FanoutPlan::Watched(watched)) })
+        let sub_requests = watched.keys.iter().map(|key| sub_request(key)).collect::<Result<_, _>>()?;
+        Ok(Fanout { sub_requests, barrier: true, ..Fanout::new(origin, FanoutPlan::Watched(watched)) })
     }
 }
 

@@ -327,8 +327,8 @@ pub fn readwrite(context: &mut Context<'_>) -> Result<(), WireError> {
 mod tests {
     use super::*;
     use crate::gateway::FanoutOutcome;
-    use crate::part::ForwardError;
     use crate::session::Step;
+    use crate::sub_request::ForwardError;
     use crate::tests::fixture::{self, Cluster, id, key_of};
     use crate::view::HANDING_OVER;
     use dcache_protocol::NodeState;
@@ -518,7 +518,7 @@ mod tests {
         encode_request(&[&b"SET"[..], key.as_bytes(), b"v"], &mut request);
         let step = client.session.advance(&client.node, &request, &mut Vec::new()).step;
         let Step::Forward(fanout) = step else { panic!("{step:?}") };
-        let early = vec![cluster.carry(&fanout.parts[0])];
+        let early = vec![cluster.carry(&fanout.sub_requests[0])];
         assert_eq!(early, [Err(ForwardError::NotOwner)]);
         let mut reply = Vec::new();
         let FanoutOutcome::Again(again) = fanout.finish(&client.node, early, &mut reply) else { panic!("{reply:?}") };

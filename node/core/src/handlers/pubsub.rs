@@ -9,9 +9,9 @@ use crate::clients::listener_kind::ListenerKind;
 use crate::clients::subscribed::SubscriptionKind;
 use crate::command::Command;
 use crate::notifications::pubsub::{SubscriptionChange, confirmation};
-use crate::part::Broadcast;
-use crate::part::PartRequests;
-use crate::part::ReplyPolicy;
+use crate::sub_request::Broadcast;
+use crate::sub_request::PeerRequests;
+use crate::sub_request::ReplyPolicy;
 use dcache_keyspace::{help, unknown_subcommand_or_arity};
 use dcache_protocol::error::WireError;
 use std::sync::Arc;
@@ -179,11 +179,11 @@ fn requests_for_all<'a>(
     context: &Context<'_>,
     question: &[&'a [u8]],
     more: impl IntoIterator<Item = &'a [u8]>,
-) -> PartRequests {
+) -> PeerRequests {
     // Within a transaction or a script nobody asks others.
     match context.listener_kind == ListenerKind::Gateway && context.client.client.is_some() {
         true => context.node.subscriber_queries(context.view, question, more),
-        false => PartRequests::new(),
+        false => PeerRequests::new(),
     }
 }
 

@@ -4,7 +4,7 @@ mod fills;
 mod parts;
 
 use crate::clients::listener_kind::ListenerKind;
-use crate::part::ForwardError;
+use crate::sub_request::ForwardError;
 use crate::tests::fixture::{self, Cluster, id, pass};
 use dcache_protocol::NodeState;
 use std::time::Duration;

@@ -506,7 +506,7 @@ fn any_node_answers_for_any_key() {
     assert_eq!(other.memcached("flush_all|"), "OK|");
     assert_eq!(client.memcached(&format!("get {}|", keys[1])), "END|");
     assert!(cluster.nodes.iter().all(|node| node.items() == 0));
-    cluster.broken.borrow_mut().insert(fixture::id(1), crate::part::ForwardError::Unreachable);
+    cluster.broken.borrow_mut().insert(fixture::id(1), crate::sub_request::ForwardError::Unreachable);
     assert!(client.memcached(&format!("get {}|", keys[1])).starts_with("SERVER_ERROR CLUSTERDOWN "));
     cluster.broken.borrow_mut().clear();
     let mut moved = fixture::metadata(3);

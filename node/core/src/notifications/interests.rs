@@ -33,9 +33,9 @@ use crate::node::Node;
 use crate::node::settings;
 use crate::notifications::pubsub::{Subscriptions, confirmation};
 use crate::notifications::tracking::Tracking;
-use crate::part::ForwardError;
-use crate::part::Part;
-use crate::part::PartRequests;
+use crate::sub_request::ForwardError;
+use crate::sub_request::PeerRequests;
+use crate::sub_request::SubRequest;
 use crate::view::{Owner, View};
 use dcache_keyspace::events::{EventFilter, WatchReason};
 use dcache_keyspace::number::parse_integer;
@@ -74,7 +74,7 @@ pub(crate) struct Interests {
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     /// LOCK: held while events are told, so that they are told in order; before all others here.
     delivery: Mutex<()>,
-    /// Has [`Node::interest_parts`] asked.
+    /// Has [`Node::interest_requests`] asked.
     wake: Sender,
 }
 
@@ -109,7 +109,7 @@ impl Interests {
 }
 
 impl Node {
-    /// What is done when there is something to send to other nodes ([`Node::interest_parts`]).
+    /// What is done when there is something to send to other nodes ([`Node::interest_requests`]).
     pub fn set_interests_wake(&self, wake: Wake) {
         // There is one who sends.
         let _ = self.blocking.interests_wake.set(Arc::clone(&wake));
@@ -117,7 +117,7 @@ impl Node {
     }
 
     /// What other nodes must know before a client is told that it is subscribed or tracks.
-    pub(crate) fn announce(&self, view: &View, additions: &[(u64, Addition)]) -> PartRequests {
+    pub(crate) fn announce(&self, view: &View, additions: &[(u64, Addition)]) -> PeerRequests {
         let mut args: Vec<Vec<u8>> = vec![b"add".to_vec(), self.config.incarnation.to_string().into_bytes()];
         for (generation, addition) in additions {
             let (kind, subject) = match addition {
@@ -138,7 +138,7 @@ impl Node {
         view: &View,
         question: &[&'a [u8]],
         more: impl IntoIterator<Item = &'a [u8]>,
-    ) -> PartRequests {
+    ) -> PeerRequests {
         let args: Vec<&[u8]> = question.iter().copied().chain(more).collect();
         others(view).map(|id| (id, self.request(&args))).collect()
     }
@@ -234,7 +234,7 @@ impl Node {
     }
 
     /// What is to be sent to other nodes now: one part each, none to one that has not answered the last.
-    pub fn interest_parts(&self) -> Vec<Part> {
+    pub fn interest_requests(&self) -> Vec<SubRequest> {
         let (view, now) = (self.view(), self.now());
         let own = self.interests.own.lock();
         let generation = own.generation;
@@ -257,7 +257,7 @@ impl Node {
                 invalidations.into()
             } else if peer.must_flush {
                 peer.sending = Some(Sending::Flush);
-                crate::part::flush_request()
+                crate::sub_request::flush_request()
             } else if peer.confirmed != Some((process, generation)) {
                 peer.sending = Some(Sending::Interest(process, generation));
                 interest.get_or_insert_with(|| self.whole_interest(&own)).clone()
@@ -275,7 +275,7 @@ impl Node {
                 continue;
             };
             let epoch = if matches!(peer.sending, Some(Sending::Flush)) { view.epoch_named() } else { 0 };
-            parts.push(Part { epoch, ..Part::new(id, 0, Version::Resp2.number(), request) });
+            parts.push(SubRequest { epoch, ..SubRequest::new(id, 0, Version::Resp2.number(), request) });
         }
         parts
     }
@@ -293,7 +293,7 @@ impl Node {
         self.request(&args)
     }
 
-    /// What came of a part of [`Node::interest_parts`].
+    /// What came of a part of [`Node::interest_requests`].
     pub fn on_interests_reply(&self, to: NodeId, reply: &Result<Vec<u8>, ForwardError>) {
         let now = self.now();
         let mut peers = self.interests.peers.lock();

@@ -20,10 +20,10 @@ use parking_lot::MutexGuard;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Bytes of entries in one piece of a full sync, about.
-pub(super) const PIECE_BYTES: usize = 64 << 10;
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
 /// Pieces of full syncs read in one go.
-const PIECES_A_STEP: usize = 4;
+const CHUNKS_PER_STEP: usize = 4;
 
 /// Keys called near at a time, and messages looked ahead at for them.
 const PREFETCH_MAX: usize = 64;
@@ -209,7 +209,7 @@ impl Node {
                     applier.stagings.clear();
                     self.drop_everything(partition, changes.peek().is_none() && !after.has_data);
                 }
-                ReplicaOutput::Load(piece) => all_fit &= applier.load(&piece, inventory),
+                ReplicaOutput::Load(chunk) => all_fit &= applier.load(&chunk, inventory),
                 _ => {}
             }
         }
@@ -227,7 +227,7 @@ impl Node {
             frames.iter().all(|frame| self.receive_replication_frame(from, frame))
         }) && {
             // What came may ask for more.
-            self.read_pieces();
+            self.read_chunks();
             self.read_rests();
             true
         }
@@ -243,14 +243,14 @@ impl Node {
     }
 
     /// Reads what full syncs wait for, as far as their nodes take it.
-    pub fn read_pieces(&self) {
-        for _ in 0..PIECES_A_STEP {
-            let Some(piece) = self.replication.pieces.lock().pop_front() else { return };
-            if !self.may_read(piece.partition, piece.to.node) {
-                self.replication.pieces.lock().push_back(piece);
+    pub fn read_chunks(&self) {
+        for _ in 0..CHUNKS_PER_STEP {
+            let Some(chunk) = self.replication.chunks.lock().pop_front() else { return };
+            if !self.may_read(chunk.partition, chunk.to.node) {
+                self.replication.chunks.lock().push_back(chunk);
                 return;
             }
-            self.read_piece(piece);
+            self.read_chunk(chunk);
         }
     }
 
@@ -281,7 +281,7 @@ impl Node {
 
     /// Tells the logs of partitions that move what is in no other copy, as far as their nodes take it.
     pub fn read_rests(&self) {
-        for _ in 0..PIECES_A_STEP {
+        for _ in 0..CHUNKS_PER_STEP {
             let Some(rest) = self.replication.rests.lock().pop_front() else { return };
             if !self.may_read(rest.partition, rest.to.node) {
                 self.replication.rests.lock().push_back(rest);
@@ -301,7 +301,7 @@ impl Node {
         let wanted = |namespace| !self.replication.is_replicated(namespace);
         let next = self.replication.has_uncopied().then(|| {
             let cursor = rest.cursor.unwrap_or_else(|| Engine::cursor_of(first));
-            walk::walk(self.engine(), cursor, end, PIECE_BYTES, &wanted, &mut |is_dead, tagged| {
+            walk::walk(self.engine(), cursor, end, CHUNK_BYTES, &wanted, &mut |is_dead, tagged| {
                 if is_dead {
                     return;
                 }
@@ -319,9 +319,9 @@ impl Node {
         self.step(rest.partition, partition, |replica, _, out| replica.carried(rest.to, next.flatten(), out));
     }
 
-    fn read_piece(&self, piece: WantedChunk) {
-        let Some(partition) = self.replication.of(piece.partition) else { return };
-        let begins = |replica: &mut Replica| replica.begin_chunk(piece.to, piece.attempt);
+    fn read_chunk(&self, chunk: WantedChunk) {
+        let Some(partition) = self.replication.of(chunk.partition) else { return };
+        let begins = |replica: &mut Replica| replica.begin_chunk(chunk.to, chunk.attempt);
         {
             // Not while the partition is being emptied: that is in the log already, and not done.
             let _order = partition.order.lock();
@@ -329,25 +329,25 @@ impl Node {
                 return;
             }
         }
-        let cursor = piece.cursor.unwrap_or_else(|| Engine::cursor_of(partition.slots.first.number()));
+        let cursor = chunk.cursor.unwrap_or_else(|| Engine::cursor_of(partition.slots.first.number()));
         let end_slot = partition.slots.last.number() + 1;
         let wanted = |namespace| self.replication.is_replicated(namespace);
         // LOCK: it is taken out, since the stripes come before the state.
-        let mut comparison = partition.state.lock().comparing.take_for(&piece);
+        let mut comparison = partition.state.lock().comparing.take_for(&chunk);
         let mut bytes = Vec::new();
-        let next = walk::walk(self.engine(), cursor, end_slot, PIECE_BYTES, &wanted, &mut |is_dead, tagged| {
+        let next = walk::walk(self.engine(), cursor, end_slot, CHUNK_BYTES, &wanted, &mut |is_dead, tagged| {
             // A dead entry might live there: its era may be above the mark's, if this node was away when that was put.
             if !is_dead && !comparison.as_mut().is_some_and(|comparison| comparison.keeps(tagged)) {
-                effect::push_to_piece(tagged, &mut bytes);
+                effect::push_to_chunk(tagged, &mut bytes);
             }
         });
         if let Some(comparison) = comparison {
-            bytes = comparison.piece(&bytes, next.is_none());
+            bytes = comparison.chunk(&bytes, next.is_none());
             partition.state.lock().comparing.comparisons.extend(next.map(|_| comparison));
         }
         self.note_read(partition, next, bytes.len(), 0);
-        self.step(piece.partition, partition, |replica, now, out| {
-            replica.send_chunk(now, piece.to, piece.attempt, bytes.into(), next, out);
+        self.step(chunk.partition, partition, |replica, now, out| {
+            replica.send_chunk(now, chunk.to, chunk.attempt, bytes.into(), next, out);
         });
     }
 }

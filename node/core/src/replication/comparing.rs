@@ -16,7 +16,7 @@
 //! renews them by itself; so an entry is kept only if the primary's is not newer than the learner's file. Values that a walk tells in
 //! parts have no fingerprint and are always sent.
 
-use super::apply::{Applier, PIECE_BYTES};
+use super::apply::{Applier, CHUNK_BYTES};
 use super::effect::{self, Effect};
 use super::queue::ReplicationQueue;
 use super::{Partition, Replication, WantedChunk, walk, wire};
@@ -96,7 +96,7 @@ impl Inventory {
         let (mut next, end) =
             (Some(Engine::cursor_of(partition.slots.first.number())), partition.slots.last.number() + 1);
         while let Some(cursor) = next {
-            next = walk::walk(engine, cursor, end, PIECE_BYTES, &|_| true, &mut |_, tagged| {
+            next = walk::walk(engine, cursor, end, CHUNK_BYTES, &|_| true, &mut |_, tagged| {
                 let key = tagged.1.place().map(|(database, _, key)| engine.hash(database, key));
                 entries.extend(fingerprinter.of(tagged).zip(key));
             });
@@ -126,7 +126,7 @@ impl Inventory {
 
     /// Whether a change loads a piece that leaves entries out.
     pub(super) fn is_needed_by(change: &ReplicaOutput) -> bool {
-        matches!(change, ReplicaOutput::Load(piece) if split(piece).is_some())
+        matches!(change, ReplicaOutput::Load(chunk) if split(chunk).is_some())
     }
 
     /// Follows what a machine asks of the store, and returns what is to be done in its place.
@@ -146,8 +146,8 @@ impl Inventory {
                 let tagged = effects.iter().filter_map(|effect| effect::decode_tagged(effect));
                 written.extend(tagged.filter_map(|(_, effect)| replaced_key(engine, effect)));
             }
-            (ReplicaOutput::Load(piece), Some(written)) => {
-                let tagged = effect::of_piece(split(piece).map_or(&[], |(_, effects)| effects));
+            (ReplicaOutput::Load(chunk), Some(written)) => {
+                let tagged = effect::decode_chunk(split(chunk).map_or(&[], |(_, effects)| effects));
                 written.extend(tagged.filter_map(|(_, effect)| replaced_key(engine, effect)));
             }
             // The log goes on from the file after all, or a plain sync begins.
@@ -175,11 +175,11 @@ impl Inventory {
 
 impl Applier<'_> {
     /// Puts a piece of either kind into the store. False: the store lacks something now that the primary has.
-    pub(super) fn load(&mut self, piece: &[u8], inventory: &mut Option<Inventory>) -> bool {
-        let compared = split(piece);
-        let (kept, effects) = compared.unwrap_or((&[], piece));
+    pub(super) fn load(&mut self, chunk: &[u8], inventory: &mut Option<Inventory>) -> bool {
+        let compared = split(chunk);
+        let (kept, effects) = compared.unwrap_or((&[], chunk));
         let mut has_all = compared.is_none() || inventory.is_some();
-        effect::of_piece(effects).for_each(|tagged| has_all &= self.apply(tagged));
+        effect::decode_chunk(effects).for_each(|tagged| has_all &= self.apply(tagged));
         if let Some(inventory) = inventory.take_if(|_| !kept.is_empty()) {
             inventory.drop_left_over(kept, self);
         }
@@ -191,12 +191,12 @@ impl Partition {
     /// Whether a message may go to the machine. A piece that does not fit what the store holds is passed over as if it were lost; the
     /// primary then begins a plain sync.
     pub(super) fn admits(&self, body: &Body) -> bool {
-        let Body::Chunk { index, state: piece, .. } = body else { return true };
+        let Body::Chunk { index, state: chunk, .. } = body else { return true };
         // LOCK: a step that is under way has the inventory.
         let _order = self.order.lock();
         let state = self.state.lock();
         let has_begun = state.comparing.inventory.as_ref().map(|inventory| inventory.written.is_some());
-        match (split(piece).is_some(), *index) {
+        match (split(chunk).is_some(), *index) {
             (true, 0) => has_begun == Some(false) && !state.replica.as_ref().is_some_and(Replica::is_lossy),
             (true, _) => has_begun == Some(true),
             (false, 0) => true,
@@ -244,15 +244,15 @@ impl Comparison {
     }
 
     /// Makes a piece of the effects that were not kept.
-    pub(super) fn piece(&self, effects: &[u8], is_last: bool) -> Vec<u8> {
+    pub(super) fn chunk(&self, effects: &[u8], is_last: bool) -> Vec<u8> {
         let kept: &[u8] = if is_last { &self.kept } else { &[] };
         [&COMPARED, &(kept.len() as u32).to_le_bytes(), kept, effects].concat()
     }
 }
 
 /// The bits and the effects of a piece that leaves entries out; only the last one has bits. None: it is a plain piece.
-pub(super) fn split(piece: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (length, rest) = piece.strip_prefix(&COMPARED)?.split_first_chunk::<4>()?;
+pub(super) fn split(chunk: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = chunk.strip_prefix(&COMPARED)?.split_first_chunk::<4>()?;
     rest.split_at_checked(u32::from_le_bytes(*length) as usize)
 }
 
@@ -274,13 +274,13 @@ impl Comparing {
     }
 
     /// The comparison by which a piece is read. It serves one sync only, and that from its first piece on.
-    pub(super) fn take_for(&mut self, piece: &WantedChunk) -> Option<Comparison> {
-        let index = self.comparisons.iter().position(|comparison| comparison.learner == piece.to)?;
+    pub(super) fn take_for(&mut self, chunk: &WantedChunk) -> Option<Comparison> {
+        let index = self.comparisons.iter().position(|comparison| comparison.learner == chunk.to)?;
         let mut comparison = self.comparisons.swap_remove(index);
-        if piece.cursor.is_none() {
-            comparison.attempt.get_or_insert(piece.attempt);
+        if chunk.cursor.is_none() {
+            comparison.attempt.get_or_insert(chunk.attempt);
         }
-        (comparison.attempt == Some(piece.attempt)).then_some(comparison)
+        (comparison.attempt == Some(chunk.attempt)).then_some(comparison)
     }
 
     /// After a step of the machine and before its messages go out: sends the inventory ahead of the word that the copy is behind,

@@ -41,13 +41,13 @@ impl Node {
     }
 
     /// Puts a piece into the store that [`Node::save_on`] told once. `logical_time`: of marks, when that began.
-    pub fn load_recovered_chunk(&self, number: PartitionId, is_complete: bool, logical_time: u64, piece: &[u8]) {
+    pub fn load_recovered_chunk(&self, number: PartitionId, is_complete: bool, logical_time: u64, chunk: &[u8]) {
         let (view, Some(partition)) = (self.view(), self.replication.of(number)) else { return };
         let _order = partition.order.lock();
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
         let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };
         let invalidations = self.engine().invalidations();
-        for (tags, effect) in effect::of_piece(piece) {
+        for (tags, effect) in effect::decode_chunk(chunk) {
             let since = invalidations.since(tags, logical_time);
             let tags = Tags::of_entry(&since);
             let is_wanted = |(database, _, key): (u16, u16, &[u8])| {

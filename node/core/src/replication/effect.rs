@@ -392,22 +392,22 @@ fn expiry_of(bytes: &[u8]) -> Option<(Option<u64>, &[u8])> {
 }
 
 /// Appends an effect to a piece of a full sync, and the tags of what it writes.
-pub fn push_to_piece((tags, effect): (Tags<'_>, Effect<'_>), piece: &mut Vec<u8>) {
-    let start = piece.len();
-    piece.reserve(4 + tags_len(tags) + effect.len_max());
-    piece.extend_from_slice(&[0; 4]);
-    put_tags(tags, piece);
-    effect.encode(piece);
-    let length = (piece.len() - start - 4) as u32;
-    piece[start..start + 4].copy_from_slice(&length.to_le_bytes());
+pub fn push_to_chunk((tags, effect): (Tags<'_>, Effect<'_>), chunk: &mut Vec<u8>) {
+    let start = chunk.len();
+    chunk.reserve(4 + tags_len(tags) + effect.len_max());
+    chunk.extend_from_slice(&[0; 4]);
+    put_tags(tags, chunk);
+    effect.encode(chunk);
+    let length = (chunk.len() - start - 4) as u32;
+    chunk[start..start + 4].copy_from_slice(&length.to_le_bytes());
 }
 
 /// The effects of a piece, as far as they are whole.
-pub fn of_piece(mut piece: &[u8]) -> impl Iterator<Item = (Tags<'_>, Effect<'_>)> {
+pub fn decode_chunk(mut chunk: &[u8]) -> impl Iterator<Item = (Tags<'_>, Effect<'_>)> {
     std::iter::from_fn(move || {
-        let (length, rest) = piece.split_first_chunk::<4>()?;
+        let (length, rest) = chunk.split_first_chunk::<4>()?;
         let (bytes, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-        piece = rest;
+        chunk = rest;
         decode_tagged(bytes)
     })
 }
@@ -451,17 +451,17 @@ mod tests {
 
     #[test]
     fn effects_read_back_alone_and_in_pieces() {
-        let mut piece = Vec::new();
+        let mut chunk = Vec::new();
         for effect in some() {
             let mut bytes = Vec::new();
             effect.encode(&mut bytes);
             assert!(bytes.len() <= effect.len_max(), "{effect:?}");
             assert_eq!(Effect::decode(&bytes), Some(effect));
-            push_to_piece((Tags::NONE, effect), &mut piece);
-            push_to_piece((tags(), effect), &mut piece);
+            push_to_chunk((Tags::NONE, effect), &mut chunk);
+            push_to_chunk((tags(), effect), &mut chunk);
         }
         let tagged = some().into_iter().flat_map(|effect| [(Tags::NONE, effect), (tags(), effect)]);
-        assert_eq!(of_piece(&piece).collect::<Vec<_>>(), tagged.collect::<Vec<_>>());
+        assert_eq!(decode_chunk(&chunk).collect::<Vec<_>>(), tagged.collect::<Vec<_>>());
     }
 
     #[test]
@@ -485,7 +485,7 @@ mod tests {
         for bytes in [&b""[..], b"\x09\0\0", b"\x01\0", &bytes[..16], b"\x04\0\0\0"] {
             assert_eq!(Effect::decode(bytes), None, "{bytes:?}");
         }
-        assert_eq!(of_piece(b"\xff\xff\xff\xffx").count(), 0);
+        assert_eq!(decode_chunk(b"\xff\xff\xff\xffx").count(), 0);
         let block = Effect::Block { database: 0, slot: 1, key: b"k", block: b"\x04\x02\0\x01m", expires_at_ms: None };
         bytes.clear();
         block.encode(&mut bytes);

@@ -53,7 +53,7 @@ impl Node {
     }
 
     /// Puts a piece into the store, but for keys of other namespaces than `only`. False: there was no room.
-    pub fn load(&self, number: PartitionId, piece: &[u8], only: Option<&str>) -> bool {
+    pub fn load(&self, number: PartitionId, chunk: &[u8], only: Option<&str>) -> bool {
         let (view, Some(partition)) = (self.view(), self.replication.of(number)) else { return false };
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
         let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };
@@ -61,7 +61,7 @@ impl Node {
             only.is_none_or(|only| view.namespace(view.namespace_of(database, key)).name == only)
         };
         let mut has_room = true;
-        for (tags, effect) in effect::of_piece(piece) {
+        for (tags, effect) in effect::decode_chunk(chunk) {
             if effect.place().is_none_or(is_wanted) {
                 has_room &= applier.apply((tags, effect));
             }

@@ -96,7 +96,7 @@ impl Node {
     }
 
     /// Puts a piece into the store that [`Node::save_on`] told once. False: the rest of the file is of no use.
-    pub fn return_piece(&self, number: PartitionId, logical_time: u64, piece: &[u8]) -> bool {
+    pub fn load_persisted_chunk(&self, number: PartitionId, logical_time: u64, chunk: &[u8]) -> bool {
         let (view, Some(partition)) = (self.view(), self.replication.of(number)) else { return false };
         let _order = partition.order.lock();
         if partition.awaited.lock().is_none_or(|awaited| awaited.is_spoilt) {
@@ -107,7 +107,7 @@ impl Node {
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
         let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };
         let invalidations = self.engine().invalidations();
-        effect::of_piece(piece).all(|(tags, effect)| {
+        effect::decode_chunk(chunk).all(|(tags, effect)| {
             let since = invalidations.since(tags, logical_time);
             let tags = Tags::of_entry(&since);
             if invalidations.is_forgotten(tags)

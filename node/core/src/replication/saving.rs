@@ -10,7 +10,7 @@
 //!
 //! Only namespaces whose keys go to disk are told; for a snapshot all are. Left out: files, and how often they are written.
 
-use super::apply::PIECE_BYTES;
+use super::apply::CHUNK_BYTES;
 use super::{NOTHING, Partition, Replication, SAVED, SAVED_WHILE_RUNNING, effect, walk};
 use crate::node::Node;
 use bytes::Bytes;
@@ -224,7 +224,7 @@ impl Node {
             let is_wanted =
                 |(database, _, key)| self.replication.is_saved(view.namespace_of(database, key), saving.wanted);
             if tagged.1.place().is_none_or(is_wanted) {
-                effect::push_to_piece(tagged, out);
+                effect::push_to_chunk(tagged, out);
             }
         }
         let Some(cursor) = saving.cursor else {
@@ -232,10 +232,10 @@ impl Node {
         };
         let end_slot = partition.slots.last.number() + 1;
         let wanted = |namespace| self.replication.is_saved(namespace, saving.wanted);
-        saving.cursor = walk::walk(self.engine(), cursor, end_slot, PIECE_BYTES, &wanted, &mut |is_dead, tagged| {
+        saving.cursor = walk::walk(self.engine(), cursor, end_slot, CHUNK_BYTES, &wanted, &mut |is_dead, tagged| {
             // When it is read again it would pass for one that lived until then.
             if !is_dead {
-                effect::push_to_piece(tagged, out);
+                effect::push_to_chunk(tagged, out);
             }
         });
         SavingStep::More

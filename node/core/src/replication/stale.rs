@@ -192,12 +192,12 @@ mod tests {
         let Some(Message { body: Body::Behind { attempt, .. }, .. }) = deliver(&node, append) else {
             panic!("it has nothing")
         };
-        let mut piece = Vec::new();
+        let mut payload = Vec::new();
         let key = format!("{tag}new");
         let slot = slot_of(key.as_bytes()).number();
         let new = Effect::Set { database: 0, slot, key: key.as_bytes(), value: b"new", expires_at_ms: None };
-        effect::push_to_piece((dcache_engine::Tags::NONE, new), &mut piece);
-        let (state, end) = (Bytes::from(piece), Some(7));
+        effect::push_to_chunk((dcache_engine::Tags::NONE, new), &mut payload);
+        let (state, end) = (Bytes::from(payload), Some(7));
         let chunk = || Body::Chunk { attempt, index: 0, start, as_of: 7, state: state.clone(), end };
         assert_eq!(deliver(&node, chunk()), None, "as if it had not come");
         assert_eq!(held(&node), 5_000, "nothing is dropped while messages are taken");
@@ -225,14 +225,14 @@ mod tests {
         let Some(Message { body: Body::Behind { attempt, .. }, .. }) = deliver(&node, append) else {
             panic!("it has nothing")
         };
-        let mut piece = Vec::new();
+        let mut payload = Vec::new();
         let keys = (0..).map(|number| format!("key:{number}")).filter(|key| slot_of(key.as_bytes()).number() < 1024);
         for key in keys.take(FEW as usize + 1) {
             let slot = slot_of(key.as_bytes()).number();
             let new = Effect::Set { database: 0, slot, key: key.as_bytes(), value: b"new", expires_at_ms: None };
-            effect::push_to_piece((dcache_engine::Tags::NONE, new), &mut piece);
+            effect::push_to_chunk((dcache_engine::Tags::NONE, new), &mut payload);
         }
-        let state = Bytes::from(piece);
+        let state = Bytes::from(payload);
         let chunk = |attempt, index, end| Body::Chunk { attempt, index, start, as_of: 7, state: state.clone(), end };
         assert!(matches!(deliver(&node, chunk(attempt, 0, None)), Some(Message { body: Body::Loaded { .. }, .. })));
         deliver(&node, chunk(attempt.wrapping_sub(1), 0, None));

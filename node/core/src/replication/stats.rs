@@ -1,6 +1,6 @@
 //! What is told of copies: how far each is behind, in entries and in time, and one number for all that a copy holds.
 
-use super::apply::PIECE_BYTES;
+use super::apply::CHUNK_BYTES;
 use super::walk::walk;
 use crate::node::Node;
 use dcache_cluster::replication::{Replica, SyncState};
@@ -29,9 +29,9 @@ pub(super) struct Syncs {
 }
 
 impl Syncs {
-    pub(super) fn count(&self, piece: &[u8], is_last: bool) {
-        self.bytes.fetch_add(piece.len() as u64, Relaxed);
-        let ended = if super::comparing::split(piece).is_some() { &self.compared } else { &self.copied };
+    pub(super) fn count(&self, chunk: &[u8], is_last: bool) {
+        self.bytes.fetch_add(chunk.len() as u64, Relaxed);
+        let ended = if super::comparing::split(chunk).is_some() { &self.compared } else { &self.copied };
         ended.fetch_add(u64::from(is_last), Relaxed);
     }
 }
@@ -135,7 +135,7 @@ impl Node {
         let mut next = Some(Engine::cursor_of(partition.slots.first.number()));
         while let Some(cursor) = next {
             let wanted = |namespace| self.replication.is_replicated(namespace);
-            next = walk(self.engine(), cursor, end, PIECE_BYTES, &wanted, &mut |_, (tags, effect)| {
+            next = walk(self.engine(), cursor, end, CHUNK_BYTES, &wanted, &mut |_, (tags, effect)| {
                 let mut hasher = DefaultHasher::new();
                 effect.hash(&mut hasher);
                 // Eras are renewed by each node for itself.

@@ -383,7 +383,7 @@ impl Node {
             self.step(PartitionId(number as u16), partition, |replica, now, out| replica.tick(now, out));
         }
         is_busy |= self.drop_some_stale(partitions.list.iter().skip(worker).step_by(workers.max(1)));
-        self.read_pieces();
+        self.read_chunks();
         self.read_rests();
         if worker == 0 {
             is_busy |= self.query_freshness();

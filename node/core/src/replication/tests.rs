@@ -109,8 +109,8 @@ impl Target {
                 Some(ReplicaOutput::Apply(effects)) => {
                     effects.iter().for_each(|effect| assert!(self.hear(decode_tagged(effect).expect("was encoded"))));
                 }
-                Some(ReplicaOutput::Load(piece)) => {
-                    assert!(self.with_applier(|applier| applier.load(&piece, inventory)))
+                Some(ReplicaOutput::Load(chunk)) => {
+                    assert!(self.with_applier(|applier| applier.load(&chunk, inventory)))
                 }
                 other => assert_eq!(other, None),
             }
@@ -518,7 +518,7 @@ fn sync(source: &mut Source, target: &Target, inventory: Option<(Inventory, u64)
         .map(|(inventory, logical_time)| Comparison::new(member(1), *logical_time, inventory.fingerprints.clone()));
     let mut inventory = inventory.map(|(inventory, _)| inventory);
     let (mut applied, mut kept) = (source.log.len(), 0);
-    let mut pieces: Vec<(usize, Vec<u8>)> = Vec::new();
+    let mut chunks: Vec<(usize, Vec<u8>)> = Vec::new();
     let mut cursor = Some(Engine::cursor_of(0));
     let mut first = Vec::from_iter(inventory.is_some().then_some(ReplicaOutput::Clear));
     let entries = |source: &Source, applied: &mut usize, to: usize| {
@@ -527,28 +527,28 @@ fn sync(source: &mut Source, target: &Target, inventory: Option<(Inventory, u64)
         vec![ReplicaOutput::Apply(effects.into_iter().map(Into::into).collect())]
     };
     // Pieces are on their way for a while, and so is the log; none is loaded that is older than what is applied.
-    while cursor.is_some() || !pieces.is_empty() {
-        if let Some(at) = cursor.filter(|_| pieces.len() < 4) {
-            let (mut piece, as_of) = (Vec::new(), source.log.len());
+    while cursor.is_some() || !chunks.is_empty() {
+        if let Some(at) = cursor.filter(|_| chunks.len() < 4) {
+            let (mut chunk, as_of) = (Vec::new(), source.log.len());
             cursor = walk::in_parts_of(PART, &source.engine, (at, SLOTS), 1000, &|_| true, &mut |is_dead, tagged| {
                 match !is_dead && comparison.as_mut().is_some_and(|comparison| comparison.keeps(tagged)) {
                     _ if is_dead => {}
                     true => kept += 1,
-                    false => super::effect::push_to_piece(tagged, &mut piece),
+                    false => super::effect::push_to_chunk(tagged, &mut chunk),
                 }
             });
             let steps = source.random.below(3);
             source.live_for(steps);
-            let compared = comparison.as_ref().map(|comparison| comparison.piece(&piece, cursor.is_none()));
-            pieces.push((as_of, compared.unwrap_or(piece)));
+            let compared = comparison.as_ref().map(|comparison| comparison.chunk(&chunk, cursor.is_none()));
+            chunks.push((as_of, compared.unwrap_or(chunk)));
         }
         if first.is_empty() {
-            let oldest = pieces.first().map_or(applied, |(as_of, _)| *as_of);
+            let oldest = chunks.first().map_or(applied, |(as_of, _)| *as_of);
             let to = applied + source.random.below((oldest.saturating_sub(applied) + 1) as u64) as usize;
             target.carry_out(entries(source, &mut applied, to), &mut inventory);
         }
-        if !pieces.is_empty() && (cursor.is_none() || source.random.below(2) == 0) {
-            first.push(ReplicaOutput::Load(pieces.remove(0).1.into()));
+        if !chunks.is_empty() && (cursor.is_none() || source.random.below(2) == 0) {
+            first.push(ReplicaOutput::Load(chunks.remove(0).1.into()));
             target.carry_out(std::mem::take(&mut first), &mut inventory);
         }
     }
@@ -625,9 +625,9 @@ fn an_inventory_is_sent_again_when_it_may_be_lost_and_only_then() {
     queue.drain_into(&mut Vec::new());
     assert_eq!([send(3, 1), send(3, 1)], [8, 0], "the primary is another");
 
-    let piece = Comparison::new(member(1), 0, inventory.fingerprints.clone()).piece(&[], false);
+    let chunk = Comparison::new(member(1), 0, inventory.fingerprints.clone()).chunk(&[], false);
     let mut inventory = Some(inventory);
-    target.carry_out(vec![ReplicaOutput::Clear, ReplicaOutput::Load(piece.into())], &mut inventory);
+    target.carry_out(vec![ReplicaOutput::Clear, ReplicaOutput::Load(chunk.into())], &mut inventory);
     queue.clear();
     let sent = inventory.map(|mut inventory| inventory.send(&queue, PartitionId(0), member(3), 2));
     assert_eq!(sent, Some(0), "the sync has begun");

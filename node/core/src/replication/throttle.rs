@@ -58,17 +58,17 @@ mod tests {
         let throttle = Throttle::default();
         assert!(throttle.is_open(Duration::ZERO), "without a rate all goes");
         throttle.set_rate(1_000_000);
-        for piece in [1_000, 64_000, 300_000] {
+        for chunk in [1_000, 64_000, 300_000] {
             let throttle = Throttle::default();
             throttle.set_rate(1_000_000);
             let mut sent = 0;
             for ms in 0..10_000 {
                 while throttle.is_open(Duration::from_millis(ms)) {
-                    throttle.spend(piece);
-                    sent += piece;
+                    throttle.spend(chunk);
+                    sent += chunk;
                 }
             }
-            assert!((9_900_000..=10_000_000 + piece).contains(&sent), "{piece}: {sent}");
+            assert!((9_900_000..=10_000_000 + chunk).contains(&sent), "{chunk}: {sent}");
         }
     }
 }

@@ -13,8 +13,8 @@ use super::machine::{RunningScript, ScriptHost};
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::Command;
 use crate::gateway::{self, Fanout, FanoutOutcome, Origin};
-use crate::part::{ForwardError, Part};
 use crate::route::{self, Route};
+use crate::sub_request::{ForwardError, SubRequest};
 use crate::view::View;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
@@ -31,7 +31,7 @@ type RemoteReply = Result<Vec<u8>, ForwardError>;
 /// One request of a script for one other node, in the hands of whoever sends to other nodes.
 #[derive(Debug)]
 pub struct RemoteCall {
-    pub part: Part,
+    pub sub_request: SubRequest,
     reply: Mutex<Option<RemoteReply>>,
 }
 
@@ -155,10 +155,11 @@ impl ScriptHost {
                 host.pause(fanout.delay);
             }
             let calls: Vec<Option<Arc<RemoteCall>>> = fanout
-                .parts
+                .sub_requests
                 .iter()
-                .map(|part| {
-                    (part.to != me).then(|| Arc::new(RemoteCall { part: part.clone(), reply: Mutex::default() }))
+                .map(|sub_request| {
+                    (sub_request.to != me)
+                        .then(|| Arc::new(RemoteCall { sub_request: sub_request.clone(), reply: Mutex::default() }))
                 })
                 .collect();
             host.node.scripts.enqueue_calls(calls.iter().flatten().cloned());

@@ -96,7 +96,7 @@ impl Request<'_> {
         let blocked = if state.may_wait { self.blocked(command, state)? } else { None };
         match begin(self.node, self.view, origin, blocked, self.args, out, holds)? {
             NextAttempt::Forward(fanout) => {
-                self.stats.forwarded.add(fanout.parts.len() as u64);
+                self.stats.forwarded.add(fanout.sub_requests.len() as u64);
                 Ok(Executed::Forwarded(fanout))
             }
             NextAttempt::Wait(blocked) => Ok(Executed::Waits(blocked)),

@@ -125,7 +125,7 @@ impl Session {
                     break Step::Close;
                 }
                 Ran::Forward(fanout) => {
-                    stats.forwarded.add(fanout.parts.len() as u64);
+                    stats.forwarded.add(fanout.sub_requests.len() as u64);
                     consumed += length;
                     self.reading.skipped = request.excess;
                     self.paused_since = None;

@@ -14,11 +14,11 @@ use crate::handlers::ClientState;
 use crate::handlers::run::Invocation;
 use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::node::Node;
-use crate::part::{Broadcast, ReplyPolicy};
 use crate::replication::hold::Hold;
 use crate::replication::written::WrittenPartitions;
 use crate::route::{self, Route};
 use crate::session::batch::Ahead;
+use crate::sub_request::{Broadcast, ReplyPolicy};
 use crate::view::{Owner, View};
 use dcache_keyspace::{KeyPlace, tag};
 use dcache_protocol::error::WireError;
@@ -200,7 +200,7 @@ impl Request<'_> {
         match result {
             Ok(None) => Executed::Replied { command, outcome: CommandOutcome::Replied },
             Ok(Some(fanout)) => {
-                self.stats.forwarded.add(fanout.parts.len() as u64);
+                self.stats.forwarded.add(fanout.sub_requests.len() as u64);
                 Executed::Forwarded(fanout)
             }
             Err(error) => self.reply_error(command, error, state, out),

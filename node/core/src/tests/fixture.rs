@@ -8,10 +8,10 @@ use crate::gateway::Served;
 use crate::gateway::{Fanout, FanoutOutcome, LINE_SHIFT, SCRIPTS};
 use crate::node::Config;
 use crate::node::Node;
-use crate::part::ForwardError;
-use crate::part::Part;
 use crate::script::{Job, Machine, Outside};
 use crate::session::{Session, Step};
+use crate::sub_request::ForwardError;
+use crate::sub_request::SubRequest;
 use crate::time::Clock;
 use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::metadata::{ChangeRefused, Metadata};
@@ -143,10 +143,13 @@ thread_local! {
 fn carry_calls() {
     let nodes = NODES.with_borrow(Clone::clone);
     for call in nodes.iter().flat_map(|node| node.scripts().take_calls()) {
-        let to = nodes.iter().find(|node| node.config().id == call.part.to).expect("calls go to nodes of the cluster");
-        let header = call.part.header(SCRIPTS << LINE_SHIFT);
+        let to = nodes
+            .iter()
+            .find(|node| node.config().id == call.sub_request.to)
+            .expect("calls go to nodes of the cluster");
+        let header = call.sub_request.header(SCRIPTS << LINE_SHIFT);
         let mut reply = Vec::new();
-        let served = to.serve_peer(0, header, &call.part.request, &mut reply, &mut Vec::new());
+        let served = to.serve_peer(0, header, &call.sub_request.request, &mut reply, &mut Vec::new());
         call.settle(match served {
             Served::Now(DataStatus::Replied) => Ok(reply),
             Served::Now(DataStatus::NotOwner) => Err(ForwardError::NotOwner),
@@ -221,7 +224,7 @@ impl Cluster {
     }
 
     /// Has one part answered by the node it is for.
-    pub fn carry(&self, part: &Part) -> Result<Vec<u8>, ForwardError> {
+    pub fn carry(&self, part: &SubRequest) -> Result<Vec<u8>, ForwardError> {
         self.carried.set(self.carried.get() + 1);
         if let Some(error) = self.broken.borrow().get(&part.to) {
             return Err(*error);
@@ -265,7 +268,7 @@ impl Cluster {
             let parts: Vec<_> = self
                 .nodes
                 .iter()
-                .flat_map(|node| node.interest_parts().into_iter().map(move |part| (node, part)))
+                .flat_map(|node| node.interest_requests().into_iter().map(move |part| (node, part)))
                 .collect();
             if parts.is_empty() {
                 return;
@@ -283,7 +286,7 @@ impl Cluster {
             assert!(attempt == 0 || fanout.barrier, "later requests must not overtake one that is asked again");
             let is_late = !fanout.delay.is_zero();
             assert!(
-                is_late || fanout.parts.iter().all(|part| part.to != node.config().id),
+                is_late || fanout.sub_requests.iter().all(|part| part.to != node.config().id),
                 "a part for the node itself"
             );
             if let Some(job) = fanout.job().filter(|job| !job.reply.is_settled()) {
@@ -291,7 +294,7 @@ impl Cluster {
                 commit(&self.nodes, node);
                 assert!(job.reply.is_settled(), "nothing keeps it waiting");
             }
-            let replies = fanout.parts.iter().map(|part| self.carry(part)).collect();
+            let replies = fanout.sub_requests.iter().map(|part| self.carry(part)).collect();
             match fanout.finish(node, replies, out) {
                 FanoutOutcome::Done(..) => return None,
                 FanoutOutcome::Wait(blocked) => return Some(blocked),

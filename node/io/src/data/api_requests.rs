@@ -6,7 +6,7 @@ use crate::state::api_queue::ApiRequest;
 use dcache_core::clients::Wake;
 use dcache_core::replication::hold::{HeldReplies, Hold};
 use dcache_core::session::PAUSE;
-use dcache_core::{Fanout, FanoutOutcome, ForwardError, HeldRequest, Part, Session, Step};
+use dcache_core::{Fanout, FanoutOutcome, ForwardError, HeldRequest, Session, Step, SubRequest};
 use futures_util::future::join_all;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -64,12 +64,12 @@ async fn carry(worker: &Rc<Worker>, mut fanout: Fanout, out: &mut Vec<u8>) -> Re
     loop {
         sleep(fanout.delay).await;
         let line = fanout.client();
-        let request = async |part: &Part| match part.to == worker.shared.id {
+        let request = async |sub_request: &SubRequest| match sub_request.to == worker.shared.id {
             // It is planned anew: this node may serve it by now.
             true => Err(ForwardError::NotOwner),
-            false => worker.links.request(part, line, worker).await,
+            false => worker.links.request(sub_request, line, worker).await,
         };
-        let replies = join_all(fanout.parts.iter().map(request)).await;
+        let replies = join_all(fanout.sub_requests.iter().map(request)).await;
         let outcome = fanout.finish(&worker.shared.core, replies, out);
         worker.flush_replication();
         match outcome {

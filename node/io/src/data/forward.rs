@@ -22,7 +22,7 @@ use crate::state::BufferAccount;
 use crate::sys::waker::Nudge;
 use dcache_core::clients::Wake;
 use dcache_core::gateway::LINE_SHIFT;
-use dcache_core::{Fanout, ForwardError, Part};
+use dcache_core::{Fanout, ForwardError, SubRequest};
 use dcache_protocol::NodeId;
 use dcache_protocol::peer::{
     DataHeader, DataReply, DataStatus, FRAME_BYTES_MAX, LinkKind, ServedTimes, decode_data_reply,
@@ -54,12 +54,12 @@ const RETIRE_TIMEOUT: Duration = Duration::from_millis(200);
 const RETIRE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// What came of one part.
-type PartReply = Result<Vec<u8>, ForwardError>;
+type SubReply = Result<Vec<u8>, ForwardError>;
 
 /// A fan-out whose parts are under way.
 pub struct OpenFanout {
     fanout: Option<Fanout>,
-    replies: Vec<Option<PartReply>>,
+    replies: Vec<Option<SubReply>>,
     missing: usize,
     is_barrier: bool,
     nudge: Arc<Nudge>,
@@ -79,7 +79,7 @@ impl OpenFanout {
     }
 
     /// The fan-out, its replies in the order of its parts, and whom to wake. Only once, when answered.
-    pub fn take(&mut self) -> (Fanout, Vec<PartReply>, Arc<Nudge>) {
+    pub fn take(&mut self) -> (Fanout, Vec<SubReply>, Arc<Nudge>) {
         let fanout = self.fanout.take().expect("a fan-out is taken once");
         let replies = std::mem::take(&mut self.replies).into_iter();
         let replies = replies.map(|reply| reply.expect("an answered fan-out has every reply")).collect();
@@ -99,7 +99,7 @@ impl OpenFanout {
         self.fanout.iter_mut().for_each(|fanout| fanout.served_in(times));
     }
 
-    fn set_reply(&mut self, index: usize, reply: PartReply) {
+    fn set_reply(&mut self, index: usize, reply: SubReply) {
         if let Some(place) = self.replies.get_mut(index)
             && place.is_none()
         {
@@ -122,7 +122,7 @@ impl Links {
     /// Sends every part. Parts that cannot be sent are answered at once.
     /// `wake` gathers wake-ups from script threads.
     pub fn send(&self, fanout: Fanout, nudge: Arc<Nudge>, wake: &Wake, worker: &Rc<Worker>) -> Rc<RefCell<OpenFanout>> {
-        let count = fanout.parts.len();
+        let count = fanout.sub_requests.len();
         let open = Rc::new(RefCell::new(OpenFanout {
             is_barrier: fanout.barrier,
             fanout: None,
@@ -140,13 +140,13 @@ impl Links {
             });
         }
         if fanout.delay.is_zero() {
-            self.send_parts(&fanout, &open, wake, worker);
+            self.send_sub_requests(&fanout, &open, wake, worker);
             open.borrow_mut().sent(fanout);
         } else {
             let (open, wake, worker) = (open.clone(), wake.clone(), worker.clone());
             tokio::task::spawn_local(async move {
                 tokio::time::sleep(fanout.delay).await;
-                worker.links.send_parts(&fanout, &open, &wake, &worker);
+                worker.links.send_sub_requests(&fanout, &open, &wake, &worker);
                 open.borrow_mut().sent(fanout);
             });
         }
@@ -154,7 +154,7 @@ impl Links {
     }
 
     /// Sends one request of a `line`, 0 for the node's own, and returns its reply.
-    pub async fn request(&self, part: &Part, line: u64, worker: &Rc<Worker>) -> PartReply {
+    pub async fn request(&self, sub_request: &SubRequest, line: u64, worker: &Rc<Worker>) -> SubReply {
         let nudge = Arc::new(Nudge::default());
         let open = Rc::new(RefCell::new(OpenFanout {
             fanout: None,
@@ -163,7 +163,7 @@ impl Links {
             is_barrier: false,
             nudge: nudge.clone(),
         }));
-        self.link(part.to, worker).send(part, 0, &open, line);
+        self.link(sub_request.to, worker).send(sub_request, 0, &open, line);
         poll_fn(|context| {
             nudge.attach(context);
             match open.borrow_mut().replies[0].take() {
@@ -174,15 +174,15 @@ impl Links {
         .await
     }
 
-    fn send_parts(&self, fanout: &Fanout, open: &Rc<RefCell<OpenFanout>>, wake: &Wake, worker: &Rc<Worker>) {
+    fn send_sub_requests(&self, fanout: &Fanout, open: &Rc<RefCell<OpenFanout>>, wake: &Wake, worker: &Rc<Worker>) {
         if let Some(job) = fanout.job() {
             worker.run_script(job, wake);
         }
-        for (index, part) in fanout.parts.iter().enumerate() {
-            match part.to == worker.shared.id {
+        for (index, sub_request) in fanout.sub_requests.iter().enumerate() {
+            match sub_request.to == worker.shared.id {
                 // It is planned anew: it may serve it by now.
                 true => open.borrow_mut().set_reply(index, Err(ForwardError::NotOwner)),
-                false => self.link(part.to, worker).send(part, index, open, fanout.client()),
+                false => self.link(sub_request.to, worker).send(sub_request, index, open, fanout.client()),
             }
         }
     }
@@ -202,7 +202,7 @@ impl Links {
 }
 
 /// A request on its way.
-struct OpenPart {
+struct OpenSubRequest {
     id: u64,
     deadline: Instant,
     /// Position in the stream where its frame ends.
@@ -217,9 +217,9 @@ struct Link {
     /// Frames to write, from `written` on.
     unsent: RefCell<Vec<u8>>,
     /// In the order sent; replies mostly come in the same order.
-    open: RefCell<VecDeque<OpenPart>>,
+    open: RefCell<VecDeque<OpenSubRequest>>,
     /// Those that may take longer than others: scripts.
-    patient: RefCell<VecDeque<OpenPart>>,
+    patient: RefCell<VecDeque<OpenSubRequest>>,
     next_id: Cell<u64>,
     /// Stream position of the end of `unsent`.
     end: Cell<u64>,
@@ -238,41 +238,42 @@ impl Link {
     }
 
     /// Requests of one `line` run there in the order in which they are sent; 0 is none.
-    fn send(&self, part: &Part, index: usize, fanout: &Rc<RefCell<OpenFanout>>, line: u64) {
+    fn send(&self, sub_request: &SubRequest, index: usize, fanout: &Rc<RefCell<OpenFanout>>, line: u64) {
         if self.failed_at.get().is_some() {
             fanout.borrow_mut().set_reply(index, Err(ForwardError::Unreachable));
             return;
         }
         let mut unsent = self.unsent.borrow_mut();
-        let mut open = if part.extra_timeout.is_zero() { self.open.borrow_mut() } else { self.patient.borrow_mut() };
-        let too_much = unsent.len() + part.request.len() > UNSENT_BYTES_MAX || open.len() >= OPEN_MAX;
-        if too_much || part.request.len() + DataHeader::BYTES > FRAME_BYTES_MAX {
+        let mut open =
+            if sub_request.extra_timeout.is_zero() { self.open.borrow_mut() } else { self.patient.borrow_mut() };
+        let too_much = unsent.len() + sub_request.request.len() > UNSENT_BYTES_MAX || open.len() >= OPEN_MAX;
+        if too_much || sub_request.request.len() + DataHeader::BYTES > FRAME_BYTES_MAX {
             fanout.borrow_mut().set_reply(index, Err(ForwardError::Overloaded));
             return;
         }
         let id = self.next_id.get() & ((1 << LINE_SHIFT) - 1) | line << LINE_SHIFT;
         self.next_id.set(self.next_id.get() + 1);
         let before = unsent.len();
-        part.header(id).encode_frame(&part.request, &mut unsent);
+        sub_request.header(id).encode_frame(&sub_request.request, &mut unsent);
         self.end.set(self.end.get() + (unsent.len() - before) as u64);
         // Large values take time to travel: a second more for every 64 MiB.
         let deadline = Instant::now()
             + self.forward_timeout
-            + Duration::from_millis((part.request.len() >> 16) as u64)
-            + part.extra_timeout;
-        open.push_back(OpenPart { id, deadline, ends_at: self.end.get(), index, fanout: fanout.clone() });
+            + Duration::from_millis((sub_request.request.len() >> 16) as u64)
+            + sub_request.extra_timeout;
+        open.push_back(OpenSubRequest { id, deadline, ends_at: self.end.get(), index, fanout: fanout.clone() });
         self.wake.notify_one();
     }
 
-    fn set_reply(&self, id: u64, reply: PartReply, times: Option<ServedTimes>) {
+    fn set_reply(&self, id: u64, reply: SubReply, times: Option<ServedTimes>) {
         for queue in [&self.open, &self.patient] {
             let mut open = queue.borrow_mut();
-            let place = open.iter().position(|part| part.id == id);
+            let place = open.iter().position(|sub_request| sub_request.id == id);
             // A reply without an open part came after its deadline.
-            if let Some(part) = place.and_then(|place| open.remove(place)) {
-                let mut fanout = part.fanout.borrow_mut();
+            if let Some(sub_request) = place.and_then(|place| open.remove(place)) {
+                let mut fanout = sub_request.fanout.borrow_mut();
                 times.into_iter().for_each(|times| fanout.served_in(times));
-                fanout.set_reply(part.index, reply);
+                fanout.set_reply(sub_request.index, reply);
                 return;
             }
         }
@@ -280,7 +281,7 @@ impl Link {
 
     /// Whether nothing is under way; what waits to be sent is not.
     fn is_idle(&self) -> bool {
-        let is_sent = |part: &OpenPart| part.ends_at <= self.written.get();
+        let is_sent = |sub_request: &OpenSubRequest| sub_request.ends_at <= self.written.get();
         ![&self.open, &self.patient].iter().any(|queue| queue.borrow().front().is_some_and(is_sent))
     }
 
@@ -294,31 +295,31 @@ impl Link {
     /// Gives all requests under way so much more time.
     fn put_off(&self, time: Duration) {
         for queue in [&self.open, &self.patient] {
-            queue.borrow_mut().iter_mut().for_each(|part| part.deadline += time);
+            queue.borrow_mut().iter_mut().for_each(|sub_request| sub_request.deadline += time);
         }
     }
 
     fn fail(&self) {
         self.failed_at.set(Some(Instant::now()));
-        let mut parts: Vec<OpenPart> = self.open.borrow_mut().drain(..).collect();
-        parts.extend(self.patient.borrow_mut().drain(..));
+        let mut sub_requests: Vec<OpenSubRequest> = self.open.borrow_mut().drain(..).collect();
+        sub_requests.extend(self.patient.borrow_mut().drain(..));
         self.unsent.borrow_mut().clear();
-        for part in parts {
-            let certain = part.ends_at > self.written.get();
+        for sub_request in sub_requests {
+            let certain = sub_request.ends_at > self.written.get();
             let error = if certain { ForwardError::Unreachable } else { ForwardError::LinkLost };
-            part.fanout.borrow_mut().set_reply(part.index, Err(error));
+            sub_request.fanout.borrow_mut().set_reply(sub_request.index, Err(error));
         }
     }
 }
 
 /// Answers what is overdue of parts of which so much was written. Whether none was.
-fn expire_in(open: &mut VecDeque<OpenPart>, written: u64, now: Instant) -> bool {
+fn expire_in(open: &mut VecDeque<OpenSubRequest>, written: u64, now: Instant) -> bool {
     let mut is_none = true;
-    while open.front().is_some_and(|part| part.deadline <= now) {
-        let Some(part) = open.pop_front() else { break };
+    while open.front().is_some_and(|sub_request| sub_request.deadline <= now) {
+        let Some(sub_request) = open.pop_front() else { break };
         is_none = false;
-        let error = if part.ends_at > written { ForwardError::Unreachable } else { ForwardError::TimedOut };
-        part.fanout.borrow_mut().set_reply(part.index, Err(error));
+        let error = if sub_request.ends_at > written { ForwardError::Unreachable } else { ForwardError::TimedOut };
+        sub_request.fanout.borrow_mut().set_reply(sub_request.index, Err(error));
     }
     is_none
 }
@@ -470,11 +471,12 @@ mod tests {
             nudge: Arc::default(),
         }));
         let now = Instant::now();
-        let part = |index| OpenPart { id: index as u64, deadline: now, ends_at: 0, index, fanout: fanout.clone() };
-        link.patient.borrow_mut().push_back(part(0));
+        let sub_request =
+            |index| OpenSubRequest { id: index as u64, deadline: now, ends_at: 0, index, fanout: fanout.clone() };
+        link.patient.borrow_mut().push_back(sub_request(0));
         assert!(link.expire(now));
         assert_eq!(fanout.borrow().missing, 1);
-        link.open.borrow_mut().push_back(part(1));
+        link.open.borrow_mut().push_back(sub_request(1));
         assert!(!link.expire(now), "a reply that does not come in time blocks all behind it");
         assert_eq!(fanout.borrow().missing, 0);
     }

@@ -2,7 +2,7 @@
 //! it over its data links, one request at a time to each node. It also carries what scripts ask of other nodes, for their threads have no links.
 
 use crate::data::worker::Worker;
-use dcache_core::Part;
+use dcache_core::SubRequest;
 use dcache_core::gateway::SCRIPTS;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -17,14 +17,14 @@ pub async fn run(worker: Rc<Worker>) {
         core.set_interests_wake(Arc::new(move || due.notify_one()));
     }
     loop {
-        for part in core.interest_parts() {
-            tokio::task::spawn_local(send(part, worker.clone(), due.clone()));
+        for sub_request in core.interest_requests() {
+            tokio::task::spawn_local(send(sub_request, worker.clone(), due.clone()));
         }
         for call in core.scripts().take_calls() {
             let worker = worker.clone();
-            tokio::task::spawn_local(
-                async move { call.settle(worker.links.request(&call.part, SCRIPTS, &worker).await) },
-            );
+            tokio::task::spawn_local(async move {
+                call.settle(worker.links.request(&call.sub_request, SCRIPTS, &worker).await)
+            });
         }
         tokio::select! {
             () = due.notified() => {}
@@ -34,8 +34,8 @@ pub async fn run(worker: Rc<Worker>) {
     }
 }
 
-async fn send(part: Part, worker: Rc<Worker>, due: Arc<Notify>) {
-    let reply = worker.links.request(&part, 0, &worker).await;
-    worker.shared.core.on_interests_reply(part.to, &reply);
+async fn send(sub_request: SubRequest, worker: Rc<Worker>, due: Arc<Notify>) {
+    let reply = worker.links.request(&sub_request, 0, &worker).await;
+    worker.shared.core.on_interests_reply(sub_request.to, &reply);
     due.notify_one();
 }

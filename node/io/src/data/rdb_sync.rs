@@ -34,7 +34,7 @@ static FILES: Semaphore = Semaphore::const_new(FILES_MAX);
 const REQUESTS_PER_ITERATION: usize = 32;
 
 /// Bytes that are written at once, and how long the client may take for them.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends the file. `is_over`: the client was killed, or the node stops.
@@ -98,8 +98,8 @@ async fn request_one(worker: &Rc<Worker>, database: u16, request: &[Vec<u8>]) ->
 }
 
 async fn write(wire: &mut Wire, bytes: &[u8]) -> io::Result<()> {
-    for piece in bytes.chunks(PIECE_BYTES) {
-        timeout(CHUNK_TIMEOUT, wire.write_all(piece)).await??;
+    for chunk in bytes.chunks(CHUNK_BYTES) {
+        timeout(CHUNK_TIMEOUT, wire.write_all(chunk)).await??;
     }
     timeout(CHUNK_TIMEOUT, wire.flush()).await?
 }

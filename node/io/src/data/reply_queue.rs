@@ -444,8 +444,8 @@ mod tests {
         for step in 1..12 {
             let (mut outbox, spares) = (Outbox::default(), Spares::default());
             let mut seen = Vec::new();
-            for part in [&b"one"[..], b"", b"three", b"4"] {
-                outbox.tail(&spares).extend_from_slice(part);
+            for sub_request in [&b"one"[..], b"", b"three", b"4"] {
+                outbox.tail(&spares).extend_from_slice(sub_request);
                 outbox.seal();
             }
             assert_eq!(outbox.unwritten_bytes(), 9);

@@ -58,7 +58,7 @@ impl Store {
                 let known = files.get(partition).filter(|_| {
                     let mut is_of_use = true;
                     let read = self.folder.read(*partition, |head, frame| {
-                        is_of_use = is_of_use && self.core.return_piece(*partition, head.logical_time, frame);
+                        is_of_use = is_of_use && self.core.load_persisted_chunk(*partition, head.logical_time, frame);
                         self.counts.bytes_read.fetch_add(frame.len() as u64, Relaxed);
                     });
                     self.counts.errors.fetch_add(u64::from(read.is_err()), Relaxed);

@@ -25,7 +25,7 @@ const VOTERS: usize = 3;
 const CLIENTS: usize = 6;
 const KEYS: u64 = 8;
 /// Keys of a piece of the store.
-const PIECE: usize = 2;
+const CHUNK: usize = 2;
 
 /// All in microseconds of the world's clock.
 const MS: u64 = 1000;
@@ -199,9 +199,9 @@ impl Node {
     }
 
     /// A piece of the store from a key on, and where the next one begins.
-    fn piece(&self, from: u64) -> (EffectBytes, Option<u64>) {
-        let bytes = self.store.range(from..).take(PIECE).flat_map(|(key, value)| effect(*key, *value).to_vec());
-        (bytes.collect(), self.store.range(from..).nth(PIECE).map(|(key, _)| *key))
+    fn chunk(&self, from: u64) -> (EffectBytes, Option<u64>) {
+        let bytes = self.store.range(from..).take(CHUNK).flat_map(|(key, value)| effect(*key, *value).to_vec());
+        (bytes.collect(), self.store.range(from..).nth(CHUNK).map(|(key, _)| *key))
     }
 }
 
@@ -435,7 +435,7 @@ impl World {
             }
             Event::ReadChunk { to, attempt, cursor } => {
                 let node = &mut self.nodes[index];
-                let (state, next) = node.piece(cursor.unwrap_or(0));
+                let (state, next) = node.chunk(cursor.unwrap_or(0));
                 node.replica.send_chunk(now, to, attempt, state, next, &mut out);
                 if self.now < CALM_FROM && self.random.chance(40) {
                     self.disturb(index, to.node.0 as usize);

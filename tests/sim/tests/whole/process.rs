@@ -14,7 +14,7 @@ use dcache_cluster::operation::{Operations, Pressure};
 use dcache_cluster::repair::{Repair, Task};
 use dcache_core::replication::hold::{HeldReplies, Hold};
 use dcache_core::session::PAUSE;
-use dcache_core::{Clock, Config, Fanout, FanoutOutcome, ForwardError, Node, Part, Served, Session, Step};
+use dcache_core::{Clock, Config, Fanout, FanoutOutcome, ForwardError, Node, Served, Session, Step, SubRequest};
 use dcache_node_raft::{LogOptions, MetadataLog, ProposeError, Transport, TransportError};
 use dcache_protocol::peer::DataStatus;
 use dcache_protocol::{Epoch, NodeId, NodeRecord};
@@ -303,9 +303,10 @@ impl Process {
     async fn finish_forwarded(self: &Rc<Self>, world: &Rc<World>, mut fanout: Fanout, mut out: Vec<u8>) -> Vec<u8> {
         loop {
             sleep(fanout.delay).await;
-            let parts: Vec<Part> = fanout.parts.clone();
+            let sub_requests: Vec<SubRequest> = fanout.sub_requests.clone();
             let timeout = fanout.early_timeout().unwrap_or(world.setting.failure_timeout.forward());
-            let replies = join_all(parts.into_iter().map(|part| self.forward(world, part, timeout))).await;
+            let replies =
+                join_all(sub_requests.into_iter().map(|sub_request| self.forward(world, sub_request, timeout))).await;
             world.net.awake(self.index).await;
             let outcome = self.with(|core| fanout.finish(core, replies, &mut out));
             self.flush();
@@ -322,17 +323,17 @@ impl Process {
     async fn forward(
         self: &Rc<Self>,
         world: &Rc<World>,
-        part: Part,
+        sub_request: SubRequest,
         timeout: Duration,
     ) -> Result<Vec<u8>, ForwardError> {
-        let Some(to) = world.index_of(part.to) else { return Err(ForwardError::Unreachable) };
+        let Some(to) = world.index_of(sub_request.to) else { return Err(ForwardError::Unreachable) };
         if to == self.index {
             return Err(ForwardError::NotOwner);
         }
         if world.net.is_cut(self.index, to) && world.net.dice.borrow_mut().chance(500) {
             return Err(ForwardError::Unreachable);
         }
-        let process_of = || self.core.view().process_of(part.to);
+        let process_of = || self.core.view().process_of(sub_request.to);
         let known = process_of();
         let is_replaced = async {
             while process_of() == known {
@@ -344,9 +345,9 @@ impl Process {
                 std::future::pending::<()>().await;
             }
             let Some(there) = world.process(to) else { return Err(ForwardError::LinkLost) };
-            let header = part.header(0);
+            let header = sub_request.header(0);
             let (mut out, mut holds) = (Vec::new(), Vec::new());
-            let served = there.with(|core| core.serve_peer(0, header, &part.request, &mut out, &mut holds));
+            let served = there.with(|core| core.serve_peer(0, header, &sub_request.request, &mut out, &mut holds));
             // No client here runs scripts.
             let Served::Now(status) = served else { return Err(ForwardError::NotOwner) };
             there.flush();
@@ -399,10 +400,10 @@ async fn send_interests(process: Rc<Process>, world: Rc<World>) {
     loop {
         sleep(MS * 5).await;
         world.net.awake(process.index).await;
-        for part in process.with(|core| core.interest_parts()) {
+        for sub_request in process.with(|core| core.interest_requests()) {
             process.task(|process, world| async move {
-                let to = part.to;
-                let reply = process.forward(&world, part, world.setting.failure_timeout.forward()).await;
+                let to = sub_request.to;
+                let reply = process.forward(&world, sub_request, world.setting.failure_timeout.forward()).await;
                 process.with(|core| core.on_interests_reply(to, &reply));
             });
         }

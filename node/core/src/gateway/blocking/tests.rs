@@ -194,7 +194,7 @@ fn readers_of_a_stream_without_news_are_left_alone() {
     let mut writer = cluster.client(1, ListenerKind::Gateway);
     writer.say(&format!("XADD {key} 1-1 f old"));
     let mut readers = [0, 1, 0].map(|at| waiting(&cluster, at, &format!("XREAD BLOCK 0 STREAMS {key} $")));
-    assert!(cluster.nodes[1].interest_parts().is_empty(), "nobody is told to ask again");
+    assert!(cluster.nodes[1].interest_requests().is_empty(), "nobody is told to ask again");
     writer.say(&format!("XADD {key} 1-2 f new"));
     cluster.talk();
     let heard = readers.each_mut().map(Caller::heard);
@@ -453,8 +453,8 @@ fn what_nodes_say_of_waiters_is_no_client_s_to_say() {
     ] {
         let mut request = Vec::new();
         encode_request(&args, &mut request);
-        let part = Part::new(id(1), 0, 2, request);
-        let reply = cluster.carry(&part).expect("an answer");
+        let sub_request = SubRequest::new(id(1), 0, 2, request);
+        let reply = cluster.carry(&sub_request).expect("an answer");
         assert_eq!(reply.first(), Some(&b'-'), "{args:?}");
     }
     assert!(!cluster.nodes[1].blocking.has_waiters());
@@ -462,15 +462,15 @@ fn what_nodes_say_of_waiters_is_no_client_s_to_say() {
 
 #[test]
 fn a_request_is_cut_into_pieces_of_the_same_kind() {
-    for (line, indexes, piece) in [
+    for (line, indexes, fragment) in [
         ("BLPOP a b c 1.5", vec![2], "BLPOP b 1.5"),
         ("BZPOPMAX a b c 0", vec![1, 3], "BZPOPMAX a c 0"),
         ("BLMPOP 0 3 a b c LEFT COUNT 9", vec![3, 4], "BLMPOP 0 2 a b LEFT COUNT 9"),
     ] {
         let mut request = Vec::new();
         encode_request(&line.split(' ').collect::<Vec<_>>(), &mut request);
-        let args = with_request(&request, |command, args| part_of(command, args, &indexes)).expect("a command");
-        assert_eq!(args.join(&b' '), piece.as_bytes(), "{line}");
+        let args = with_request(&request, |command, args| fragment_args(command, args, &indexes)).expect("a command");
+        assert_eq!(args.join(&b' '), fragment.as_bytes(), "{line}");
     }
 }
 

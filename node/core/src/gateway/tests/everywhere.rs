@@ -12,7 +12,7 @@ fn nodes_that_have_not_heard_what_they_serve_are_asked_again() {
         let metadata = moved(2);
         cluster.nodes[0].publish(Arc::new(metadata.clone()), None);
         let fanout = open(&mut client, request);
-        let replies: Vec<_> = fanout.parts.iter().map(|part| cluster.carry(part)).collect();
+        let replies: Vec<_> = fanout.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
         assert!(replies.iter().all(|reply| *reply == Err(ForwardError::NotOwner)), "{request:?}: {replies:?}");
         let mut out = Vec::new();
         let FanoutOutcome::Again(again) = fanout.finish(&client.node, replies, &mut out) else { panic!("{request:?}") };
@@ -36,13 +36,13 @@ fn an_answer_of_nodes_that_agreed_on_something_else_meanwhile_is_asked_for_again
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     let fanout = open(&mut client, &["DBSIZE"]);
-    let replies: Vec<_> = fanout.parts.iter().map(|part| cluster.carry(part)).collect();
+    let replies: Vec<_> = fanout.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
     assert!(replies.iter().all(Result::is_ok));
     cluster.publish(&moved(2));
     let FanoutOutcome::Again(again) = fanout.finish(&client.node, replies, &mut Vec::new()) else {
         panic!("slots moved")
     };
-    assert_eq!(again.parts.iter().map(|part| part.to).collect::<Vec<_>>(), [id(2)]);
+    assert_eq!(again.sub_requests.iter().map(|sub_request| sub_request.to).collect::<Vec<_>>(), [id(2)]);
 }
 
 #[test]

@@ -122,14 +122,14 @@ fn a_request_that_found_its_slot_moved_follows_it_once() {
         let fanout = open(&mut client, &["SET", &key, "v"]);
         assert!(!fanout.barrier);
         cluster.publish(&moved(to));
-        let replies: Vec<_> = fanout.parts.iter().map(|part| cluster.carry(part)).collect();
+        let replies: Vec<_> = fanout.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
         assert_eq!(replies, [Err(ForwardError::NotOwner)]);
         let mut out = Vec::new();
         match fanout.finish(&client.node, replies, &mut out) {
             FanoutOutcome::Done(..) => assert_eq!(to, 0, "it runs here if it is this node's now"),
             FanoutOutcome::Again(again) => {
                 assert!(again.barrier);
-                assert_eq!(again.parts[0].to, id(2));
+                assert_eq!(again.sub_requests[0].to, id(2));
                 cluster.finish(&client.node, again, &mut out);
             }
             FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => panic!("a SET waits for nothing"),
@@ -159,7 +159,7 @@ fn a_request_that_did_not_run_is_asked_again_for_as_long_as_a_failover_takes() {
     assert_eq!((fanout.delay, fanout.barrier), (RETRY_INTERVAL, true));
     cluster.publish(&moved(2));
     let fanout = again(fanout, ForwardError::NotOwner, &mut out).expect("once more");
-    assert_eq!((fanout.delay, fanout.parts[0].to), (std::time::Duration::ZERO, id(2)), "there is news");
+    assert_eq!((fanout.delay, fanout.sub_requests[0].to), (std::time::Duration::ZERO, id(2)), "there is news");
     fixture::pass(dcache_protocol::FailureTimeout::DEFAULT.gateway_retry());
     assert!(again(fanout, ForwardError::NotOwner, &mut out).is_none());
     assert_eq!(text(&out), "-TRYAGAIN Hash slot is changing hands: node n3 did not run the request\r\n");
@@ -192,7 +192,7 @@ fn a_request_that_comes_back_to_a_node_that_does_not_serve_its_slot_yet_waits_fo
         let mut fanout = open(&mut cluster.client(0, ListenerKind::Gateway), &line);
         promised_to_me(&cluster);
         for attempt in 0..3 {
-            let replies: Vec<_> = fanout.parts.iter().map(|part| cluster.carry(part)).collect();
+            let replies: Vec<_> = fanout.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
             fanout = match fanout.finish(&client.node, replies, &mut out) {
                 FanoutOutcome::Again(again) => again,
                 _ => panic!("{line:?}, attempt {attempt}: {}", String::from_utf8_lossy(&out)),
@@ -234,7 +234,8 @@ fn memcached_clients_wait_for_that_too() {
                 promised_to_me(&cluster);
             }
             let fanout = fanout.map(|fanout| {
-                let replies: Vec<_> = fanout.parts.iter().map(|part| cluster.carry(part)).collect();
+                let replies: Vec<_> =
+                    fanout.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
                 match fanout.finish(&client.node, replies, &mut out) {
                     FanoutOutcome::Again(again) => again,
                     _ => panic!("{line:?}: {}", String::from_utf8_lossy(&out)),
@@ -322,13 +323,13 @@ fn a_split_request_asks_again_only_for_what_moved() {
         request.extend(keys.iter().flat_map(|key| [key.as_str(), "v"]));
         let fanout = open(&mut client, &request);
         cluster.publish(&moved(to));
-        let replies: Vec<_> = fanout.parts.iter().map(|part| cluster.carry(part)).collect();
+        let replies: Vec<_> = fanout.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
         assert_eq!(replies.iter().filter(|reply| reply.is_err()).count(), 1);
         let mut out = Vec::new();
         match fanout.finish(&client.node, replies, &mut out) {
             FanoutOutcome::Done(..) => assert_eq!(to, 0),
             FanoutOutcome::Again(again) => {
-                assert_eq!(again.parts.len(), 1);
+                assert_eq!(again.sub_requests.len(), 1);
                 cluster.finish(&client.node, again, &mut out);
             }
             FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => panic!("a MSET waits for nothing"),
@@ -395,7 +396,7 @@ fn an_answer_in_another_form_is_an_error_not_a_panic() {
     for args in [vec!["MGET", &mine, &there], vec!["DEL", &mine, &there], vec!["DBSIZE"], vec!["KEYS", "*"]] {
         for expected in [&b""[..], b"*1\r\n", b"*2\r\n$1\r\na", b"$1\r\nx\r\n", b"*99999999\r\n", b"+"] {
             let fanout = open(&mut client, &args);
-            let replies = fanout.parts.iter().map(|_| Ok(expected.to_vec())).collect();
+            let replies = fanout.sub_requests.iter().map(|_| Ok(expected.to_vec())).collect();
             let mut out = Vec::new();
             assert!(matches!(fanout.finish(&client.node, replies, &mut out), FanoutOutcome::Done(..)));
             assert!(out.starts_with(b"-ERR another node answered"), "{args:?} {expected:?}");

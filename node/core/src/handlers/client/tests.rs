@@ -396,7 +396,7 @@ fn keys_of_other_nodes_are_tracked_through_any_gateway() {
     its.for_each(|partition| *partition = fixture::held_by(2));
     cluster.publish(&moved);
     assert_eq!(reader.pushes(), invalidated(&key), "its slot has moved");
-    cluster.broken.borrow_mut().insert(fixture::id(1), crate::part::ForwardError::TimedOut);
+    cluster.broken.borrow_mut().insert(fixture::id(1), crate::sub_request::ForwardError::TimedOut);
     let mut late = cluster.client(2, ListenerKind::Gateway);
     assert_eq!(late.request("CLIENT TRACKING ON"), "-TRYAGAIN not all nodes of the cluster were told in time|");
 }
@@ -464,7 +464,7 @@ fn a_node_that_could_not_be_told_of_a_change_forgets_everything() {
     reader.say("CLIENT TRACKING ON");
     let key = key_of(1, 2, 0);
     reader.say(&format!("GET {key}"));
-    cluster.broken.borrow_mut().insert(fixture::id(0), crate::part::ForwardError::LinkLost);
+    cluster.broken.borrow_mut().insert(fixture::id(0), crate::sub_request::ForwardError::LinkLost);
     let mut writer = cluster.client(1, ListenerKind::Gateway);
     writer.say(&format!("SET {key} v"));
     cluster.talk();

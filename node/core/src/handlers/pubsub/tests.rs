@@ -1,7 +1,7 @@
 //! Pub/sub in words on the wire, over one node and several.
 
 use crate::clients::listener_kind::ListenerKind;
-use crate::part::ForwardError;
+use crate::sub_request::ForwardError;
 use crate::tests::fixture::{self, Cluster, key_of};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::Epoch;

@@ -3,7 +3,7 @@
 
 use super::interest::bucket_of;
 use super::peer::Peer;
-use super::{PartRequests, others};
+use super::{PeerRequests, others};
 use crate::clients::Client;
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::push::{Push, PushOutcome};
@@ -42,7 +42,7 @@ impl Node {
         kind: SubscriptionKind,
         channel: &[u8],
         message: &[u8],
-    ) -> (usize, PartRequests) {
+    ) -> (usize, PeerRequests) {
         let count = self.deliver(kind, channel, message);
         let bucket = bucket_of(kind, channel);
         let peers = self.interests.peers.lock();

@@ -99,7 +99,7 @@ fn a_node_that_acts_on_a_library_later_than_the_client_s_is_asked_again() {
     let (_, step, _) = begin(&mut client, &["FCALL", "f", "1", &key]);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
     let mut out = Vec::new();
-    let replies = fanout.parts.iter().map(|part| cluster.carry(part)).collect();
+    let replies = fanout.sub_requests.iter().map(|part| cluster.carry(part)).collect();
     let FanoutOutcome::Again(again) = fanout.finish(&cluster.nodes[0], replies, &mut out) else {
         panic!("it is known")
     };

@@ -7,11 +7,11 @@ use crate::gateway::FanoutOutcome;
 use crate::gateway::Served;
 use crate::gateway::tests::pinned::pinning;
 use crate::node::Node;
-use crate::part::ForwardError;
 use crate::script::job::{EncodedRequest, Job, Ticket, Work};
 use crate::script::queue::{ScriptQueue, UNDECLARED};
 use crate::script::{Machine, Outside};
 use crate::session::Step;
+use crate::sub_request::ForwardError;
 use crate::tests::fixture::{self, Cluster, PARTITIONS, held_by, key_of};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::namespace::PINNED;
@@ -181,7 +181,7 @@ fn a_piece_that_is_asked_again_here_waits_for_scripts() {
     let FanoutOutcome::Again(again) = again else { panic!("it ran before the script: {again:?}") };
     let mut machine = machine(&node);
     while machine.run_next() {}
-    let replies = again.parts.iter().map(|_| Err(ForwardError::NotOwner)).collect();
+    let replies = again.sub_requests.iter().map(|_| Err(ForwardError::NotOwner)).collect();
     assert!(matches!(again.finish(&node, replies, &mut out), FanoutOutcome::Done(..)));
     assert_eq!(String::from_utf8_lossy(&out), ":2\r\n");
 }

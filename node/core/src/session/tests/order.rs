@@ -2,8 +2,8 @@
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::gateway::{Fanout, FanoutOutcome};
-use crate::part::ForwardError;
 use crate::session::Step;
+use crate::sub_request::ForwardError;
 use crate::tests::fixture::{Caller, Cluster, key_of};
 
 /// Has a session read these lines as far as it goes; the requests that are under way then, and how many bytes are left.

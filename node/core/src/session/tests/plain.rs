@@ -35,10 +35,10 @@ fn a_row_of_requests_is_answered_and_counted_as_each_of_them_alone() {
         &["GET", "l"],
     ];
     let requests: Vec<Vec<u8>> = rows.iter().map(|args| request(args)).collect();
-    let replies = |pieces: &[Vec<u8>]| {
+    let replies = |chunks: &[Vec<u8>]| {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        let replies: Vec<u8> = pieces.iter().flat_map(|piece| client.send(piece)).collect();
+        let replies: Vec<u8> = chunks.iter().flat_map(|chunk| client.send(chunk)).collect();
         (String::from_utf8_lossy(&replies).into_owned(), client.node.stats().totals())
     };
     let alone = replies(&requests);

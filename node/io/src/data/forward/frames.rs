@@ -90,10 +90,10 @@ mod tests {
             bytes.extend_from_slice(&(content.len() as u32).to_le_bytes());
             bytes.extend_from_slice(content);
         }
-        for piece in 1..bytes.len() {
+        for chunk in 1..bytes.len() {
             let mut frames = Frames::default();
             let mut seen: Vec<Vec<u8>> = Vec::new();
-            for part in bytes.chunks(piece) {
+            for part in bytes.chunks(chunk) {
                 frames.buffer.extend_from_slice(part);
                 frames
                     .each(|frame| {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// One request for one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Part {
+pub struct SubRequest {
     pub to: NodeId,
     pub database: u16,
     /// RESP version of the client, 2 or 3, which the answer must be in.
@@ -24,10 +24,10 @@ pub struct Part {
     pub extra_timeout: Duration,
 }
 
-impl Part {
+impl SubRequest {
     /// For any user, by any epoch, soon.
-    pub fn new(to: NodeId, database: u16, resp: u8, request: Vec<u8>) -> Part {
-        Part { to, database, resp, request, user: 0, epoch: 0, host: 0, writer: 0, extra_timeout: Duration::ZERO }
+    pub fn new(to: NodeId, database: u16, resp: u8, request: Vec<u8>) -> SubRequest {
+        SubRequest { to, database, resp, request, user: 0, epoch: 0, host: 0, writer: 0, extra_timeout: Duration::ZERO }
     }
 
     /// As it is said on a link.
@@ -60,12 +60,12 @@ pub enum ForwardError {
 }
 
 /// Requests for other nodes.
-pub(crate) type PartRequests = Vec<(NodeId, Vec<u8>)>;
+pub(crate) type PeerRequests = Vec<(NodeId, Vec<u8>)>;
 
 /// What other nodes are told, and what becomes of their answers.
 #[derive(Clone, Debug)]
 pub(crate) struct Broadcast {
-    pub requests: PartRequests,
+    pub requests: PeerRequests,
     pub policy: ReplyPolicy,
 }
 
