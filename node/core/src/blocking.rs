@@ -33,7 +33,7 @@ use crate::gateway::{Fanout, Origin};
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::view::{Owner, View};
 use crate::{gateway, route, transaction};
 use dcache_engine::Kind;
@@ -93,7 +93,7 @@ struct WaiterState {
 /// How a client's waiting ended.
 #[derive(Debug)]
 pub(crate) enum WaitEnd {
-    Served(Vec<u8>, Vec<Hold>),
+    Served(Vec<u8>, Vec<CommitWait>),
     TimedOut,
     Failed(WireError),
     /// Its user may not have the keys any more.
@@ -133,8 +133,9 @@ impl Waiter {
     }
 
     /// What was taken for it is handed to it, whatever else was about to end it.
-    fn serve(&self, reply: Vec<u8>, holds: Vec<Hold>) {
-        *self.standing.lock() = WaiterState { end: Some(WaitEnd::Served(reply, holds)), ..WaiterState::default() };
+    fn serve(&self, reply: Vec<u8>, commit_waits: Vec<CommitWait>) {
+        *self.standing.lock() =
+            WaiterState { end: Some(WaitEnd::Served(reply, commit_waits)), ..WaiterState::default() };
         self.client.wake();
     }
 
@@ -429,7 +430,7 @@ pub struct Blocked {
 pub enum Waited {
     Pending(Blocked),
     /// Its reply, and what that waits for.
-    Done(Vec<u8>, Vec<Hold>),
+    Done(Vec<u8>, Vec<CommitWait>),
     /// Other nodes are to be asked in its place.
     Forward(Fanout),
 }
@@ -544,9 +545,9 @@ impl Blocked {
     /// The reply to how it ended.
     pub(crate) fn over(self, node: &Node, end: WaitEnd) -> Waited {
         let origin = self.origin;
-        let (mut reply, mut holds, mut is_refused) = (Vec::new(), Vec::new(), false);
+        let (mut reply, mut commit_waits, mut is_refused) = (Vec::new(), Vec::new(), false);
         match end {
-            WaitEnd::Served(bytes, held) => (reply, holds) = (bytes, held),
+            WaitEnd::Served(bytes, held) => (reply, commit_waits) = (bytes, held),
             // Whatever the command: as Redis.
             WaitEnd::TimedOut => Reply::new(&mut reply, origin.version).null_array(),
             WaitEnd::Failed(error) => Reply::new(&mut reply, origin.version).error(&error),
@@ -576,10 +577,10 @@ impl Blocked {
         }
         if origin.is_silent {
             reply.clear();
-            holds.clear();
+            commit_waits.clear();
         }
         stats.bytes_out.add(reply.len() as u64);
-        Waited::Done(reply, holds)
+        Waited::Done(reply, commit_waits)
     }
 }
 

@@ -58,7 +58,7 @@ use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
 use crate::monitoring::usage::sampler::SampledRequest;
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::sub_request::{ForwardError, SubRequest};
 use crate::transaction::WatchedKeys;
 use crate::view::{View, ViewNode};
@@ -96,7 +96,7 @@ pub struct Fanout {
     /// The parts are to be sent so much later.
     pub delay: Duration,
     /// What the pieces that ran here wait for.
-    holds: Vec<Hold>,
+    commit_waits: Vec<CommitWait>,
     plan: FanoutPlan,
     origin: Origin,
     /// Until it is finished, the client's later requests know of it.
@@ -115,7 +115,7 @@ pub struct Fanout {
 #[derive(Debug)]
 pub enum FanoutOutcome {
     /// The reply is written; it waits for these, and the request is timed when it may go.
-    Done(Vec<Hold>, Vec<HeldRequest>),
+    Done(Vec<CommitWait>, Vec<HeldRequest>),
     /// Ownership changed meanwhile: carry this one out in its place.
     Again(Fanout),
     /// Nobody has anything yet: the client waits.
@@ -220,12 +220,12 @@ enum Destination {
 impl Fanout {
     /// Without parts, and later requests may go on meanwhile.
     fn new(origin: Origin, plan: FanoutPlan) -> Fanout {
-        let (sub_requests, holds) = (Vec::new(), Vec::new());
+        let (sub_requests, commit_waits) = (Vec::new(), Vec::new());
         Fanout {
             sub_requests,
             barrier: false,
             delay: Duration::ZERO,
-            holds,
+            commit_waits,
             plan,
             origin,
             underway: None,
@@ -321,9 +321,9 @@ impl Fanout {
             audited.end(response.starts_with(b"-"));
         }
         match (outcome, kept) {
-            (FanoutOutcome::Done(holds, held), Some(kept)) => {
+            (FanoutOutcome::Done(commit_waits, held), Some(kept)) => {
                 node.on_requests_completed(held);
-                *kept.lock() = Some((reply, holds));
+                *kept.lock() = Some((reply, commit_waits));
                 FanoutOutcome::Done(Vec::new(), Vec::new())
             }
             (outcome, _) => outcome,
@@ -341,7 +341,7 @@ impl Fanout {
         let stats = node.stats().worker(origin.worker);
         let errors = replies.iter().filter(|reply| reply.is_err()).count() as u64;
         let start = out.len();
-        let mut holds = Vec::new();
+        let mut commit_waits = Vec::new();
         let stages = self.stages(node);
         let slow = self.slow(node, &stages);
         let args = node.tracer.is_on().then(|| self.args());
@@ -351,13 +351,13 @@ impl Fanout {
             self.invalidate_tracked_keys(node, &replies);
         }
         let result = match self.plan {
-            FanoutPlan::Blocking(_) => match self.settle_blocking(node, replies, out, &mut holds) {
+            FanoutPlan::Blocking(_) => match self.settle_blocking(node, replies, out, &mut commit_waits) {
                 Ok(blocking::NextAttempt::Wait(blocked)) => return FanoutOutcome::Wait(blocked),
                 Ok(blocking::NextAttempt::Forward(fanout)) => Ok(Some(fanout)),
                 Ok(blocking::NextAttempt::Done) => Ok(None),
                 Err(error) => Err(error),
             },
-            _ => self.settle(node, replies, out, &mut holds),
+            _ => self.settle(node, replies, out, &mut commit_waits),
         };
         match result {
             Ok(Some(again)) => {
@@ -382,13 +382,13 @@ impl Fanout {
         if let Some(request) = slow {
             origin.note_slow(node, &request, stages, traced.is_some());
         }
-        if let Some(args) = args.filter(|_| holds.is_empty()) {
+        if let Some(args) = args.filter(|_| commit_waits.is_empty()) {
             origin.trace(node, &args, stages);
         }
         if let Some(sampled) = sampled {
             sampler.keep(sampled.on_reply(origin.command, out.get(start..).unwrap_or_default()));
         }
-        done(node, origin, stages, start, out, &mut holds, traced.take())
+        done(node, origin, stages, start, out, &mut commit_waits, traced.take())
     }
 
     /// Who keeps copies here of what other nodes have written for this client is told before the client is answered.
@@ -433,16 +433,16 @@ impl Fanout {
         node: &Node,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<blocking::NextAttempt, WireError> {
-        let Fanout { sub_requests, plan: FanoutPlan::Blocking(trying), origin, holds: held, .. } = self else {
+        let Fanout { sub_requests, plan: FanoutPlan::Blocking(trying), origin, commit_waits: held, .. } = self else {
             return Err(WireError::Syntax);
         };
-        *holds = held;
+        *commit_waits = held;
         let view = node.view();
         let completed = CompletedFanout { node, view: &view, sub_requests: &sub_requests, origin };
         let reply = replies.into_iter().next();
-        trying.settle(node, origin, reply, |error| completed.explain(0, error), out, holds)
+        trying.settle(node, origin, reply, |error| completed.explain(0, error), out, commit_waits)
     }
 
     /// Writes the reply, or answers what must be asked again.
@@ -451,26 +451,28 @@ impl Fanout {
         node: &Node,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
         let view = node.view();
-        let Fanout { sub_requests, plan, origin, holds: held, .. } = self;
+        let Fanout { sub_requests, plan, origin, commit_waits: held, .. } = self;
         let completed = CompletedFanout { node, view: &view, sub_requests: &sub_requests, origin };
-        *holds = held;
+        *commit_waits = held;
         match plan {
-            FanoutPlan::Whole => completed.settle_whole(replies, out, holds),
-            FanoutPlan::Split { merge, fragments } => completed.settle_split(merge, fragments, replies, out, holds),
-            FanoutPlan::Everywhere(all) => completed.settle_everywhere(all, replies, out, holds),
+            FanoutPlan::Whole => completed.settle_whole(replies, out, commit_waits),
+            FanoutPlan::Split { merge, fragments } => {
+                completed.settle_split(merge, fragments, replies, out, commit_waits)
+            }
+            FanoutPlan::Everywhere(all) => completed.settle_everywhere(all, replies, out, commit_waits),
             FanoutPlan::Cursor(page) => {
                 let reply = replies.into_iter().next().unwrap_or(Err(ForwardError::Unreachable));
                 completed.settle_page(page, reply, out)
             }
             FanoutPlan::WaitForReplicas(awaited) => Ok(awaited.settle(node, &view, origin, replies, out)),
-            FanoutPlan::InOrder(responses) => Ok(completed.settle_in_order(responses, replies, out, holds)),
-            FanoutPlan::Acted(spread) => Ok(completed.settle_spread(spread, &replies, out, holds)),
-            FanoutPlan::Script(running) => completed.settle_script(running, out, holds),
+            FanoutPlan::InOrder(responses) => Ok(completed.settle_in_order(responses, replies, out, commit_waits)),
+            FanoutPlan::Acted(spread) => Ok(completed.settle_spread(spread, &replies, out, commit_waits)),
+            FanoutPlan::Script(running) => completed.settle_script(running, out, commit_waits),
             FanoutPlan::Search(search) => completed.settle_search(search, replies, out),
-            FanoutPlan::Fetched(fetched) => completed.settle_fetched(*fetched, replies, out, holds),
+            FanoutPlan::Fetched(fetched) => completed.settle_fetched(*fetched, replies, out, commit_waits),
             FanoutPlan::Watched(watched) => watched.settle(origin.database, replies, out).map(|()| None),
             FanoutPlan::Invalidate(rounds) => completed.settle_invalidation(*rounds, &replies, out),
             FanoutPlan::Broadcast(broadcast) => broadcast.settle(origin, replies, out).map(|()| None),
@@ -486,7 +488,7 @@ fn done(
     stages: Stages,
     start: usize,
     out: &mut Vec<u8>,
-    holds: &mut Vec<Hold>,
+    commit_waits: &mut Vec<CommitWait>,
     traced: Option<Box<TracedRequest>>,
 ) -> FanoutOutcome {
     let stats = node.stats().worker(origin.worker);
@@ -501,25 +503,25 @@ fn done(
     stats.count(usize::from(origin.command.id), counted, 1);
     if origin.is_silent {
         out.truncate(start);
-        holds.clear();
+        commit_waits.clear();
     }
-    let held = std::mem::take(holds);
-    hold_whole(start..out.len(), held, holds);
+    let held = std::mem::take(commit_waits);
+    wait_for_all(start..out.len(), held, commit_waits);
     stats.bytes_out.add((out.len() - start) as u64);
-    if holds.is_empty() {
+    if commit_waits.is_empty() {
         stats.time(usize::from(origin.command.id), &stages, 1);
         traced.iter().for_each(|traced| node.end_span(traced, stages));
         return FanoutOutcome::Done(Vec::new(), Vec::new());
     }
     FanoutOutcome::Done(
-        std::mem::take(holds),
+        std::mem::take(commit_waits),
         vec![HeldRequest { traced, ..origin.held(node, stages, start..out.len()) }],
     )
 }
 
 /// Has a reply wait for all that its pieces do: one of them may wait for this, another for that, but it is one reply.
-fn hold_whole(reply: Range<usize>, fragments: Vec<Hold>, holds: &mut Vec<Hold>) {
-    holds.extend(fragments.into_iter().map(|hold| Hold { start: reply.start, end: reply.end, ..hold }));
+fn wait_for_all(reply: Range<usize>, fragments: Vec<CommitWait>, commit_waits: &mut Vec<CommitWait>) {
+    commit_waits.extend(fragments.into_iter().map(|wait| CommitWait { start: reply.start, end: reply.end, ..wait }));
 }
 
 impl Origin {
@@ -559,11 +561,17 @@ impl Origin {
     }
 
     /// Runs a piece on this node, which owns its keys.
-    fn run_here(&self, node: &Node, view: &View, args: &[&[u8]], holds: &mut Vec<Hold>) -> Result<Vec<u8>, WireError> {
+    fn run_here(
+        &self,
+        node: &Node,
+        view: &View,
+        args: &[&[u8]],
+        commit_waits: &mut Vec<CommitWait>,
+    ) -> Result<Vec<u8>, WireError> {
         let mut request = Vec::new();
         encode_request(args, &mut request);
         let mut reply = Vec::new();
-        match serve(node, view, self.worker, self.header(), &request, &mut reply, holds) {
+        match serve(node, view, self.worker, self.header(), &request, &mut reply, commit_waits) {
             DataStatus::Replied => Ok(reply),
             DataStatus::NotOwner => Err(WireError::NotServing),
         }

@@ -22,12 +22,12 @@
 //! Left out: sockets, and when it is decided who serves what (`failover` in `cluster`).
 
 mod apply;
+pub mod commit_wait;
 mod comparing;
 mod disk_recovery;
 pub mod effect;
 mod freshness;
 pub(crate) mod guard;
-pub mod hold;
 pub mod keeper;
 mod loading;
 pub mod queue;
@@ -47,6 +47,7 @@ pub(crate) mod written;
 use crate::clients::Wake;
 use crate::time::Clock;
 use bytes::BytesMut;
+use commit_wait::{CommitState, CommitWait};
 use comparing::Comparing;
 use dcache_cluster::failover::Change as Proposal;
 use dcache_cluster::failover::Member;
@@ -60,7 +61,6 @@ use dcache_protocol::namespace::{DATABASES, PINNED};
 use dcache_protocol::{NodeId, PartitionId, SLOTS, SlotRange};
 use effect::Effect;
 use freshness::ReplicaFreshness;
-use hold::{Hold, HoldState};
 use keeper::KeeperSlot;
 use parking_lot::Mutex;
 use queue::Queues;
@@ -556,11 +556,18 @@ impl Replication {
     }
 
     /// What the command that ran on this thread recorded in strong namespaces, as holds for its reply.
-    pub(crate) fn recorded(&self, range: std::ops::Range<usize>, holds: &mut Vec<Hold>) -> bool {
+    pub(crate) fn recorded(&self, range: std::ops::Range<usize>, commit_waits: &mut Vec<CommitWait>) -> bool {
         RECORDED.with_borrow_mut(|recorded| {
             let any = !recorded.is_empty();
             for (partition, LogPosition { term, seq }) in recorded.drain(..) {
-                holds.push(Hold { partition, term, seq, start: range.start, end: range.end, is_read: false });
+                commit_waits.push(CommitWait {
+                    partition,
+                    term,
+                    seq,
+                    start: range.start,
+                    end: range.end,
+                    is_read: false,
+                });
             }
             any
         })
@@ -664,20 +671,20 @@ impl Replication {
     }
 
     /// What a key's present value waits for, told after it was read in that term.
-    pub(crate) fn standing_of_key(&self, number: PartitionId, term: u64, key: u64) -> HoldState {
-        let Some(partition) = self.of(number) else { return HoldState::Lost };
+    pub(crate) fn standing_of_key(&self, number: PartitionId, term: u64, key: u64) -> CommitState {
+        let Some(partition) = self.of(number) else { return CommitState::Lost };
         // Looked at after the read: whoever took over did so after this node had stopped serving.
         if partition.serving.load(Acquire) == term && !partition.is_unsettled.load(Acquire) {
-            return HoldState::Ready;
+            return CommitState::Ready;
         }
         let state = partition.state.lock();
         let Some(replica) = state.replica.as_ref().filter(|_| partition.serving.load(Relaxed) == term) else {
-            return HoldState::Lost;
+            return CommitState::Lost;
         };
         match replica.read(Duration::ZERO, key) {
-            Ok(seq) if seq <= replica.commit() || is_broken(Rule::ReadsAreHeld) => HoldState::Ready,
-            Ok(seq) => HoldState::Waiting(seq),
-            Err(_) => HoldState::Lost,
+            Ok(seq) if seq <= replica.commit() || is_broken(Rule::ReadsAreHeld) => CommitState::Ready,
+            Ok(seq) => CommitState::Waiting(seq),
+            Err(_) => CommitState::Lost,
         }
     }
 
@@ -712,35 +719,35 @@ impl Replication {
     }
 
     /// How it stands with what a reply waits for.
-    pub fn standing(&self, hold: &Hold) -> HoldState {
-        let Some(partition) = self.of(hold.partition) else { return HoldState::Lost };
+    pub fn standing(&self, wait: &CommitWait) -> CommitState {
+        let Some(partition) = self.of(wait.partition) else { return CommitState::Lost };
         if is_broken(Rule::WritesAreHeld) {
-            return HoldState::Ready;
+            return CommitState::Ready;
         }
         // What is read between two looks at the term is of that term: it is set to 0 before anything else of another one.
-        let serves = || partition.serving.load(Acquire) == hold.term;
-        if serves() && partition.committed.load(Acquire) >= hold.seq && serves() {
-            return HoldState::Ready;
+        let serves = || partition.serving.load(Acquire) == wait.term;
+        if serves() && partition.committed.load(Acquire) >= wait.seq && serves() {
+            return CommitState::Ready;
         }
         let state = partition.state.lock();
-        let had_all = state.ended.0 == hold.term && hold.seq <= state.ended.1;
-        let Some(replica) = &state.replica else { return if had_all { HoldState::Ready } else { HoldState::Lost } };
-        if replica.configuration().term == hold.term && replica.is_primary() {
-            return if hold.seq <= replica.commit() { HoldState::Ready } else { HoldState::Waiting(hold.seq) };
+        let had_all = state.ended.0 == wait.term && wait.seq <= state.ended.1;
+        let Some(replica) = &state.replica else { return if had_all { CommitState::Ready } else { CommitState::Lost } };
+        if replica.configuration().term == wait.term && replica.is_primary() {
+            return if wait.seq <= replica.commit() { CommitState::Ready } else { CommitState::Waiting(wait.seq) };
         }
         // What every copy in sync had before the term ended is in the next one.
-        if had_all { HoldState::Ready } else { HoldState::Lost }
+        if had_all { CommitState::Ready } else { CommitState::Lost }
     }
 
     /// Calls `wake` when it stands otherwise with a hold.
-    pub fn wait_for(&self, hold: &Hold, wake: Wake) {
-        if let Some(partition) = self.of(hold.partition) {
+    pub fn wait_for(&self, wait: &CommitWait, wake: Wake) {
+        if let Some(partition) = self.of(wait.partition) {
             let mut state = partition.state.lock();
             let waits = state.replica.as_ref().is_some_and(|replica| {
-                replica.is_primary() && replica.configuration().term == hold.term && replica.commit() < hold.seq
+                replica.is_primary() && replica.configuration().term == wait.term && replica.commit() < wait.seq
             });
             if waits {
-                state.waiters.push((hold.seq, wake));
+                state.waiters.push((wait.seq, wake));
                 return;
             }
         }

@@ -35,7 +35,7 @@ pub use job::{Job, JobReply};
 pub use machine::{Machine, Outside};
 
 use crate::clients::Wake;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use cache::Cache;
 use dcache_protocol::error::WireError;
 use job::JobState;
@@ -348,7 +348,7 @@ impl Scripts {
 #[derive(Debug, Default)]
 pub struct ScriptReply {
     pub bytes: Vec<u8>,
-    pub holds: Vec<Hold>,
+    pub commit_waits: Vec<CommitWait>,
 }
 
 #[cfg(test)]

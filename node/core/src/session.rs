@@ -43,7 +43,7 @@ use crate::gateway::Fanout;
 use crate::handlers::{ClientState, Replies};
 use crate::monitoring::held::HeldRequest;
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::session::batch::{Batch, NextInBatch};
 use dcache_engine::TagHash;
 use dcache_protocol::namespace::DATABASES;
@@ -91,7 +91,7 @@ pub struct Advance {
     pub consumed: usize,
     pub step: Step,
     /// What replies written by it wait for, in order; where they are is counted from the buffer's beginning.
-    pub holds: Vec<Hold>,
+    pub commit_waits: Vec<CommitWait>,
     /// The requests behind these replies, to be timed when the replies may go.
     pub held: Vec<HeldRequest>,
 }
@@ -191,7 +191,7 @@ impl Session {
         self.client.active_ms.store(millis(span.since), Relaxed);
         node.check_lease(span.since);
         let mut consumed = 0;
-        let mut holds = Vec::new();
+        let mut commit_waits = Vec::new();
         let is_watched = node.keyspace.events.are_requests_watched();
         let mut stalled = self.stalled.take();
         if let Some(stalled) = &stalled {
@@ -212,7 +212,7 @@ impl Session {
                 break Step::OutputFull;
             }
             if self.state.rest.is_some() {
-                match self.go_on(node, &view, out, &mut holds) {
+                match self.go_on(node, &view, out, &mut commit_waits) {
                     Executed::NotServing(_) => break Step::Pause,
                     Executed::BlockedByScript => break Step::BlockedByScript,
                     Executed::Forwarded(fanout) => break Step::Forward(fanout.followed(&self.state.order)),
@@ -238,7 +238,7 @@ impl Session {
             }
             span.before(self.batch.request(rest).0.command);
             let may_be_plain = !is_watched && stalled.is_none();
-            if may_be_plain && self.run_plain(&common, &mut span, input, &mut consumed, out, &mut holds) {
+            if may_be_plain && self.run_plain(&common, &mut span, input, &mut consumed, out, &mut commit_waits) {
                 span.slow.drain(..).for_each(|slow| note_slow(node, &self.client, slow, input));
                 continue;
             }
@@ -280,7 +280,7 @@ impl Session {
                 request.show(&self.state);
             }
             let reply_at = out.len();
-            let executed = request.execute(&mut self.state, out, &mut holds);
+            let executed = request.execute(&mut self.state, out, &mut commit_waits);
             if !matches!(executed, Executed::NotServing(_)) {
                 // Also when it goes elsewhere: what another request waits for later is none of this one's patience.
                 self.paused_since = None;
@@ -322,14 +322,14 @@ impl Session {
                     }
                     match executed {
                         Executed::Replied { command, outcome } => {
-                            span.after(command, outcome, consumed - ahead.bytes()..consumed, holds.len());
+                            span.after(command, outcome, consumed - ahead.bytes()..consumed, commit_waits.len());
                         }
                         Executed::Traced { command, outcome, request } => {
                             span.after_traced(
                                 command,
                                 outcome,
                                 consumed - ahead.bytes()..consumed,
-                                holds.len(),
+                                commit_waits.len(),
                                 request,
                             );
                         }
@@ -344,7 +344,7 @@ impl Session {
         span.end();
         span.slow.drain(..).for_each(|slow| note_slow(node, &self.client, slow, input));
         let held = std::mem::take(&mut span.held);
-        let held = held.into_iter().map(|held| held.keep(self.worker, &self.client, input, &holds)).collect();
+        let held = held.into_iter().map(|held| held.keep(self.worker, &self.client, input, &commit_waits)).collect();
         self.stalled = match stalled {
             Some(stalled) if consumed < stalled.bytes => Some(Stalled { bytes: stalled.bytes - consumed, ..stalled }),
             _ => stalls.then(|| Stalled { since: span.since, bytes: input.len() - consumed }),
@@ -355,7 +355,7 @@ impl Session {
         self.client.waiting_bytes.store(u32::try_from(input.len() - consumed).unwrap_or(u32::MAX), Relaxed);
         stats.bytes_in.add(consumed as u64);
         stats.bytes_out.add(out.len().saturating_sub(written) as u64);
-        Advance { consumed, step, holds, held }
+        Advance { consumed, step, commit_waits, held }
     }
 
     /// Whether [`Session::write_pushes`] has something to say.

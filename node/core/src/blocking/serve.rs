@@ -193,7 +193,7 @@ impl Node {
 
     /// Runs a waiter's request, which its connection leaves alone meanwhile.
     fn serve_one(&self, view: &View, worker: usize, waiter: &Arc<Waiter>, ready: &mut VecDeque<WaitedKey>) {
-        let (mut out, mut holds, mut changed) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut out, mut commit_waits, mut changed) = (Vec::new(), Vec::new(), Vec::new());
         let request = Arc::clone(&waiter.request.lock());
         let ran = transaction::with_request(&request, |command, args| {
             let slots: Vec<u16> =
@@ -212,7 +212,7 @@ impl Node {
             let mut state = ClientState::of_peer(waiter.database, waiter.version);
             state.id = waiter.client.id;
             state.promised = self.promised(waiter.database, command, args, waiter.token);
-            gateway::run_served(self, view, worker, command, args, &mut state, &mut out, &mut holds)?;
+            gateway::run_served(self, view, worker, command, args, &mut state, &mut out, &mut commit_waits)?;
             if state.waits_for.is_some() {
                 return Err(WireError::NotServing);
             }
@@ -222,17 +222,17 @@ impl Node {
             Ok(())
         });
         match ran.unwrap_or(Err(WireError::Syntax)) {
-            Ok(()) => holds.iter_mut().for_each(|hold| (hold.start, hold.end) = (0, out.len())),
+            Ok(()) => commit_waits.iter_mut().for_each(|wait| (wait.start, wait.end) = (0, out.len())),
             // There is nothing for it after all, or not now: it keeps its place.
             Err(WireError::NotServing | WireError::NoLease) => return waiter.release(),
             Err(error) => {
                 out.clear();
-                holds.clear();
+                commit_waits.clear();
                 Reply::new(&mut out, waiter.version).error(&error);
             }
         }
         self.blocking.unplace(waiter);
-        waiter.serve(out, holds);
+        waiter.serve(out, commit_waits);
         ready.extend(changed);
     }
 }

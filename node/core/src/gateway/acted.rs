@@ -8,7 +8,7 @@
 
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError};
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::Args;
@@ -49,9 +49,9 @@ impl CompletedFanout<'_> {
         mut spread: Spread,
         replies: &[Result<Vec<u8>, ForwardError>],
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Option<Fanout> {
-        holds.clear();
+        commit_waits.clear();
         let is_late = replies.iter().flatten().any(|reply| reply.starts_with(b":0"));
         if is_late && self.node.now() < spread.until {
             let delay = spread.again_after;

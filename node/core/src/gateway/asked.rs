@@ -10,7 +10,7 @@ use super::{
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Merge};
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::route::{self, Route};
 use crate::script::job::EncodedRequest;
 use crate::view::View;
@@ -36,11 +36,11 @@ impl CompletedFanout<'_> {
         &self,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
         match replies.into_iter().next().unwrap_or(Err(ForwardError::Unreachable)) {
             // The other node does not act yet on what was agreed on before the client asked.
-            Ok(reply) if self.knows_function(&reply) => self.retry_whole(out, holds),
+            Ok(reply) if self.knows_function(&reply) => self.retry_whole(out, commit_waits),
             Ok(reply) => {
                 if scripts::is_unknown(&reply)
                     && let Some(search) = self.search_for(self.script_request())
@@ -50,12 +50,12 @@ impl CompletedFanout<'_> {
                 out.extend_from_slice(&reply);
                 Ok(None)
             }
-            Err(error) if self.may_retry(0, error) => self.retry_whole(out, holds),
+            Err(error) if self.may_retry(0, error) => self.retry_whole(out, commit_waits),
             Err(error) => Err(self.explain(0, error)),
         }
     }
 
-    fn retry_whole(&self, out: &mut Vec<u8>, holds: &mut Vec<Hold>) -> Result<Option<Fanout>, WireError> {
+    fn retry_whole(&self, out: &mut Vec<u8>, commit_waits: &mut Vec<CommitWait>) -> Result<Option<Fanout>, WireError> {
         let request = &self.sub_requests[0].request;
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, request);
@@ -76,7 +76,7 @@ impl CompletedFanout<'_> {
                     RunOrder::NotOwner => return Ok(Some(self.whole_in_a_moment())),
                     RunOrder::Now(has_entered) => has_entered,
                 };
-                let status = serve(self.node, self.view, worker, header, request, out, holds);
+                let status = serve(self.node, self.view, worker, header, request, out, commit_waits);
                 if has_entered {
                     self.node.scripts.queue.leave(worker);
                 }
@@ -104,12 +104,13 @@ impl CompletedFanout<'_> {
         fragments: Vec<Fragment>,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
         let mut replies: Vec<Option<Result<Vec<u8>, ForwardError>>> = replies.into_iter().map(Some).collect();
-        let held = std::mem::take(holds);
+        let held = std::mem::take(commit_waits);
         let origin = self.retried();
-        let mut again = Split { origin, is_again: true, sub_requests: Vec::new(), fragments: Vec::new(), holds: held };
+        let mut again =
+            Split { origin, is_again: true, sub_requests: Vec::new(), fragments: Vec::new(), commit_waits: held };
         let mut delay = self.delay();
         for fragment in fragments {
             let index = match fragment.reply {
@@ -149,7 +150,7 @@ impl CompletedFanout<'_> {
             let fragments: Vec<(&[usize], &[u8])> =
                 again.fragments.iter().filter_map(Fragment::completed_reply).collect();
             merge::merged(merge, &fragments, self.origin.version, out)?;
-            *holds = again.holds;
+            *commit_waits = again.commit_waits;
             return Ok(None);
         }
         Ok(Some(again.into_fanout(merge).with_barrier(delay)))

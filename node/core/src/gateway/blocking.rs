@@ -11,14 +11,14 @@
 //! asked wins.
 
 use super::merge::{malformed, read_length};
-use super::{Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, SubRequest, hold_whole};
+use super::{Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, SubRequest, wait_for_all};
 use crate::blocking::{Blocked, Requester, WaitEnd, Waited};
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command, Find, Flags, key_indexes};
 use crate::handlers::ClientState;
 use crate::monitoring::stages::Stages;
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::route;
 use crate::transaction::with_request;
 use crate::view::{Owner, View};
@@ -78,7 +78,7 @@ pub(crate) fn begin(
     blocked: Option<Blocked>,
     args: Args<'_>,
     out: &mut Vec<u8>,
-    holds: &mut Vec<Hold>,
+    commit_waits: &mut Vec<CommitWait>,
 ) -> Result<NextAttempt, WireError> {
     let argv: Vec<&[u8]> = args.iter().collect();
     let mut request = Vec::new();
@@ -88,7 +88,7 @@ pub(crate) fn begin(
     let (start, mut held) = (out.len(), Vec::new());
     let next = trying.go_on(node, view, origin, out, &mut held)?;
     if matches!(next, NextAttempt::Done) {
-        hold_whole(start..out.len(), held, holds);
+        wait_for_all(start..out.len(), held, commit_waits);
     }
     Ok(next)
 }
@@ -110,7 +110,7 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
         };
         routed.and_then(|()| fragments_of(&view, origin.database, command, args))
     });
-    let (mut out, mut holds) = (Vec::new(), Vec::new());
+    let (mut out, mut commit_waits) = (Vec::new(), Vec::new());
     let fragments = match planned.unwrap_or(Err(WireError::Syntax)) {
         Ok(fragments) => fragments,
         Err(WireError::ClusterDown { .. }) if blocked.listener_kind() != ListenerKind::Cluster => {
@@ -119,10 +119,10 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
         Err(error) => return blocked.over(node, WaitEnd::Failed(error)),
     };
     let trying = Trying { blocked: Some(blocked), request: request.to_vec(), fragments, found: Vec::new() };
-    match trying.go_on(node, &view, origin, &mut out, &mut holds) {
+    match trying.go_on(node, &view, origin, &mut out, &mut commit_waits) {
         Ok(NextAttempt::Forward(fanout)) => Waited::Forward(fanout),
         Ok(NextAttempt::Wait(blocked)) => Waited::Pending(blocked),
-        Ok(NextAttempt::Done) => finished(node, origin, out, holds),
+        Ok(NextAttempt::Done) => finished(node, origin, out, commit_waits),
         Err(error) => {
             Reply::new(&mut out, origin.version).error(&error);
             finished(node, origin, out, Vec::new())
@@ -130,11 +130,11 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
     }
 }
 
-fn finished(node: &Node, origin: Origin, mut out: Vec<u8>, mut holds: Vec<Hold>) -> Waited {
-    match super::done(node, origin, Stages::default(), 0, &mut out, &mut holds, None) {
-        FanoutOutcome::Done(holds, held) => {
+fn finished(node: &Node, origin: Origin, mut out: Vec<u8>, mut commit_waits: Vec<CommitWait>) -> Waited {
+    match super::done(node, origin, Stages::default(), 0, &mut out, &mut commit_waits, None) {
+        FanoutOutcome::Done(commit_waits, held) => {
             node.on_requests_completed(held);
-            Waited::Done(out, holds)
+            Waited::Done(out, commit_waits)
         }
         FanoutOutcome::Again(_) | FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => Waited::Done(out, Vec::new()),
     }
@@ -244,14 +244,14 @@ fn fragment_args(command: &'static Command, args: Args<'_>, indexes: &[usize]) -
 }
 
 impl Trying {
-    /// `holds` are those of this request alone: what its pieces here wait for goes with it to other nodes.
+    /// `commit_waits` are those of this request alone: what its pieces here wait for goes with it to other nodes.
     fn go_on(
         mut self,
         node: &Node,
         view: &View,
         origin: Origin,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<NextAttempt, WireError> {
         loop {
             let Some(fragment) = self.fragments.front() else {
@@ -265,11 +265,11 @@ impl Trying {
             if let Some(owner) = fragment.owner {
                 let request = peer_request(requester, &fragment.request);
                 let sub_request = SubRequest::new(owner, origin.database, origin.version.number(), request);
-                let (plan, holds) = (FanoutPlan::Blocking(Box::new(self)), std::mem::take(holds));
+                let (plan, commit_waits) = (FanoutPlan::Blocking(Box::new(self)), std::mem::take(commit_waits));
                 return Ok(NextAttempt::Forward(Fanout {
                     sub_requests: vec![sub_request],
                     barrier: true,
-                    holds,
+                    commit_waits,
                     ..Fanout::new(origin, plan)
                 }));
             }
@@ -284,7 +284,7 @@ impl Trying {
                     requester,
                     (command, args),
                     out,
-                    holds,
+                    commit_waits,
                 )
             });
             match ran.unwrap_or(Err(WireError::Syntax)) {
@@ -390,7 +390,7 @@ impl Trying {
         reply: Option<Result<Vec<u8>, ForwardError>>,
         explain: impl Fn(ForwardError) -> WireError,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<NextAttempt, WireError> {
         let view = node.view_of_worker(origin.worker);
         let owner = self.fragments.front().and_then(|fragment| fragment.owner);
@@ -425,7 +425,7 @@ impl Trying {
             }
             Some(Err(error)) => return self.not_now(node, origin, explain(error)),
         }
-        self.go_on(node, &view, origin, out, holds)
+        self.go_on(node, &view, origin, out, commit_waits)
     }
 }
 
@@ -453,7 +453,7 @@ pub(super) fn hear(
     version: Version,
     args: Args<'_>,
     out: &mut Vec<u8>,
-    holds: &mut Vec<Hold>,
+    commit_waits: &mut Vec<CommitWait>,
 ) -> Result<(), WireError> {
     let malformed = || WireError::Other("ERR malformed request of a node".into());
     let text = |index: usize| std::str::from_utf8(args.get(index).unwrap_or_default()).unwrap_or_default();
@@ -470,7 +470,7 @@ pub(super) fn hear(
     if !route::is_all_mine(view, command, args, database) {
         return Err(WireError::NotServing);
     }
-    try_or_wait(node, view, worker, database, version, requester, (command, args), out, holds)
+    try_or_wait(node, view, worker, database, version, requester, (command, args), out, commit_waits)
 }
 
 /// Runs a request here; when there is nothing, its client's place is kept.
@@ -484,7 +484,7 @@ fn try_or_wait(
     requester: Requester,
     (command, args): (&'static Command, Args<'_>),
     out: &mut Vec<u8>,
-    holds: &mut Vec<Hold>,
+    commit_waits: &mut Vec<CommitWait>,
 ) -> Result<(), WireError> {
     let slots: Vec<u16> = command::keys_of(command, args).map(|key| slot_in(database, key).number()).collect();
     let Some(_turn) = node.scripts.queue.enter_within(worker, &slots) else { return Err(WireError::NotServing) };
@@ -494,8 +494,8 @@ fn try_or_wait(
         state.promised = node.promised(database, command, args, node.blocking.age_of(requester));
     }
     let start = out.len();
-    let mut run = |command: &'static Command, args: Args<'_>, out: &mut Vec<u8>, holds: &mut Vec<Hold>| {
-        let ran = super::run_served(node, view, worker, command, args, &mut state, out, holds);
+    let mut run = |command: &'static Command, args: Args<'_>, out: &mut Vec<u8>, commit_waits: &mut Vec<CommitWait>| {
+        let ran = super::run_served(node, view, worker, command, args, &mut state, out, commit_waits);
         let waits_for = state.waits_for.take().filter(|_| ran.is_ok());
         if waits_for.is_none() && !matches!(ran, Err(WireError::NotServing | WireError::NoLease)) {
             node.blocking.withdraw(requester.node, requester.token);
@@ -504,13 +504,13 @@ fn try_or_wait(
         }
         ran.map(|()| (waits_for, !state.promised.is_empty()))
     };
-    let (Some(waits_for), is_early) = run(command, args, out, holds)? else { return Ok(()) };
+    let (Some(waits_for), is_early) = run(command, args, out, commit_waits)? else { return Ok(()) };
     out.truncate(start);
     if may_wait {
         node.blocking.register(requester, database, &waits_for, is_early, node.now())?;
         // What came between its look and its place nobody has told it. Of a stream, only another look tells what is new.
         if waits_for.kind == Kind::Stream {
-            let mut again = |command, args: Args<'_>| run(command, args, out, holds);
+            let mut again = |command, args: Args<'_>| run(command, args, out, commit_waits);
             let found = match &waits_for.request {
                 Some(request) => with_request(request, again).unwrap_or(Err(WireError::Syntax)),
                 None => again(command, args),

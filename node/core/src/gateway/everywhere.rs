@@ -7,7 +7,7 @@
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, merge, own_request, scan};
 use crate::command::Gather;
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::route;
 use crate::transaction::rest::FirstReply;
 use crate::view::{View, ViewNode};
@@ -65,9 +65,10 @@ fn begin(
 ) -> Result<Option<Fanout>, WireError> {
     let mut request = Vec::new();
     encode_request(args, &mut request);
-    let run_here = |args: &[&[u8]], holds: &mut Vec<Hold>| origin.run_here(node, view, args, holds).map(Some);
+    let run_here =
+        |args: &[&[u8]], commit_waits: &mut Vec<CommitWait>| origin.run_here(node, view, args, commit_waits).map(Some);
     let fanout = plan(view, origin, gather, request, first, run_here)?;
-    if fanout.sub_requests.is_empty() && fanout.holds.is_empty() {
+    if fanout.sub_requests.is_empty() && fanout.commit_waits.is_empty() {
         return fanout.settle(node, Vec::new(), out, &mut Vec::new());
     }
     Ok(Some(fanout))
@@ -80,7 +81,7 @@ fn plan(
     gather: Gather,
     request: Vec<u8>,
     first: Option<FirstReply>,
-    run_here: impl FnOnce(&[&[u8]], &mut Vec<Hold>) -> Result<Option<Vec<u8>>, WireError>,
+    run_here: impl FnOnce(&[&[u8]], &mut Vec<CommitWait>) -> Result<Option<Vec<u8>>, WireError>,
 ) -> Result<Fanout, WireError> {
     let owners = view.owners_by_tag();
     let is_of_slots = is_of_slots(&origin, gather);
@@ -92,8 +93,8 @@ fn plan(
         (Gather::Any, _) => None,
         (_, lacking) => lacking.map(|owner| format!("{}: done on all other nodes, but not for its keys", why(owner))),
     };
-    let (completed, mut here, mut holds) = match &first {
-        Some(first) => (Some(first.from), vec![first.reply.clone()], first.holds.clone()),
+    let (completed, mut here, mut commit_waits) = match &first {
+        Some(first) => (Some(first.from), vec![first.reply.clone()], first.commit_waits.clone()),
         None => (None, Vec::new(), Vec::new()),
     };
     let mut parser = Parser::new(Limits::default());
@@ -104,13 +105,13 @@ fn plan(
         |to| if is_of_slots { origin.slot_sub_request(view, to, &args) } else { origin.sub_request(to, &args) };
     let mut sub_requests: Vec<_> = others.map(|owner| sub_request(owner.id)).collect();
     if owners.iter().filter(is_requested).any(|owner| owner.id == view.me) {
-        match run_here(&args, &mut holds)? {
+        match run_here(&args, &mut commit_waits)? {
             Some(reply) => here.push(reply),
             None => sub_requests.push(sub_request(view.me)),
         }
     }
     let plan = FanoutPlan::Everywhere(Everywhere { gather, request, first, here, unreached });
-    Ok(Fanout { sub_requests, holds, ..Fanout::new(origin, plan) })
+    Ok(Fanout { sub_requests, commit_waits, ..Fanout::new(origin, plan) })
 }
 
 /// Whether the answers are to be about all slots, each once.
@@ -135,16 +136,16 @@ impl CompletedFanout<'_> {
         all: Everywhere,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
         let is_of_slots = is_of_slots(&self.origin, all.gather);
         let elapsed = self.node.now().saturating_sub(self.origin.started);
         let is_old = is_of_slots && self.origin.epoch != self.view.epoch() && elapsed < STABLE_EPOCH_TIMEOUT;
         let failed = replies.iter().enumerate().find_map(|(index, reply)| Some((index, *reply.as_ref().err()?)));
         match failed {
-            Some((_, error)) if self.may_retry_all(error, is_of_slots) => return self.retry_all(all, holds),
+            Some((_, error)) if self.may_retry_all(error, is_of_slots) => return self.retry_all(all, commit_waits),
             Some((index, error)) => return Err(self.explain(index, error)),
-            None if is_old && !replies.is_empty() => return self.retry_all(all, holds),
+            None if is_old && !replies.is_empty() => return self.retry_all(all, commit_waits),
             None => {}
         }
         let responses: Vec<Vec<u8>> = all.here.into_iter().chain(replies.into_iter().flatten()).collect();
@@ -168,17 +169,17 @@ impl CompletedFanout<'_> {
         self.has_time() && (error == ForwardError::NotOwner || error != ForwardError::Overloaded && may_fail_over)
     }
 
-    fn retry_all(&self, all: Everywhere, holds: &mut Vec<Hold>) -> Result<Option<Fanout>, WireError> {
-        holds.clear();
+    fn retry_all(&self, all: Everywhere, commit_waits: &mut Vec<CommitWait>) -> Result<Option<Fanout>, WireError> {
+        commit_waits.clear();
         let origin = self.retried();
-        let run_here = |argv: &[&[u8]], holds: &mut Vec<Hold>| {
+        let run_here = |argv: &[&[u8]], commit_waits: &mut Vec<CommitWait>| {
             // As part of the worker's batches, which a transaction waits for.
             let _turn = self.node.view_of_worker(origin.worker);
             let mut parser = Parser::new(Limits::default());
             let args = own_request(&mut parser, &all.request);
             let slots = route::slots_of(origin.command, args, origin.database);
             let Some(_within) = self.node.scripts.queue.enter_within(origin.worker, &slots) else { return Ok(None) };
-            match origin.run_here(self.node, self.view, argv, holds) {
+            match origin.run_here(self.node, self.view, argv, commit_waits) {
                 Err(WireError::NotServing | WireError::NoLease) => Ok(None),
                 ran => ran.map(Some),
             }

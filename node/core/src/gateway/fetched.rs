@@ -15,10 +15,10 @@ mod scratch;
 use crate::node::ScratchNode;
 
 use super::asked::CompletedFanout;
-use super::{Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, hold_whole, own_request};
+use super::{Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, own_request, wait_for_all};
 use crate::command::{Command, InternalFlags, keys_of, string};
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::route;
 use crate::view::{Owner, View};
 use dcache_protocol::error::WireError;
@@ -134,7 +134,7 @@ pub(crate) fn fetched(
     origin: Origin,
     args: Args<'_>,
     out: &mut Vec<u8>,
-    holds: &mut Vec<Hold>,
+    commit_waits: &mut Vec<CommitWait>,
 ) -> Result<Option<Fanout>, WireError> {
     let argv: Vec<&[u8]> = args.iter().collect();
     let mut request = Vec::new();
@@ -146,25 +146,25 @@ pub(crate) fn fetched(
     let (start, mut held) = (out.len(), Vec::new());
     let fetched = Fetched { request, keys, is_complete: false, made: None };
     let planned = fetched.bring(node, view, origin, out, &mut held)?;
-    hold_whole(start..out.len(), held, holds);
+    wait_for_all(start..out.len(), held, commit_waits);
     Ok(planned)
 }
 
 impl Fetched {
-    /// Asks for what is not here yet. `holds` are those of this request alone, and go with it to other nodes.
+    /// Asks for what is not here yet. `commit_waits` are those of this request alone, and go with it to other nodes.
     fn bring(
         mut self,
         node: &Node,
         view: &View,
         origin: Origin,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
         let mut sub_requests = Vec::new();
         for brought in self.keys.iter_mut().filter(|brought| brought.replies.is_empty()) {
             match view.owner(slot_in(origin.database, &brought.key)) {
                 Owner::Me => {
-                    let replies = brought.requests().map(|args| origin.run_here(node, view, &args, holds));
+                    let replies = brought.requests().map(|args| origin.run_here(node, view, &args, commit_waits));
                     brought.replies = replies.collect::<Result<_, _>>()?;
                 }
                 Owner::Other(owner) => {
@@ -174,15 +174,15 @@ impl Fetched {
                 Owner::Nobody => return Err(route::nobody()),
             }
         }
-        let fanout = self.with(origin, sub_requests, std::mem::take(holds));
+        let fanout = self.with(origin, sub_requests, std::mem::take(commit_waits));
         match fanout.sub_requests.is_empty() {
-            true => fanout.settle(node, Vec::new(), out, holds),
+            true => fanout.settle(node, Vec::new(), out, commit_waits),
             false => Ok(Some(fanout)),
         }
     }
 
-    fn with(self, origin: Origin, sub_requests: Vec<super::SubRequest>, holds: Vec<Hold>) -> Fanout {
-        Fanout { sub_requests, barrier: true, holds, ..Fanout::new(origin, FanoutPlan::Fetched(Box::new(self))) }
+    fn with(self, origin: Origin, sub_requests: Vec<super::SubRequest>, commit_waits: Vec<CommitWait>) -> Fanout {
+        Fanout { sub_requests, barrier: true, commit_waits, ..Fanout::new(origin, FanoutPlan::Fetched(Box::new(self))) }
     }
 }
 
@@ -192,7 +192,7 @@ impl CompletedFanout<'_> {
         mut fetched: Fetched,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
         let failed =
             replies.iter().enumerate().find_map(|(index, reply)| Some((index, reply.as_ref().err().copied()?)));
@@ -202,15 +202,15 @@ impl CompletedFanout<'_> {
             let is_known = matches!(error, ForwardError::NotOwner | ForwardError::Unreachable);
             return match fetched.made {
                 _ if is_late => Err(self.explain(index, error)),
-                Some(made) if is_known => self.write(made, &fetched.request, RETRY_INTERVAL, out, holds),
+                Some(made) if is_known => self.write(made, &fetched.request, RETRY_INTERVAL, out, commit_waits),
                 Some(_) => Err(self.explain(index, error)),
-                None => self.begin_anew(&fetched.request, Some((index, error)), out, holds),
+                None => self.begin_anew(&fetched.request, Some((index, error)), out, commit_waits),
             };
         }
         let mut replies = replies.into_iter().flatten();
         if let Some(mut made) = fetched.made {
             made.on_reply(replies.next().unwrap_or_default());
-            return self.write(made, &fetched.request, Duration::ZERO, out, holds);
+            return self.write(made, &fetched.request, Duration::ZERO, out, commit_waits);
         }
         for brought in fetched.keys.iter_mut().filter(|brought| brought.replies.is_empty()) {
             brought.replies = replies.by_ref().take(brought.questions.len()).collect();
@@ -225,7 +225,7 @@ impl CompletedFanout<'_> {
         let args = own_request(&mut parser, &request);
         let Origin { command, version, .. } = self.origin;
         if command.internal_flags.has(InternalFlags::TAGS_OF_PARTS) {
-            return self.write(with_tag_dumps(args, &fetched.keys), &request, Duration::ZERO, out, holds);
+            return self.write(with_tag_dumps(args, &fetched.keys), &request, Duration::ZERO, out, commit_waits);
         }
         let done = self
             .node
@@ -236,12 +236,14 @@ impl CompletedFanout<'_> {
             ScratchOutcome::Wants(keys) => {
                 fetched.is_complete = true;
                 fetched.keys.extend(keys.into_iter().map(|key| FetchedKey::new(&key, VALUE)));
-                match fetched.bring(self.node, self.view, self.retried(), out, holds) {
-                    Err(WireError::NotServing | WireError::NoLease) => self.begin_anew(&request, None, out, holds),
+                match fetched.bring(self.node, self.view, self.retried(), out, commit_waits) {
+                    Err(WireError::NotServing | WireError::NoLease) => {
+                        self.begin_anew(&request, None, out, commit_waits)
+                    }
                     brought => brought,
                 }
             }
-            ScratchOutcome::Made(made) => self.write(made, &request, Duration::ZERO, out, holds),
+            ScratchOutcome::Made(made) => self.write(made, &request, Duration::ZERO, out, commit_waits),
         }
     }
 
@@ -252,13 +254,13 @@ impl CompletedFanout<'_> {
         request: &[u8],
         mut delay: Duration,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
         let origin = self.retried();
         while let Some(args) = made.writes.last() {
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
             let to = match self.view.owner(slot_in(origin.database, args[1])) {
-                Owner::Me => match origin.run_here(self.node, self.view, &args, holds) {
+                Owner::Me => match origin.run_here(self.node, self.view, &args, commit_waits) {
                     Ok(reply) => {
                         made.on_reply(reply);
                         continue;
@@ -276,7 +278,7 @@ impl CompletedFanout<'_> {
             };
             let sub_requests = vec![origin.sub_request(to, &args)];
             let sent = Fetched { request: request.to_vec(), keys: Vec::new(), is_complete: true, made: Some(made) };
-            return Ok(Some(Fanout { delay, ..sent.with(origin, sub_requests, std::mem::take(holds)) }));
+            return Ok(Some(Fanout { delay, ..sent.with(origin, sub_requests, std::mem::take(commit_waits)) }));
         }
         out.extend_from_slice(&made.reply.unwrap_or_default());
         Ok(None)
@@ -288,7 +290,7 @@ impl CompletedFanout<'_> {
         request: &[u8],
         failed: Option<(usize, ForwardError)>,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
         if self.node.now().saturating_sub(self.origin.started) >= self.node.failure_timeout().gateway_retry() {
             return Err(match failed {
@@ -298,7 +300,7 @@ impl CompletedFanout<'_> {
         }
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, request);
-        match self::fetched(self.node, self.view, self.retried(), args, out, holds) {
+        match self::fetched(self.node, self.view, self.retried(), args, out, commit_waits) {
             // This node does not serve its share yet: somebody is asked all the same, after a while.
             Err(WireError::NotServing | WireError::NoLease) => {
                 let (keys, origin) = (FetchedKey::all_of(self.view, self.origin.command, args), self.retried());

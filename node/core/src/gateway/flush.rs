@@ -15,9 +15,9 @@ impl Node {
         let view = self.view_of_worker(worker);
         let all: Vec<u16> = if self.scripts.queue.is_used() { (0..SLOTS).collect() } else { Vec::new() };
         let Some(_turn) = self.scripts.queue.enter_within(worker, &all) else { return };
-        let (mut reply, mut holds) = (Vec::new(), Vec::new());
+        let (mut reply, mut commit_waits) = (Vec::new(), Vec::new());
         let header = DataHeader::new(0, 2);
-        let status = serve(self, &view, worker, header, &flush_request(), &mut reply, &mut holds);
+        let status = serve(self, &view, worker, header, &flush_request(), &mut reply, &mut commit_waits);
         if status == DataStatus::Replied {
             self.delayed_flush.cancel();
             self.have_others_flush(&view);

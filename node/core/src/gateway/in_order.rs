@@ -3,7 +3,7 @@
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, own_request};
 use crate::memcached;
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::route;
 use crate::view::{Owner, View};
 use dcache_protocol::error::WireError;
@@ -54,7 +54,7 @@ impl Fanout {
                 (fragment, _) => fragments.push(fragment),
             }
         }
-        if fanout.sub_requests.is_empty() && fanout.holds.is_empty() {
+        if fanout.sub_requests.is_empty() && fanout.commit_waits.is_empty() {
             fragments.iter().for_each(|fragment| out.extend_from_slice(fragment.bytes()));
             out.extend_from_slice(tail.as_bytes());
             return Ok(None);
@@ -65,8 +65,8 @@ impl Fanout {
     fn place(&mut self, node: &Node, view: &View, request: &[&[u8]]) -> Result<OrderedReply, WireError> {
         match view.owner(slot_of(request[1])) {
             Owner::Me => {
-                let is_first = self.sub_requests.is_empty() && self.holds.is_empty();
-                match self.origin.run_here(node, view, request, &mut self.holds) {
+                let is_first = self.sub_requests.is_empty() && self.commit_waits.is_empty();
+                match self.origin.run_here(node, view, request, &mut self.commit_waits) {
                     Ok(reply) => Ok(OrderedReply::Have(reply)),
                     Err(error) if is_first => Err(error),
                     Err(WireError::NotServing | WireError::NoLease) => {
@@ -103,14 +103,14 @@ impl CompletedFanout<'_> {
         responses: InOrder,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Option<Fanout> {
         let InOrder { fragments, tail } = responses;
-        let held = std::mem::take(holds);
+        let held = std::mem::take(commit_waits);
         let mut again = Fanout {
             barrier: true,
             delay: RETRY_INTERVAL,
-            holds: held,
+            commit_waits: held,
             ..Fanout::new(self.retried(), FanoutPlan::Whole)
         };
         let may_wait =
@@ -166,7 +166,7 @@ impl CompletedFanout<'_> {
         if again.sub_requests.is_empty() {
             responses.iter().for_each(|fragment| out.extend_from_slice(fragment.bytes()));
             out.extend_from_slice(tail.as_bytes());
-            *holds = again.holds;
+            *commit_waits = again.commit_waits;
             return None;
         }
         Some(Fanout { plan: FanoutPlan::InOrder(InOrder { fragments: responses, tail }), ..again })

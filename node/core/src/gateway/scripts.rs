@@ -12,7 +12,7 @@ use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command, Gateway, InternalFlags};
 use crate::memcached;
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::route::{self, Route};
 use crate::script::cache::{self, Sum};
 use crate::script::functions::NOT_FOUND;
@@ -71,7 +71,7 @@ impl CompletedFanout<'_> {
         &self,
         running: Running,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
         let Running { job } = running;
         match job.reply.take() {
@@ -93,7 +93,7 @@ impl CompletedFanout<'_> {
                     return Ok(Some(spread));
                 }
                 out.extend_from_slice(&reply);
-                *holds = made.holds;
+                *commit_waits = made.commit_waits;
                 Ok(None)
             }
             JobState::Refused(why @ (WireError::NotServing | WireError::NoLease)) => {
@@ -300,7 +300,7 @@ fn may_be_script(bytes: &[u8]) -> bool {
 /// What came of a job for another node's request.
 #[derive(Debug)]
 pub enum Settled {
-    Replied(DataStatus, Vec<u8>, Vec<Hold>),
+    Replied(DataStatus, Vec<u8>, Vec<CommitWait>),
     /// This job is to be run in its place.
     Again(Arc<Job>),
 }
@@ -314,7 +314,7 @@ impl Node {
             Settled::Replied(DataStatus::Replied, out, Vec::new())
         };
         match job.reply.take() {
-            JobState::Made(made) => Settled::Replied(DataStatus::Replied, made.bytes, made.holds),
+            JobState::Made(made) => Settled::Replied(DataStatus::Replied, made.bytes, made.commit_waits),
             JobState::Refused(WireError::NotServing | WireError::NoLease) | JobState::Waiting | JobState::Granted => {
                 Settled::Replied(DataStatus::NotOwner, Vec::new(), Vec::new())
             }

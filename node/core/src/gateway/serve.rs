@@ -8,7 +8,7 @@ use crate::command::{self, Command};
 use crate::handlers::ClientState;
 use crate::handlers::run::Invocation;
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::script;
 use crate::transaction::LocalTransaction;
 use crate::view::View;
@@ -57,7 +57,7 @@ impl Node {
         header: DataHeader,
         request: &[u8],
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Served {
         self.stir();
         self.stats().worker(worker).served_for_peers.add(1);
@@ -67,7 +67,7 @@ impl Node {
             RunOrder::NotOwner => Served::Now(DataStatus::NotOwner),
             RunOrder::Later(job) => Served::Later(job),
             RunOrder::Now(has_entered) => {
-                let status = serve(self, &view, worker, header, request, out, holds);
+                let status = serve(self, &view, worker, header, request, out, commit_waits);
                 if has_entered {
                     self.scripts.queue.leave(worker);
                 }
@@ -86,7 +86,7 @@ pub(crate) fn serve(
     header: DataHeader,
     request: &[u8],
     out: &mut Vec<u8>,
-    holds: &mut Vec<Hold>,
+    commit_waits: &mut Vec<CommitWait>,
 ) -> DataStatus {
     let (database, version) = (header.database, header.version());
     if view.database(database % DATABASES) != database {
@@ -106,7 +106,7 @@ pub(crate) fn serve(
         }
     }
     let mut parser = node.spare_parser(worker).lock();
-    let (start, held) = (out.len(), holds.len());
+    let (start, held) = (out.len(), commit_waits.len());
     let result = match parser.parse(request) {
         Ok(Progress::Request { consumed }) if consumed == request.len() => {
             let args = parser.args(request);
@@ -123,7 +123,7 @@ pub(crate) fn serve(
                 },
                 Some(PeerCommand::Exec) => {
                     drop(parser);
-                    serve_transaction(node, view, worker, request, &mut state, out, holds)
+                    serve_transaction(node, view, worker, request, &mut state, out, commit_waits)
                 }
                 Some(PeerCommand::Invalidate) => node.handle_invalidate(version, args, out),
                 Some(PeerCommand::ListInvalidations) => {
@@ -132,18 +132,20 @@ pub(crate) fn serve(
                 }
                 Some(PeerCommand::InvalidateVia) => node.handle_invalidate_via(version, args, out),
                 Some(PeerCommand::Talk) => node.hear(version, args, out),
-                Some(PeerCommand::Block) => blocking::hear(node, view, worker, database, version, args, out, holds),
+                Some(PeerCommand::Block) => {
+                    blocking::hear(node, view, worker, database, version, args, out, commit_waits)
+                }
                 Some(PeerCommand::Memcached) if args.len() >= 3 => {
                     let command = memcached::row_of(&args[2], args.iter().skip(3));
                     if !route::is_all_mine(view, command, args, database) {
                         return DataStatus::NotOwner;
                     }
-                    run_served(node, view, worker, command, args, &mut state, out, holds)
+                    run_served(node, view, worker, command, args, &mut state, out, commit_waits)
                 }
                 Some(PeerCommand::Memcached) | None => match command::resolve(args) {
                     Ok(command) if !route::is_all_mine(view, command, args, database) => return DataStatus::NotOwner,
                     Ok(command) => {
-                        let ran = run_served(node, view, worker, command, args, &mut state, out, holds);
+                        let ran = run_served(node, view, worker, command, args, &mut state, out, commit_waits);
                         node.after_write(view, worker, command, args);
                         ran
                     }
@@ -163,7 +165,7 @@ pub(crate) fn serve(
         Ok(()) => {}
         Err(WireError::NotServing | WireError::NoLease) => {
             out.truncate(start);
-            holds.truncate(held);
+            commit_waits.truncate(held);
             return DataStatus::NotOwner;
         }
         Err(error) => {
@@ -182,7 +184,7 @@ fn serve_transaction(
     request: &[u8],
     state: &mut ClientState,
     out: &mut Vec<u8>,
-    holds: &mut Vec<Hold>,
+    commit_waits: &mut Vec<CommitWait>,
 ) -> Result<(), WireError> {
     let Some(_alone) = node.alone(worker) else { return Err(WireError::NotServing) };
     // The worker's own parser is for what runs within.
@@ -199,8 +201,8 @@ fn serve_transaction(
         watched: watched.collect(),
         requests: requests.collect(),
     };
-    together.run(out, holds, &mut |queued, out, holds| {
-        let ran = run_served(node, view, worker, queued.command, queued.args, state, out, holds);
+    together.run(out, commit_waits, &mut |queued, out, commit_waits| {
+        let ran = run_served(node, view, worker, queued.command, queued.args, state, out, commit_waits);
         // Nobody waits in a transaction.
         state.waits_for = None;
         ran
@@ -219,7 +221,7 @@ pub(crate) fn run_served(
     args: Args<'_>,
     state: &mut ClientState,
     out: &mut Vec<u8>,
-    holds: &mut Vec<Hold>,
+    commit_waits: &mut Vec<CommitWait>,
 ) -> Result<(), WireError> {
     use command::Gateway::{Broadcast, Local, Proposed, WaitForReplicas};
     if matches!(command.gateway, Local | WaitForReplicas | Broadcast | Proposed) {
@@ -233,6 +235,9 @@ pub(crate) fn run_served(
     }
     let (now, defers_events, listener_kind) = (node.now(), false, ListenerKind::Peer);
     let now_ms = node.time.entry_ms(now);
-    Invocation { node, view, listener_kind, command, args, database, place, now, now_ms, defers_events }
-        .run(state, out, holds)
+    Invocation { node, view, listener_kind, command, args, database, place, now, now_ms, defers_events }.run(
+        state,
+        out,
+        commit_waits,
+    )
 }

@@ -3,7 +3,7 @@
 use super::{Destination, Fanout, FanoutPlan, Fragment, FragmentReply, Origin, SubRequest, brief};
 use crate::command::{self, Merge};
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::route;
 use crate::view::{Owner, View};
 use dcache_protocol::error::WireError;
@@ -23,7 +23,7 @@ pub(crate) fn split(
         return Err(command::wrong_arity(origin.command.name));
     }
     let mut split =
-        Split { origin, is_again: false, sub_requests: Vec::new(), fragments: Vec::new(), holds: Vec::new() };
+        Split { origin, is_again: false, sub_requests: Vec::new(), fragments: Vec::new(), commit_waits: Vec::new() };
     split.add(node, view, args, &(0..keys).collect::<Vec<usize>>())?;
     Ok(split.into_fanout(merge))
 }
@@ -35,7 +35,7 @@ pub(super) struct Split {
     pub(super) is_again: bool,
     pub(super) sub_requests: Vec<SubRequest>,
     pub(super) fragments: Vec<Fragment>,
-    pub(super) holds: Vec<Hold>,
+    pub(super) commit_waits: Vec<CommitWait>,
 }
 
 impl Split {
@@ -72,7 +72,7 @@ impl Split {
             let reply = match target {
                 Destination::Here => {
                     let is_first = self.fragments.iter().all(|fragment| fragment.completed_reply().is_none());
-                    match self.origin.run_here(node, view, &request, &mut self.holds) {
+                    match self.origin.run_here(node, view, &request, &mut self.commit_waits) {
                         Ok(reply) => FragmentReply::Have(reply),
                         Err(WireError::NotServing | WireError::NoLease) if self.is_again => {
                             is_late = true;
@@ -98,6 +98,6 @@ impl Split {
 
     pub(super) fn into_fanout(self, merge: Merge) -> Fanout {
         let plan = FanoutPlan::Split { merge, fragments: self.fragments };
-        Fanout { sub_requests: self.sub_requests, holds: self.holds, ..Fanout::new(self.origin, plan) }
+        Fanout { sub_requests: self.sub_requests, commit_waits: self.commit_waits, ..Fanout::new(self.origin, plan) }
     }
 }

@@ -9,8 +9,8 @@ use crate::clients::listener_kind::ListenerKind;
 use crate::command::{Command, Run};
 use crate::handlers::ClientState;
 use crate::node::Node;
+use crate::replication::commit_wait::CommitWait;
 use crate::replication::guard;
-use crate::replication::hold::Hold;
 use crate::view::View;
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;
@@ -39,20 +39,30 @@ pub(crate) struct Invocation<'a> {
 impl Invocation<'_> {
     /// Runs it and appends its reply. `Err`: nothing is appended, and the error is to stand in the reply's place.
     #[inline]
-    pub fn run(&self, client: &mut ClientState, out: &mut Vec<u8>, holds: &mut Vec<Hold>) -> Result<(), WireError> {
+    pub fn run(
+        &self,
+        client: &mut ClientState,
+        out: &mut Vec<u8>,
+        commit_waits: &mut Vec<CommitWait>,
+    ) -> Result<(), WireError> {
         match self.view.has_replicas() {
             false => self.run_unguarded(client, out),
-            true => self.run_guarded(client, out, holds),
+            true => self.run_guarded(client, out, commit_waits),
         }
     }
 
-    fn run_guarded(&self, client: &mut ClientState, out: &mut Vec<u8>, holds: &mut Vec<Hold>) -> Result<(), WireError> {
+    fn run_guarded(
+        &self,
+        client: &mut ClientState,
+        out: &mut Vec<u8>,
+        commit_waits: &mut Vec<CommitWait>,
+    ) -> Result<(), WireError> {
         let Invocation { node, view, command, args, database, place, now, .. } = *self;
         let guarded = guard::GuardedRequest { node, view, now, command, args, database, place };
         let begun = guarded.begin()?;
         let start = out.len();
         let result = self.run_unguarded(client, out);
-        let ended = guarded.end(&begun, result, start..out.len(), holds);
+        let ended = guarded.end(&begun, result, start..out.len(), commit_waits);
         if ended.is_err() {
             out.truncate(start);
         }

@@ -12,7 +12,7 @@
 //! they go on for that long. Writes do where the namespace says so. But where this node is not the primary any more nothing is
 //! read, before or after: what no copy has is thrown away then, and a miss would say that it never was.
 
-use super::hold::{Hold, HoldState};
+use super::commit_wait::{CommitState, CommitWait};
 use super::{ANY_REPLICA, CONFIRM, MINORITY, Replication, STRONG};
 use crate::command::{self, Command};
 use crate::node::Node;
@@ -140,10 +140,10 @@ impl GuardedRequest<'_> {
         begun: &StrongKeys,
         result: Result<(), WireError>,
         range: Range<usize>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<(), WireError> {
         let replication = self.node.replication();
-        let has_recorded = replication.recorded(range.clone(), holds);
+        let has_recorded = replication.recorded(range.clone(), commit_waits);
         match &result {
             Err(WireError::NotServing) if has_recorded => {
                 let reason = "Hash slot is changing hands: a part of the request ran";
@@ -167,12 +167,12 @@ impl GuardedRequest<'_> {
             let standing = match key.is_confirmed {
                 false => replication.standing_of_key(key.partition, key.term, key.hash),
                 // After what it read was written, whatever of that is not committed.
-                true => replication.confirm(key.partition, key.term).map_or(HoldState::Lost, HoldState::Waiting),
+                true => replication.confirm(key.partition, key.term).map_or(CommitState::Lost, CommitState::Waiting),
             };
             match standing {
-                HoldState::Ready => {}
-                HoldState::Waiting(seq) => {
-                    let hold = Hold {
+                CommitState::Ready => {}
+                CommitState::Waiting(seq) => {
+                    let wait = CommitWait {
                         partition: key.partition,
                         term: key.term,
                         seq,
@@ -181,13 +181,18 @@ impl GuardedRequest<'_> {
                         is_read: !has_recorded,
                     };
                     // Those of this reply are the last ones.
-                    if !holds.iter().rev().take_while(|known| known.start == hold.start).any(|known| *known == hold) {
-                        holds.push(hold);
+                    if !commit_waits
+                        .iter()
+                        .rev()
+                        .take_while(|known| known.start == wait.start)
+                        .any(|known| *known == wait)
+                    {
+                        commit_waits.push(wait);
                     }
                 }
                 // What was recorded says itself how it stands.
-                HoldState::Lost if has_recorded => {}
-                HoldState::Lost => return Err(WireError::NotServing),
+                CommitState::Lost if has_recorded => {}
+                CommitState::Lost => return Err(WireError::NotServing),
             }
         }
         result

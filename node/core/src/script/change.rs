@@ -119,7 +119,7 @@ impl Scripts {
 
     fn respond(&self, proposal: Proposal) {
         self.proposals.open.fetch_sub(1, Relaxed);
-        proposal.job.reply.settle(JobState::Made(ScriptReply { bytes: proposal.reply, holds: Vec::new() }));
+        proposal.job.reply.settle(JobState::Made(ScriptReply { bytes: proposal.reply, commit_waits: Vec::new() }));
         proposal.job.wake();
     }
 

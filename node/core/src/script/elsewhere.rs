@@ -126,17 +126,17 @@ impl ScriptHost {
             Route::There(to) => Some(Fanout::whole(origin, to, args)),
             Route::Split(merge) => Some(gateway::split(node, view, origin, merge, args)?),
             Route::Everywhere(gather) => gateway::everywhere(node, view, origin, gather, args, None, out)?,
-            Route::Together => gateway::fetched(node, view, origin, args, out, &mut running.holds)?,
+            Route::Together => gateway::fetched(node, view, origin, args, out, &mut running.commit_waits)?,
             Route::InTurn => return Err(WireError::CrossSlot),
         };
         let Some(mut fanout) = planned else { return Ok(()) };
         loop {
             let replies = self.carry(&running.job, &fanout)?;
             match fanout.finish(node, replies, out) {
-                FanoutOutcome::Done(holds, held) => {
+                FanoutOutcome::Done(commit_waits, held) => {
                     // The script waits for copies, not the request.
                     node.on_requests_completed(held);
-                    running.holds.extend(holds);
+                    running.commit_waits.extend(commit_waits);
                     return Ok(());
                 }
                 FanoutOutcome::Again(again) => fanout = again,

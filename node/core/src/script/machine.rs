@@ -25,7 +25,7 @@ use crate::handlers::run::Invocation;
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::view::View;
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;
@@ -87,7 +87,7 @@ pub(super) struct RunningScript {
     /// At the cluster door all keys are of one slot.
     pub is_one_slot: bool,
     pub first_slot: Option<u16>,
-    pub holds: Vec<Hold>,
+    pub commit_waits: Vec<CommitWait>,
 }
 
 /// Why a script that has done nothing is to run again, or not here.
@@ -383,7 +383,7 @@ impl ScriptHost {
             defers_events: false,
         };
         let had_written = running.job.set_written(running.job.has_written() || command.is_write());
-        let result = invocation.run(&mut running.state, reply, &mut running.holds);
+        let result = invocation.run(&mut running.state, reply, &mut running.commit_waits);
         if matches!(result, Err(WireError::NotServing | WireError::NoLease)) {
             running.job.set_written(had_written);
         }
@@ -626,18 +626,18 @@ impl Machine {
         keys: &[&[u8]],
         arguments: &[&[u8]],
         version: Version,
-    ) -> (ScriptEnd, Vec<Hold>) {
+    ) -> (ScriptEnd, Vec<CommitWait>) {
         let host = Rc::clone(&self.host);
         *host.running.borrow_mut() = Some(running);
         host.version.set(Version::Resp2);
         host.now_ms.set(host.node.unix_ms());
         host.is_ending.set(false);
         let ended = self.run_in_state(what, name, keys, arguments, version);
-        let holds = host.running.borrow_mut().take().map(|running| running.holds).unwrap_or_default();
+        let commit_waits = host.running.borrow_mut().take().map(|running| running.commit_waits).unwrap_or_default();
         self.tidy();
         match host.abort.borrow_mut().take() {
-            Some(abort) => (ScriptEnd::Aborted(abort), holds),
-            None => (ScriptEnd::Replied(ended), holds),
+            Some(abort) => (ScriptEnd::Aborted(abort), commit_waits),
+            None => (ScriptEnd::Replied(ended), commit_waits),
         }
     }
 

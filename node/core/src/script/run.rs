@@ -16,7 +16,7 @@ use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::route;
 use crate::transaction::{self, LocalTransaction, QueuedRequest};
 use crate::view::View;
@@ -36,7 +36,7 @@ pub(crate) const NOSCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.
 
 /// What came of a job's request.
 pub(super) enum Came {
-    Replied(Vec<u8>, Vec<Hold>),
+    Replied(Vec<u8>, Vec<CommitWait>),
     Refused(WireError),
     /// It is not for a worker, and has done nothing.
     NotHere,
@@ -141,9 +141,9 @@ impl Machine {
         }
         scripts.queue.await_workers(&job.slots);
         match self.run_work(&node, &job) {
-            Came::Replied(bytes, holds) => {
+            Came::Replied(bytes, commit_waits) => {
                 self.release(&node, &job);
-                job.reply.settle(JobState::Made(ScriptReply { bytes, holds }));
+                job.reply.settle(JobState::Made(ScriptReply { bytes, commit_waits }));
             }
             Came::Proposed(change, reply) => {
                 self.release(&node, &job);
@@ -177,7 +177,7 @@ impl Machine {
         let came = self.run_work(&node, job);
         self.release(&node, job);
         let state = match came {
-            Came::Replied(bytes, holds) => JobState::Made(ScriptReply { bytes, holds }),
+            Came::Replied(bytes, commit_waits) => JobState::Made(ScriptReply { bytes, commit_waits }),
             Came::Refused(error) => JobState::Refused(error),
             Came::NotHere | Came::Proposed(..) => {
                 job.restart();
@@ -264,11 +264,11 @@ impl Machine {
 
     fn serve(&self, node: &Node, request: &EncodedRequest) -> Came {
         let view = node.view_of_worker(self.host.worker);
-        let (mut out, mut holds) = (Vec::new(), Vec::new());
+        let (mut out, mut commit_waits) = (Vec::new(), Vec::new());
         let (database, resp, user) = (request.database, request.version.number(), request.user());
         let header = DataHeader { user, host: request.host, writer: request.writer, ..DataHeader::new(database, resp) };
-        match gateway::serve(node, &view, self.host.worker, header, &request.bytes, &mut out, &mut holds) {
-            DataStatus::Replied => Came::Replied(out, holds),
+        match gateway::serve(node, &view, self.host.worker, header, &request.bytes, &mut out, &mut commit_waits) {
+            DataStatus::Replied => Came::Replied(out, commit_waits),
             DataStatus::NotOwner => Came::Refused(WireError::NotServing),
         }
     }
@@ -287,8 +287,8 @@ impl Machine {
             watched: watched.collect(),
             requests: requests.collect(),
         };
-        let (mut out, mut holds) = (Vec::new(), Vec::new());
-        let ran = together.run(&mut out, &mut holds, &mut |queued, out, holds| {
+        let (mut out, mut commit_waits) = (Vec::new(), Vec::new());
+        let ran = together.run(&mut out, &mut commit_waits, &mut |queued, out, commit_waits| {
             let own = EncodedRequest {
                 bytes: queued.bytes.to_vec(),
                 database: queued.database,
@@ -303,13 +303,13 @@ impl Machine {
                     Reply::new(out, request.version).ok();
                     return Ok(());
                 }
-                _ => return self.run_beside_scripts(node, &own, queued, out, holds),
+                _ => return self.run_beside_scripts(node, &own, queued, out, commit_waits),
             };
             match came {
                 Came::Replied(bytes, held) => {
                     let at = out.len();
                     out.extend_from_slice(&bytes);
-                    holds.extend(held.into_iter().map(|hold| Hold { start: at, end: out.len(), ..hold }));
+                    commit_waits.extend(held.into_iter().map(|wait| CommitWait { start: at, end: out.len(), ..wait }));
                     Ok(())
                 }
                 Came::Refused(error) => Err(error),
@@ -318,7 +318,7 @@ impl Machine {
             }
         });
         match ran {
-            Ok(()) => Came::Replied(out, holds),
+            Ok(()) => Came::Replied(out, commit_waits),
             Err(error) => Came::Refused(error),
         }
     }
@@ -330,11 +330,11 @@ impl Machine {
         request: &EncodedRequest,
         queued: &QueuedRequest<'_>,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<(), WireError> {
         let mut state = state_of(request, queued.database);
         let (view, worker) = (node.view_of_worker(self.host.worker), self.host.worker);
-        let ran = gateway::run_served(node, &view, worker, queued.command, queued.args, &mut state, out, holds);
+        let ran = gateway::run_served(node, &view, worker, queued.command, queued.args, &mut state, out, commit_waits);
         if queued.command.is_write() && node.blocking.has_waiters() {
             node.blocking.waited(queued.command, queued.args, &mut self.host.ready.borrow_mut());
         }
@@ -408,11 +408,11 @@ impl Machine {
                 rules,
                 is_one_slot: request.is_one_slot,
                 first_slot: job.slots.first().copied().filter(|slot| *slot != UNDECLARED),
-                holds: Vec::new(),
+                commit_waits: Vec::new(),
             };
-            let (ended, holds) = self.run(&what, name, running, keys, arguments, request.version);
+            let (ended, commit_waits) = self.run(&what, name, running, keys, arguments, request.version);
             let abort = match ended {
-                ScriptEnd::Replied(reply) => return Came::Replied(reply, holds),
+                ScriptEnd::Replied(reply) => return Came::Replied(reply, commit_waits),
                 ScriptEnd::Aborted(Abort::Refused(error)) => return Came::Refused(error),
                 ScriptEnd::Aborted(abort) => abort,
             };

@@ -8,7 +8,7 @@ use crate::gateway::Fanout;
 use crate::gateway::blocking::{NextAttempt, begin};
 use crate::handlers::ClientState;
 use crate::monitoring::stats::CommandOutcome;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::route::Route;
 use crate::transaction::with_request;
 use dcache_engine::Kind;
@@ -30,13 +30,13 @@ impl Request<'_> {
         route: Route<'_>,
         state: &mut ClientState,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Executed {
-        let (start, held) = (out.len(), holds.len());
-        let tried = self.try_or_wait(command, route, state, out, holds);
+        let (start, held) = (out.len(), commit_waits.len());
+        let tried = self.try_or_wait(command, route, state, out, commit_waits);
         if tried.is_err() {
             out.truncate(start);
-            holds.truncate(held);
+            commit_waits.truncate(held);
         }
         match tried {
             Ok(executed) => executed,
@@ -55,14 +55,14 @@ impl Request<'_> {
         command: &'static Command,
         state: &ClientState,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
         let name: &[u8] = if command.name == "lmpop" { b"BLMPOP" } else { b"BZMPOP" };
         let argv: Vec<&[u8]> = [name, b"0"].into_iter().chain(self.args.iter().skip(1)).collect();
         let mut request = Vec::new();
         encode_request(&argv, &mut request);
         let begun = with_request(&request, |waiting, args| {
-            begin(self.node, self.view, self.origin(waiting, state), None, args, out, holds)
+            begin(self.node, self.view, self.origin(waiting, state), None, args, out, commit_waits)
         });
         match begun.unwrap_or(Err(WireError::Syntax))? {
             NextAttempt::Forward(fanout) => Ok(Some(fanout)),
@@ -76,10 +76,10 @@ impl Request<'_> {
         route: Route<'_>,
         state: &mut ClientState,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Executed, WireError> {
         let node = match route {
-            Route::Here => return self.try_here(command, state, out, holds),
+            Route::Here => return self.try_here(command, state, out, commit_waits),
             Route::There(node) => Some(node),
             _ => None,
         };
@@ -94,7 +94,7 @@ impl Request<'_> {
             return Ok(Executed::Forwarded(Fanout::whole(origin, node, self.args)));
         }
         let blocked = if state.may_wait { self.blocked(command, state)? } else { None };
-        match begin(self.node, self.view, origin, blocked, self.args, out, holds)? {
+        match begin(self.node, self.view, origin, blocked, self.args, out, commit_waits)? {
             NextAttempt::Forward(fanout) => {
                 self.stats.forwarded.add(fanout.sub_requests.len() as u64);
                 Ok(Executed::Forwarded(fanout))
@@ -109,17 +109,17 @@ impl Request<'_> {
         command: &'static Command,
         state: &mut ClientState,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Executed, WireError> {
         if let Some(place) = self.place(command, state) {
             self.stats.record_partition(self.view.partition_of(place.slot).index());
         }
-        let (start, held) = (out.len(), holds.len());
+        let (start, held) = (out.len(), commit_waits.len());
         state.waits_for = None;
         if state.may_wait {
             state.promised = self.node.promised(state.database, command, self.args, u64::MAX);
         }
-        let ran = self.run_here(command, state, out, holds);
+        let ran = self.run_here(command, state, out, commit_waits);
         state.promised = Vec::new();
         ran?;
         let waits_for = state.waits_for.take();
@@ -132,7 +132,7 @@ impl Request<'_> {
             return Ok(Executed::Replied { command, outcome: CommandOutcome::Replied });
         };
         out.truncate(start);
-        holds.truncate(held);
+        commit_waits.truncate(held);
         let keys = waits_for.keys.iter().map(|key| (state.database, key.clone())).collect();
         // A stream that has something need not have anything new for those that wait for it.
         let from = if waits_for.kind == Kind::Stream { blocked.token() } else { 0 };

@@ -139,7 +139,7 @@ impl Session {
         stats.bytes_in.add(consumed as u64);
         stats.bytes_out.add(out.len().saturating_sub(written) as u64);
         self.client.waiting_bytes.store(u32::try_from(input.len() - consumed).unwrap_or(u32::MAX), Relaxed);
-        Advance { consumed, step, holds: Vec::new(), held: Vec::new() }
+        Advance { consumed, step, commit_waits: Vec::new(), held: Vec::new() }
     }
 
     /// Whether there is more to come when other clients have had their turn.

@@ -8,7 +8,7 @@ use crate::clients::traced::{TraceParent, TracedRequest};
 use crate::command::{Command, Gateway, InternalFlags, keys_of};
 use crate::handlers::ClientState;
 use crate::monitoring::stats::CommandOutcome;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::route::{self, Route};
 use crate::transaction::selected_by;
 use dcache_protocol::error::WireError;
@@ -25,7 +25,7 @@ impl Request<'_> {
         command: &'static Command,
         state: &mut ClientState,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Option<Executed> {
         let client = state.client.clone()?;
         let is_in_transaction = state.transaction.as_ref().is_some_and(|transaction| transaction.is_open);
@@ -35,7 +35,7 @@ impl Request<'_> {
             && is_in_transaction == ends_it
             && let Some(parent) = state.parent.take()
         {
-            return Some(self.run_traced(parent, command, &client, state, out, holds));
+            return Some(self.run_traced(parent, command, &client, state, out, commit_waits));
         }
         let is_restricted = state.version == Version::Resp2 && client.is_subscriber();
         if is_restricted && !crate::handlers::pubsub::is_for_subscribers(command) {
@@ -63,16 +63,16 @@ impl Request<'_> {
         client: &Client,
         state: &mut ClientState,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Executed {
-        let (start, held) = (out.len(), holds.len());
+        let (start, held) = (out.len(), commit_waits.len());
         let mut request = Box::new(TracedRequest::new(*parent, command, client, self.started));
-        match self.run(state, out, holds) {
+        match self.run(state, out, commit_waits) {
             Executed::Replied { command, outcome } => {
                 request.on_reply(out.get(start..).unwrap_or_default());
                 if outcome == CommandOutcome::Failed {
                     // As for any request: the error stands where the reply would.
-                    holds[held..].iter_mut().for_each(|hold| (hold.start, hold.end) = (start, out.len()));
+                    commit_waits[held..].iter_mut().for_each(|wait| (wait.start, wait.end) = (start, out.len()));
                 }
                 Executed::Traced { command, outcome, request }
             }

@@ -13,7 +13,7 @@ use crate::monitoring::slow::Bounds;
 use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::monitoring::usage::sampler::WorkerSampler;
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::session::batch::Ahead;
 use crate::view::View;
 use dcache_protocol::resp::reply::Reply;
@@ -51,7 +51,7 @@ impl Session {
         input: &[u8],
         consumed: &mut usize,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> bool {
         let Common { node, view, stats, sampler, bounds } = *common;
         let (database, client, state) = (self.state.database, &*self.client, &mut self.state);
@@ -88,7 +88,7 @@ impl Session {
             {
                 return false;
             }
-            let (reply_at, held) = (out.len(), holds.len());
+            let (reply_at, held) = (out.len(), commit_waits.len());
             let partition = view.partition_of(place.slot);
             let request = || Request {
                 node,
@@ -107,7 +107,7 @@ impl Session {
                 if command.is_write() {
                     state.written.note(partition);
                 }
-                request().run_here(command, state, out, holds)
+                request().run_here(command, state, out, commit_waits)
             } else {
                 let mut context = Context {
                     node,
@@ -134,11 +134,11 @@ impl Session {
                     out.truncate(reply_at);
                     let Executed::Replied { outcome, .. } = request().reply_error(command, error, state, out) else {
                         // Nothing ran. The general way knows how long it may be tried again, and has it until then.
-                        holds.truncate(held);
+                        commit_waits.truncate(held);
                         return false;
                     };
                     // The error stands where the reply would.
-                    holds[held..].iter_mut().for_each(|hold| (hold.start, hold.end) = (reply_at, out.len()));
+                    commit_waits[held..].iter_mut().for_each(|wait| (wait.start, wait.end) = (reply_at, out.len()));
                     outcome
                 }
             };
@@ -152,7 +152,7 @@ impl Session {
                 request().keep_sampled(state, weight, reply);
             }
             *consumed = at.end;
-            span.after(command, outcome, at, holds.len());
+            span.after(command, outcome, at, commit_waits.len());
             let is_over = out.len() >= OUTPUT_BYTES_MAX || client.is_killed() || client.is_ending();
             if is_over || !span.slow.is_empty() || !self.batch.next_if(is_next) {
                 return true;

@@ -14,7 +14,7 @@ use crate::handlers::ClientState;
 use crate::handlers::run::Invocation;
 use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::replication::written::WrittenPartitions;
 use crate::route::{self, Route};
 use crate::session::batch::Ahead;
@@ -74,34 +74,44 @@ pub(super) enum Executed {
 impl Request<'_> {
     /// Runs the request; what the client does not want to read is taken back.
     #[inline]
-    pub(super) fn execute(&self, state: &mut ClientState, out: &mut Vec<u8>, holds: &mut Vec<Hold>) -> Executed {
+    pub(super) fn execute(
+        &self,
+        state: &mut ClientState,
+        out: &mut Vec<u8>,
+        commit_waits: &mut Vec<CommitWait>,
+    ) -> Executed {
         // A ticket may have outlasted the scripts that it waited for.
         if self.node.scripts.queue.has_held_slots() || state.ticket.is_some() {
-            return self.execute_in_turn(state, out, holds);
+            return self.execute_in_turn(state, out, commit_waits);
         }
-        self.execute_now(state, out, holds)
+        self.execute_now(state, out, commit_waits)
     }
 
     /// Not called for, it would be left out of line, which costs each request 15 instructions.
     #[inline(always)]
-    pub(super) fn execute_now(&self, state: &mut ClientState, out: &mut Vec<u8>, holds: &mut Vec<Hold>) -> Executed {
-        let (start, held) = (out.len(), holds.len());
-        let mut executed = self.run(state, out, holds);
+    pub(super) fn execute_now(
+        &self,
+        state: &mut ClientState,
+        out: &mut Vec<u8>,
+        commit_waits: &mut Vec<CommitWait>,
+    ) -> Executed {
+        let (start, held) = (out.len(), commit_waits.len());
+        let mut executed = self.run(state, out, commit_waits);
         if let Some(command) = self.ahead.command.filter(|command| command.internal_flags.has(InternalFlags::AUDITED)) {
             self.audit(command, state, &mut executed);
         }
         if matches!(executed, Executed::NotServing(_)) {
             out.truncate(start);
-            holds.truncate(held);
+            commit_waits.truncate(held);
             return executed;
         }
         if matches!(executed, Executed::Replied { outcome: CommandOutcome::Failed, .. }) {
             // The error stands where the reply would.
-            holds[held..].iter_mut().for_each(|hold| (hold.start, hold.end) = (start, out.len()));
+            commit_waits[held..].iter_mut().for_each(|wait| (wait.start, wait.end) = (start, out.len()));
         }
         if self.is_silent(state) && !matches!(executed, Executed::Forwarded(_)) {
             out.truncate(start);
-            holds.truncate(held);
+            commit_waits.truncate(held);
         }
         state.replies = state.replies.after_request();
         executed
@@ -112,7 +122,12 @@ impl Request<'_> {
         state.replies.is_silent() && !self.ahead.command.is_some_and(|command| command.name.ends_with("subscribe"))
     }
 
-    pub(super) fn run(&self, state: &mut ClientState, out: &mut Vec<u8>, holds: &mut Vec<Hold>) -> Executed {
+    pub(super) fn run(
+        &self,
+        state: &mut ClientState,
+        out: &mut Vec<u8>,
+        commit_waits: &mut Vec<CommitWait>,
+    ) -> Executed {
         let Some(command) = self.ahead.command else {
             if let Some(transaction) = state.transaction.as_mut().filter(|transaction| transaction.is_open) {
                 transaction.has_failed = true;
@@ -125,7 +140,7 @@ impl Request<'_> {
             return executed;
         }
         if state.is_special
-            && let Some(executed) = self.before_special(command, state, out, holds)
+            && let Some(executed) = self.before_special(command, state, out, commit_waits)
         {
             return executed;
         }
@@ -159,13 +174,13 @@ impl Request<'_> {
         };
         self.note_written(command, (state.database, first), &mut state.written);
         if blocking::may_wait(command) {
-            return self.run_or_wait(command, route, state, out, holds);
+            return self.run_or_wait(command, route, state, out, commit_waits);
         }
         let result = match route {
             _ if matches!(command.gateway, Gateway::Broadcast | Gateway::Stats)
                 && !command.needs_consensus(self.args, self.view.metadata.level) =>
             {
-                self.run_and_broadcast(command, state, out, holds)
+                self.run_and_broadcast(command, state, out, commit_waits)
             }
             _ if command.gateway == Gateway::WaitForReplicas && self.view.has_replicas() => {
                 replica_wait::wait(self.node, self.view, self.origin(command, state), &state.written, self.args)
@@ -178,7 +193,7 @@ impl Request<'_> {
                 if let Some(slot) = first {
                     self.stats.record_partition(self.view.partition_of(slot).index());
                 }
-                self.run_here(command, state, out, holds).map(|()| None)
+                self.run_here(command, state, out, commit_waits).map(|()| None)
             }
             // A node of the release before would answer that it is a syntax error.
             Route::There(_) if self.view.level() < TAGS && command::needs_tags(command, self.args) => {
@@ -192,9 +207,9 @@ impl Request<'_> {
                 gateway::everywhere(self.node, self.view, self.origin(command, state), gather, self.args, None, out)
             }
             Route::Together => {
-                gateway::fetched(self.node, self.view, self.origin(command, state), self.args, out, holds)
+                gateway::fetched(self.node, self.view, self.origin(command, state), self.args, out, commit_waits)
             }
-            Route::InTurn => self.pop_in_turn(command, state, out, holds),
+            Route::InTurn => self.pop_in_turn(command, state, out, commit_waits),
         };
         self.node.after_write(self.view, self.worker, command, self.args);
         match result {
@@ -248,12 +263,12 @@ impl Request<'_> {
         command: &'static Command,
         state: &mut ClientState,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
         if command.internal_flags.has(InternalFlags::EXEC)
             && state.transaction.as_ref().is_some_and(|transaction| transaction.is_open)
         {
-            return self.run_transaction(command, state, out, holds);
+            return self.run_transaction(command, state, out, commit_waits);
         }
         if self.listener_kind == ListenerKind::Cluster
             && let Some(slot) = self.place(command, state).map(|place| place.slot)
@@ -335,9 +350,9 @@ impl Request<'_> {
         command: &'static Command,
         state: &mut ClientState,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<(), WireError> {
-        self.invocation(command, state).run(state, out, holds)
+        self.invocation(command, state).run(state, out, commit_waits)
     }
 
     #[inline]

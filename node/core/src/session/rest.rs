@@ -5,7 +5,7 @@ use super::request::{Executed, Request};
 use crate::command::Gateway;
 use crate::gateway::{self};
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::session::batch::Ahead;
 use crate::transaction::rest::{ExecStep, FirstReply};
 use crate::transaction::{self};
@@ -18,7 +18,13 @@ use std::time::Duration;
 impl Session {
     /// Does the next step of an EXEC that is not through.
     #[cold]
-    pub(super) fn go_on(&mut self, node: &Node, view: &View, out: &mut Vec<u8>, holds: &mut Vec<Hold>) -> Executed {
+    pub(super) fn go_on(
+        &mut self,
+        node: &Node,
+        view: &View,
+        out: &mut Vec<u8>,
+        commit_waits: &mut Vec<CommitWait>,
+    ) -> Executed {
         let Some(rest) = &mut self.state.rest else { return Executed::Queued };
         let replies = rest.replies;
         let (request, first) = match rest.next_step(self.state.version) {
@@ -33,15 +39,15 @@ impl Session {
                 if !replies.is_silent() {
                     let at = out.len();
                     out.extend_from_slice(&reply);
-                    let moved = |hold: Hold| Hold { start: hold.start + at, end: hold.end + at, ..hold };
-                    holds.extend(held.into_iter().map(moved));
+                    let moved = |wait: CommitWait| CommitWait { start: wait.start + at, end: wait.end + at, ..wait };
+                    commit_waits.extend(held.into_iter().map(moved));
                 }
                 return Executed::Queued;
             }
             Some(ExecStep::Run(request, first)) => (request, first),
         };
         let after = std::mem::replace(&mut self.state.replies, replies);
-        let executed = self.run_queued(node, view, &request, first.as_ref(), out, holds);
+        let executed = self.run_queued(node, view, &request, first.as_ref(), out, commit_waits);
         self.state.replies = after;
         if let (Executed::NotServing(_) | Executed::BlockedByScript, Some(rest)) = (&executed, &mut self.state.rest) {
             rest.put_back(ExecStep::Run(request, first));
@@ -57,7 +63,7 @@ impl Session {
         queued: &[u8],
         first: Option<&FirstReply>,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Executed {
         let stats = node.stats().worker(self.worker);
         let (listener_kind, worker, database) = (self.listener_kind, self.worker, self.state.database);
@@ -97,7 +103,7 @@ impl Session {
                         Err(error) => request.reject(command, &error, state, out),
                     }
                 }
-                _ => request.execute(state, out, holds),
+                _ => request.execute(state, out, commit_waits),
             };
             match executed {
                 Executed::NotServing(why)

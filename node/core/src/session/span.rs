@@ -8,7 +8,7 @@ use crate::monitoring::slow::{Bounds, Measurement};
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use std::ops::Range;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub(super) struct HeldSpan {
     /// Where the last of them stands in the input.
     at: Range<usize>,
     /// What they wait for, among all holds.
-    holds: Range<usize>,
+    commit_waits: Range<usize>,
     traced: Option<Box<TracedRequest>>,
 }
 
@@ -56,8 +56,8 @@ pub(super) struct Span<'a> {
     /// How long requests were there before they could run.
     pub(super) queue: Duration,
     /// Holds so far, and how many of them are of requests that are counted.
-    holds: usize,
-    holds_counted: usize,
+    commit_waits: usize,
+    commit_waits_counted: usize,
     pub(super) slow: Vec<SlowSuspect>,
     pub(super) held: Vec<HeldSpan>,
 }
@@ -77,8 +77,8 @@ impl<'a> Span<'a> {
             slow_from: bounds.took,
             count_max,
             queue: Duration::ZERO,
-            holds: 0,
-            holds_counted: 0,
+            commit_waits: 0,
+            commit_waits_counted: 0,
             slow: Vec::new(),
             held: Vec::new(),
         }
@@ -96,17 +96,23 @@ impl<'a> Span<'a> {
         }
     }
 
-    /// A request of this command has run. `holds`: how many there are now.
+    /// A request of this command has run. `commit_waits`: how many there are now.
     #[inline]
-    pub(super) fn after(&mut self, command: &'static Command, outcome: CommandOutcome, at: Range<usize>, holds: usize) {
+    pub(super) fn after(
+        &mut self,
+        command: &'static Command,
+        outcome: CommandOutcome,
+        at: Range<usize>,
+        commit_waits: usize,
+    ) {
         if outcome != CommandOutcome::Replied {
             let took = self.lap() / (self.count + 1);
             self.record(took);
-            self.holds = holds;
+            self.commit_waits = commit_waits;
             self.count_one(command, took, outcome, 1, at);
             return;
         }
-        self.holds = holds;
+        self.commit_waits = commit_waits;
         self.at = at;
         self.command = Some(command);
         self.count += 1;
@@ -122,12 +128,12 @@ impl<'a> Span<'a> {
         command: &'static Command,
         outcome: CommandOutcome,
         at: Range<usize>,
-        holds: usize,
+        commit_waits: usize,
         request: Box<TracedRequest>,
     ) {
         let took = self.lap() / (self.count + 1);
         self.record(took);
-        self.holds = holds;
+        self.commit_waits = commit_waits;
         self.count_waiting(command, took, outcome, 1, at, Some(request));
     }
 
@@ -162,7 +168,7 @@ impl<'a> Span<'a> {
         count: u32,
         at: Range<usize>,
     ) {
-        if self.holds > self.holds_counted || !self.queue.is_zero() {
+        if self.commit_waits > self.commit_waits_counted || !self.queue.is_zero() {
             return self.count_waiting(command, took, outcome, count, at, None);
         }
         self.stats.record(usize::from(command.id), took, outcome, count.into());
@@ -184,9 +190,9 @@ impl<'a> Span<'a> {
     ) {
         let stages = Stages { queue: self.queue, ..Stages::run(took) };
         let has_run = self.stats.count(usize::from(command.id), outcome, count.into());
-        let holds = std::mem::replace(&mut self.holds_counted, self.holds)..self.holds;
-        if has_run && !holds.is_empty() {
-            return self.held.push(HeldSpan { command, count, stages, since: self.since, at, holds, traced });
+        let commit_waits = std::mem::replace(&mut self.commit_waits_counted, self.commit_waits)..self.commit_waits;
+        if has_run && !commit_waits.is_empty() {
+            return self.held.push(HeldSpan { command, count, stages, since: self.since, at, commit_waits, traced });
         }
         if has_run {
             self.stats.time(usize::from(command.id), &stages, count.into());
@@ -229,10 +235,16 @@ pub(super) fn note_slow(node: &Node, client: &Client, slow: SlowSuspect, input: 
 
 impl HeldSpan {
     /// For when the replies may go, which is when nothing of the input is left.
-    pub(super) fn keep(self, worker: usize, client: &Arc<Client>, input: &[u8], holds: &[Hold]) -> HeldRequest {
-        let holds = holds.get(self.holds).unwrap_or_default();
-        let replies =
-            holds.first().map_or(0, |first| first.start)..holds.iter().map(|hold| hold.end).max().unwrap_or(0);
+    pub(super) fn keep(
+        self,
+        worker: usize,
+        client: &Arc<Client>,
+        input: &[u8],
+        commit_waits: &[CommitWait],
+    ) -> HeldRequest {
+        let commit_waits = commit_waits.get(self.commit_waits).unwrap_or_default();
+        let replies = commit_waits.first().map_or(0, |first| first.start)
+            ..commit_waits.iter().map(|wait| wait.end).max().unwrap_or(0);
         HeldRequest {
             command: self.command,
             worker,

@@ -6,7 +6,7 @@ use super::request::Request;
 use crate::command::{Command, Gateway};
 use crate::gateway::{Fanout, Origin};
 use crate::handlers::ClientState;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::session::batch::Ahead;
 use crate::transaction::rest::{PartialReply, UnfinishedExec};
 use crate::transaction::{self, LocalTransaction, RequestPlace, Transaction, TransactionPlace};
@@ -23,7 +23,7 @@ impl Request<'_> {
         command: &'static Command,
         state: &mut ClientState,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
         let Some(transaction) = state.transaction.take() else { return Ok(None) };
         if transaction.has_failed {
@@ -39,7 +39,7 @@ impl Request<'_> {
         };
         let has_script = transaction::has_script(transaction.requests.iter().map(Vec::as_slice));
         if place == TransactionPlace::Here && !has_script {
-            return self.run_alone(transaction, state, out, holds);
+            return self.run_alone(transaction, state, out, commit_waits);
         }
         let caching = state.tracking.as_ref().and_then(|mode| mode.caching);
         if place == TransactionPlace::Split {
@@ -118,7 +118,7 @@ impl Request<'_> {
         transaction: Box<Transaction>,
         state: &mut ClientState,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
         let Some(_alone) = self.node.alone(self.worker) else {
             // Another transaction runs: this one is looked at again in a moment.
@@ -126,7 +126,7 @@ impl Request<'_> {
             return Err(WireError::NotServing);
         };
         let shares = self.shares(&TransactionPlace::Here, true, state, &transaction);
-        let (start, held) = (out.len(), holds.len());
+        let (start, held) = (out.len(), commit_waits.len());
         let ran = {
             let watched = transaction.watched.lock();
             let together = LocalTransaction {
@@ -139,7 +139,7 @@ impl Request<'_> {
                 watched: watched.iter().map(|(database, key, number)| (*database, &key[..], *number)).collect(),
                 requests: together_of(&transaction, &shares).collect(),
             };
-            together.run(out, holds, &mut |queued, out, holds| {
+            together.run(out, commit_waits, &mut |queued, out, commit_waits| {
                 let (command, args) = (queued.command, queued.args);
                 let place = command.first_key(args).map(|key| KeyPlace::new(self.node.engine(), state.database, key));
                 let ahead = Ahead::apart(command, place);
@@ -151,7 +151,7 @@ impl Request<'_> {
                 request.note_written(command, (state.database, first), &mut state.written);
                 let ran = match command.gateway {
                     Gateway::Broadcast | Gateway::Stats => request.invocation(command, state).run_unguarded(state, out),
-                    _ => request.run_here(command, state, out, holds),
+                    _ => request.run_here(command, state, out, commit_waits),
                 };
                 // Nobody waits in a transaction.
                 state.waits_for = None;
@@ -169,8 +169,8 @@ impl Request<'_> {
         }
         self.node.after_writes(self.view, self.worker, &transaction.requests);
         if shares.iter().any(|share| *share != RequestPlace::Together) {
-            let (reply, mut held) = (out.split_off(start), holds.split_off(held));
-            held.iter_mut().for_each(|hold| (hold.start, hold.end) = (hold.start - start, hold.end - start));
+            let (reply, mut held) = (out.split_off(start), commit_waits.split_off(held));
+            held.iter_mut().for_each(|wait| (wait.start, wait.end) = (wait.start - start, wait.end - start));
             let kept = PartialReply::default();
             *kept.lock() = Some((reply, held));
             state.rest = Some(UnfinishedExec::behind(&kept, self.view.me, transaction.requests, shares, state));

@@ -7,7 +7,7 @@ use crate::clients::listener_kind::ListenerKind;
 use crate::command::{Command, Gateway, InternalFlags};
 use crate::gateway::scripts::is_mine;
 use crate::gateway::{Fanout, Origin};
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::route;
 use crate::script::job::{EncodedRequest, Job, Ticket, TicketState, Work};
 use crate::script::run::{busy, job_of, slots_with_scripts};
@@ -33,13 +33,13 @@ impl Request<'_> {
         &self,
         state: &mut ClientState,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Executed {
         if let Some(ticket) = &state.ticket {
             match ticket.standing() {
                 TicketState::Waiting => return Executed::BlockedByScript,
                 TicketState::Granted => {
-                    let executed = self.execute_now(state, out, holds);
+                    let executed = self.execute_now(state, out, commit_waits);
                     state.ticket = None;
                     return executed;
                 }
@@ -51,7 +51,7 @@ impl Request<'_> {
         }
         let (one, many);
         let slots = match self.needs(state) {
-            Needs::Nothing => return self.execute_now(state, out, holds),
+            Needs::Nothing => return self.execute_now(state, out, commit_waits),
             Needs::Slot(slot) => {
                 one = [slot];
                 &one[..]
@@ -63,16 +63,16 @@ impl Request<'_> {
         };
         let queue = &self.node.scripts.queue;
         if queue.enter(self.worker, slots) {
-            let executed = self.execute_now(state, out, holds);
+            let executed = self.execute_now(state, out, commit_waits);
             queue.leave(self.worker);
             return executed;
         }
-        let Some(client) = state.client.clone() else { return self.execute_now(state, out, holds) };
+        let Some(client) = state.client.clone() else { return self.execute_now(state, out, commit_waits) };
         let wake = Arc::new(move || client.wake());
         state.ticket = Some(Ticket::new(&self.node.scripts, slots.to_vec(), self.node.now(), wake));
         // It may have been granted, or refused, at once.
         match state.ticket.as_ref().map(Ticket::standing) {
-            Some(TicketState::Granted | TicketState::Busy(_)) => self.execute_in_turn(state, out, holds),
+            Some(TicketState::Granted | TicketState::Busy(_)) => self.execute_in_turn(state, out, commit_waits),
             _ => Executed::BlockedByScript,
         }
     }

@@ -3,7 +3,7 @@
 
 use super::RequestPlace;
 use crate::handlers::{ClientState, Replies};
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use dcache_protocol::NodeId;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::skip_value;
@@ -12,14 +12,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// A reply that a session makes a part of another one, and what it waits for.
-pub(crate) type PartialReply = Arc<Mutex<Option<(Vec<u8>, Vec<Hold>)>>>;
+pub(crate) type PartialReply = Arc<Mutex<Option<(Vec<u8>, Vec<CommitWait>)>>>;
 
 /// What the one node has answered that was asked before all others, and what that waits for.
 #[derive(Clone, Debug)]
 pub(crate) struct FirstReply {
     pub from: NodeId,
     pub reply: Vec<u8>,
-    pub holds: Vec<Hold>,
+    pub commit_waits: Vec<CommitWait>,
 }
 
 /// An EXEC that is not through.
@@ -42,7 +42,7 @@ struct AtomicRun {
 #[derive(Debug)]
 pub(crate) enum ExecStep {
     /// A piece of the reply, and what it waits for.
-    Replied(Vec<u8>, Vec<Hold>),
+    Replied(Vec<u8>, Vec<CommitWait>),
     /// A request by itself, and what one node has answered to it already, where it is for all nodes.
     Run(Vec<u8>, Option<FirstReply>),
 }
@@ -92,19 +92,19 @@ impl AtomicRun {
     /// What is left to do. A reply that is no array says that nothing has run, and is the whole reply.
     fn steps(self, version: Version) -> VecDeque<ExecStep> {
         // The connection goes on once it is answered.
-        let (reply, holds) = self.reply.lock().take().unwrap_or_default();
+        let (reply, commit_waits) = self.reply.lock().take().unwrap_or_default();
         let count = self.requests.iter().filter(|(_, share)| *share != RequestPlace::Apart).count();
-        let Some(elements) = elements_of(&reply, &holds, count, version) else {
-            return VecDeque::from([ExecStep::Replied(reply, holds)]);
+        let Some(elements) = elements_of(&reply, &commit_waits, count, version) else {
+            return VecDeque::from([ExecStep::Replied(reply, commit_waits)]);
         };
         let mut elements = elements.into_iter();
         let mut steps = VecDeque::from([ExecStep::Replied(header(self.requests.len(), version), Vec::new())]);
         for (request, share) in self.requests {
             let completed = if share == RequestPlace::Apart { None } else { elements.next() };
             steps.push_back(match (share, completed) {
-                (RequestPlace::Together, Some((reply, holds))) => ExecStep::Replied(reply, holds),
-                (RequestPlace::Everywhere, Some((reply, holds))) => {
-                    ExecStep::Run(request, Some(FirstReply { from: self.node, reply, holds }))
+                (RequestPlace::Together, Some((reply, commit_waits))) => ExecStep::Replied(reply, commit_waits),
+                (RequestPlace::Everywhere, Some((reply, commit_waits))) => {
+                    ExecStep::Run(request, Some(FirstReply { from: self.node, reply, commit_waits }))
                 }
                 _ => ExecStep::Run(request, None),
             });
@@ -114,14 +114,20 @@ impl AtomicRun {
 }
 
 /// The elements of an array of this length, each with what it waits for.
-fn elements_of(reply: &[u8], holds: &[Hold], count: usize, version: Version) -> Option<Vec<(Vec<u8>, Vec<Hold>)>> {
+fn elements_of(
+    reply: &[u8],
+    commit_waits: &[CommitWait],
+    count: usize,
+    version: Version,
+) -> Option<Vec<(Vec<u8>, Vec<CommitWait>)>> {
     let header = header(count, version);
     let mut at = reply.starts_with(&header).then_some(header.len())?;
     let mut elements = Vec::with_capacity(count);
     for _ in 0..count {
         let end = at + skip_value(&reply[at..]).ok()??;
-        let of_element = holds.iter().filter(|hold| hold.start < end && hold.end > at);
-        let within = |hold: &Hold| Hold { start: hold.start.max(at) - at, end: hold.end.min(end) - at, ..*hold };
+        let of_element = commit_waits.iter().filter(|wait| wait.start < end && wait.end > at);
+        let within =
+            |wait: &CommitWait| CommitWait { start: wait.start.max(at) - at, end: wait.end.min(end) - at, ..*wait };
         elements.push((reply.get(at..end)?.to_vec(), of_element.map(within).collect()));
         at = end;
     }

@@ -14,7 +14,7 @@ use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
-use crate::replication::hold::Hold;
+use crate::replication::commit_wait::CommitWait;
 use crate::route;
 use crate::view::View;
 use dcache_protocol::error::WireError;
@@ -48,11 +48,17 @@ pub(crate) struct QueuedRequest<'a> {
 }
 
 /// Runs one request and appends its reply.
-pub(crate) type RunOne<'r> = dyn FnMut(&QueuedRequest<'_>, &mut Vec<u8>, &mut Vec<Hold>) -> Result<(), WireError> + 'r;
+pub(crate) type RunOne<'r> =
+    dyn FnMut(&QueuedRequest<'_>, &mut Vec<u8>, &mut Vec<CommitWait>) -> Result<(), WireError> + 'r;
 
 impl LocalTransaction<'_> {
     /// Appends the reply to EXEC. `Err`: nothing has changed, and nothing is appended.
-    pub fn run(&self, out: &mut Vec<u8>, holds: &mut Vec<Hold>, run_one: &mut RunOne<'_>) -> Result<(), WireError> {
+    pub fn run(
+        &self,
+        out: &mut Vec<u8>,
+        commit_waits: &mut Vec<CommitWait>,
+        run_one: &mut RunOne<'_>,
+    ) -> Result<(), WireError> {
         if !self.is_all_mine() {
             return Err(WireError::NotServing);
         }
@@ -73,7 +79,7 @@ impl LocalTransaction<'_> {
             let ran = with_request(bytes, |command, args| {
                 let queued = QueuedRequest { bytes, command, args, database };
                 database = selected_by(self.view, command, args).unwrap_or(database);
-                let ran = self.run_one(&queued, may_begin_anew, out, holds, run_one);
+                let ran = self.run_one(&queued, may_begin_anew, out, commit_waits, run_one);
                 may_begin_anew &= command.is_read();
                 ran
             });
@@ -95,12 +101,12 @@ impl LocalTransaction<'_> {
         queued: &QueuedRequest<'_>,
         may_begin_anew: bool,
         out: &mut Vec<u8>,
-        holds: &mut Vec<Hold>,
+        commit_waits: &mut Vec<CommitWait>,
         run_one: &mut RunOne<'_>,
     ) -> Result<(), WireError> {
-        let (at, held, began) = (out.len(), holds.len(), self.node.now());
+        let (at, held, began) = (out.len(), commit_waits.len(), self.node.now());
         let stats = self.node.stats().worker(self.worker);
-        if let Err(error) = run_one(queued, out, holds) {
+        if let Err(error) = run_one(queued, out, commit_waits) {
             out.truncate(at);
             let mut reply = Reply::new(out, self.version);
             match error {
@@ -108,7 +114,7 @@ impl LocalTransaction<'_> {
                 WireError::NotServing | WireError::NoLease => reply.error(&A_PART_RAN),
                 error => reply.error(&error),
             }
-            holds[held..].iter_mut().for_each(|hold| (hold.start, hold.end) = (at, out.len()));
+            commit_waits[held..].iter_mut().for_each(|wait| (wait.start, wait.end) = (at, out.len()));
         }
         let took = self.node.now().saturating_sub(began);
         let has_failed = out.get(at) == Some(&b'-');

@@ -4,7 +4,7 @@
 use crate::data::worker::Worker;
 use crate::state::api_queue::ApiRequest;
 use dcache_core::clients::Wake;
-use dcache_core::replication::hold::{HeldReplies, Hold};
+use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
 use dcache_core::session::PAUSE;
 use dcache_core::{Fanout, FanoutOutcome, ForwardError, HeldRequest, Session, Step, SubRequest};
 use futures_util::future::join_all;
@@ -51,13 +51,13 @@ pub async fn execute(worker: &Rc<Worker>, request: &[u8]) -> Vec<u8> {
                 let waits = carry(worker, fanout, &mut out).await;
                 return confirmed(worker, out, waits, &wakeup, &wake).await;
             }
-            _ => return confirmed(worker, out, (advance.holds, advance.held), &wakeup, &wake).await,
+            _ => return confirmed(worker, out, (advance.commit_waits, advance.held), &wakeup, &wake).await,
         }
     }
 }
 
 /// What a reply waits for, and the requests behind it.
-type ReplyWait = (Vec<Hold>, Vec<HeldRequest>);
+type ReplyWait = (Vec<CommitWait>, Vec<HeldRequest>);
 
 /// Has other nodes do their part, as often as it takes.
 async fn carry(worker: &Rc<Worker>, mut fanout: Fanout, out: &mut Vec<u8>) -> ReplyWait {
@@ -74,7 +74,7 @@ async fn carry(worker: &Rc<Worker>, mut fanout: Fanout, out: &mut Vec<u8>) -> Re
         worker.flush_replication();
         match outcome {
             FanoutOutcome::Again(again) => fanout = again,
-            FanoutOutcome::Done(holds, held) => return (holds, held),
+            FanoutOutcome::Done(commit_waits, held) => return (commit_waits, held),
             FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => return ReplyWait::default(),
         }
     }
@@ -83,12 +83,12 @@ async fn carry(worker: &Rc<Worker>, mut fanout: Fanout, out: &mut Vec<u8>) -> Re
 async fn confirmed(
     worker: &Rc<Worker>,
     out: Vec<u8>,
-    (holds, requests): ReplyWait,
+    (commit_waits, requests): ReplyWait,
     wakeup: &Notify,
     wake: &Wake,
 ) -> Vec<u8> {
     let replication = worker.shared.core.replication();
-    let mut held = HeldReplies::new(out, holds, replication, wake).of(requests);
+    let mut held = HeldReplies::new(out, commit_waits, replication, wake).of(requests);
     while !held.settle(replication) {
         if timeout(worker.shared.failure_timeout().write_confirmation(), wakeup.notified()).await.is_err() {
             held.give_up();

@@ -426,8 +426,8 @@ impl Connection {
                 // Others on this worker are to know before their next request.
                 self.account.set(input.len() + self.outbox.held_bytes());
             }
-            if !advance.holds.is_empty() {
-                self.outbox.hold(advance.holds, advance.held, &self.worker, &self.wake);
+            if !advance.commit_waits.is_empty() {
+                self.outbox.hold(advance.commit_waits, advance.held, &self.worker, &self.wake);
             }
             self.worker.flush_replication();
             match advance.step {
@@ -473,9 +473,9 @@ impl Connection {
             return Some(fanout);
         }
         match fanout.finish(&self.shared.core, Vec::new(), self.outbox.tail(&self.worker.spares)) {
-            FanoutOutcome::Done(holds, held) => {
-                if !holds.is_empty() {
-                    self.outbox.hold(holds, held, &self.worker, &self.wake);
+            FanoutOutcome::Done(commit_waits, held) => {
+                if !commit_waits.is_empty() {
+                    self.outbox.hold(commit_waits, held, &self.worker, &self.wake);
                 }
                 self.worker.flush_replication();
                 None

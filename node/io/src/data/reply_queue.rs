@@ -5,7 +5,7 @@ use crate::data::forward::OpenFanout;
 use crate::data::worker::Worker;
 use crate::sys::waker::Nudge;
 use dcache_core::clients::Wake;
-use dcache_core::replication::hold::{HeldReplies, Hold};
+use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
 use dcache_core::{Blocked, FanoutOutcome, HeldRequest, Node, Waited};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -118,10 +118,11 @@ impl Outbox {
         }
     }
 
-    /// The replies in the last buffer wait for what `holds` says.
-    pub fn hold(&mut self, holds: Vec<Hold>, requests: Vec<HeldRequest>, worker: &Worker, wake: &Wake) {
+    /// The replies in the last buffer wait for what `commit_waits` says.
+    pub fn hold(&mut self, commit_waits: Vec<CommitWait>, requests: Vec<HeldRequest>, worker: &Worker, wake: &Wake) {
         let Some(OutboxEntry::Bytes(bytes)) = self.queue.back_mut() else { return };
-        let held = HeldReplies::new(std::mem::take(bytes), holds, worker.shared.core.replication(), wake).of(requests);
+        let held =
+            HeldReplies::new(std::mem::take(bytes), commit_waits, worker.shared.core.replication(), wake).of(requests);
         self.open += 1;
         if let Some(last) = self.queue.back_mut() {
             *last = OutboxEntry::Held(held, Instant::now());
@@ -259,19 +260,21 @@ impl Outbox {
                     let (fanout, replies, nudge) = open.borrow_mut().take();
                     let mut bytes = std::mem::take(&mut self.reply);
                     match fanout.finish(&worker.shared.core, replies, &mut bytes) {
-                        FanoutOutcome::Done(holds, _) if holds.is_empty() && self.may_join(index, &bytes) => {
+                        FanoutOutcome::Done(commit_waits, _)
+                            if commit_waits.is_empty() && self.may_join(index, &bytes) =>
+                        {
                             self.forwarded -= 1;
                             self.note_forwarded(came);
                             self.join(index, bytes);
                             worker.flush_replication();
                         }
-                        FanoutOutcome::Done(holds, held) => {
+                        FanoutOutcome::Done(commit_waits, held) => {
                             self.forwarded -= 1;
                             self.note_forwarded(came);
                             if !is_last {
                                 self.sealed_bytes += bytes.len();
                             }
-                            self.set_reply(index, bytes, (holds, held), worker, wake);
+                            self.set_reply(index, bytes, (commit_waits, held), worker, wake);
                         }
                         FanoutOutcome::Again(fanout) => {
                             let is_script = fanout.job().is_some();
@@ -298,9 +301,9 @@ impl Outbox {
                 OutboxEntry::Waiting(_) => {
                     let Some(OutboxEntry::Waiting(blocked)) = self.queue.pop_back() else { return };
                     let entry = match blocked.poll(&worker.shared.core) {
-                        Waited::Done(bytes, holds) => {
+                        Waited::Done(bytes, commit_waits) => {
                             self.queue.push_back(OutboxEntry::Bytes(Vec::new()));
-                            self.set_reply(index, bytes, (holds, Vec::new()), worker, wake);
+                            self.set_reply(index, bytes, (commit_waits, Vec::new()), worker, wake);
                             continue;
                         }
                         Waited::Forward(fanout) => {
@@ -341,17 +344,17 @@ impl Outbox {
         &mut self,
         index: usize,
         bytes: Vec<u8>,
-        (holds, requests): (Vec<Hold>, Vec<HeldRequest>),
+        (commit_waits, requests): (Vec<CommitWait>, Vec<HeldRequest>),
         worker: &Worker,
         wake: &Wake,
     ) {
-        self.queue[index] = match holds.is_empty() {
+        self.queue[index] = match commit_waits.is_empty() {
             true => {
                 self.open -= 1;
                 OutboxEntry::Bytes(bytes)
             }
             false => {
-                let held = HeldReplies::new(bytes, holds, worker.shared.core.replication(), wake).of(requests);
+                let held = HeldReplies::new(bytes, commit_waits, worker.shared.core.replication(), wake).of(requests);
                 OutboxEntry::Held(held, Instant::now())
             }
         };

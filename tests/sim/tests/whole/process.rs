@@ -12,7 +12,7 @@ use dcache_cluster::heartbeat::{HeartbeatOutput, Heartbeats, Input, LeadingTerm}
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_cluster::operation::{Operations, Pressure};
 use dcache_cluster::repair::{Repair, Task};
-use dcache_core::replication::hold::{HeldReplies, Hold};
+use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
 use dcache_core::session::PAUSE;
 use dcache_core::{Clock, Config, Fanout, FanoutOutcome, ForwardError, Node, Served, Session, Step, SubRequest};
 use dcache_node_raft::{LogOptions, MetadataLog, ProposeError, Transport, TransportError};
@@ -295,7 +295,7 @@ impl Process {
             match advance.step {
                 Step::Pause => sleep(PAUSE).await,
                 Step::Forward(fanout) => return self.finish_forwarded(world, fanout, out).await,
-                _ => return self.settle(world, out, advance.holds).await,
+                _ => return self.settle(world, out, advance.commit_waits).await,
             }
         }
     }
@@ -311,7 +311,7 @@ impl Process {
             let outcome = self.with(|core| fanout.finish(core, replies, &mut out));
             self.flush();
             match outcome {
-                FanoutOutcome::Done(holds, _) => return self.settle(world, out, holds).await,
+                FanoutOutcome::Done(commit_waits, _) => return self.settle(world, out, commit_waits).await,
                 FanoutOutcome::Again(again) => fanout = again,
                 FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => {
                     panic!("no client of a simulation waits for keys, or has a pinned database")
@@ -346,13 +346,15 @@ impl Process {
             }
             let Some(there) = world.process(to) else { return Err(ForwardError::LinkLost) };
             let header = sub_request.header(0);
-            let (mut out, mut holds) = (Vec::new(), Vec::new());
-            let served = there.with(|core| core.serve_peer(0, header, &sub_request.request, &mut out, &mut holds));
+            let (mut out, mut commit_waits) = (Vec::new(), Vec::new());
+            let served =
+                there.with(|core| core.serve_peer(0, header, &sub_request.request, &mut out, &mut commit_waits));
             // No client here runs scripts.
             let Served::Now(status) = served else { return Err(ForwardError::NotOwner) };
             there.flush();
-            let begun = holds.iter_mut().map(|hold: &mut Hold| (hold.start, hold.end) = (0, out.len())).count();
-            let reply = if begun == 0 { out } else { there.settle(world, out, holds).await };
+            let begun =
+                commit_waits.iter_mut().map(|wait: &mut CommitWait| (wait.start, wait.end) = (0, out.len())).count();
+            let reply = if begun == 0 { out } else { there.settle(world, out, commit_waits).await };
             if !there.is_alive.get() {
                 return Err(ForwardError::LinkLost);
             }
@@ -373,8 +375,8 @@ impl Process {
     }
 
     /// Waits until a reply may go out, or gives it up.
-    async fn settle(&self, world: &Rc<World>, out: Vec<u8>, holds: Vec<Hold>) -> Vec<u8> {
-        if holds.is_empty() {
+    async fn settle(&self, world: &Rc<World>, out: Vec<u8>, commit_waits: Vec<CommitWait>) -> Vec<u8> {
+        if commit_waits.is_empty() {
             return out;
         }
         let wakeup = Arc::new(Notify::new());
@@ -383,7 +385,7 @@ impl Process {
             Arc::new(move || wakeup.notify_one())
         };
         let replication = self.core.replication();
-        let mut held = HeldReplies::new(out, holds, replication, &wake);
+        let mut held = HeldReplies::new(out, commit_waits, replication, &wake);
         let until = now() + world.setting.failure_timeout.write_confirmation();
         while !held.settle(replication) {
             if timeout(until.saturating_sub(now()), wakeup.notified()).await.is_err() {

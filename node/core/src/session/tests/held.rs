@@ -3,7 +3,7 @@
 use crate::clients::listener_kind::ListenerKind;
 use crate::gateway::FanoutOutcome;
 use crate::node::Node;
-use crate::replication::hold::HeldReplies;
+use crate::replication::commit_wait::HeldReplies;
 use crate::session::{Session, Step};
 use crate::tests::fixture::{self, id, key_of, pass};
 use dcache_cluster::metadata::Metadata;
@@ -36,7 +36,7 @@ fn unconfirmed(node: &Arc<Node>, lines: &[&str]) -> String {
     let advance = session.advance(node, input.as_bytes(), &mut out);
     assert!(matches!(advance.step, Step::NeedInput { .. }), "{:?}", advance.step);
     let wake: crate::clients::Wake = Arc::new(|| {});
-    let mut held = HeldReplies::new(out, advance.holds, node.replication(), &wake);
+    let mut held = HeldReplies::new(out, advance.commit_waits, node.replication(), &wake);
     assert!(!held.settle(node.replication()), "no copy has confirmed it");
     held.give_up();
     String::from_utf8(held.bytes).expect("text").replace("\r\n", "|")
@@ -91,13 +91,13 @@ fn each_reply_waits_for_what_it_says_however_many_nodes_are_asked() {
         let (input, mut out) = (requests.join("\r\n") + "\r\n", Vec::new());
         let advance = session.advance(&node, input.as_bytes(), &mut out);
         let Step::Forward(fanout) = advance.step else { panic!("{:?}", advance.step) };
-        let held: Vec<_> = advance.holds.iter().map(|hold| (hold.start, hold.end)).collect();
+        let held: Vec<_> = advance.commit_waits.iter().map(|wait| (wait.start, wait.end)).collect();
         assert_eq!(held, [(0, out.len())], "{requests:?}: the write, and nothing else yet");
         let replies = replies.iter().map(|reply| Ok(reply.replace('|', "\r\n").into_bytes())).collect();
-        let FanoutOutcome::Done(holds, _) = fanout.finish(&node, replies, &mut Vec::new()) else {
+        let FanoutOutcome::Done(commit_waits, _) = fanout.finish(&node, replies, &mut Vec::new()) else {
             panic!("{requests:?}")
         };
-        assert!(requests[1].starts_with("SINTER") || !holds.is_empty(), "it tells of the write");
+        assert!(requests[1].starts_with("SINTER") || !commit_waits.is_empty(), "it tells of the write");
         session.advance(&node, format!("DEL {other}\r\n").as_bytes(), &mut Vec::new());
     }
 }
@@ -116,7 +116,7 @@ fn a_transaction_waits_for_all_that_its_requests_say() {
     let Step::Forward(fanout) = advance.step else { panic!("{:?}", advance.step) };
     let done = fanout.finish(&node, vec![Ok(b"+OK\r\n".to_vec())], &mut Vec::new());
     assert!(
-        matches!(&done, FanoutOutcome::Done(holds, _) if !holds.is_empty()),
+        matches!(&done, FanoutOutcome::Done(commit_waits, _) if !commit_waits.is_empty()),
         "this node's share is not copied yet: {done:?}"
     );
 }

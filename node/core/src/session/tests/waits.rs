@@ -4,7 +4,7 @@ use super::fixture::{Cluster, key_of, pass};
 use super::held::primary;
 use crate::clients::listener_kind::ListenerKind;
 use crate::node::Node;
-use crate::replication::hold::HeldReplies;
+use crate::replication::commit_wait::HeldReplies;
 use crate::session::{Session, Step};
 use dcache_protocol::client_errors::ErrorRow;
 use dcache_protocol::peer::ServedTimes;
@@ -36,7 +36,8 @@ fn a_reply_that_waits_for_copies_is_timed_when_it_may_go() {
         Session::new(&node, ListenerKind::Cluster, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
     let (input, mut out) = (format!("SET {key} v\r\nSET {key} w\r\nPING\r\n"), Vec::new());
     let advance = session.advance(&node, input.as_bytes(), &mut out);
-    let mut held = HeldReplies::new(out, advance.holds, node.replication(), &(Arc::new(|| {}) as _)).of(advance.held);
+    let mut held =
+        HeldReplies::new(out, advance.commit_waits, node.replication(), &(Arc::new(|| {}) as _)).of(advance.held);
     pass(ms(400));
     assert!(!held.settle(node.replication()));
     held.give_up();

@@ -9,7 +9,7 @@ use crate::net::stream::Wire;
 use crate::state::BufferAccount;
 use dcache_core::clients::Wake;
 use dcache_core::gateway::{LINE_SHIFT, SCRIPTS};
-use dcache_core::replication::hold::{HeldReplies, Hold};
+use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
 use dcache_core::script::Job;
 use dcache_core::{Served, Settled, Stages};
 use dcache_protocol::peer::{DataHeader, DataStatus, close_data_reply, close_timed_reply, open_data_reply};
@@ -125,8 +125,8 @@ impl Responder<'_> {
         let core = &self.worker.shared.core;
         let start = open_data_reply(header.id, &mut self.replies);
         let begin = self.replies.len();
-        let mut holds = Vec::new();
-        let status = match core.serve_peer(self.worker.index, header, request, &mut self.replies, &mut holds) {
+        let mut commit_waits = Vec::new();
+        let status = match core.serve_peer(self.worker.index, header, request, &mut self.replies, &mut commit_waits) {
             Served::Now(status) => status,
             Served::Later(job) => {
                 self.replies.truncate(start);
@@ -142,12 +142,12 @@ impl Responder<'_> {
         if status == DataStatus::NotOwner {
             return close_data_reply(start, status, &mut self.replies);
         }
-        if holds.is_empty() {
+        if commit_waits.is_empty() {
             return close_reply(timer.report_threshold, start, stages, &mut self.replies);
         }
         let bytes = self.replies.split_off(begin);
         self.replies.truncate(start);
-        self.hold(header.id, bytes, holds, stages);
+        self.hold(header.id, bytes, commit_waits, stages);
     }
 
     /// Takes the replies of script threads, runs what waited behind those, and lets held replies go that may.
@@ -189,7 +189,7 @@ impl Responder<'_> {
                 core.scripts().submit(&again, self.wake.clone());
                 return Some(again);
             }
-            Settled::Replied(status, bytes, holds) if holds.is_empty() => {
+            Settled::Replied(status, bytes, commit_waits) if commit_waits.is_empty() => {
                 let start = open_data_reply(id, &mut self.replies);
                 self.replies.extend_from_slice(&bytes);
                 match status {
@@ -199,14 +199,14 @@ impl Responder<'_> {
                     DataStatus::NotOwner => close_data_reply(start, status, &mut self.replies),
                 }
             }
-            Settled::Replied(_, bytes, holds) => self.hold(id, bytes, holds, core.stages_of(&job)),
+            Settled::Replied(_, bytes, commit_waits) => self.hold(id, bytes, commit_waits, core.stages_of(&job)),
         }
         None
     }
 
-    fn hold(&mut self, id: u64, bytes: Vec<u8>, mut holds: Vec<Hold>, stages: Stages) {
-        holds.iter_mut().for_each(|hold| (hold.start, hold.end) = (0, bytes.len()));
-        let held = HeldReplies::new(bytes, holds, self.worker.shared.core.replication(), &self.wake);
+    fn hold(&mut self, id: u64, bytes: Vec<u8>, mut commit_waits: Vec<CommitWait>, stages: Stages) {
+        commit_waits.iter_mut().for_each(|wait| (wait.start, wait.end) = (0, bytes.len()));
+        let held = HeldReplies::new(bytes, commit_waits, self.worker.shared.core.replication(), &self.wake);
         self.held.push_back(HeldReply { id, held, stages, since: Instant::now() });
     }
 
