@@ -2,7 +2,7 @@
 
 use crate::lab::{Lab, Path, pass};
 use dcache_harness::history::*;
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
@@ -83,27 +83,27 @@ fn a_wall_clock_that_jumps_by_an_hour_loses_nothing_and_no_lease() {
             let witness = (victim + 1) % 3;
             let name = &nodes[victim].name;
             let [long, short, new] = ["s:long:", "s:short:", "s:new:"].map(|prefix| key_of(&before, name, prefix));
-            let mut wire = Wire::connect(&nodes[witness].gateway);
-            assert_eq!(wire.request(&["SET", &long, "v", "PX", &(3 * HOUR_MS).to_string()]), "+OK\r\n");
-            assert_eq!(wire.request(&["SET", &short, "v", "PX", &(HOUR_MS / 2).to_string()]), "+OK\r\n");
+            let mut client = RespClient::connect(&nodes[witness].gateway);
+            assert_eq!(client.request(&["SET", &long, "v", "PX", &(3 * HOUR_MS).to_string()]), "+OK\r\n");
+            assert_eq!(client.request(&["SET", &short, "v", "PX", &(HOUR_MS / 2).to_string()]), "+OK\r\n");
             let is_forwards = round % 2 == 0;
             longest_stall.store(0, SeqCst);
             jump(&lab, victim, if is_forwards { "+3600" } else { "-3600" });
             let ahead = ahead_ms(&lab, &nodes[victim]);
             assert!((ahead.abs() - HOUR_MS).abs() < HOUR_MS / 60, "{ahead} ms ahead");
             time_to_write(&nodes[witness].gateway, &key_of(&before, name, "s:probe:"));
-            let is_there = |wire: &mut Wire, key: &str| wire.request(&["GET", key]) == "$1\r\nv\r\n";
-            assert!(is_there(&mut wire, &long), "three hours are not over");
-            assert!(is_there(&mut wire, &short), "half an hour is not over either");
-            let left: i64 = wire.request(&["PTTL", &short]).trim_matches([':', '\r', '\n']).parse().unwrap();
+            let is_there = |client: &mut RespClient, key: &str| client.request(&["GET", key]) == "$1\r\nv\r\n";
+            assert!(is_there(&mut client, &long), "three hours are not over");
+            assert!(is_there(&mut client, &short), "half an hour is not over either");
+            let left: i64 = client.request(&["PTTL", &short]).trim_matches([':', '\r', '\n']).parse().unwrap();
             assert!((HOUR_MS / 2 - 60_000..=HOUR_MS / 2).contains(&left), "{left} ms are left");
-            assert_eq!(wire.request(&["SET", &new, "v", "PX", "1000"]), "+OK\r\n");
-            assert!(is_there(&mut wire, &new));
-            wait_until("a second by any clock", || (!is_there(&mut wire, &new)).then_some(()));
+            assert_eq!(client.request(&["SET", &new, "v", "PX", "1000"]), "+OK\r\n");
+            assert!(is_there(&mut client, &new));
+            wait_until("a second by any clock", || (!is_there(&mut client, &new)).then_some(()));
             pass(Duration::from_millis(4500), "three leases");
             jump(&lab, victim, "+0");
-            assert!(is_there(&mut wire, &long));
-            assert!(is_there(&mut wire, &short));
+            assert!(is_there(&mut client, &long));
+            assert!(is_there(&mut client, &short));
             let went_down =
                 nodes[witness].ok(&lab.home, &["events", "--node", name, "-o", "json"]).text().contains("node-down");
             let stall = longest_stall.load(SeqCst);
@@ -119,15 +119,15 @@ fn keys_live_as_long_as_they_were_given_on_nodes_whose_clocks_differ() {
         let lab = Lab::new(3);
         let at = |place| if place == wrong { ahead } else { "+0" };
         let nodes = formed(&lab.home, (0..3).map(|place| start(&lab, place, at(place))).collect(), 1);
-        let mut wire = Wire::connect(&nodes[1].gateway);
+        let mut client = RespClient::connect(&nodes[1].gateway);
         let keys: Vec<String> = (0..300).map(|number| format!("session:{ahead}:{number}")).collect();
         for key in &keys {
-            assert_eq!(wire.request(&["SET", key, "v", "EX", "300"]), "+OK\r\n");
+            assert_eq!(client.request(&["SET", key, "v", "EX", "300"]), "+OK\r\n");
         }
         let check = |what: &str| {
-            let mut wire = Wire::connect(&nodes[1].gateway);
+            let mut client = RespClient::connect(&nodes[1].gateway);
             for key in &keys {
-                let left: i64 = wire.request(&["TTL", key]).trim_matches([':', '\r', '\n']).parse().unwrap();
+                let left: i64 = client.request(&["TTL", key]).trim_matches([':', '\r', '\n']).parse().unwrap();
                 assert!((200..=300).contains(&left), "{what}, clock {ahead}: {key} has {left} s");
             }
         };

@@ -2,7 +2,7 @@
 
 use crate::lab::{Lab, Path};
 use dcache_harness::history::*;
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
@@ -144,7 +144,7 @@ fn a_full_disk_leaves_a_gap_in_the_audit_log_and_keeps_nobody_waiting() {
     let lab = Lab::new(1);
     let disk = Disk::new(&lab, "n1");
     let node = disk.start(&lab, 0);
-    let mut client = Wire::connect(&node.gateway);
+    let mut client = RespClient::connect(&node.gateway);
     disk.fill();
     // A last page may have room for some lines still.
     wait_until("the audit log cannot be written", || {
@@ -170,14 +170,14 @@ fn a_snapshot_waits_for_room_and_clients_notice_nothing() {
     let disk = Disk::of_size(&lab, "snapshots", "16m");
     let args = disk.command_prefix();
     let node = lab.start_with(0, Path::Direct, &args.iter().map(String::as_str).collect::<Vec<_>>(), &[]);
-    let (mut wire, value) = (Wire::connect(&node.gateway), "v".repeat(30_000));
-    (0..60).for_each(|n| assert_eq!(wire.request(&["SET", &format!("k{n}"), &value]), "+OK\r\n"));
+    let (mut client, value) = (RespClient::connect(&node.gateway), "v".repeat(30_000));
+    (0..60).for_each(|n| assert_eq!(client.request(&["SET", &format!("k{n}"), &value]), "+OK\r\n"));
     let operation = || node.ok(&lab.home, &["op", "list", "-o", "json"]).json()["items"][0].clone();
     node.ok(&lab.home, &["snapshot", "create", "--to", &disk.dir.to_string_lossy(), "--rate", "1MiB/s", "--no-wait"]);
     disk.fill();
     let why = wait_until("it waits", || operation()["held"].as_str().map(String::from));
     assert!(why.contains("free") || why.contains("No space"), "{why}");
-    assert_eq!(wire.request(&["STRLEN", "k7"]), ":30000\r\n");
+    assert_eq!(client.request(&["STRLEN", "k7"]), ":30000\r\n");
     node.ok(&lab.home, &["namespace", "set", "later", "--prefix", "later:"]);
     disk.free();
     let folder = wait_until("it goes on", || {

@@ -79,9 +79,9 @@ fn nothing_acknowledged_under_strong_is_lost_when_all_nodes_but_one_are_killed()
     survive_rounds("all but one killed", &lab.home, &mut nodes, |round, nodes| {
         let victims = [(round + 1) % 3, (round + 2) % 3];
         victims.iter().for_each(|victim| send("KILL", nodes[*victim].process.id()));
-        let mut wire = resp::Wire::connect(&nodes[round % 3].gateway);
+        let mut client = resp::RespClient::connect(&nodes[round % 3].gateway);
         wait_until("one node alone serves nothing", || {
-            wire.request(&["SET", "s:probe", "v"]).starts_with("-CLUSTERDOWN").then_some(())
+            client.request(&["SET", "s:probe", "v"]).starts_with("-CLUSTERDOWN").then_some(())
         });
         for victim in victims {
             nodes[victim] = lab.start(victim, Path::Direct);

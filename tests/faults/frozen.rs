@@ -2,7 +2,7 @@
 
 use crate::lab::{Lab, Path};
 use dcache_harness::history::{formed, time_to_write, wait_until_healthy};
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 use std::process::Stdio;
 
@@ -65,6 +65,6 @@ fn a_worker_that_stands_still_costs_its_node_what_it_serves() {
         drop(stopper.0.stdin.take());
         stopper.wait();
         wait_until_healthy(&lab.home, &nodes[0]);
-        assert_eq!(Wire::connect(&nodes[2].gateway).request(&["PING"]), "+PONG\r\n");
+        assert_eq!(RespClient::connect(&nodes[2].gateway).request(&["PING"]), "+PONG\r\n");
     }
 }

@@ -1,7 +1,7 @@
 //! Clients on another machine of a node that was started without `--insecure`: a network namespace of its own is one.
 
 use crate::net::{Net, With};
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 use std::io::{Read, Write};
 
@@ -38,10 +38,10 @@ fn other_machines_are_served_once_there_is_a_password() {
     assert!(http("/v1/cluster").starts_with("HTTP/1.1 403") && http("/v1/cluster").contains("has no password yet"));
     assert!(http("/healthz").starts_with("HTTP/1.1 200"));
     from_there(&["user", "passwd", "default"], "a password of some length");
-    let mut wire = Wire::connect(gateway);
-    assert_eq!(wire.request(&["GET", "a"]), "-NOAUTH Authentication required.\r\n");
-    assert_eq!(wire.request(&["AUTH", "a password of some length"]), "+OK\r\n");
-    assert_eq!(wire.request(&["GET", "a"]), "$1\r\n1\r\n");
+    let mut client = RespClient::connect(gateway);
+    assert_eq!(client.request(&["GET", "a"]), "-NOAUTH Authentication required.\r\n");
+    assert_eq!(client.request(&["AUTH", "a password of some length"]), "+OK\r\n");
+    assert_eq!(client.request(&["GET", "a"]), "$1\r\n1\r\n");
     assert!(http("/v1/users").starts_with("HTTP/1.1 401") && http("/v1/users").contains("needs a login"));
     // From here a login is enough.
     let password = home.file("password", "a password of some length\n");

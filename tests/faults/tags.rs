@@ -3,7 +3,7 @@
 use crate::lab::{Lab, Path, cut_while};
 use crate::net::{Way, With};
 use dcache_harness::history::wait_until_healthy;
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 use std::time::Instant;
 
@@ -12,19 +12,19 @@ fn tagged_keys(lab: &Lab, node: &Node) -> [String; 2] {
     let status = status(&lab.home, node);
     ["s:", "e:"].map(|prefix| {
         let key = key_of(&status, &node.name, prefix);
-        assert_eq!(Wire::connect(&node.gateway).request(&["SET", &key, "old", "TAGS", "1", "t"]), "+OK\r\n");
+        assert_eq!(RespClient::connect(&node.gateway).request(&["SET", &key, "old", "TAGS", "1", "t"]), "+OK\r\n");
         key
     })
 }
 
 fn invalidate(node: &Node, what: &str) {
-    let (mut client, begun) = (Wire::connect(&node.gateway), Instant::now());
+    let (mut client, begun) = (RespClient::connect(&node.gateway), Instant::now());
     wait_until(what, || (client.request(&["INVALIDATE", "TAG", "t"]) == "+OK\r\n").then_some(()));
     println!("{what}: answered after {:?}", begun.elapsed());
 }
 
 fn get(node: &Node, key: &str) -> String {
-    Wire::connect(&node.gateway).request(&["GET", key])
+    RespClient::connect(&node.gateway).request(&["GET", key])
 }
 
 #[test]

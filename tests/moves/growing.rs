@@ -10,7 +10,7 @@ use dcache_harness::admin::{Admin, unbounded};
 use dcache_harness::contend::Contended;
 use dcache_harness::history::{History, formed_of, number, wait_until_healthy};
 use dcache_harness::load::{Load, NAMESPACES};
-use dcache_harness::resp::{Wire, request};
+use dcache_harness::resp::{RespClient, request};
 use dcache_harness::*;
 
 use dcache_protocol::operation::{OperationKind, Pace, Plan};
@@ -27,8 +27,8 @@ fn started(home: &Home, names: &[&str], args: &[&str]) -> Vec<Node> {
 /// A node that has joined, holds nothing and answers.
 fn joined(home: &Home, name: &str, nodes: &[Node], args: &[&str]) -> Node {
     let node = Node::start(home, name, &[args, &["--join", &nodes[0].peers]].concat());
-    let mut wire = Wire::connect(&node.gateway);
-    wait_until("the newcomer answers", || (wire.request(&["GET", "s:none"]) == "$-1\r\n").then_some(()));
+    let mut client = RespClient::connect(&node.gateway);
+    wait_until("the newcomer answers", || (client.request(&["GET", "s:none"]) == "$-1\r\n").then_some(()));
     node
 }
 
@@ -168,9 +168,9 @@ fn a_long_value_and_a_full_slot_move_and_other_keys_are_served_meanwhile() {
     // Both of n1, whose partitions n4 and others get.
     let (long_key, slot) = (key_of(&status, "n1", "s:long:"), key_of(&status, "n1", "s:slot:"));
     let keys = number("DCACHE_MOVE_SLOT_KEYS", 20_000) as usize;
-    let mut wire = Wire::connect(&nodes[1].gateway);
-    assert_eq!(wire.request(&["SET", &long_key, &long]), "+OK\r\n");
-    fill(&mut wire, &slot, keys);
+    let mut client = RespClient::connect(&nodes[1].gateway);
+    assert_eq!(client.request(&["SET", &long_key, &long]), "+OK\r\n");
+    fill(&mut client, &slot, keys);
     let admin = Admin::of(&nodes[1..]);
     admin.wait_healthy();
     let others: Vec<String> = ["n1", "n2", "n3"]
@@ -192,8 +192,8 @@ fn a_long_value_and_a_full_slot_move_and_other_keys_are_served_meanwhile() {
             began.elapsed()
         });
         println!("{what}, {took:?}: longest of {count} requests for other keys {longest:?}");
-        is_whole(&mut wire, &long_key, &long);
-        assert_eq!(count_of(&mut wire, &slot, keys), keys, "of {slot}");
+        is_whole(&mut client, &long_key, &long);
+        assert_eq!(count_of(&mut client, &slot, keys), keys, "of {slot}");
     }
 }
 
@@ -208,9 +208,9 @@ fn text(mib: usize) -> String {
     text
 }
 
-fn is_whole(wire: &mut Wire, key: &str, value: &str) {
-    wire.send(&request(&["GET", key]));
-    let reply = wire.reply();
+fn is_whole(client: &mut RespClient, key: &str, value: &str) {
+    client.send(&request(&["GET", key]));
+    let reply = client.reply();
     let right = format!("${}\r\n", value.len());
     assert!(reply.starts_with(right.as_bytes()), "{:?}", String::from_utf8_lossy(&reply[..reply.len().min(60)]));
     let is_same = &reply[right.len()..reply.len() - 2] == value.as_bytes();
@@ -218,13 +218,13 @@ fn is_whole(wire: &mut Wire, key: &str, value: &str) {
 }
 
 /// Keys of one slot, many in one breath.
-fn fill(wire: &mut Wire, slot: &str, keys: usize) {
+fn fill(client: &mut RespClient, slot: &str, keys: usize) {
     let numbers: Vec<usize> = (0..keys).collect();
     for some in numbers.chunks(500) {
         let requests: Vec<u8> =
             some.iter().flat_map(|n| request(&["SET", &of_slot(slot, *n), &format!("value {n}")])).collect();
-        wire.send(&requests);
-        some.iter().for_each(|_| assert_eq!(wire.reply(), b"+OK\r\n"));
+        client.send(&requests);
+        some.iter().for_each(|_| assert_eq!(client.reply(), b"+OK\r\n"));
     }
 }
 
@@ -234,14 +234,14 @@ fn of_slot(slot: &str, n: usize) -> String {
 }
 
 /// How many of them hold what was written.
-fn count_of(wire: &mut Wire, slot: &str, keys: usize) -> usize {
+fn count_of(client: &mut RespClient, slot: &str, keys: usize) -> usize {
     let numbers: Vec<usize> = (0..keys).collect();
     let mut right = 0;
     for some in numbers.chunks(500) {
-        wire.send(&some.iter().flat_map(|n| request(&["GET", &of_slot(slot, *n)])).collect::<Vec<u8>>());
+        client.send(&some.iter().flat_map(|n| request(&["GET", &of_slot(slot, *n)])).collect::<Vec<u8>>());
         for n in some {
             let value = format!("value {n}");
-            right += usize::from(wire.reply() == format!("${}\r\n{value}\r\n", value.len()).as_bytes());
+            right += usize::from(client.reply() == format!("${}\r\n{value}\r\n", value.len()).as_bytes());
         }
     }
     right
@@ -254,16 +254,16 @@ fn probe<T>(keys: &[String], addresses: &[String], moves: impl FnOnce() -> T) ->
         for (number, address) in addresses.iter().enumerate() {
             let (is_over, longest) = (&is_over, &longest);
             scope.spawn(move || {
-                let mut wire = Wire::connect(address);
+                let mut client = RespClient::connect(address);
                 let mut turn = 0u64;
                 while !is_over.load(SeqCst) {
                     for key in keys {
                         turn += 1;
                         let (key, value) = (format!("{key}{{{key}}}{number}"), turn.to_string());
                         let began = Instant::now();
-                        assert_eq!(wire.request(&["SET", &key, &value]), "+OK\r\n");
+                        assert_eq!(client.request(&["SET", &key, &value]), "+OK\r\n");
                         let written = began.elapsed();
-                        assert_eq!(wire.request(&["GET", &key]), format!("${}\r\n{value}\r\n", value.len()));
+                        assert_eq!(client.request(&["GET", &key]), format!("${}\r\n{value}\r\n", value.len()));
                         let read = began.elapsed() - written;
                         let mut longest = longest.lock().unwrap();
                         *longest = (longest.0.max(written).max(read), longest.1 + 2);

@@ -6,7 +6,7 @@
 
 use dcache_harness::admin::{Admin, unbounded};
 use dcache_harness::history::{formed_of, seed, survive_rounds};
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 
 use dcache_protocol::operation::{
@@ -64,8 +64,8 @@ fn kill_while_moving(what: &str, count: usize, replicas: usize, victims: impl Fn
     );
     let mut nodes = formed_of(&home, first.iter().map(|name| Node::start(&home, name, &[])).collect(), &spec);
     nodes.push(Node::start(&home, newcomer, &["--join", &nodes[0].peers]));
-    let mut wire = Wire::connect(&nodes[count - 1].gateway);
-    wait_until("the newcomer answers", || (wire.request(&["GET", "s:none"]) == "$-1\r\n").then_some(()));
+    let mut client = RespClient::connect(&nodes[count - 1].gateway);
+    wait_until("the newcomer answers", || (client.request(&["GET", "s:none"]) == "$-1\r\n").then_some(()));
     let mut dice = Dice(seed() * 1000 + what.len() as u64);
     survive_rounds(what, &home, &mut nodes, |round, nodes| {
         let admin = Admin::of(&*nodes);

@@ -45,7 +45,7 @@ async fn in_time<T>(what: impl Future<Output = T>) -> T {
 
 /// Carries messages by function calls between the nodes that run and are not cut off.
 #[derive(Default)]
-struct Wires {
+struct TestNetwork {
     running: Mutex<BTreeMap<NodeId, MetadataLog>>,
     cut: Mutex<BTreeSet<NodeId>>,
     /// Who stands still: takes messages and answers none.
@@ -56,29 +56,29 @@ struct Wires {
     slow: Mutex<BTreeMap<NodeId, Duration>>,
 }
 
-struct Wire {
+struct TestTransport {
     from: NodeId,
-    wires: Arc<Wires>,
+    network: Arc<TestNetwork>,
 }
 
-impl Transport for Wire {
+impl Transport for TestTransport {
     fn call(
         &self,
         to: NodeId,
         rpc: Vec<u8>,
         deadline: Duration,
     ) -> Pin<Box<dyn Future<Output = Result<Vec<u8>, TransportError>> + Send>> {
-        let (from, wires) = (self.from, self.wires.clone());
+        let (from, network) = (self.from, self.network.clone());
         Box::pin(async move {
             let unreachable = || TransportError { why: "cut off".into() };
             assert!(std::str::from_utf8(&rpc).is_ok(), "messages are text");
-            let to = wires.moved.lock().get(&to).copied().unwrap_or(to);
-            let is_cut = [from, to].iter().any(|node| wires.cut.lock().contains(node));
-            if [from, to].iter().any(|node| wires.stalled.lock().contains(node)) {
+            let to = network.moved.lock().get(&to).copied().unwrap_or(to);
+            let is_cut = [from, to].iter().any(|node| network.cut.lock().contains(node));
+            if [from, to].iter().any(|node| network.stalled.lock().contains(node)) {
                 tokio::time::sleep(deadline).await;
                 return Err(unreachable());
             }
-            let slow = wires.slow.lock().get(&to).copied();
+            let slow = network.slow.lock().get(&to).copied();
             if let Some(each) = slow {
                 let head: serde_json::Value = serde_json::from_slice(&rpc).expect("JSON");
                 let entries = head["message"]["append"]["entries"].as_array().map_or(0, Vec::len);
@@ -86,7 +86,7 @@ impl Transport for Wire {
                     .await
                     .map_err(|_| unreachable())?;
             }
-            let log = wires.running.lock().get(&to).cloned().filter(|_| !is_cut).ok_or_else(unreachable)?;
+            let log = network.running.lock().get(&to).cloned().filter(|_| !is_cut).ok_or_else(unreachable)?;
             tokio::time::timeout(deadline, log.handle(&rpc)).await.map_err(|_| unreachable())
         })
     }
@@ -153,7 +153,7 @@ impl Disk for Full {
 /// Some nodes with a directory each.
 struct Nodes {
     dirs: BTreeMap<NodeId, TempDir>,
-    wires: Arc<Wires>,
+    network: Arc<TestNetwork>,
     /// Whose disks are full.
     full: BTreeMap<NodeId, Arc<AtomicBool>>,
     failure_timeout: FailureTimeout,
@@ -166,7 +166,8 @@ impl Nodes {
     }
 
     async fn voting_with(count: u64, failure_timeout: FailureTimeout) -> Nodes {
-        let mut nodes = Nodes { dirs: BTreeMap::new(), wires: Arc::default(), full: BTreeMap::new(), failure_timeout };
+        let mut nodes =
+            Nodes { dirs: BTreeMap::new(), network: Arc::default(), full: BTreeMap::new(), failure_timeout };
         for id in 1..=count {
             nodes.add(id).await;
         }
@@ -183,11 +184,11 @@ impl Nodes {
 
     async fn start(&self, id: u64) {
         let log = self.open(id).await.expect("opens");
-        self.wires.running.lock().insert(NodeId(id), log);
+        self.network.running.lock().insert(NodeId(id), log);
     }
 
     async fn open(&self, id: u64) -> Result<MetadataLog, OpenError> {
-        let transport = Arc::new(Wire { from: NodeId(id), wires: self.wires.clone() });
+        let transport = Arc::new(TestTransport { from: NodeId(id), network: self.network.clone() });
         let files = LogDirectory::open(self.dir(id)).expect("opens");
         let disk = Arc::new(Full { files, is_full: self.full[&NodeId(id)].clone() });
         MetadataLog::open(LogOptions {
@@ -202,7 +203,7 @@ impl Nodes {
     }
 
     async fn stop(&self, id: u64) {
-        let log = self.wires.running.lock().remove(&NodeId(id)).expect("it runs");
+        let log = self.network.running.lock().remove(&NodeId(id)).expect("it runs");
         log.shutdown().await;
     }
 
@@ -211,7 +212,7 @@ impl Nodes {
     }
 
     fn log(&self, id: u64) -> MetadataLog {
-        self.wires.running.lock()[&NodeId(id)].clone()
+        self.network.running.lock()[&NodeId(id)].clone()
     }
 
     /// The one that leads with a quorum.
@@ -219,7 +220,7 @@ impl Nodes {
         let find = async {
             loop {
                 let leads = |(id, log): (&NodeId, &MetadataLog)| log.leads_with_quorum().then_some(id.0);
-                if let Some(id) = self.wires.running.lock().iter().find_map(leads) {
+                if let Some(id) = self.network.running.lock().iter().find_map(leads) {
                     return id;
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -358,14 +359,14 @@ fn a_member_that_is_slow_receives_what_it_lacks_in_parts_that_it_can_take() {
         let nodes = Nodes::voting(3).await;
         let leader = nodes.leader().await;
         let [slow, _] = others(leader);
-        nodes.wires.cut.lock().insert(NodeId(slow));
+        nodes.network.cut.lock().insert(NodeId(slow));
         for number in 0..ENTRIES_KEPT - 5 {
             nodes.propose(set(&format!("a{number}"))).await.expect("two of three agree");
         }
         // All of it takes longer than any message may.
         let each = FailureTimeout::DEFAULT.raft_append() / 10;
-        nodes.wires.slow.lock().insert(NodeId(slow), each);
-        nodes.wires.cut.lock().clear();
+        nodes.network.slow.lock().insert(NodeId(slow), each);
+        nodes.network.cut.lock().clear();
         nodes.sees(slow, &format!("a{}", ENTRIES_KEPT - 6)).await;
     });
 }
@@ -389,7 +390,7 @@ fn a_leader_without_its_voters_notices_and_refuses_for_certain() {
         let leader = nodes.leader().await;
         let [follower, _] = others(leader);
         nodes.knows(follower, |known| known.leader.is_some()).await;
-        nodes.wires.cut.lock().extend([1, 2, 3].map(NodeId));
+        nodes.network.cut.lock().extend([1, 2, 3].map(NodeId));
         let known = nodes.knows(leader, |known| !known.has_quorum()).await;
         assert!(known.is_me, "openraft's leader stays one until it hears of another");
         let result = nodes.log(leader).propose(set("a"), Duration::from_millis(200)).await;
@@ -397,7 +398,7 @@ fn a_leader_without_its_voters_notices_and_refuses_for_certain() {
         let known = nodes.knows(follower, |known| known.leader.is_none()).await;
         assert!(!known.has_quorum() && !known.is_me);
 
-        nodes.wires.cut.lock().clear();
+        nodes.network.cut.lock().clear();
         nodes.propose(set("b")).await.expect("all three agree");
         nodes.sees(follower, "b").await;
         assert!(!nodes.log(follower).committed().borrow().namespaces.contains_key("a"), "it was never in the log");
@@ -409,14 +410,14 @@ fn what_a_cut_off_leader_wrote_gives_way_to_what_the_others_agreed() {
     run(async {
         let nodes = Nodes::voting(3).await;
         let leader = nodes.leader().await;
-        nodes.wires.cut.lock().insert(NodeId(leader));
+        nodes.network.cut.lock().insert(NodeId(leader));
         // Straight to openraft, past the check for a quorum.
         let raft = nodes.log(leader).raft;
         let lost =
             tokio::spawn(async move { raft.client_write(Stamped { at_unix_ms: 0, command: set("lost") }).await });
         nodes.knows(leader, |known| !known.has_quorum()).await;
         nodes.propose(set("kept")).await.expect("two of three agree");
-        nodes.wires.cut.lock().clear();
+        nodes.network.cut.lock().clear();
         nodes.sees(leader, "kept").await;
         let response = in_time(lost).await.expect("it ran");
         let forward = response.expect_err("it was not agreed");
@@ -486,8 +487,8 @@ fn a_new_node_does_not_answer_for_the_one_that_had_its_address() {
         let [gone, other] = others(leader);
         nodes.stop(gone).await;
         nodes.add(9).await;
-        nodes.wires.moved.lock().insert(NodeId(gone), NodeId(9));
-        nodes.wires.cut.lock().insert(NodeId(other));
+        nodes.network.moved.lock().insert(NodeId(gone), NodeId(9));
+        nodes.network.cut.lock().insert(NodeId(other));
         // With the newcomer's empty log counted for the lost one's there would be a quorum.
         nodes.knows(leader, |known| !known.has_quorum()).await;
         assert!(!nodes.log(9).is_initialized().await);
@@ -607,12 +608,12 @@ fn a_voter_that_lacks_entries_unseats_no_leader_when_it_comes_back() {
         nodes.propose(set("a")).await.expect("agreed");
         let leader = nodes.leader().await;
         let [cut, _] = others(leader);
-        nodes.wires.cut.lock().insert(NodeId(cut));
+        nodes.network.cut.lock().insert(NodeId(cut));
         nodes.propose(set("b")).await.expect("agreed");
         let term = nodes.log(leader).leadership().borrow().term;
         // Which is longer than any voter waits before it would stand.
         nodes.knows(cut, |known| known.leader.is_none()).await;
-        nodes.wires.cut.lock().clear();
+        nodes.network.cut.lock().clear();
         nodes.sees(cut, "b").await;
         let known = nodes.knows(cut, |known| known.leader.is_some()).await;
         assert_eq!((known.leader, known.term), (Some(NodeId(leader)), term), "nobody was elected meanwhile");
@@ -687,8 +688,8 @@ async fn a_leader_that_stands_still_is_replaced_by_one_that_is_not_unseated() {
             nodes.knows(id, |known| known.leader == Some(NodeId(old))).await;
         }
         let (since, term) = (Instant::now(), nodes.log(old).leadership().borrow().term);
-        nodes.wires.stalled.lock().insert(NodeId(old));
-        nodes.wires.running.lock().remove(&NodeId(old));
+        nodes.network.stalled.lock().insert(NodeId(old));
+        nodes.network.running.lock().remove(&NodeId(old));
         let new = nodes.leader().await;
         let took = since.elapsed();
         assert!(took <= FailureTimeout::DEFAULT.lease(), "seed {seed}: {took:?}, a lease may not be waited for twice");

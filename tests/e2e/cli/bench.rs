@@ -1,6 +1,6 @@
 //! `dcache bench`: it measures what there is, shows waits that a closed loop hides, and leaves nothing behind.
 
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Node, code, fake, read_all, send, wait_until};
 use dcache_protocol::resp::value::skip_value;
 use std::io::{Read, Write};
@@ -23,7 +23,7 @@ fn a_node_is_measured_and_its_keys_stay_alone() {
     let latency = ["p50", "p90", "p99", "p999", "longest"].map(|name| report["latencyUs"][name].as_f64().unwrap());
     assert!(latency[0] > 0.0 && latency.is_sorted(), "{report}");
 
-    let mut client = Wire::connect(&node.gateway);
+    let mut client = RespClient::connect(&node.gateway);
     assert_eq!(client.request(&["DBSIZE"]), ":0\r\n");
     assert_eq!(client.request(&["SET", "own", "value"]), "+OK\r\n");
     let second = ["bench", "--duration", "1s", "--keys", "10", "--rate", "100", "--zipf", "1", "--compare", saved];
@@ -47,7 +47,7 @@ fn an_interrupted_measurement_tells_what_it_has() {
     let mut command = node.dcache(&home);
     command.args(["bench", "--workload", "write", "--duration", "1h", "-o", "json"]);
     let mut bench = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut client = Wire::connect(&node.gateway);
+    let mut client = RespClient::connect(&node.gateway);
     wait_until("clients write", || (client.request(&["DBSIZE"]) != ":0\r\n").then_some(()));
     send("INT", bench.id());
     let (text, talk) = (read_all(bench.stdout.take().unwrap()), read_all(bench.stderr.take().unwrap()));

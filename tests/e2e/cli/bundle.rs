@@ -1,7 +1,7 @@
 //! `dcache bundle create`: all that helps, and nothing that is nobody's business.
 
 use dcache_harness::history::cluster;
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -26,12 +26,12 @@ fn it_has_what_every_node_tells_and_no_key_value_or_password() {
     let nodes = cluster(&home);
     nodes[0].ok(&home, &["node", "log-level", "trace"]);
     let secrets = ["planted-key", "planted-value", "planted-password"];
-    let mut wire = Wire::connect(&nodes[0].gateway);
-    assert_eq!(wire.request(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]), "+OK\r\n");
-    assert_eq!(wire.request(&["SET", secrets[0], secrets[1]]), "+OK\r\n");
-    assert!(wire.request(&["INCR", secrets[0]]).starts_with("-ERR"));
-    assert_eq!(wire.request(&["ACL", "SETUSER", "ana", "on", &format!(">{}", secrets[2]), "~*", "+@all"]), "+OK\r\n");
-    assert!(wire.request(&["AUTH", "ana", "planted-password-typed-wrong"]).starts_with("-WRONGPASS"));
+    let mut client = RespClient::connect(&nodes[0].gateway);
+    assert_eq!(client.request(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]), "+OK\r\n");
+    assert_eq!(client.request(&["SET", secrets[0], secrets[1]]), "+OK\r\n");
+    assert!(client.request(&["INCR", secrets[0]]).starts_with("-ERR"));
+    assert_eq!(client.request(&["ACL", "SETUSER", "ana", "on", &format!(">{}", secrets[2]), "~*", "+@all"]), "+OK\r\n");
+    assert!(client.request(&["AUTH", "ana", "planted-password-typed-wrong"]).starts_with("-WRONGPASS"));
 
     let path = home.path().join("bundle.tar.gz");
     let out = path.to_string_lossy();

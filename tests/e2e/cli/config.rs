@@ -1,13 +1,13 @@
 //! `dcache config`: settings that hold on all nodes, whoever changes them, and stay.
 
 use dcache_harness::history::{cluster, wait_until_healthy};
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 use std::process::Stdio;
 
 /// What a client reads at a node.
 fn read(node: &Node, name: &str) -> String {
-    let reply = Wire::connect(&node.gateway).request(&["CONFIG", "GET", name]);
+    let reply = RespClient::connect(&node.gateway).request(&["CONFIG", "GET", name]);
     reply.lines().nth(4).unwrap_or_default().into()
 }
 
@@ -26,9 +26,9 @@ fn a_setting_holds_on_all_nodes_whoever_changes_it_and_can_be_taken_back() {
         assert_eq!(read(node, "commandlog-execution-slower-than"), "5000");
     }
     // What a Redis client changes holds for all as well, and its parts of a setting leave the others as they were.
-    let mut wire = Wire::connect(&nodes[2].gateway);
+    let mut client = RespClient::connect(&nodes[2].gateway);
     assert_eq!(
-        wire.request(&["CONFIG", "SET", "slowlog-max-len", "5", "client-output-buffer-limit", "pubsub 1mb 0 0"]),
+        client.request(&["CONFIG", "SET", "slowlog-max-len", "5", "client-output-buffer-limit", "pubsub 1mb 0 0"]),
         "+OK\r\n"
     );
     for node in &nodes {
@@ -37,7 +37,7 @@ fn a_setting_holds_on_all_nodes_whoever_changes_it_and_can_be_taken_back() {
     }
     // Within a transaction nothing waits, and the others follow.
     for args in [&["MULTI"][..], &["CONFIG", "SET", "notify-keyspace-events", "KEA"], &["EXEC"]] {
-        wire.request(args);
+        client.request(args);
     }
     wait_until("every node publishes events", || {
         nodes.iter().all(|node| read(node, "notify-keyspace-events") == "AKE").then_some(())

@@ -4,7 +4,7 @@
 //! That no write is lost while partitions move is tried elsewhere; here it is what an operator sees.
 
 use crate::cli::completion::offers;
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Node, Outcome, Process, read_all, run_with_input, send, status, wait_until};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
@@ -50,14 +50,14 @@ fn checks(status: &Value) -> Vec<&str> {
 }
 
 fn fill(node: &Node, keys: usize, bytes: usize) {
-    let (mut wire, value) = (Wire::connect(&node.gateway), "x".repeat(bytes));
+    let (mut client, value) = (RespClient::connect(&node.gateway), "x".repeat(bytes));
     for n in 0..keys {
-        assert_eq!(wire.request(&["SET", &format!("key:{n}"), &value]), "+OK\r\n");
+        assert_eq!(client.request(&["SET", &format!("key:{n}"), &value]), "+OK\r\n");
     }
 }
 
 fn count(node: &Node) -> String {
-    Wire::connect(&node.gateway).request(&["DBSIZE"])
+    RespClient::connect(&node.gateway).request(&["DBSIZE"])
 }
 
 /// On a terminal, which `script` gives it, with these words typed.

@@ -1,6 +1,6 @@
 //! Hostile and careless clients: what they may cost is bounded, and others do not notice.
 
-use dcache_harness::resp::{Wire, request};
+use dcache_harness::resp::{RespClient, request};
 use dcache_harness::{Home, Node, wait_until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -16,7 +16,7 @@ fn resident_mib(pid: u32) -> u64 {
 fn a_client_that_reads_no_replies_is_closed_at_a_bound() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    let mut other = Wire::connect(&node.gateway);
+    let mut other = RespClient::connect(&node.gateway);
     assert_eq!(other.request(&["SET", "big", &"x".repeat(1 << 20)]), "+OK\r\n");
     let before = resident_mib(node.process.id());
 
@@ -53,7 +53,7 @@ fn ten_thousand_idle_clients_are_held() {
     for _ in 0..wanted {
         idle.push(TcpStream::connect(&node.gateway).unwrap());
     }
-    let mut other = Wire::connect(&node.gateway);
+    let mut other = RespClient::connect(&node.gateway);
     wait_until("all are accepted", || {
         let info = other.request(&["INFO", "clients"]);
         info.contains(&format!("connected_clients:{}", wanted + 1)).then_some(())
@@ -91,5 +91,5 @@ fn broken_requests_are_answered_and_closed_without_harm() {
     let mut reply = Vec::new();
     let _ = peers.read_to_end(&mut reply);
     assert!(reply.is_empty(), "strangers at the peers door are told nothing");
-    assert_eq!(Wire::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
+    assert_eq!(RespClient::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
 }

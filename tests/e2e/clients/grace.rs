@@ -1,7 +1,7 @@
 //! Values that are past their time and still read while one client makes a new one: through all nodes, and after a failover.
 
 use dcache_harness::history::cluster;
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, key_of, send, status, wait_until};
 
 const OLD: &str = "$3\r\nold\r\n";
@@ -20,7 +20,7 @@ fn the_old_value_outlives_the_node_that_had_it() {
     assert!(refused.code == 2 && refused.stderr.contains("never stale"), "{refused:?}");
 
     let key = key_of(&status(&home, &nodes[0]), "n2", "page:");
-    let mut clients = [&nodes[0], &nodes[2]].map(|node| Wire::connect(&node.gateway));
+    let mut clients = [&nodes[0], &nodes[2]].map(|node| RespClient::connect(&node.gateway));
     assert_eq!(clients[0].request(&["SET", &key, "old", "PX", "300"]), "+OK\r\n");
     wait_until("one client is to make the value anew", || (clients[0].request(&["GET", &key]) == MISSED).then_some(()));
     for client in &mut clients {

@@ -2,7 +2,7 @@
 //! read again, by many at the same time too.
 
 use dcache_harness::history::formed;
-use dcache_harness::resp::{Wire, request};
+use dcache_harness::resp::{RespClient, request};
 use dcache_harness::{Dice, Home, Node, wait_until};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -46,7 +46,7 @@ fn allowed_mib(limit_mib: u64) -> u64 {
 /// Writes so many bytes of values in requests that `args` makes, some at a time.
 fn fill(address: &str, bytes: u64, seed: u64, args: impl Fn(&mut Dice) -> (Vec<String>, usize)) {
     const AT_ONCE: usize = 32;
-    let (mut wire, mut dice, mut written) = (Wire::connect(address), Dice(seed), 0);
+    let (mut client, mut dice, mut written) = (RespClient::connect(address), Dice(seed), 0);
     while written < bytes {
         let mut requests = Vec::new();
         for _ in 0..AT_ONCE {
@@ -54,9 +54,9 @@ fn fill(address: &str, bytes: u64, seed: u64, args: impl Fn(&mut Dice) -> (Vec<S
             written += length as u64;
             requests.extend(request(&args.iter().map(String::as_str).collect::<Vec<_>>()));
         }
-        wire.send(&requests);
+        client.send(&requests);
         for _ in 0..AT_ONCE {
-            let reply = wire.reply();
+            let reply = client.reply();
             assert!(!reply.starts_with(b"-"), "{}", String::from_utf8_lossy(&reply));
         }
     }
@@ -90,7 +90,7 @@ fn memory_of_collections_is_there_for_strings_once_they_are_gone() {
     const LIMIT_MIB: u64 = 96;
     let home = Home::busy();
     let node = Node::start(&home, "n1", &["--memory", &format!("{LIMIT_MIB}MiB")]);
-    let mut wire = Wire::connect(&node.gateway);
+    let mut client = RespClient::connect(&node.gateway);
     for round in 0..3u64 {
         let hash = |dice: &mut Dice| {
             let key = format!("h:{}", dice.next() % 3000);
@@ -102,7 +102,7 @@ fn memory_of_collections_is_there_for_strings_once_they_are_gone() {
         // Half of them one by one, so that what stays lies between.
         let gone: Vec<String> = (0..3000).step_by(2).map(|number| format!("h:{number}")).collect();
         let args: Vec<&str> = ["DEL"].into_iter().chain(gone.iter().map(String::as_str)).collect();
-        assert!(wire.request(&args).starts_with(':'));
+        assert!(client.request(&args).starts_with(':'));
         let set = |dice: &mut Dice| (vec!["SET".into(), format!("{:x}", dice.next()), "s".repeat(2000)], 2050);
         fill(&node.gateway, 2 * LIMIT_MIB * MIB, round + 100, set);
         wait_until("it is near its limit again", || (resident_mib(&node) <= allowed_mib(LIMIT_MIB)).then_some(()));
@@ -126,11 +126,11 @@ fn a_value_above_the_share_for_buffers_is_written_and_read_on_one_node_and_throu
     let nodes = formed(&home, (1..=2).map(|number| Node::start(&home, &format!("n{number}"), &memory)).collect(), 0);
     let value = "x".repeat(LENGTH);
     for key in ["a", "b", "c", "d"] {
-        let mut wire = Wire::connect(&nodes[0].gateway);
-        assert_eq!(wire.request(&["SET", key, &value]), "+OK\r\n", "{key}");
-        let reply = wire.request(&["GET", key]);
+        let mut client = RespClient::connect(&nodes[0].gateway);
+        assert_eq!(client.request(&["SET", key, &value]), "+OK\r\n", "{key}");
+        let reply = client.request(&["GET", key]);
         assert!(reply.len() == LENGTH + 13 && reply.ends_with("x\r\n"), "{key}: {} bytes", reply.len());
-        assert_eq!(wire.request(&["DEL", key]), ":1\r\n");
+        assert_eq!(client.request(&["DEL", key]), ":1\r\n");
     }
 }
 
@@ -138,9 +138,9 @@ fn a_value_above_the_share_for_buffers_is_written_and_read_on_one_node_and_throu
 fn what_large_requests_took_goes_back_to_the_system() {
     let home = Home::busy();
     let node = Node::start(&home, "n1", &["--memory", "256MiB"]);
-    let mut wire = Wire::connect(&node.gateway);
+    let mut client = RespClient::connect(&node.gateway);
     let (before, word) = (resident_mib(&node), "x".repeat(20 << 20));
-    (0..5).for_each(|_| assert!(wire.request(&["ECHO", &word]).len() > word.len()));
+    (0..5).for_each(|_| assert!(client.request(&["ECHO", &word]).len() > word.len()));
     wait_until("the heap keeps none of the buffers", || (resident_mib(&node) < before + 12).then_some(()));
 }
 
@@ -149,16 +149,16 @@ fn many_who_fetch_much_at_the_same_moment_are_all_served() {
     const READERS: usize = 40;
     let home = Home::busy();
     let node = Node::start(&home, "n1", &[]);
-    let mut wire = Wire::connect(&node.gateway);
+    let mut client = RespClient::connect(&node.gateway);
     let keys: Vec<String> = (0..50).map(|number| format!("page:{number}")).collect();
     for key in &keys {
-        assert_eq!(wire.request(&["SET", key, &"p".repeat(100_000)]), "+OK\r\n");
+        assert_eq!(client.request(&["SET", key, &"p".repeat(100_000)]), "+OK\r\n");
     }
     let args: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
     std::thread::scope(|scope| {
         for _ in 0..READERS {
             scope.spawn(|| {
-                let mut reader = Wire::connect(&node.gateway);
+                let mut reader = RespClient::connect(&node.gateway);
                 reader.send(&request(&args).repeat(3));
                 for _ in 0..3 {
                     assert!(reader.reply().len() > 5_000_000);
@@ -168,7 +168,7 @@ fn many_who_fetch_much_at_the_same_moment_are_all_served() {
         // Others are served meanwhile.
         let begun = Instant::now();
         while begun.elapsed() < Duration::from_millis(300) {
-            assert_eq!(wire.request(&["PING"]), "+PONG\r\n");
+            assert_eq!(client.request(&["PING"]), "+PONG\r\n");
         }
     });
 }
@@ -179,23 +179,23 @@ fn replies_of_other_nodes_wait_for_a_client_that_reads_late() {
     let home = Home::busy();
     let memory = ["--memory", "256MiB"];
     let nodes = formed(&home, (1..=3).map(|number| Node::start(&home, &format!("n{number}"), &memory)).collect(), 0);
-    let (mut wire, mut other) = (Wire::connect(&nodes[0].gateway), Wire::connect(&nodes[0].gateway));
+    let (mut client, mut other) = (RespClient::connect(&nodes[0].gateway), RespClient::connect(&nodes[0].gateway));
     for page in 0..50 {
-        assert_eq!(wire.request(&["SET", &format!("page:{page}"), &"p".repeat(100_000)]), "+OK\r\n");
+        assert_eq!(client.request(&["SET", &format!("page:{page}"), &"p".repeat(100_000)]), "+OK\r\n");
     }
     let requests: Vec<u8> = (0..PAGES).flat_map(|page| request(&["GET", &format!("page:{}", page % 50)])).collect();
-    wire.send(&requests);
+    client.send(&requests);
     // Another client fetches as much meanwhile.
     (0..PAGES).for_each(|page| assert!(other.request(&["GET", &format!("page:{}", page % 50)]).len() > 100_000));
-    (0..PAGES).for_each(|page| assert!(wire.reply().len() > 100_000, "reply {page}"));
+    (0..PAGES).for_each(|page| assert!(client.reply().len() > 100_000, "reply {page}"));
 }
 
 #[test]
 fn a_line_added_to_a_long_log_costs_the_line() {
     let home = Home::busy();
     let node = Node::start(&home, "n1", &[]);
-    let mut wire = Wire::connect(&node.gateway);
-    assert_eq!(wire.request(&["SET", "log", &"l".repeat(20 << 20)]), "+OK\r\n");
+    let mut client = RespClient::connect(&node.gateway);
+    assert_eq!(client.request(&["SET", "log", &"l".repeat(20 << 20)]), "+OK\r\n");
     let processor_ms = || {
         let text = std::fs::read_to_string(format!("/proc/{}/stat", node.process.id())).unwrap();
         let fields: Vec<&str> = text.rsplit_once(')').unwrap().1.split_whitespace().collect();
@@ -204,11 +204,11 @@ fn a_line_added_to_a_long_log_costs_the_line() {
     let before = processor_ms();
     for number in 1..=3000 {
         let length = (20 << 20) + number * 10;
-        assert_eq!(wire.request(&["APPEND", "log", "ten bytes."]), format!(":{length}\r\n"));
-        assert_eq!(wire.request(&["SETBIT", "log", &(number * 5000).to_string(), "1"]).len(), 4);
+        assert_eq!(client.request(&["APPEND", "log", "ten bytes."]), format!(":{length}\r\n"));
+        assert_eq!(client.request(&["SETBIT", "log", &(number * 5000).to_string(), "1"]).len(), 4);
     }
     // Copied each time it would be 120 GB: a minute of a processor.
     let took = processor_ms() - before;
     assert!(took < 15_000, "{took} ms of the processor for 6000 small changes");
-    assert_eq!(wire.request(&["STRLEN", "log"]), format!(":{}\r\n", (20 << 20) + 30_000));
+    assert_eq!(client.request(&["STRLEN", "log"]), format!(":{}\r\n", (20 << 20) + 30_000));
 }

@@ -2,7 +2,7 @@
 
 use dcache_harness::PARTITIONS;
 use dcache_harness::{Home, Node, key_of, status, wait_until};
-use wire::Wire;
+use wire::RawClient;
 
 pub mod wire {
     //! One connection, bytes as they are; `|` stands for the end of a line.
@@ -12,13 +12,13 @@ pub mod wire {
     use std::net::TcpStream;
     use std::time::Duration;
 
-    pub struct Wire(TcpStream);
+    pub struct RawClient(TcpStream);
 
-    impl Wire {
-        pub fn to(address: &str) -> Wire {
+    impl RawClient {
+        pub fn to(address: &str) -> RawClient {
             let stream = TcpStream::connect(address).unwrap();
             stream.set_read_timeout(Some(DEADLINE)).unwrap();
-            Wire(stream)
+            RawClient(stream)
         }
 
         pub fn say(&mut self, text: &str) {
@@ -90,13 +90,13 @@ fn three(home: &Home, args: &[&str]) -> Vec<Node> {
 fn messages_reach_every_subscriber_through_any_node_and_both_doors() {
     let home = Home::new();
     let nodes = three(&home, &[]);
-    let mut old = Wire::to(&nodes[0].gateway);
-    let mut new = Wire::to(&nodes[1].cluster);
+    let mut old = RawClient::to(&nodes[0].gateway);
+    let mut new = RawClient::to(&nodes[1].cluster);
     old.request("SUBSCRIBE news", "*3|$9|subscribe|$4|news|:1|");
     new.say("HELLO 3|");
     new.rest();
     new.request("PSUBSCRIBE n*", ">3|$10|psubscribe|$2|n*|:1|");
-    let mut publisher = Wire::to(&nodes[2].gateway);
+    let mut publisher = RawClient::to(&nodes[2].gateway);
     publisher.request("PUBLISH news hello", ":2|");
     old.hear("*3|$7|message|$4|news|$5|hello|", "the first message");
     new.hear(">4|$8|pmessage|$2|n*|$4|news|$5|hello|", "the first message");
@@ -113,7 +113,7 @@ fn messages_reach_every_subscriber_through_any_node_and_both_doors() {
 fn a_client_that_waits_is_told_what_became_stale_and_before_its_answer() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    let (mut waiting, mut other) = (Wire::to(&node.gateway), Wire::to(&node.gateway));
+    let (mut waiting, mut other) = (RawClient::to(&node.gateway), RawClient::to(&node.gateway));
     waiting.say("HELLO 3|");
     waiting.rest();
     waiting.request("CLIENT TRACKING ON", "+OK|");
@@ -142,9 +142,9 @@ fn a_client_that_waits_is_told_what_became_stale_and_before_its_answer() {
 fn what_happens_to_keys_is_told_at_every_node() {
     let home = Home::new();
     let nodes = three(&home, &[]);
-    let mut client = Wire::to(&nodes[0].gateway);
+    let mut client = RawClient::to(&nodes[0].gateway);
     client.request("CONFIG SET notify-keyspace-events KEA", "+OK|");
-    let mut listener = Wire::to(&nodes[1].gateway);
+    let mut listener = RawClient::to(&nodes[1].gateway);
     listener.request("PSUBSCRIBE __keyevent@0__:*", "*3|$10|psubscribe|$16|__keyevent@0__:*|:1|");
     let status = status(&home, &nodes[0]);
     for name in ["n1", "n2", "n3"] {
@@ -162,8 +162,8 @@ fn what_happens_to_keys_is_told_at_every_node() {
 fn a_client_that_keeps_copies_hears_of_changes_at_other_nodes() {
     let home = Home::for_failover();
     let mut nodes = three(&home, &[]);
-    let mut reader = Wire::to(&nodes[0].gateway);
-    let mut writer = Wire::to(&nodes[1].gateway);
+    let mut reader = RawClient::to(&nodes[0].gateway);
+    let mut writer = RawClient::to(&nodes[1].gateway);
     reader.say("HELLO 3|");
     reader.rest();
     reader.request("CLIENT TRACKING ON", "+OK|");
@@ -193,7 +193,7 @@ fn transactions_run_whole_wherever_their_keys_are() {
             for _ in 0..2 {
                 let (one, two) = (&one, &two);
                 scope.spawn(move || {
-                    let mut client = Wire::to(&node.gateway);
+                    let mut client = RawClient::to(&node.gateway);
                     for _ in 0..50 {
                         client.say(&format!("MULTI|INCR {one}|INCR {two}|EXEC|"));
                         client.hear("+OK|+QUEUED|+QUEUED|*2|:", "queued");
@@ -204,10 +204,10 @@ fn transactions_run_whole_wherever_their_keys_are() {
             }
         }
     });
-    let mut client = Wire::to(&nodes[0].gateway);
+    let mut client = RawClient::to(&nodes[0].gateway);
     client.request(&format!("GET {one}"), "$3|300|");
     client.request(&format!("WATCH {one}"), "+OK|");
-    Wire::to(&nodes[2].gateway).request(&format!("INCR {one}"), ":301|");
+    RawClient::to(&nodes[2].gateway).request(&format!("INCR {one}"), ":301|");
     client.say(&format!("MULTI|SET {one} 0|EXEC|"));
     client.hear("+OK|+QUEUED|*-1|", "it has changed");
 }
@@ -221,9 +221,9 @@ fn memcached_s_clients_use_the_same_keys_through_any_node() {
         let mut words = log.split_whitespace().skip_while(|word| *word != "memcached");
         words.nth(1).unwrap().to_string()
     };
-    let mut one = Wire::to(&address(&nodes[0]));
-    let mut two = Wire::to(&address(&nodes[1]));
-    let mut redis = Wire::to(&nodes[2].gateway);
+    let mut one = RawClient::to(&address(&nodes[0]));
+    let mut two = RawClient::to(&address(&nodes[1]));
+    let mut redis = RawClient::to(&nodes[2].gateway);
     for n in 0..20 {
         one.say(&format!("set key{n} 7 0 5|va{n:03}|"));
         one.hear("STORED|", "set");
@@ -238,7 +238,7 @@ fn memcached_s_clients_use_the_same_keys_through_any_node() {
     two.hear("VA 0 t30 Z||", "somebody else has it");
     one.request("flush_all", "OK|");
     wait_until("all is gone", || {
-        let mut redis = Wire::to(&nodes[2].gateway);
+        let mut redis = RawClient::to(&nodes[2].gateway);
         redis.say("DBSIZE|");
         (redis.rest() == ":0|").then_some(())
     });
@@ -248,9 +248,9 @@ fn memcached_s_clients_use_the_same_keys_through_any_node() {
 fn a_subscriber_that_does_not_read_is_ended_and_nobody_else() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    let mut slow = Wire::to(&node.gateway);
+    let mut slow = RawClient::to(&node.gateway);
     slow.request("SUBSCRIBE flood", "*3|$9|subscribe|$5|flood|:1|");
-    let mut publisher = Wire::to(&node.gateway);
+    let mut publisher = RawClient::to(&node.gateway);
     let message = "x".repeat(1 << 20);
     let mut receivers = 1;
     for _ in 0..200 {
@@ -273,12 +273,12 @@ fn sharded_channels_end_where_their_slot_does() {
     let status = status(&home, &nodes[0]);
     let channel = key_of(&status, "n2", "shard");
     let length = channel.len();
-    let mut subscriber = Wire::to(&nodes[1].cluster);
+    let mut subscriber = RawClient::to(&nodes[1].cluster);
     subscriber.request(&format!("SSUBSCRIBE {channel}"), &format!("*3|$10|ssubscribe|${length}|{channel}|:1|"));
-    let mut plain = Wire::to(&nodes[0].gateway);
+    let mut plain = RawClient::to(&nodes[0].gateway);
     plain.request(&format!("SPUBLISH {channel} hi"), ":1|");
     subscriber.hear(&format!("*3|$8|smessage|${length}|{channel}|$2|hi|"), "through another node");
-    let mut wrong = Wire::to(&nodes[0].cluster);
+    let mut wrong = RawClient::to(&nodes[0].cluster);
     wrong.say(&format!("SSUBSCRIBE {channel}|"));
     assert!(wrong.rest().starts_with("-MOVED "));
     nodes[0].ok(&home, &["cluster", "failover", "n2", "--yes", "--timeout", "60s"]);

@@ -3,7 +3,7 @@
 
 use dcache_harness::PARTITIONS;
 use dcache_harness::history::formed;
-use dcache_harness::resp::{Wire, request};
+use dcache_harness::resp::{RespClient, request};
 use dcache_harness::{Home, Node, key_of, send, status, wait_until};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 fn an_endless_script_keeps_nobody_waiting_on_other_slots_and_is_killed() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    let mut endless = Wire::connect(&node.gateway);
-    let mut other = Wire::connect(&node.gateway);
+    let mut endless = RespClient::connect(&node.gateway);
+    let mut other = RespClient::connect(&node.gateway);
     assert_eq!(other.request(&["CONFIG", "SET", "busy-reply-threshold", "300"]), "+OK\r\n");
     endless.send(&request(&["EVAL", "while true do pcall(function() while true do end end) end", "1", "held"]));
     wait_until("the slot to be busy", || {
@@ -39,8 +39,8 @@ fn an_endless_script_keeps_nobody_waiting_on_other_slots_and_is_killed() {
 fn a_script_that_has_written_ends_at_the_time_limit() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    let mut endless = Wire::connect(&node.gateway);
-    let mut other = Wire::connect(&node.gateway);
+    let mut endless = RespClient::connect(&node.gateway);
+    let mut other = RespClient::connect(&node.gateway);
     assert_eq!(other.request(&["CONFIG", "SET", "script-time-max", "1500"]), "+OK\r\n");
     endless.send(&request(&["EVAL", "redis.call('set', KEYS[1], 1) while true do end", "1", "held"]));
     wait_until("the script to run", || {
@@ -60,7 +60,7 @@ fn scripts_run_where_their_keys_are_and_are_known_to_all() {
     let file = home.file("cluster.yaml", format!("name: sums\npartitions: {PARTITIONS}\nnodes:\n{list}"));
     nodes[0].ok(&home, &["cluster", "init", "-f", &file.to_string_lossy(), "--yes"]);
     let status = status(&home, &nodes[0]);
-    let mut clients: Vec<Wire> = nodes.iter().map(|node| Wire::connect(&node.gateway)).collect();
+    let mut clients: Vec<RespClient> = nodes.iter().map(|node| RespClient::connect(&node.gateway)).collect();
     let script = "redis.call('set', KEYS[1], ARGV[1]) return redis.call('get', KEYS[1])";
     let keys = ["n1", "n2", "n3"].map(|name| key_of(&status, name, "scripted"));
     assert_eq!(clients[0].request(&["EVAL", script, "1", &keys[0], "by sum"]), "$6\r\nby sum\r\n");
@@ -116,11 +116,11 @@ fn a_library_loaded_on_one_node_is_every_nodes_and_stays_after_a_restart() {
             "#!lua name=counters\nredis.register_function('count', function(keys) return redis.call('incrby', keys[1], {step}) end)"
         )
     };
-    let mut first = Wire::connect(&nodes[0].gateway);
+    let mut first = RespClient::connect(&nodes[0].gateway);
     assert_eq!(first.request(&["FUNCTION", "LOAD", &library(1)]), "$8\r\ncounters\r\n");
     // The node that answered knows it; the others hear of it in a moment.
     assert_eq!(first.request(&["FCALL", "count", "1", &keys[0]]), ":1\r\n");
-    let mut second = Wire::connect(&nodes[1].gateway);
+    let mut second = RespClient::connect(&nodes[1].gateway);
     wait_until("the second node to know the function", || {
         (first.request(&["FCALL", "count", "1", &keys[1]]) == ":1\r\n").then_some(())
     });
@@ -131,7 +131,7 @@ fn a_library_loaded_on_one_node_is_every_nodes_and_stays_after_a_restart() {
     stop(&mut nodes[2]);
     let restarted = nodes[2].again(&home, Path::new(dcache_harness::binary()));
     nodes[2] = restarted;
-    let mut third = Wire::connect(&nodes[2].gateway);
+    let mut third = RespClient::connect(&nodes[2].gateway);
     wait_until("the third node to serve", || {
         let reply = third.request(&["FCALL", "count", "1", &keys[2]]);
         reply.starts_with(':').then_some(())
@@ -150,13 +150,13 @@ fn a_library_loaded_on_one_node_is_every_nodes_and_stays_after_a_restart() {
 fn a_node_alone_keeps_its_libraries_and_kills_endless_functions() {
     let home = Home::new();
     let mut node = Node::start(&home, "n1", &[]);
-    let mut client = Wire::connect(&node.gateway);
+    let mut client = RespClient::connect(&node.gateway);
     let library = "#!lua name=lib\nredis.register_function('endless', function() while true do end end)
 redis.register_function('one', function() return 1 end)";
     assert_eq!(client.request(&["FUNCTION", "LOAD", library]), "$3\r\nlib\r\n");
     stop(&mut node);
     let node = node.again(&home, Path::new(dcache_harness::binary()));
-    let mut client = Wire::connect(&node.gateway);
+    let mut client = RespClient::connect(&node.gateway);
     assert_eq!(client.request(&["FCALL", "one", "0"]), ":1\r\n");
     assert_eq!(client.request(&["SET", "held", "1"]), "+OK\r\n");
     let late = "#!lua name=late\nwhile true do end";
@@ -164,7 +164,7 @@ redis.register_function('one', function() return 1 end)";
         client.request(&["FUNCTION", "LOAD", late]),
         "-ERR Error registering functions: ERR FUNCTION LOAD timeout\r\n"
     );
-    let mut endless = Wire::connect(&node.gateway);
+    let mut endless = RespClient::connect(&node.gateway);
     endless.send(&request(&["FCALL", "endless", "1", "held"]));
     wait_until("it to run long and be killed", || (client.request(&["FUNCTION", "KILL"]) == "+OK\r\n").then_some(()));
     let reply = String::from_utf8(endless.reply()).unwrap();
@@ -195,7 +195,7 @@ fn clients_whose_short_scripts_meet_on_a_few_keys_get_all_their_replies() {
     let home = Home::new();
     let node = Node::start(&home, "alone", &["--workers", "2"]);
     let count = |client: usize| {
-        let mut wire = Wire::connect(&node.gateway);
+        let mut connection = RespClient::connect(&node.gateway);
         for round in 0..PIPELINES {
             let script = |at| {
                 request(&[
@@ -205,16 +205,19 @@ fn clients_whose_short_scripts_meet_on_a_few_keys_get_all_their_replies() {
                     &format!("k{}", (client + round + at) % 8),
                 ])
             };
-            wire.send(&(0..16).flat_map(script).collect::<Vec<u8>>());
-            (0..16).for_each(|_| assert!(wire.reply().starts_with(b":")));
+            connection.send(&(0..16).flat_map(script).collect::<Vec<u8>>());
+            (0..16).for_each(|_| assert!(connection.reply().starts_with(b":")));
         }
     };
     std::thread::scope(|scope| (0..CLIENTS).for_each(|client| _ = scope.spawn(move || count(client))));
-    assert_eq!(Wire::connect(&node.gateway).request(&["GET", "k0"]), format!("$4\r\n{}\r\n", CLIENTS * PIPELINES * 2));
+    assert_eq!(
+        RespClient::connect(&node.gateway).request(&["GET", "k0"]),
+        format!("$4\r\n{}\r\n", CLIENTS * PIPELINES * 2)
+    );
 }
 
 fn assert_replies_in_order(address: &str, keys: &[String; 3]) {
-    let mut client = Wire::connect(address);
+    let mut client = RespClient::connect(address);
     let up = "return redis.call('incrby', KEYS[1], ARGV[1])";
     let shown = "return {KEYS[1], ARGV[1]}";
     for key in keys {
@@ -260,5 +263,5 @@ fn a_script_that_waits_by_the_clock_ends() {
     let node = Node::start(&home, "n1", &[]);
     let script = "local function now() local t = redis.call('TIME') return t[1] + t[2] / 1e6 end \
                   local later = now() + 0.05 while now() < later do end return 1";
-    assert_eq!(Wire::connect(&node.gateway).request(&["EVAL", script, "0"]), ":1\r\n");
+    assert_eq!(RespClient::connect(&node.gateway).request(&["EVAL", script, "0"]), ":1\r\n");
 }

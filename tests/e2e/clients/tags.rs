@@ -1,19 +1,19 @@
 //! Tags as users say them, at three nodes: what one of them invalidates is gone at all, also when one is killed, comes back, or is cut off.
 
 use dcache_harness::history::{cluster, wait_until_healthy};
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Node, send, status, wait_until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
 const OK: &str = "+OK\r\n";
 
-fn clients(nodes: &[Node]) -> Vec<Wire> {
-    nodes.iter().map(|node| Wire::connect(&node.gateway)).collect()
+fn clients(nodes: &[Node]) -> Vec<RespClient> {
+    nodes.iter().map(|node| RespClient::connect(&node.gateway)).collect()
 }
 
 /// How many of these keys exist, asked through each node.
-fn there(clients: &mut [Wire], keys: &[String]) -> Vec<String> {
+fn there(clients: &mut [RespClient], keys: &[String]) -> Vec<String> {
     let args: Vec<&str> = std::iter::once("EXISTS").chain(keys.iter().map(String::as_str)).collect();
     clients.iter_mut().map(|client| client.request(&args).trim().to_owned()).collect()
 }
@@ -120,7 +120,7 @@ fn nothing_old_is_read_when_nodes_come_and_go() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
     let keys: Vec<String> = (0..60).map(|number| format!("k{number}")).collect();
-    let fill = |clients: &mut [Wire]| {
+    let fill = |clients: &mut [RespClient]| {
         for (number, key) in keys.iter().enumerate() {
             assert_eq!(clients[number % 2].request(&["SET", key, "1", "TAGS", "1", "t"]), OK);
         }
@@ -188,12 +188,12 @@ fn values_that_were_written_after_their_invalidation_outlive_restarts() {
     let home = Home::new();
     let mut nodes = cluster(&home);
     let keys: Vec<String> = (0..300).map(|n| format!("s:{}:{n}", ["again", "once", "page"][n % 3])).collect();
-    let mut wire = Wire::connect(&nodes[0].gateway);
+    let mut client = RespClient::connect(&nodes[0].gateway);
     for restarted in [1, 2, 1] {
-        assert_eq!(wire.request(&["INVALIDATE", "TAG", "again"]), OK);
-        assert_eq!(wire.request(&["INVALIDATE", "PREFIX", "s:page:"]), OK);
+        assert_eq!(client.request(&["INVALIDATE", "TAG", "again"]), OK);
+        assert_eq!(client.request(&["INVALIDATE", "PREFIX", "s:page:"]), OK);
         for key in &keys {
-            assert_eq!(wire.request(&["SET", key, "v", "TAGS", "1", key.split(':').nth(1).unwrap()]), OK);
+            assert_eq!(client.request(&["SET", key, "v", "TAGS", "1", key.split(':').nth(1).unwrap()]), OK);
         }
         send("TERM", nodes[restarted].process.id());
         nodes[restarted].process.wait();
@@ -203,7 +203,7 @@ fn values_that_were_written_after_their_invalidation_outlive_restarts() {
             (status(&home, &nodes[0])["nodes"][restarted]["partitions"].as_u64()? > 250).then_some(())
         });
         wait_until_healthy(&home, &nodes[0]);
-        let is_there = |wire: &mut Wire, key: &String| wire.request(&["EXISTS", key]) == ":1\r\n";
-        wait_until("all keys are there", || keys.iter().all(|key| is_there(&mut wire, key)).then_some(()));
+        let is_there = |client: &mut RespClient, key: &String| client.request(&["EXISTS", key]) == ":1\r\n";
+        wait_until("all keys are there", || keys.iter().all(|key| is_there(&mut client, key)).then_some(()));
     }
 }

@@ -2,7 +2,7 @@
 //! cluster that moved whole, data directories lost one after the other, voters that never come back.
 
 use dcache_harness::history::{cluster, wait_until_healthy};
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 
 const OK: &str = "+OK\r\n";
@@ -18,13 +18,13 @@ fn a_node_of_another_cluster_at_a_lost_ones_address_is_left_alone() {
     let mut nodes = cluster(&home);
     let before = status(&home, &nodes[0]);
     let keys: Vec<String> = (0..50).map(|n| key_of(&before, "n3", &format!("s:{n}:"))).collect();
-    let mut here = Wire::connect(&nodes[0].gateway);
+    let mut here = RespClient::connect(&nodes[0].gateway);
     assert_eq!(here.request(&["SET", &keys[0], "ours"]), OK);
     let lost = nodes.remove(2);
     let addresses = [&lost.gateway, &lost.cluster, &lost.control, &lost.peers].map(String::clone);
     kill(lost);
     let outsider = Node::start_at(&other, "alone", other.dcache(), addresses.each_ref().map(String::as_str), &[]);
-    let mut there = Wire::connect(&outsider.gateway);
+    let mut there = RespClient::connect(&outsider.gateway);
     for key in &keys {
         assert_eq!(there.request(&["SET", key, "theirs"]), OK);
     }
@@ -107,9 +107,9 @@ fn data_dir(home: &Home, name: &str) -> std::path::PathBuf {
 fn what_is_left_goes_on_after_most_voters_are_gone_for_good() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
-    let mut wire = Wire::connect(&nodes[0].gateway);
+    let mut client = RespClient::connect(&nodes[0].gateway);
     let key = key_of(&status(&home, &nodes[0]), "n1", "s:");
-    assert_eq!(wire.request(&["SET", &key, "kept"]), OK);
+    assert_eq!(client.request(&["SET", &key, "kept"]), OK);
     let early = nodes[0].run(&home, &["cluster", "recover", "--yes", "--confirm", "trio"]);
     assert_eq!(early.code, 7, "it has a quorum: {early:?}");
     nodes.drain(1..).for_each(kill);
@@ -125,7 +125,7 @@ fn what_is_left_goes_on_after_most_voters_are_gone_for_good() {
             (outcome.code == 0 || nodes[0].run(&home, &confirmed).code == 0).then_some(())
         });
     }
-    wait_until("it serves what it has", || (wire.request(&["GET", &key]) == "$4\r\nkept\r\n").then_some(()));
+    wait_until("it serves what it has", || (client.request(&["GET", &key]) == "$4\r\nkept\r\n").then_some(()));
     let newcomer = Node::start(&home, "n4", &["--join", &nodes[0].peers]);
     wait_until("the cluster grows again", || {
         let status = status(&home, &newcomer);

@@ -1,6 +1,6 @@
 //! Nodes that all wait for a cluster, as those of a StatefulSet do: any of them can be asked to form it, and for nothing else.
 
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 use std::net::TcpListener;
 
@@ -24,7 +24,7 @@ fn nodes_that_wait_for_a_cluster_can_be_made_one() {
     let refused = nodes[0].run(&home, &["user", "set", "ana", "on"]);
     assert_ne!(refused.code, 0, "{refused:?}");
     nodes[0].ok(&home, &["cluster", "init", "-f", &spec(&home, &nodes), "--yes"]);
-    let mut client = Wire::connect(&nodes[1].gateway);
+    let mut client = RespClient::connect(&nodes[1].gateway);
     wait_until("it serves", || (client.request(&["SET", "a", "1"]) == "+OK\r\n").then_some(()));
 }
 
@@ -39,7 +39,7 @@ fn whoever_makes_them_one_logs_in_where_there_is_a_password() {
     assert_ne!(refused.code, 0, "{refused:?}");
     let login = ["--user", "default", "--password-file", &password];
     nodes[0].ok(&home, &[&["cluster", "init", "-f", &spec, "--yes"][..], &login].concat());
-    let mut client = Wire::connect(&nodes[1].gateway);
+    let mut client = RespClient::connect(&nodes[1].gateway);
     wait_until("it serves", || client.request(&["AUTH", "secret words"]).starts_with("+OK").then_some(()));
     assert_eq!(client.request(&["SET", "a", "1"]), "+OK\r\n");
 }

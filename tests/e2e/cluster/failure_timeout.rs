@@ -1,7 +1,7 @@
 //! The cluster-wide `failure-timeout`: setting it, reading it back, and its effect on failover and restarts.
 
 use dcache_harness::history::wait_until_healthy;
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Local, Node, key_of, run, send, status, wait_until};
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -34,7 +34,7 @@ fn paused_node_keeps_its_partitions() {
     let index = leader(&before, &nodes);
     let (paused, other) = (&nodes[index], &nodes[(index + 1) % 3]);
     let key = key_of(&before, &paused.name, "k");
-    let mut client = Wire::connect(&other.gateway);
+    let mut client = RespClient::connect(&other.gateway);
     assert_eq!(client.request(&["SET", &key, "v"]), "+OK\r\n");
 
     send("STOP", paused.process.id());

@@ -1,7 +1,7 @@
 //! A node joins while large values are written, so that the links that carry copies are full: nobody stands still.
 
 use dcache_harness::history::formed;
-use dcache_harness::resp::{Wire, request};
+use dcache_harness::resp::{RespClient, request};
 use dcache_harness::{Home, Node, read_all, wait_until};
 use std::io::Write;
 
@@ -29,12 +29,12 @@ fn a_node_that_joins_under_large_writes_stops_nobody() {
         for writer in 0..WRITERS {
             let (address, value) = (nodes[writer % 3].gateway.clone(), &value);
             scope.spawn(move || {
-                let mut wire = Wire::connect(&address);
+                let mut client = RespClient::connect(&address);
                 for batch in 0..400 {
                     for number in 0..16 {
-                        wire.send(&request(&["SET", &format!("{writer}:{batch}:{number}"), value]));
+                        client.send(&request(&["SET", &format!("{writer}:{batch}:{number}"), value]));
                     }
-                    (0..16).for_each(|_| drop(wire.reply()));
+                    (0..16).for_each(|_| drop(client.reply()));
                 }
             });
         }
@@ -47,7 +47,7 @@ fn a_node_that_joins_under_large_writes_stops_nobody() {
         nodes.push(joined);
     });
     for node in &nodes {
-        assert_eq!(Wire::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
+        assert_eq!(RespClient::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
         assert!(health(node).starts_with("HTTP/1.1 200"), "{}: {}", node.name, health(node));
     }
 }

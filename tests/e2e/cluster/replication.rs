@@ -5,7 +5,7 @@
 
 use dcache_harness::history::*;
 use dcache_harness::loss::lose_no_more_than_was_shown;
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 
 use std::collections::BTreeSet;
@@ -124,9 +124,9 @@ fn all_nodes_started_again_at_other_addresses_are_one_cluster_again() {
 fn a_node_that_lost_its_data_directory_takes_its_place_again_under_its_name() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
-    let mut wire = Wire::connect(&nodes[0].gateway);
+    let mut client = RespClient::connect(&nodes[0].gateway);
     for n in 0..200 {
-        assert_eq!(wire.request(&["SET", &format!("s:{n}"), "v"]), "+OK\r\n");
+        assert_eq!(client.request(&["SET", &format!("s:{n}"), "v"]), "+OK\r\n");
     }
     let id_of = |node: &Node, name: &str| {
         let status = status(&home, node);
@@ -150,10 +150,10 @@ fn a_node_that_lost_its_data_directory_takes_its_place_again_under_its_name() {
             .then_some(())
     });
     send("KILL", nodes[1].process.id());
-    let mut wire = Wire::connect(&nodes[2].gateway);
+    let mut client = RespClient::connect(&nodes[2].gateway);
     for n in 0..200 {
         wait_until("what was written is read", || {
-            (wire.request(&["GET", &format!("s:{n}")]) == "$1\r\nv\r\n").then_some(())
+            (client.request(&["GET", &format!("s:{n}")]) == "$1\r\nv\r\n").then_some(())
         });
     }
 }
@@ -167,12 +167,12 @@ fn what_a_failover_could_lose_is_shown_before_it() {
     let all_in_sync: u64 = links().as_array().unwrap().iter().map(|link| link["inSync"].as_u64().unwrap()).sum();
     assert!(all_in_sync >= u64::from(PARTITIONS / 3), "{}", links());
     let before = status(&home, &nodes[0]);
-    let mut wire = Wire::connect(&nodes[0].gateway);
+    let mut client = RespClient::connect(&nodes[0].gateway);
     send("STOP", nodes[1].process.id());
     // Keys of n1, some of which have their other copy on n2, until that is seen; before n2 is taken for down.
     let seen = wait_until("what is behind is shown", || {
         for n in 0..50 {
-            wire.request(&["SET", &key_of(&before, "n1", &format!("e:{n}:")), "v"]);
+            client.request(&["SET", &key_of(&before, "n1", &format!("e:{n}:")), "v"]);
         }
         let stats = stats();
         let is_behind = |replica: &serde_json::Value| replica["node"] == "n2" && replica["entries"].as_u64() > Some(0);
@@ -225,10 +225,10 @@ fn a_namespace_refuses_writes_while_fewer_copies_are_in_sync_than_it_asks_for() 
     let mut nodes = cluster(&home);
     nodes[0]
         .ok(&home, &["namespace", "set", "two", "--prefix", "two:", "--consistency", "strong", "--min-in-sync", "2"]);
-    let mut wire = Wire::connect(&nodes[0].gateway);
+    let mut client = RespClient::connect(&nodes[0].gateway);
     let keys: Vec<String> = (0..60).map(|n| format!("two:{n}")).collect();
     let mut set_all =
-        |value: &str| -> Vec<String> { keys.iter().map(|key| wire.request(&["SET", key, value])).collect() };
+        |value: &str| -> Vec<String> { keys.iter().map(|key| client.request(&["SET", key, value])).collect() };
     assert!(set_all("1").iter().all(|reply| reply == "+OK\r\n"));
     send("KILL", nodes[2].process.id());
     // Each round writes another value; what was refused in any is never read.
@@ -243,9 +243,9 @@ fn a_namespace_refuses_writes_while_fewer_copies_are_in_sync_than_it_asks_for() 
         let settled = replies.iter().all(|reply| reply == "+OK\r\n" || is_refused(reply));
         (settled && replies.iter().any(is_refused) && !replies.iter().all(is_refused)).then_some(())
     });
-    let mut wire = Wire::connect(&nodes[1].gateway);
+    let mut client = RespClient::connect(&nodes[1].gateway);
     for (key, may_be) in keys.iter().zip(&may_be) {
-        let reply = wire.request(&["GET", key]);
+        let reply = client.request(&["GET", key]);
         let value: u64 = reply.split("\r\n").nth(1).unwrap().parse().unwrap();
         assert!(may_be.contains(&value), "{key} is {value}, of {may_be:?}: what is refused did not happen");
     }
@@ -273,30 +273,30 @@ fn in_a_minority_writes_stop_with_the_lease_unless_the_namespace_says_otherwise(
     nodes[0].ok(&home, &["namespace", "set", "go-on", "--prefix", "g:", "--minority-writes", "true"]);
     let before = status(&home, &nodes[0]);
     let key = |prefix: &str| key_of(&before, "n1", prefix);
-    let mut wire = Wire::connect(&nodes[0].cluster);
+    let mut client = RespClient::connect(&nodes[0].cluster);
     for prefix in ["s:", "e:", "g:"] {
-        assert_eq!(wire.request(&["SET", &key(prefix), "1"]), "+OK\r\n");
+        assert_eq!(client.request(&["SET", &key(prefix), "1"]), "+OK\r\n");
     }
     in_a_minority(&nodes, &home);
     wait_until("a strong read is refused", || {
-        wire.request(&["GET", &key("s:")]).starts_with("-CLUSTERDOWN").then_some(())
+        client.request(&["GET", &key("s:")]).starts_with("-CLUSTERDOWN").then_some(())
     });
-    assert!(wire.request(&["SET", &key("s:"), "2"]).starts_with("-CLUSTERDOWN"));
-    assert!(wire.request(&["SET", &key("e:"), "2"]).starts_with("-CLUSTERDOWN"));
-    assert_eq!(wire.request(&["GET", &key("e:")]), "$1\r\n1\r\n", "eventual reads go on");
-    assert_eq!(wire.request(&["SET", &key("g:"), "2"]), "+OK\r\n");
-    assert_eq!(wire.request(&["GET", &key("g:")]), "$1\r\n2\r\n");
+    assert!(client.request(&["SET", &key("s:"), "2"]).starts_with("-CLUSTERDOWN"));
+    assert!(client.request(&["SET", &key("e:"), "2"]).starts_with("-CLUSTERDOWN"));
+    assert_eq!(client.request(&["GET", &key("e:")]), "$1\r\n1\r\n", "eventual reads go on");
+    assert_eq!(client.request(&["SET", &key("g:"), "2"]), "+OK\r\n");
+    assert_eq!(client.request(&["GET", &key("g:")]), "$1\r\n2\r\n");
     for node in &nodes[1..] {
         send("CONT", node.process.id());
     }
     wait_until_healthy(&home, &nodes[0]);
     for prefix in ["s:", "e:", "g:"] {
-        wait_until("it is written again", || (wire_set(&nodes[1], &key(prefix)) == "+OK\r\n").then_some(()));
+        wait_until("it is written again", || (set_key(&nodes[1], &key(prefix)) == "+OK\r\n").then_some(()));
     }
 }
 
-fn wire_set(node: &Node, key: &str) -> String {
-    Wire::connect(&node.gateway).request(&["SET", key, "3"])
+fn set_key(node: &Node, key: &str) -> String {
+    RespClient::connect(&node.gateway).request(&["SET", key, "3"])
 }
 
 #[test]
@@ -308,17 +308,17 @@ fn reads_that_are_confirmed_answer_the_newest_and_wait_for_copies_that_do_not() 
         &["namespace", "set", "sure", "--prefix", "c:", "--consistency", "strong", "--strong-read", "confirm"],
     );
     let before = status(&home, &nodes[0]);
-    let mut wire = Wire::connect(&nodes[1].gateway);
+    let mut client = RespClient::connect(&nodes[1].gateway);
     for n in 0..100 {
-        assert_eq!(wire.request(&["SET", &format!("c:{n}"), &n.to_string()]), "+OK\r\n");
+        assert_eq!(client.request(&["SET", &format!("c:{n}"), &n.to_string()]), "+OK\r\n");
     }
     for n in 0..100 {
         let value = n.to_string();
-        assert_eq!(wire.request(&["GET", &format!("c:{n}")]), format!("${}\r\n{value}\r\n", value.len()));
-        assert_eq!(wire.request(&["EXISTS", &format!("c:none{n}")]), ":0\r\n");
+        assert_eq!(client.request(&["GET", &format!("c:{n}")]), format!("${}\r\n{value}\r\n", value.len()));
+        assert_eq!(client.request(&["EXISTS", &format!("c:none{n}")]), ":0\r\n");
     }
     // Its other copy stands still: the read waits until that is not in sync any more, where a lease would do.
-    let mut own = Wire::connect(&nodes[0].cluster);
+    let mut own = RespClient::connect(&nodes[0].cluster);
     let (sure, leased) = (key_of(&before, "n1", "c:own"), key_of(&before, "n1", "s:own"));
     assert_eq!(own.request(&["SET", &sure, "v"]), "+OK\r\n");
     assert_eq!(own.request(&["SET", &leased, "v"]), "+OK\r\n");
@@ -332,7 +332,7 @@ fn reads_that_are_confirmed_answer_the_newest_and_wait_for_copies_that_do_not() 
     for node in &nodes[1..] {
         send("CONT", node.process.id());
     }
-    wait_until("it is read again", || (wire.try_request(&["GET", &sure]).ok()? == "$1\r\nv\r\n").then_some(()));
+    wait_until("it is read again", || (client.try_request(&["GET", &sure]).ok()? == "$1\r\nv\r\n").then_some(()));
 }
 
 #[test]
@@ -348,8 +348,8 @@ fn copies_answer_reads_while_they_are_new_enough_and_pass_on_the_others() {
     let before = status(&home, &nodes[0]);
     // Of the keys of n2 that have their copy on n1.
     let keys: Vec<String> = (0..20).map(|n| key_of(&before, "n2", &format!("a:{n}:"))).collect();
-    let mut at_n1 = Wire::connect(&nodes[0].gateway);
-    let mut at_n2 = Wire::connect(&nodes[1].gateway);
+    let mut at_n1 = RespClient::connect(&nodes[0].gateway);
+    let mut at_n2 = RespClient::connect(&nodes[1].gateway);
     for key in &keys {
         assert_eq!(at_n2.request(&["SET", key, "v"]), "+OK\r\n");
     }
@@ -372,7 +372,7 @@ fn copies_answer_reads_while_they_are_new_enough_and_pass_on_the_others() {
     send("CONT", nodes[1].process.id());
     wait_until_healthy(&home, &nodes[0]);
     // A client says so for itself, in any eventual namespace, and gets an answer from the node that it asked.
-    let mut readonly = Wire::connect(&nodes[0].cluster);
+    let mut readonly = RespClient::connect(&nodes[0].cluster);
     let now = status(&home, &nodes[0]);
     let other = key_of(&now, "n3", "e:");
     assert!(readonly.request(&["GET", &other]).starts_with("-MOVED"));
@@ -388,16 +388,16 @@ fn copies_answer_reads_while_they_are_new_enough_and_pass_on_the_others() {
 fn wait_tells_how_many_copies_have_what_this_client_wrote() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
-    let mut wire = Wire::connect(&nodes[0].gateway);
-    assert_eq!(wire.request(&["WAIT", "1", "1000"]), ":1\r\n", "of nothing, every copy has all");
+    let mut client = RespClient::connect(&nodes[0].gateway);
+    assert_eq!(client.request(&["WAIT", "1", "1000"]), ":1\r\n", "of nothing, every copy has all");
     for n in 0..60 {
-        assert_eq!(wire.request(&["SET", &format!("e:{n}"), "v"]), "+OK\r\n");
+        assert_eq!(client.request(&["SET", &format!("e:{n}"), "v"]), "+OK\r\n");
     }
-    assert_eq!(wire.request(&["WAIT", "1", "10000"]), ":1\r\n");
+    assert_eq!(client.request(&["WAIT", "1", "10000"]), ":1\r\n");
     let began = Instant::now();
-    assert_eq!(wire.request(&["WAIT", "2", "300"]), ":1\r\n", "there is no second copy");
+    assert_eq!(client.request(&["WAIT", "2", "300"]), ":1\r\n", "there is no second copy");
     assert!(began.elapsed() >= Duration::from_millis(300));
-    let mut other = Wire::connect(&nodes[1].cluster);
+    let mut other = RespClient::connect(&nodes[1].cluster);
     let own = key_of(&status(&home, &nodes[0]), "n2", "e:");
     assert_eq!(other.request(&["SET", &own, "v"]), "+OK\r\n");
     assert_eq!(other.request(&["WAIT", "1", "0"]), ":1\r\n");
@@ -407,13 +407,13 @@ fn wait_tells_how_many_copies_have_what_this_client_wrote() {
         send("STOP", node.process.id());
     }
     let own = key_of(&status_of(&nodes[0], &home), "n1", "e:");
-    let mut wire = Wire::connect(&nodes[0].cluster);
-    assert_eq!(wire.request(&["SET", &own, "v"]), "+OK\r\n");
-    assert_eq!(wire.request(&["WAIT", "1", "100"]), ":0\r\n", "its copy stands still");
+    let mut client = RespClient::connect(&nodes[0].cluster);
+    assert_eq!(client.request(&["SET", &own, "v"]), "+OK\r\n");
+    assert_eq!(client.request(&["WAIT", "1", "100"]), ":0\r\n", "its copy stands still");
     for node in &nodes[1..] {
         send("CONT", node.process.id());
     }
-    assert_eq!(wire.request(&["WAIT", "1", "20000"]), ":1\r\n");
+    assert_eq!(client.request(&["WAIT", "1", "20000"]), ":1\r\n");
 }
 
 /// The same of a cluster in which not every node answers.

@@ -2,7 +2,7 @@
 //! or for nothing, and what a node served before it serves again.
 
 use dcache_harness::history::{cluster, wait_until_healthy};
-use dcache_harness::resp::{Wire, request};
+use dcache_harness::resp::{RespClient, request};
 use dcache_harness::*;
 
 const KEYS: usize = 12_000;
@@ -10,20 +10,20 @@ const VALUE_BYTES: usize = 4_000;
 
 /// Writes all keys through one gateway.
 fn fill(address: &str, prefix: &str) {
-    let (mut wire, value) = (Wire::connect(address), "v".repeat(VALUE_BYTES));
+    let (mut client, value) = (RespClient::connect(address), "v".repeat(VALUE_BYTES));
     for batch in (0..KEYS).collect::<Vec<_>>().chunks(500) {
         let requests: Vec<u8> = batch.iter().flat_map(|n| request(&["SET", &format!("{prefix}{n}"), &value])).collect();
-        wire.send(&requests);
-        batch.iter().for_each(|_| assert_eq!(wire.reply(), b"+OK\r\n"));
+        client.send(&requests);
+        batch.iter().for_each(|_| assert_eq!(client.reply(), b"+OK\r\n"));
     }
 }
 
 fn kept(address: &str, prefix: &str) -> usize {
-    let mut wire = Wire::connect(address);
+    let mut client = RespClient::connect(address);
     let keys: Vec<String> = (0..KEYS).map(|n| format!("{prefix}{n}")).collect();
     let count = |keys: &[String]| {
         let args: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
-        let reply = wire.request(&args);
+        let reply = client.request(&args);
         reply.trim_start_matches(':').trim().parse::<usize>().unwrap_or_else(|_| panic!("{reply}"))
     };
     keys.chunks(1000).map(count).sum()
@@ -72,7 +72,7 @@ fn nodes_that_are_restarted_in_a_row_wait_for_the_copies_of_what_only_they_have(
 
 /// Full seconds since the node started.
 fn uptime(node: &Node) -> u64 {
-    let info = Wire::connect(&node.gateway).request(&["INFO", "server"]);
+    let info = RespClient::connect(&node.gateway).request(&["INFO", "server"]);
     let line = info.lines().find_map(|line| line.strip_prefix("uptime_in_seconds:"));
     line.unwrap().trim().parse().unwrap()
 }
@@ -105,8 +105,8 @@ fn one_command_starts_all_nodes_again_and_loses_nothing() {
         nodes["items"].as_array().unwrap().iter().map(|node| node["report"]["incarnation"].clone()).collect()
     };
     let addresses: Vec<String> = local.nodes.iter().map(|node| format!("127.0.0.1:{}", node.gateway)).collect();
-    let mut wire = Wire::connect(&addresses[0]);
-    (0..500).for_each(|n| assert_eq!(wire.request(&["SET", &format!("k{n}"), "v"]), "+OK\r\n"));
+    let mut client = RespClient::connect(&addresses[0]);
+    (0..500).for_each(|n| assert_eq!(client.request(&["SET", &format!("k{n}"), "v"]), "+OK\r\n"));
     let before = processes();
     let planned = home.ok(&["cluster", "restart", "--dry-run"]);
     assert!(planned.stderr.contains("to start again, one after the other"), "{planned:?}");
@@ -119,10 +119,10 @@ fn one_command_starts_all_nodes_again_and_loses_nothing() {
         after.iter().zip(&before).all(|(after, before)| after.is_string() && after != before),
         "{before:?} {after:?}"
     );
-    let mut wire = Wire::connect(&addresses[1]);
+    let mut client = RespClient::connect(&addresses[1]);
     let keys: Vec<String> = (0..500).map(|n| format!("k{n}")).collect();
     let args: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
-    assert_eq!(wire.request(&args), ":500\r\n");
+    assert_eq!(client.request(&args), ":500\r\n");
 }
 
 #[test]
@@ -139,10 +139,11 @@ fn clients_that_come_with_the_node_itself_hear_of_no_slot_that_is_not_served() {
         });
         let (address, old) = (nodes[2].gateway.clone(), &nodes[2]);
         let client = std::thread::spawn(move || {
-            let mut wire =
-                wait_until("the door is open", || Wire::try_connect(&address, std::time::Duration::from_secs(10)));
+            let mut client = wait_until("the door is open", || {
+                RespClient::try_connect(&address, std::time::Duration::from_secs(10))
+            });
             let keys: Vec<String> = (0..300).map(|n| format!("none:{n}")).collect();
-            keys.iter().map(|key| wire.request(&["GET", key])).find(|reply| reply != "$-1\r\n")
+            keys.iter().map(|key| client.request(&["GET", key])).find(|reply| reply != "$-1\r\n")
         });
         let again = old.again(&home, std::path::Path::new(dcache_harness::binary()));
         nodes[2] = again;
@@ -163,6 +164,6 @@ fn a_node_that_is_left_alone_or_comes_back_alone_is_not_ready() {
     send("KILL", leader.process.id());
     leader.process.wait();
     let leader = leader.again(&home, std::path::Path::new(dcache_harness::binary()));
-    assert!(Wire::connect(&leader.gateway).request(&["SET", "s:k", "v"]).starts_with('-'));
+    assert!(RespClient::connect(&leader.gateway).request(&["SET", "s:k", "v"]).starts_with('-'));
     assert_eq!(leader.readiness().0, 503);
 }

@@ -1,6 +1,6 @@
 //! Several nodes as one cache: any gateway for any key, the cluster door's redirects, the loss of a node and its return.
 
-use dcache_harness::resp::{Wire, request};
+use dcache_harness::resp::{RespClient, request};
 use dcache_harness::{Home, Node, key_of, status, wait_until};
 use dcache_protocol::slot_of;
 
@@ -29,7 +29,7 @@ fn form(home: &Home, nodes: &[Node], spec: &str) {
 fn any_gateway_answers_for_any_key_in_the_order_of_the_requests() {
     let home = Home::new();
     let nodes = three(&home);
-    let mut clients: Vec<Wire> = nodes.iter().map(|node| Wire::connect(&node.gateway)).collect();
+    let mut clients: Vec<RespClient> = nodes.iter().map(|node| RespClient::connect(&node.gateway)).collect();
     // Replies of several megabytes, local and forwarded in turn, asked for in one breath.
     let value = "x".repeat(30_000);
     for n in 0..200 {
@@ -56,7 +56,7 @@ fn any_gateway_answers_for_any_key_in_the_order_of_the_requests() {
 fn a_client_that_will_ask_nothing_more_still_gets_every_reply() {
     let home = Home::new();
     let nodes = three(&home);
-    let mut client = Wire::connect(&nodes[0].gateway);
+    let mut client = RespClient::connect(&nodes[0].gateway);
     let requests: Vec<u8> = (0..1000).flat_map(|n| request(&["SET", &format!("k{n}"), "v"])).collect();
     client.send(&requests);
     client.stream().shutdown(std::net::Shutdown::Write).unwrap();
@@ -69,7 +69,7 @@ fn a_client_that_will_ask_nothing_more_still_gets_every_reply() {
 fn the_cluster_door_redirects_and_says_the_same_on_every_node() {
     let home = Home::new();
     let nodes = three(&home);
-    let mut clients: Vec<Wire> = nodes.iter().map(|node| Wire::connect(&node.cluster)).collect();
+    let mut clients: Vec<RespClient> = nodes.iter().map(|node| RespClient::connect(&node.cluster)).collect();
     let slots: Vec<String> = clients.iter_mut().map(|address| address.request(&["CLUSTER", "SLOTS"])).collect();
     assert!(slots.iter().all(|reply| *reply == slots[0]), "identical bytes");
     let key = key_of(&status(&home, &nodes[0]), "n2", "key:");
@@ -85,7 +85,7 @@ fn a_lost_node_is_named_and_its_slots_come_back_with_it_on_other_addresses() {
     let mut nodes = three_without_replicas(&home);
     let before = status(&home, &nodes[0]);
     let (here, there) = (key_of(&before, "n1", "key:"), key_of(&before, "n3", "key:"));
-    let mut client = Wire::connect(&nodes[0].gateway);
+    let mut client = RespClient::connect(&nodes[0].gateway);
     assert_eq!(client.request(&["SET", &there, "v"]), "+OK\r\n");
 
     drop(nodes.pop());
@@ -117,9 +117,9 @@ fn a_lost_node_is_named_and_its_slots_come_back_with_it_on_other_addresses() {
 fn a_fresh_node_joins_without_slots_and_its_gateway_serves() {
     let home = Home::new();
     let nodes = three(&home);
-    assert_eq!(Wire::connect(&nodes[0].gateway).request(&["SET", "a", "1"]), "+OK\r\n");
+    assert_eq!(RespClient::connect(&nodes[0].gateway).request(&["SET", "a", "1"]), "+OK\r\n");
     let fourth = Node::start(&home, "n4", &["--join", &nodes[1].peers]);
-    let mut client = Wire::connect(&fourth.gateway);
+    let mut client = RespClient::connect(&fourth.gateway);
     wait_until("the newcomer serves", || (client.request(&["GET", "a"]) == "$1\r\n1\r\n").then_some(()));
     let joined = wait_until("everyone sees it", || {
         let status = status(&home, &nodes[2]);

@@ -73,19 +73,19 @@ fn signals_of_closed_terminals_and_log_rotation_end_no_node() {
         send(signal, node.process.id());
         wait_until("the log names it", || node.log().contains(&format!("SIG{signal}")).then_some(()));
     }
-    assert_eq!(resp::Wire::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
+    assert_eq!(resp::RespClient::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
 }
 
 #[test]
 fn clients_that_connect_while_a_node_stops_are_not_told_that_they_are_too_many() {
     let home = Home::new();
     let mut node = Node::start(&home, "n1", &[]);
-    assert_eq!(resp::Wire::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
+    assert_eq!(resp::RespClient::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
     send("TERM", node.process.id());
     wait_until("the door is closed", || {
         for _ in 0..100 {
-            let Some(mut wire) = resp::Wire::try_connect(&node.gateway, TIMEOUT) else { return Some(()) };
-            let reply = wire.try_request(&["PING"]).unwrap_or_default();
+            let Some(mut client) = resp::RespClient::try_connect(&node.gateway, TIMEOUT) else { return Some(()) };
+            let reply = client.try_request(&["PING"]).unwrap_or_default();
             assert!(!reply.contains("max number of clients"), "{reply}");
         }
         None

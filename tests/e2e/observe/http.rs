@@ -1,6 +1,6 @@
 //! The control API from outside: health, metrics, typed errors.
 
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Node};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -24,7 +24,7 @@ fn http(node: &Node, method: &str, path: &str, body: &str) -> (u16, String) {
 fn health_metrics_and_versioned_answers() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    let mut client = Wire::connect(&node.gateway);
+    let mut client = RespClient::connect(&node.gateway);
     client.request(&["SET", "a", "1"]);
     client.request(&["GET", "a"]);
     client.request(&["GET", "nosuch"]);

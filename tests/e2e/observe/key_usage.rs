@@ -1,7 +1,7 @@
 //! `dcache keys`, `dcache stats clients` and `dcache doctor`: with few requests every figure is exact, whichever node is asked.
 
 use dcache_harness::history::cluster;
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Node, send, status, wait_until};
 use serde_json::Value;
 
@@ -17,7 +17,7 @@ fn near(value: &Value, expected: f64) -> bool {
 fn any_node_tells_what_all_clients_ask_for() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
-    let mut clients: Vec<Wire> = nodes.iter().map(|node| Wire::connect(&node.gateway)).collect();
+    let mut clients: Vec<RespClient> = nodes.iter().map(|node| RespClient::connect(&node.gateway)).collect();
     for (client, name) in clients.iter_mut().zip(["web", "web", "job"]) {
         assert_eq!(client.request(&["CLIENT", "SETNAME", name]), "+OK\r\n");
         assert_eq!(client.request(&["SET", "config", "on"]), "+OK\r\n");
@@ -79,7 +79,7 @@ fn any_node_tells_what_all_clients_ask_for() {
 fn misses_are_told_apart_by_what_became_of_the_key() {
     let home = Home::new();
     let nodes = cluster(&home);
-    let mut client = Wire::connect(&nodes[0].gateway);
+    let mut client = RespClient::connect(&nodes[0].gateway);
     for number in 0..60 {
         assert_eq!(client.request(&["SET", &format!("expires:{number}"), "x", "PX", "20"]), "+OK\r\n");
         assert_eq!(client.request(&["SET", &format!("deleted:{number}"), "x"]), "+OK\r\n");
@@ -124,7 +124,7 @@ fn misses_are_told_apart_by_what_became_of_the_key() {
 fn errors_are_told_apart_by_command_and_client() {
     let home = Home::new();
     let nodes = cluster(&home);
-    let mut clients: Vec<Wire> = nodes.iter().map(|node| Wire::connect(&node.gateway)).collect();
+    let mut clients: Vec<RespClient> = nodes.iter().map(|node| RespClient::connect(&node.gateway)).collect();
     for client in &mut clients {
         assert_eq!(client.request(&["CLIENT", "SETNAME", "job-7"]), "+OK\r\n");
     }
@@ -178,7 +178,7 @@ fn the_doctor_finds_a_node_that_is_gone() {
 fn a_trace_shows_one_client_s_requests_of_any_node() {
     let home = Home::new();
     let nodes = cluster(&home);
-    let mut clients: Vec<Wire> = nodes.iter().map(|node| Wire::connect(&node.gateway)).collect();
+    let mut clients: Vec<RespClient> = nodes.iter().map(|node| RespClient::connect(&node.gateway)).collect();
     for (client, name) in clients.iter_mut().zip(["a", "b", "a"]) {
         assert_eq!(client.request(&["CLIENT", "SETNAME", name]), "+OK\r\n");
     }
@@ -215,7 +215,7 @@ fn the_slow_log_is_of_all_nodes_and_has_no_values() {
     let home = Home::new();
     let nodes = cluster(&home);
     for (node, name) in nodes.iter().zip(["a", "b", "c"]) {
-        let mut client = Wire::connect(&node.gateway);
+        let mut client = RespClient::connect(&node.gateway);
         client.request(&["CLIENT", "SETNAME", name]);
         // Everything takes a microsecond or more.
         assert_eq!(client.request(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]), "+OK\r\n");
@@ -242,7 +242,7 @@ fn with_key_names_hidden_no_operator_sees_one() {
         let is_set = || node.ok(&home, &["config", "get", "key-names", "-o", "json"]).json()["revision"] == 1;
         wait_until("every node acts on it", || is_set().then_some(()));
     }
-    let mut client = Wire::connect(&nodes[0].gateway);
+    let mut client = RespClient::connect(&nodes[0].gateway);
     let traced = std::thread::scope(|scope| {
         let traced = scope.spawn(|| nodes[1].ok(&home, &["trace", "--group", "user:*", "--for", "2s"]));
         while !traced.is_finished() {

@@ -1,7 +1,7 @@
 //! Latency is what clients wait, and nodes say for what: copies that stand still, and scripts that are before a request.
 
 use dcache_harness::history::cluster;
-use dcache_harness::resp::{Wire, request};
+use dcache_harness::resp::{RespClient, request};
 use dcache_harness::{Home, Node, key_of, send, status, wait_until};
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -27,7 +27,7 @@ fn a_write_that_waited_for_copies_is_as_slow_as_its_client_found_it() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     let key = key_of(&status(&home, &nodes[0]), "n1", "s:own");
-    let mut client = Wire::connect(&nodes[0].gateway);
+    let mut client = RespClient::connect(&nodes[0].gateway);
     assert_eq!(client.request(&["CLIENT", "SETNAME", "web-7"]), "+OK\r\n");
     nodes[1..].iter().for_each(|node| send("STOP", node.process.id()));
     let begun = Instant::now();
@@ -62,11 +62,11 @@ fn a_read_behind_a_script_has_waited_in_the_queue() {
     // On a busy machine the script takes longer than a read waits by default.
     for node in &nodes {
         assert_eq!(
-            Wire::connect(&node.gateway).request(&["CONFIG", "SET", "busy-reply-threshold", "60000"]),
+            RespClient::connect(&node.gateway).request(&["CONFIG", "SET", "busy-reply-threshold", "60000"]),
             "+OK\r\n"
         );
     }
-    let (mut script, mut reader) = (Wire::connect(&nodes[0].gateway), Wire::connect(&nodes[0].gateway));
+    let (mut script, mut reader) = (RespClient::connect(&nodes[0].gateway), RespClient::connect(&nodes[0].gateway));
     let long = "local sum = 0 for i = 1, 30000000 do sum = sum + i end return redis.call('GET', KEYS[1])";
     let found = wait_until("a read comes while a script is on its slot", || {
         script.send(&request(&["EVAL", long, "1", "{job}"]));

@@ -1,7 +1,7 @@
 //! `dcache metrics`: what the alert rules and the dashboard ask for, nodes tell.
 
 use dcache_harness::history::cluster;
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, send, wait_until};
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ fn names(text: &str) -> BTreeSet<String> {
 fn rules_and_dashboard_ask_for_metrics_that_there_are() {
     let home = Home::new();
     let nodes = cluster(&home);
-    let mut client = Wire::connect(&nodes[0].gateway);
+    let mut client = RespClient::connect(&nodes[0].gateway);
     client.request(&["SET", "a", "1"]);
     client.request(&["GET", "a"]);
     assert!(client.request(&["INCR", "a", "b"]).starts_with("-ERR"));

@@ -1,7 +1,7 @@
 //! Metrics and spans for OpenTelemetry: a collector of the tests' own reads what a node sends.
 
 use dcache_harness::history::formed;
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Node, key_of, send, status, wait_until};
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
@@ -88,7 +88,7 @@ fn nanoseconds() -> u64 {
 }
 
 /// A request with a parent.
-fn traced(client: &mut Wire, args: &[&str]) -> String {
+fn traced(client: &mut RespClient, args: &[&str]) -> String {
     let parent = format!("00-{TRACE}-{PARENT}-01");
     assert_eq!(client.request(&["CLIENT", "TRACEPARENT", &parent]), "+OK\r\n");
     client.request(args)
@@ -103,7 +103,7 @@ fn a_collector_gets_spans_with_their_parents_and_all_metrics() {
     let cluster = status(&home, &nodes[0]);
     let [here, there] = ["n1", "n2"].map(|name| key_of(&cluster, name, "s:secret"));
     let begun = nanoseconds();
-    let mut client = Wire::connect(&nodes[0].gateway);
+    let mut client = RespClient::connect(&nodes[0].gateway);
     assert_eq!(traced(&mut client, &["SET", &here, "hidden"]), "+OK\r\n");
     assert_eq!(traced(&mut client, &["GET", &there]), "$-1\r\n");
     assert!(traced(&mut client, &["INCR", &here]).starts_with("-ERR"));
@@ -196,7 +196,7 @@ fn a_collector_that_is_away_holds_up_nobody() {
     let home = Home::new();
     let (collector, url) = Collector::start(false);
     let node = Node::start(&home, "n1", &["--otlp-endpoint", &url]);
-    let mut client = Wire::connect(&node.gateway);
+    let mut client = RespClient::connect(&node.gateway);
     // Slow requests would have spans that this test does not count.
     assert_eq!(client.request(&["CONFIG", "SET", "slowlog-log-slower-than", "-1"]), "+OK\r\n");
     let said = |text: &str| node.log().matches(text).count();

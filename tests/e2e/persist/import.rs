@@ -1,6 +1,6 @@
 //! `dcache import` and `dcache export`: files that real servers wrote (`tests/clients/rdb.py --sample`), and files that are no good.
 
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Local, Node, read_all, run_with_input, send, wait_until};
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -27,18 +27,18 @@ fn file_of(keys: usize) -> Vec<u8> {
 fn files_of_real_servers_come_with_all_their_types() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    let mut wire = Wire::connect(&node.gateway);
+    let mut client = RespClient::connect(&node.gateway);
     for (file, has_passing_fields) in [("redis-7.0.rdb", false), ("redis-8.8.rdb", true), ("valkey-9.1.rdb", true)] {
-        wire.request(&["FLUSHALL"]);
-        wire.request(&["FUNCTION", "FLUSH"]);
+        client.request(&["FLUSHALL"]);
+        client.request(&["FUNCTION", "FLUSH"]);
         let path = sample(file);
         let dry = node.ok(&home, &["import", path.to_str().unwrap(), "--dry-run", "-o", "json"]).json();
-        assert_eq!(wire.request(&["DBSIZE"]), ":0\r\n", "a dry run changes nothing");
+        assert_eq!(client.request(&["DBSIZE"]), ":0\r\n", "a dry run changes nothing");
         let report = node.ok(&home, &["import", path.to_str().unwrap(), "-o", "json"]).json();
         assert_eq!(report, dry);
         assert_eq!((&report["checksum"], &report["libraries"]), (&true.into(), &1.into()), "{report}");
         let keys: u64 = report["imported"].as_object().unwrap().values().map(|keys| keys.as_u64().unwrap()).sum();
-        assert_eq!(wire.request(&["DBSIZE"]), format!(":{keys}\r\n"));
+        assert_eq!(client.request(&["DBSIZE"]), format!(":{keys}\r\n"));
         for (request, reply) in [
             (&["GET", "large number"][..], "$13\r\n1099511627776\r\n"),
             (&["STRLEN", "repeated"], ":15000\r\n"),
@@ -55,11 +55,11 @@ fn files_of_real_servers_come_with_all_their_types() {
             ),
             (&["FCALL", "f", "0"], ":1\r\n"),
         ] {
-            assert_eq!(wire.request(request), reply, "{request:?} of {file}");
+            assert_eq!(client.request(request), reply, "{request:?} of {file}");
         }
         let ends = if has_passing_fields { ":4102444800000" } else { ":-1" };
         for (key, field) in [("passing 3", "item 1"), ("passing long", "goes")] {
-            let reply = wire.request(&["HPEXPIRETIME", key, "FIELDS", "1", field]);
+            let reply = client.request(&["HPEXPIRETIME", key, "FIELDS", "1", field]);
             assert_eq!(reply, format!("*1\r\n{ends}\r\n"), "{key} of {file}");
         }
     }
@@ -69,24 +69,24 @@ fn files_of_real_servers_come_with_all_their_types() {
 fn keys_are_chosen_and_those_that_are_there_may_stay() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    let mut wire = Wire::connect(&node.gateway);
+    let mut client = RespClient::connect(&node.gateway);
     let path = home.file("dump.rdb", file_of(30));
     let import = |more: &[&str]| {
         let args = [&["import", path.to_str().unwrap(), "-o", "json"], more].concat();
         node.ok(&home, &args).json()
     };
-    wire.request(&["SET", "key:00000007", "own"]);
+    client.request(&["SET", "key:00000007", "own"]);
     let report = import(&["--match", "key:0000000?", "--on-conflict", "keep"]);
     assert_eq!(
         (&report["imported"]["string"], &report["kept"], &report["leftOut"]),
         (&9.into(), &1.into(), &20.into())
     );
-    assert_eq!(wire.request(&["GET", "key:00000007"]), "$3\r\nown\r\n");
+    assert_eq!(client.request(&["GET", "key:00000007"]), "$3\r\nown\r\n");
     let report = import(&["--database", "0=2"]);
     assert_eq!(report["imported"]["string"], 30);
-    assert_eq!(wire.request(&["DBSIZE"]), ":10\r\n", "the others went into database 2");
-    wire.request(&["SELECT", "2"]);
-    assert_eq!(wire.request(&["DBSIZE"]), ":30\r\n");
+    assert_eq!(client.request(&["DBSIZE"]), ":10\r\n", "the others went into database 2");
+    client.request(&["SELECT", "2"]);
+    assert_eq!(client.request(&["DBSIZE"]), ":30\r\n");
     assert_eq!(import(&["--database", "5"])["leftOut"], 30);
 }
 
@@ -120,38 +120,38 @@ fn an_interrupted_import_goes_on_where_it_was() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let path = home.file("dump.rdb", file_of(KEYS));
-    let mut wire = Wire::connect(&node.gateway);
+    let mut client = RespClient::connect(&node.gateway);
     let mut import = node.dcache(&home);
     import.args(["import", path.to_str().unwrap(), "--timeout", "60s"]).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut import = import.spawn().unwrap();
-    let mut keys = || wire.request(&["DBSIZE"]).trim_start_matches(':').trim_end().parse::<usize>().unwrap();
+    let mut keys = || client.request(&["DBSIZE"]).trim_start_matches(':').trim_end().parse::<usize>().unwrap();
     wait_until("some batches of keys", || (keys() > 5000).then_some(()));
     // From here on it waits for a reply.
-    assert_eq!(wire.request(&["CLIENT", "PAUSE", "100000", "WRITE"]), "+OK\r\n");
+    assert_eq!(client.request(&["CLIENT", "PAUSE", "100000", "WRITE"]), "+OK\r\n");
     send("INT", import.id());
     assert_eq!(import.wait().unwrap().code(), Some(130));
     let output = read_all(import.stderr.take().unwrap());
     assert!(output.contains("the same command goes on there"), "{output}");
-    wire.request(&["CLIENT", "UNPAUSE"]);
+    client.request(&["CLIENT", "UNPAUSE"]);
     let rest = node.ok(&home, &["import", path.to_str().unwrap()]);
     assert!(rest.stderr.contains("going on at byte"), "{rest:?}");
     assert!(rest.text().contains(&format!("string  {KEYS}")), "the report is of the whole file: {rest:?}");
-    assert_eq!(wire.request(&["DBSIZE"]), format!(":{KEYS}\r\n"));
+    assert_eq!(client.request(&["DBSIZE"]), format!(":{KEYS}\r\n"));
     let again = node.ok(&home, &["import", path.to_str().unwrap(), "--dry-run"]);
     assert!(!again.stderr.contains("going on"), "{again:?}");
 }
 
 /// Each key of some databases with its payload and expiry.
-fn contents(wire: &mut Wire) -> Vec<String> {
+fn contents(client: &mut RespClient) -> Vec<String> {
     let mut found = Vec::new();
     for database in ["0", "2"] {
-        wire.request(&["SELECT", database]);
-        let keys = wire.request(&["KEYS", "*"]);
+        client.request(&["SELECT", database]);
+        let keys = client.request(&["KEYS", "*"]);
         for key in keys.split("\r\n").skip(2).step_by(2).filter(|key| !key.is_empty()) {
             found.push(format!(
                 "{database} {key} {} {}",
-                wire.request(&["DUMP", key]),
-                wire.request(&["PEXPIRETIME", key])
+                client.request(&["DUMP", key]),
+                client.request(&["PEXPIRETIME", key])
             ));
         }
     }
@@ -163,19 +163,19 @@ fn contents(wire: &mut Wire) -> Vec<String> {
 fn all_nodes_keys_go_out_into_a_file_and_come_back() {
     let home = Home::new();
     let local = Local::start(&home, "c", 3);
-    let mut wire = Wire::connect(&format!("127.0.0.1:{}", local.nodes[0].gateway));
+    let mut client = RespClient::connect(&format!("127.0.0.1:{}", local.nodes[0].gateway));
     let path = sample("redis-8.8.rdb");
     home.ok(&["import", path.to_str().unwrap()]);
     home.ok(&["import", home.file("dump.rdb", file_of(3000)).to_str().unwrap(), "--database", "0=2"]);
-    let (before, out) = (contents(&mut wire), home.path().join("out.rdb"));
+    let (before, out) = (contents(&mut client), home.path().join("out.rdb"));
     assert!(before.len() > 3000);
     let report = home.ok(&["export", "--rdb", out.to_str().unwrap(), "-o", "json"]).json();
     assert_eq!(report["keys"], before.len());
-    wire.request(&["FLUSHALL"]);
-    wire.request(&["FUNCTION", "FLUSH"]);
+    client.request(&["FLUSHALL"]);
+    client.request(&["FUNCTION", "FLUSH"]);
     let report = home.ok(&["import", out.to_str().unwrap(), "-o", "json"]).json();
     assert_eq!((&report["checksum"], &report["libraries"]), (&true.into(), &1.into()));
-    assert_eq!(contents(&mut wire), before);
+    assert_eq!(contents(&mut client), before);
 
     home.ok(&["namespace", "set", "some", "--prefix", "key:0000001"]);
     let some = home.ok(&["export", "--rdb", out.to_str().unwrap(), "--namespace", "some", "-o", "json"]);
@@ -189,13 +189,13 @@ fn all_nodes_keys_go_out_into_a_file_and_come_back() {
 fn a_file_is_written_as_a_whole_or_not_at_all() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    let mut wire = Wire::connect(&node.gateway);
-    wire.request(&["SET", "k", "v"]);
+    let mut client = RespClient::connect(&node.gateway);
+    client.request(&["SET", "k", "v"]);
     let folder = home.path().join("files");
     std::fs::create_dir(&folder).unwrap();
     let out = folder.join("dump.rdb");
     std::fs::write(&out, "before").unwrap();
-    assert_eq!(wire.request(&["CLIENT", "PAUSE", "100000", "ALL"]), "+OK\r\n");
+    assert_eq!(client.request(&["CLIENT", "PAUSE", "100000", "ALL"]), "+OK\r\n");
     let mut export = node.dcache(&home);
     export.args(["export", "--rdb", out.to_str().unwrap(), "--timeout", "60s"]).stderr(Stdio::null());
     let mut export = export.spawn().unwrap();
@@ -210,13 +210,13 @@ fn a_file_is_written_as_a_whole_or_not_at_all() {
 fn sync_sends_the_file_to_whoever_may_ask() {
     let home = Home::new();
     let local = Local::start(&home, "c", 2);
-    let connect = || Wire::connect(&format!("127.0.0.1:{}", local.nodes[0].gateway));
+    let connect = || RespClient::connect(&format!("127.0.0.1:{}", local.nodes[0].gateway));
     home.ok(&["import", home.file("dump.rdb", file_of(2500)).to_str().unwrap(), "--database", "0=2"]);
-    let mut wire = connect();
-    assert!(wire.request(&["SYNC"]).contains("REPLCONF capa eof"), "its end could not be found");
-    assert_eq!(wire.request(&["REPLCONF", "capa", "eof", "rdb-only", "1"]), "+OK\r\n");
-    wire.send(b"SYNC\r\nPING\r\n");
-    let sent = wire.rest().unwrap();
+    let mut client = connect();
+    assert!(client.request(&["SYNC"]).contains("REPLCONF capa eof"), "its end could not be found");
+    assert_eq!(client.request(&["REPLCONF", "capa", "eof", "rdb-only", "1"]), "+OK\r\n");
+    client.send(b"SYNC\r\nPING\r\n");
+    let sent = client.rest().unwrap();
     let (eof_marker, file) = sent.strip_prefix(b"$EOF:").unwrap().split_at(40);
     let file = file.strip_prefix(b"\r\n").unwrap().strip_suffix(eof_marker).unwrap();
     let report = run_with_input(home.dcache().args(["import", "-", "--dry-run", "-o", "json"]), file).json();

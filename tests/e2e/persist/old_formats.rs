@@ -1,7 +1,7 @@
 //! What earlier releases stored opens, whole. Each format of the data directory has a directory in `tests/fixtures/data-dirs` that its release wrote; which
 //! one that was is in `node/README.md`.
 
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Node, wait_until};
 use std::path::Path;
 
@@ -43,22 +43,22 @@ fn the_data_directory_of_every_format_opens_whole() {
         assert_eq!(sessions["spec"]["defaultTtlMs"], 30 * 60 * 1000, "{format:?}");
         let strong = node.ok(&home, &["namespace", "show", "strong", "-o", "json"]).json();
         assert_eq!(strong["spec"]["consistency"], "strong", "{format:?}");
-        let mut wire = Wire::connect(&node.gateway);
-        assert_eq!(wire.request(&["FCALL", "kept", "0"]), "$3\r\nyes\r\n", "{format:?}");
+        let mut client = RespClient::connect(&node.gateway);
+        assert_eq!(client.request(&["FCALL", "kept", "0"]), "$3\r\nyes\r\n", "{format:?}");
         if !format.ends_with("format-1") {
-            assert_eq!(wire.request(&["AUTH", "orders", "orders-password"]), "+OK\r\n");
-            assert_eq!(wire.request(&["GET", "orders:1"]), "$-1\r\n");
-            assert!(wire.request(&["GET", "others:1"]).starts_with("-NOPERM"));
+            assert_eq!(client.request(&["AUTH", "orders", "orders-password"]), "+OK\r\n");
+            assert_eq!(client.request(&["GET", "orders:1"]), "$-1\r\n");
+            assert!(client.request(&["GET", "others:1"]).starts_with("-NOPERM"));
         }
         if has("disk") || has("disk-sealed") {
-            let mut wire = Wire::connect(&node.gateway);
+            let mut client = RespClient::connect(&node.gateway);
             for key in ["disk:1", "s:1"] {
-                assert_eq!(wire.request(&["GET", key]), "$4\r\nkept\r\n", "{key}");
+                assert_eq!(client.request(&["GET", key]), "$4\r\nkept\r\n", "{key}");
             }
-            assert_eq!(wire.request(&["LRANGE", "disk:list", "2", "2"]), "*1\r\n$1\r\nc\r\n");
-            assert_eq!(wire.request(&["HGET", "disk:hash", "f"]), "$1\r\nv\r\n");
-            assert_eq!(wire.request(&["GET", "disk:tagged"]), "$5\r\nalive\r\n");
-            assert_eq!(wire.request(&["EXISTS", "disk:gone"]), ":0\r\n", "it was invalidated");
+            assert_eq!(client.request(&["LRANGE", "disk:list", "2", "2"]), "*1\r\n$1\r\nc\r\n");
+            assert_eq!(client.request(&["HGET", "disk:hash", "f"]), "$1\r\nv\r\n");
+            assert_eq!(client.request(&["GET", "disk:tagged"]), "$5\r\nalive\r\n");
+            assert_eq!(client.request(&["EXISTS", "disk:gone"]), ":0\r\n", "it was invalidated");
         }
         let failure_timeout_ms = if format.ends_with("format-1-failure-timeout") { 15_000 } else { 1500 };
         assert_eq!(status["failureTimeoutMs"], failure_timeout_ms, "{format:?}");

@@ -1,7 +1,7 @@
 //! Keys on disk: what comes back after a stop and after a kill, of one node and of all, and what stays gone.
 
 use dcache_harness::history::{formed_of, wait_until_healthy};
-use dcache_harness::resp::{Wire, request};
+use dcache_harness::resp::{RespClient, request};
 use dcache_harness::*;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
@@ -14,18 +14,18 @@ fn binary() -> &'static Path {
 }
 
 fn fill(address: &str, prefix: &str, value: &str) {
-    let mut wire = Wire::connect(address);
+    let mut client = RespClient::connect(address);
     let requests: Vec<u8> = (0..KEYS).flat_map(|n| request(&["SET", &format!("{prefix}{n}"), value])).collect();
-    wire.send(&requests);
-    (0..KEYS).for_each(|_| assert_eq!(wire.reply(), b"+OK\r\n"));
+    client.send(&requests);
+    (0..KEYS).for_each(|_| assert_eq!(client.reply(), b"+OK\r\n"));
 }
 
 /// How many of the keys are there; none: a part of them is not served.
 fn count(address: &str, prefix: &str) -> Option<usize> {
-    let mut wire = Wire::connect(address);
+    let mut client = RespClient::connect(address);
     let keys: Vec<String> = (0..KEYS).map(|n| format!("{prefix}{n}")).collect();
     let args: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
-    wire.request(&args).trim().strip_prefix(':')?.parse().ok()
+    client.request(&args).trim().strip_prefix(':')?.parse().ok()
 }
 
 fn served(address: &str, prefix: &str) -> usize {
@@ -91,12 +91,12 @@ fn one_node_comes_back_warm_and_has_only_what_was_asked_for_on_disk() {
     for prefix in ["cart:", "s:", "other:"] {
         fill(&node.gateway, prefix, "known-value");
     }
-    let mut wire = Wire::connect(&node.gateway);
-    assert_eq!(wire.request(&["SET", "cart:short", "v", "PX", "1"]), "+OK\r\n");
-    assert_eq!(wire.request(&["SET", "cart:long", &"x".repeat(700_000), "EX", "1000"]), "+OK\r\n");
-    assert_eq!(wire.request(&["HSET", "cart:hash", "field", "1", "other", "2"]), ":2\r\n");
-    assert_eq!(wire.request(&["SELECT", "3"]), "+OK\r\n");
-    assert_eq!(wire.request(&["RPUSH", "cart:list", "a", "b"]), ":2\r\n");
+    let mut client = RespClient::connect(&node.gateway);
+    assert_eq!(client.request(&["SET", "cart:short", "v", "PX", "1"]), "+OK\r\n");
+    assert_eq!(client.request(&["SET", "cart:long", &"x".repeat(700_000), "EX", "1000"]), "+OK\r\n");
+    assert_eq!(client.request(&["HSET", "cart:hash", "field", "1", "other", "2"]), ":2\r\n");
+    assert_eq!(client.request(&["SELECT", "3"]), "+OK\r\n");
+    assert_eq!(client.request(&["RPUSH", "cart:list", "a", "b"]), ":2\r\n");
     stop(&mut node);
     for file in files(&home, "n1") {
         let bytes = std::fs::read(&file).unwrap();
@@ -107,14 +107,14 @@ fn one_node_comes_back_warm_and_has_only_what_was_asked_for_on_disk() {
     node.wait_until_ready();
     assert_eq!(["cart:", "s:"].map(|prefix| count(&node.gateway, prefix)), [Some(KEYS); 2], "at once: it said so");
     assert_eq!(served(&node.gateway, "other:"), 0);
-    let mut wire = Wire::connect(&node.gateway);
-    assert_eq!(wire.request(&["EXISTS", "cart:short"]), ":0\r\n");
-    assert_eq!(wire.request(&["STRLEN", "cart:long"]), ":700000\r\n");
-    let left: u64 = wire.request(&["TTL", "cart:long"]).trim()[1..].parse().unwrap();
+    let mut client = RespClient::connect(&node.gateway);
+    assert_eq!(client.request(&["EXISTS", "cart:short"]), ":0\r\n");
+    assert_eq!(client.request(&["STRLEN", "cart:long"]), ":700000\r\n");
+    let left: u64 = client.request(&["TTL", "cart:long"]).trim()[1..].parse().unwrap();
     assert!((900..=1000).contains(&left), "{left}");
-    assert_eq!(wire.request(&["HGET", "cart:hash", "field"]), "$1\r\n1\r\n");
-    assert_eq!(wire.request(&["SELECT", "3"]), "+OK\r\n");
-    assert_eq!(wire.request(&["LRANGE", "cart:list", "0", "-1"]), "*2\r\n$1\r\na\r\n$1\r\nb\r\n");
+    assert_eq!(client.request(&["HGET", "cart:hash", "field"]), "$1\r\n1\r\n");
+    assert_eq!(client.request(&["SELECT", "3"]), "+OK\r\n");
+    assert_eq!(client.request(&["LRANGE", "cart:list", "0", "-1"]), "*2\r\n$1\r\na\r\n$1\r\nb\r\n");
 
     // Written at a stop only, and not since: older values of a strong namespace must not be seen.
     fill(&node.gateway, "s:", "newer");
@@ -122,7 +122,7 @@ fn one_node_comes_back_warm_and_has_only_what_was_asked_for_on_disk() {
     node = node.again(&home, binary());
     assert_eq!((served(&node.gateway, "cart:"), served(&node.gateway, "s:")), (KEYS, 0));
 
-    assert_eq!(Wire::connect(&node.gateway).request(&["FLUSHALL"]), "+OK\r\n");
+    assert_eq!(RespClient::connect(&node.gateway).request(&["FLUSHALL"]), "+OK\r\n");
     kill(std::slice::from_mut(&mut node));
     node = node.again(&home, binary());
     assert_eq!(served(&node.gateway, "cart:"), 0);
@@ -154,7 +154,7 @@ fn keys_are_written_while_clients_are_served() {
     kill(std::slice::from_mut(&mut node));
     node = node.again(&home, binary());
     assert_eq!((served(&node.gateway, "a:"), served(&node.gateway, NOT_KEPT)), (KEYS, 0));
-    assert_eq!(Wire::connect(&node.gateway).request(&["GET", "a:7"]), "$4\r\nlast\r\n");
+    assert_eq!(RespClient::connect(&node.gateway).request(&["GET", "a:7"]), "$4\r\nlast\r\n");
 }
 
 /// Keys of one partition are rewritten in their order, round by round. What comes back must be a beginning of one round, and behind it what
@@ -167,22 +167,22 @@ fn a_file_has_its_partition_as_it_stood_at_one_moment() {
     let (mut round, mut now, mut before) = (0, vec![0; KEYS], BTreeMap::new());
     let written_at = || files(&home, "n1").iter().filter_map(|file| file.metadata().ok()?.modified().ok()).max();
     for _ in 0..4 {
-        let mut wire = Wire::connect(&node.gateway);
+        let mut client = RespClient::connect(&node.gateway);
         let last = written_at();
         wait_until("a file is written while keys change", || {
             round += 1;
             before.insert(round, now.clone());
             let requests = |n| request(&["SET", &format!("{{t}}:{n}"), &round.to_string()]);
-            wire.send(&(0..KEYS).flat_map(requests).collect::<Vec<u8>>());
-            (0..KEYS).for_each(|_| assert_eq!(wire.reply(), b"+OK\r\n"));
+            client.send(&(0..KEYS).flat_map(requests).collect::<Vec<u8>>());
+            (0..KEYS).for_each(|_| assert_eq!(client.reply(), b"+OK\r\n"));
             now.fill(round);
             (written_at() > last).then_some(())
         });
         kill(std::slice::from_mut(&mut node));
         node = node.again(&home, binary());
         served(&node.gateway, "{t}:");
-        let mut wire = Wire::connect(&node.gateway);
-        let got = (0..KEYS).map(|n| wire.request(&["GET", &format!("{{t}}:{n}")]));
+        let mut client = RespClient::connect(&node.gateway);
+        let got = (0..KEYS).map(|n| client.request(&["GET", &format!("{{t}}:{n}")]));
         now = got.map(|reply| reply.lines().nth(1).map_or(0, |value| value.parse().unwrap())).collect();
         let count = now.iter().take_while(|value| **value == now[0]).count();
         assert!(now[0] > 0, "nothing came back");
@@ -210,7 +210,7 @@ fn sealed_files_say_nothing_and_need_their_key() {
     let mut node = start(&[&old]);
     node.ok(&home, &["namespace", "set", "default", "--persist", "1s"]);
     fill(&node.gateway, "name", "known-value");
-    assert_eq!(Wire::connect(&node.gateway).request(&["INVALIDATE", "PREFIX", "name-of-none"]), "+OK\r\n");
+    assert_eq!(RespClient::connect(&node.gateway).request(&["INVALIDATE", "PREFIX", "name-of-none"]), "+OK\r\n");
     stop(&mut node);
     let all = |of: &Path| -> Vec<std::path::PathBuf> {
         std::fs::read_dir(of).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_file()).collect()
@@ -273,10 +273,10 @@ fn a_node_that_restarts_goes_on_from_its_own_files() {
         wait_until_healthy(&home, &nodes[restarted]);
         stop(&mut nodes[restarted]);
         let other = (restarted + 1) % 3;
-        let mut wire = Wire::connect(&nodes[other].gateway);
+        let mut client = RespClient::connect(&nodes[other].gateway);
         for prefix in ["e:", "s:"] {
-            assert_eq!(wire.request(&["SET", &format!("{prefix}{restarted}"), "newer"]), "+OK\r\n");
-            assert_eq!(wire.request(&["DEL", &format!("{prefix}{}", 10 + restarted)]), ":1\r\n");
+            assert_eq!(client.request(&["SET", &format!("{prefix}{restarted}"), "newer"]), "+OK\r\n");
+            assert_eq!(client.request(&["DEL", &format!("{prefix}{}", 10 + restarted)]), ":1\r\n");
         }
         nodes[restarted] = nodes[restarted].again(&home, binary());
         let name = nodes[restarted].name.clone();
@@ -293,9 +293,9 @@ fn a_node_that_restarts_goes_on_from_its_own_files() {
         nodes[killed].process.wait();
         let address = nodes[(killed + 1) % 3].gateway.clone();
         assert_eq!([served(&address, "e:"), served(&address, "s:")], [KEYS - 3; 2]);
-        let mut wire = Wire::connect(&address);
+        let mut client = RespClient::connect(&address);
         for key in ["e:0", "e:1", "e:2", "s:0", "s:1", "s:2"] {
-            assert_eq!(wire.request(&["GET", key]), "$5\r\nnewer\r\n", "{key}");
+            assert_eq!(client.request(&["GET", key]), "$5\r\nnewer\r\n", "{key}");
         }
         nodes[killed] = nodes[killed].again(&home, binary());
         wait_until_healthy(&home, &nodes[killed]);
@@ -310,27 +310,28 @@ fn a_node_that_is_older_than_the_log_gets_only_what_differs() {
     fill(&nodes[0].gateway, "p:", "v");
     let value = "v".repeat(2_000);
     fill(&nodes[0].gateway, "s:", &value);
-    let mut wire = Wire::connect(&nodes[0].gateway);
-    let tagged = |wire: &mut Wire| {
-        (0..100)
-            .for_each(|n| assert_eq!(wire.request(&["SET", &format!("s:t{n}"), "same", "TAGS", "1", "t"]), "+OK\r\n"));
+    let mut client = RespClient::connect(&nodes[0].gateway);
+    let tagged = |client: &mut RespClient| {
+        (0..100).for_each(|n| {
+            assert_eq!(client.request(&["SET", &format!("s:t{n}"), "same", "TAGS", "1", "t"]), "+OK\r\n")
+        });
     };
-    tagged(&mut wire);
+    tagged(&mut client);
     wait_until_healthy(&home, &nodes[0]);
     stop(&mut nodes[2]);
     for n in 0..100 {
-        assert_eq!(wire.request(&["SET", &format!("s:{n}"), "newer"]), "+OK\r\n");
-        assert_eq!(wire.request(&["DEL", &format!("s:{}", 100 + n)]), ":1\r\n");
-        assert_eq!(wire.request(&["EXPIRE", &format!("s:{}", 200 + n), "1000"]), ":1\r\n");
+        assert_eq!(client.request(&["SET", &format!("s:{n}"), "newer"]), "+OK\r\n");
+        assert_eq!(client.request(&["DEL", &format!("s:{}", 100 + n)]), ":1\r\n");
+        assert_eq!(client.request(&["EXPIRE", &format!("s:{}", 200 + n), "1000"]), ":1\r\n");
     }
     // The same values again, which the mark must not end.
-    assert_eq!(wire.request(&["INVALIDATE", "TAG", "t"]), "+OK\r\n");
-    tagged(&mut wire);
+    assert_eq!(client.request(&["INVALIDATE", "TAG", "t"]), "+OK\r\n");
+    tagged(&mut client);
     // More than the logs keep.
     let long = "x".repeat(100_000);
     for key in (0..1_000).map(|n| format!("passing:{n}")) {
         assert_eq!(
-            (wire.request(&["SET", &key, &long]), wire.request(&["DEL", &key])),
+            (client.request(&["SET", &key, &long]), client.request(&["DEL", &key])),
             ("+OK\r\n".into(), ":1\r\n".into())
         );
     }
@@ -346,17 +347,17 @@ fn a_node_that_is_older_than_the_log_gets_only_what_differs() {
     // Tagged values are read after a planned failover: a kill so soon after another node's start may cost them.
     for name in ["n1", "n2"] {
         nodes[2].ok(&home, &["cluster", "failover", name]);
-        (0..100).for_each(|n| assert_eq!(wire.request(&["GET", &format!("s:t{n}")]), "$4\r\nsame\r\n"));
+        (0..100).for_each(|n| assert_eq!(client.request(&["GET", &format!("s:t{n}")]), "$4\r\nsame\r\n"));
         wait_until_healthy(&home, &nodes[0]);
     }
     for killed in 0..2 {
         kill(&mut nodes[killed..=killed]);
         assert_eq!(["s:", "p:"].map(|prefix| served(&nodes[2].gateway, prefix)), [KEYS - 100, KEYS]);
-        let mut wire = Wire::connect(&nodes[2].gateway);
+        let mut client = RespClient::connect(&nodes[2].gateway);
         for n in 0..100 {
-            assert_eq!(wire.request(&["GET", &format!("s:{n}")]), "$5\r\nnewer\r\n");
-            assert_ne!(wire.request(&["TTL", &format!("s:{}", 200 + n)]), ":-1\r\n");
-            assert_eq!(wire.request(&["STRLEN", &format!("s:{}", 300 + n)]), ":2000\r\n");
+            assert_eq!(client.request(&["GET", &format!("s:{n}")]), "$5\r\nnewer\r\n");
+            assert_ne!(client.request(&["TTL", &format!("s:{}", 200 + n)]), ":-1\r\n");
+            assert_eq!(client.request(&["STRLEN", &format!("s:{}", 300 + n)]), ":2000\r\n");
         }
         nodes[killed] = nodes[killed].again(&home, binary());
         wait_until_healthy(&home, &nodes[killed]);
@@ -386,8 +387,8 @@ fn all_nodes_killed_at_once_go_on_from_their_files_and_strong_namespaces_begin_e
 
     wait_until_healthy(&home, &nodes[0]);
     // Partitions that are on their way back to where they were refuse it for a moment.
-    let mut wire = Wire::connect(&nodes[0].gateway);
-    wait_until("all is flushed", || (wire.request(&["FLUSHALL"]) == "+OK\r\n").then_some(()));
+    let mut client = RespClient::connect(&nodes[0].gateway);
+    wait_until("all is flushed", || (client.request(&["FLUSHALL"]) == "+OK\r\n").then_some(()));
     kill(&mut nodes);
     start_all(&home, &mut nodes);
     assert_eq!(served(&nodes[0].gateway, "e:"), 0);
@@ -397,12 +398,12 @@ fn all_nodes_killed_at_once_go_on_from_their_files_and_strong_namespaces_begin_e
 fn what_was_invalidated_stays_so_after_all_nodes_were_killed() {
     let home = Home::for_failover();
     let mut nodes = trio(&home);
-    let mut wire = Wire::connect(&nodes[0].gateway);
+    let mut client = RespClient::connect(&nodes[0].gateway);
     let keys: Vec<String> = (0..200).map(|n| format!("t:{n}")).collect();
     for (n, key) in keys.iter().enumerate() {
         let tag = if n % 2 == 0 { "even" } else { "odd" };
-        assert_eq!(wire.request(&["SET", key, "tagged", "TAGS", "1", tag]), "+OK\r\n");
-        assert_eq!(wire.request(&["SET", &format!("page:{n}"), "tagged"]), "+OK\r\n");
+        assert_eq!(client.request(&["SET", key, "tagged", "TAGS", "1", tag]), "+OK\r\n");
+        assert_eq!(client.request(&["SET", &format!("page:{n}"), "tagged"]), "+OK\r\n");
     }
     let written = || {
         let all = ["n1", "n2", "n3"].map(|name| files(&home, name)).concat();
@@ -412,15 +413,15 @@ fn what_was_invalidated_stays_so_after_all_nodes_were_killed() {
         (all.iter().map(of).sum::<usize>() >= 4 * keys.len()).then_some(())
     };
     wait_until("all keys are on disk", written);
-    assert_eq!(wire.request(&["INVALIDATE", "TAG", "odd"]), "+OK\r\n");
-    assert_eq!(wire.request(&["INVALIDATE", "PREFIX", "page:"]), "+OK\r\n");
+    assert_eq!(client.request(&["INVALIDATE", "TAG", "odd"]), "+OK\r\n");
+    assert_eq!(client.request(&["INVALIDATE", "PREFIX", "page:"]), "+OK\r\n");
     kill(&mut nodes);
     start_all(&home, &mut nodes);
     let count = |prefix: &str, first: usize| {
         let keys: Vec<String> = (first..200).step_by(2).map(|n| format!("{prefix}{n}")).collect();
         let args: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
         wait_until("they are served", || {
-            Wire::connect(&nodes[1].gateway).request(&args).trim().strip_prefix(':')?.parse::<usize>().ok()
+            RespClient::connect(&nodes[1].gateway).request(&args).trim().strip_prefix(':')?.parse::<usize>().ok()
         })
     };
     // A node hides all tagged values until it has the marks of the others, so the invalidated ones are counted after the living ones.

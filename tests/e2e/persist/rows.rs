@@ -1,6 +1,6 @@
 //! Keys as rows of text: out of a cluster and back, and as people and their programs write them.
 
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Node, run_with_input};
 use std::path::{Path, PathBuf};
 
@@ -14,23 +14,23 @@ fn sorted(path: &Path) -> Vec<String> {
 fn all_types_of_a_real_server_go_out_as_rows_and_come_back() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    let mut wire = Wire::connect(&node.gateway);
+    let mut client = RespClient::connect(&node.gateway);
     let sample = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/rdb/redis-7.0.rdb");
     for format in ["ndjson", "csv"] {
-        wire.request(&["FLUSHALL"]);
+        client.request(&["FLUSHALL"]);
         node.ok(&home, &["import", sample.to_str().unwrap()]);
-        let keys = wire.request(&["DBSIZE"]);
+        let keys = client.request(&["DBSIZE"]);
         let (first, second) =
             (home.path().join(format!("first.{format}")), home.path().join(format!("second.{format}")));
         let (option, first_name) = (format!("--{format}"), first.to_str().unwrap());
         let report = node.ok(&home, &["export", &option, first_name, "-o", "json"]).json();
         assert_eq!(format!(":{}\r\n", report["keys"]), keys, "{format}");
         assert!(report["partly"]["groups of streams"].as_u64() > Some(0), "{report}");
-        wire.request(&["FLUSHALL"]);
+        client.request(&["FLUSHALL"]);
         let back = node.ok(&home, &["import", first_name, "-o", "json"]).json();
-        assert_eq!((wire.request(&["DBSIZE"]), &back["skipped"]), (keys, &serde_json::json!({})), "{format}");
-        assert_eq!(wire.request(&["PEXPIRETIME", "passing"]), ":4102444800000\r\n");
-        assert_eq!(wire.request(&["STRLEN", "binary"]), ":76800\r\n");
+        assert_eq!((client.request(&["DBSIZE"]), &back["skipped"]), (keys, &serde_json::json!({})), "{format}");
+        assert_eq!(client.request(&["PEXPIRETIME", "passing"]), ":4102444800000\r\n");
+        assert_eq!(client.request(&["STRLEN", "binary"]), ":76800\r\n");
         let shown = node.ok(&home, &["export", &option, "-"]);
         std::fs::write(&second, &shown.stdout).unwrap();
         assert!(sorted(&first) == sorted(&second), "{format}");
@@ -41,16 +41,16 @@ fn all_types_of_a_real_server_go_out_as_rows_and_come_back() {
 fn rows_are_read_as_people_and_spreadsheets_write_them() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    let mut wire = Wire::connect(&node.gateway);
+    let mut client = RespClient::connect(&node.gateway);
     let mut import = |name: &str, text: &[u8], code: i32, keys: &[(&str, &str)]| {
-        wire.request(&["FLUSHALL"]);
+        client.request(&["FLUSHALL"]);
         let path = home.file(name, text);
         let outcome = node.run(&home, &["import", path.to_str().unwrap()]);
         assert_eq!(outcome.code, code, "{name} {outcome:?}");
         for (key, value) in keys {
-            assert_eq!(wire.request(&["GET", key]), format!("${}\r\n{value}\r\n", value.len()), "{name} {outcome:?}");
+            assert_eq!(client.request(&["GET", key]), format!("${}\r\n{value}\r\n", value.len()), "{name} {outcome:?}");
         }
-        assert_eq!(wire.request(&["DBSIZE"]), format!(":{}\r\n", keys.len()), "{name}");
+        assert_eq!(client.request(&["DBSIZE"]), format!(":{}\r\n", keys.len()), "{name}");
         outcome.stderr
     };
     let both = [("a", "1"), ("b", "Zürich, \"x\"")];

@@ -1,7 +1,7 @@
 //! `dcache snapshot`: all keys of a cluster into a folder and back, whatever happens to nodes, files and keys meanwhile.
 
 use dcache_harness::history::formed_of;
-use dcache_harness::resp::{Wire, request};
+use dcache_harness::resp::{RespClient, request};
 use dcache_harness::*;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,9 +14,9 @@ const NAMESPACES: &str = "namespaces:\n  - {name: carts, match: {prefix: \"cart:
                           - {name: strong, match: {prefix: \"s:\"}, consistency: strong}\n";
 
 fn fill(address: &str, prefix: &str, keys: usize, value: &str) {
-    let mut wire = Wire::connect(address);
-    wire.send(&(0..keys).flat_map(|n| request(&["SET", &format!("{prefix}{n}"), value])).collect::<Vec<u8>>());
-    (0..keys).for_each(|_| assert_eq!(wire.reply(), b"+OK\r\n"));
+    let mut client = RespClient::connect(address);
+    client.send(&(0..keys).flat_map(|n| request(&["SET", &format!("{prefix}{n}"), value])).collect::<Vec<u8>>());
+    (0..keys).for_each(|_| assert_eq!(client.reply(), b"+OK\r\n"));
 }
 
 fn path(path: &Path) -> &str {
@@ -82,14 +82,14 @@ fn three_nodes_go_into_one_with_other_partitions() {
     for prefix in ["cart:", "s:", "other:"] {
         fill(&nodes[0].gateway, prefix, 500, "value");
     }
-    let mut wire = Wire::connect(&nodes[0].gateway);
-    assert_eq!(wire.request(&["SET", "page:7", "html", "TAGS", "1", "product:42"]), "+OK\r\n");
-    assert_eq!(wire.request(&["SET", "long", &"x".repeat(700_000), "EX", "5000"]), "+OK\r\n");
-    assert_eq!(wire.request(&["SELECT", "3"]), "+OK\r\n");
-    assert_eq!(wire.request(&["RPUSH", "of three", "a", "b"]), ":2\r\n");
-    assert_eq!(wire.request(&["SET", "short", "v", "PX", "8000"]), "+OK\r\n");
+    let mut client = RespClient::connect(&nodes[0].gateway);
+    assert_eq!(client.request(&["SET", "page:7", "html", "TAGS", "1", "product:42"]), "+OK\r\n");
+    assert_eq!(client.request(&["SET", "long", &"x".repeat(700_000), "EX", "5000"]), "+OK\r\n");
+    assert_eq!(client.request(&["SELECT", "3"]), "+OK\r\n");
+    assert_eq!(client.request(&["RPUSH", "of three", "a", "b"]), ":2\r\n");
+    assert_eq!(client.request(&["SET", "short", "v", "PX", "8000"]), "+OK\r\n");
     let snapshot = create(&home, &nodes[1], &folder(&home, "backup"));
-    wait_until("a key expires", || (wire.request(&["EXISTS", "short"]) == ":0\r\n").then_some(()));
+    wait_until("a key expires", || (client.request(&["EXISTS", "short"]) == ":0\r\n").then_some(()));
     let verified = home.ok(&["snapshot", "verify", path(&snapshot), "--deep", "-o", "json"]).json();
     assert_eq!((&verified["partitions"], &verified["damaged"]), (&64.into(), &Value::Array(Vec::new())), "{verified}");
 
@@ -103,7 +103,7 @@ fn three_nodes_go_into_one_with_other_partitions() {
     assert!(all == rows(&home, &nodes[0]), "some key has another value or expiry");
 
     // What rows do not tell.
-    let [mut before, mut after] = [&nodes[0], &one].map(|node| Wire::connect(&node.gateway));
+    let [mut before, mut after] = [&nodes[0], &one].map(|node| RespClient::connect(&node.gateway));
     for command in [
         &["XPENDING", "stream 3", "two"][..],
         &["XINFO", "GROUPS", "stream 3"],
@@ -253,9 +253,9 @@ fn snapshots_of_every_format_can_be_restored() {
     assert!(formats.len() > 1);
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    let mut wire = Wire::connect(&node.gateway);
+    let mut client = RespClient::connect(&node.gateway);
     for format in formats {
-        wire.request(&["FLUSHALL"]);
+        client.request(&["FLUSHALL"]);
         node.ok(&home, &["snapshot", "restore", path(&format), "--persist-key", KEY]);
         for (command, reply) in [
             (&["GET", "disk:1"][..], "$4\r\nkept\r\n"),
@@ -265,7 +265,7 @@ fn snapshots_of_every_format_can_be_restored() {
             (&["GET", "disk:tagged"], "$5\r\nalive\r\n"),
             (&["FCALL", "kept", "0"], "$3\r\nyes\r\n"),
         ] {
-            assert_eq!(wire.request(command), reply, "{command:?} of {format:?}");
+            assert_eq!(client.request(command), reply, "{command:?} of {format:?}");
         }
         let strong = node.ok(&home, &["namespace", "show", "strong", "-o", "json"]).json();
         assert_eq!(strong["spec"]["consistency"], "strong", "{format:?}");

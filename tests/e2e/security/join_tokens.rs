@@ -2,7 +2,7 @@
 //! nothing behind.
 
 use dcache_harness::history::formed_of;
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Node, Outcome, send, status, wait_until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -52,8 +52,8 @@ fn a_token_lets_in_as_many_nodes_as_it_was_made_for() {
     });
     // Not while one of them is missed for a moment.
     wait_until("they are added", || (first.run(&home, &["cluster", "add", "--yes"]).code == 0).then_some(()));
-    assert_eq!(Wire::connect(&nodes[0].gateway).request(&["SET", "a", "1"]), "+OK\r\n");
-    assert_eq!(Wire::connect(&first.gateway).request(&["GET", "a"]), "$1\r\n1\r\n");
+    assert_eq!(RespClient::connect(&nodes[0].gateway).request(&["SET", "a", "1"]), "+OK\r\n");
+    assert_eq!(RespClient::connect(&first.gateway).request(&["GET", "a"]), "$1\r\n1\r\n");
 
     let outcome = refused(&home, &first.peers, &good);
     assert!(outcome.code == 6 && outcome.stderr.contains("the token is used up"), "{outcome:?}");
@@ -82,7 +82,7 @@ fn a_token_lets_in_as_many_nodes_as_it_was_made_for() {
         (nodes.len() == 3 && nodes.iter().all(|node| node["reachable"] == true && node["restarted"] == false))
             .then_some(())
     });
-    assert_eq!(Wire::connect(&nodes[0].gateway).request(&["SET", "a", "2"]), "+OK\r\n");
+    assert_eq!(RespClient::connect(&nodes[0].gateway).request(&["SET", "a", "2"]), "+OK\r\n");
 
     // Whoever reaches its door needs a certificate: no need to trust the network for that.
     let check = |name: &str, args: &[&str]| {

@@ -1,7 +1,7 @@
 //! A user with some namespaces, in a cluster with copies: what it empties is gone everywhere, and nothing else is.
 
 use dcache_harness::history::cluster;
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 
 const KEYS: usize = 200;
@@ -10,14 +10,14 @@ const KEYS: usize = 200;
 fn what_a_user_flushes_is_gone_from_all_copies_and_other_namespaces_keep_theirs() {
     let home = Home::for_busy_failover();
     let mut nodes = cluster(&home);
-    let mut admin = Wire::connect(&nodes[0].gateway);
+    let mut admin = RespClient::connect(&nodes[0].gateway);
     for number in 0..KEYS {
         assert_eq!(admin.request(&["SET", &format!("s:{number}"), "1"]), "+OK\r\n");
         assert_eq!(admin.request(&["SET", &format!("e:{number}"), "1"]), "+OK\r\n");
     }
     nodes[0].ok(&home, &["user", "set", "team", "on", "nopass", "allkeys", "+@all", "namespace=strong"]);
 
-    let mut team = Wire::connect(&nodes[1].gateway);
+    let mut team = RespClient::connect(&nodes[1].gateway);
     wait_until("the user", || team.request(&["AUTH", "team", "x"]).starts_with("+OK").then_some(()));
     assert_eq!(team.request(&["DBSIZE"]), format!(":{KEYS}\r\n"));
     assert!(team.request(&["GET", "e:1"]).starts_with("-NOPERM"));
@@ -27,7 +27,7 @@ fn what_a_user_flushes_is_gone_from_all_copies_and_other_namespaces_keep_theirs(
     // Copies say the same once they serve.
     send("KILL", nodes[2].process.id());
     nodes[2].process.wait();
-    let mut admin = Wire::connect(&nodes[0].gateway);
+    let mut admin = RespClient::connect(&nodes[0].gateway);
     let left = wait_until("a takeover", || admin.request(&["DBSIZE"]).strip_prefix(':')?.trim().parse::<usize>().ok());
     assert_eq!(left, KEYS);
     assert_eq!(admin.request(&["EXISTS", "s:1", "s:2", "s:3", "e:1", "e:2"]), ":2\r\n");

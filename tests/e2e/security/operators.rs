@@ -1,6 +1,6 @@
 //! Operators: who may do what by the control API, and who is asked.
 
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 use dcache_protocol::Role;
 use std::fs::{self, Permissions};
@@ -206,8 +206,8 @@ fn a_token_is_one_credential_for_operators_and_keys() {
     assert_eq!(by_token(&home, &node, &file, &["set", "a", "1"]).code, 0);
     assert_eq!(by_token(&home, &node, &file, &["get", "a"]).text(), "1");
     let text = fs::read_to_string(&file).unwrap();
-    assert_eq!(Wire::connect(&node.gateway).request(&["AUTH", "ana", text.trim()]), "+OK\r\n");
-    let wrong = Wire::connect(&node.gateway).request(&["AUTH", "default", text.trim()]);
+    assert_eq!(RespClient::connect(&node.gateway).request(&["AUTH", "ana", text.trim()]), "+OK\r\n");
+    let wrong = RespClient::connect(&node.gateway).request(&["AUTH", "default", text.trim()]);
     assert!(wrong.starts_with("-WRONGPASS"), "{wrong}");
 
     // It has the rights of its user, and makes no further tokens.
@@ -292,7 +292,7 @@ fn changes_and_refusals_are_in_the_audit_log() {
         let (name, prefix) = (format!("shop{number}"), format!("{number}:"));
         as_admin(&home, &node, &admin, &["namespace", "set", &name, "--prefix", &prefix], "");
     }
-    let mut client = Wire::connect(&node.gateway);
+    let mut client = RespClient::connect(&node.gateway);
     client.request(&["AUTH", "the password of default"]);
     assert_eq!(client.request(&["CONFIG", "SET", "requirepass", "the password of default"]), "+OK\r\n");
     assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
@@ -300,7 +300,7 @@ fn changes_and_refusals_are_in_the_audit_log() {
     assert_eq!(http(&node, "DELETE", "/v1/users/ana", &basic("ana", "the password of ana")).0, 403);
     assert_eq!(http(&node, "GET", "/v1/users", &basic("ana", "a wrong password")).0, 401);
     assert_eq!(http(&node, "GET", "/v1/users", "").0, 401);
-    let mut client = Wire::connect(&node.gateway);
+    let mut client = RespClient::connect(&node.gateway);
     assert_eq!(client.request(&["AUTH", "ana", "the password of ana"]), "+OK\r\n");
     assert!(client.request(&["SET", "a:1", "a value"]).starts_with("-NOPERM"));
     assert!(client.request(&["GET", "another key"]).starts_with("-NOPERM"));

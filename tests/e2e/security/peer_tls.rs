@@ -3,7 +3,7 @@
 
 use dcache_harness::history::{cluster, survive_with, wait_until_healthy};
 use dcache_harness::load::Load;
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Node, send, status, wait_until};
 use serde_json::Value;
 use std::os::unix::fs::PermissionsExt;
@@ -126,8 +126,8 @@ fn a_running_cluster_goes_over_to_encrypted_links_without_an_error() {
         let matching = logs.filter(|log| std::fs::read_to_string(log).unwrap().contains("\"certificate.renewed\""));
         (matching.count() == 3).then_some(())
     });
-    assert_eq!(Wire::connect(&nodes[0].gateway).request(&["SET", "s:a", "1"]), "+OK\r\n");
-    assert_eq!(Wire::connect(&nodes[2].gateway).request(&["GET", "s:a"]), "$1\r\n1\r\n");
+    assert_eq!(RespClient::connect(&nodes[0].gateway).request(&["SET", "s:a", "1"]), "+OK\r\n");
+    assert_eq!(RespClient::connect(&nodes[2].gateway).request(&["GET", "s:a"]), "$1\r\n1\r\n");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Encrypted clients at every door: what they get is what plain ones get, on the same port, also while certificates are renewed.
 
-use dcache_harness::resp::{Wire, request};
+use dcache_harness::resp::{RespClient, request};
 use dcache_harness::tls::{About, Authority, Pair};
 use dcache_harness::{Home, Node, read_all, send, wait_until};
 use std::io::Write;
@@ -31,8 +31,8 @@ fn one_port_serves_plain_and_encrypted_clients() {
     let (authority, _, node) = start(&home, &[]);
     let config = authority.client(None);
     for address in [&node.gateway, &node.cluster] {
-        let mut plain = Wire::connect(address);
-        let mut encrypted = Wire::connect_tls(address, &config);
+        let mut plain = RespClient::connect(address);
+        let mut encrypted = RespClient::connect_tls(address, &config);
         assert_eq!(encrypted.request(&["SET", "a", "1"]), "+OK\r\n");
         assert_eq!(plain.request(&["GET", "a"]), "$1\r\n1\r\n");
         assert_eq!(
@@ -50,7 +50,7 @@ fn one_port_serves_plain_and_encrypted_clients() {
         encrypted.send(&request(&["QUIT"]));
         assert_eq!(encrypted.rest().unwrap(), b"+OK\r\n");
         drop(plain);
-        let mut other = Wire::connect(address);
+        let mut other = RespClient::connect(address);
         wait_until("both are gone", || {
             other.request(&["INFO", "clients"]).contains("connected_clients:1").then_some(())
         });
@@ -67,7 +67,7 @@ fn large_replies_pipelines_and_pushes_come_whole() {
     let home = Home::new();
     let (authority, _, node) = start(&home, &[]);
     let config = authority.client(None);
-    let mut client = Wire::connect_tls(&node.gateway, &config);
+    let mut client = RespClient::connect_tls(&node.gateway, &config);
     let big = "x".repeat(20 << 20);
     assert_eq!(client.request(&["SET", "big", &big]), "+OK\r\n");
     assert!(client.request(&["GET", "big"]) == format!("${}\r\n{big}\r\n", big.len()), "20 MiB come back as they went");
@@ -81,13 +81,14 @@ fn large_replies_pipelines_and_pushes_come_whole() {
         assert_eq!(client.reply(), format!("${}\r\n{value}\r\n", value.len()).as_bytes());
     }
 
-    let mut subscriber = Wire::connect_tls(&node.gateway, &config);
+    let mut subscriber = RespClient::connect_tls(&node.gateway, &config);
     assert!(subscriber.request(&["SUBSCRIBE", "news"]).contains("subscribe"));
-    let mut monitor = Wire::connect_tls(&node.gateway, &config);
+    let mut monitor = RespClient::connect_tls(&node.gateway, &config);
     assert_eq!(monitor.request(&["MONITOR"]), "+OK\r\n");
-    let mut waiting = Wire::connect_tls(&node.gateway, &config);
+    let mut waiting = RespClient::connect_tls(&node.gateway, &config);
     waiting.send(&request(&["BLPOP", "queue", "0"]));
-    let blocked = |client: &mut Wire| client.request(&["INFO", "clients"]).contains("blocked_clients:1").then_some(());
+    let blocked =
+        |client: &mut RespClient| client.request(&["INFO", "clients"]).contains("blocked_clients:1").then_some(());
     wait_until("one client waits for keys", || blocked(&mut client));
     assert_eq!(client.request(&["PUBLISH", "news", "hello"]), ":1\r\n");
     assert_eq!(client.request(&["RPUSH", "queue", "job"]), ":1\r\n");
@@ -100,9 +101,9 @@ fn large_replies_pipelines_and_pushes_come_whole() {
 fn a_slow_reader_by_tls_is_bounded_and_closed_as_a_plain_one() {
     let home = Home::new();
     let (authority, _, node) = start(&home, &[]);
-    let mut other = Wire::connect(&node.gateway);
+    let mut other = RespClient::connect(&node.gateway);
     assert_eq!(other.request(&["SET", "big", &"x".repeat(1 << 20)]), "+OK\r\n");
-    let mut greedy = Wire::connect_tls(&node.gateway, &authority.client(None));
+    let mut greedy = RespClient::connect_tls(&node.gateway, &authority.client(None));
     assert_eq!(greedy.request(&["PING"]), "+PONG\r\n");
     greedy.send(&request(&["GET", "big"]).repeat(100));
     wait_until("the log says why it was closed", || node.log().contains("left replies unread").then_some(()));
@@ -120,7 +121,7 @@ fn a_plain_client_hears_that_a_door_takes_tls_only() {
     let log = node.log();
     let memcached = log.lines().find_map(|line| line.split_whitespace().skip_while(|word| *word != "memcached").nth(1));
     assert_eq!(say_plain(memcached.unwrap(), "get a\r\n"), "SERVER_ERROR this port takes TLS only\r\n");
-    let mut client = Wire::connect_tls(memcached.unwrap(), &authority.client(None));
+    let mut client = RespClient::connect_tls(memcached.unwrap(), &authority.client(None));
     client.send(b"set a 0 0 1\r\n1\r\nget a\r\nquit\r\n");
     assert_eq!(client.rest().unwrap(), b"STORED\r\nVALUE a 0 1\r\n1\r\nEND\r\n");
 
@@ -132,7 +133,7 @@ fn a_plain_client_hears_that_a_door_takes_tls_only() {
         (&body["error"]["code"], &body["error"]["message"]),
         (&"INVALID".into(), &"this port takes TLS only".into())
     );
-    let mut client = Wire::connect_tls(&node.control, &authority.client(None));
+    let mut client = RespClient::connect_tls(&node.control, &authority.client(None));
     client.send(b"GET /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
     let said = client.rest().unwrap();
     assert!(said.starts_with(b"HTTP/1.1 200 "), "{}", String::from_utf8_lossy(&said));
@@ -148,13 +149,13 @@ fn clients_show_certificates_of_the_authority_that_the_node_knows() {
         authority.sign(&home, name, &["client"], About { common_name: name, ..About::default() })
     };
     let (orders, outsider) = (pair(&clients, "orders"), pair(&authority, "stranger"));
-    let mut known = Wire::connect_tls(&node.gateway, &authority.client(Some(&orders)));
+    let mut known = RespClient::connect_tls(&node.gateway, &authority.client(Some(&orders)));
     assert_eq!(known.request(&["PING"]), "+PONG\r\n");
     assert!(known.request(&["CLIENT", "INFO"]).contains(" tls=yes cert-name=orders"));
     // A user of that name that no password opens is logged in by it, and stays so after RESET.
     assert_eq!(known.request(&["ACL", "WHOAMI"]), "$7\r\ndefault\r\n");
     assert_eq!(known.request(&["ACL", "SETUSER", "orders", "on", "~orders:*", "+@all"]), "+OK\r\n");
-    let mut orders = Wire::connect_tls(&node.gateway, &authority.client(Some(&orders)));
+    let mut orders = RespClient::connect_tls(&node.gateway, &authority.client(Some(&orders)));
     for _ in 0..2 {
         assert_eq!(orders.request(&["ACL", "WHOAMI"]), "$6\r\norders\r\n");
         assert_eq!(orders.request(&["SET", "orders:1", "v"]), "+OK\r\n");
@@ -162,7 +163,7 @@ fn clients_show_certificates_of_the_authority_that_the_node_knows() {
         assert_eq!(orders.request(&["RESET"]), "+RESET\r\n");
     }
     for shown in [None, Some(&outsider)] {
-        let mut refused = Wire::connect_tls(&node.gateway, &authority.client(shown));
+        let mut refused = RespClient::connect_tls(&node.gateway, &authority.client(shown));
         let error = refused.try_request(&["PING"]).expect_err("it is refused");
         assert!(error.to_string().contains("alert"), "{error}");
     }
@@ -174,7 +175,7 @@ fn clients_show_certificates_of_the_authority_that_the_node_knows() {
 
 /// Serial of the certificate that a new client is shown, as `INFO` tells it.
 fn serial(node: &Node, authority: &Authority) -> String {
-    let info = Wire::connect_tls(&node.gateway, &authority.client(None)).request(&["INFO", "ssl"]);
+    let info = RespClient::connect_tls(&node.gateway, &authority.client(None)).request(&["INFO", "ssl"]);
     info.lines().find(|line| line.starts_with("ssl_current_certificate_serial")).unwrap().to_string()
 }
 
@@ -188,7 +189,7 @@ fn files_are_renewed_under_load_and_a_pair_that_does_not_fit_changes_nothing() {
         let (node, authority, is_over) = (&node, &authority, &is_over);
         // One client stays connected; others come and go.
         let stays = scope.spawn(move || {
-            let mut client = Wire::connect_tls(&node.gateway, &authority.client(None));
+            let mut client = RespClient::connect_tls(&node.gateway, &authority.client(None));
             while !is_over.load(Relaxed) {
                 assert_eq!(client.request(&["INCR", "stays"])[..1], *":");
             }
@@ -196,7 +197,7 @@ fn files_are_renewed_under_load_and_a_pair_that_does_not_fit_changes_nothing() {
         let come = scope.spawn(move || {
             let config = authority.client(None);
             while !is_over.load(Relaxed) {
-                assert_eq!(Wire::connect_tls(&node.gateway, &config).request(&["PING"]), "+PONG\r\n");
+                assert_eq!(RespClient::connect_tls(&node.gateway, &config).request(&["PING"]), "+PONG\r\n");
             }
         });
         let reload = || send("HUP", node.process.id());
@@ -267,8 +268,8 @@ fn clients_that_never_finish_their_handshake_hold_up_nobody() {
             stream
         })
         .collect();
-    assert_eq!(Wire::connect_tls(&node.gateway, &authority.client(None)).request(&["PING"]), "+PONG\r\n");
-    assert_eq!(Wire::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
+    assert_eq!(RespClient::connect_tls(&node.gateway, &authority.client(None)).request(&["PING"]), "+PONG\r\n");
+    assert_eq!(RespClient::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
     for stream in unfinished {
         stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         // It is closed by the node, with an alert or without.

@@ -1,7 +1,7 @@
 //! Users and their rights: the same at all nodes, after restarts and failovers, by all doors, and no secret anywhere.
 
 use dcache_harness::history::cluster;
-use dcache_harness::resp::Wire;
+use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 use std::ffi::OsStr;
 use std::fs;
@@ -30,22 +30,22 @@ fn as_default(home: &Home, node: &Node, file: impl AsRef<OsStr>) -> Command {
     command
 }
 
-fn login(node: &Node, user: &str, password: &str) -> Wire {
-    let mut wire = Wire::connect(&node.gateway);
-    assert_eq!(wire.request(&["AUTH", user, password]), "+OK\r\n");
-    wire
+fn login(node: &Node, user: &str, password: &str) -> RespClient {
+    let mut client = RespClient::connect(&node.gateway);
+    assert_eq!(client.request(&["AUTH", user, password]), "+OK\r\n");
+    client
 }
 
 /// Whether the node has ended the connection.
-fn is_over(wire: &Wire) -> bool {
-    let mut stream = wire.stream();
+fn is_over(client: &RespClient) -> bool {
+    let mut stream = client.stream();
     matches!(stream.read(&mut [0; 1]), Ok(0))
 }
 
 /// A change by the control API is answered when the node asked acts on it; the others follow.
 fn wait_for_login(nodes: &[Node]) {
     wait_until("all nodes ask for a login", || {
-        let mut clients = nodes.iter().map(|node| Wire::connect(&node.gateway).request(&["PING"]));
+        let mut clients = nodes.iter().map(|node| RespClient::connect(&node.gateway).request(&["PING"]));
         clients.all(|reply| reply == NO_LOGIN).then_some(())
     });
 }
@@ -64,15 +64,15 @@ fn leader(home: &Home, nodes: &[Node]) -> usize {
 fn a_password_is_asked_for_at_every_node_and_after_all_were_restarted() {
     let home = Home::new();
     let mut nodes = cluster(&home);
-    assert_eq!(Wire::connect(&nodes[1].gateway).request(&["PING"]), "+PONG\r\n", "nothing is set yet");
+    assert_eq!(RespClient::connect(&nodes[1].gateway).request(&["PING"]), "+PONG\r\n", "nothing is set yet");
     passwd(&home, &nodes[0], "default", "correct horse battery");
     let is_selected = |nodes: &[Node]| {
         for node in nodes {
             for address in [&node.gateway, &node.cluster] {
-                let mut wire = Wire::connect(address);
-                assert_eq!(wire.request(&["PING"]), NO_LOGIN, "{address}");
-                assert_eq!(wire.request(&["AUTH", "correct horse battery"]), "+OK\r\n");
-                assert_eq!(wire.request(&["PING"]), "+PONG\r\n");
+                let mut client = RespClient::connect(address);
+                assert_eq!(client.request(&["PING"]), NO_LOGIN, "{address}");
+                assert_eq!(client.request(&["AUTH", "correct horse battery"]), "+OK\r\n");
+                assert_eq!(client.request(&["PING"]), "+PONG\r\n");
             }
         }
     };
@@ -85,7 +85,7 @@ fn a_password_is_asked_for_at_every_node_and_after_all_were_restarted() {
         node.process.wait();
         *node = node.again(&home, Path::new(dcache_harness::binary()));
         // Also in the moment in which it does not know its cluster's users yet.
-        let mut early = Wire::connect(&node.gateway);
+        let mut early = RespClient::connect(&node.gateway);
         let refused = early.request(&["CONFIG", "GET", "timeout"]);
         assert!(refused.starts_with("-NOAUTH") || refused.starts_with("-NOPERM"), "{refused}");
     }
@@ -97,7 +97,7 @@ fn a_password_is_asked_for_at_every_node_and_after_all_were_restarted() {
 fn rules_set_at_one_node_hold_at_another_and_when_the_leader_is_gone() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
-    let mut admin = Wire::connect(&nodes[0].gateway);
+    let mut admin = RespClient::connect(&nodes[0].gateway);
     let set = ["ACL", "SETUSER", "app", "on", ">pw of app", "~app:*", "+@all", "-@dangerous"];
     assert_eq!(admin.request(&set), "+OK\r\n");
     let holds = |node: &Node| {
@@ -116,7 +116,7 @@ fn rules_set_at_one_node_hold_at_another_and_when_the_leader_is_gone() {
     nodes.iter().for_each(holds);
     // Changed without it, too.
     let left = leader(&home, &nodes);
-    let mut admin = Wire::connect(&nodes[1 - left].gateway);
+    let mut admin = RespClient::connect(&nodes[1 - left].gateway);
     wait_until("the others agree", || (admin.request(&["ACL", "SETUSER", "app", "-get"]) == "+OK\r\n").then_some(()));
     for node in &nodes {
         let refused = login(node, "app", "pw of app").request(&["GET", "app:1"]);
@@ -128,7 +128,7 @@ fn rules_set_at_one_node_hold_at_another_and_when_the_leader_is_gone() {
 fn scripts_at_another_node_may_do_what_their_caller_may() {
     let home = Home::new();
     let nodes = cluster(&home);
-    let mut admin = Wire::connect(&nodes[0].gateway);
+    let mut admin = RespClient::connect(&nodes[0].gateway);
     assert_eq!(admin.request(&["ACL", "SETUSER", "app", "on", "nopass", "~app:*", "+@all"]), "+OK\r\n");
     let mut app = login(&nodes[0], "app", "");
     let status = status(&home, &nodes[0]);
@@ -148,7 +148,7 @@ fn scripts_at_another_node_may_do_what_their_caller_may() {
 fn whoever_may_not_listen_any_more_is_disconnected_wherever_it_is() {
     let home = Home::new();
     let nodes = cluster(&home);
-    let mut admin = Wire::connect(&nodes[1].gateway);
+    let mut admin = RespClient::connect(&nodes[1].gateway);
     assert_eq!(admin.request(&["ACL", "SETUSER", "app", "on", "nopass", "&news:*", "&other", "+@all"]), "+OK\r\n");
     let (mut loses, mut keeps) = (login(&nodes[0], "app", ""), login(&nodes[0], "app", ""));
     assert!(loses.request(&["SUBSCRIBE", "news:a"]).ends_with(":1\r\n"));
@@ -197,7 +197,7 @@ fn a_first_password_comes_from_a_file_and_goes_with_the_node_into_a_cluster() {
     let file = home.file("password", "the first one\n");
     let args = ["--password-file", file.to_str().unwrap()];
     let mut first = Node::start(&home, "n1", &args);
-    assert_eq!(Wire::connect(&first.gateway).request(&["PING"]), NO_LOGIN);
+    assert_eq!(RespClient::connect(&first.gateway).request(&["PING"]), NO_LOGIN);
     // Later starts leave users as they are.
     passwd_by(&mut as_default(&home, &first, &file), "default", "the second one");
     send("TERM", first.process.id());
@@ -210,7 +210,7 @@ fn a_first_password_comes_from_a_file_and_goes_with_the_node_into_a_cluster() {
     let now = home.file("now", "the second one\n");
     let formed = run(as_default(&home, &first, now).args(["cluster", "init", "-f", spec.to_str().unwrap(), "--yes"]));
     assert_eq!(formed.code, 0, "{formed:?}");
-    assert_eq!(Wire::connect(&second.gateway).request(&["PING"]), NO_LOGIN);
+    assert_eq!(RespClient::connect(&second.gateway).request(&["PING"]), NO_LOGIN);
     login(&second, "default", "the second one");
     for (content, why) in [("", "it is empty"), ("a\nb\n", "more than one line")] {
         let wrong = home.file("wrong", content);
@@ -288,9 +288,9 @@ fn no_password_is_kept_or_shown_anywhere() {
     const SECRET: &str = "hunter2hunter2";
     let home = Home::new();
     let nodes = cluster(&home);
-    let mut monitor = Wire::connect(&nodes[0].gateway);
+    let mut monitor = RespClient::connect(&nodes[0].gateway);
     assert_eq!(monitor.request(&["MONITOR"]), "+OK\r\n");
-    let mut client = Wire::connect(&nodes[0].gateway);
+    let mut client = RespClient::connect(&nodes[0].gateway);
     client.request(&["CONFIG", "SET", "slowlog-log-slower-than", "0", "commandlog-request-larger-than", "0"]);
     let typed = |end: &str| format!("{SECRET}{end}");
     client.request(&["ACL", "SETUSER", "u", "on", &format!(">{}", typed("a")), "~*", "&*", "+@all"]);

@@ -103,7 +103,7 @@ impl Admin {
         }
         let wrong = owners.iter().position(|owners| owners.len() != 1);
         assert_eq!(wrong, None, "of slots {owners:?}");
-        let slots = |node: &Node| super::resp::Wire::connect(&node.cluster).request(&["CLUSTER", "SLOTS"]);
+        let slots = |node: &Node| super::resp::RespClient::connect(&node.cluster).request(&["CLUSTER", "SLOTS"]);
         wait_until("all nodes name the same owners", || {
             let first = slots(&nodes[0]);
             nodes.iter().all(|node| slots(node) == first).then_some(())

@@ -4,7 +4,7 @@
 #![allow(clippy::print_stdout)]
 
 use super::history::History;
-use super::resp::Wire;
+use super::resp::RespClient;
 use super::*;
 use dcache_sim::linearizable::{Kind, Operation, check};
 use std::sync::Mutex;
@@ -26,9 +26,9 @@ impl Contended {
         let key = |number: usize| (format!("{prefix}{number}"), Mutex::default());
         let contended =
             Contended { keys: (0..KEYS).map(key).collect(), next: AtomicU64::new(0), began: Instant::now() };
-        let mut wire = Wire::connect(&nodes[0].gateway);
+        let mut client = RespClient::connect(&nodes[0].gateway);
         for (name, operations) in &contended.keys {
-            let written = contended.write(&mut wire, name);
+            let written = contended.write(&mut client, name);
             assert!(written.is_some_and(|operation| operation.end != u64::MAX), "{name} could not be written");
             operations.lock().unwrap().extend(written);
         }
@@ -50,10 +50,10 @@ impl Contended {
 
     fn take_part(&self, history: &History, number: usize) {
         let mut dice = Dice(2000 + number as u64);
-        let mut wire = None;
+        let mut client = None;
         while !history.is_over.load(SeqCst) {
-            let Some(connected) = wire.as_mut() else {
-                wire = history.connect(&mut dice);
+            let Some(connected) = client.as_mut() else {
+                client = history.connect(&mut dice);
                 continue;
             };
             std::thread::sleep(history.rest);
@@ -63,7 +63,7 @@ impl Contended {
                 _ => self.read(connected, name),
             };
             if operation.is_some_and(|operation| operation.end == u64::MAX) {
-                wire = None;
+                client = None;
             }
             operations.lock().unwrap().extend(operation);
         }
@@ -74,10 +74,10 @@ impl Contended {
     }
 
     /// None: certainly not written.
-    fn write(&self, wire: &mut Wire, name: &str) -> Option<Operation> {
+    fn write(&self, client: &mut RespClient, name: &str) -> Option<Operation> {
         let value = self.next.fetch_add(1, SeqCst) + 1;
         let begin = self.now();
-        let reply = wire.try_request(&["SET", name, &value.to_string()]);
+        let reply = client.try_request(&["SET", name, &value.to_string()]);
         let end = match reply.as_deref() {
             Ok("+OK\r\n") => self.now(),
             Ok(refused) if !refused.starts_with("-TIMEOUT") => return None,
@@ -87,9 +87,9 @@ impl Contended {
     }
 
     /// None: it saw nothing.
-    fn read(&self, wire: &mut Wire, name: &str) -> Option<Operation> {
+    fn read(&self, client: &mut RespClient, name: &str) -> Option<Operation> {
         let begin = self.now();
-        let Ok(reply) = wire.try_request(&["GET", name]) else {
+        let Ok(reply) = client.try_request(&["GET", name]) else {
             return Some(Operation { begin, end: u64::MAX, kind: Kind::Read(None) });
         };
         let value = reply.strip_prefix('$')?.split("\r\n").nth(1).and_then(|text| text.parse().ok());

@@ -7,7 +7,7 @@
 #![allow(clippy::print_stdout)]
 
 use super::contend::Contended;
-use super::resp::Wire;
+use super::resp::RespClient;
 use super::*;
 
 use std::cell::Cell;
@@ -90,14 +90,14 @@ impl History {
     }
 
     /// A connection to some node; which one changes from call to call.
-    pub fn connect(&self, dice: &mut Dice) -> Option<Wire> {
+    pub fn connect(&self, dice: &mut Dice) -> Option<RespClient> {
         let addresses = self.addresses.lock().unwrap();
         let address = addresses[dice.next() as usize % addresses.len()].clone();
         drop(addresses);
-        Wire::try_connect(&address, TIMEOUT)
+        RespClient::try_connect(&address, TIMEOUT)
     }
 
-    fn record_error(&self, by: &Wire, error: String) {
+    fn record_error(&self, by: &RespClient, error: String) {
         let is_there = self.addresses.lock().unwrap().contains(&by.address);
         let of = if is_there { &self.errors } else { &self.farewells };
         of.lock().unwrap().push(error);
@@ -106,11 +106,11 @@ impl History {
     pub fn write(&self, writer: usize) {
         let mut dice = Dice(writer as u64 + 1);
         let keys = &self.keys[writer * KEYS_A_WRITER..][..KEYS_A_WRITER];
-        let mut wire = None;
+        let mut client = None;
         let mut turn = 0;
         while !self.is_over.load(SeqCst) {
-            let Some(connected) = wire.as_mut() else {
-                wire = self.connect(&mut dice);
+            let Some(connected) = client.as_mut() else {
+                client = self.connect(&mut dice);
                 continue;
             };
             std::thread::sleep(self.rest);
@@ -138,7 +138,7 @@ impl History {
                 Err(_) => {
                     self.unknown.fetch_add(1, SeqCst);
                     key.unknown.lock().unwrap().insert(value);
-                    wire = None;
+                    client = None;
                 }
             }
         }
@@ -146,17 +146,17 @@ impl History {
 
     pub fn read(&self, reader: usize) {
         let mut dice = Dice(1000 + reader as u64);
-        let mut wire = None;
+        let mut client = None;
         while !self.is_over.load(SeqCst) {
-            let Some(connected) = wire.as_mut() else {
-                wire = self.connect(&mut dice);
+            let Some(connected) = client.as_mut() else {
+                client = self.connect(&mut dice);
                 continue;
             };
             std::thread::sleep(self.rest);
             let key = &self.keys[dice.next() as usize % self.keys.len()];
             let (acknowledged, seen) = (key.acknowledged.load(SeqCst), key.seen.load(SeqCst));
             let Ok(reply) = connected.try_request(&["GET", &key.name]) else {
-                wire = None;
+                client = None;
                 continue;
             };
             if reply.starts_with('-') {
@@ -202,19 +202,19 @@ impl History {
     /// An eventual namespace promises only where it ends: the old primary answers reads until it hears that another node took over.
     pub fn converge(&self, address: &str) {
         self.violations.lock().unwrap().clear();
-        let mut wire = Wire::connect(address);
+        let mut client = RespClient::connect(address);
         for key in &self.keys {
             let is_newest = |reply: String| value_of(&reply) >= key.acknowledged.load(SeqCst);
             let what = format!("{} has its last acknowledged value", key.name);
-            wait_until(&what, || is_newest(wire.request(&["GET", &key.name])).then_some(()));
+            wait_until(&what, || is_newest(client.request(&["GET", &key.name])).then_some(()));
         }
     }
 
     pub fn check_end(&self, address: &str) {
-        let mut wire = Wire::connect(address);
+        let mut client = RespClient::connect(address);
         for key in &self.keys {
             let reply = wait_until("an answer at the end", || {
-                let reply = wire.request(&["GET", &key.name]);
+                let reply = client.request(&["GET", &key.name]);
                 (!reply.starts_with('-')).then_some(reply)
             });
             self.check_read(key, &reply, key.acknowledged.load(SeqCst), key.seen.load(SeqCst));
@@ -326,10 +326,10 @@ pub fn wait_until_healthy(home: &Home, node: &Node) {
 
 /// Writes a key until that succeeds.
 pub fn time_to_write(address: &str, key: &str) -> Duration {
-    let mut wire = Wire::connect(address);
+    let mut client = RespClient::connect(address);
     let began = Instant::now();
     loop {
-        let reply = wire.request(&["SET", key, "v"]);
+        let reply = client.request(&["SET", key, "v"]);
         if reply == "+OK\r\n" {
             return began.elapsed();
         }

@@ -12,7 +12,7 @@
 #![allow(clippy::print_stdout)]
 
 use super::history::{Over, TIMEOUT};
-use super::resp::Wire;
+use super::resp::RespClient;
 use super::*;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -67,7 +67,7 @@ struct Client {
     client_kind: ClientKind,
     keys: Vec<Key>,
     dice: Dice,
-    wires: HashMap<String, Wire>,
+    connections: HashMap<String, RespClient>,
     /// Owners of slots, as far as redirects have told.
     owners: HashMap<u16, String>,
     seen: Seen,
@@ -117,7 +117,7 @@ impl Load {
                 client_kind: *client_kind,
                 keys: (0..each).map(key).collect(),
                 dice: Dice(number as u64 + 1),
-                wires: HashMap::new(),
+                connections: HashMap::new(),
                 owners: HashMap::new(),
                 seen: Seen::default(),
             })
@@ -357,13 +357,14 @@ impl Client {
     }
 
     fn request_at(&mut self, address: &str, args: &[&str]) -> std::io::Result<String> {
-        if !self.wires.contains_key(address) {
-            let wire = Wire::try_connect(address, TIMEOUT).ok_or_else(|| std::io::Error::other("cannot be reached"))?;
-            self.wires.insert(address.to_string(), wire);
+        if !self.connections.contains_key(address) {
+            let client =
+                RespClient::try_connect(address, TIMEOUT).ok_or_else(|| std::io::Error::other("cannot be reached"))?;
+            self.connections.insert(address.to_string(), client);
         }
-        let reply = self.wires.get_mut(address).unwrap().try_request(args);
+        let reply = self.connections.get_mut(address).unwrap().try_request(args);
         if reply.is_err() {
-            self.wires.remove(address);
+            self.connections.remove(address);
         }
         reply
     }

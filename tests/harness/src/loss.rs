@@ -4,7 +4,7 @@
 #![allow(clippy::print_stdout)]
 
 use super::history::{History, Over, TIMEOUT, rounds, time_to_write, wait_until_healthy};
-use super::resp::Wire;
+use super::resp::RespClient;
 use super::*;
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::SeqCst;
@@ -47,12 +47,12 @@ impl Watch<'_> {
 
 /// Writes keys through the node that serves them until it no longer answers well: a client has one write under way.
 fn write(history: &History, address: &str, keys: &[usize]) {
-    let mut wire = Wire::connect(address);
-    wire.be_patient_for(TIMEOUT);
+    let mut client = RespClient::connect(address);
+    client.be_patient_for(TIMEOUT);
     for key in keys.iter().cycle().map(|key| &history.keys[*key]) {
         let value = key.tried.fetch_add(1, SeqCst) + 1;
         if history.is_over.load(SeqCst)
-            || wire.try_request(&["SET", &key.name, &value.to_string()]).ok() != Some(OK.into())
+            || client.try_request(&["SET", &key.name, &value.to_string()]).ok() != Some(OK.into())
         {
             return;
         }
@@ -143,11 +143,11 @@ fn lost_of(key: &super::history::Key, value: u64) -> usize {
 }
 
 fn values(history: &History, address: &str) -> Vec<u64> {
-    let mut wire = Wire::connect(address);
+    let mut client = RespClient::connect(address);
     let value = |reply: String| reply.split("\r\n").nth(1).and_then(|text| text.parse().ok()).unwrap_or(0);
     let read = |key: &super::history::Key| {
         wait_until("a key is read", || {
-            let reply = wire.request(&["GET", &key.name]);
+            let reply = client.request(&["GET", &key.name]);
             (!reply.starts_with('-')).then(|| value(reply))
         })
     };

@@ -7,7 +7,7 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
 
-pub struct Wire {
+pub struct RespClient {
     pub address: String,
     stream: Stream,
     buffer: Vec<u8>,
@@ -43,28 +43,28 @@ impl Write for Stream {
     }
 }
 
-impl Wire {
-    pub fn connect(address: &str) -> Wire {
+impl RespClient {
+    pub fn connect(address: &str) -> RespClient {
         let stream = TcpStream::connect(address).unwrap_or_else(|error| panic!("{address}: {error}"));
-        let wire = Wire { address: address.into(), stream: Stream::Plain(stream), buffer: Vec::new() };
-        wire.be_patient_for(DEADLINE);
-        wire
+        let client = RespClient { address: address.into(), stream: Stream::Plain(stream), buffer: Vec::new() };
+        client.be_patient_for(DEADLINE);
+        client
     }
 
     /// By TLS; the handshake is made with the first request.
-    pub fn connect_tls(address: &str, config: &Arc<ClientConfig>) -> Wire {
+    pub fn connect_tls(address: &str, config: &Arc<ClientConfig>) -> RespClient {
         let stream = Stream::Tls(Box::new(tls::connect(address, config)));
-        let wire = Wire { address: address.into(), stream, buffer: Vec::new() };
-        wire.be_patient_for(DEADLINE);
-        wire
+        let client = RespClient { address: address.into(), stream, buffer: Vec::new() };
+        client.be_patient_for(DEADLINE);
+        client
     }
 
     /// To a node that may be gone, and may be silent; reads and writes too have only so long.
-    pub fn try_connect(address: &str, timeout: std::time::Duration) -> Option<Wire> {
+    pub fn try_connect(address: &str, timeout: std::time::Duration) -> Option<RespClient> {
         let stream = TcpStream::connect_timeout(&address.parse().unwrap(), timeout).ok()?;
-        let wire = Wire { address: address.into(), stream: Stream::Plain(stream), buffer: Vec::new() };
-        wire.be_patient_for(timeout);
-        Some(wire)
+        let client = RespClient { address: address.into(), stream: Stream::Plain(stream), buffer: Vec::new() };
+        client.be_patient_for(timeout);
+        Some(client)
     }
 
     pub fn be_patient_for(&self, time: std::time::Duration) {

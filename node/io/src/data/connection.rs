@@ -23,7 +23,7 @@ use crate::data::prefetch_batch;
 use crate::data::rdb_sync;
 use crate::data::reply_queue::{Outbox, SLICES_MAX};
 use crate::data::worker::Worker;
-use crate::net::stream::Wire;
+use crate::net::stream::Stream;
 use crate::state::{BufferAccount, LARGE_BYTES, Shared};
 use crate::sys::waker::Nudge;
 use dcache_core::clients::Wake;
@@ -70,9 +70,9 @@ const GATHER_FOR: Duration = Duration::from_millis(5);
 const GATHER_BYTES_MAX: usize = 16 << 10;
 
 /// Serves one client until it leaves, is killed, or passes a bound.
-pub async fn serve(wire: Wire, listener_kind: ListenerKind, worker: Rc<Worker>) {
-    let remote = wire.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
-    let local = wire.stream().local_addr().map(|a| a.to_string()).unwrap_or_default();
+pub async fn serve(stream: Stream, listener_kind: ListenerKind, worker: Rc<Worker>) {
+    let remote = stream.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
+    let local = stream.stream().local_addr().map(|a| a.to_string()).unwrap_or_default();
     let nudge = Arc::new(Nudge::default());
     let wake: Wake = {
         let nudge = nudge.clone();
@@ -80,8 +80,8 @@ pub async fn serve(wire: Wire, listener_kind: ListenerKind, worker: Rc<Worker>) 
     };
     let shared = worker.shared.clone();
     let mut session = Session::new(&shared.core, listener_kind, worker.index, remote, local, wake.clone());
-    if wire.is_encrypted() {
-        session.came_by_tls(wire.common_name());
+    if stream.is_encrypted() {
+        session.came_by_tls(stream.common_name());
     }
     let _registered = worker.register(nudge.clone());
     let connection = Connection {
@@ -89,7 +89,7 @@ pub async fn serve(wire: Wire, listener_kind: ListenerKind, worker: Rc<Worker>) 
         is_waiting: false,
         account: BufferAccount::new(shared.clone()),
         shared,
-        wire,
+        stream,
         session,
         input: Vec::new(),
         read_at: Instant::now(),
@@ -116,7 +116,7 @@ pub async fn serve(wire: Wire, listener_kind: ListenerKind, worker: Rc<Worker>) 
 struct Connection {
     shared: Arc<Shared>,
     worker: Rc<Worker>,
-    wire: Wire,
+    stream: Stream,
     session: Session,
     /// Bytes of requests that are not complete yet.
     input: Vec<u8>,
@@ -276,7 +276,7 @@ impl Connection {
             return Poll::Ready(length.map(ConnectionEvent::Read));
         }
         if self.is_waiting {
-            return self.wire.stream().poll_write_ready(context).map_ok(|()| ConnectionEvent::Writable);
+            return self.stream.stream().poll_write_ready(context).map_ok(|()| ConnectionEvent::Writable);
         }
         Poll::Pending
     }
@@ -287,17 +287,17 @@ impl Connection {
         if self.input.is_empty() {
             let mut scratch = self.worker.scratch.borrow_mut();
             let mut buffer = ReadBuf::new(&mut scratch.input);
-            ready!(Pin::new(&mut self.wire).poll_read(context, &mut buffer))?;
+            ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer))?;
             return Poll::Ready(Ok(buffer.filled().len()));
         }
         // No memory for bytes that are not there, and for a long request no more than it takes.
-        ready!(self.wire.poll_read_ready(context))?;
+        ready!(self.stream.poll_read_ready(context))?;
         match self.input.len() < INPUT_GROWTH_MAX {
             true => self.input.reserve(self.input.len().max(16 << 10)),
             false if self.input.len() == self.input.capacity() => self.input.reserve_exact(self.growth_of_input()),
             false => {}
         }
-        pin!(self.wire.read_buf(&mut self.input)).poll(context)
+        pin!(self.stream.read_buf(&mut self.input)).poll(context)
     }
 
     /// A sixteenth more for what is long: a buffer that is moved each time would be copied often.
@@ -506,14 +506,14 @@ impl Connection {
         let mut progressed = !self.is_waiting;
         loop {
             let written = match self.outbox.only() {
-                Some(bytes) => self.wire.try_write(bytes),
+                Some(bytes) => self.stream.try_write(bytes),
                 None => {
                     let mut slices = [IoSlice::new(&[]); SLICES_MAX];
                     let count = self.outbox.slices(&mut slices, &self.worker.spares);
                     if count == 0 {
                         break;
                     }
-                    self.wire.try_write_vectored(&slices[..count])
+                    self.stream.try_write_vectored(&slices[..count])
                 }
             };
             match written {
@@ -525,7 +525,7 @@ impl Connection {
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    progressed |= self.wire.has_moved();
+                    progressed |= self.stream.has_moved();
                     break;
                 }
                 Err(error) => return Err(error),
@@ -540,13 +540,13 @@ impl Connection {
 
     fn cut(&self, counter: &AtomicU64, reason: &str) {
         counter.fetch_add(1, Ordering::Relaxed);
-        let remote = self.wire.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
+        let remote = self.stream.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
         tracing::warn!(client = remote, unread_bytes = self.outbox.ready_bytes(), "client closed: {reason}");
     }
 
     async fn send_file(mut self) -> io::Result<()> {
         let (session, worker) = (&self.session, &self.worker);
-        rdb_sync::send(&mut self.wire, worker, || session.is_killed() || worker.is_stopping()).await
+        rdb_sync::send(&mut self.stream, worker, || session.is_killed() || worker.is_stopping()).await
     }
 
     /// The node stops: answers what is open, bounded in time.
@@ -561,7 +561,7 @@ impl Connection {
                     return Ok(());
                 }
                 if self.is_waiting {
-                    self.wire.stream().writable().await?;
+                    self.stream.stream().writable().await?;
                 } else {
                     poll_fn(|_| if self.nudge.take() { Poll::Ready(()) } else { Poll::Pending }).await;
                 }

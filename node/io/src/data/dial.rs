@@ -5,7 +5,7 @@
 //! never reaches another one in its place, be that a node of another cluster. On an encrypted link a certificate says the same, before
 //! anything is said.
 
-use crate::net::stream::Wire;
+use crate::net::stream::Stream;
 use crate::net::tls::encrypted::Encrypted;
 use crate::net::tls::links::{OpenLink, peer_of};
 use crate::state::Shared;
@@ -84,11 +84,11 @@ pub async fn connect(address: &str, timeout: FailureTimeout) -> io::Result<TcpSt
 }
 
 /// Reaches a peers door, encrypted if links are. `to`: this node is meant and no other.
-pub async fn reach(shared: &Shared, to: Option<NodeId>, address: &str) -> io::Result<(Wire, OpenLink)> {
+pub async fn reach(shared: &Shared, to: Option<NodeId>, address: &str) -> io::Result<(Stream, OpenLink)> {
     let link = shared.links.open_link();
     let timeout = shared.failure_timeout();
     let stream = connect(address, timeout).await?;
-    let Some(config) = &link.config else { return Ok((Wire::Plain(stream), link)) };
+    let Some(config) = &link.config else { return Ok((Stream::Plain(stream), link)) };
     // No name is sent or compared: the certificate has the node's id.
     let nameless = stream.peer_addr()?.ip().into();
     let shaken = TlsConnector::from(Arc::clone(config)).connect(nameless, stream);
@@ -97,27 +97,27 @@ pub async fn reach(shared: &Shared, to: Option<NodeId>, address: &str) -> io::Re
     if there.is_none_or(|there| to.is_some_and(|to| to != there)) {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "another node answers there, by its certificate"));
     }
-    Ok((Wire::Tls(Box::new(Encrypted::new(stream, session.into()))), link))
+    Ok((Stream::Tls(Box::new(Encrypted::new(stream, session.into()))), link))
 }
 
 /// Opens a link for clients' data to a node of this cluster, and to no other.
-pub async fn open_link(shared: &Shared, to: NodeId, address: &str, kind: LinkKind) -> io::Result<(Wire, OpenLink)> {
+pub async fn open_link(shared: &Shared, to: NodeId, address: &str, kind: LinkKind) -> io::Result<(Stream, OpenLink)> {
     let cluster = {
         let view = shared.core.view();
         // Nodes of an older release know no addressees.
         view.cluster_id().filter(|_| view.level() >= ADDRESSED)
     };
     let opening = async {
-        let (mut wire, link) = reach(shared, Some(to), address).await?;
-        wire.write_all(&Hello { kind, is_addressed: cluster.is_some() }.encode()).await?;
+        let (mut stream, link) = reach(shared, Some(to), address).await?;
+        stream.write_all(&Hello { kind, is_addressed: cluster.is_some() }.encode()).await?;
         if let Some(cluster) = cluster {
-            wire.write_all(&Addressee { cluster, node: to }.encode()).await?;
-            let welcome = tokio::time::timeout(shared.failure_timeout().welcome(), wire.read_u8()).await??;
+            stream.write_all(&Addressee { cluster, node: to }.encode()).await?;
+            let welcome = tokio::time::timeout(shared.failure_timeout().welcome(), stream.read_u8()).await??;
             if welcome != WELCOME {
                 return Err(io::Error::from(io::ErrorKind::InvalidData));
             }
         }
-        Ok((wire, link))
+        Ok((stream, link))
     };
     opening.await.inspect_err(|_| shared.book.missed(to, address))
 }

@@ -17,7 +17,7 @@ pub use serve::serve;
 
 use crate::data::dial;
 use crate::data::worker::Worker;
-use crate::net::stream::Wire;
+use crate::net::stream::Stream;
 use crate::state::BufferAccount;
 use crate::sys::waker::Nudge;
 use dcache_core::clients::Wake;
@@ -349,9 +349,9 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut account = BufferAccount::new(worker.shared.clone());
     let mut opening = std::pin::pin!(dial::open_link(&worker.shared, to, address, LinkKind::Data));
-    let (mut wire, opened) = loop {
+    let (mut stream, opened) = loop {
         tokio::select! {
-            wire = &mut opening => break wire?,
+            stream = &mut opening => break stream?,
             // Who waits for it has no more patience than for any other answer.
             _ = timer.tick() => drop(link.expire(Instant::now())),
         }
@@ -363,7 +363,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
             retirement.begin();
         }
         if !retirement.is_under_way() {
-            write_unsent(link, &mut wire)?;
+            write_unsent(link, &mut stream)?;
         } else if link.is_idle() {
             return Ok(());
         }
@@ -374,9 +374,9 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
             false => Interest::READABLE | Interest::WRITABLE,
         };
         tokio::select! {
-            ready = wire.ready(interest) => {
+            ready = stream.ready(interest) => {
                 if ready?.is_readable() {
-                    if !input.read(&mut wire, &mut worker.scratch.borrow_mut().input)? {
+                    if !input.read(&mut stream, &mut worker.scratch.borrow_mut().input)? {
                         return Err(io::Error::from(io::ErrorKind::ConnectionReset));
                     }
                     has_read = true;
@@ -438,21 +438,21 @@ impl StreamRetirement {
     }
 }
 
-fn write_unsent(link: &Link, wire: &mut Wire) -> io::Result<()> {
+fn write_unsent(link: &Link, stream: &mut Stream) -> io::Result<()> {
     let mut unsent = link.unsent.borrow_mut();
     let mut done = 0;
     let result = loop {
         if done == unsent.len() {
             break Ok(());
         }
-        match wire.try_write(&unsent[done..]) {
+        match stream.try_write(&unsent[done..]) {
             Ok(length) => done += length,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => break Ok(()),
             Err(error) => break Err(error),
         }
     };
     consume(&mut unsent, done);
-    link.written.set(link.end.get() - unsent.len() as u64 + wire.begun() as u64);
+    link.written.set(link.end.get() - unsent.len() as u64 + stream.begun() as u64);
     result
 }
 

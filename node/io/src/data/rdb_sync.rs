@@ -9,7 +9,7 @@
 
 use crate::data::api_requests::execute;
 use crate::data::worker::Worker;
-use crate::net::stream::Wire;
+use crate::net::stream::Stream;
 use crate::sys::process::random_u64;
 use dcache_core::View;
 use dcache_protocol::NodeId;
@@ -38,13 +38,13 @@ const CHUNK_BYTES: usize = 1 << 20;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends the file. `is_over`: the client was killed, or the node stops.
-pub async fn send(wire: &mut Wire, worker: &Rc<Worker>, is_over: impl Fn() -> bool) -> io::Result<()> {
+pub async fn send(stream: &mut Stream, worker: &Rc<Worker>, is_over: impl Fn() -> bool) -> io::Result<()> {
     let Ok(_place) = FILES.try_acquire() else {
-        return write(wire, format!("-ERR {FILES_MAX} files are being sent already: try again later\r\n").as_bytes())
+        return write(stream, format!("-ERR {FILES_MAX} files are being sent already: try again later\r\n").as_bytes())
             .await;
     };
     let eof_marker = format!("{:016x}{:016x}{:08x}", random_u64()?, random_u64()?, random_u64()? as u32);
-    write(wire, format!("$EOF:{eof_marker}\r\n").as_bytes()).await?;
+    write(stream, format!("$EOF:{eof_marker}\r\n").as_bytes()).await?;
     let before = owners(&worker.shared.core.view());
     let mut export = Export::streamed((0..DATABASES).collect());
     while let Some(batch) = export.next_batch() {
@@ -58,12 +58,12 @@ pub async fn send(wire: &mut Wire, worker: &Rc<Worker>, is_over: impl Fn() -> bo
         if owners(&worker.shared.core.view()) != before {
             return give_up("partitions went to other nodes meanwhile, so keys may be missing");
         }
-        write(wire, &export.take_bytes()).await?;
+        write(stream, &export.take_bytes()).await?;
     }
     let (end, _) = export.finish();
-    write(wire, &end).await?;
-    write(wire, eof_marker.as_bytes()).await?;
-    wire.shutdown().await
+    write(stream, &end).await?;
+    write(stream, eof_marker.as_bytes()).await?;
+    stream.shutdown().await
 }
 
 fn give_up(why: &str) -> io::Result<()> {
@@ -97,9 +97,9 @@ async fn request_one(worker: &Rc<Worker>, database: u16, request: &[Vec<u8>]) ->
     }
 }
 
-async fn write(wire: &mut Wire, bytes: &[u8]) -> io::Result<()> {
+async fn write(stream: &mut Stream, bytes: &[u8]) -> io::Result<()> {
     for chunk in bytes.chunks(CHUNK_BYTES) {
-        timeout(CHUNK_TIMEOUT, wire.write_all(chunk)).await??;
+        timeout(CHUNK_TIMEOUT, stream.write_all(chunk)).await??;
     }
-    timeout(CHUNK_TIMEOUT, wire.flush()).await?
+    timeout(CHUNK_TIMEOUT, stream.flush()).await?
 }

@@ -8,7 +8,7 @@
 use crate::data::dial;
 use crate::data::forward::Frames;
 use crate::data::worker::Worker;
-use crate::net::stream::Wire;
+use crate::net::stream::Stream;
 use crate::state::replica_links::ReplicationLink;
 use crate::sys::sockets;
 use dcache_cluster::failover::Member;
@@ -78,9 +78,9 @@ async fn carry_once(node: NodeId, link: &ReplicationLink, worker: &Worker) -> io
     let me = shared.core.config().member();
     let process = || shared.core.view().process_of(node);
     let known = process();
-    let (mut wire, opened) = dial::open_link(shared, node, &address, LinkKind::Replication).await?;
-    wire.write_all(&ReplicationHello { node: me.node, incarnation: me.incarnation }.encode()).await?;
-    let number = link.connect(wire);
+    let (mut stream, opened) = dial::open_link(shared, node, &address, LinkKind::Replication).await?;
+    stream.write_all(&ReplicationHello { node: me.node, incarnation: me.incarnation }.encode()).await?;
+    let number = link.connect(stream);
     let mut nothing = [0; 16];
     let mut is_full = false;
     loop {
@@ -102,7 +102,7 @@ async fn carry_once(node: NodeId, link: &ReplicationLink, worker: &Worker) -> io
                     link.write();
                 }
                 // The other side sends nothing here; it can only end the stream.
-                match link.with(number, |wire| wire.try_read(&mut nothing)) {
+                match link.with(number, |stream| stream.try_read(&mut nothing)) {
                     Ok(0) => return Ok(StreamEnd::Gone),
                     Ok(_) => return Err(io::Error::from(io::ErrorKind::InvalidData)),
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -119,26 +119,26 @@ async fn carry_once(node: NodeId, link: &ReplicationLink, worker: &Worker) -> io
 }
 
 /// Serves the link of another node.
-pub async fn serve(mut wire: Wire, worker: Rc<Worker>) {
-    if let Err(error) = receive(&mut wire, &worker).await {
-        let peer = wire.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
+pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
+    if let Err(error) = receive(&mut stream, &worker).await {
+        let peer = stream.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
         tracing::debug!(peer, "link for copies from a peer: {error}");
     }
 }
 
-async fn receive(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()> {
+async fn receive(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<()> {
     let timeout = worker.shared.failure_timeout();
-    sockets::tune_link(wire.stream(), timeout)?;
-    let peer = wire.node();
+    sockets::tune_link(stream.stream(), timeout)?;
+    let peer = stream.node();
     let mut hello = [0; ReplicationHello::BYTES];
-    tokio::time::timeout(timeout.replication_hello(), wire.read_exact(&mut hello)).await??;
+    tokio::time::timeout(timeout.replication_hello(), stream.read_exact(&mut hello)).await??;
     let ReplicationHello { node, incarnation } = ReplicationHello::decode(hello);
     let from = Member { node: NodeId(node.0), incarnation: Incarnation(incarnation.0) };
     let shared = &worker.shared;
     let mut input = Frames::default();
     loop {
-        wire.ready(Interest::READABLE).await?;
-        if worker.is_stopping() || !input.read(wire, &mut worker.scratch.borrow_mut().input)? {
+        stream.ready(Interest::READABLE).await?;
+        if worker.is_stopping() || !input.read(stream, &mut worker.scratch.borrow_mut().input)? {
             return Ok(());
         }
         shared.still_admits(peer)?;

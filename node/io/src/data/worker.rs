@@ -9,7 +9,7 @@ use crate::data::prefetch_batch::Round;
 use crate::data::reply_queue::Spares;
 use crate::data::tls_acceptor::ClientAcceptor;
 use crate::data::{api_requests, connection, pubsub_link, replication_link, script_threads};
-use crate::net::stream::{Incoming, Wire};
+use crate::net::stream::{Incoming, Stream};
 use crate::state::protected_mode;
 use crate::state::watchdog::Thread;
 use crate::state::{Shared, StopPhase};
@@ -348,10 +348,10 @@ fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>
         let _counted = counted;
         match arrival {
             Arrival::Client(incoming, listener_kind) => {
-                connection::serve(Wire::new(incoming)?, listener_kind, worker).await
+                connection::serve(Stream::new(incoming)?, listener_kind, worker).await
             }
-            Arrival::Peer(incoming) => forward::serve(Wire::new(incoming)?, worker).await,
-            Arrival::Replication(incoming) => replication_link::serve(Wire::new(incoming)?, worker).await,
+            Arrival::Peer(incoming) => forward::serve(Stream::new(incoming)?, worker).await,
+            Arrival::Replication(incoming) => replication_link::serve(Stream::new(incoming)?, worker).await,
         }
         io::Result::Ok(())
     };

@@ -13,7 +13,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 
-pub enum Wire {
+pub enum Stream {
     Plain(TcpStream),
     Tls(Box<Encrypted>),
 }
@@ -42,43 +42,43 @@ impl Incoming {
     }
 }
 
-impl Wire {
+impl Stream {
     /// Of the runtime that calls this.
-    pub fn new(incoming: Incoming) -> io::Result<Wire> {
+    pub fn new(incoming: Incoming) -> io::Result<Stream> {
         let stream = TcpStream::from_std(incoming.stream)?;
         Ok(match incoming.session {
-            None => Wire::Plain(stream),
-            Some(session) => Wire::Tls(Box::new(Encrypted::new(stream, *session))),
+            None => Stream::Plain(stream),
+            Some(session) => Stream::Tls(Box::new(Encrypted::new(stream, *session))),
         })
     }
 
     pub fn stream(&self) -> &TcpStream {
         match self {
-            Wire::Plain(stream) => stream,
-            Wire::Tls(encrypted) => encrypted.stream(),
+            Stream::Plain(stream) => stream,
+            Stream::Tls(encrypted) => encrypted.stream(),
         }
     }
 
     pub fn is_encrypted(&self) -> bool {
-        matches!(self, Wire::Tls(_))
+        matches!(self, Stream::Tls(_))
     }
 
     /// The name in the certificate by which the client proved who it is.
     pub fn common_name(&self) -> Option<String> {
-        let Wire::Tls(encrypted) = self else { return None };
+        let Stream::Tls(encrypted) = self else { return None };
         common_name(encrypted.session().peer_certificates()?.first()?)
     }
 
     /// The node that the other side of a link has proved to be.
     pub fn node(&self) -> Option<NodeId> {
-        let Wire::Tls(encrypted) = self else { return None };
+        let Stream::Tls(encrypted) = self else { return None };
         peer_of(encrypted.session())
     }
 
     pub fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
-            Wire::Plain(stream) => stream.poll_read_ready(context),
-            Wire::Tls(encrypted) => encrypted.poll_read_ready(context),
+            Stream::Plain(stream) => stream.poll_read_ready(context),
+            Stream::Tls(encrypted) => encrypted.poll_read_ready(context),
         }
     }
 
@@ -101,40 +101,40 @@ impl Wire {
     /// 0: the other side sends nothing more.
     pub fn try_read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         match self {
-            Wire::Plain(stream) => try_read(stream, bytes),
-            Wire::Tls(encrypted) => encrypted.try_read(bytes),
+            Stream::Plain(stream) => try_read(stream, bytes),
+            Stream::Tls(encrypted) => encrypted.try_read(bytes),
         }
     }
 
     /// After `WouldBlock` the next write has to begin with the same bytes.
     pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Wire::Plain(stream) => stream.try_write(bytes),
-            Wire::Tls(encrypted) => encrypted.try_write(&[IoSlice::new(bytes)]),
+            Stream::Plain(stream) => stream.try_write(bytes),
+            Stream::Tls(encrypted) => encrypted.try_write(&[IoSlice::new(bytes)]),
         }
     }
 
-    /// As [`Wire::try_write`].
+    /// As [`Stream::try_write`].
     pub fn try_write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         match self {
-            Wire::Plain(stream) => stream.try_write_vectored(slices),
-            Wire::Tls(encrypted) => encrypted.try_write(slices),
+            Stream::Plain(stream) => stream.try_write_vectored(slices),
+            Stream::Tls(encrypted) => encrypted.try_write(slices),
         }
     }
 
     /// How many bytes that the next write begins with the other side may have already.
     pub fn begun(&self) -> usize {
         match self {
-            Wire::Plain(_) => 0,
-            Wire::Tls(encrypted) => encrypted.begun(),
+            Stream::Plain(_) => 0,
+            Stream::Tls(encrypted) => encrypted.begun(),
         }
     }
 
     /// Whether the client took bytes of a write that is not done: with TLS a write is done only as a whole.
     pub fn has_moved(&mut self) -> bool {
         match self {
-            Wire::Plain(_) => false,
-            Wire::Tls(encrypted) => encrypted.has_moved(),
+            Stream::Plain(_) => false,
+            Stream::Tls(encrypted) => encrypted.has_moved(),
         }
     }
 }
@@ -150,21 +150,21 @@ pub fn try_read(stream: &TcpStream, bytes: &mut [u8]) -> io::Result<usize> {
     if length > 0 { Ok(length) } else { read }
 }
 
-impl AsyncRead for Wire {
+impl AsyncRead for Stream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match &mut *self {
-            Wire::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            Wire::Tls(encrypted) => Pin::new(&mut **encrypted).poll_read(context, buffer),
+            Stream::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
+            Stream::Tls(encrypted) => Pin::new(&mut **encrypted).poll_read(context, buffer),
         }
     }
 }
 
 /// What is written is on its way at once; there is nothing to flush.
-impl AsyncWrite for Wire {
+impl AsyncWrite for Stream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         loop {
             ready!(self.stream().poll_write_ready(context))?;
@@ -181,9 +181,9 @@ impl AsyncWrite for Wire {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
-            Wire::Plain(stream) => Pin::new(stream).poll_shutdown(context),
+            Stream::Plain(stream) => Pin::new(stream).poll_shutdown(context),
             // The end is told when it drops.
-            Wire::Tls(_) => Poll::Ready(Ok(())),
+            Stream::Tls(_) => Poll::Ready(Ok(())),
         }
     }
 }
@@ -197,18 +197,18 @@ mod tests {
     async fn a_short_read_waits_for_the_next_bytes_and_misses_neither_them_nor_the_end() -> io::Result<()> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let mut other = std::net::TcpStream::connect(listener.local_addr()?)?;
-        let mut wire = Wire::Plain(listener.accept().await?.0);
+        let mut stream = Stream::Plain(listener.accept().await?.0);
         let is_ready =
-            |wire: &Wire| wire.poll_read_ready(&mut Context::from_waker(std::task::Waker::noop())).is_ready();
+            |stream: &Stream| stream.poll_read_ready(&mut Context::from_waker(std::task::Waker::noop())).is_ready();
         other.write_all(b"abcdef")?;
-        wire.ready(Interest::READABLE).await?;
-        assert_eq!((wire.try_read(&mut [0; 4])?, is_ready(&wire)), (4, true));
-        assert_eq!((wire.try_read(&mut [0; 4])?, is_ready(&wire)), (2, false));
+        stream.ready(Interest::READABLE).await?;
+        assert_eq!((stream.try_read(&mut [0; 4])?, is_ready(&stream)), (4, true));
+        assert_eq!((stream.try_read(&mut [0; 4])?, is_ready(&stream)), (2, false));
         other.write_all(b"g")?;
         drop(other);
         for length in [1, 0] {
-            tokio::time::timeout(std::time::Duration::from_secs(30), wire.ready(Interest::READABLE)).await??;
-            assert_eq!(wire.try_read(&mut [0; 4])?, length);
+            tokio::time::timeout(std::time::Duration::from_secs(30), stream.ready(Interest::READABLE)).await??;
+            assert_eq!(stream.try_read(&mut [0; 4])?, length);
         }
         Ok(())
     }

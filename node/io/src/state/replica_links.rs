@@ -2,7 +2,7 @@
 //!
 //! The tasks that connect the links and finish partial writes are in `data/replication_link.rs`.
 
-use crate::net::stream::Wire;
+use crate::net::stream::Stream;
 use dcache_core::replication::queue::{ReplicationQueue, empty};
 use dcache_protocol::NodeId;
 use parking_lot::{Mutex, RwLock};
@@ -27,7 +27,7 @@ pub(crate) struct ReplicationLink {
 
 #[derive(Default)]
 pub(crate) struct Carrier {
-    pub wire: Option<Wire>,
+    pub stream: Option<Stream>,
     /// Which of the link's streams it is.
     pub number: u64,
     pub unsent: Vec<u8>,
@@ -57,8 +57,8 @@ impl ReplicationLink {
     /// Writes what the socket takes now.
     pub(crate) fn write(&self) {
         let mut carrier = self.carrier.lock();
-        let Carrier { wire, unsent, sent, .. } = &mut *carrier;
-        let Some(connected) = wire else {
+        let Carrier { stream, unsent, sent, .. } = &mut *carrier;
+        let Some(connected) = stream else {
             self.queue.clear();
             return;
         };
@@ -79,7 +79,7 @@ impl ReplicationLink {
                 }
                 Err(_) => {
                     // The link's task connects again.
-                    *wire = None;
+                    *stream = None;
                     self.is_full.notify_one();
                     return;
                 }
@@ -88,11 +88,11 @@ impl ReplicationLink {
     }
 
     /// The link's next stream, which has the number that is returned. What waits goes there, if the one before was good to its end.
-    pub(crate) fn connect(&self, wire: Wire) -> u64 {
+    pub(crate) fn connect(&self, stream: Stream) -> u64 {
         let mut carrier = self.carrier.lock();
         let number = carrier.number + 1;
-        let was_good = carrier.wire.is_some();
-        *carrier = Carrier { wire: Some(wire), number, ..Carrier::default() };
+        let was_good = carrier.stream.is_some();
+        *carrier = Carrier { stream: Some(stream), number, ..Carrier::default() };
         drop(carrier);
         match was_good {
             true => self.write(),
@@ -103,21 +103,21 @@ impl ReplicationLink {
 
     /// There is no node to send to.
     pub(crate) fn disconnect(&self) {
-        self.carrier.lock().wire = None;
+        self.carrier.lock().stream = None;
         self.queue.clear();
     }
 
     /// Does something with the stream of this number. What another one is in the place of would be left without an end.
-    pub(crate) fn with<T>(&self, number: u64, act: impl FnOnce(&mut Wire) -> io::Result<T>) -> io::Result<T> {
+    pub(crate) fn with<T>(&self, number: u64, act: impl FnOnce(&mut Stream) -> io::Result<T>) -> io::Result<T> {
         let mut carrier = self.carrier.lock();
         match &mut *carrier {
-            Carrier { wire: Some(wire), number: now, .. } if *now == number => act(wire),
+            Carrier { stream: Some(stream), number: now, .. } if *now == number => act(stream),
             _ => Err(io::ErrorKind::BrokenPipe.into()),
         }
     }
 
     pub(crate) async fn ready(&self, number: u64, interest: Interest) -> io::Result<Ready> {
-        poll_fn(|context| match self.with(number, |wire| Ok(wire.poll_ready(interest, context))) {
+        poll_fn(|context| match self.with(number, |stream| Ok(stream.poll_ready(interest, context))) {
             Ok(ready) => ready,
             Err(error) => Poll::Ready(Err(error)),
         })

@@ -18,7 +18,7 @@ use crate::cluster::enroll;
 use crate::cluster::rpc::{CALLS_MAX, CONTROL_FRAME_BYTES_MAX, Call, Response, read_frame, write_frame};
 use dcache_node_io::data::tls_acceptor::is_encrypted;
 use dcache_node_io::data::worker::{Arrival, Hands};
-use dcache_node_io::net::stream::{Incoming, Wire};
+use dcache_node_io::net::stream::{Incoming, Stream};
 use dcache_node_io::net::tls::links::peer_of;
 use dcache_node_io::state::protected_mode::is_remote;
 use dcache_node_io::sys::{sockets, threads};
@@ -251,10 +251,10 @@ async fn serve_calls(
     cluster: Arc<Cluster>,
     mut stop: watch::Receiver<dcache_node_io::state::StopPhase>,
 ) -> io::Result<()> {
-    let wire = Wire::new(incoming)?;
-    sockets::tune_link(wire.stream(), cluster.shared.failure_timeout())?;
-    let peer = wire.node();
-    let (mut reader, mut writer) = tokio::io::split(wire);
+    let stream = Stream::new(incoming)?;
+    sockets::tune_link(stream.stream(), cluster.shared.failure_timeout())?;
+    let peer = stream.node();
+    let (mut reader, mut writer) = tokio::io::split(stream);
     let (responses, mut ready) = mpsc::channel::<(u64, Vec<u8>)>(CALLS_MAX);
     let under_way = Arc::new(Semaphore::new(CALLS_MAX));
     let reading = async {

@@ -10,7 +10,7 @@ use dcache_cluster::disk_recovery::StoredPartition;
 use dcache_cluster::failover::Member;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_node_io::data::dial;
-use dcache_node_io::net::stream::Wire;
+use dcache_node_io::net::stream::Stream;
 use dcache_node_io::net::tls::handover::SealedKey;
 use dcache_node_io::net::tls::links::OpenLink;
 use dcache_node_io::net::tls::token::Enrollment;
@@ -399,9 +399,9 @@ async fn carry(
     kind: LinkKind,
     mut outgoing: mpsc::Receiver<OutgoingCall>,
 ) -> io::Result<()> {
-    let (mut wire, opened) = dial::reach(shared, None, address).await?;
-    wire.write_all(&Hello { kind, is_addressed: false }.encode()).await?;
-    let (mut reader, mut writer) = tokio::io::split(wire);
+    let (mut stream, opened) = dial::reach(shared, None, address).await?;
+    stream.write_all(&Hello { kind, is_addressed: false }.encode()).await?;
+    let (mut reader, mut writer) = tokio::io::split(stream);
     let there =
         match tokio::time::timeout(shared.failure_timeout().handshake(), identify(&mut reader, &mut writer)).await?? {
             Ok(there) => there,
@@ -466,7 +466,10 @@ async fn next_call(outgoing: &mut mpsc::Receiver<OutgoingCall>, opened: &OpenLin
 }
 
 /// Who answers on this link, or why it refuses this node.
-async fn identify(reader: &mut ReadHalf<Wire>, writer: &mut WriteHalf<Wire>) -> io::Result<Result<NodeRecord, String>> {
+async fn identify(
+    reader: &mut ReadHalf<Stream>,
+    writer: &mut WriteHalf<Stream>,
+) -> io::Result<Result<NodeRecord, String>> {
     write_frame(writer, IDENTIFY_ID, &serde_json::to_vec(&Call::Identify)?).await?;
     let (_, body) = read_frame(reader, CONTROL_FRAME_BYTES_MAX).await?;
     match serde_json::from_slice(&body)? {
@@ -476,7 +479,7 @@ async fn identify(reader: &mut ReadHalf<Wire>, writer: &mut WriteHalf<Wire>) -> 
     }
 }
 
-async fn read_responses(mut reader: ReadHalf<Wire>, pending: PendingCalls) -> io::Result<()> {
+async fn read_responses(mut reader: ReadHalf<Stream>, pending: PendingCalls) -> io::Result<()> {
     loop {
         let (id, body) = read_frame(&mut reader, CONTROL_FRAME_BYTES_MAX).await?;
         let response: Response = serde_json::from_slice(&body)?;

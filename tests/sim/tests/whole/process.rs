@@ -60,9 +60,9 @@ struct Rpc {
     responder: oneshot::Sender<Vec<u8>>,
 }
 
-struct Wire(mpsc::UnboundedSender<Rpc>);
+struct SimTransport(mpsc::UnboundedSender<Rpc>);
 
-impl Transport for Wire {
+impl Transport for SimTransport {
     fn call(
         &self,
         to: NodeId,
@@ -106,7 +106,7 @@ impl Process {
         let options = LogOptions {
             id: record.id,
             disk,
-            transport: Arc::new(Wire(rpcs)),
+            transport: Arc::new(SimTransport(rpcs)),
             unix_ms: net::unix_ms,
             had_write_failure: false,
             failure_timeout: world.setting.failure_timeout,

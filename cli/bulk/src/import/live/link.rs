@@ -147,17 +147,17 @@ struct ReplicaConnection {
 impl ReplicaConnection {
     /// Until it can go on no more.
     async fn run(&mut self) -> CliError {
-        let mut wire = match self.begin().await {
-            Ok(wire) => wire,
+        let mut stream = match self.begin().await {
+            Ok(stream) => stream,
             Err(error) => return error,
         };
         loop {
-            let lost = match self.follow(&mut wire).await {
+            let lost = match self.follow(&mut stream).await {
                 Ok(lost) => lost,
                 Err(error) => return error,
             };
-            wire = match self.again(&lost).await {
-                Ok(wire) => wire,
+            stream = match self.again(&lost).await {
+                Ok(stream) => stream,
                 Err(error) => return error,
             };
         }
@@ -177,11 +177,11 @@ impl ReplicaConnection {
             data.call(&args).await.map_err(|error| self.server.away(&error.of_read()))?;
         }
         let (stream, received) = data.into_stream();
-        let mut wire = SourceStream { stream: Box::new(stream), received };
-        wire.send(&["PSYNC", id, after]).await.map_err(|why| self.lost(&why))?;
-        let line = wire.line().await.map_err(|why| self.lost(&why))?;
+        let mut socket = SourceStream { stream: Box::new(stream), received };
+        socket.send(&["PSYNC", id, after]).await.map_err(|why| self.lost(&why))?;
+        let line = socket.line().await.map_err(|why| self.lost(&why))?;
         match line.strip_prefix('-') {
-            None => Ok((wire, line)),
+            None => Ok((socket, line)),
             Some(text) => Err(self.server.refused("PSYNC", text).hint(
                 "where no replicas are allowed, a file may be: redis-cli --rdb dump.rdb, then dcache import dump.rdb",
             )),
@@ -190,7 +190,7 @@ impl ReplicaConnection {
 
     /// Takes the source's file.
     async fn begin(&mut self) -> Result<SourceStream> {
-        let (mut wire, line) = self.psync("?", "-1").await?;
+        let (mut stream, line) = self.psync("?", "-1").await?;
         let strange = |line: &str| {
             CliError::failed(format!("{} does not answer as a Redis server does", self.server.name))
                 .why(format!("{line:?}"))
@@ -198,7 +198,7 @@ impl ReplicaConnection {
         let args: Vec<&str> = line.split(' ').collect();
         let ["+FULLRESYNC", id, offset] = args[..] else { return Err(strange(&line)) };
         let begin = offset.parse().map_err(|_| strange(&line))?;
-        let length = wire.line().await.map_err(|why| self.lost(&why))?;
+        let length = stream.line().await.map_err(|why| self.lost(&why))?;
         let (bytes, eof_marker) = match length.strip_prefix("$EOF:") {
             Some(eof_marker) if eof_marker.len() == EOF_MARKER_BYTES => (None, Some(eof_marker.as_bytes().to_vec())),
             _ => match length.strip_prefix('$').and_then(|length| length.parse().ok()) {
@@ -212,27 +212,27 @@ impl ReplicaConnection {
         let mut done = 0;
         loop {
             let (whole, is_over) = match (&eof_marker, bytes) {
-                (Some(eof_marker), _) if wire.received.ends_with(eof_marker) => {
-                    (wire.received.len() - EOF_MARKER_BYTES, true)
+                (Some(eof_marker), _) if stream.received.ends_with(eof_marker) => {
+                    (stream.received.len() - EOF_MARKER_BYTES, true)
                 }
                 // The mark may be on its way.
-                (Some(_), _) => (wire.received.len().saturating_sub(EOF_MARKER_BYTES), false),
+                (Some(_), _) => (stream.received.len().saturating_sub(EOF_MARKER_BYTES), false),
                 (None, bytes) => {
                     let left = bytes.unwrap_or(0) - done;
-                    (wire.received.len().min(left as usize), wire.received.len() as u64 >= left)
+                    (stream.received.len().min(left as usize), stream.received.len() as u64 >= left)
                 }
             };
-            file.write_all(&wire.received[..whole]).map_err(|error| unwritable(&self.file, &error))?;
-            wire.received.drain(..whole);
+            file.write_all(&stream.received[..whole]).map_err(|error| unwritable(&self.file, &error))?;
+            stream.received.drain(..whole);
             done += whole as u64;
             self.received.send_modify(|received| (received.file, received.is_file_whole) = (done, is_over));
             if is_over {
                 if eof_marker.is_some() {
-                    wire.received.clear();
+                    stream.received.clear();
                 }
-                return Ok(wire);
+                return Ok(stream);
             }
-            wire.read().await.map_err(|why| {
+            stream.read().await.map_err(|why| {
                 let hint = "a source cuts off who reads slowly: client-output-buffer-limit replica";
                 self.lost(&why).hint(hint)
             })?;
@@ -240,19 +240,19 @@ impl ReplicaConnection {
     }
 
     /// Saves what the source does, until the link is lost: why it was.
-    async fn follow(&mut self, wire: &mut SourceStream) -> Result<String> {
+    async fn follow(&mut self, stream: &mut SourceStream) -> Result<String> {
         let mut timer = tokio::time::interval(ACK_INTERVAL);
         let mut heard_at = Instant::now();
         loop {
-            if !wire.received.is_empty() {
-                self.spool.write(&wire.received)?;
-                self.received.send_modify(|received| received.commands += wire.received.len() as u64);
-                wire.received.clear();
+            if !stream.received.is_empty() {
+                self.spool.write(&stream.received)?;
+                self.received.send_modify(|received| received.commands += stream.received.len() as u64);
+                stream.received.clear();
                 heard_at = Instant::now();
             }
-            wire.received.reserve(READ_BYTES);
+            stream.received.reserve(READ_BYTES);
             tokio::select! {
-                read = wire.stream.read_buf(&mut wire.received) => match read {
+                read = stream.stream.read_buf(&mut stream.received) => match read {
                     Ok(0) => return Ok("it closed the connection".into()),
                     Ok(_) => continue,
                     Err(error) => return Ok(error.to_string()),
@@ -269,7 +269,7 @@ impl ReplicaConnection {
                 return Ok(format!("it said nothing for {} s", SILENT_MAX.as_secs()));
             }
             let has = self.received.borrow().begin + *self.applied.borrow();
-            if let Err(why) = wire.send(&["REPLCONF", "ACK", &has.to_string()]).await {
+            if let Err(why) = stream.send(&["REPLCONF", "ACK", &has.to_string()]).await {
                 return Ok(why);
             }
         }
@@ -284,11 +284,11 @@ impl ReplicaConnection {
         };
         loop {
             let error = match self.psync(&self.id, &next.to_string()).await {
-                Ok((wire, line)) if line.starts_with("+CONTINUE") => {
+                Ok((stream, line)) if line.starts_with("+CONTINUE") => {
                     if let Some(id) = line.split(' ').nth(1) {
                         self.id = id.into();
                     }
-                    return Ok(wire);
+                    return Ok(stream);
                 }
                 Ok(_) => {
                     let message = format!("{} has no longer what it wrote while the link was lost", self.server.name);

@@ -1,6 +1,6 @@
 //! Frames as they come in on a link between nodes, whole whatever the pieces.
 
-use crate::net::stream::Wire;
+use crate::net::stream::Stream;
 use dcache_protocol::peer::FRAME_BYTES_MAX;
 use std::io;
 
@@ -36,8 +36,8 @@ impl Frames {
     }
 
     /// Reads once. False at the end of the stream.
-    pub fn read(&mut self, wire: &mut Wire, scratch: &mut [u8]) -> io::Result<bool> {
-        match wire.try_read(scratch) {
+    pub fn read(&mut self, stream: &mut Stream, scratch: &mut [u8]) -> io::Result<bool> {
+        match stream.try_read(scratch) {
             Ok(0) => Ok(false),
             Ok(length) => {
                 self.is_flooded = length == scratch.len();

@@ -5,7 +5,7 @@
 use super::OPEN_MAX;
 use super::frames::{Frames, consume, malformed};
 use crate::data::worker::Worker;
-use crate::net::stream::Wire;
+use crate::net::stream::Stream;
 use crate::state::BufferAccount;
 use dcache_core::clients::Wake;
 use dcache_core::gateway::{LINE_SHIFT, SCRIPTS};
@@ -28,16 +28,16 @@ const REPLIES_BYTES_MAX: usize = 64 << 20;
 const PREFETCHED_MAX: usize = 32;
 
 /// Serves one link of another node until it ends.
-pub async fn serve(mut wire: Wire, worker: Rc<Worker>) {
-    let peer = wire.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
-    if let Err(error) = serve_requests(&mut wire, &worker).await {
+pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
+    let peer = stream.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
+    if let Err(error) = serve_requests(&mut stream, &worker).await {
         tracing::debug!(peer, "data link from a peer: {error}");
     }
 }
 
-async fn serve_requests(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()> {
-    crate::sys::sockets::tune_link(wire.stream(), worker.shared.failure_timeout())?;
-    let peer = wire.node();
+async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<()> {
+    crate::sys::sockets::tune_link(stream.stream(), worker.shared.failure_timeout())?;
+    let peer = stream.node();
     let mut input = Frames::default();
     let settled = Arc::new(Notify::new());
     let wake: Wake = {
@@ -49,7 +49,7 @@ async fn serve_requests(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()> 
     let mut account = BufferAccount::new(worker.shared.clone());
     loop {
         responder.settle();
-        responder.write(wire)?;
+        responder.write(stream)?;
         input.yield_now().await;
         account.set(responder.replies.capacity() + input.capacity() + responder.lines.waiting_bytes);
         let (is_full, has_replies) = (responder.is_full(), !responder.replies.is_empty());
@@ -59,19 +59,19 @@ async fn serve_requests(wire: &mut Wire, worker: &Rc<Worker>) -> io::Result<()> 
             (true, true) => Interest::WRITABLE,
         };
         let ready = match responder.held.front() {
-            None if responder.jobs.is_empty() => wire.ready(interest).await?,
+            None if responder.jobs.is_empty() => stream.ready(interest).await?,
             None => tokio::select! {
-                ready = wire.ready(interest), if has_replies || !is_full => ready?,
+                ready = stream.ready(interest), if has_replies || !is_full => ready?,
                 () = settled.notified() => continue,
             },
             Some(first) => tokio::select! {
-                ready = wire.ready(interest), if has_replies || !is_full => ready?,
+                ready = stream.ready(interest), if has_replies || !is_full => ready?,
                 () = settled.notified() => continue,
                 () = tokio::time::sleep_until((first.since + worker.shared.failure_timeout().write_confirmation()).into()) => continue,
             },
         };
         if ready.is_readable() && !is_full {
-            if !input.read(wire, &mut worker.scratch.borrow_mut().input)? {
+            if !input.read(stream, &mut worker.scratch.borrow_mut().input)? {
                 return Ok(());
             }
             worker.shared.still_admits(peer)?;
@@ -211,10 +211,10 @@ impl Responder<'_> {
     }
 
     /// Writes until the socket takes no more.
-    fn write(&mut self, wire: &mut Wire) -> io::Result<()> {
+    fn write(&mut self, stream: &mut Stream) -> io::Result<()> {
         let mut done = 0;
         while done < self.replies.len() {
-            match wire.try_write(&self.replies[done..]) {
+            match stream.try_write(&self.replies[done..]) {
                 Ok(length) => done += length,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
