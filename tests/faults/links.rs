@@ -18,16 +18,16 @@ fn ms(ms: u64) -> Duration {
 #[test]
 fn nothing_acknowledged_under_strong_is_lost_in_a_storm_of_bad_links() {
     let lab = Lab::new(3);
-    let mut dice = Dice(lab.seed);
+    let mut rng = Rng(lab.seed);
     let directions = lab.directions();
     let mut nodes = lab.cluster(Path::Proxy, 1);
     let done = survive_rounds("storm", &lab.home, &mut nodes, |_, _| {
         let (until, mut changes) = (Instant::now() + STORM, Vec::new());
         while Instant::now() < until {
-            let direction = directions[dice.next() as usize % directions.len()];
-            let fault = match dice.next() % 6 {
+            let direction = directions[rng.next() as usize % directions.len()];
+            let fault = match rng.next() % 6 {
                 0 | 1 => Fault::None,
-                2 => Fault::Late { by: ms(dice.next() % 60), up_to: ms(dice.next() % 240) },
+                2 => Fault::Late { by: ms(rng.next() % 60), up_to: ms(rng.next() % 240) },
                 3 => Fault::Stall,
                 4 => Fault::Swallow,
                 _ => Fault::Break,

@@ -4,7 +4,7 @@
 //! Nodes announce the proxy's door in the place of their own. It knows who calls by the address a connection comes from; what a
 //! connection carries in one direction is one thread-like task with a queue of bytes that are due later.
 
-use dcache_harness::Dice;
+use dcache_harness::Rng;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -42,7 +42,7 @@ const UNDER_WAY_MAX: usize = 256;
 pub struct Proxy {
     runtime: tokio::runtime::Handle,
     faults: watch::Sender<Faults>,
-    dice: Arc<Mutex<Dice>>,
+    rng: Arc<Mutex<Rng>>,
     /// Ends the thread when dropped.
     _stop: mpsc::Sender<()>,
 }
@@ -54,20 +54,20 @@ impl Proxy {
         let (stop, mut stopped) = mpsc::channel(1);
         let handle = runtime.handle().clone();
         std::thread::spawn(move || runtime.block_on(stopped.recv()));
-        let dice = Arc::new(Mutex::new(Dice(seed)));
-        Proxy { runtime: handle, faults: watch::channel(Faults::new()).0, dice, _stop: stop }
+        let rng = Arc::new(Mutex::new(Rng(seed)));
+        Proxy { runtime: handle, faults: watch::channel(Faults::new()).0, rng, _stop: stop }
     }
 
     /// Opens a door for node `to` and passes on what comes there. `number_of` tells a caller's number by its address.
     pub fn open(&self, to: u8, address: &str, target: &str) {
         let listener = std::net::TcpListener::bind(address).unwrap_or_else(|error| panic!("{address}: {error}"));
         listener.set_nonblocking(true).unwrap();
-        let (target, faults, dice) = (target.to_string(), self.faults.subscribe(), self.dice.clone());
+        let (target, faults, rng) = (target.to_string(), self.faults.subscribe(), self.rng.clone());
         self.runtime.spawn(async move {
             let listener = TcpListener::from_std(listener).unwrap();
             while let Ok((stream, remote)) = listener.accept().await {
                 let std::net::IpAddr::V4(host) = remote.ip() else { continue };
-                let link = Link { there: (host.octets()[2], to), faults: faults.clone(), dice: dice.clone() };
+                let link = Link { there: (host.octets()[2], to), faults: faults.clone(), rng: rng.clone() };
                 let target = target.clone();
                 tokio::spawn(async move {
                     // A connection that ends is no news: nodes connect again.
@@ -92,7 +92,7 @@ impl Proxy {
 struct Link {
     there: Direction,
     faults: watch::Receiver<Faults>,
-    dice: Arc<Mutex<Dice>>,
+    rng: Arc<Mutex<Rng>>,
 }
 
 impl Link {
@@ -157,7 +157,7 @@ impl Link {
 
     fn delay(&self, fault: Fault) -> Duration {
         match fault {
-            Fault::Late { by, up_to } => by + up_to.mul_f64(self.dice.lock().unwrap().fraction()),
+            Fault::Late { by, up_to } => by + up_to.mul_f64(self.rng.lock().unwrap().fraction()),
             _ => Duration::ZERO,
         }
     }

@@ -43,21 +43,21 @@ const FAULTS: [Fault; 8] = [
 struct Site {
     lab: Lab,
     disks: Vec<Disk>,
-    dice: Cell<u64>,
+    rng: Cell<u64>,
 }
 
 impl Site {
     fn new() -> Site {
         let lab = Lab::new(NODES + 1);
         let disks = (1..=NODES).map(|number| Disk::new(&lab, &format!("n{number}"))).collect();
-        let dice = Cell::new(lab.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
-        Site { lab, disks, dice }
+        let rng = Cell::new(lab.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
+        Site { lab, disks, rng }
     }
 
     fn chance(&self) -> u64 {
-        let mut dice = Dice(self.dice.get());
-        let next = dice.next();
-        self.dice.set(dice.0);
+        let mut rng = Rng(self.rng.get());
+        let next = rng.next();
+        self.rng.set(rng.0);
         next
     }
 

@@ -200,9 +200,9 @@ fn a_long_value_and_a_full_slot_move_and_other_keys_are_served_meanwhile() {
 /// So many MiB, of which no two of 16 B are alike.
 fn text(mib: usize) -> String {
     let mut text = String::with_capacity(mib << 20);
-    let mut dice = Dice(7);
+    let mut rng = Rng(7);
     for block in 0..mib << 4 {
-        let random = dice.next();
+        let random = rng.next();
         (0..256u64).for_each(|line| text.push_str(&format!("{:016x}", random ^ (block as u64) << 8 ^ line)));
     }
     text

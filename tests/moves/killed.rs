@@ -66,7 +66,7 @@ fn kill_while_moving(what: &str, count: usize, replicas: usize, victims: impl Fn
     nodes.push(Node::start(&home, newcomer, &["--join", &nodes[0].peers]));
     let mut client = RespClient::connect(&nodes[count - 1].gateway);
     wait_until("the newcomer answers", || (client.request(&["GET", "s:none"]) == "$-1\r\n").then_some(()));
-    let mut dice = Dice(seed() * 1000 + what.len() as u64);
+    let mut rng = Rng(seed() * 1000 + what.len() as u64);
     survive_rounds(what, &home, &mut nodes, |round, nodes| {
         let admin = Admin::of(&*nodes);
         let holds =
@@ -77,7 +77,7 @@ fn kill_while_moving(what: &str, count: usize, replicas: usize, victims: impl Fn
             admin.call(admin.control.plan(&request)).ok()
         });
         let begun = begin_and_go(&admin, &nodes[0], kind, newcomer);
-        let point = dice.next() % (begun.moves_total * 3 / 4);
+        let point = rng.next() % (begun.moves_total * 3 / 4);
         let at = wait_until("enough is moved", || {
             let now = admin.operation(begun.id);
             (now.state.is_over() || now.moves_done >= point && !now.moving.is_empty()).then_some(now)
@@ -88,7 +88,7 @@ fn kill_while_moving(what: &str, count: usize, replicas: usize, victims: impl Fn
             send("KILL", node.process.id());
         }
         let admin = Admin::of(nodes.iter().filter(|node| !chosen.contains(&node.name)));
-        let is_late = dice.next().is_multiple_of(2);
+        let is_late = rng.next().is_multiple_of(2);
         if !chosen.is_empty() {
             wait_until("that is noticed", || is_noticed(&admin, &chosen, is_late.then_some(begun.id)));
         }

@@ -320,7 +320,7 @@ impl<'a> Context<'a> {
     }
 
     /// Numbers of the node's dice.
-    pub fn dice(&self) -> impl FnMut() -> u64 + use<'a> {
+    pub fn rng(&self) -> impl FnMut() -> u64 + use<'a> {
         let random = &self.keyspace.random;
         move || random.draw()
     }
@@ -430,10 +430,10 @@ pub(super) fn parse_draws(text: &[u8], are_pairs: bool) -> Result<i64, WireError
 }
 
 /// So many different numbers below `below`, in the order in which dice gave them.
-pub(super) fn distinct(count: usize, below: usize, dice: &mut dyn FnMut() -> u64) -> Vec<usize> {
+pub(super) fn distinct(count: usize, below: usize, rng: &mut dyn FnMut() -> u64) -> Vec<usize> {
     let mut all: Vec<usize> = (0..below).collect();
     for place in 0..count.min(below) {
-        let other = place + (dice() % (below - place) as u64) as usize;
+        let other = place + (rng() % (below - place) as u64) as usize;
         all.swap(place, other);
     }
     all.truncate(count);

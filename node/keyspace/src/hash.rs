@@ -223,7 +223,7 @@ pub fn hrandfield(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.args.len() > 4 || (context.args.len() == 4 && !has_values) {
         return Err(WireError::Syntax);
     }
-    let mut dice = context.dice();
+    let mut rng = context.rng();
     let mut guard = context.lock(key);
     let Some(hash) = context.hash(&mut guard, key)? else {
         match has_count {
@@ -233,7 +233,7 @@ pub fn hrandfield(context: &mut Context<'_>) -> Result<(), WireError> {
         return Ok(());
     };
     if !has_count {
-        match hash.draw(&mut dice) {
+        match hash.draw(&mut rng) {
             Some((field, _)) => context.reply.bulk(field),
             None => context.reply.null(),
         }
@@ -243,12 +243,12 @@ pub fn hrandfield(context: &mut Context<'_>) -> Result<(), WireError> {
         Ok(count) if count >= hash.len() => all_of(hash),
         Ok(count) => {
             let all = all_of(hash);
-            distinct(count, all.len(), &mut dice).into_iter().map(|place| all[place]).collect()
+            distinct(count, all.len(), &mut rng).into_iter().map(|place| all[place]).collect()
         }
         Err(_) => {
             // Looked up once, for what may be drawn many times.
             let all = all_of(hash);
-            (0..count.unsigned_abs()).map(|_| all[(dice() % all.len() as u64) as usize]).collect()
+            (0..count.unsigned_abs()).map(|_| all[(rng() % all.len() as u64) as usize]).collect()
         }
     };
     let is_nested = has_values && context.reply.version() == Version::Resp3;

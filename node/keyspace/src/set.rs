@@ -88,11 +88,11 @@ pub fn srandmember(context: &mut Context<'_>) -> Result<(), WireError> {
     }
     let has_count = context.args.len() == 3;
     let count = if has_count { super::collection::parse_draws(context.arg(2), false)? } else { 1 };
-    let mut dice = context.dice();
+    let mut rng = context.rng();
     let mut guard = context.lock(key);
     let set = context.set(&mut guard, key)?;
     if !has_count {
-        match set.and_then(|set| set.draw(&mut dice)) {
+        match set.and_then(|set| set.draw(&mut rng)) {
             Some(member) => context.reply.bulk(member),
             None => context.reply.null(),
         }
@@ -105,13 +105,13 @@ pub fn srandmember(context: &mut Context<'_>) -> Result<(), WireError> {
     let members: Vec<Vec<u8>> = match usize::try_from(count) {
         Ok(count) if count >= set.len() => all_of(set),
         // Few of many: drawing is cheaper than looking at all of them.
-        Ok(count) if count * 3 <= set.len() => draw_some(set, count, &mut dice),
+        Ok(count) if count * 3 <= set.len() => draw_some(set, count, &mut rng),
         Ok(count) => {
             let mut all = all_of(set);
-            let places = distinct(count, all.len(), &mut dice);
+            let places = distinct(count, all.len(), &mut rng);
             places.into_iter().map(|place| std::mem::take(&mut all[place])).collect()
         }
-        Err(_) => (0..count.unsigned_abs()).filter_map(|_| set.draw(&mut dice)).collect(),
+        Err(_) => (0..count.unsigned_abs()).filter_map(|_| set.draw(&mut rng)).collect(),
     };
     context.reply.array(members.len());
     members.iter().for_each(|member| context.reply.bulk(member));
@@ -119,11 +119,11 @@ pub fn srandmember(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// So many different members of a set that has more of them by far.
-fn draw_some(set: SetRef<'_>, count: usize, dice: &mut dyn FnMut() -> u64) -> Vec<Vec<u8>> {
+fn draw_some(set: SetRef<'_>, count: usize, rng: &mut dyn FnMut() -> u64) -> Vec<Vec<u8>> {
     let mut drawn = BTreeSet::new();
     let mut members = Vec::with_capacity(count);
     while members.len() < count {
-        let Some(member) = set.draw(dice) else { break };
+        let Some(member) = set.draw(rng) else { break };
         if drawn.insert(member.clone()) {
             members.push(member);
         }
@@ -137,17 +137,17 @@ pub fn spop(context: &mut Context<'_>) -> Result<(), WireError> {
     }
     let has_count = context.args.len() == 3;
     let count = if has_count { positive(context.arg(2))? } else { 1 };
-    let mut dice = context.dice();
+    let mut rng = context.rng();
     let events = |popped: &Vec<Vec<u8>>| when(!popped.is_empty(), &["spop"]);
     let popped = context.shrink(context.arg(1), Kind::Set, events, |set| {
         let all = set_of(set);
         let members = match count {
             _ if all.is_empty() => Vec::new(),
             count if count >= all.len() => all_of(all),
-            count if count * 3 <= all.len() => draw_some(all, count, &mut dice),
+            count if count * 3 <= all.len() => draw_some(all, count, &mut rng),
             count => {
                 let mut members = all_of(all);
-                let places = distinct(count, members.len(), &mut dice);
+                let places = distinct(count, members.len(), &mut rng);
                 places.into_iter().map(|place| std::mem::take(&mut members[place])).collect()
             }
         };

@@ -657,7 +657,7 @@ pub fn zrandmember(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.args.len() > 4 || (context.args.len() == 4 && !has_scores) {
         return Err(WireError::Syntax);
     }
-    let mut dice = context.dice();
+    let mut rng = context.rng();
     let mut guard = context.lock(key);
     let Some(set) = context.sorted_set(&mut guard, key)? else {
         match has_count {
@@ -669,8 +669,8 @@ pub fn zrandmember(context: &mut Context<'_>) -> Result<(), WireError> {
     let all = set.len();
     let places: Vec<usize> = match usize::try_from(count) {
         Ok(count) if count >= all => (0..all).collect(),
-        Ok(count) => distinct(count, all, &mut dice),
-        Err(_) => (0..count.unsigned_abs()).map(|_| (dice() % all as u64) as usize).collect(),
+        Ok(count) => distinct(count, all, &mut rng),
+        Err(_) => (0..count.unsigned_abs()).map(|_| (rng() % all as u64) as usize).collect(),
     };
     if has_count {
         elements_header(&mut context.reply, places.len(), has_scores);

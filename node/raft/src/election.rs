@@ -10,7 +10,7 @@
 //! not slow down restarts. Leases do not depend on either value: see `standing.rs`.
 
 use super::network::{self, LogMessage};
-use super::runtime::Dice;
+use super::runtime::ThreadRng;
 use super::standing::VoterStanding;
 use super::{ELECTION, HEARTBEAT, Heard, LogId, RaftId, Transport, TypeConfig, Vote};
 use dcache_cluster::metadata::Metadata;
@@ -170,5 +170,5 @@ fn election_timeout() -> Duration {
 }
 
 fn between(least: Duration, most: Duration) -> Duration {
-    Duration::from_millis(Dice.gen_range(least.as_millis() as u64..most.as_millis() as u64))
+    Duration::from_millis(ThreadRng.gen_range(least.as_millis() as u64..most.as_millis() as u64))
 }

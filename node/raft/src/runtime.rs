@@ -7,12 +7,12 @@ use std::cell::Cell;
 use std::time::Duration;
 
 thread_local! {
-    static DICE: Cell<Option<u64>> = const { Cell::new(None) };
+    static RNG_STATE: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
 /// From now on this thread's dice follow from `seed`; before, from the system's.
 pub fn seed(seed: u64) {
-    DICE.set(Some(seed));
+    RNG_STATE.set(Some(seed));
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -20,16 +20,16 @@ pub struct RaftRuntime;
 
 /// SplitMix64, from where this thread's dice are.
 #[derive(Debug)]
-pub struct Dice;
+pub struct ThreadRng;
 
-impl rand::RngCore for Dice {
+impl rand::RngCore for ThreadRng {
     fn next_u32(&mut self) -> u32 {
         self.next_u64() as u32
     }
 
     fn next_u64(&mut self) -> u64 {
-        let state = DICE.get().unwrap_or_else(rand::random).wrapping_add(0x9e37_79b9_7f4a_7c15);
-        DICE.set(Some(state));
+        let state = RNG_STATE.get().unwrap_or_else(rand::random).wrapping_add(0x9e37_79b9_7f4a_7c15);
+        RNG_STATE.set(Some(state));
         let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ (mixed >> 31)
@@ -52,7 +52,7 @@ impl AsyncRuntime for RaftRuntime {
     type Instant = <TokioRuntime as AsyncRuntime>::Instant;
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
-    type ThreadLocalRng = Dice;
+    type ThreadLocalRng = ThreadRng;
     type OneshotSender<T: OptionalSend> = <TokioRuntime as AsyncRuntime>::OneshotSender<T>;
     type OneshotReceiver<T: OptionalSend> = <TokioRuntime as AsyncRuntime>::OneshotReceiver<T>;
     type OneshotReceiverError = <TokioRuntime as AsyncRuntime>::OneshotReceiverError;
@@ -86,8 +86,8 @@ impl AsyncRuntime for RaftRuntime {
         TokioRuntime::is_panic(join_error)
     }
 
-    fn thread_rng() -> Dice {
-        Dice
+    fn thread_rng() -> ThreadRng {
+        ThreadRng
     }
 
     fn oneshot<T>() -> (Self::OneshotSender<T>, Self::OneshotReceiver<T>)

@@ -1,6 +1,6 @@
 //! The data verbs: bytes in are bytes out, whatever they are.
 
-use dcache_harness::{Dice, Home, Node, run, run_with_input};
+use dcache_harness::{Home, Node, Rng, run, run_with_input};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
@@ -17,10 +17,10 @@ fn random_binary_values_come_back_as_they_went() {
         for thread in 0..THREADS {
             let (home, node) = (&home, &node);
             scope.spawn(move || {
-                let mut dice = Dice(0x00dc_ac4e + thread);
+                let mut rng = Rng(0x00dc_ac4e + thread);
                 for number in (thread..values).step_by(THREADS as usize) {
-                    let length = (BYTES_MAX + 1.0).powf(dice.fraction()) as usize - usize::from(number % 100 < 2);
-                    let value = dice.bytes(length);
+                    let length = (BYTES_MAX + 1.0).powf(rng.fraction()) as usize - usize::from(number % 100 < 2);
+                    let value = rng.bytes(length);
                     let key = format!("value:{number}");
                     let set = run_with_input(node.dcache(home).args(["set", &key, "-"]), &value);
                     assert_eq!(set.code, 0, "{set:?}");

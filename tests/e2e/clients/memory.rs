@@ -3,7 +3,7 @@
 
 use dcache_harness::history::formed;
 use dcache_harness::resp::{RespClient, request};
-use dcache_harness::{Dice, Home, Node, wait_until};
+use dcache_harness::{Home, Node, Rng, wait_until};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -44,13 +44,13 @@ fn allowed_mib(limit_mib: u64) -> u64 {
 }
 
 /// Writes so many bytes of values in requests that `args` makes, some at a time.
-fn fill(address: &str, bytes: u64, seed: u64, args: impl Fn(&mut Dice) -> (Vec<String>, usize)) {
+fn fill(address: &str, bytes: u64, seed: u64, args: impl Fn(&mut Rng) -> (Vec<String>, usize)) {
     const AT_ONCE: usize = 32;
-    let (mut client, mut dice, mut written) = (RespClient::connect(address), Dice(seed), 0);
+    let (mut client, mut rng, mut written) = (RespClient::connect(address), Rng(seed), 0);
     while written < bytes {
         let mut requests = Vec::new();
         for _ in 0..AT_ONCE {
-            let (args, length) = args(&mut dice);
+            let (args, length) = args(&mut rng);
             written += length as u64;
             requests.extend(request(&args.iter().map(String::as_str).collect::<Vec<_>>()));
         }
@@ -72,9 +72,9 @@ fn nodes_with_copies_stay_near_their_limit_under_writes_of_any_size() {
     // Small ones are many requests for their bytes.
     for (length, written) in [(100, 20 * MIB), (2000, 120 * MIB), (20_000, 200 * MIB)] {
         let peaks = peak_during(&nodes, || {
-            let set = |dice: &mut Dice| {
-                let value = "v".repeat(length / 2 + dice.next() as usize % length);
-                (vec!["SET".into(), format!("{length}:{}", dice.next()), value], length + 50)
+            let set = |rng: &mut Rng| {
+                let value = "v".repeat(length / 2 + rng.next() as usize % length);
+                (vec!["SET".into(), format!("{length}:{}", rng.next()), value], length + 50)
             };
             fill(&nodes[0].gateway, written, length as u64, set);
         });
@@ -92,10 +92,10 @@ fn memory_of_collections_is_there_for_strings_once_they_are_gone() {
     let node = Node::start(&home, "n1", &["--memory", &format!("{LIMIT_MIB}MiB")]);
     let mut client = RespClient::connect(&node.gateway);
     for round in 0..3u64 {
-        let hash = |dice: &mut Dice| {
-            let key = format!("h:{}", dice.next() % 3000);
+        let hash = |rng: &mut Rng| {
+            let key = format!("h:{}", rng.next() % 3000);
             let mut args = vec!["HSET".into(), key];
-            (0..20).for_each(|_| args.extend([format!("{:x}", dice.next()), "v".repeat(40)]));
+            (0..20).for_each(|_| args.extend([format!("{:x}", rng.next()), "v".repeat(40)]));
             (args, 20 * 100)
         };
         fill(&node.gateway, LIMIT_MIB * MIB, round + 1, hash);
@@ -103,7 +103,7 @@ fn memory_of_collections_is_there_for_strings_once_they_are_gone() {
         let gone: Vec<String> = (0..3000).step_by(2).map(|number| format!("h:{number}")).collect();
         let args: Vec<&str> = ["DEL"].into_iter().chain(gone.iter().map(String::as_str)).collect();
         assert!(client.request(&args).starts_with(':'));
-        let set = |dice: &mut Dice| (vec!["SET".into(), format!("{:x}", dice.next()), "s".repeat(2000)], 2050);
+        let set = |rng: &mut Rng| (vec!["SET".into(), format!("{:x}", rng.next()), "s".repeat(2000)], 2050);
         fill(&node.gateway, 2 * LIMIT_MIB * MIB, round + 100, set);
         wait_until("it is near its limit again", || (resident_mib(&node) <= allowed_mib(LIMIT_MIB)).then_some(()));
     }

@@ -49,16 +49,16 @@ impl Contended {
     }
 
     fn take_part(&self, history: &History, number: usize) {
-        let mut dice = Dice(2000 + number as u64);
+        let mut rng = Rng(2000 + number as u64);
         let mut client = None;
         while !history.is_over.load(SeqCst) {
             let Some(connected) = client.as_mut() else {
-                client = history.connect(&mut dice);
+                client = history.connect(&mut rng);
                 continue;
             };
             std::thread::sleep(history.rest);
-            let (name, operations) = &self.keys[dice.next() as usize % KEYS];
-            let operation = match dice.next() % 2 {
+            let (name, operations) = &self.keys[rng.next() as usize % KEYS];
+            let operation = match rng.next() % 2 {
                 0 => self.write(connected, name),
                 _ => self.read(connected, name),
             };

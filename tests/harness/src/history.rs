@@ -90,9 +90,9 @@ impl History {
     }
 
     /// A connection to some node; which one changes from call to call.
-    pub fn connect(&self, dice: &mut Dice) -> Option<RespClient> {
+    pub fn connect(&self, rng: &mut Rng) -> Option<RespClient> {
         let addresses = self.addresses.lock().unwrap();
-        let address = addresses[dice.next() as usize % addresses.len()].clone();
+        let address = addresses[rng.next() as usize % addresses.len()].clone();
         drop(addresses);
         RespClient::try_connect(&address, TIMEOUT)
     }
@@ -104,13 +104,13 @@ impl History {
     }
 
     pub fn write(&self, writer: usize) {
-        let mut dice = Dice(writer as u64 + 1);
+        let mut rng = Rng(writer as u64 + 1);
         let keys = &self.keys[writer * KEYS_A_WRITER..][..KEYS_A_WRITER];
         let mut client = None;
         let mut turn = 0;
         while !self.is_over.load(SeqCst) {
             let Some(connected) = client.as_mut() else {
-                client = self.connect(&mut dice);
+                client = self.connect(&mut rng);
                 continue;
             };
             std::thread::sleep(self.rest);
@@ -145,15 +145,15 @@ impl History {
     }
 
     pub fn read(&self, reader: usize) {
-        let mut dice = Dice(1000 + reader as u64);
+        let mut rng = Rng(1000 + reader as u64);
         let mut client = None;
         while !self.is_over.load(SeqCst) {
             let Some(connected) = client.as_mut() else {
-                client = self.connect(&mut dice);
+                client = self.connect(&mut rng);
                 continue;
             };
             std::thread::sleep(self.rest);
-            let key = &self.keys[dice.next() as usize % self.keys.len()];
+            let key = &self.keys[rng.next() as usize % self.keys.len()];
             let (acknowledged, seen) = (key.acknowledged.load(SeqCst), key.seen.load(SeqCst));
             let Ok(reply) = connected.try_request(&["GET", &key.name]) else {
                 client = None;

@@ -331,9 +331,9 @@ pub fn is_alive(pid: u32) -> bool {
 }
 
 /// Numbers that look random and are the same at every run (xorshift64*, Vigna 2016).
-pub struct Dice(pub u64);
+pub struct Rng(pub u64);
 
-impl Dice {
+impl Rng {
     pub fn next(&mut self) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;

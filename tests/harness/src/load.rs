@@ -66,7 +66,7 @@ pub struct Load {
 struct Client {
     client_kind: ClientKind,
     keys: Vec<Key>,
-    dice: Dice,
+    rng: Rng,
     connections: HashMap<String, RespClient>,
     /// Owners of slots, as far as redirects have told.
     owners: HashMap<u16, String>,
@@ -99,8 +99,8 @@ struct Seen {
 impl Load {
     /// So many keys over all, none of which is written yet.
     pub fn new(keys: usize, nodes: &[Node]) -> Load {
-        let mut dice = Dice(99);
-        let text = (0..TEXT_BYTES / 8).map(|_| format!("{:08x}", dice.next() as u32)).collect();
+        let mut rng = Rng(99);
+        let text = (0..TEXT_BYTES / 8).map(|_| format!("{:08x}", rng.next() as u32)).collect();
         let kinds: Vec<(ClientKind, &str)> = [ClientKind::Gateway, ClientKind::Cluster]
             .into_iter()
             .flat_map(|client_kind| PREFIXES.map(|prefix| (client_kind, prefix)))
@@ -116,7 +116,7 @@ impl Load {
             Mutex::new(Client {
                 client_kind: *client_kind,
                 keys: (0..each).map(key).collect(),
-                dice: Dice(number as u64 + 1),
+                rng: Rng(number as u64 + 1),
                 connections: HashMap::new(),
                 owners: HashMap::new(),
                 seen: Seen::default(),
@@ -234,24 +234,24 @@ impl Load {
         if key.is_counter {
             return version.to_string();
         }
-        let mut dice =
-            Dice(version * 7919 + key.name.bytes().fold(1, |sum, byte| sum * 31 % 1_000_003 + u64::from(byte)));
-        dice.next();
-        let length = match dice.next() % 200 {
-            0 => 16_385 + dice.next() as usize % (VALUE_BYTES_MAX - 16_384),
-            1..20 => 501 + dice.next() as usize % 15_884,
-            _ => 50 + dice.next() as usize % 450,
+        let mut rng =
+            Rng(version * 7919 + key.name.bytes().fold(1, |sum, byte| sum * 31 % 1_000_003 + u64::from(byte)));
+        rng.next();
+        let length = match rng.next() % 200 {
+            0 => 16_385 + rng.next() as usize % (VALUE_BYTES_MAX - 16_384),
+            1..20 => 501 + rng.next() as usize % 15_884,
+            _ => 50 + rng.next() as usize % 450,
         };
         let head = format!("{}#{version}#", key.name);
-        let begin = dice.next() as usize % (TEXT_BYTES - VALUE_BYTES_MAX);
+        let begin = rng.next() as usize % (TEXT_BYTES - VALUE_BYTES_MAX);
         format!("{head}{}", &self.text[begin..begin + length - head.len()])
     }
 }
 
 impl Client {
     fn do_anything(&mut self, load: &Load) {
-        let key = self.dice.next() as usize % self.keys.len();
-        match self.dice.next() % 100 {
+        let key = self.rng.next() as usize % self.keys.len();
+        match self.rng.next() % 100 {
             0..5 => self.delete(load, key),
             5..50 => self.write(load, key),
             _ => self.read(load, key),
@@ -322,7 +322,7 @@ impl Client {
     }
 
     fn request_via_gateway(&mut self, endpoints: &Endpoints, args: &[&str]) -> std::io::Result<String> {
-        let client_kind = endpoints.gateways[self.dice.next() as usize % endpoints.gateways.len()].clone();
+        let client_kind = endpoints.gateways[self.rng.next() as usize % endpoints.gateways.len()].clone();
         self.request_at(&client_kind, args)
     }
 
@@ -331,7 +331,7 @@ impl Client {
     fn request_via_cluster(&mut self, endpoints: &Endpoints, args: &[&str]) -> std::io::Result<String> {
         let slot = slot_of(args[1].as_bytes()).number();
         for chain in 0..REDIRECTS_MAX {
-            let any = &endpoints.clusters[self.dice.next() as usize % endpoints.clusters.len()];
+            let any = &endpoints.clusters[self.rng.next() as usize % endpoints.clusters.len()];
             let client_kind = self.owners.get(&slot).unwrap_or(any).clone();
             let reply = match self.request_at(&client_kind, args) {
                 Err(_) if endpoints.leaving.contains(&client_kind) => {

@@ -63,26 +63,26 @@ pub struct RequestGenerator {
     keys: u32,
     /// Of ranks, from 1 on. None: all keys are asked for equally often.
     ranks: Option<Zipf<f64>>,
-    dice: StdRng,
+    rng: StdRng,
 }
 
 impl RequestGenerator {
     pub fn new(workload: Workload, keys: u32, exponent: f64, seed: u64) -> RequestGenerator {
         // It refuses no keys at all, and exponents below 0.
         let ranks = (exponent > 0.0).then(|| Zipf::new(keys.into(), exponent).ok()).flatten();
-        RequestGenerator { workload, keys, ranks, dice: StdRng::seed_from_u64(seed) }
+        RequestGenerator { workload, keys, ranks, rng: StdRng::seed_from_u64(seed) }
     }
 
     /// Adds one; whether it reads.
     pub fn add(&mut self, data: &Dataset, out: &mut Vec<u8>) -> bool {
         let key = match self.ranks {
-            Some(ranks) => self.dice.sample(ranks) as u32 - 1,
-            None => self.dice.gen_range(0..self.keys),
+            Some(ranks) => self.rng.sample(ranks) as u32 - 1,
+            None => self.rng.gen_range(0..self.keys),
         };
         let is_read = match self.workload {
             Workload::Read => true,
             Workload::Write => false,
-            Workload::Mixed => self.dice.gen_range(0..WRITE_EACH) > 0,
+            Workload::Mixed => self.rng.gen_range(0..WRITE_EACH) > 0,
         };
         match is_read {
             true => data.get(key, out),

@@ -37,23 +37,23 @@ impl WorkloadShape {
     ];
 
     pub fn trace(self, seed: u64) -> Trace {
-        let mut dice = ShapeDice(hash(seed << 8 | self as u64));
-        let (keys, skew) = (4_000 + dice.below(12_000), 0.6 + 0.35 * dice.fraction());
-        let (rounds, has_sizes) = (10 + dice.below(15), dice.below(2) == 0);
+        let mut rng = ShapeRng(hash(seed << 8 | self as u64));
+        let (keys, skew) = (4_000 + rng.below(12_000), 0.6 + 0.35 * rng.fraction());
+        let (rounds, has_sizes) = (10 + rng.below(15), rng.below(2) == 0);
         let request = |at: u32| {
             let newest = at / rounds;
             let key = match self {
-                WorkloadShape::Zipf => dice.zipf(keys, skew),
+                WorkloadShape::Zipf => rng.zipf(keys, skew),
                 WorkloadShape::Loop => at % keys,
                 WorkloadShape::Loops => match at % 4 {
-                    0 => keys + dice.zipf(keys / 2, skew),
+                    0 => keys + rng.zipf(keys / 2, skew),
                     turn => (keys >> turn) + at / 4 % (keys >> turn),
                 },
                 WorkloadShape::Scans if at % (4 * keys) > keys * 15 / 4 => keys + at,
-                WorkloadShape::Scans => dice.zipf(keys, skew),
-                WorkloadShape::Bursts | WorkloadShape::Growing => newest - dice.zipf(newest + 1, skew),
-                WorkloadShape::Phases => at / (3 * keys) % 3 * keys + dice.zipf(keys / 3, skew),
-                WorkloadShape::Window => newest + dice.below(keys / 3),
+                WorkloadShape::Scans => rng.zipf(keys, skew),
+                WorkloadShape::Bursts | WorkloadShape::Growing => newest - rng.zipf(newest + 1, skew),
+                WorkloadShape::Phases => at / (3 * keys) % 3 * keys + rng.zipf(keys / 3, skew),
+                WorkloadShape::Window => newest + rng.below(keys / 3),
             };
             let bytes = match self {
                 WorkloadShape::Growing => 100 << ((newest - key + 1).ilog2() / 4),
@@ -66,9 +66,9 @@ impl WorkloadShape {
     }
 }
 
-struct ShapeDice(u64);
+struct ShapeRng(u64);
 
-impl ShapeDice {
+impl ShapeRng {
     fn fraction(&mut self) -> f64 {
         self.0 = hash(self.0 >> 1);
         (self.0 >> 11) as f64 / (1u64 << 53) as f64

@@ -275,7 +275,7 @@ impl Buckets {
     }
 
     /// An element chosen by dice; none when there is none.
-    pub fn draw(&self, dice: &mut dyn FnMut() -> u64) -> Option<(&[u8], &[u8])> {
+    pub fn draw(&self, rng: &mut dyn FnMut() -> u64) -> Option<(&[u8], &[u8])> {
         if self.items == 0 {
             return None;
         }
@@ -283,13 +283,13 @@ impl Buckets {
         const PLACES: u64 = 4 * ELEMENTS_MAX as u64;
         let count = self.count() as u64;
         for _ in 0..DRAWS {
-            let (number, place) = (dice() % count, dice() % PLACES);
+            let (number, place) = (rng() % count, rng() % PLACES);
             let bucket = self.bucket(number as usize);
             if let Some(element) = elements(bucket, self.has_values).nth(place as usize) {
                 return Some((element.key, &bucket[element.value]));
             }
         }
-        let first = dice() % count;
+        let first = rng() % count;
         (0..count).find_map(|offset| {
             let bucket = self.bucket(((first + offset) % count) as usize);
             let element = elements(bucket, self.has_values).next()?;

@@ -174,17 +174,17 @@ impl<'a> HashRef<'a> {
     }
 
     /// A field drawn by dice, and its value.
-    pub fn draw(&self, dice: &mut dyn FnMut() -> u64) -> Option<(&'a [u8], &'a [u8])> {
+    pub fn draw(&self, rng: &mut dyn FnMut() -> u64) -> Option<(&'a [u8], &'a [u8])> {
         match self.of {
             StoredValue::Packed(block) => {
                 let count = self.len().max(1);
-                let place = (dice() % count as u64) as usize;
+                let place = (rng() % count as u64) as usize;
                 fields(block).filter(|found| self.lives(found.2)).nth(place).map(|found| (found.0, found.1))
             }
             StoredValue::Large(Large(Collection::Hash(fields), _)) => {
                 // Some of what is drawn may have expired.
                 for _ in 0..16 {
-                    let (field, stored) = fields.table.draw(dice)?;
+                    let (field, stored) = fields.table.draw(rng)?;
                     let (value, expires_at_ms) = field_parts(stored);
                     if self.lives(expires_at_ms) {
                         return Some((field, value));
@@ -324,19 +324,19 @@ impl<'a> SetRef<'a> {
     }
 
     /// A member drawn by dice.
-    pub fn draw(&self, dice: &mut dyn FnMut() -> u64) -> Option<Vec<u8>> {
-        let place = |count: usize, dice: &mut dyn FnMut() -> u64| (dice() % count.max(1) as u64) as usize;
+    pub fn draw(&self, rng: &mut dyn FnMut() -> u64) -> Option<Vec<u8>> {
+        let place = |count: usize, rng: &mut dyn FnMut() -> u64| (rng() % count.max(1) as u64) as usize;
         match self.0 {
             _ if self.is_empty() => None,
             StoredValue::Packed(block) if block[0] == packed::INTEGERS => {
-                let index = place(packed::integer_count(block), dice);
+                let index = place(packed::integer_count(block), rng);
                 Some(Digits::of(packed::integer_at(block, index)).as_bytes().to_vec())
             }
             StoredValue::Packed(block) => {
-                let element = packed::elements(block).nth(place(packed::count(block), dice))?;
+                let element = packed::elements(block).nth(place(packed::count(block), rng))?;
                 Some(block[item_at(block, element.start)].to_vec())
             }
-            StoredValue::Large(Large(Collection::Set(members), _)) => members.draw(dice).map(|drawn| drawn.0.to_vec()),
+            StoredValue::Large(Large(Collection::Set(members), _)) => members.draw(rng).map(|drawn| drawn.0.to_vec()),
             StoredValue::Large(_) => None,
         }
     }

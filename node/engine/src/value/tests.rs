@@ -178,9 +178,9 @@ proptest! {
         let set = pair.value().as_set().expect("a set");
         prop_assert_eq!(walked(|cursor, visit| set.walk(cursor, 3, visit)), model.clone());
         let mut seed = 1u64;
-        let mut dice = || { seed = seed.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407); seed >> 11 };
+        let mut rng = || { seed = seed.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407); seed >> 11 };
         for _ in 0..20 {
-            prop_assert!(set.draw(&mut dice).is_none_or(|member| model.contains(&member)));
+            prop_assert!(set.draw(&mut rng).is_none_or(|member| model.contains(&member)));
         }
     }
 

@@ -13,7 +13,7 @@ fn slot_of(key: &[u8]) -> u16 {
 /// Clients of a cache: they ask for some keys more often than for others, and write what they miss.
 struct Clients {
     engine: Engine,
-    dice: u64,
+    rng: u64,
     requests: u64,
     life_ms: Option<u64>,
 }
@@ -23,12 +23,12 @@ impl Clients {
         let engine =
             Engine::with_seed(EngineConfig { memory_bytes, slots: 64, threads: 1, slot_of: |_, key| slot_of(key) }, 5);
         engine.configure(&[Some(NamespaceConfig { policy, ..NamespaceConfig::default() })]);
-        Clients { engine, dice: 7, requests: 0, life_ms }
+        Clients { engine, rng: 7, requests: 0, life_ms }
     }
 
-    fn dice(&mut self) -> f64 {
-        self.dice = self.dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.dice >> 11) as f64 / (1u64 << 53) as f64
+    fn random(&mut self) -> f64 {
+        self.rng = self.rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.rng >> 11) as f64 / (1u64 << 53) as f64
     }
 
     fn now_ms(&self) -> u64 {
@@ -41,7 +41,7 @@ impl Clients {
         for _ in 0..reads {
             self.requests += 1;
             // Few are asked for often: half of the reads are for a fiftieth of the keys.
-            let number = (KEYS as f64 * self.dice().powf(5.6)) as u64;
+            let number = (KEYS as f64 * self.random().powf(5.6)) as u64;
             let (key, now_ms) = (number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes(), self.now_ms());
             let slot = slot_of(&key);
             if self.engine.lock(slot).get(0, &key, NS, now_ms).is_some() {

@@ -60,14 +60,14 @@ impl Connection {
 pub async fn run(world: Rc<World>, number: usize) {
     let mut connection: Option<Connection> = None;
     while now() < CALM_FROM {
-        let think = world.dice(1..60);
+        let think = world.random(1..60);
         sleep(MS * think as u32).await;
         let Some(connected) = &mut connection else {
-            let some = world.dice(0..world.nodes().len() as u64) as usize;
+            let some = world.random(0..world.nodes().len() as u64) as usize;
             connection = world.process(some).map(Connection::open);
             continue;
         };
-        let is_usable = match world.dice(0..8) {
+        let is_usable = match world.random(0..8) {
             0 | 1 => any_replica(&world, connected, number).await,
             kind => one(&world, connected, number, kind > 2).await,
         };
@@ -79,17 +79,17 @@ pub async fn run(world: Rc<World>, number: usize) {
 
 /// False: the connection is of no use any more.
 async fn one(world: &Rc<World>, connection: &mut Connection, number: usize, is_strong: bool) -> bool {
-    let of_strong = world.dice(0..STRONG_KEYS);
-    let key = match (is_strong, world.dice(0..2)) {
+    let of_strong = world.random(0..STRONG_KEYS);
+    let key = match (is_strong, world.random(0..2)) {
         (true, _) => strong_key(of_strong),
-        (false, 0) => format!("e:{}", world.dice(0..EVENTUAL_KEYS)),
-        (false, _) => format!("u:{}", world.dice(0..UNCOPIED_KEYS)),
+        (false, 0) => format!("e:{}", world.random(0..EVENTUAL_KEYS)),
+        (false, _) => format!("u:{}", world.random(0..UNCOPIED_KEYS)),
     };
     let has_ttl = is_strong && of_strong >= STRONG_KEYS - TTL_KEYS;
-    let timeout = MS * [300, 1000, 6000][world.dice(0..3) as usize];
-    let value = world.dice(0..2).is_multiple_of(2).then(|| world.next_value());
+    let timeout = MS * [300, 1000, 6000][world.random(0..3) as usize];
+    let value = world.random(0..2).is_multiple_of(2).then(|| world.next_value());
     let (begin, generation) = (micros(now()), world.generation_of(&key));
-    let ttl = world.dice(50..800).to_string();
+    let ttl = world.random(50..800).to_string();
     let (known, at) = (world.acknowledged(&key), connection.process.index);
     let reply = match value {
         Some(value) if has_ttl => {
@@ -135,9 +135,9 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize, is_s
 
 /// Writes or reads a key that any copy may answer, mostly reads it. False as above.
 async fn any_replica(world: &Rc<World>, connection: &mut Connection, number: usize) -> bool {
-    let key = format!("a:{}", world.dice(0..ANY_KEYS));
-    let timeout = MS * [300, 1000, 6000][world.dice(0..3) as usize];
-    let value = (world.dice(0..3) == 0).then(|| world.next_value());
+    let key = format!("a:{}", world.random(0..ANY_KEYS));
+    let timeout = MS * [300, 1000, 6000][world.random(0..3) as usize];
+    let value = (world.random(0..3) == 0).then(|| world.next_value());
     let (begin, term, at) = (micros(now()), world.term_of(&key), connection.process.index);
     let reply = match value {
         Some(value) => connection.request(world, &["SET", &key, &value.to_string()], timeout).await,

@@ -15,7 +15,7 @@ const FILLED_KEYS: u64 = 6;
 
 pub async fn run(world: Rc<World>) {
     while now() + MS * 4000 < CALM_FROM {
-        sleep(MS * world.dice(500..1500) as u32).await;
+        sleep(MS * world.random(500..1500) as u32).await;
         attempt(&world).await;
     }
 }
@@ -37,8 +37,8 @@ async fn assert_gone(world: &Rc<World>, keys: &[String]) {
 
 /// None: a step was refused, so nothing follows from this attempt.
 async fn attempt(world: &Rc<World>) -> Option<()> {
-    let name = world.next_value() * 1000 + world.dice(0..1000);
-    let key = format!("{}:{name}", ["s", "e", "a"][world.dice(0..3) as usize]);
+    let name = world.next_value() * 1000 + world.random(0..1000);
+    let key = format!("{}:{name}", ["s", "e", "a"][world.random(0..3) as usize]);
     let view = world.nodes().find_map(|node| world.process(node))?.core.view();
     let config = view.metadata.of_slot(slot_of(key.as_bytes()));
     let primary = world.index_of(config.primary?.node)?;
@@ -57,21 +57,21 @@ async fn attempt(world: &Rc<World>) -> Option<()> {
 
     let logical_time = world.process(primary)?.core.engine().invalidations().clock() + 1000;
     world.process(primary)?.core.engine().invalidations().raise(logical_time);
-    if world.dice(0..3) > 0 {
+    if world.random(0..3) > 0 {
         cut(world, |from, to| (from, to) == (primary, replica), MS * 100);
     }
     request(world, primary, &["SET", &key, "old", "TAGS", "1", "t"]).await.filter(|reply| reply == OK)?;
-    match world.dice(0..3) {
+    match world.random(0..3) {
         0 => cut(world, |from, to| (from, to) == (target, primary), MS * 2500),
         1 => cut(world, |_, to| to == primary, MS * 500),
         _ => {}
     }
-    if world.dice(0..4) > 0 {
+    if world.random(0..4) > 0 {
         tokio::task::spawn_local(lose_once_replicated(world.clone(), primary, replica, key.clone()));
     }
     let page = format!("e:page:{name}");
     let compose = async {
-        sleep(MS * world.dice(0..4) as u32).await;
+        sleep(MS * world.random(0..4) as u32).await;
         request(world, replica, &["SET", &page, "old", "TAGSOF", "1", &key]).await
     };
     let (invalidated, _) = tokio::join!(request(world, target, &["INVALIDATE", "TAG", "t"]), compose);
@@ -101,6 +101,6 @@ async fn lose_once_replicated(world: Rc<World>, primary: usize, replica: usize, 
     if now() < CALM_FROM {
         cut(&world, |from, _| from == primary, MS * 100);
         world.crash(primary);
-        start_after(&world, primary, MS * world.dice(200..3500) as u32);
+        start_after(&world, primary, MS * world.random(200..3500) as u32);
     }
 }

@@ -47,7 +47,7 @@ pub fn unix_ms() -> u64 {
 }
 
 pub struct Net {
-    pub dice: RefCell<Random>,
+    pub rng: RefCell<Random>,
     pub cuts: RefCell<BTreeSet<(usize, usize)>>,
     pub loss_per_mille: Cell<u64>,
     /// The longest delay there is in a thousand messages.
@@ -59,7 +59,7 @@ pub struct Net {
 impl Net {
     pub fn new(seed: u64, nodes: usize) -> Net {
         Net {
-            dice: RefCell::new(Random::new(seed ^ 0x6e65_7477)),
+            rng: RefCell::new(Random::new(seed ^ 0x6e65_7477)),
             cuts: RefCell::default(),
             loss_per_mille: Cell::new(0),
             slow: Cell::new(MS * 20),
@@ -83,15 +83,15 @@ impl Net {
     }
 
     pub fn delay(&self) -> Duration {
-        let mut dice = self.dice.borrow_mut();
-        let most = if dice.chance(20) { self.slow.get().as_micros() as u64 } else { 800 };
-        Duration::from_micros(50 + dice.within(0..most.max(1)))
+        let mut rng = self.rng.borrow_mut();
+        let most = if rng.chance(20) { self.slow.get().as_micros() as u64 } else { 800 };
+        Duration::from_micros(50 + rng.within(0..most.max(1)))
     }
 
     /// Carries one message; false: it is lost.
     pub async fn carry(&self, from: usize, to: usize) -> bool {
         self.awake(from).await;
-        if self.is_cut(from, to) || self.dice.borrow_mut().chance(self.loss_per_mille.get()) {
+        if self.is_cut(from, to) || self.rng.borrow_mut().chance(self.loss_per_mille.get()) {
             return false;
         }
         sleep(self.delay()).await;

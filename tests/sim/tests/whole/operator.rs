@@ -13,9 +13,9 @@ use tokio::time::sleep;
 /// Until the world is calm; what is under way then comes to an end.
 pub async fn run(world: Rc<World>) {
     while world.moves() && now() < CALM_FROM {
-        let pause = world.dice(50..2500);
+        let pause = world.random(50..2500);
         sleep(MS * pause as u32).await;
-        let node = world.dice(0..world.nodes().len() as u64) as usize;
+        let node = world.random(0..world.nodes().len() as u64) as usize;
         let Some(process) = world.process(node) else { continue };
         let metadata = process.core.view().metadata.clone();
         if metadata.is_formed()
@@ -29,9 +29,9 @@ pub async fn run(world: Rc<World>) {
 }
 
 fn next(world: &Rc<World>, metadata: &Metadata) -> Option<Command> {
-    let dice = world.dice(0..10);
+    let roll = world.random(0..10);
     if let Some(operation) = metadata.operation() {
-        let step = match (dice, operation.state) {
+        let step = match (roll, operation.state) {
             (0 | 1, OperationState::Running) => OperationStep::Pause,
             (0..=5, OperationState::Paused) => OperationStep::Resume,
             (6, _) => OperationStep::Cancel,
@@ -40,9 +40,9 @@ fn next(world: &Rc<World>, metadata: &Metadata) -> Option<Command> {
         return Some(Command::StepOperation { operation: operation.id, step });
     }
     let names: Vec<&String> = metadata.nodes.values().map(|node| &node.name).collect();
-    let some = names[world.dice(0..names.len() as u64) as usize].clone();
+    let some = names[world.random(0..names.len() as u64) as usize].clone();
     let drained = metadata.nodes.values().find(|node| node.share == Share::Drained);
-    let request = match (dice, drained) {
+    let request = match (roll, drained) {
         // One at a time, or copies find no place.
         (0..=3, None) => PlanRequest { nodes: vec![some], ..PlanRequest::of(OperationKind::Drain) },
         (0..=5, Some(drained)) => return Some(Command::SetShare { node: drained.id, share: Share::Full }),

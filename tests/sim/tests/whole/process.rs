@@ -158,7 +158,7 @@ impl Process {
         self.task(|process, world| async move {
             while !world.knows(process.record.id) {
                 sleep(MS * 200).await;
-                let other = world.process(world.dice(0..world.nodes().len() as u64) as usize);
+                let other = world.process(world.random(0..world.nodes().len() as u64) as usize);
                 let other = other.filter(|other| other.core.view().metadata.is_formed());
                 let way =
                     other.filter(|other| other.index != process.index && !world.net.is_cut(process.index, other.index));
@@ -330,7 +330,7 @@ impl Process {
         if to == self.index {
             return Err(ForwardError::NotOwner);
         }
-        if world.net.is_cut(self.index, to) && world.net.dice.borrow_mut().chance(500) {
+        if world.net.is_cut(self.index, to) && world.net.rng.borrow_mut().chance(500) {
             return Err(ForwardError::Unreachable);
         }
         let process_of = || self.core.view().process_of(sub_request.to);

@@ -48,9 +48,9 @@ impl Invalidated {
 pub async fn run(world: Rc<World>, number: usize) {
     let mut connection: Option<Connection> = None;
     while now() < CALM_FROM {
-        sleep(MS * world.dice(1..40) as u32).await;
+        sleep(MS * world.random(1..40) as u32).await;
         let Some(connected) = &mut connection else {
-            let some = world.dice(0..world.nodes().len() as u64) as usize;
+            let some = world.random(0..world.nodes().len() as u64) as usize;
             connection = world.process(some).map(Connection::open);
             continue;
         };
@@ -62,14 +62,14 @@ pub async fn run(world: Rc<World>, number: usize) {
 
 /// False: the connection is of no use any more.
 async fn one(world: &Rc<World>, connection: &mut Connection, number: usize) -> bool {
-    let (namespace, tag) = (NAMESPACES[world.dice(0..4) as usize], world.dice(0..TAGS));
+    let (namespace, tag) = (NAMESPACES[world.random(0..4) as usize], world.random(0..TAGS));
     let prefix = format!("{namespace}:p{tag}");
-    let key = format!("{prefix}:{}", world.dice(0..KEYS));
+    let key = format!("{prefix}:{}", world.random(0..KEYS));
     let (tag, begin) = (format!("t{tag}"), micros(now()));
-    let timeout = MS * [300, 1000, 6000][world.dice(0..3) as usize];
-    let reply = match world.dice(0..8) {
+    let timeout = MS * [300, 1000, 6000][world.random(0..3) as usize];
+    let reply = match world.random(0..8) {
         0 => {
-            let (kind, subject) = if world.dice(0..4) == 0 { ("PREFIX", &prefix) } else { ("TAG", &tag) };
+            let (kind, subject) = if world.random(0..4) == 0 { ("PREFIX", &prefix) } else { ("TAG", &tag) };
             let reply = connection.request(world, &["INVALIDATE", kind, subject], timeout).await;
             world.note(&format!("{number} invalidates {subject} since {begin}: {reply:?}"));
             if reply.as_deref() == Some("+OK\r\n") {

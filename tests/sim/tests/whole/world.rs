@@ -181,7 +181,7 @@ impl World {
         self.processes[index].borrow().clone()
     }
 
-    pub fn dice(&self, range: Range<u64>) -> u64 {
+    pub fn random(&self, range: Range<u64>) -> u64 {
         self.random.borrow_mut().within(range)
     }
 
@@ -260,7 +260,7 @@ impl World {
 
     async fn start(self: &Rc<Self>, index: usize) {
         // Less than a record's head, so that nothing of it can be taken for one.
-        let torn = vec![7; self.dice(0..12) as usize];
+        let torn = vec![7; self.random(0..12) as usize];
         let torn = if self.incarnations.get() < NODES as u64 { &[][..] } else { &torn };
         let disk = SimDisk::attach(&self.platters[index].borrow(), torn);
         let process = Process::start(self, index, self.record_of(index), disk, self.clocks[index].clone()).await;
@@ -496,12 +496,12 @@ async fn watch(world: Rc<World>) {
 
 async fn faults(world: Rc<World>) {
     while now() < CALM_FROM && !world.setting.is_calm {
-        let calm = world.dice(100..2500);
+        let calm = world.random(100..2500);
         sleep(MS * calm as u32).await;
         world.outcome.borrow_mut().faults += 1;
-        let node = world.dice(0..NODES as u64) as usize;
-        let lasts = MS * world.dice(50..4500) as u32;
-        let kind = world.dice(0..13);
+        let node = world.random(0..NODES as u64) as usize;
+        let lasts = MS * world.random(50..4500) as u32;
+        let kind = world.random(0..13);
         if world.setting.only_unseats {
             unseat(&world, node, lasts);
             continue;
@@ -515,7 +515,7 @@ async fn faults(world: Rc<World>) {
             6 => cut(&world, |from, _| from == node, lasts),
             7 => cut(&world, |_, to| to == node, lasts),
             8 => {
-                let other = world.dice(0..NODES as u64) as usize;
+                let other = world.random(0..NODES as u64) as usize;
                 cut(&world, |from, to| (from, to) == (node, other) || (from, to) == (other, node), lasts);
             }
             9 => disturb(&world, lasts),
@@ -523,16 +523,16 @@ async fn faults(world: Rc<World>) {
             11 => unseat(&world, node, lasts),
             _ => aimed(&world, lasts),
         }
-        if world.dice(0..20) == 0 {
-            let all: Vec<usize> = world.nodes().filter(|_| world.dice(0..3) > 0).collect();
+        if world.random(0..20) == 0 {
+            let all: Vec<usize> = world.nodes().filter(|_| world.random(0..3) > 0).collect();
             crash_for(&world, all, lasts);
         }
-        if world.dice(0..7) == 0 && now() < CALM_FROM && may_wipe(&world) {
-            let longer = lasts + Duration::from_secs(world.dice(0..12));
+        if world.random(0..7) == 0 && now() < CALM_FROM && may_wipe(&world) {
+            let longer = lasts + Duration::from_secs(world.random(0..12));
             world.wipe(node);
             start_after(&world, node, longer);
         }
-        if world.dice(0..20) == 0 {
+        if world.random(0..20) == 0 {
             fill_disk(&world, node, lasts);
         }
     }
@@ -558,9 +558,9 @@ fn crash_for(world: &Rc<World>, nodes: Vec<usize>, lasts: Duration) {
         }
         world.crash(node);
         // Mostly soon; sometimes only after its copies are built elsewhere.
-        let lasts = match world.dice(0..6) {
+        let lasts = match world.random(0..6) {
             0 => lasts + Duration::from_secs(5),
-            _ => lasts / world.dice(1..20) as u32,
+            _ => lasts / world.random(1..20) as u32,
         };
         start_after(world, node, lasts);
     }
@@ -604,7 +604,7 @@ fn disturb(world: &Rc<World>, lasts: Duration) {
     if now() >= CALM_FROM {
         return;
     }
-    let (loss, slow) = (world.dice(0..300), MS * world.dice(1..400) as u32);
+    let (loss, slow) = (world.random(0..300), MS * world.random(1..400) as u32);
     world.note(&format!("{loss} of a thousand messages are lost and some take {slow:?}, for {lasts:?}"));
     world.net.loss_per_mille.set(loss);
     world.net.slow.set(slow);
@@ -617,7 +617,7 @@ fn disturb(world: &Rc<World>, lasts: Duration) {
 }
 
 fn step_clock(world: &Rc<World>, node: usize) {
-    let by = [-3_600_000, -1500, -300, 300, 1500, 3_600_000][world.dice(0..6) as usize];
+    let by = [-3_600_000, -1500, -300, 300, 1500, 3_600_000][world.random(0..6) as usize];
     world.note(&format!("the wall clock of node {node} jumps by {by} ms"));
     let clock = world.clocks[node].get();
     world.clocks[node].set(NodeClock { wall_ms: clock.wall_ms + by, ..clock });
@@ -651,13 +651,13 @@ fn unseat(world: &Rc<World>, other: usize, lasts: Duration) {
 
 /// Keeps a primary from its other copy for a moment, and then kills it.
 fn aimed(world: &Rc<World>, lasts: Duration) {
-    let key = client::strong_key(world.dice(0..4));
+    let key = client::strong_key(world.random(0..4));
     let Some(process) = world.nodes().find_map(|node| world.process(node)) else { return };
     let view = process.core.view();
     let config = view.metadata.of_slot(slot_of(key.as_bytes()));
     let Some(primary) = config.primary.and_then(|member| world.index_of(member.node)) else { return };
     let others: Vec<usize> = config.replicas.iter().filter_map(|node| world.index_of(*node)).collect();
-    let (first, then) = (MS * world.dice(1..400) as u32, world.dice(0..3));
+    let (first, then) = (MS * world.random(1..400) as u32, world.random(0..3));
     cut(world, |from, to| from == primary && others.contains(&to), first + lasts);
     let world = world.clone();
     tokio::task::spawn_local(async move {
