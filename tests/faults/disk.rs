@@ -180,10 +180,10 @@ fn a_snapshot_waits_for_room_and_clients_notice_nothing() {
     assert_eq!(client.request(&["STRLEN", "k7"]), ":30000\r\n");
     node.ok(&lab.home, &["namespace", "set", "later", "--prefix", "later:"]);
     disk.free();
-    let folder = wait_until("it goes on", || {
+    let dir = wait_until("it goes on", || {
         let operation = operation();
         (operation["state"] == "done").then(|| PathBuf::from(operation["snapshot"].as_str().unwrap()))
     });
-    let folder = disk.path(&folder.file_name().unwrap().to_string_lossy());
-    lab.home.ok(&["snapshot", "verify", &folder.to_string_lossy(), "--deep"]);
+    let dir = disk.path(&dir.file_name().unwrap().to_string_lossy());
+    lab.home.ok(&["snapshot", "verify", &dir.to_string_lossy(), "--deep"]);
 }

@@ -1,25 +1,25 @@
-//! Who a client is ([`Access`]), what each user may do ([`rights`]), and what is kept of refusals (`acl_log`).
+//! Who a client is ([`Access`]), what each user may do ([`permissions`]), and what is kept of refusals (`acl_log`).
 //! A request is checked in `session/access.rs`.
 
 pub(crate) mod acl_log;
-pub mod rights;
+pub mod permissions;
 
 use crate::command::Command;
-use rights::{Denied, Rights, UserRights};
+use permissions::{Denied, Permissions, UserPermissions};
 use std::sync::{Arc, LazyLock};
 
-static WHILE_UNKNOWN: LazyLock<Arc<Rights>> = LazyLock::new(|| Arc::new(Rights::while_unknown()));
+static WHILE_UNKNOWN: LazyLock<Arc<Permissions>> = LazyLock::new(|| Arc::new(Permissions::while_unknown()));
 
 /// Who a client is. Without a value it is another node, whose gateway has checked.
 #[derive(Debug, Default)]
 pub(crate) struct Access {
     /// Those it was looked up in.
-    users: Option<Arc<UserRights>>,
+    users: Option<Arc<UserPermissions>>,
     /// It logged in as this one, or came when `default` needed no password.
-    who: Option<Arc<Rights>>,
+    who: Option<Arc<Permissions>>,
     pub limits: AccessChecks,
     /// Whose namespaces requests about a whole database are limited to; none: they have all. Also for requests of another node.
-    pub database_limits: Option<Arc<Rights>>,
+    pub database_limits: Option<Arc<Permissions>>,
     /// The password was wrong: the answer waits a little.
     pub was_wrong: bool,
 }
@@ -32,12 +32,12 @@ pub(crate) enum AccessChecks {
     None,
     /// It has to log in.
     Login,
-    Rights(Arc<Rights>),
+    Permissions(Arc<Permissions>),
 }
 
 impl Access {
     /// Of a client that has just connected, or begins anew.
-    pub fn begin(users: &Arc<UserRights>) -> Access {
+    pub fn begin(users: &Arc<UserPermissions>) -> Access {
         let who = users.without_login().filter(|_| users.are_known()).cloned();
         let mut access = Access { users: Some(Arc::clone(users)), who, ..Access::default() };
         access.find_limits();
@@ -45,24 +45,27 @@ impl Access {
     }
 
     /// Of a request that runs with these rights, and was checked.
-    pub fn checked(rights: Option<&Arc<Rights>>) -> Access {
-        Access { database_limits: rights.filter(|rights| rights.have_namespaces).cloned(), ..Access::default() }
+    pub fn checked(permissions: Option<&Arc<Permissions>>) -> Access {
+        Access {
+            database_limits: permissions.filter(|permissions| permissions.have_namespaces).cloned(),
+            ..Access::default()
+        }
     }
 
     /// The client gave the right password of this user.
-    pub fn log_in(&mut self, user: &Arc<Rights>) {
+    pub fn log_in(&mut self, user: &Arc<Permissions>) {
         self.who = Some(Arc::clone(user));
         self.find_limits();
     }
 
     /// Whether it was looked up in these users.
     #[inline]
-    pub fn is_of(&self, users: &Arc<UserRights>) -> bool {
+    pub fn is_of(&self, users: &Arc<UserPermissions>) -> bool {
         self.users.as_ref().is_some_and(|known| Arc::ptr_eq(known, users))
     }
 
     /// Looks the client up in users that have changed. False: its own user is gone.
-    pub fn follow(&mut self, users: &Arc<UserRights>) -> bool {
+    pub fn follow(&mut self, users: &Arc<UserPermissions>) -> bool {
         let were_known = self.users.replace(Arc::clone(users)).is_some_and(|before| before.are_known());
         if users.are_known()
             && let Some(who) = self.who.take()
@@ -84,23 +87,23 @@ impl Access {
     fn find_limits(&mut self) {
         let Some(users) = &self.users else { return };
         self.limits = match self.user() {
-            _ if !users.are_known() => AccessChecks::Rights(Arc::clone(&WHILE_UNKNOWN)),
+            _ if !users.are_known() => AccessChecks::Permissions(Arc::clone(&WHILE_UNKNOWN)),
             None => AccessChecks::Login,
             Some(user) if user.are_unlimited => AccessChecks::None,
-            Some(user) => AccessChecks::Rights(Arc::clone(user)),
+            Some(user) => AccessChecks::Permissions(Arc::clone(user)),
         };
-        self.database_limits = self.user().filter(|rights| rights.have_namespaces).cloned();
+        self.database_limits = self.user().filter(|permissions| permissions.have_namespaces).cloned();
     }
 
     /// Whose rights it has.
-    pub fn user(&self) -> Option<&Arc<Rights>> {
+    pub fn user(&self) -> Option<&Arc<Permissions>> {
         self.who.as_ref().or_else(|| self.users.as_ref()?.without_login())
     }
 
     /// What scripts that run for it are to check.
-    pub fn rights(&self) -> Option<Arc<Rights>> {
+    pub fn permissions(&self) -> Option<Arc<Permissions>> {
         match &self.limits {
-            AccessChecks::Rights(rights) => Some(Arc::clone(rights)),
+            AccessChecks::Permissions(permissions) => Some(Arc::clone(permissions)),
             AccessChecks::None | AccessChecks::Login => None,
         }
     }
@@ -108,14 +111,14 @@ impl Access {
     /// The number of its user, for the nodes where its scripts run; 0: it may do everything.
     pub fn number(&self) -> u64 {
         match &self.limits {
-            AccessChecks::Rights(rights) => rights.account.number,
+            AccessChecks::Permissions(permissions) => permissions.account.number,
             AccessChecks::None | AccessChecks::Login => 0,
         }
     }
 }
 
 /// What a client is told, behind `NOPERM `: which key it was only `ACL LOG` says.
-pub(crate) fn denied_text(denied: Denied, user: &Rights, command: &Command) -> String {
+pub(crate) fn denied_text(denied: Denied, user: &Permissions, command: &Command) -> String {
     match denied {
         Denied::Command => format!("User {} has no permissions to run the '{}' command", user.name, command.name),
         Denied::Key(_) => "No permissions to access a key".into(),

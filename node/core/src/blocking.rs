@@ -24,7 +24,7 @@ mod tests;
 
 use crate::access::acl_log::DenialContext;
 use crate::access::denied_text;
-use crate::access::rights::Scope;
+use crate::access::permissions::Scope;
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::traced::TracedRequest;
 use crate::clients::{Client, Wake};

@@ -11,7 +11,7 @@ pub(crate) mod subscribed;
 pub(crate) mod tls;
 pub(crate) mod traced;
 
-use crate::access::rights::Rights;
+use crate::access::permissions::Permissions;
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::push::PushQueue;
 use crate::clients::subscribed::{Subscribed, SubscriptionKind};
@@ -53,7 +53,7 @@ pub struct Client {
     killed: AtomicBool,
     is_ending: AtomicBool,
     /// Who it is; none: it has to log in.
-    pub(crate) user: Mutex<Option<Arc<Rights>>>,
+    pub(crate) user: Mutex<Option<Arc<Permissions>>>,
     pub(crate) active_ms: AtomicU64,
     pub(crate) database: AtomicU16,
     pub(crate) resp: AtomicU8,

@@ -62,7 +62,7 @@ impl<'a> Context<'a> {
             keyspace: &self.node.keyspace,
             namespaces: self.view.by_key(),
             slots: self.view,
-            limits: self.client.access.database_limits.as_deref().map(|rights| rights as _),
+            limits: self.client.access.database_limits.as_deref().map(|permissions| permissions as _),
             level: self.view.level(),
             database: self.database,
             now_ms: self.now_ms,

@@ -14,7 +14,7 @@
 
 pub(crate) mod topology;
 
-use crate::access::rights::UserRights;
+use crate::access::permissions::UserPermissions;
 use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::metadata::Metadata;
 use dcache_engine::NamespaceId;
@@ -72,7 +72,7 @@ pub struct View {
     slot_shift: u32,
     owns_everything: bool,
     namespaces: Namespaces,
-    pub(crate) users: Arc<UserRights>,
+    pub(crate) users: Arc<UserPermissions>,
     /// As in the metadata, beside what each request looks at.
     level: u16,
     pub(crate) topology: Topology,
@@ -119,7 +119,7 @@ impl View {
         let me = member.node;
         let users = match before.filter(|before| before.users.are_of(&metadata, &before.metadata)) {
             Some(before) => Arc::clone(&before.users),
-            None => Arc::new(UserRights::new(&metadata, before.map(|before| &*before.users))),
+            None => Arc::new(UserPermissions::new(&metadata, before.map(|before| &*before.users))),
         };
         // What is the same of an earlier view is taken from there: while partitions move, few entries of many differ.
         let before = before.filter(|before| before.is_of(&metadata, member));
@@ -285,7 +285,7 @@ impl View {
     }
 
     /// Who may log in, and what each may do.
-    pub fn users(&self) -> &UserRights {
+    pub fn users(&self) -> &UserPermissions {
         &self.users
     }
 

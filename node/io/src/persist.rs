@@ -9,11 +9,11 @@
 //! ```
 //!
 //! Files are copies that a partition does not wait for: no client notices them. The metadata log is on the same disk, so the files give way
-//! when there is little room. Formats are in `file.rs`, what becomes of files in `folder.rs`, and how a partition is told while it is written
+//! when there is little room. Formats are in `file.rs`, what becomes of files in `dir.rs`, and how a partition is told while it is written
 //! to in `core` (`replication/saving.rs`).
 
+pub mod dir;
 mod file;
-pub mod folder;
 mod invalidation_log;
 mod key;
 mod reading;
@@ -34,7 +34,7 @@ use dcache_core::Node;
 use dcache_core::replication::keeper::Keeper;
 use dcache_protocol::control::DiskStats;
 use dcache_protocol::{LEVEL, NodeId, PartitionId};
-use folder::{Folder, Last, LastPartition};
+use dir::{Last, LastPartition, StoreDir};
 use invalidation_log::InvalidationLog;
 use parking_lot::Mutex;
 use rules::DiskRules;
@@ -60,7 +60,7 @@ const THREADS_MAX: usize = 8;
 #[derive(Debug)]
 pub struct Store {
     core: Arc<Node>,
-    folder: Folder,
+    dir: StoreDir,
     invalidations: InvalidationLog,
     /// Why the files cannot be opened with the key that was given: they stay as they are.
     locked: Option<String>,
@@ -88,10 +88,10 @@ struct StoreHook(Weak<Store>);
 
 impl Keeper for StoreHook {
     fn void(&self, partition: Option<PartitionId>) {
-        let in_use = |store: &Arc<Store>| !store.folder.is_empty() || store.writing.is_locked();
+        let in_use = |store: &Arc<Store>| !store.dir.is_empty() || store.writing.is_locked();
         match (self.0.upgrade().filter(in_use), partition) {
-            (Some(store), Some(partition)) => store.folder.void(partition),
-            (Some(store), None) => store.folder.void_all(),
+            (Some(store), Some(partition)) => store.dir.void(partition),
+            (Some(store), None) => store.dir.void_all(),
             (None, _) => {}
         }
     }
@@ -108,7 +108,7 @@ impl Store {
         let key = masters.and_then(|masters| seal::data_key(data_dir, &masters));
         let locked = key.as_ref().err().cloned();
         let key = key.unwrap_or_default();
-        let folder = Folder::open(data_dir, key.clone(), |head| head.cluster == owner && head.level <= LEVEL)?;
+        let dir = StoreDir::open(data_dir, key.clone(), |head| head.cluster == owner && head.level <= LEVEL)?;
         let invalidations = InvalidationLog::new(data_dir, key.clone());
         let (is_ending, writing, snapshots, counts) = Default::default();
         let key_sum = key.map_or(0, |key| crc32fast::hash(key.name().as_bytes()));
@@ -117,7 +117,7 @@ impl Store {
             // What is invalidated from now on would be missing in it.
             invalidations.end();
             let store =
-                Arc::new(Store { core, folder, invalidations, locked, key_sum, is_ending, writing, snapshots, counts });
+                Arc::new(Store { core, dir, invalidations, locked, key_sum, is_ending, writing, snapshots, counts });
             store.core.replication().keep(Box::new(StoreHook(Arc::downgrade(&store))));
             return Ok(store);
         }
@@ -126,12 +126,12 @@ impl Store {
             core.set_invalidations_persisted(true);
             invalidations.begin(|| core.encode_all_invalidations())?;
         }
-        let logged = folder.files().into_values().filter(|known| known.position.seq > 0);
+        let logged = dir.files().into_values().filter(|known| known.position.seq > 0);
         core.await_files(logged.map(|known| (known.head.partition, known.head.generation)));
         // Marks that are put from now on are newer than what is in the files.
-        folder.files().values().for_each(|known| core.advance_invalidation_clock(known.head.logical_time));
+        dir.files().values().for_each(|known| core.advance_invalidation_clock(known.head.logical_time));
         let store =
-            Arc::new(Store { core, folder, invalidations, locked, key_sum, is_ending, writing, snapshots, counts });
+            Arc::new(Store { core, dir, invalidations, locked, key_sum, is_ending, writing, snapshots, counts });
         store.core.replication().keep(Box::new(StoreHook(Arc::downgrade(&store))));
         Ok(store)
     }
@@ -141,9 +141,9 @@ impl Store {
         if self.locked.is_some() {
             return Vec::new();
         }
-        let (now_ms, last) = (process::unix_ms(), self.folder.last());
+        let (now_ms, last) = (process::unix_ms(), self.dir.last());
         let mut stored: BTreeMap<PartitionId, StoredPartition> = self
-            .folder
+            .dir
             .files()
             .into_values()
             .map(|known| {
@@ -176,7 +176,7 @@ impl Store {
     }
 
     pub fn stats(&self) -> DiskStats {
-        let (files, now_ms) = (self.folder.files(), process::unix_ms());
+        let (files, now_ms) = (self.dir.files(), process::unix_ms());
         let oldest = files.values().map(|known| known.head.written_unix_ms).min();
         DiskStats {
             partitions: files.len() as u64,
@@ -196,7 +196,7 @@ impl Store {
     }
 
     fn sweep(&self) {
-        if let Err(error) = self.folder.sweep() {
+        if let Err(error) = self.dir.sweep() {
             tracing::warn!("void files of keys cannot be removed: {error}");
         }
     }

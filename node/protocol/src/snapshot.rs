@@ -23,7 +23,7 @@ pub const MANIFEST_FILE: &str = "manifest.json";
 pub const FORMAT: u32 = 1;
 
 /// Longest path of a folder.
-pub const FOLDER_BYTES_MAX: usize = 1024;
+pub const DIR_BYTES_MAX: usize = 1024;
 
 /// `POST /v1/snapshots`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +41,8 @@ pub struct SnapshotRequest {
 #[serde(rename_all = "camelCase")]
 pub struct Snapshot {
     /// Its own, on each node.
-    pub folder: String,
+    #[serde(rename = "folder")]
+    pub dir: String,
     /// None any more once it is over.
     pub files: BTreeMap<PartitionId, SnapshotFile>,
     /// Nodes that have written its manifest beside their files.
@@ -121,7 +122,7 @@ impl FromStr for Schedule {
         Ok(Schedule {
             every_ms: every_ms.ok_or("snapshots are made every 1m to 365d")?,
             keep: keep.ok_or_else(|| format!("1 to {} snapshots stay", Schedule::KEEP_MAX))?,
-            to: check_folder(to)?.into(),
+            to: check_dir(to)?.into(),
         })
     }
 }
@@ -133,13 +134,13 @@ impl fmt::Display for Schedule {
 }
 
 /// A folder that means the same to every process: nodes run elsewhere than whoever names it.
-pub fn check_folder(path: &str) -> Result<&str, String> {
+pub fn check_dir(path: &str) -> Result<&str, String> {
     let trimmed = path.trim_end_matches('/');
     if !trimmed.starts_with('/') {
         return Err(format!("{path:?} is no folder on the nodes: its path begins with /, and is not / itself"));
     }
-    if trimmed.len() > FOLDER_BYTES_MAX {
-        return Err(format!("the path of a folder has at most {FOLDER_BYTES_MAX} bytes"));
+    if trimmed.len() > DIR_BYTES_MAX {
+        return Err(format!("the path of a folder has at most {DIR_BYTES_MAX} bytes"));
     }
     if trimmed.split('/').any(|part| part == "..") || trimmed.chars().any(char::is_control) {
         return Err(format!("{path:?} goes through .. or has signs that no path should have"));

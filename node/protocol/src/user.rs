@@ -11,7 +11,7 @@
 //! [`User::apply`] changes a user by one rule, and its text ([`Display`](std::fmt::Display)) is the list of rules that make it, so
 //! this is the form in which users are agreed on, kept and exported. Passwords are hashed before they get here ([`hash_rule`]): nothing
 //! holds their text. Left out: which commands there are, which whoever takes rules from outside has checked, and what a user may do,
-//! which `core::rights` makes of them.
+//! which `core::permissions` makes of them.
 
 use crate::encoding::to_hex;
 use crate::namespace::is_name;

@@ -429,7 +429,7 @@ impl Cluster {
             Call::Enroll { .. } => {
                 Response::Failed(unavailable("only a node without a certificate needs to enter".into()))
             }
-            Call::TryFolder { dir } => match self.shared.store.try_folder(&dir, self.shared.id) {
+            Call::ProbeDir { dir } => match self.shared.store.probe_dir(&dir, self.shared.id) {
                 Ok(()) => Response::CanWrite,
                 Err(error) => Response::Failed(error),
             },

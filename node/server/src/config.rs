@@ -16,7 +16,7 @@ use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls::TlsSettings;
 use dcache_node_io::net::tls::links::are_required;
 use dcache_node_io::persist::KeySource;
-use dcache_node_io::sys::paths::folder;
+use dcache_node_io::sys::paths::expand_dir;
 use dcache_node_io::sys::{os, xdg};
 use dcache_node_io::telemetry::options::{AuditTo, LogFormat};
 use dcache_protocol::address::{parse_address, parse_host};
@@ -209,7 +209,7 @@ impl Config {
                 .hint("say where it is: dcache node start --join HOST:PORT --token-file FILE"));
         }
         let data_dir = match options.data_dir.clone().or(file.data_dir) {
-            Some(dir) => folder(dir)?,
+            Some(dir) => expand_dir(dir)?,
             None => xdg::data_dir()
                 .ok_or_else(|| ConfigError::usage("no home for data").hint("give a folder: --data-dir DIR"))?
                 .join("dcache")
@@ -377,7 +377,7 @@ const FILE_BYTES_MAX: u64 = 2 * user::PASSWORD_BYTES_MAX as u64;
 
 /// The hash of the password that is a file's one line.
 fn password_in(path: &Path) -> Result<String, ConfigError> {
-    let path = folder(path.into())?;
+    let path = expand_dir(path.into())?;
     let wrong = |why: String| {
         ConfigError::usage(format!("no password in {}", path.display()))
             .why(why)
@@ -481,11 +481,11 @@ mod tests {
     #[test]
     fn a_folder_in_ones_home_is_there_and_not_below_a_folder_called_tilde() {
         let home = dirs::home_dir().expect("a home");
-        assert_eq!(folder("~/x/y".into()), Ok(home.join("x/y")));
-        assert_eq!(folder("~".into()), Ok(home));
-        assert_eq!(folder("data/~x".into()), Ok("data/~x".into()));
+        assert_eq!(expand_dir("~/x/y".into()), Ok(home.join("x/y")));
+        assert_eq!(expand_dir("~".into()), Ok(home));
+        assert_eq!(expand_dir("data/~x".into()), Ok("data/~x".into()));
         for wrong in ["~other/x", "$HOME/x", "", " /x"] {
-            assert!(folder(wrong.into()).is_err(), "{wrong}");
+            assert!(expand_dir(wrong.into()).is_err(), "{wrong}");
         }
     }
 

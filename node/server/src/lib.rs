@@ -24,7 +24,7 @@ pub use config::{CheckReport, Config, StartOptions, TlsOptions, check};
 pub use dcache_node_io::error::ConfigError;
 pub use dcache_node_io::persist::{KeySource, snapshot};
 pub use dcache_node_io::sys::os::holder_of;
-pub use dcache_node_io::sys::paths::folder;
+pub use dcache_node_io::sys::paths::expand_dir;
 pub use dcache_node_io::sys::sockets::is_address_free;
 pub use dcache_node_io::sys::xdg;
 pub use http::{HttpRoute, control_routes};

@@ -191,18 +191,18 @@ fn a_file_is_written_as_a_whole_or_not_at_all() {
     let node = Node::start(&home, "n1", &[]);
     let mut client = RespClient::connect(&node.gateway);
     client.request(&["SET", "k", "v"]);
-    let folder = home.path().join("files");
-    std::fs::create_dir(&folder).unwrap();
-    let out = folder.join("dump.rdb");
+    let dir = home.path().join("files");
+    std::fs::create_dir(&dir).unwrap();
+    let out = dir.join("dump.rdb");
     std::fs::write(&out, "before").unwrap();
     assert_eq!(client.request(&["CLIENT", "PAUSE", "100000", "ALL"]), "+OK\r\n");
     let mut export = node.dcache(&home);
     export.args(["export", "--rdb", out.to_str().unwrap(), "--timeout", "60s"]).stderr(Stdio::null());
     let mut export = export.spawn().unwrap();
-    wait_until("a file that is begun", || (std::fs::read_dir(&folder).unwrap().count() == 2).then_some(()));
+    wait_until("a file that is begun", || (std::fs::read_dir(&dir).unwrap().count() == 2).then_some(()));
     send("INT", export.id());
     assert_eq!(export.wait().unwrap().code(), Some(130));
-    assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 1);
+    assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 1);
     assert_eq!(std::fs::read(&out).unwrap(), b"before");
 }
 

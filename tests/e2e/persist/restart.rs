@@ -55,11 +55,11 @@ fn start_all(home: &Home, nodes: &mut [Node]) {
 /// Files of partitions in a node's data directory.
 fn files(home: &Home, node: &str) -> Vec<std::path::PathBuf> {
     let mut found = Vec::new();
-    let mut folders = vec![home.path().to_path_buf()];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+    let mut dirs = vec![home.path().to_path_buf()];
+    while let Some(dir) = dirs.pop() {
+        for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
             match entry.path() {
-                path if path.is_dir() => folders.push(path),
+                path if path.is_dir() => dirs.push(path),
                 path if path.extension().is_some_and(|extension| extension == "part") => found.push(path),
                 _ => {}
             }

@@ -23,10 +23,10 @@ fn path(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-fn folder(home: &Home, name: &str) -> PathBuf {
-    let folder = home.path().join(name);
-    std::fs::create_dir_all(&folder).unwrap();
-    folder
+fn snapshot_dir(home: &Home, name: &str) -> PathBuf {
+    let dir = home.path().join(name);
+    std::fs::create_dir_all(&dir).unwrap();
+    dir
 }
 
 /// Whole snapshots in a folder, the newest first.
@@ -88,7 +88,7 @@ fn three_nodes_go_into_one_with_other_partitions() {
     assert_eq!(client.request(&["SELECT", "3"]), "+OK\r\n");
     assert_eq!(client.request(&["RPUSH", "of three", "a", "b"]), ":2\r\n");
     assert_eq!(client.request(&["SET", "short", "v", "PX", "8000"]), "+OK\r\n");
-    let snapshot = create(&home, &nodes[1], &folder(&home, "backup"));
+    let snapshot = create(&home, &nodes[1], &snapshot_dir(&home, "backup"));
     wait_until("a key expires", || (client.request(&["EXISTS", "short"]) == ":0\r\n").then_some(()));
     let verified = home.ok(&["snapshot", "verify", path(&snapshot), "--deep", "-o", "json"]).json();
     assert_eq!((&verified["partitions"], &verified["damaged"]), (&64.into(), &Value::Array(Vec::new())), "{verified}");
@@ -136,7 +136,7 @@ fn three_nodes_go_into_one_with_other_partitions() {
 fn a_node_that_is_killed_meanwhile_leaves_nothing_out() {
     const KEYS: usize = 240;
     let home = Home::for_failover();
-    let own = |name: &str| folder(&home, &format!("disk-{name}"));
+    let own = |name: &str| snapshot_dir(&home, &format!("disk-{name}"));
     let nodes = trio(&home, |name| {
         let mut command = home.dcache();
         command.current_dir(own(name));
@@ -164,7 +164,7 @@ fn what_is_paused_stands_still_and_what_is_cancelled_leaves_no_snapshot() {
     let home = Home::new();
     let nodes = trio(&home, |name| Node::start(&home, name, &[]));
     fill(&nodes[0].gateway, "k:", 240, &"v".repeat(64 << 10));
-    let dir = folder(&home, "backup");
+    let dir = snapshot_dir(&home, "backup");
     begin_slowly(&home, &nodes[0], path(&dir));
     let second = nodes[1].run(&home, &["snapshot", "create", "--to", path(&dir)]);
     assert!(second.code == 7 && second.stderr.contains("one operation at a time"), "{second:?}");
@@ -184,7 +184,7 @@ fn damage_and_missing_keys_are_told() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &["--persist-key", KEY]);
     fill(&node.gateway, "name", 300, "known-value");
-    let snapshot = create(&home, &node, &folder(&home, "backup"));
+    let snapshot = create(&home, &node, &snapshot_dir(&home, "backup"));
     let file = snapshot.join("n1/00007.part");
     let bytes = std::fs::read(&file).unwrap();
     assert!(!bytes.windows(5).any(|window| window == b"value" || window == b"name1"));
@@ -224,8 +224,8 @@ fn damage_and_missing_keys_are_told() {
 fn the_schedule_makes_them_and_keeps_the_newest() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    let dir = folder(&home, "backup");
-    let half = folder(&home, "backup/half");
+    let dir = snapshot_dir(&home, "backup");
+    let half = snapshot_dir(&home, "backup/half");
     assert!(node.ok(&home, &["snapshot", "schedule"]).stderr.contains("no snapshots"));
     node.ok(&home, &["snapshot", "schedule", "--every", "6h", "--keep", "1", "--to", path(&dir)]);
     let schedule = node.ok(&home, &["snapshot", "schedule", "-o", "json"]).json();

@@ -63,10 +63,10 @@ impl Logins {
 
     /// None: nobody logs in.
     pub fn find(&self) -> Result<Option<Login>> {
-        let folder = |path: &PathBuf| dcache_node::folder(path.clone());
+        let dir = |path: &PathBuf| dcache_node::expand_dir(path.clone());
         Ok(match &self.source {
             SecretSource::PasswordFile(_) => self.password()?,
-            SecretSource::TokenFile(path) => Some(Login::Token(secret::token_from_file(&folder(path)?)?)),
+            SecretSource::TokenFile(path) => Some(Login::Token(secret::token_from_file(&dir(path)?)?)),
             SecretSource::TokenCommand(command) => Some(Login::Token(secret::token_of_command(command)?)),
             SecretSource::Saved(endpoints) if endpoints.is_empty() => None,
             SecretSource::Saved(endpoints) => {
@@ -81,7 +81,7 @@ impl Logins {
     /// The password alone, which is worth more than a token.
     pub fn password(&self) -> Result<Option<Login>> {
         let SecretSource::PasswordFile(file) = &self.source else { return Ok(None) };
-        let password = secret::from_file(&dcache_node::folder(file.clone())?)?;
+        let password = secret::from_file(&dcache_node::expand_dir(file.clone())?)?;
         Ok(Some(Login::Password { user: self.user.clone().unwrap_or_else(|| DEFAULT_USER.into()), password }))
     }
 

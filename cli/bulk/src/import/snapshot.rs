@@ -35,11 +35,11 @@ impl SnapshotSource {
 
     /// What tells it from another one.
     pub fn manifest(&self) -> PathBuf {
-        self.snapshot.folder.join(dcache_protocol::snapshot::MANIFEST_FILE)
+        self.snapshot.dir.join(dcache_protocol::snapshot::MANIFEST_FILE)
     }
 
-    pub fn folder(&self) -> String {
-        self.snapshot.folder.display().to_string()
+    pub fn dir(&self) -> String {
+        self.snapshot.dir.display().to_string()
     }
 
     pub fn bytes(&self) -> u64 {

@@ -41,7 +41,7 @@ pub struct ImportSource {
 
 impl From<SnapshotSource> for ImportSource {
     fn from(snapshot: SnapshotSource) -> ImportSource {
-        let (name, bytes) = (snapshot.folder(), Some(snapshot.bytes()));
+        let (name, bytes) = (snapshot.dir(), Some(snapshot.bytes()));
         ImportSource { path: Some(snapshot.manifest()), name, bytes, format: None, snapshot: Some(snapshot) }
     }
 }

@@ -23,7 +23,7 @@ use dcache_app::exit::Exit;
 use dcache_app::output::{Style, WorkProgress, paint};
 use dcache_app::signals::CliSignals;
 use dcache_client::{Control, Login};
-use dcache_node::{folder, holder_of};
+use dcache_node::{expand_dir, holder_of};
 use dcache_protocol::control::{InitRequest, NodeIdentity, default_replicas, partitions_default};
 use dcache_protocol::namespace::is_name;
 use serde::Serialize;
@@ -144,7 +144,7 @@ fn plan(args: &ClusterInit, count: u16) -> Result<LocalCluster> {
         .hint(format!("or remove that context: dcache context remove {name}")));
     }
     let data_dir = match &args.data_dir {
-        Some(dir) => std::path::absolute(folder(dir.clone())?).context("cannot find the data folder")?,
+        Some(dir) => std::path::absolute(expand_dir(dir.clone())?).context("cannot find the data folder")?,
         None => dcache_node::xdg::data_dir()
             .ok_or_else(|| CliError::failed("no folder for data").hint("give one: --data-dir DIR"))?
             .join("dcache")
@@ -194,7 +194,7 @@ fn check_same(cluster: &LocalCluster, args: &ClusterInit, count: u16) -> Result<
         differences.push(format!("memory: {} -> {memory}", cluster.memory));
     }
     if let Some(dir) = &args.data_dir {
-        let dir = std::path::absolute(folder(dir.clone())?).context("cannot find the data folder")?;
+        let dir = std::path::absolute(expand_dir(dir.clone())?).context("cannot find the data folder")?;
         if dir != cluster.data_dir {
             differences.push(format!("data-dir: {} -> {}", cluster.data_dir.display(), dir.display()));
         }

@@ -48,7 +48,8 @@ const FIELDS: &[&str] = &[
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct SnapshotRow<'a> {
-    folder: String,
+    #[serde(rename = "folder")]
+    dir: String,
     cluster: &'a str,
     version: &'a str,
     begun_unix_ms: u64,
@@ -69,7 +70,7 @@ impl<'a> SnapshotRow<'a> {
     fn of(snapshot: &'a Opened) -> SnapshotRow<'a> {
         let of = &snapshot.manifest;
         SnapshotRow {
-            folder: snapshot.folder.display().to_string(),
+            dir: snapshot.dir.display().to_string(),
             cluster: &of.name,
             version: &of.version,
             begun_unix_ms: of.begun_unix_ms,
@@ -120,7 +121,7 @@ fn show_all(app: &App, args: &SnapshotList) -> Result<Exit> {
     for snapshot in &all {
         let of = &snapshot.manifest;
         table.row(vec![
-            clean(&snapshot.folder.display().to_string()),
+            clean(&snapshot.dir.display().to_string()),
             rfc3339_seconds(of.begun_unix_ms),
             clean(&of.name),
             of.entries.to_string(),

@@ -35,7 +35,7 @@ struct About {
 /// Files of the archive, one behind the other.
 struct Bundle {
     archive: tar::Builder<GzEncoder<Vec<u8>>>,
-    folder: String,
+    dir: String,
     at_unix_ms: u64,
     about: About,
 }
@@ -46,7 +46,7 @@ impl Bundle {
         header.set_size(content.len() as u64);
         header.set_mode(0o600);
         header.set_mtime(self.at_unix_ms / 1000);
-        self.archive.append_data(&mut header, format!("{}/{name}", self.folder), content)?;
+        self.archive.append_data(&mut header, format!("{}/{name}", self.dir), content)?;
         self.about.files.push(name.into());
         Ok(())
     }
@@ -83,12 +83,12 @@ pub async fn create(app: &App, args: &BundleCreate) -> Result<Exit> {
     let status = control.cluster().await?;
     let at = rfc3339_seconds(status.at_unix_ms);
     let cluster = if status.name.is_empty() { "node".into() } else { status.name.clone() };
-    let folder = format!("dcache-bundle-{cluster}-{}", at.replace([':', '-'], ""));
-    let path = args.out.clone().unwrap_or_else(|| PathBuf::from(format!("{folder}.tar.gz")));
+    let dir = format!("dcache-bundle-{cluster}-{}", at.replace([':', '-'], ""));
+    let path = args.out.clone().unwrap_or_else(|| PathBuf::from(format!("{dir}.tar.gz")));
     let mut file = new_file(&path)?;
     let about = About { cluster, at, version: VERSION, files: Vec::new(), missing: Vec::new() };
     let archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
-    let mut bundle = Bundle { archive, folder, at_unix_ms: status.at_unix_ms, about };
+    let mut bundle = Bundle { archive, dir, at_unix_ms: status.at_unix_ms, about };
     let written = fill(app, &control, status, &mut bundle).await.and_then(|()| {
         let Bundle { archive, about, .. } = bundle;
         let bytes = archive.into_inner()?.finish()?;

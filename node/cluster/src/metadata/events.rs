@@ -149,7 +149,7 @@ impl Before {
                     let of = if names.is_empty() { String::new() } else { format!(" of {}", names.join(", ")) };
                     let what = match (&operation.upgrade, &operation.snapshot) {
                         (Some(upgrade), _) => format!("to {}", upgrade.to),
-                        (_, Some(snapshot)) => snapshot.folder.clone(),
+                        (_, Some(snapshot)) => snapshot.dir.clone(),
                         (None, None) => format!("{} moves", operation.moves.len()),
                     };
                     format!("{} {}{of}: {what}", operation.kind, operation.id)

@@ -289,7 +289,7 @@ impl Metadata {
                 operation.totals = Totals::of(&operation.moves);
                 operation.moves = Vec::new();
                 if let Some(snapshot) = &mut operation.snapshot {
-                    *snapshot = snapshot_in(std::mem::take(&mut snapshot.folder));
+                    *snapshot = snapshot_in(std::mem::take(&mut snapshot.dir));
                 }
                 (operation.state, operation.held) = (*state, None);
                 operation.why.clone_from(why);
@@ -402,8 +402,8 @@ fn holding_nothing(table: &Configurations, nodes: &[NodeId]) -> Vec<NodeId> {
     nodes.iter().filter(holds_nothing).copied().collect()
 }
 
-fn snapshot_in(folder: String) -> Snapshot {
-    Snapshot { folder, ..Snapshot::default() }
+fn snapshot_in(dir: String) -> Snapshot {
+    Snapshot { dir, ..Snapshot::default() }
 }
 
 /// Partitions of a snapshot have files; how many that are new.

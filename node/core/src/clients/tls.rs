@@ -1,7 +1,7 @@
 //! Who a client's certificate says it is.
 
 use super::Client;
-use crate::access::rights::{Rights, UserRights};
+use crate::access::permissions::{Permissions, UserPermissions};
 use std::sync::Arc;
 
 /// How a client came that is encrypted.
@@ -17,7 +17,7 @@ impl Client {
     }
 
     /// The user that it need not log in as, by its certificate: one of that very name that has no password, and is not open to all.
-    pub(crate) fn certified_user(&self, users: &UserRights) -> Option<Arc<Rights>> {
+    pub(crate) fn certified_user(&self, users: &UserPermissions) -> Option<Arc<Permissions>> {
         let user = users.find(self.certified_name()?)?;
         let rules = &user.account.rules;
         (rules.is_on && !rules.is_open && rules.passwords.is_empty()).then(|| Arc::clone(user))

@@ -168,7 +168,7 @@ impl CompletedFanout<'_> {
             host: self.origin.host,
             writer: self.origin.writer,
             no_touch: false,
-            rights: self.view.users.of_scripts(self.origin.user),
+            permissions: self.view.users.of_scripts(self.origin.user),
             tracks: false,
             remote: None,
         }

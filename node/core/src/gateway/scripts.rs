@@ -233,8 +233,8 @@ pub(crate) fn turn_of(node: &Node, view: &View, worker: usize, header: DataHeade
         return RunOrder::Now(false);
     }
     let args = parser.args(bytes);
-    let rights = view.users.numbered(header.user).cloned();
-    if header.user != 0 && rights.is_none() {
+    let permissions = view.users.numbered(header.user).cloned();
+    if header.user != 0 && permissions.is_none() {
         // This node has not heard of its user yet.
         return RunOrder::NotOwner;
     }
@@ -248,7 +248,7 @@ pub(crate) fn turn_of(node: &Node, view: &View, worker: usize, header: DataHeade
         host: header.host,
         writer: header.writer,
         no_touch: false,
-        rights: rights.clone(),
+        permissions: permissions.clone(),
         tracks: false,
         remote: None,
     };

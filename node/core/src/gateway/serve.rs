@@ -100,7 +100,7 @@ pub(crate) fn serve(
     (state.host, state.writer) = (header.host, header.writer);
     if header.user != 0 {
         match view.users.numbered(header.user) {
-            Some(rights) => state.access = Access::checked(Some(rights)),
+            Some(permissions) => state.access = Access::checked(Some(permissions)),
             // This node has not heard of its user yet.
             None => return DataStatus::NotOwner,
         }

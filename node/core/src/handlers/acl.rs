@@ -5,7 +5,7 @@
 
 use super::Context;
 use crate::access::acl_log::{AclLogEntry, DenialContext, DenialReason};
-use crate::access::rights::{Denied, Rights, Scope, check_command};
+use crate::access::permissions::{Denied, Permissions, Scope, check_command};
 use crate::command::resolve;
 use crate::node::Node;
 use crate::view::View;
@@ -51,7 +51,7 @@ pub fn acl_list(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// The user that the argument at an index names.
-fn named<'v>(view: &'v View, name: &[u8]) -> Option<&'v Arc<Rights>> {
+fn named<'v>(view: &'v View, name: &[u8]) -> Option<&'v Arc<Permissions>> {
     std::str::from_utf8(name).ok().and_then(|name| view.users.find(name))
 }
 
@@ -186,7 +186,7 @@ pub(crate) enum DryRun {
 }
 
 /// Whether a user may run a request.
-pub(crate) fn dry_run(user: &Rights, request: Args<'_>, scope: Scope<'_>) -> Result<(), DryRun> {
+pub(crate) fn dry_run(user: &Permissions, request: Args<'_>, scope: Scope<'_>) -> Result<(), DryRun> {
     let command = resolve(request).map_err(|error| match error {
         WireError::WrongArity { .. } => DryRun::Wrong(error),
         _ => DryRun::NoCommand,

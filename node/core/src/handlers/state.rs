@@ -2,7 +2,7 @@
 //! last asks of others. Left out: the client as other clients see it (`clients.rs`).
 
 use crate::access::Access;
-use crate::access::rights::Rights;
+use crate::access::permissions::Permissions;
 use crate::clients::Client;
 use crate::clients::order::RequestOrder;
 use crate::clients::traced::TraceParent;
@@ -189,7 +189,7 @@ impl ClientState {
     }
 
     /// Has the client be this user from now on.
-    pub(crate) fn log_in(&mut self, user: &Arc<Rights>) {
+    pub(crate) fn log_in(&mut self, user: &Arc<Permissions>) {
         self.access.log_in(user);
         self.show_user();
     }

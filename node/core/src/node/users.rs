@@ -2,7 +2,7 @@
 
 use super::Node;
 use crate::access::acl_log::{DenialContext, DenialReason};
-use crate::access::rights::{Denied, Rights};
+use crate::access::permissions::{Denied, Permissions};
 use crate::clients::Client;
 use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{Command, name_of};
@@ -23,7 +23,7 @@ impl Node {
         &self,
         denied: Denied,
         within: DenialContext,
-        user: &Rights,
+        user: &Permissions,
         command: &Command,
         args: Args<'_>,
         client: Option<&Client>,
@@ -71,7 +71,7 @@ impl Node {
         for client in self.clients().list() {
             let Some(known) = client.user.lock().clone() else { continue };
             // One that came before this node knew who may come has to be the same user now.
-            let is_same = |now: &&Arc<Rights>| before.users.are_known() || now.account == known.account;
+            let is_same = |now: &&Arc<Permissions>| before.users.are_known() || now.account == known.account;
             let now = next.users.numbered(known.account.number).filter(is_same);
             match now.filter(|now| allows_subscriptions(now, &client)) {
                 Some(now) => *client.user.lock() = Some(Arc::clone(now)),
@@ -86,9 +86,9 @@ impl Node {
     }
 }
 
-fn allows_subscriptions(rights: &Rights, client: &Client) -> bool {
+fn allows_subscriptions(permissions: &Permissions, client: &Client) -> bool {
     let subscribed = client.subscribed.lock();
     SubscriptionKind::ALL.into_iter().all(|kind| {
-        subscribed.names(kind).iter().all(|name| rights.allow_channel(name, kind == SubscriptionKind::Pattern))
+        subscribed.names(kind).iter().all(|name| permissions.allow_channel(name, kind == SubscriptionKind::Pattern))
     })
 }

@@ -95,7 +95,7 @@ impl Scripts {
             host: 0,
             writer: 0,
             no_touch: false,
-            rights: None,
+            permissions: None,
             tracks: false,
             remote: None,
         };

@@ -2,7 +2,7 @@
 
 use super::cache::Script;
 use super::{ScriptReply, Scripts};
-use crate::access::rights::Rights;
+use crate::access::permissions::Permissions;
 use crate::clients::Wake;
 use crate::command::Gateway;
 use crate::monitoring::stages::Stages;
@@ -43,7 +43,7 @@ pub(crate) struct EncodedRequest {
     pub writer: u64,
     pub no_touch: bool,
     /// What its calls are checked against; none: they may do everything.
-    pub rights: Option<Arc<Rights>>,
+    pub permissions: Option<Arc<Permissions>>,
     /// The client is to hear when what the script read becomes stale.
     pub tracks: bool,
     /// Which client it is, for the slow log.
@@ -53,7 +53,7 @@ pub(crate) struct EncodedRequest {
 impl EncodedRequest {
     /// The number of the user whose rights limit it, for other nodes; 0: nothing does.
     pub fn user(&self) -> u64 {
-        self.rights.as_ref().map_or(0, |rights| rights.account.number)
+        self.permissions.as_ref().map_or(0, |permissions| permissions.account.number)
     }
 }
 
@@ -205,7 +205,7 @@ impl Job {
             host: 0,
             writer: 0,
             no_touch: false,
-            rights: None,
+            permissions: None,
             tracks: false,
             remote: None,
         };

@@ -293,7 +293,7 @@ impl Machine {
                 bytes: queued.bytes.to_vec(),
                 database: queued.database,
                 remote: request.remote.clone(),
-                rights: request.rights.clone(),
+                permissions: request.permissions.clone(),
                 ..*request
             };
             let came = match queued.command.gateway {
@@ -465,6 +465,6 @@ fn state_of(request: &EncodedRequest, database: u16) -> ClientState {
     let mut state = ClientState::of_peer(database, request.version);
     (state.id, state.host, state.no_touch) = (request.client, request.host, request.no_touch);
     state.writer = request.writer;
-    state.access = Access::checked(request.rights.as_ref());
+    state.access = Access::checked(request.permissions.as_ref());
     state
 }

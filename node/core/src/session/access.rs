@@ -9,7 +9,7 @@
 use super::Session;
 use super::request::{Executed, Request};
 use crate::access::acl_log::DenialContext;
-use crate::access::rights::{Denied, Scope};
+use crate::access::permissions::{Denied, Scope};
 use crate::access::{AccessChecks, denied_text, sort_text};
 use crate::command::{Command, Flags, InternalFlags};
 use crate::handlers::ClientState;
@@ -133,10 +133,10 @@ fn refusal(
         AccessChecks::None => None,
         _ if command.flags.has(Flags::NO_AUTH) => None,
         AccessChecks::Login => Some(AccessRefusal::Login),
-        AccessChecks::Rights(rights) => {
+        AccessChecks::Permissions(permissions) => {
             let scope = Scope::new(view.by_key(), database);
-            match rights.check(command, args, scope) {
-                Ok(()) => rights.refused_sort_option(command, args, scope).map(AccessRefusal::Sort),
+            match permissions.check(command, args, scope) {
+                Ok(()) => permissions.refused_sort_option(command, args, scope).map(AccessRefusal::Sort),
                 Err(denied) => Some(AccessRefusal::Denied(denied)),
             }
         }

@@ -6,7 +6,7 @@ use super::request::{Executed, Request};
 use super::span::Span;
 use super::{OUTPUT_BYTES_MAX, Replies, Session};
 use crate::access::AccessChecks;
-use crate::access::rights::Scope;
+use crate::access::permissions::Scope;
 use crate::command::{Command, Flags, Gateway, InternalFlags, Run};
 use crate::handlers::Context;
 use crate::monitoring::slow::Bounds;
@@ -72,19 +72,19 @@ impl Session {
             return false;
         }
         // A copy of its own, since the commands borrow all of the client's state.
-        let rights = state.access.rights();
+        let permissions = state.access.permissions();
         if matches!(state.access.limits, AccessChecks::Login) {
             return false;
         }
-        let key_rules = rights.as_deref().map(|rights| (rights, rights.key_rules(command)));
+        let key_rules = permissions.as_deref().map(|permissions| (permissions, permissions.key_rules(command)));
         client.command.store(u32::from(command.id) + 1, Relaxed);
         let version = state.version;
         loop {
             let (ahead, args) = self.batch.request(&input[*consumed..]);
             let Some(place) = &ahead.place else { return true };
-            if let Some((rights, rules)) = key_rules
+            if let Some((permissions, rules)) = key_rules
                 && !rules.surely_allow(args.get(1).unwrap_or_default())
-                && rights.check(command, args, Scope::new(view.by_key(), database)).is_err()
+                && permissions.check(command, args, Scope::new(view.by_key(), database)).is_err()
             {
                 return false;
             }

@@ -130,7 +130,7 @@ impl Request<'_> {
             host: state.host,
             writer: state.writer,
             no_touch: state.no_touch,
-            rights: state.access.rights(),
+            permissions: state.access.permissions(),
             tracks: state.tracking.as_ref().is_some_and(|mode| mode.remembers()),
             remote: state.client.as_ref().map(|client| client.remote.clone()),
         }

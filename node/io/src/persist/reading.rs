@@ -21,7 +21,7 @@ impl Store {
         in_parallel(due.len(), || {
             while let Some((partition, disk_recovery)) = due.get(next.fetch_add(1, Relaxed)) {
                 self.core.begin_disk_recovery(*partition);
-                let read = self.folder.read(*partition, |head, frame| {
+                let read = self.dir.read(*partition, |head, frame| {
                     self.counts.bytes_read.fetch_add(frame.len() as u64, Relaxed);
                     self.core.load_recovered_chunk(*partition, disk_recovery.is_complete, head.logical_time, frame);
                 });
@@ -46,7 +46,7 @@ impl Store {
         if due.is_empty() {
             return;
         }
-        let (files, rules) = (self.folder.files(), self.rules(metadata));
+        let (files, rules) = (self.dir.files(), self.rules(metadata));
         let rules = rules.filter(|rules| !rules.has_off && !rules.has_unlogged);
         let has_all = |known: &&FileSummary| {
             let is_by = |rules: &DiskRules| known.head.rules == rules.sum && (known.head.is_final || !rules.has_stop);
@@ -57,7 +57,7 @@ impl Store {
             while let Some(partition) = due.get(next.fetch_add(1, Relaxed)).filter(|_| self.core.may_return_more()) {
                 let known = files.get(partition).filter(|_| {
                     let mut is_of_use = true;
-                    let read = self.folder.read(*partition, |head, frame| {
+                    let read = self.dir.read(*partition, |head, frame| {
                         is_of_use = is_of_use && self.core.load_persisted_chunk(*partition, head.logical_time, frame);
                         self.counts.bytes_read.fetch_add(frame.len() as u64, Relaxed);
                     });

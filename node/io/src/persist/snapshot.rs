@@ -11,8 +11,8 @@ pub use loaded::LoadedSnapshot;
 pub use opened::{Opened, SnapshotError, list};
 
 use super::Store;
+use super::dir::expect_room_in;
 use super::file::{PartitionWriter, WrittenTotals};
-use super::folder::expect_room_in;
 use super::seal::{SecretKey, write_whole};
 use crate::sys::process;
 use dcache_cluster::failover::Member;
@@ -57,7 +57,7 @@ struct RunningSnapshot<'a> {
     metadata: &'a Metadata,
     operation: &'a Operation,
     snapshot: &'a Snapshot,
-    folder: &'a Path,
+    dir: &'a Path,
     /// Of the node, and of its folder in that one.
     name: &'a str,
     goes_on: &'a dyn Fn() -> bool,
@@ -81,12 +81,12 @@ impl Store {
         // No partition is told for two files at once.
         let _writing = self.writing.lock();
         let goes_on = || !self.is_ending.load(Relaxed) && is_wanted();
-        let (folder, name) = (Path::new(&snapshot.folder), &*metadata.nodes.get(&me.node)?.name);
-        let target = RunningSnapshot { metadata, operation, snapshot, folder, name, goes_on: &goes_on };
+        let (dir, name) = (Path::new(&snapshot.dir), &*metadata.nodes.get(&me.node)?.name);
+        let target = RunningSnapshot { metadata, operation, snapshot, dir, name, goes_on: &goes_on };
         let (mut steps, mut files) = (Vec::new(), Vec::new());
         let mut done = self.write_missing(&target, &mut memory, &mut files);
         if !files.is_empty() {
-            done = done.and(File::open(folder.join(name)).and_then(|own| own.sync_all()));
+            done = done.and(File::open(dir.join(name)).and_then(|own| own.sync_all()));
             steps.push(OperationStep::Wrote(files));
         } else if done.is_ok() && should_write_manifest(metadata, snapshot, me.node) && goes_on() {
             done = target.write_manifest(me.node);
@@ -141,10 +141,10 @@ impl Store {
 
     /// Writes one partition. None: nothing came of it, and it is looked at again.
     fn write_part(&self, target: &RunningSnapshot<'_>, part: &Savable) -> io::Result<Option<SnapshotFile>> {
-        let (own, number, me) = (target.folder.join(target.name), part.partition, self.core.config().member());
-        make_folder(target.folder, &own)?;
+        let (own, number, me) = (target.dir.join(target.name), part.partition, self.core.config().member());
+        create_dirs(target.dir, &own)?;
         expect_room_in(&own, part.bytes)?;
-        let key = self.folder.key();
+        let key = self.dir.key();
         if let Some((_, keys_file)) = &key {
             copy_key(keys_file, &own)?;
         }
@@ -190,11 +190,11 @@ impl Store {
         for operation in metadata.operations.values().filter(|operation| operation.id > memory.over).collect::<Vec<_>>()
         {
             let Some(snapshot) = &operation.snapshot else { continue };
-            let folder = Path::new(&snapshot.folder);
+            let dir = Path::new(&snapshot.dir);
             match operation.state {
                 OperationState::Running | OperationState::Paused => continue,
-                OperationState::Done => self.remove_older(metadata, folder),
-                OperationState::Cancelling | OperationState::Cancelled | OperationState::Failed => remove(folder),
+                OperationState::Done => self.remove_older(metadata, dir),
+                OperationState::Cancelling | OperationState::Cancelled | OperationState::Failed => remove(dir),
             }
             if operation.state.is_over() {
                 memory.over = operation.id;
@@ -212,21 +212,21 @@ impl Store {
         let cluster = metadata.cluster_id.unwrap_or(self.core.config().id);
         let whole = list(dir).unwrap_or_default().into_iter().filter(|of| of.manifest.cluster == cluster);
         // The newest come first.
-        for old in whole.skip(usize::from(schedule.keep)).filter(|old| old.folder != new) {
-            tracing::info!("{} is removed: {} newer snapshots stay", old.folder.display(), schedule.keep);
-            remove(&old.folder);
+        for old in whole.skip(usize::from(schedule.keep)).filter(|old| old.dir != new) {
+            tracing::info!("{} is removed: {} newer snapshots stay", old.dir.display(), schedule.keep);
+            remove(&old.dir);
         }
     }
 
     /// Whether this node could write its part of a snapshot into a folder.
-    pub fn try_folder(&self, dir: &str, node: NodeId) -> Result<(), ApiError> {
+    pub fn probe_dir(&self, dir: &str, node: NodeId) -> Result<(), ApiError> {
         let failed = |code, why: String| ApiError { code, message: why, why: None, hints: Vec::new() };
         if let Some(why) = &self.locked {
             return Err(failed(ErrorCode::Conflict, format!("its keys on disk are locked: {why}")));
         }
         let (path, probe) = (Path::new(dir), Path::new(dir).join(format!(".dcache-{node}")));
         if !path.is_dir() {
-            return Err(failed(ErrorCode::NotFound, no_folder(path).to_string()));
+            return Err(failed(ErrorCode::NotFound, missing_dir(path).to_string()));
         }
         // One may be left of a process that was killed.
         let _ = fs::remove_dir(&probe);
@@ -239,7 +239,7 @@ impl Store {
     }
 }
 
-fn no_folder(path: &Path) -> io::Error {
+fn missing_dir(path: &Path) -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, format!("there is no folder {}", path.display()))
 }
 
@@ -247,27 +247,27 @@ impl RunningSnapshot<'_> {
     /// A file that was written before, and is there still: by this process, or by a node that is gone, in a folder that all see.
     fn found<'m>(&'m self, memory: &'m SnapshotState, number: PartitionId) -> Option<&'m SnapshotFile> {
         let is_here =
-            |file: &&SnapshotFile| fs::metadata(self.folder.join(&file.path)).is_ok_and(|of| of.len() == file.bytes);
+            |file: &&SnapshotFile| fs::metadata(self.dir.join(&file.path)).is_ok_and(|of| of.len() == file.bytes);
         [memory.files.get(&number), self.snapshot.files.get(&number)].into_iter().flatten().find(is_here)
     }
 
     /// Those that several nodes write into one folder say the same.
     fn write_manifest(&self, me: NodeId) -> io::Result<()> {
         let text = serde_json::to_vec_pretty(&manifest(self.metadata, self.operation, self.snapshot, me))?;
-        write_whole(&self.folder.join(MANIFEST_FILE), &format!("{}.tmp", self.name), &text)
+        write_whole(&self.dir.join(MANIFEST_FILE), &format!("{}.tmp", self.name), &text)
     }
 }
 
 /// The snapshot's folder and the node's own in it. Where they go has to be there: it may be a disk that is not mounted.
-fn make_folder(folder: &Path, own: &Path) -> io::Result<()> {
+fn create_dirs(dir: &Path, own: &Path) -> io::Result<()> {
     if own.is_dir() {
         return Ok(());
     }
-    if let Some(parent) = folder.parent().filter(|parent| !parent.is_dir()) {
-        return Err(no_folder(parent));
+    if let Some(parent) = dir.parent().filter(|parent| !parent.is_dir()) {
+        return Err(missing_dir(parent));
     }
     DirBuilder::new().recursive(true).mode(0o700).create(own)?;
-    folder.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+    dir.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }
 
 fn copy_key(keys_file: &Path, own: &Path) -> io::Result<()> {
@@ -283,15 +283,15 @@ fn unless_missing(error: io::Error) -> io::Result<()> {
 }
 
 /// Without its manifest it is no snapshot, so that goes first.
-fn remove(folder: &Path) {
+fn remove(dir: &Path) {
     let try_it = || {
-        fs::remove_file(folder.join(MANIFEST_FILE)).or_else(unless_missing)?;
-        fs::remove_dir_all(folder).or_else(unless_missing)
+        fs::remove_file(dir.join(MANIFEST_FILE)).or_else(unless_missing)?;
+        fs::remove_dir_all(dir).or_else(unless_missing)
     };
     for left in (0..REMOVALS).rev() {
         match try_it() {
             Ok(()) => return,
-            Err(error) if left == 0 => tracing::warn!("{} cannot be removed: {error}", folder.display()),
+            Err(error) if left == 0 => tracing::warn!("{} cannot be removed: {error}", dir.display()),
             Err(_) => {}
         }
     }

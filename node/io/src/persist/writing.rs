@@ -1,8 +1,8 @@
 //! Which partitions are written to disk, and when: while clients are served those whose files are too old, one after the other and paced; at
 //! the end all that have changed.
 
+use super::dir::{DraftFile, Last, LastPartition};
 use super::file::{FileHead, FileSummary, PartitionWriter};
-use super::folder::{DraftFile, Last, LastPartition};
 use super::rules::DiskRules;
 use super::{Store, in_parallel};
 use crate::sys::process;
@@ -62,13 +62,13 @@ impl Store {
     /// Files that no start can need, or that have keys which are not to be on disk any more, go.
     fn drop_useless(&self, metadata: &Metadata, rules: Option<&DiskRules>) {
         let Some(rules) = rules else {
-            if !self.folder.is_empty() {
-                self.folder.void_all();
+            if !self.dir.is_empty() {
+                self.dir.void_all();
             }
             return;
         };
         let (owner, me) = (metadata.cluster_id.unwrap_or(self.core.config().id), self.core.config().id);
-        for FileSummary { head, .. } in self.folder.files().into_values() {
+        for FileSummary { head, .. } in self.dir.files().into_values() {
             let config = metadata.table.get(head.partition.index());
             let is_of_it =
                 |config: &Configuration| config.is_in_file_of(head.generation) && config.replicas.contains(&me);
@@ -79,7 +79,7 @@ impl Store {
                 // Where keys are written while the node runs, a new file takes its place.
                 && (head.rules == rules.sum || rules.every_ms.is_some() || !is_served);
             if !is_needed {
-                self.folder.void(head.partition);
+                self.dir.void(head.partition);
             }
         }
     }
@@ -94,9 +94,9 @@ impl Store {
         written.not_before = now + WRITE_INTERVAL;
         let rules = self.rules(metadata);
         self.drop_useless(metadata, rules.as_ref());
-        self.folder.evict_oldest();
+        self.dir.evict_oldest();
         let Some((rules, every_ms)) = rules.as_ref().and_then(|rules| Some((rules, rules.every_ms?))) else { return };
-        let (files, stats, now_ms) = (self.folder.files(), self.core.partition_stats(), process::unix_ms());
+        let (files, stats, now_ms) = (self.dir.files(), self.core.partition_stats(), process::unix_ms());
         for Savable { partition, position, items, bytes } in self.core.savable() {
             let ops = stats.ops.get(partition.index()).copied().unwrap_or(0);
             let is_due = files.get(&partition).map_or(items > 0, |known| {
@@ -136,13 +136,13 @@ impl Store {
         rules: &DiskRules,
         last_until: Option<Instant>,
     ) -> io::Result<bool> {
-        self.folder.expect_room(bytes)?;
+        self.dir.expect_room(bytes)?;
         let is_final = last_until.is_some();
         let Some(mut saving) = self.core.begin_saving(partition, is_final) else { return Ok(false) };
-        let written = self.folder.create(self.head_of(metadata, partition, rules.sum, is_final)).and_then(|draft| {
+        let written = self.dir.create(self.head_of(metadata, partition, rules.sum, is_final)).and_then(|draft| {
             let written = self.fill(draft, &mut saving, last_until);
             if !matches!(written, Ok(true)) {
-                self.folder.give_up(partition);
+                self.dir.give_up(partition);
             }
             written
         });
@@ -155,7 +155,7 @@ impl Store {
             Some(until) => self.save_partition(&mut draft.writer, saving, 0, &|| Instant::now() < until),
             None => self.save_partition(&mut draft.writer, saving, RATE, &|| !self.is_ending.load(Relaxed)),
         };
-        result?.map_or(Ok(false), |position| self.folder.finish(draft, position))
+        result?.map_or(Ok(false), |position| self.dir.finish(draft, position))
     }
 
     /// Has a partition told into a file, at so many bytes a second at most; 0: as many as it takes. None: nothing comes of it.
@@ -187,7 +187,7 @@ impl Store {
     /// The node was removed from its cluster, and what it had is of no use to anybody.
     pub fn drop_all(&self) {
         self.is_ending.store(true, Relaxed);
-        self.folder.void_all();
+        self.dir.void_all();
         self.sweep();
     }
 
@@ -199,7 +199,7 @@ impl Store {
         let rules = self.rules(metadata).filter(|_| !timeout.is_zero() && self.locked.is_none());
         let Some(rules) = rules else { return };
         let (begun, all, next) = (Instant::now(), self.core.savable(), AtomicUsize::new(0));
-        let (files, as_before, failed) = (self.folder.files(), Mutex::new(Vec::new()), AtomicUsize::new(0));
+        let (files, as_before, failed) = (self.dir.files(), Mutex::new(Vec::new()), AtomicUsize::new(0));
         in_parallel(all.len(), || {
             while let Some(Savable { partition, position: done, items, bytes }) = all.get(next.fetch_add(1, Relaxed)) {
                 let (known, position) = (files.get(partition), self.core.last_position(*partition));
@@ -214,7 +214,7 @@ impl Store {
                 if let Some(Position { term, seq }) = position.filter(|_| is_empty || known.is_some_and(is_same)) {
                     let partition = *partition;
                     if is_empty {
-                        self.folder.void(partition);
+                        self.dir.void(partition);
                     }
                     as_before.lock().push(LastPartition { partition, generation, term, seq, is_empty });
                     continue;
@@ -232,7 +232,7 @@ impl Store {
         let written_by = self.core.config().incarnation;
         let last = Last { written_by, written_unix_ms: process::unix_ms(), partitions };
         self.invalidations.sync();
-        if let Err(error) = self.folder.write_last(&last).and_then(|()| self.folder.sync()) {
+        if let Err(error) = self.dir.write_last(&last).and_then(|()| self.dir.sync()) {
             tracing::error!("files of keys may be lost by a power cut: {error}");
         }
         let took_ms = begun.elapsed().as_millis();

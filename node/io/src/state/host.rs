@@ -1,6 +1,6 @@
 //! What the machine does to a node, for `dcache doctor`: memory in swap, processor time that goes to other guests, a disk that fills.
 
-use crate::persist::folder::free_in;
+use crate::persist::dir::free_in;
 use crate::sys::os::{self, Ticks};
 use crate::sys::process;
 use dcache_protocol::control::HostStats;

@@ -4,7 +4,7 @@ use crate::error::ConfigError;
 use std::path::PathBuf;
 
 /// A folder as it is typed: `~` is the user's own, also where no shell has replaced it.
-pub fn folder(path: PathBuf) -> Result<PathBuf, ConfigError> {
+pub fn expand_dir(path: PathBuf) -> Result<PathBuf, ConfigError> {
     let Some(text) = path.to_str() else { return Ok(path) };
     let wrong = |why: &str| ConfigError::usage(format!("invalid folder {text:?}")).why(why).hint("write it in full");
     if text.trim() != text || text.is_empty() {

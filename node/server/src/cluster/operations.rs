@@ -368,7 +368,7 @@ impl Cluster {
             bytes_a_second: self.speed(operation.id, bytes_done),
             p99_rise_us,
             upgrade: upgrade::status_of(metadata, operation),
-            snapshot: operation.snapshot.as_ref().map(|snapshot| snapshot.folder.clone()),
+            snapshot: operation.snapshot.as_ref().map(|snapshot| snapshot.dir.clone()),
             moving,
             moves: if with_moves { operation.moves.iter().map(status).collect() } else { Vec::new() },
             notes: operation.notes.clone(),

@@ -135,7 +135,8 @@ pub enum Call {
     /// Which partitions it has on its disk.
     Stored,
     /// Whether it could write a snapshot's files there.
-    TryFolder {
+    #[serde(rename = "tryFolder")]
+    ProbeDir {
         dir: String,
     },
 }

@@ -5,7 +5,7 @@
 use crate::config::yaml::one_or_many;
 use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls::TlsSettings;
-use dcache_node_io::sys::paths::folder;
+use dcache_node_io::sys::paths::expand_dir;
 use dcache_protocol::address::parse_host;
 use dcache_protocol::tls::{ListenerModes, TlsMode};
 use serde::Deserialize;
@@ -42,7 +42,7 @@ pub fn resolve(flags: &TlsOptions, file: TlsOptions) -> Result<Option<TlsSetting
                 .hint("use off, optional or required")
         }),
     };
-    let path = |flag: &Option<PathBuf>, in_file: Option<PathBuf>| flag.clone().or(in_file).map(folder).transpose();
+    let path = |flag: &Option<PathBuf>, in_file: Option<PathBuf>| flag.clone().or(in_file).map(expand_dir).transpose();
     let all = mode("mode", &flags.mode, &file.mode)?;
     let listener = |name, flag, in_file| Ok(mode(name, flag, in_file)?.or(all));
     let gateway = listener("gateway", &flags.gateway, &file.gateway)?;

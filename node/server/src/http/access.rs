@@ -12,7 +12,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use dcache_core::access::rights::Rights;
+use dcache_core::access::permissions::Permissions;
 use dcache_node_io::state::protected_mode::{self, NO_PASSWORD};
 use dcache_node_io::sys::process;
 use dcache_node_io::telemetry::audit::{Audit, AuditEvent};
@@ -195,7 +195,7 @@ impl Caller {
     fn log_in(&self, shown: Credentials) -> Result<Operator, NoLogin> {
         let shared = &self.cluster.shared;
         let (view, now) = (shared.core.view(), process::unix_ms());
-        let known = |user: &Arc<Rights>, is_by_token| Operator {
+        let known = |user: &Arc<Permissions>, is_by_token| Operator {
             user: Some(Arc::clone(&user.name)),
             role: user.account.role(),
             is_by_token,

@@ -9,7 +9,7 @@ use crate::cluster::Cluster;
 use axum::extract::{Extension, Path, State};
 use dcache_cluster::metadata::Command;
 use dcache_cluster::metadata::users::{Account, all, changed, find};
-use dcache_core::access::rights::check_command;
+use dcache_core::access::permissions::check_command;
 use dcache_protocol::control::{
     ErrorCode, List, UserChange, UserCheckRequest, UserCheckResult, UserExport, UserRefusal, UserStatus,
 };

@@ -143,8 +143,8 @@ pub(super) fn outcome(status: &OperationStatus) -> String {
     let moved = format!("{} moved, {} failed", status.moves_done, status.moves_failed);
     match status.kind {
         OperationKind::Snapshot => {
-            let folder = status.snapshot.as_deref().map(clean).unwrap_or_default();
-            format!("{folder} has all {} partitions, after {took}", status.moves_total)
+            let dir = status.snapshot.as_deref().map(clean).unwrap_or_default();
+            format!("{dir} has all {} partitions, after {took}", status.moves_total)
         }
         OperationKind::Rebalance => format!("{moved}, in {took}"),
         OperationKind::Add => format!("{nodes} {is} added: {moved}, in {took}"),
@@ -167,9 +167,7 @@ pub(super) fn next(status: &OperationStatus) -> Option<String> {
         OperationKind::Upgrade => Some("who starts again serves less at first: dcache rebalance --plan".into()),
         OperationKind::Restart => Some("dcache cluster status".into()),
         OperationKind::Secure => Some("dcache cert list".into()),
-        OperationKind::Snapshot => {
-            status.snapshot.as_ref().map(|folder| format!("dcache snapshot verify {}", clean(folder)))
-        }
+        OperationKind::Snapshot => status.snapshot.as_ref().map(|dir| format!("dcache snapshot verify {}", clean(dir))),
         OperationKind::Rebalance => None,
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{RunningScript, ScriptHost};
 use crate::access::acl_log::DenialContext;
-use crate::access::rights::Scope;
+use crate::access::permissions::Scope;
 use crate::access::{denied_text, sort_text};
 use crate::command::{self, Command};
 use dcache_protocol::resp::parse::{Args, Progress};
@@ -11,15 +11,15 @@ impl ScriptHost {
     /// Why whoever runs the script may not do this.
     pub(super) fn denial(&self, command: &'static Command, args: Args<'_>, running: &RunningScript) -> Option<String> {
         let request = running.job.request();
-        let rights = request.rights.as_ref()?;
+        let permissions = request.permissions.as_ref()?;
         let view = self.node.view_of_worker(self.worker);
         let scope = Scope::new(view.by_key(), running.state.database);
-        let Err(denied) = rights.check(command, args, scope) else {
-            return rights.refused_sort_option(command, args, scope).map(sort_text);
+        let Err(denied) = permissions.check(command, args, scope) else {
+            return permissions.refused_sort_option(command, args, scope).map(sort_text);
         };
         let client = self.node.clients().find(request.client);
-        self.node.note_denied(denied, DenialContext::Script, rights, command, args, client.as_deref());
-        Some(format!("ERR ACL failure in script: {}", denied_text(denied, rights, command)))
+        self.node.note_denied(denied, DenialContext::Script, permissions, command, args, client.as_deref());
+        Some(format!("ERR ACL failure in script: {}", denied_text(denied, permissions, command)))
     }
 
     /// Whether the script could call a command; none: it is none.
@@ -32,7 +32,7 @@ impl ScriptHost {
         let Some(running) = running.as_ref() else { return Some(true) };
         let view = self.node.view_of_worker(self.worker);
         let scope = Scope::new(view.by_key(), running.state.database);
-        let rights = running.job.request().rights.as_ref();
-        Some(rights.is_none_or(|rights| rights.check(command, args, scope).is_ok()))
+        let permissions = running.job.request().permissions.as_ref();
+        Some(permissions.is_none_or(|permissions| permissions.check(command, args, scope).is_ok()))
     }
 }

@@ -178,7 +178,7 @@ impl Session {
             host: 0,
             writer: 0,
             no_touch: false,
-            rights: None,
+            permissions: None,
             tracks: false,
             remote: None,
         };

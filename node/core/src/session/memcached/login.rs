@@ -6,7 +6,7 @@
 use super::Session;
 use super::read::MemcachedRequest;
 use crate::access::acl_log::{DenialContext, DenialReason};
-use crate::access::rights::{Denied, Scope};
+use crate::access::permissions::{Denied, Scope};
 use crate::access::{AccessChecks, denied_text};
 use crate::command::Command;
 use crate::node::Node;
@@ -38,15 +38,15 @@ impl Session {
                 Some(self.log_in_by_set(node, view, request.data.unwrap_or_default()).into())
             }
             AccessChecks::Login => Some(NO_LOGIN.into()),
-            AccessChecks::Rights(rights) => {
-                let rights = rights.clone();
-                if *verb == b"flush_all" && rights.have_namespaces {
+            AccessChecks::Permissions(permissions) => {
+                let permissions = permissions.clone();
+                if *verb == b"flush_all" && permissions.have_namespaces {
                     return Some(FLUSHES_ALL.into());
                 }
                 let refused = |command: &'static Command, args: Args<'_>| {
-                    let denied: Denied = rights.check(command, args, Scope::new(view.by_key(), 0)).err()?;
-                    node.note_denied(denied, DenialContext::TopLevel, &rights, command, args, Some(&self.client));
-                    Some(format!("CLIENT_ERROR {}\r\n", denied_text(denied, &rights, command)))
+                    let denied: Denied = permissions.check(command, args, Scope::new(view.by_key(), 0)).err()?;
+                    node.note_denied(denied, DenialContext::TopLevel, &permissions, command, args, Some(&self.client));
+                    Some(format!("CLIENT_ERROR {}\r\n", denied_text(denied, &permissions, command)))
                 };
                 let mut requests = requests_like(verb, rest).into_iter();
                 requests.find_map(|request| with_request(&request, refused).flatten())

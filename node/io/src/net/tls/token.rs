@@ -4,7 +4,7 @@
 use super::authority::ClusterKey;
 use super::authority::fingerprint;
 use crate::error::ConfigError;
-use crate::sys::paths::folder;
+use crate::sys::paths::expand_dir;
 use dcache_cluster::metadata::authority::Authority;
 use dcache_protocol::encoding::to_hex;
 use dcache_protocol::{Addresses, NodeId};
@@ -55,7 +55,7 @@ impl JoinSecret {
     }
 
     pub fn from_file(path: PathBuf) -> Result<JoinSecret, ConfigError> {
-        let path = folder(path)?;
+        let path = expand_dir(path)?;
         let wrong = |why: String| {
             ConfigError::usage(format!("no token in {}", path.display()))
                 .why(why)

@@ -20,13 +20,13 @@ const READ_BYTES: usize = 1 << 20;
 /// Why a snapshot cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    #[error("{} is no snapshot: {why}", folder.display())]
-    Foreign { folder: PathBuf, why: String },
-    #[error("{} was written by a newer release: {why}", folder.display())]
-    Newer { folder: PathBuf, why: String },
+    #[error("{} is no snapshot: {why}", dir.display())]
+    Foreign { dir: PathBuf, why: String },
+    #[error("{} was written by a newer release: {why}", dir.display())]
+    Newer { dir: PathBuf, why: String },
     /// The names of the keys are told, never the keys.
-    #[error("{} cannot be opened: {why}", folder.display())]
-    Key { folder: PathBuf, why: String },
+    #[error("{} cannot be opened: {why}", dir.display())]
+    Key { dir: PathBuf, why: String },
     #[error("{}: {why}", file.display())]
     Damaged { file: PathBuf, why: String },
 }
@@ -34,7 +34,7 @@ pub enum SnapshotError {
 /// A snapshot whose manifest was read.
 #[derive(Clone, Debug)]
 pub struct Opened {
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     pub manifest: Manifest,
     /// Of the folders of its nodes; none: their files are plain.
     keys: BTreeMap<String, Option<SecretKey>>,
@@ -44,7 +44,7 @@ pub struct Opened {
 pub fn list(dir: &Path) -> io::Result<Vec<Opened>> {
     let mut whole: Vec<Opened> =
         fs::read_dir(dir)?.flatten().filter_map(|entry| Opened::read(&entry.path()).ok()).collect();
-    whole.cold_sort_by_key(|of| std::cmp::Reverse((of.manifest.begun_unix_ms, of.folder.clone())));
+    whole.cold_sort_by_key(|of| std::cmp::Reverse((of.manifest.begun_unix_ms, of.dir.clone())));
     Ok(whole)
 }
 
@@ -60,13 +60,13 @@ fn is_below(path: &str) -> bool {
 
 impl Opened {
     /// Reads what a snapshot is of. Its files are not looked at.
-    pub fn read(folder: &Path) -> Result<Opened, SnapshotError> {
-        let foreign = |why: String| SnapshotError::Foreign { folder: folder.into(), why };
-        let path = folder.join(MANIFEST_FILE);
+    pub fn read(dir: &Path) -> Result<Opened, SnapshotError> {
+        let foreign = |why: String| SnapshotError::Foreign { dir: dir.into(), why };
+        let path = dir.join(MANIFEST_FILE);
         let mut text = Vec::new();
         let read = File::open(&path).and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_end(&mut text));
         read.map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound if folder.is_dir() => foreign(format!("it has no {MANIFEST_FILE}")),
+            io::ErrorKind::NotFound if dir.is_dir() => foreign(format!("it has no {MANIFEST_FILE}")),
             io::ErrorKind::NotFound => foreign("there is no such folder".into()),
             _ => foreign(error.to_string()),
         })?;
@@ -77,7 +77,7 @@ impl Opened {
         if number("format") > u64::from(FORMAT) || number("level") > u64::from(LEVEL) {
             let version = known["version"].as_str().unwrap_or("another one");
             let why = format!("{version}; this one reads format {FORMAT} up to level {LEVEL}");
-            return Err(SnapshotError::Newer { folder: folder.into(), why });
+            return Err(SnapshotError::Newer { dir: dir.into(), why });
         }
         let manifest: Manifest =
             serde_json::from_value(known).map_err(|error| foreign(format!("{MANIFEST_FILE}: {error}")))?;
@@ -88,19 +88,19 @@ impl Opened {
         if !has_all {
             return Err(foreign(format!("{MANIFEST_FILE} does not name a file for each partition")));
         }
-        Ok(Opened { folder: folder.into(), manifest, keys: BTreeMap::new() })
+        Ok(Opened { dir: dir.into(), manifest, keys: BTreeMap::new() })
     }
 
     /// Takes the keys with which its files are sealed, if they are.
     pub fn unlock(&mut self, keys: &[KeySource]) -> Result<(), SnapshotError> {
-        let failed = |folder: &Path, why| SnapshotError::Key { folder: folder.into(), why };
+        let failed = |dir: &Path, why| SnapshotError::Key { dir: dir.into(), why };
         let masters = keys.iter().map(KeySource::read).collect::<Result<Vec<SecretKey>, String>>();
-        let masters = masters.map_err(|why| failed(&self.folder, why))?;
+        let masters = masters.map_err(|why| failed(&self.dir, why))?;
         for file in &self.manifest.files {
             let owner = owner_of(file);
             if !self.keys.contains_key(owner) {
-                let folder = self.folder.join(owner);
-                let key = kept_key(&folder, &masters).map_err(|why| failed(&folder, why))?;
+                let dir = self.dir.join(owner);
+                let key = kept_key(&dir, &masters).map_err(|why| failed(&dir, why))?;
                 self.keys.insert(owner.into(), key);
             }
         }
@@ -112,7 +112,7 @@ impl Opened {
     }
 
     fn path(&self, file: &SnapshotFile) -> PathBuf {
-        self.folder.join(&file.path)
+        self.dir.join(&file.path)
     }
 
     /// An error that tells whose files are missing, unless all are there. What is in them is not looked at.

@@ -30,8 +30,8 @@ fn memory_bytes_below(root: &Path) -> Option<u64> {
     let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let total = total.trim().trim_end_matches(" kB").parse::<u64>().ok()? * 1024;
     let (groups, mounts) = (read("/proc/self/cgroup"), read("/proc/self/mountinfo"));
-    let folders = folders_of(&groups, &mounts);
-    let limits = folders.iter().flat_map(|folder| LIMIT_FILES.map(|file| below(root, folder).join(file)));
+    let dirs = cgroup_dirs(&groups, &mounts);
+    let limits = dirs.iter().flat_map(|dir| LIMIT_FILES.map(|file| below(root, dir).join(file)));
     // "max" is no number; no limit of version 1 is one above any machine's memory.
     let limits = limits.filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse::<u64>().ok());
     Some(limits.filter(|limit| *limit > 0).fold(total, u64::min))
@@ -42,7 +42,7 @@ fn below(root: &Path, path: impl AsRef<Path>) -> PathBuf {
 }
 
 /// The folders of all groups from this process's own up to the topmost ones that are shown. Some may not exist.
-fn folders_of(groups: &str, mounts: &str) -> BTreeSet<PathBuf> {
+fn cgroup_dirs(groups: &str, mounts: &str) -> BTreeSet<PathBuf> {
     // "number:controllers:path"; version 2 names no controllers.
     let has_memory = |controllers: &str| controllers.is_empty() || controllers.split(',').any(|name| name == "memory");
     let own = groups.lines().filter_map(|line| {
@@ -51,22 +51,22 @@ fn folders_of(groups: &str, mounts: &str) -> BTreeSet<PathBuf> {
         has_memory(controllers).then_some(Path::new(path))
     });
     let own: Vec<&Path> = own.collect();
-    let mut folders = BTreeSet::new();
+    let mut dirs = BTreeSet::new();
     for (top, place) in
         USUAL_PLACES.map(|place| (PathBuf::from("/"), PathBuf::from(place))).into_iter().chain(shown(mounts))
     {
-        folders.insert(place.clone());
+        dirs.insert(place.clone());
         for path in &own {
             // What a container's group is called outside of it is not part of the path within.
             let within = path.strip_prefix(&top).unwrap_or(path);
             let is_plain = within.components().all(|part| matches!(part, Component::Normal(_) | Component::RootDir));
             let within = within.strip_prefix("/").unwrap_or(within);
             if is_plain {
-                folders.extend(within.ancestors().map(|part| place.join(part)));
+                dirs.extend(within.ancestors().map(|part| place.join(part)));
             }
         }
     }
-    folders
+    dirs
 }
 
 /// Where groups that limit memory are shown: the topmost group there, and the folder.

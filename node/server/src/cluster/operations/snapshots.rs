@@ -9,7 +9,7 @@ use dcache_node_io::sys::process;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::level::SNAPSHOTS;
 use dcache_protocol::operation::{Move, MoveState, OperationKind, OperationStatus, Pace};
-use dcache_protocol::snapshot::{Schedule, SnapshotRequest, check_folder};
+use dcache_protocol::snapshot::{Schedule, SnapshotRequest, check_dir};
 use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::{NodeRecord, NodeState, PartitionId};
 use futures_util::future::join_all;
@@ -27,7 +27,7 @@ impl Cluster {
     /// `POST /v1/snapshots`.
     pub async fn start_snapshot(self: &Arc<Cluster>, request: SnapshotRequest) -> Result<OperationStatus, ApiError> {
         let invalid = |why: String| ApiError { code: ErrorCode::Invalid, message: why, why: None, hints: Vec::new() };
-        let dir = check_folder(&request.to).map_err(invalid)?.to_owned();
+        let dir = check_dir(&request.to).map_err(invalid)?.to_owned();
         let metadata = self.metadata();
         self.expect_none(&metadata)?;
         let old = metadata.nodes.values().filter(|node| node.level < SNAPSHOTS);
@@ -40,14 +40,14 @@ impl Cluster {
             ));
         }
         let up = metadata.nodes.values().filter(|node| node.state == NodeState::Up);
-        let tried = join_all(up.map(|node| self.try_folder(node, &dir))).await;
+        let tried = join_all(up.map(|node| self.probe_dir(node, &dir))).await;
         tried.into_iter().collect::<Result<(), ApiError>>()?;
         let begins = process::unix_ms();
         let name = rfc3339_seconds(begins).replace(':', "");
-        let folder = format!("{dir}/{name}");
-        let is_taken = |of: &dcache_protocol::snapshot::Snapshot| of.folder == folder;
+        let directory = format!("{dir}/{name}");
+        let is_taken = |of: &dcache_protocol::snapshot::Snapshot| of.dir == directory;
         if metadata.operations.values().any(|operation| operation.snapshot.as_ref().is_some_and(is_taken)) {
-            return Err(conflict(format!("{folder} was begun within this second"), "run the same again"));
+            return Err(conflict(format!("{directory} was begun within this second"), "run the same again"));
         }
         let bytes = self.partition_table().await.memory_bytes;
         let part = |number: u16| Move {
@@ -65,7 +65,7 @@ impl Cluster {
             topology: metadata.topology,
             pace: Pace { rate_bytes, moves_at_once: 1, guard_p99_us: 0 },
             moves: (0..metadata.partitions).map(part).collect(),
-            to: Some(folder),
+            to: Some(directory),
         };
         self.begin_at_any_topology(start, metadata.last_operation).await
     }
@@ -91,11 +91,11 @@ impl Cluster {
         }
     }
 
-    async fn try_folder(self: &Arc<Cluster>, node: &NodeRecord, dir: &str) -> Result<(), ApiError> {
+    async fn probe_dir(self: &Arc<Cluster>, node: &NodeRecord, dir: &str) -> Result<(), ApiError> {
         let tried = match node.id == self.shared.id {
-            true => self.shared.store.try_folder(dir, node.id),
+            true => self.shared.store.probe_dir(dir, node.id),
             false => match self
-                .call(node.id, &Call::TryFolder { dir: dir.into() }, self.shared.failure_timeout().disk_request())
+                .call(node.id, &Call::ProbeDir { dir: dir.into() }, self.shared.failure_timeout().disk_request())
                 .await
             {
                 Ok(Response::Failed(error)) => Err(error),
@@ -115,9 +115,9 @@ impl Cluster {
     pub(crate) async fn snapshot_when_due(self: &Arc<Cluster>, metadata: &Metadata, not_before: &mut Duration) {
         let Some(Schedule { every_ms, to, .. }) = metadata.snapshot_schedule() else { return };
         let now = process::monotonic();
-        let is_of_it = |folder: &str| folder.rsplit_once('/').is_some_and(|(dir, _)| dir == to);
+        let is_of_it = |directory: &str| directory.rsplit_once('/').is_some_and(|(dir, _)| dir == to);
         let last = metadata.operations.values().rev().find_map(|operation| {
-            operation.snapshot.as_ref().filter(|of| is_of_it(&of.folder)).map(|_| operation.started_unix_ms)
+            operation.snapshot.as_ref().filter(|of| is_of_it(&of.dir)).map(|_| operation.started_unix_ms)
         });
         let is_due = last.is_none_or(|last| process::unix_ms().saturating_sub(last) >= every_ms);
         if !is_due || now < *not_before {

@@ -54,11 +54,11 @@ pub fn expect_room_in(dir: &Path, bytes: u64) -> io::Result<()> {
 
 /// The files there are.
 #[derive(Debug)]
-pub struct Folder {
+pub struct StoreDir {
     dir: PathBuf,
     /// What files are sealed with.
     key: Option<SecretKey>,
-    state: Mutex<FolderState>,
+    state: Mutex<StoreDirState>,
     /// Files came or went, and the disk may not have that yet.
     is_unsynced: AtomicBool,
 }
@@ -84,7 +84,7 @@ pub struct LastPartition {
 }
 
 #[derive(Debug, Default)]
-struct FolderState {
+struct StoreDirState {
     files: BTreeMap<PartitionId, FileSummary>,
     /// How often files of each partition became void, and those of all.
     voids: BTreeMap<PartitionId, u64>,
@@ -99,9 +99,13 @@ pub struct DraftFile {
     voids: u64,
 }
 
-impl Folder {
+impl StoreDir {
     /// Looks at what is there, and drops what was left unfinished or void. `is_of_use`: whether this node may still need a file.
-    pub fn open(data_dir: &Path, key: Option<SecretKey>, is_of_use: impl Fn(&FileHead) -> bool) -> io::Result<Folder> {
+    pub fn open(
+        data_dir: &Path,
+        key: Option<SecretKey>,
+        is_of_use: impl Fn(&FileHead) -> bool,
+    ) -> io::Result<StoreDir> {
         let dir = data_dir.join("store");
         let mut files = BTreeMap::new();
         for entry in fs::read_dir(data_dir)? {
@@ -128,8 +132,8 @@ impl Folder {
             }
         }
         let last = fs::read(dir.join(LAST_FILE)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let state = Mutex::new(FolderState { files, last, ..FolderState::default() });
-        Ok(Folder { dir, key, state, is_unsynced: AtomicBool::new(false) })
+        let state = Mutex::new(StoreDirState { files, last, ..StoreDirState::default() });
+        Ok(StoreDir { dir, key, state, is_unsynced: AtomicBool::new(false) })
     }
 
     fn path(&self, partition: PartitionId) -> PathBuf {
@@ -289,7 +293,7 @@ impl Folder {
     }
 }
 
-impl FolderState {
+impl StoreDirState {
     /// The process before this one had nothing in it, and no file has been written since.
     fn was_empty(&self, partition: PartitionId) -> bool {
         let is_it = |last: &LastPartition| last.partition == partition && last.is_empty;
@@ -336,29 +340,29 @@ mod tests {
         }
     }
 
-    fn write(folder: &Folder, partition: u16) {
-        let mut draft = folder.create(head(partition)).expect("created");
+    fn write(dir: &StoreDir, partition: u16) {
+        let mut draft = dir.create(head(partition)).expect("created");
         draft.writer.add(b"frame").expect("written");
-        assert!(folder.finish(draft, Position { term: 1, seq: 2 }).expect("renamed"));
+        assert!(dir.finish(draft, Position { term: 1, seq: 2 }).expect("renamed"));
     }
 
-    fn names(folder: &Folder) -> Vec<u16> {
-        folder.files().keys().map(|partition| partition.0).collect()
+    fn names(dir: &StoreDir) -> Vec<u16> {
+        dir.files().keys().map(|partition| partition.0).collect()
     }
 
     #[test]
     fn only_whole_files_are_found_again() {
         let dir = tempfile::tempdir().expect("a folder");
-        let folder = Folder::open(dir.path(), None, |_| true).expect("opened");
-        assert!(folder.is_empty());
-        (1..=4).for_each(|partition| write(&folder, partition));
-        let mut half = folder.create(head(5)).expect("created");
+        let directory = StoreDir::open(dir.path(), None, |_| true).expect("opened");
+        assert!(directory.is_empty());
+        (1..=4).for_each(|partition| write(&directory, partition));
+        let mut half = directory.create(head(5)).expect("created");
         half.writer.add(b"frame").expect("written");
         drop(half);
         let damaged = dir.path().join("store/00004.part");
         let bytes = fs::read(&damaged).expect("there");
         fs::write(&damaged, &bytes[..bytes.len() - 3]).expect("written");
-        folder.void(PartitionId(1));
+        directory.void(PartitionId(1));
         let last = Last {
             written_by: Incarnation(9),
             written_unix_ms: 1,
@@ -370,9 +374,9 @@ mod tests {
                 is_empty: true,
             }],
         };
-        folder.write_last(&last).expect("written");
-        folder.sync().expect("synced");
-        let again = Folder::open(dir.path(), None, |head| head.partition.0 != 2).expect("opened");
+        directory.write_last(&last).expect("written");
+        directory.sync().expect("synced");
+        let again = StoreDir::open(dir.path(), None, |head| head.partition.0 != 2).expect("opened");
         assert_eq!(names(&again), [3]);
         let left: usize = fs::read_dir(dir.path().join("store")).expect("there").count();
         assert_eq!(left, 3, "one file, the damaged one, and what was last");
@@ -385,17 +389,17 @@ mod tests {
     #[test]
     fn what_is_void_is_gone_also_when_it_was_being_written() {
         let dir = tempfile::tempdir().expect("a folder");
-        let folder = Folder::open(dir.path(), None, |_| true).expect("opened");
-        write(&folder, 1);
-        let drafts = [2, 3].map(|partition| folder.create(head(partition)).expect("created"));
-        folder.void(PartitionId(2));
+        let directory = StoreDir::open(dir.path(), None, |_| true).expect("opened");
+        write(&directory, 1);
+        let drafts = [2, 3].map(|partition| directory.create(head(partition)).expect("created"));
+        directory.void(PartitionId(2));
         let [second, third] = drafts;
-        assert!(!folder.finish(second, Position::default()).expect("given up"));
-        folder.void_all();
-        assert!(folder.is_empty() && !folder.finish(third, Position::default()).expect("given up"));
-        write(&folder, 4);
-        folder.sweep().expect("swept");
+        assert!(!directory.finish(second, Position::default()).expect("given up"));
+        directory.void_all();
+        assert!(directory.is_empty() && !directory.finish(third, Position::default()).expect("given up"));
+        write(&directory, 4);
+        directory.sweep().expect("swept");
         assert_eq!(fs::read_dir(dir.path()).expect("there").count(), 1);
-        assert_eq!(names(&Folder::open(dir.path(), None, |_| true).expect("opened")), [4]);
+        assert_eq!(names(&StoreDir::open(dir.path(), None, |_| true).expect("opened")), [4]);
     }
 }

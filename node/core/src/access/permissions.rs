@@ -6,9 +6,9 @@
 //! ```
 //!
 //! A request about a whole database passes, and then tells of the namespaces that its user may use, and empties only those
-//! ([`Rights::namespaces_for`]).
+//! ([`Permissions::namespaces_for`]).
 //!
-//! [`UserRights`] is part of the view, and made anew only when users change. A request is checked once, at the door its client came by
+//! [`UserPermissions`] is part of the view, and made anew only when users change. A request is checked once, at the door its client came by
 //! (`session/access.rs`); scripts check each of their calls.
 
 use crate::command::{COMMANDS, Categories, Command, Flags, Gateway, InternalFlags, differences, find, lookup};
@@ -27,15 +27,15 @@ use std::sync::Arc;
 
 /// All users with their rights; `default` is always among them.
 #[derive(Debug)]
-pub struct UserRights {
-    by_name: BTreeMap<Arc<str>, Arc<Rights>>,
+pub struct UserPermissions {
+    by_name: BTreeMap<Arc<str>, Arc<Permissions>>,
     /// False for a member that has not heard yet what its cluster agreed on.
     are_known: bool,
 }
 
 /// What one user may do.
 #[derive(Debug)]
-pub struct Rights {
+pub struct Permissions {
     pub name: Arc<str>,
     pub account: Arc<Account>,
     selectors: Box<[Allowed]>,
@@ -77,7 +77,7 @@ struct Keys {
 pub(crate) struct KeyRules<'a>(Option<&'a Allowed>);
 
 impl KeyRules<'_> {
-    /// False: only [`Rights::check`] can tell.
+    /// False: only [`Permissions::check`] can tell.
     #[inline]
     pub fn surely_allow(self, key: &[u8]) -> bool {
         let allows = |keys: &Keys| keys.may_read && keys.may_write && keys.have(key);
@@ -100,15 +100,15 @@ impl<'a> Scope<'a> {
     }
 }
 
-impl UserRights {
+impl UserPermissions {
     /// Those of a state of the metadata. Users that are as in `before` keep their rights.
-    pub(crate) fn new(metadata: &Metadata, before: Option<&UserRights>) -> UserRights {
-        let rights = users::all(&metadata.users).map(|(name, account)| {
+    pub(crate) fn new(metadata: &Metadata, before: Option<&UserPermissions>) -> UserPermissions {
+        let permissions = users::all(&metadata.users).map(|(name, account)| {
             let known = before.and_then(|before| before.find(name)).filter(|known| known.account == account);
-            let rights = known.cloned().unwrap_or_else(|| Arc::new(Rights::new(name, account)));
-            (Arc::clone(&rights.name), rights)
+            let permissions = known.cloned().unwrap_or_else(|| Arc::new(Permissions::new(name, account)));
+            (Arc::clone(&permissions.name), permissions)
         });
-        UserRights { by_name: rights.collect(), are_known: metadata.epoch > Epoch(0) }
+        UserPermissions { by_name: permissions.collect(), are_known: metadata.epoch > Epoch(0) }
     }
 
     /// Whether a state of the metadata has these very users.
@@ -120,35 +120,35 @@ impl UserRights {
         self.are_known
     }
 
-    pub fn find(&self, name: &str) -> Option<&Arc<Rights>> {
+    pub fn find(&self, name: &str) -> Option<&Arc<Permissions>> {
         self.by_name.get(name)
     }
 
     /// By name.
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<Rights>> {
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Permissions>> {
         self.by_name.values()
     }
 
     /// The user that has this number, if it is still there.
-    pub fn numbered(&self, number: u64) -> Option<&Arc<Rights>> {
+    pub fn numbered(&self, number: u64) -> Option<&Arc<Permissions>> {
         if number == DEFAULT_NUMBER {
             return self.find(DEFAULT_USER);
         }
-        self.iter().find(|rights| rights.account.number == number)
+        self.iter().find(|permissions| permissions.account.number == number)
     }
 
     /// What scripts of the user that has this number are checked against; none: they may do everything, as for 0. Those of a user that is
     /// gone may do nothing.
-    pub(crate) fn of_scripts(&self, number: u64) -> Option<Arc<Rights>> {
+    pub(crate) fn of_scripts(&self, number: u64) -> Option<Arc<Permissions>> {
         if number == 0 {
             return None;
         }
-        let nobody = || Arc::new(Rights::new("", Arc::new(Account::new(number, User::default()))));
+        let nobody = || Arc::new(Permissions::new("", Arc::new(Account::new(number, User::default()))));
         Some(self.numbered(number).cloned().unwrap_or_else(nobody))
     }
 
     /// The user of a client that does not log in; none: it has to.
-    pub fn without_login(&self) -> Option<&Arc<Rights>> {
+    pub fn without_login(&self) -> Option<&Arc<Permissions>> {
         self.find(DEFAULT_USER).filter(|default| default.account.rules.is_open && default.account.rules.is_on)
     }
 
@@ -158,24 +158,24 @@ impl UserRights {
     }
 }
 
-impl Rights {
-    fn new(name: &str, account: Arc<Account>) -> Rights {
+impl Permissions {
+    fn new(name: &str, account: Arc<Account>) -> Permissions {
         let selectors: Box<[Allowed]> = account.rules.selectors.iter().map(Allowed::new).collect();
         let are_unlimited = selectors.iter().any(Allowed::is_everything);
         let have_namespaces = account.rules.selectors.iter().any(|rules| !rules.namespaces.is_empty());
-        Rights { name: name.into(), account, selectors, are_unlimited, have_namespaces }
+        Permissions { name: name.into(), account, selectors, are_unlimited, have_namespaces }
     }
 
     /// Of a client whose node does not know its cluster's users yet: what tells nothing of the cluster and changes nothing.
-    pub(crate) fn while_unknown() -> Rights {
+    pub(crate) fn while_unknown() -> Permissions {
         let all = User::default_user();
-        let mut rights = Rights::new(DEFAULT_USER, Arc::new(Account::new(DEFAULT_NUMBER, all)));
+        let mut permissions = Permissions::new(DEFAULT_USER, Arc::new(Account::new(DEFAULT_NUMBER, all)));
         for command in &COMMANDS {
             if command.flags.has(Flags::ADMIN) || command.gateway == Gateway::Proposed {
-                rights.selectors.iter_mut().for_each(|allowed| allowed.set(command, false));
+                permissions.selectors.iter_mut().for_each(|allowed| allowed.set(command, false));
             }
         }
-        Rights { are_unlimited: false, ..rights }
+        Permissions { are_unlimited: false, ..permissions }
     }
 
     /// Whether a request whose arity was checked may run. Of several reasons the one of the selector that allows most of it is told.
@@ -228,7 +228,7 @@ impl Rights {
     }
 }
 
-impl KeyRestrictions for Rights {
+impl KeyRestrictions for Permissions {
     fn namespaces(&self, args: Args<'_>) -> Option<Vec<&str>> {
         match find(args) {
             Some(command) => self.namespaces_for(command, args),
@@ -505,18 +505,18 @@ mod tests {
     use dcache_protocol::resp::parse::{self, Parser, Progress};
     use dcache_protocol::{Match, NamespaceSpec};
 
-    fn rights(rules: &str) -> Rights {
+    fn permissions(rules: &str) -> Permissions {
         let rules = User::try_from(rules.to_string()).expect("rules");
-        Rights::new("u", Arc::new(Account::new(7, rules)))
+        Permissions::new("u", Arc::new(Account::new(7, rules)))
     }
 
-    fn check_line(rights: &Rights, line: &str) -> Result<(), Denied> {
+    fn check_line(permissions: &Permissions, line: &str) -> Result<(), Denied> {
         let input = format!("{line}\r\n");
         let mut parser = Parser::new(parse::Limits::default());
         assert!(matches!(parser.parse(input.as_bytes()), Ok(Progress::Request { .. })));
         let args = parser.args(input.as_bytes());
         let namespaces = namespaces();
-        rights.check(resolve(args).expect("a request"), args, Scope { namespaces: &namespaces, database: 0 })
+        permissions.check(resolve(args).expect("a request"), args, Scope { namespaces: &namespaces, database: 0 })
     }
 
     /// `carts` has the keys that begin with `c:`, `seven` database 7.
@@ -542,16 +542,16 @@ mod tests {
             ("~* -@all +select|0 +@connection", "SELECT 1", "GET k"),
             ("~* -@all", "AUTH x", "PING"),
         ] {
-            let rights = rights(rules);
-            assert_eq!(check_line(&rights, allowed), Ok(()), "{rules}: {allowed}");
-            assert_eq!(check_line(&rights, denied), Err(Denied::Command), "{rules}: {denied}");
+            let permissions = permissions(rules);
+            assert_eq!(check_line(&permissions, allowed), Ok(()), "{rules}: {allowed}");
+            assert_eq!(check_line(&permissions, denied), Err(Denied::Command), "{rules}: {denied}");
         }
-        assert!(rights("~* &* +@all").are_unlimited && !rights("~* +@all").are_unlimited);
+        assert!(permissions("~* &* +@all").are_unlimited && !permissions("~* +@all").are_unlimited);
     }
 
     #[test]
     fn keys_are_read_and_written_by_patterns_of_their_own() {
-        let one = rights("%R~r* %W~w* ~rw* +@all");
+        let one = permissions("%R~r* %W~w* ~rw* +@all");
         for line in [
             "GET r",
             "LPUSH w 1",
@@ -590,7 +590,7 @@ mod tests {
 
     #[test]
     fn one_selector_must_allow_all_of_a_request() {
-        let one = rights("+mget ~key (~key ~other +mget) (%R~read* +@all) (%W~write* +@all)");
+        let one = permissions("+mget ~key (~key ~other +mget) (%R~read* +@all) (%W~write* +@all)");
         assert_eq!(check_line(&one, "MGET key other"), Ok(()));
         assert_eq!(check_line(&one, "MGET key other third"), Err(Denied::Key(3)));
         assert_eq!(check_line(&one, "COPY read write"), Err(Denied::Key(2)));
@@ -598,7 +598,7 @@ mod tests {
 
     #[test]
     fn channels_are_matched_and_patterns_have_to_be_given_as_they_are() {
-        let one = rights("+@all &news:* &one");
+        let one = permissions("+@all &news:* &one");
         for line in
             ["PUBLISH news:a x", "SUBSCRIBE one news:b", "PSUBSCRIBE news:*", "SUNSUBSCRIBE x", "SPUBLISH one x"]
         {
