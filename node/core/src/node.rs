@@ -281,7 +281,7 @@ impl Node {
         self.act_on_settings(before.metadata.settings.values(), next.metadata.settings.values());
         self.follow_members(&next);
         self.in_force.store(next.epoch().0, Release);
-        self.stir();
+        self.mark_active();
         self.scripts.acts_on(next.epoch(), now, self.failure_timeout());
         if let Some(push) = topology::between(&before, &next) {
             self.topology_pushes.add(push);
@@ -322,7 +322,7 @@ impl Node {
         self.engine().watch_removals(self.keyspace.events.has_subscribers());
         let has_more = self.upkeep.step(self, worker, workers);
         if has_more || self.is_waited_for() {
-            self.stir();
+            self.mark_active();
         }
         self.scripts.wake_forgotten();
         if worker == 0 {
@@ -424,7 +424,7 @@ impl Node {
         // Before the first one nothing was served, so it has no gap before it.
         let is_first = self.lease_until.load(Relaxed) == 0 && self.lease_beyond.load(Relaxed) == 0;
         if is_after_gap {
-            self.stir();
+            self.mark_active();
             self.leased_since.store(if is_first { 0 } else { nanos(now).max(1) }, Relaxed);
         }
         self.note_lease(is_after_gap, now);

@@ -179,7 +179,7 @@ impl Session {
         if self.listener_kind == ListenerKind::Memcached {
             return self.advance_memcached(node, input, out);
         }
-        node.stir();
+        node.mark_active();
         let view = node.view_of_worker(self.worker);
         self.state.database = view.database(self.state.database % DATABASES);
         self.look_up(&view);

@@ -59,7 +59,7 @@ impl Node {
         out: &mut Vec<u8>,
         commit_waits: &mut Vec<CommitWait>,
     ) -> Served {
-        self.stir();
+        self.mark_active();
         self.stats().worker(worker).served_for_peers.add(1);
         self.check_lease(self.now());
         let view = self.view_of_worker(worker);

@@ -60,7 +60,7 @@ impl Node {
 
     /// There is something to do.
     #[inline]
-    pub(crate) fn stir(&self) {
+    pub(crate) fn mark_active(&self) {
         if !self.rest.is_busy.load(Relaxed) {
             self.end_rest();
         }

@@ -218,7 +218,7 @@ impl Node {
 
     /// Messages of another node, as its queue framed them. False: one of them is not one.
     pub fn receive_replication_frames(&self, from: Member, frames: &[&[u8]]) -> bool {
-        self.stir();
+        self.mark_active();
         let mut keys = Vec::new();
         frames.chunks(FRAMES_AHEAD).all(|frames| {
             frames.iter().for_each(|frame| self.expect(frame, &mut keys));

@@ -395,7 +395,7 @@ impl Node {
     /// committed the other one serves it.
     pub fn hand_over(&self, number: PartitionId) {
         let Some(partition) = self.replication.of(number) else { return };
-        self.stir();
+        self.mark_active();
         let (me, view) = (self.config.member(), self.view());
         // Who is about to stop, or to give up what it has, would only hand it on.
         let reluctance = |member: &Member| {

@@ -61,7 +61,7 @@ enum Ran {
 
 impl Session {
     pub(super) fn advance_memcached(&mut self, node: &Node, input: &[u8], out: &mut Vec<u8>) -> Advance {
-        node.stir();
+        node.mark_active();
         let view = node.view_of_worker(self.worker);
         let stats = node.stats().worker(self.worker);
         self.look_up(&view);

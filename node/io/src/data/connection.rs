@@ -25,7 +25,7 @@ use crate::data::reply_queue::{Outbox, SLICES_MAX};
 use crate::data::worker::Worker;
 use crate::net::stream::Stream;
 use crate::state::{BufferAccount, LARGE_BYTES, Shared};
-use crate::sys::waker::Nudge;
+use crate::sys::waker::TaskNotify;
 use dcache_core::clients::Wake;
 use dcache_core::session::PAUSE;
 use dcache_core::{Fanout, FanoutOutcome, ListenerKind, Session, Step};
@@ -73,17 +73,17 @@ const GATHER_BYTES_MAX: usize = 16 << 10;
 pub async fn serve(stream: Stream, listener_kind: ListenerKind, worker: Rc<Worker>) {
     let remote = stream.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
     let local = stream.stream().local_addr().map(|a| a.to_string()).unwrap_or_default();
-    let nudge = Arc::new(Nudge::default());
+    let notify = Arc::new(TaskNotify::default());
     let wake: Wake = {
-        let nudge = nudge.clone();
-        Arc::new(move || nudge.nudge())
+        let notify = notify.clone();
+        Arc::new(move || notify.notify())
     };
     let shared = worker.shared.clone();
     let mut session = Session::new(&shared.core, listener_kind, worker.index, remote, local, wake.clone());
     if stream.is_encrypted() {
         session.came_by_tls(stream.common_name());
     }
-    let _registered = worker.register(nudge.clone());
+    let _registered = worker.register(notify.clone());
     let connection = Connection {
         progress_at: Instant::now(),
         is_waiting: false,
@@ -102,10 +102,10 @@ pub async fn serve(stream: Stream, listener_kind: ListenerKind, worker: Rc<Worke
         gathers_until: None,
         wake: worker.gathered(wake),
         worker,
-        nudge,
+        notify,
     };
     poll_fn(|context| {
-        connection.nudge.attach(context);
+        connection.notify.attach(context);
         Poll::Ready(())
     })
     .await;
@@ -140,7 +140,7 @@ struct Connection {
     progress_at: Instant,
     /// The client has bytes to take that the socket did not.
     is_waiting: bool,
-    nudge: Arc<Nudge>,
+    notify: Arc<TaskNotify>,
     /// Nudges it when replies that wait may be settled.
     wake: Wake,
 }
@@ -151,7 +151,7 @@ enum ConnectionEvent {
     Read(usize),
     Writable,
     /// Something changed elsewhere: look.
-    Nudged,
+    Notified,
 }
 
 /// What the loop waits for after a turn.
@@ -221,12 +221,12 @@ impl Connection {
                         }
                         Err(_) => {
                             self.outbox.give_up_unconfirmed(&self.shared.core);
-                            ConnectionEvent::Nudged
+                            ConnectionEvent::Notified
                         }
                     },
                 }
             };
-            if matches!(event, ConnectionEvent::Nudged) && std::mem::take(&mut self.waits) && self.is_blocked() {
+            if matches!(event, ConnectionEvent::Notified) && std::mem::take(&mut self.waits) && self.is_blocked() {
                 // Others shall not wait for what this client does not read.
                 self.session.let_go();
             }
@@ -241,7 +241,7 @@ impl Connection {
                     }
                     self.write()?;
                 }
-                ConnectionEvent::Writable | ConnectionEvent::Nudged => {}
+                ConnectionEvent::Writable | ConnectionEvent::Notified => {}
             }
         }
     }
@@ -264,8 +264,8 @@ impl Connection {
         may_read: bool,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<ConnectionEvent>> {
-        if self.nudge.take() {
-            return Poll::Ready(Ok(ConnectionEvent::Nudged));
+        if self.notify.take() {
+            return Poll::Ready(Ok(ConnectionEvent::Notified));
         }
         // The client of a request that waits may leave, or send more.
         let waits = || self.outbox.is_waiting() && self.input.len() < AHEAD_BYTES_MAX;
@@ -330,7 +330,7 @@ impl Connection {
     }
 
     fn settle(&mut self) {
-        self.outbox.settle(&self.worker, &self.wake, &self.nudge);
+        self.outbox.settle(&self.worker, &self.wake, &self.notify);
     }
 
     /// What comes unasked waits elsewhere, with a bound of its own, while too much is unwritten here.
@@ -339,7 +339,7 @@ impl Connection {
         let mut iterations = 0;
         while self.session.has_pushes(&self.shared.core) && self.outbox.unwritten_bytes() < PUSH_BYTES_MAX {
             if iterations == PUSH_WRITES_PER_ITERATION {
-                self.nudge.nudge();
+                self.notify.notify();
                 return Ok(());
             }
             iterations += 1;
@@ -441,15 +441,15 @@ impl Connection {
                 }
                 Step::Forward(fanout) => {
                     let Some(fanout) = self.run_short(fanout) else { continue };
-                    self.outbox.push(self.worker.links.send(fanout, self.nudge.clone(), &self.wake, &self.worker));
+                    self.outbox.push(self.worker.links.send(fanout, self.notify.clone(), &self.wake, &self.worker));
                 }
                 Step::Wait(blocked) => self.outbox.wait(blocked),
                 Step::Pause => {
                     self.paused_until = Some(Instant::now() + PAUSE);
-                    let nudge = self.nudge.clone();
+                    let notify = self.notify.clone();
                     tokio::task::spawn_local(async move {
                         tokio::time::sleep(PAUSE).await;
-                        nudge.nudge();
+                        notify.notify();
                     });
                     return (consumed, NextWait::Unblock);
                 }
@@ -563,7 +563,7 @@ impl Connection {
                 if self.is_waiting {
                     self.stream.stream().writable().await?;
                 } else {
-                    poll_fn(|_| if self.nudge.take() { Poll::Ready(()) } else { Poll::Pending }).await;
+                    poll_fn(|_| if self.notify.take() { Poll::Ready(()) } else { Poll::Pending }).await;
                 }
             }
         };

@@ -19,7 +19,7 @@ use crate::data::dial;
 use crate::data::worker::Worker;
 use crate::net::stream::Stream;
 use crate::state::BufferAccount;
-use crate::sys::waker::Nudge;
+use crate::sys::waker::TaskNotify;
 use dcache_core::clients::Wake;
 use dcache_core::gateway::LINE_SHIFT;
 use dcache_core::{Fanout, ForwardError, SubRequest};
@@ -62,7 +62,7 @@ pub struct OpenFanout {
     replies: Vec<Option<SubReply>>,
     missing: usize,
     is_barrier: bool,
-    nudge: Arc<Nudge>,
+    notify: Arc<TaskNotify>,
 }
 
 impl OpenFanout {
@@ -79,11 +79,11 @@ impl OpenFanout {
     }
 
     /// The fan-out, its replies in the order of its parts, and whom to wake. Only once, when answered.
-    pub fn take(&mut self) -> (Fanout, Vec<SubReply>, Arc<Nudge>) {
+    pub fn take(&mut self) -> (Fanout, Vec<SubReply>, Arc<TaskNotify>) {
         let fanout = self.fanout.take().expect("a fan-out is taken once");
         let replies = std::mem::take(&mut self.replies).into_iter();
         let replies = replies.map(|reply| reply.expect("an answered fan-out has every reply")).collect();
-        (fanout, replies, self.nudge.clone())
+        (fanout, replies, self.notify.clone())
     }
 
     /// The fan-out is under way. It may be answered already: it has no parts, all of them failed, or its script ran on this worker.
@@ -91,7 +91,7 @@ impl OpenFanout {
     fn sent(&mut self, fanout: Fanout) {
         self.fanout = Some(fanout);
         if self.is_complete() {
-            self.nudge.nudge();
+            self.notify.notify();
         }
     }
 
@@ -106,7 +106,7 @@ impl OpenFanout {
             *place = Some(reply);
             self.missing -= 1;
             if self.missing == 0 {
-                self.nudge.nudge();
+                self.notify.notify();
             }
         }
     }
@@ -121,14 +121,20 @@ pub struct Links {
 impl Links {
     /// Sends every part. Parts that cannot be sent are answered at once.
     /// `wake` gathers wake-ups from script threads.
-    pub fn send(&self, fanout: Fanout, nudge: Arc<Nudge>, wake: &Wake, worker: &Rc<Worker>) -> Rc<RefCell<OpenFanout>> {
+    pub fn send(
+        &self,
+        fanout: Fanout,
+        notify: Arc<TaskNotify>,
+        wake: &Wake,
+        worker: &Rc<Worker>,
+    ) -> Rc<RefCell<OpenFanout>> {
         let count = fanout.sub_requests.len();
         let open = Rc::new(RefCell::new(OpenFanout {
             is_barrier: fanout.barrier,
             fanout: None,
             replies: (0..count).map(|_| None).collect(),
             missing: count,
-            nudge,
+            notify,
         }));
         if let Some(timeout) = fanout.early_timeout() {
             let open = Rc::downgrade(&open);
@@ -155,17 +161,17 @@ impl Links {
 
     /// Sends one request of a `line`, 0 for the node's own, and returns its reply.
     pub async fn request(&self, sub_request: &SubRequest, line: u64, worker: &Rc<Worker>) -> SubReply {
-        let nudge = Arc::new(Nudge::default());
+        let notify = Arc::new(TaskNotify::default());
         let open = Rc::new(RefCell::new(OpenFanout {
             fanout: None,
             replies: vec![None],
             missing: 1,
             is_barrier: false,
-            nudge: nudge.clone(),
+            notify: notify.clone(),
         }));
         self.link(sub_request.to, worker).send(sub_request, 0, &open, line);
         poll_fn(|context| {
-            nudge.attach(context);
+            notify.attach(context);
             match open.borrow_mut().replies[0].take() {
                 Some(reply) => Poll::Ready(reply),
                 None => Poll::Pending,
@@ -468,7 +474,7 @@ mod tests {
             replies: vec![None, None],
             missing: 2,
             is_barrier: false,
-            nudge: Arc::default(),
+            notify: Arc::default(),
         }));
         let now = Instant::now();
         let sub_request =

@@ -3,7 +3,7 @@
 
 use crate::data::forward::OpenFanout;
 use crate::data::worker::Worker;
-use crate::sys::waker::Nudge;
+use crate::sys::waker::TaskNotify;
 use dcache_core::clients::Wake;
 use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
 use dcache_core::{Blocked, FanoutOutcome, HeldRequest, Node, Waited};
@@ -230,7 +230,7 @@ impl Outbox {
     }
 
     /// Turns answered forwards into bytes, from the front on: what stands behind an unanswered one cannot be written anyway.
-    pub fn settle(&mut self, worker: &Rc<Worker>, wake: &Wake, nudge: &Arc<Nudge>) {
+    pub fn settle(&mut self, worker: &Rc<Worker>, wake: &Wake, notify: &Arc<TaskNotify>) {
         let mut index = 0;
         let replication = worker.shared.core.replication();
         while index < self.queue.len() {
@@ -257,7 +257,7 @@ impl Outbox {
                         return;
                     }
                     let came = open.borrow().held_bytes();
-                    let (fanout, replies, nudge) = open.borrow_mut().take();
+                    let (fanout, replies, notify) = open.borrow_mut().take();
                     let mut bytes = std::mem::take(&mut self.reply);
                     match fanout.finish(&worker.shared.core, replies, &mut bytes) {
                         FanoutOutcome::Done(commit_waits, _)
@@ -278,7 +278,7 @@ impl Outbox {
                         }
                         FanoutOutcome::Again(fanout) => {
                             let is_script = fanout.job().is_some();
-                            self.queue[index] = OutboxEntry::Open(worker.links.send(fanout, nudge, wake, worker));
+                            self.queue[index] = OutboxEntry::Open(worker.links.send(fanout, notify, wake, worker));
                             // It may have run already.
                             if !is_script {
                                 return;
@@ -308,7 +308,7 @@ impl Outbox {
                         }
                         Waited::Forward(fanout) => {
                             self.forwarded += 1;
-                            OutboxEntry::Open(worker.links.send(fanout, nudge.clone(), wake, worker))
+                            OutboxEntry::Open(worker.links.send(fanout, notify.clone(), wake, worker))
                         }
                         Waited::Pending(blocked) => OutboxEntry::Waiting(blocked),
                     };

@@ -48,8 +48,8 @@ impl Dormitory {
 /// Starts the threads. They end with the process, since a script may not.
 pub fn start(shared: &Arc<Shared>) -> io::Result<()> {
     let dormitory = Arc::new(Dormitory::default());
-    let bell = dormitory.clone();
-    shared.core.scripts().on_work(Arc::new(move || bell.wake_one()));
+    let waker = dormitory.clone();
+    shared.core.scripts().on_work(Arc::new(move || waker.wake_one()));
     for index in 0..THREADS_MAX {
         let (shared, dormitory) = (shared.clone(), dormitory.clone());
         let thread = std::thread::Builder::new().name(format!("script-{index}")).stack_size(STACK_BYTES);

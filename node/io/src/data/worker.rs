@@ -13,7 +13,7 @@ use crate::net::stream::{Incoming, Stream};
 use crate::state::protected_mode;
 use crate::state::watchdog::Thread;
 use crate::state::{Shared, StopPhase};
-use crate::sys::waker::{Bell, Nudge};
+use crate::sys::waker::{BatchWaker, TaskNotify};
 use crate::sys::{process, sockets, threads, timers};
 use dcache_core::ListenerKind;
 use dcache_core::clients::Wake;
@@ -67,11 +67,11 @@ pub struct Worker {
     /// Something was written that other nodes are to have copies of.
     changed: Notify,
     /// Wakes tasks of this worker from other threads.
-    pub bell: Arc<Bell>,
+    pub batch_waker: Arc<BatchWaker>,
     /// For tasks that look at something from time to time: together they wake the thread as often as one does.
     pub pulse: Pulse,
     stopping: Cell<bool>,
-    connections: RefCell<BTreeMap<u64, Arc<Nudge>>>,
+    connections: RefCell<BTreeMap<u64, Arc<TaskNotify>>>,
     next_connection: Cell<u64>,
 }
 
@@ -104,8 +104,8 @@ pub struct Scratch {
 impl Worker {
     /// As `wake`, from whatever thread, together with what else wakes tasks of this worker then.
     pub fn gathered(&self, wake: Wake) -> Wake {
-        let bell = self.bell.clone();
-        Arc::new(move || bell.ring(&wake))
+        let batch_waker = self.batch_waker.clone();
+        Arc::new(move || batch_waker.wake(&wake))
     }
 
     /// Runs a script here and now if it is a short one and nothing is before it. True: it is answered.
@@ -126,10 +126,10 @@ impl Worker {
     }
 
     /// Has the connection woken when the worker stops, until the returned guard drops.
-    pub fn register(self: &Rc<Worker>, nudge: Arc<Nudge>) -> WorkerListing {
+    pub fn register(self: &Rc<Worker>, notify: Arc<TaskNotify>) -> WorkerListing {
         let id = self.next_connection.get();
         self.next_connection.set(id + 1);
-        self.connections.borrow_mut().insert(id, nudge);
+        self.connections.borrow_mut().insert(id, notify);
         WorkerListing { worker: self.clone(), id }
     }
 
@@ -142,7 +142,7 @@ impl Worker {
 
     fn stop(&self) {
         self.stopping.set(true);
-        self.connections.borrow().values().for_each(|nudge| nudge.nudge());
+        self.connections.borrow().values().for_each(|notify| notify.notify());
     }
 }
 
@@ -230,16 +230,16 @@ impl Hands {
 pub fn start(shared: &Arc<Shared>, count: usize, clients_max: usize) -> io::Result<(Hands, Vec<JoinHandle<()>>)> {
     let mut hands = Vec::new();
     let mut running = Vec::new();
-    let stirred: Vec<Arc<Notify>> = (0..count).map(|_| Arc::default()).collect();
-    let all = stirred.clone();
+    let activity: Vec<Arc<Notify>> = (0..count).map(|_| Arc::default()).collect();
+    let all = activity.clone();
     shared.core.wake_from_rest_by(Arc::new(move || all.iter().for_each(|worker| worker.notify_one())));
-    for (index, stirred) in stirred.into_iter().enumerate() {
+    for (index, activity) in activity.into_iter().enumerate() {
         let (arrivals, incoming) = mpsc::unbounded_channel();
         let connections = Arc::new(AtomicUsize::new(0));
         hands.push(Hand { arrivals, connections: connections.clone() });
         let shared = shared.clone();
         let builder = std::thread::Builder::new().stack_size(script_threads::STACK_BYTES);
-        let body = move || run(index, count, shared, incoming, (connections, stirred));
+        let body = move || run(index, count, shared, incoming, (connections, activity));
         running.push(threads::spawn_by(builder, &format!("worker-{index}"), body)?);
     }
     Ok((Hands { workers: Arc::new(hands), clients_max, arriving: Arc::default() }, running))
@@ -250,7 +250,7 @@ fn run(
     count: usize,
     shared: Arc<Shared>,
     mut incoming: mpsc::UnboundedReceiver<Arrival>,
-    (connections, stirred): (Arc<AtomicUsize>, Arc<Notify>),
+    (connections, activity): (Arc<AtomicUsize>, Arc<Notify>),
 ) {
     timers::begin(Instant::now());
     // Its tasks are local as they are, without the queue and the wake-ups of a `LocalSet` in between.
@@ -271,7 +271,7 @@ fn run(
         round: Round::default(),
         machine: RefCell::new(machine),
         changed: Notify::new(),
-        bell: Arc::default(),
+        batch_waker: Arc::default(),
         pulse: Pulse::default(),
         stopping: Cell::new(false),
         connections: RefCell::default(),
@@ -283,8 +283,8 @@ fn run(
             tokio::task::spawn_local(pubsub_link::run(worker.clone()));
             tokio::task::spawn_local(api_requests::run(worker.clone()));
         }
-        let bell = worker.bell.clone();
-        tokio::task::spawn_local(async move { bell.run().await });
+        let batch_waker = worker.batch_waker.clone();
+        tokio::task::spawn_local(async move { batch_waker.run().await });
         let sender = worker.clone();
         tokio::task::spawn_local(async move {
             loop {
@@ -318,7 +318,7 @@ fn run(
                     iterated_at = Instant::now();
                 }
                 // Then it has less time.
-                () = stirred.notified() => {}
+                () = activity.notified() => {}
                 _ = stop.wait_for(|stop| *stop >= StopPhase::Orderly) => break,
             }
         }

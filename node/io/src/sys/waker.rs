@@ -11,46 +11,46 @@ use tokio::sync::Notify;
 
 /// Nudges that one task waits for; several before it looks are one.
 #[derive(Default)]
-pub struct Nudge {
-    is_nudged: AtomicBool,
+pub struct TaskNotify {
+    is_notified: AtomicBool,
     waker: Mutex<Option<Waker>>,
 }
 
-impl Nudge {
+impl TaskNotify {
     /// Has the task look. One that never said how to wake it finds the nudge when it first looks.
-    pub fn nudge(&self) {
-        self.is_nudged.store(true, Ordering::Release);
+    pub fn notify(&self) {
+        self.is_notified.store(true, Ordering::Release);
         if let Some(waker) = &*self.waker.lock() {
             waker.wake_by_ref();
         }
     }
 
-    /// From now on nudges wake the task of `context`; it must be the one task that calls [`Nudge::take`].
+    /// From now on nudges wake the task of `context`; it must be the one task that calls [`TaskNotify::take`].
     pub fn attach(&self, context: &Context<'_>) {
         *self.waker.lock() = Some(context.waker().clone());
     }
 
     /// Whether there was a nudge since the last call.
     pub fn take(&self) -> bool {
-        self.is_nudged.load(Ordering::Relaxed) && self.is_nudged.swap(false, Ordering::Acquire)
+        self.is_notified.load(Ordering::Relaxed) && self.is_notified.swap(false, Ordering::Acquire)
     }
 }
 
 /// Gathers who is to be woken on one worker's thread. To wake a thread costs a system call; many that are woken together, as
 /// when other nodes have acknowledged what many clients wrote, cost one.
 #[derive(Default)]
-pub struct Bell {
-    rung: Mutex<Vec<Wake>>,
+pub struct BatchWaker {
+    pending: Mutex<Vec<Wake>>,
     notify: Notify,
 }
 
-impl Bell {
+impl BatchWaker {
     /// What `wake` does is done on the worker's thread, soon.
-    pub fn ring(&self, wake: &Wake) {
+    pub fn wake(&self, wake: &Wake) {
         let is_first = {
-            let mut rung = self.rung.lock();
-            rung.push(wake.clone());
-            rung.len() == 1
+            let mut pending = self.pending.lock();
+            pending.push(wake.clone());
+            pending.len() == 1
         };
         if is_first {
             self.notify.notify_one();
@@ -61,8 +61,8 @@ impl Bell {
     pub async fn run(&self) {
         loop {
             self.notify.notified().await;
-            let rung = std::mem::take(&mut *self.rung.lock());
-            rung.iter().for_each(|wake| wake());
+            let pending = std::mem::take(&mut *self.pending.lock());
+            pending.iter().for_each(|wake| wake());
         }
     }
 }
@@ -86,14 +86,14 @@ mod tests {
     fn a_nudge_is_seen_once_and_wakes_whoever_attached() {
         let counter = Arc::new(Counter(AtomicUsize::new(0)));
         let waker = Waker::from(counter.clone());
-        let nudge = Nudge::default();
-        assert!(!nudge.take());
-        nudge.nudge();
-        nudge.attach(&Context::from_waker(&waker));
-        assert!(nudge.take() && !nudge.take(), "one from before is not lost");
-        nudge.nudge();
-        nudge.nudge();
-        assert!(nudge.take() && !nudge.take());
+        let notify = TaskNotify::default();
+        assert!(!notify.take());
+        notify.notify();
+        notify.attach(&Context::from_waker(&waker));
+        assert!(notify.take() && !notify.take(), "one from before is not lost");
+        notify.notify();
+        notify.notify();
+        assert!(notify.take() && !notify.take());
         assert_eq!(counter.0.load(Ordering::Relaxed), 2);
     }
 }
