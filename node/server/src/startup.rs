@@ -219,7 +219,7 @@ fn serve(
     }
     script_threads::start(&shared).context("starting the threads for scripts")?;
     shared.core.set_system_memory(os::memory_bytes().unwrap_or(0));
-    let (hands, workers) = worker::start(&shared, config.workers, clients_max).context("starting the workers")?;
+    let (pool, workers) = worker::start(&shared, config.workers, clients_max).context("starting the workers")?;
     let runtime = timers::Runtime::new;
     let control_runtime = runtime().context("making the control runtime")?;
     let (inputs, control_inputs) = mpsc::unbounded_channel::<ControlInput>();
@@ -234,12 +234,12 @@ fn serve(
     if config.debug_commands {
         shared.core.allow_debug();
     }
-    start_control(control_runtime, &cluster, hands.clone(), peers, control_inputs, config.join.clone())?;
+    start_control(control_runtime, &cluster, pool.clone(), peers, control_inputs, config.join.clone())?;
     start_heartbeat(heartbeat_runtime, &cluster, heartbeat_messages)?;
     let http = start_http(&cluster, control_listener)?;
     let bound = [(gateway, ListenerKind::Gateway), (cluster_listener, ListenerKind::Cluster)];
     let bound = bound.into_iter().chain(memcached.map(|listener| (listener, ListenerKind::Memcached))).collect();
-    let acceptor = start_acceptor(&cluster, bound, hands)?;
+    let acceptor = start_acceptor(&cluster, bound, pool)?;
     let export = otlp::OtlpExporter::start(config.otlp, &cluster).context("starting the export to OpenTelemetry")?;
     start_memory(&shared)?;
     start_disk(&cluster)?;
@@ -275,12 +275,12 @@ fn serve(
 fn start_control(
     runtime: timers::Runtime,
     cluster: &Arc<Cluster>,
-    hands: worker::Hands,
+    pool: worker::WorkerPool,
     peers: TcpListener,
     inputs: mpsc::UnboundedReceiver<ControlInput>,
     join: Vec<String>,
 ) -> std::io::Result<()> {
-    let control = control_thread(cluster.clone(), hands, peers, inputs, join);
+    let control = control_thread(cluster.clone(), pool, peers, inputs, join);
     threads::spawn_beside("control", move || runtime.block_on(control)).map(drop)
 }
 
@@ -307,7 +307,7 @@ fn start_http(cluster: &Arc<Cluster>, listener: TcpListener) -> anyhow::Result<J
 fn start_acceptor(
     cluster: &Arc<Cluster>,
     bound: Vec<(TcpListener, ListenerKind)>,
-    hands: worker::Hands,
+    pool: worker::WorkerPool,
 ) -> anyhow::Result<JoinHandle<()>> {
     let (cluster, shared) = (cluster.clone(), cluster.shared.clone());
     let acceptor = shared.tls.as_ref().map(|tls| start_tls_acceptor(tls, &shared)).transpose()?;
@@ -316,7 +316,7 @@ fn start_acceptor(
         runtime.block_on(async {
             tokio::spawn(watchdog::keep(Thread::Acceptor, shared.clone()));
             cluster.until_in_place().await;
-            worker::accept_all(bound, hands, acceptor, shared).await;
+            worker::accept_all(bound, pool, acceptor, shared).await;
         });
     })?)
 }
@@ -357,13 +357,13 @@ fn start_tls_acceptor(tls: &Arc<ListenerTls>, shared: &Arc<Shared>) -> anyhow::R
 
 async fn control_thread(
     cluster: Arc<Cluster>,
-    hands: worker::Hands,
+    pool: worker::WorkerPool,
     peers: TcpListener,
     inputs: mpsc::UnboundedReceiver<ControlInput>,
     join: Vec<String>,
 ) {
     tokio::spawn(watchdog::keep(Thread::Control, cluster.shared.clone()));
-    threads::spawn_task("the peers door", listener::accept(peers, cluster.clone(), hands));
+    threads::spawn_task("the peers door", listener::accept(peers, cluster.clone(), pool));
     if cluster.is_member()
         && let Err(error) = cluster.open_log().await
     {

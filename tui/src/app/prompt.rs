@@ -165,14 +165,14 @@ impl App {
     fn wanted(&self, action: Action) -> Result<ClusterChange, String> {
         match action {
             Action::Drain => {
-                let node = self.node_at_hand()?;
+                let node = self.current_node()?;
                 if node.share == Share::Drained && node.partitions == 0 && node.backups == 0 {
                     return Err(format!("{} is drained and holds nothing", node.name));
                 }
                 Ok(ClusterChange::Drain { node: node.name.clone() })
             }
             Action::Failover => {
-                let node = self.node_at_hand()?;
+                let node = self.current_node()?;
                 if node.partitions == 0 {
                     return Err(format!("{} serves nothing", node.name));
                 }
@@ -193,7 +193,7 @@ impl App {
     }
 
     /// The node that is opened, else the selected one.
-    fn node_at_hand(&self) -> Result<&NodeStatus, String> {
+    fn current_node(&self) -> Result<&NodeStatus, String> {
         let selected = || self.listed().get(self.selected).copied();
         self.opened_node().or_else(selected).ok_or_else(|| "no node is selected".into())
     }

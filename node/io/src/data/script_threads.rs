@@ -11,7 +11,7 @@ use std::io;
 use std::sync::Arc;
 
 #[derive(Default)]
-struct Dormitory {
+struct ParkedThreads {
     sleepers: Mutex<Sleepers>,
     bells: [Condvar; THREADS_MAX],
 }
@@ -23,7 +23,7 @@ struct Sleepers {
     calls: usize,
 }
 
-impl Dormitory {
+impl ParkedThreads {
     fn wake_one(&self) {
         let mut sleepers = self.sleepers.lock();
         match sleepers.asleep.pop_first() {
@@ -47,13 +47,13 @@ impl Dormitory {
 
 /// Starts the threads. They end with the process, since a script may not.
 pub fn start(shared: &Arc<Shared>) -> io::Result<()> {
-    let dormitory = Arc::new(Dormitory::default());
-    let waker = dormitory.clone();
+    let parked = Arc::new(ParkedThreads::default());
+    let waker = parked.clone();
     shared.core.scripts().on_work(Arc::new(move || waker.wake_one()));
     for index in 0..THREADS_MAX {
-        let (shared, dormitory) = (shared.clone(), dormitory.clone());
+        let (shared, parked) = (shared.clone(), parked.clone());
         let thread = std::thread::Builder::new().name(format!("script-{index}")).stack_size(STACK_BYTES);
-        thread.spawn(move || run(&shared, index, &dormitory))?;
+        thread.spawn(move || run(&shared, index, &parked))?;
     }
     Ok(())
 }
@@ -64,10 +64,10 @@ pub const OUTSIDE: Outside = Outside { pause: std::thread::sleep, log };
 /// Deep tables are walked on it.
 pub const STACK_BYTES: usize = 8 << 20;
 
-fn run(shared: &Arc<Shared>, index: usize, dormitory: &Dormitory) {
+fn run(shared: &Arc<Shared>, index: usize, parked: &ParkedThreads) {
     let mut machine = Machine::new(&shared.core, index, OUTSIDE);
     loop {
-        dormitory.sleep(index);
+        parked.sleep(index);
         while machine.run_next() {
             if shared.core.replication().has_changed() {
                 shared.replication_links.flush(&shared.core);

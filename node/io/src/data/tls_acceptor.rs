@@ -75,7 +75,7 @@ impl ClientAcceptor {
             // A client that is silent this long is no encrypted one.
             (Ok(Some(false) | None), TlsMode::Off | TlsMode::Optional) => {
                 let Ok(stream) = stream.into_std() else { return };
-                admit(Incoming::plain(stream), listener_kind, arriving.hands(), &shared);
+                admit(Incoming::plain(stream), listener_kind, arriving.pool(), &shared);
             }
             (Ok(Some(false)), TlsMode::Required) => {
                 counts.refused.fetch_add(1, Relaxed);
@@ -110,7 +110,7 @@ impl ClientAcceptor {
             Ok(Incoming { stream: stream.into_std()?, session: Some(Box::new(session.into())) })
         });
         match incoming {
-            Ok(incoming) => admit(incoming, listener_kind, arriving.hands(), &shared),
+            Ok(incoming) => admit(incoming, listener_kind, arriving.pool(), &shared),
             Err(error) => self.note_failure(shared.connections.of(listener_kind), &client, &error),
         }
     }

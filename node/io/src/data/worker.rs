@@ -175,23 +175,23 @@ pub enum SocketRefused {
 
 /// Hands sockets to workers.
 #[derive(Clone)]
-pub struct Hands {
-    workers: Arc<Vec<Hand>>,
+pub struct WorkerPool {
+    workers: Arc<Vec<WorkerHandle>>,
     clients_max: usize,
     /// Clients that are on their way to a worker.
     arriving: Arc<AtomicUsize>,
 }
 
-struct Hand {
+struct WorkerHandle {
     arrivals: mpsc::UnboundedSender<Arrival>,
     connections: Arc<AtomicUsize>,
 }
 
 /// A client's place among those on their way to a worker, until it drops.
-pub struct ArrivalPermit(Hands);
+pub struct ArrivalPermit(WorkerPool);
 
 impl ArrivalPermit {
-    pub fn hands(&self) -> &Hands {
+    pub fn pool(&self) -> &WorkerPool {
         &self.0
     }
 }
@@ -202,11 +202,11 @@ impl Drop for ArrivalPermit {
     }
 }
 
-impl Hands {
+impl WorkerPool {
     /// A place for a client that a worker cannot serve yet; none: there are too many. A few more than may be clients have one, to be
     /// told that the node is full.
     pub fn arrive(&self) -> Option<ArrivalPermit> {
-        let served: usize = self.workers.iter().map(|hand| hand.connections.load(Ordering::Relaxed)).sum();
+        let served: usize = self.workers.iter().map(|handle| handle.connections.load(Ordering::Relaxed)).sum();
         let arriving = ArrivalPermit(self.clone());
         let before = self.arriving.fetch_add(1, Ordering::Relaxed);
         (served + before < self.clients_max + ARRIVING_ABOVE_MAX).then_some(arriving)
@@ -214,21 +214,21 @@ impl Hands {
 
     /// Gives the socket to the worker with the fewest. It comes back when the node has all the clients it may have.
     pub fn give(&self, arrival: Arrival) -> Result<(), SocketRefused> {
-        let loads = self.workers.iter().map(|hand| hand.connections.load(Ordering::Relaxed));
+        let loads = self.workers.iter().map(|handle| handle.connections.load(Ordering::Relaxed));
         if matches!(arrival, Arrival::Client(..)) && loads.sum::<usize>() >= self.clients_max {
             return Err(SocketRefused::Full(arrival));
         }
-        let least = self.workers.iter().min_by_key(|hand| hand.connections.load(Ordering::Relaxed));
-        let Some(hand) = least else { return Err(SocketRefused::Stopping) };
-        hand.connections.fetch_add(1, Ordering::Relaxed);
+        let least = self.workers.iter().min_by_key(|handle| handle.connections.load(Ordering::Relaxed));
+        let Some(handle) = least else { return Err(SocketRefused::Stopping) };
+        handle.connections.fetch_add(1, Ordering::Relaxed);
         // Workers take sockets until they stop.
-        hand.arrivals.send(arrival).map_err(|_| SocketRefused::Stopping)
+        handle.arrivals.send(arrival).map_err(|_| SocketRefused::Stopping)
     }
 }
 
 /// Starts the workers; they run until the stop signal and their connections' end.
-pub fn start(shared: &Arc<Shared>, count: usize, clients_max: usize) -> io::Result<(Hands, Vec<JoinHandle<()>>)> {
-    let mut hands = Vec::new();
+pub fn start(shared: &Arc<Shared>, count: usize, clients_max: usize) -> io::Result<(WorkerPool, Vec<JoinHandle<()>>)> {
+    let mut pool = Vec::new();
     let mut running = Vec::new();
     let activity: Vec<Arc<Notify>> = (0..count).map(|_| Arc::default()).collect();
     let all = activity.clone();
@@ -236,13 +236,13 @@ pub fn start(shared: &Arc<Shared>, count: usize, clients_max: usize) -> io::Resu
     for (index, activity) in activity.into_iter().enumerate() {
         let (arrivals, incoming) = mpsc::unbounded_channel();
         let connections = Arc::new(AtomicUsize::new(0));
-        hands.push(Hand { arrivals, connections: connections.clone() });
+        pool.push(WorkerHandle { arrivals, connections: connections.clone() });
         let shared = shared.clone();
         let builder = std::thread::Builder::new().stack_size(script_threads::STACK_BYTES);
         let body = move || run(index, count, shared, incoming, (connections, activity));
         running.push(threads::spawn_by(builder, &format!("worker-{index}"), body)?);
     }
-    Ok((Hands { workers: Arc::new(hands), clients_max, arriving: Arc::default() }, running))
+    Ok((WorkerPool { workers: Arc::new(pool), clients_max, arriving: Arc::default() }, running))
 }
 
 fn run(
@@ -367,7 +367,7 @@ fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>
 /// The future is boxed so that it is compiled, and optimised, in this crate instead of the caller's.
 pub fn accept_all(
     listeners: Vec<(TcpListener, ListenerKind)>,
-    hands: Hands,
+    pool: WorkerPool,
     acceptor: Option<Arc<ClientAcceptor>>,
     shared: Arc<Shared>,
 ) -> Pin<Box<dyn Future<Output = ()>>> {
@@ -375,7 +375,7 @@ pub fn accept_all(
         sockets::with_beside(listener).into_iter().map(move |listener| (listener, listener_kind))
     });
     let accept =
-        |(listener, listener_kind)| accept(listener, listener_kind, hands.clone(), acceptor.clone(), shared.clone());
+        |(listener, listener_kind)| accept(listener, listener_kind, pool.clone(), acceptor.clone(), shared.clone());
     Box::pin(join_all(listeners.map(accept)).map(drop))
 }
 
@@ -383,7 +383,7 @@ pub fn accept_all(
 async fn accept(
     listener: TcpListener,
     listener_kind: ListenerKind,
-    hands: Hands,
+    pool: WorkerPool,
     acceptor: Option<Arc<ClientAcceptor>>,
     shared: Arc<Shared>,
 ) {
@@ -415,10 +415,10 @@ async fn accept(
                 }
                 let Some(acceptor) = &acceptor else {
                     let Ok(stream) = stream.into_std() else { continue };
-                    admit(Incoming::plain(stream), listener_kind, &hands, &shared);
+                    admit(Incoming::plain(stream), listener_kind, &pool, &shared);
                     continue;
                 };
-                match hands.arrive() {
+                match pool.arrive() {
                     Some(arriving) => {
                         tokio::spawn(acceptor.clone().receive(stream, listener_kind, arriving, shared.clone()));
                     }
@@ -435,7 +435,7 @@ async fn accept(
 }
 
 /// Has a worker serve a client, or tells it that there are too many.
-pub fn admit(incoming: Incoming, listener_kind: ListenerKind, hands: &Hands, shared: &Shared) {
+pub fn admit(incoming: Incoming, listener_kind: ListenerKind, pool: &WorkerPool, shared: &Shared) {
     shared.connections.of(listener_kind).accept(incoming.session.is_some());
     let ends = (incoming.stream.peer_addr(), incoming.stream.local_addr());
     let is_remote = matches!(ends, (Ok(remote), Ok(local)) if protected_mode::is_remote(remote, local));
@@ -444,7 +444,7 @@ pub fn admit(incoming: Incoming, listener_kind: ListenerKind, hands: &Hands, sha
         return incoming.refuse(refusal.as_bytes());
     }
     // A node that stops says nothing: clients try a connection that closed again, elsewhere, and not one that was refused.
-    if let Err(SocketRefused::Full(Arrival::Client(incoming, _))) = hands.give(Arrival::Client(incoming, listener_kind))
+    if let Err(SocketRefused::Full(Arrival::Client(incoming, _))) = pool.give(Arrival::Client(incoming, listener_kind))
     {
         shared.core.clients().refuse();
         // The words of the client's protocol.

@@ -17,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::cluster::enroll;
 use crate::cluster::rpc::{CALLS_MAX, CONTROL_FRAME_BYTES_MAX, Call, Response, read_frame, write_frame};
 use dcache_node_io::data::tls_acceptor::is_encrypted;
-use dcache_node_io::data::worker::{Arrival, Hands};
+use dcache_node_io::data::worker::{Arrival, WorkerPool};
 use dcache_node_io::net::stream::{Incoming, Stream};
 use dcache_node_io::net::tls::links::peer_of;
 use dcache_node_io::state::protected_mode::is_remote;
@@ -55,7 +55,7 @@ const THIS_MACHINE_ONLY: &str = "links between nodes are not encrypted, and this
                                  what `dcache cluster token create` prints";
 
 /// Accepts on the peers door until the stop signal.
-pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, hands: Hands) {
+pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, pool: WorkerPool) {
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => {
@@ -76,7 +76,7 @@ pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, hand
     loop {
         match listener.accept().await {
             Ok((stream, remote)) => {
-                let (cluster, hands, stop) = (cluster.clone(), hands.clone(), stop.clone());
+                let (cluster, pool, stop) = (cluster.clone(), pool.clone(), stop.clone());
                 let (handshakes, lost_place) = (handshakes.clone(), arriving.take_place());
                 tokio::spawn(async move {
                     let greeted = tokio::select! {
@@ -84,7 +84,7 @@ pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, hand
                         _ = lost_place => Err(io::Error::other("it said nothing, and others came")),
                     };
                     let served = match greeted {
-                        Ok(greeted) => serve(greeted, cluster, hands, stop).await,
+                        Ok(greeted) => serve(greeted, cluster, pool, stop).await,
                         Err(error) => Err(error),
                     };
                     if let Err(error) = served {
@@ -185,7 +185,7 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
 async fn serve(
     greeted: Greeted,
     cluster: Arc<Cluster>,
-    hands: Hands,
+    pool: WorkerPool,
     stop: watch::Receiver<dcache_node_io::state::StopPhase>,
 ) -> io::Result<()> {
     let (kind, incoming) = match greeted {
@@ -207,8 +207,8 @@ async fn serve(
             runtime.spawn(serve_calls(incoming, cluster, stop)).await.map_err(io::Error::other)?
         }
         // A node that stops takes no more links; the socket closes with the arrival.
-        LinkKind::Replication => hands.give(Arrival::Replication(incoming)).map_err(|_| io::Error::other("stopping")),
-        LinkKind::Data => hands.give(Arrival::Peer(incoming)).map_err(|_| io::Error::other("stopping")),
+        LinkKind::Replication => pool.give(Arrival::Replication(incoming)).map_err(|_| io::Error::other("stopping")),
+        LinkKind::Data => pool.give(Arrival::Peer(incoming)).map_err(|_| io::Error::other("stopping")),
     }
 }
 
