@@ -25,7 +25,7 @@ pub enum Rule {
     /// A copy answers only while it is known to be new enough.
     ReplicaReadsAreFresh,
     /// What is in no other copy goes along with a partition that moves.
-    RestGoesAlong,
+    UnreplicatedKeysMove,
     /// Copies are told their primary's era before they confirm what it wrote.
     ClockIsReplicated,
     /// An entry has the same era on all copies.

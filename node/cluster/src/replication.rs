@@ -143,8 +143,8 @@ pub enum ReplicaOutput {
         cursor: Option<u64>,
     },
     /// Tell the log the next piece of what the store has in namespaces without copies, addressed to that member, from the
-    /// beginning if there is no cursor, and say so by [`Replica::carried`]; any time later, if [`Replica::wants_rest`] still.
-    ReadRest {
+    /// beginning if there is no cursor, and say so by [`Replica::carried`]; any time later, if [`Replica::wants_unreplicated`] still.
+    ReadUnreplicated {
         to: Member,
         cursor: Option<u64>,
     },

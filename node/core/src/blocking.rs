@@ -491,7 +491,7 @@ impl Blocked {
     }
 
     /// From now on it may be served, and be ended.
-    pub(crate) fn rest(&self) {
+    pub(crate) fn park(&self) {
         self.waiter.client.is_blocked.store(true, Relaxed);
         self.waiter.standing.lock().is_busy = false;
     }

@@ -40,7 +40,7 @@ mod timed;
 pub(crate) mod told;
 pub(crate) mod watched;
 
-use crate::transaction::rest::PartialReply;
+use crate::transaction::steps::PartialReply;
 pub(crate) use everywhere::{everywhere, flush};
 pub(crate) use fetched::fetched;
 pub use serve::Served;

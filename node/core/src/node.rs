@@ -2,10 +2,10 @@
 
 mod clocks;
 mod delayed_flush;
+mod idle;
 mod observe;
 pub(crate) mod pause;
 mod policies;
-mod rest;
 pub(crate) mod settings;
 pub(crate) mod slow;
 mod stats;
@@ -48,10 +48,10 @@ use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::tls::Certificate;
 use dcache_protocol::{Epoch, FailureTimeout, Incarnation, NodeId, PartitionId, SLOTS};
 use delayed_flush::DelayedFlush;
+use idle::Idleness;
 use parking_lot::{MappedMutexGuard, Mutex};
 use pause::Pause;
 use policies::{configure, configure_tags};
-use rest::Idleness;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -126,7 +126,7 @@ pub struct Node {
     pub(crate) errors: ErrorTables,
     history: Mutex<History>,
     upkeep: Upkeep,
-    rest: Idleness,
+    idleness: Idleness,
     /// The cluster's failure timeout in milliseconds.
     failure_timeout_ms: AtomicU64,
     /// Nanoseconds of the monotonic clock.
@@ -223,7 +223,7 @@ impl Node {
             errors: ErrorTables::new(threads),
             history: Mutex::new(History::new(started, command::COMMANDS.len())),
             upkeep: Upkeep::default(),
-            rest: Idleness::new(),
+            idleness: Idleness::new(),
             failure_timeout_ms: AtomicU64::new(metadata.failure_timeout().into()),
             lease_until: AtomicU64::new(0),
             lease_beyond: AtomicU64::new(0),
@@ -333,7 +333,7 @@ impl Node {
             self.check_clocks();
             self.scripts.sweep(self.now());
             self.scripts.acts_on(self.epoch_in_force(), self.now(), self.failure_timeout());
-            self.rest_when_idle(now);
+            self.enter_idle_if_due(now);
         }
         if worker == 0 && self.blocking.has_waiters() {
             self.maintain_waiters(worker);
@@ -360,7 +360,7 @@ impl Node {
         self.note_peak(self.engine().used_bytes());
         self.end_idle_clients();
         self.tracer.end_forgotten(self.now());
-        self.keyspace.changes.rest(&self.keyspace);
+        self.keyspace.changes.on_idle(&self.keyspace);
     }
 
     /// Memory that entries and tables take, with what could go back at once, and the limit for them, in bytes.

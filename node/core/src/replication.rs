@@ -152,7 +152,7 @@ pub struct Replication {
     /// Generations of the files that there were at the start.
     files: Mutex<BTreeMap<PartitionId, u64>>,
     chunks: Mutex<VecDeque<WantedChunk>>,
-    rests: Mutex<VecDeque<UnreplicatedChunk>>,
+    unreplicated: Mutex<VecDeque<UnreplicatedChunk>>,
     /// Of what goes along with partitions that move.
     throttle: Throttle,
     /// What is to go to other nodes.
@@ -429,7 +429,7 @@ impl Replication {
             keeper: KeeperSlot::default(),
             files: Mutex::default(),
             chunks: Mutex::default(),
-            rests: Mutex::default(),
+            unreplicated: Mutex::default(),
             throttle: Throttle::default(),
             queues: Queues::new(memory_bytes),
             freshness: ReplicaFreshness::default(),
@@ -593,8 +593,8 @@ impl Replication {
                 ReplicaOutput::ReadChunk { to, attempt, cursor } => {
                     self.chunks.lock().push_back(WantedChunk { partition: number, to, attempt, cursor });
                 }
-                ReplicaOutput::ReadRest { to, cursor } => {
-                    self.rests.lock().push_back(UnreplicatedChunk { partition: number, to, cursor });
+                ReplicaOutput::ReadUnreplicated { to, cursor } => {
+                    self.unreplicated.lock().push_back(UnreplicatedChunk { partition: number, to, cursor });
                 }
                 // The metadata log brings it by itself.
                 ReplicaOutput::FetchConfiguration => {}
@@ -625,7 +625,7 @@ impl Replication {
 
     /// Whether any namespace has no copies.
     fn has_uncopied(&self) -> bool {
-        !is_broken(Rule::RestGoesAlong) && self.kinds.iter().any(|kind| kind.load(Relaxed) & REPLICATED == 0)
+        !is_broken(Rule::UnreplicatedKeysMove) && self.kinds.iter().any(|kind| kind.load(Relaxed) & REPLICATED == 0)
     }
 
     pub(crate) fn is_strong(&self, namespace: NamespaceId) -> bool {
@@ -656,12 +656,12 @@ impl Replication {
     /// Whether what this node has of a partition is what its primary has. Not for a moment after it ceased to serve it: another one may
     /// have taken over, and this node not have heard of it yet.
     pub(crate) fn is_primary(&self, number: PartitionId) -> bool {
-        let has_rested = |partition: &Partition| {
+        let was_idle = |partition: &Partition| {
             let ceased_at = Duration::from_nanos(partition.ceased_at.load(Relaxed));
             (self.clock.monotonic)().saturating_sub(ceased_at) >= PROMOTION_WINDOW
         };
         self.of(number).is_some_and(|partition| {
-            partition.serving.load(Acquire) != 0 || partition.role.load(Acquire) == PRIMARY && has_rested(partition)
+            partition.serving.load(Acquire) != 0 || partition.role.load(Acquire) == PRIMARY && was_idle(partition)
         })
     }
 

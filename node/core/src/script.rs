@@ -261,7 +261,7 @@ impl Scripts {
         }
         let running = self.running();
         if running.is_empty() {
-            self.queue.rest(now);
+            self.queue.on_idle(now);
         }
         let (busy, most) = (self.busy_limit(), self.time_limit());
         let ran = |job: &Arc<Job>| now.saturating_sub(job.began());

@@ -20,13 +20,13 @@ mod access;
 mod admin;
 pub mod batch;
 mod blocking;
+mod exec_steps;
 mod memcached;
 mod modes;
 mod order;
 mod plain;
 mod replica_read;
 mod request;
-mod rest;
 mod span;
 #[cfg(test)]
 mod tests;
@@ -211,7 +211,7 @@ impl Session {
             if out.len() >= OUTPUT_BYTES_MAX {
                 break Step::OutputFull;
             }
-            if self.state.rest.is_some() {
+            if self.state.unfinished_exec.is_some() {
                 match self.go_on(node, &view, out, &mut commit_waits) {
                     Executed::NotServing(_) => break Step::Pause,
                     Executed::BlockedByScript => break Step::BlockedByScript,

@@ -17,8 +17,8 @@
 //! Copies take a transaction's changes one after the other: a reader of a copy may see the first of them before the last.
 
 mod place;
-pub(crate) mod rest;
 mod run;
+pub(crate) mod steps;
 
 pub(crate) use place::{RequestPlace, TransactionPlace, place_of, shares_of};
 pub(crate) use run::{LocalTransaction, QueuedRequest};

@@ -244,7 +244,7 @@ pub trait MetadataAccess {
 pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
     while !store.is_ending.load(Relaxed) {
         let is_unused =
-            store.core.is_resting() && !cluster.metadata().persists() && cluster.metadata().operation().is_none();
+            store.core.is_idle() && !cluster.metadata().persists() && cluster.metadata().operation().is_none();
         std::thread::sleep(if is_unused { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
         if store.locked.is_some() {
             store.sweep();

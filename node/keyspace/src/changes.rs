@@ -31,7 +31,7 @@ impl Changes {
     }
 
     /// Called now and then.
-    pub fn rest(&self, keyspace: &Keyspace) {
+    pub fn on_idle(&self, keyspace: &Keyspace) {
         let since = Duration::from_secs(self.watched_at.load(Relaxed));
         if keyspace.events.has(WatchReason::WATCHED) && (keyspace.monotonic)().saturating_sub(since) > COUNTS_FOR {
             keyspace.events.set(WatchReason::WATCHED, false);

@@ -56,7 +56,7 @@ impl Contended {
                 client = history.connect(&mut rng);
                 continue;
             };
-            std::thread::sleep(history.rest);
+            std::thread::sleep(history.pause);
             let (name, operations) = &self.keys[rng.next() as usize % KEYS];
             let operation = match rng.next() % 2 {
                 0 => self.write(connected, name),

@@ -58,7 +58,7 @@ pub struct History {
     pub worst_pause: Mutex<Duration>,
     pub began: Instant,
     /// Between two requests of a client.
-    pub rest: Duration,
+    pub pause: Duration,
 }
 
 impl History {
@@ -85,7 +85,7 @@ impl History {
             violations: Mutex::default(),
             worst_pause: Mutex::default(),
             began: Instant::now(),
-            rest: Duration::from_millis(number("DCACHE_FAULT_PACE_MS", 0)),
+            pause: Duration::from_millis(number("DCACHE_FAULT_PACE_MS", 0)),
         }
     }
 
@@ -113,7 +113,7 @@ impl History {
                 client = self.connect(&mut rng);
                 continue;
             };
-            std::thread::sleep(self.rest);
+            std::thread::sleep(self.pause);
             let key = &keys[turn % keys.len()];
             turn += 1;
             let value = key.tried.fetch_add(1, SeqCst) + 1;
@@ -152,7 +152,7 @@ impl History {
                 client = self.connect(&mut rng);
                 continue;
             };
-            std::thread::sleep(self.rest);
+            std::thread::sleep(self.pause);
             let key = &self.keys[rng.next() as usize % self.keys.len()];
             let (acknowledged, seen) = (key.acknowledged.load(SeqCst), key.seen.load(SeqCst));
             let Ok(reply) = connected.try_request(&["GET", &key.name]) else {

@@ -7,7 +7,7 @@
 //!
 //! Entries of namespaces without copies are in no backup, and go along by the log: from the moment the move is known the host
 //! records what is done to them too, addressed to the successor, and it tells the log what there is already, piece by piece
-//! ([`ReplicaOutput::ReadRest`]), each piece under the lock under which such entries change. So the log has every one of them in order,
+//! ([`ReplicaOutput::ReadUnreplicated`]), each piece under the lock under which such entries change. So the log has every one of them in order,
 //! and once all of it is committed the successor has them. Whoever else gets the log passes over them.
 //!
 //! Left out: which partitions move and when (`operation`), how fast the host reads.
@@ -73,7 +73,7 @@ impl Replica {
                 return;
             }
             self.carry = Some(Carry { to, next: NextChunk::Reading, end: 0 });
-            out.push(ReplicaOutput::ReadRest { to, cursor: None });
+            out.push(ReplicaOutput::ReadUnreplicated { to, cursor: None });
             return;
         }
         let acked = self.acked_by(to);
@@ -83,18 +83,18 @@ impl Replica {
             && ahead < AHEAD_BYTES
         {
             carry.next = NextChunk::Reading;
-            out.push(ReplicaOutput::ReadRest { to, cursor: Some(cursor) });
+            out.push(ReplicaOutput::ReadUnreplicated { to, cursor: Some(cursor) });
         }
     }
 
     /// Whether a piece of the rest that was asked for is still to be told the log.
-    pub fn wants_rest(&self, to: Member) -> bool {
+    pub fn wants_unreplicated(&self, to: Member) -> bool {
         self.carry.as_ref().is_some_and(|carry| carry.to == to && carry.next == NextChunk::Reading)
     }
 
-    /// The piece that [`ReplicaOutput::ReadRest`] asked for is in the log. `next`: where the one after it begins; none: it was the last.
+    /// The piece that [`ReplicaOutput::ReadUnreplicated`] asked for is in the log. `next`: where the one after it begins; none: it was the last.
     pub fn carried(&mut self, to: Member, next: Option<u64>, out: &mut Vec<ReplicaOutput>) {
-        if !self.wants_rest(to) {
+        if !self.wants_unreplicated(to) {
             return;
         }
         let end = self.log.last().seq;

@@ -38,7 +38,7 @@ struct Pair {
     replicas: BTreeMap<Member, (Replica, Vec<u8>)>,
     proposed: Vec<Change>,
     /// Pieces of what is in no other copy that were asked for.
-    rests: Vec<(Member, Option<u64>)>,
+    unreplicated: Vec<(Member, Option<u64>)>,
 }
 
 impl Pair {
@@ -48,7 +48,7 @@ impl Pair {
             replica.renew(ms(1000));
             (member(*node), (replica, Vec::new()))
         };
-        Pair { replicas: nodes.iter().map(replica).collect(), proposed: Vec::new(), rests: Vec::new() }
+        Pair { replicas: nodes.iter().map(replica).collect(), proposed: Vec::new(), unreplicated: Vec::new() }
     }
 
     fn of(&mut self, node: u64) -> &mut Replica {
@@ -104,7 +104,7 @@ impl Pair {
                     let next = (from + CHUNK < store.len()).then_some((from + CHUNK) as u64);
                     replica.send_chunk(ms(100), to, attempt, EffectBytes::copy_from_slice(chunk), next, &mut follows);
                 }
-                ReplicaOutput::ReadRest { to, cursor } => self.rests.push((to, cursor)),
+                ReplicaOutput::ReadUnreplicated { to, cursor } => self.unreplicated.push((to, cursor)),
                 ReplicaOutput::FetchConfiguration => {}
             }
             self.carry_out(whose, follows);
@@ -729,14 +729,14 @@ fn a_partition_that_moves_takes_along_what_is_in_no_other_copy_before_it_is_hand
     pair.configure(&on_its_way(2, 1, &[1]), &[2]);
     assert_eq!(pair.of(1).addressee(), Some(NodeId(2)));
     pair.tick(1, ms(100));
-    assert_eq!((&pair.proposed[..], &pair.rests[..]), (&[Change::Expand(member(2))][..], &[][..]));
+    assert_eq!((&pair.proposed[..], &pair.unreplicated[..]), (&[Change::Expand(member(2))][..], &[][..]));
     pair.configure(&on_its_way(3, 1, &[1, 2]), &[]);
     pair.tick(1, ms(200));
-    assert_eq!(pair.rests, [(member(2), None)]);
+    assert_eq!(pair.unreplicated, [(member(2), None)]);
     pair.write(1, 7);
     let mut out = Vec::new();
     pair.of(1).carried(member(2), Some(9), &mut out);
-    assert_eq!(out, [ReplicaOutput::ReadRest { to: member(2), cursor: Some(9) }]);
+    assert_eq!(out, [ReplicaOutput::ReadUnreplicated { to: member(2), cursor: Some(9) }]);
     pair.write(1, 8);
     pair.tick(1, ms(210));
     assert!(pair.of(1).serves(ms(210)), "not all was read");
@@ -762,7 +762,7 @@ fn what_was_carried_to_a_successor_that_fell_behind_is_carried_again() {
     pair.configure(&on_its_way(3, 1, &[1]), &[2]);
     pair.configure(&on_its_way(4, 1, &[1, 2]), &[]);
     pair.tick(1, ms(300));
-    assert_eq!(pair.rests, [(member(2), None), (member(2), None)]);
+    assert_eq!(pair.unreplicated, [(member(2), None), (member(2), None)]);
     assert!(pair.of(1).serves(ms(300)));
 }
 
@@ -795,11 +795,12 @@ fn what_an_earlier_copy_of_a_node_said_last_says_nothing_of_its_next_one() {
 fn nothing_is_carried_to_a_successor_that_has_an_earlier_move_to_end() {
     let mut primary = Primary::new(&[1, 2], &[]);
     primary.commit(&on_its_way(5, 1, &[1, 2]), &[]);
-    let rests =
-        |out: Vec<ReplicaOutput>| out.iter().filter(|output| matches!(output, ReplicaOutput::ReadRest { .. })).count();
-    assert_eq!(rests(primary.hear(0, 2, ack_with_version(3))), 0);
-    assert_eq!(rests(primary.hear(1, 2, ack_with_version(5))), 1);
+    let unreplicated = |out: Vec<ReplicaOutput>| {
+        out.iter().filter(|output| matches!(output, ReplicaOutput::ReadUnreplicated { .. })).count()
+    };
+    assert_eq!(unreplicated(primary.hear(0, 2, ack_with_version(3))), 0);
+    assert_eq!(unreplicated(primary.hear(1, 2, ack_with_version(5))), 1);
     // This node did not hear of the end of that move, and of the beginning of the next.
     primary.commit(&on_its_way(7, 1, &[1, 2]), &[]);
-    assert_eq!(rests(primary.hear(2, 2, ack_with_version(7))), 1);
+    assert_eq!(unreplicated(primary.hear(2, 2, ack_with_version(7))), 1);
 }

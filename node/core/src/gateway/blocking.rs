@@ -143,7 +143,7 @@ fn finished(node: &Node, origin: Origin, mut out: Vec<u8>, mut commit_waits: Vec
 /// The client waits, and somebody is to be asked again soon.
 fn later(node: &Node, mut blocked: Blocked) -> Blocked {
     blocked.retry_at = Some(node.now() + RETRY_AFTER);
-    blocked.rest();
+    blocked.park();
     blocked
 }
 
@@ -360,7 +360,7 @@ impl Trying {
             }
             Some(mut blocked) => {
                 blocked.has_waited = true;
-                blocked.rest();
+                blocked.park();
                 NextAttempt::Wait(blocked)
             }
         }

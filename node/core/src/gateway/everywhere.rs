@@ -9,7 +9,7 @@ use crate::command::Gather;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
 use crate::route;
-use crate::transaction::rest::FirstReply;
+use crate::transaction::steps::FirstReply;
 use crate::view::{View, ViewNode};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Args, Limits, Parser};

@@ -15,7 +15,7 @@ use crate::script::job::Ticket;
 use crate::sub_request::Broadcast;
 use crate::transaction::Transaction;
 use crate::transaction::WatchedKeys;
-use crate::transaction::rest::UnfinishedExec;
+use crate::transaction::steps::UnfinishedExec;
 use crate::view::View;
 use dcache_keyspace::WaitsFor;
 use dcache_protocol::namespace::DATABASES;
@@ -65,7 +65,7 @@ pub struct ClientState {
     /// A request that finds nothing may have it wait.
     pub(crate) may_wait: bool,
     /// An EXEC that is not through.
-    pub(crate) rest: Option<Box<UnfinishedExec>>,
+    pub(crate) unfinished_exec: Option<Box<UnfinishedExec>>,
     /// None for a request of another node.
     pub(crate) client: Option<Arc<Client>>,
     /// What `WAIT` is about.
@@ -128,7 +128,7 @@ impl ClientState {
             promised: Vec::new(),
             waits_for: None,
             may_wait: false,
-            rest: None,
+            unfinished_exec: None,
             client: None,
             written: WrittenPartitions::default(),
             ticket: None,

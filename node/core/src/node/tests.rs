@@ -210,7 +210,7 @@ fn a_node_rests_once_nobody_asks_and_looks_at_its_clocks_before_it_answers_again
     let node = &cluster.nodes[0];
     let woken = Arc::new(AtomicU64::new(0));
     let counter = woken.clone();
-    node.wake_from_rest_by(Arc::new(move || _ = counter.fetch_add(1, Relaxed)));
+    node.on_activity(Arc::new(move || _ = counter.fetch_add(1, Relaxed)));
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let turns = |count: usize| {
         for _ in 0..count {
@@ -221,23 +221,23 @@ fn a_node_rests_once_nobody_asks_and_looks_at_its_clocks_before_it_answers_again
     for _ in 0..30 {
         client.say("SET k v");
         turns(10);
-        assert!(!node.is_resting());
+        assert!(!node.is_idle());
     }
     fixture::lease(node);
     turns(150);
-    assert!(node.is_resting());
+    assert!(node.is_idle());
     assert_eq!(woken.load(Relaxed), 0);
     // As after a pause of the machine, during which others may have taken over.
     fixture::set_clock_ahead(60_000);
     client.say("PING");
-    assert!(!node.is_resting() && !node.has_lease(node.now()));
+    assert!(!node.is_idle() && !node.has_lease(node.now()));
     assert_eq!(woken.load(Relaxed), 1);
     // Somebody waits for what upkeep does in time.
     fixture::lease(node);
     let mut waiting = cluster.client(0, ListenerKind::Gateway);
     waiting.send(b"BLPOP list 0\r\n");
     turns(500);
-    assert!(!node.is_resting());
+    assert!(!node.is_idle());
 }
 
 #[test]

@@ -228,7 +228,7 @@ impl Node {
         }) && {
             // What came may ask for more.
             self.read_chunks();
-            self.read_rests();
+            self.read_unreplicated_chunks();
             true
         }
     }
@@ -280,20 +280,20 @@ impl Node {
     }
 
     /// Tells the logs of partitions that move what is in no other copy, as far as their nodes take it.
-    pub fn read_rests(&self) {
+    pub fn read_unreplicated_chunks(&self) {
         for _ in 0..CHUNKS_PER_STEP {
-            let Some(rest) = self.replication.rests.lock().pop_front() else { return };
+            let Some(rest) = self.replication.unreplicated.lock().pop_front() else { return };
             if !self.may_read(rest.partition, rest.to.node) {
-                self.replication.rests.lock().push_back(rest);
+                self.replication.unreplicated.lock().push_back(rest);
                 return;
             }
-            self.read_rest(rest);
+            self.read_unreplicated_chunk(rest);
         }
     }
 
-    fn read_rest(&self, rest: UnreplicatedChunk) {
+    fn read_unreplicated_chunk(&self, rest: UnreplicatedChunk) {
         let Some(partition) = self.replication.of(rest.partition) else { return };
-        if !partition.state.lock().replica.as_ref().is_some_and(|replica| replica.wants_rest(rest.to)) {
+        if !partition.state.lock().replica.as_ref().is_some_and(|replica| replica.wants_unreplicated(rest.to)) {
             return;
         }
         let (first, end) = (partition.slots.first.number(), partition.slots.last.number() + 1);
@@ -312,7 +312,7 @@ impl Node {
         });
         if !is_reported {
             // It is not written to for a moment. From the beginning then: a part that is told twice ends its value.
-            self.replication.rests.lock().push_back(UnreplicatedChunk { cursor: None, ..rest });
+            self.replication.unreplicated.lock().push_back(UnreplicatedChunk { cursor: None, ..rest });
             return;
         }
         self.note_read(partition, next.flatten(), bytes, 1);

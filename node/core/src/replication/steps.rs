@@ -384,7 +384,7 @@ impl Node {
         }
         is_busy |= self.drop_some_stale(partitions.list.iter().skip(worker).step_by(workers.max(1)));
         self.read_chunks();
-        self.read_rests();
+        self.read_unreplicated_chunks();
         if worker == 0 {
             is_busy |= self.query_freshness();
         }

@@ -90,7 +90,7 @@ impl ScriptHost {
                 return request;
             }
             reply.truncate(start);
-            self.rest(&job, |host| host.pause(RETRY_DELAY));
+            self.suspend(&job, |host| host.pause(RETRY_DELAY));
         }
     }
 
@@ -150,7 +150,7 @@ impl ScriptHost {
     /// Has the parts of a request answered.
     fn carry(&self, job: &Arc<Job>, fanout: &Fanout) -> Result<Vec<RemoteReply>, WireError> {
         let me = self.node.config().id;
-        self.rest(job, |host| {
+        self.suspend(job, |host| {
             if !fanout.delay.is_zero() {
                 host.pause(fanout.delay);
             }
@@ -186,11 +186,11 @@ impl ScriptHost {
     }
 
     /// Meanwhile what other scripts ask of this one's slots goes before it.
-    pub(super) fn rest<T>(&self, job: &Arc<Job>, wait: impl FnOnce(&ScriptHost) -> T) -> T {
+    pub(super) fn suspend<T>(&self, job: &Arc<Job>, wait: impl FnOnce(&ScriptHost) -> T) -> T {
         self.wake_completed();
-        job.set_resting(true);
+        job.set_suspended(true);
         let done = wait(self);
-        job.set_resting(false);
+        job.set_suspended(false);
         // Whoever went before it is through.
         self.node.scripts.queue.await_workers(&job.all_slots());
         done

@@ -75,7 +75,7 @@ pub struct Job {
     began: AtomicU64,
     is_overdue: AtomicBool,
     /// The script waits between two of its calls.
-    is_resting: AtomicBool,
+    is_suspended: AtomicBool,
     has_written: AtomicBool,
     end: AtomicU8,
     /// The function that runs, if it is one.
@@ -164,7 +164,7 @@ impl Job {
             wake: Mutex::default(),
             phase: AtomicU8::new(WAITING),
             began: AtomicU64::new(0),
-            is_resting: AtomicBool::new(false),
+            is_suspended: AtomicBool::new(false),
             is_overdue: AtomicBool::new(false),
             has_written: AtomicBool::new(false),
             end: AtomicU8::new(0),
@@ -265,12 +265,12 @@ impl Job {
     }
 
     /// Sequentially consistent, as the workers' lines: either the script sees a worker on its slots, or that one sees that it goes on.
-    pub(super) fn set_resting(&self, is_resting: bool) {
-        self.is_resting.store(is_resting, SeqCst);
+    pub(super) fn set_suspended(&self, is_suspended: bool) {
+        self.is_suspended.store(is_suspended, SeqCst);
     }
 
-    pub(super) fn is_resting(&self) -> bool {
-        self.is_resting.load(SeqCst)
+    pub(super) fn is_suspended(&self) -> bool {
+        self.is_suspended.load(SeqCst)
     }
 
     pub(super) fn set_overdue(&self) {

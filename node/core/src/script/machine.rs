@@ -340,7 +340,7 @@ impl ScriptHost {
 
     /// Waits until a job may use a slot that it has a place for. `Err`: it is to end.
     fn wait_for(&self, job: &Arc<Job>, slot: u16) -> std::result::Result<(), &'static str> {
-        self.rest(job, |host| {
+        self.suspend(job, |host| {
             while !host.node.scripts.queue.may_use(job, slot) {
                 if job.end() != AbortReason::Not {
                     return Err(stopped(job));

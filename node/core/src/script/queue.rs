@@ -33,7 +33,7 @@ pub(crate) const UNDECLARED: u16 = dcache_protocol::SLOTS;
 const SPIN_LIMIT: u32 = 64;
 
 /// How long no job may have come before workers say no more what they run.
-const REST_AFTER: Duration = Duration::from_secs(5);
+const IDLE_AFTER: Duration = Duration::from_secs(5);
 
 /// What a line says beside a slot and nothing.
 const MANY: u32 = u32::MAX;
@@ -78,7 +78,7 @@ struct Places {
     awake: usize,
     /// Jobs that ever came; how many there were when the queue was first seen at rest with them, and when that was.
     came: u64,
-    at_rest: Option<(u64, Duration)>,
+    idle_since: Option<(u64, Duration)>,
 }
 
 impl ScriptQueue {
@@ -121,19 +121,19 @@ impl ScriptQueue {
     }
 
     /// Called now and then while nothing runs. When no job has come for a while, workers need not say any more what they run.
-    pub fn rest(&self, now: Duration) {
+    pub fn on_idle(&self, now: Duration) {
         if !self.has_held_slots() {
             return;
         }
         let mut places = self.places.lock();
         let is_idle = places.queues.is_empty() && places.ready.is_empty() && places.awake == 0;
-        match places.at_rest {
+        match places.idle_since {
             Some((came, since)) if is_idle && came == places.came => {
-                if now.saturating_sub(since) >= REST_AFTER {
+                if now.saturating_sub(since) >= IDLE_AFTER {
                     self.has_held_slots.store(false, Ordering::SeqCst);
                 }
             }
-            _ => places.at_rest = Some((places.came, now)),
+            _ => places.idle_since = Some((places.came, now)),
         }
     }
 
@@ -172,7 +172,7 @@ impl ScriptQueue {
         line.0.store(if let [slot] = slots { u32::from(*slot) + 1 } else { MANY }, Ordering::SeqCst);
         let places = self.places.lock();
         let is_free =
-            |slot: &u16| places.queues.get(slot).and_then(VecDeque::front).is_none_or(|first| first.is_resting());
+            |slot: &u16| places.queues.get(slot).and_then(VecDeque::front).is_none_or(|first| first.is_suspended());
         let is_entered = slots.iter().all(is_free);
         drop(places);
         if !is_entered {
@@ -298,7 +298,7 @@ impl ScriptQueue {
     pub fn may_use(&self, job: &Arc<Job>, slot: u16) -> bool {
         let places = self.places.lock();
         let first = places.queues.get(&slot).and_then(VecDeque::front);
-        first.is_some_and(|first| Arc::ptr_eq(first, job) || first.is_resting())
+        first.is_some_and(|first| Arc::ptr_eq(first, job) || first.is_suspended())
     }
 
     /// Returns once no worker is in the middle of a request for one of these slots. They have jobs, so none begins one.

@@ -93,7 +93,7 @@ impl Request<'_> {
         out: &mut Vec<u8>,
     ) -> Executed {
         // One of a transaction was allowed when it was queued, and its client is told of as running EXEC.
-        let is_of_exec = state.rest.is_some();
+        let is_of_exec = state.unfinished_exec.is_some();
         if let Some(client) = state.client.as_ref().filter(|_| !is_of_exec) {
             client.command.store(u32::from(command.id) + 1, Relaxed);
         }

@@ -137,7 +137,7 @@ impl Request<'_> {
         // A stream that has something need not have anything new for those that wait for it.
         let from = if waits_for.kind == Kind::Stream { blocked.token() } else { 0 };
         blocked.wait_here(*waits_for)?;
-        blocked.rest();
+        blocked.park();
         // What came between its look and its place.
         self.node.serve_waiters_from(self.view, self.worker, keys, from);
         Ok(Executed::Waits(blocked))

@@ -133,7 +133,7 @@ impl Request<'_> {
         self.remember(command, state, client);
         let is_transaction = command.name == "multi"
             || state.transaction.as_ref().is_some_and(|transaction| transaction.is_open)
-            || state.rest.is_some();
+            || state.unfinished_exec.is_some();
         if let Some(mode) = &mut state.tracking
             && !is_transaction
             && command.container() != Some("client")

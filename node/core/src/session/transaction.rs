@@ -1,5 +1,5 @@
 //! EXEC in a session: requests with keys run together, here, on a script thread, or at another node; what does not belong there runs behind
-//! them, and the client gets one reply. Left out: which requests are which (`transaction/place.rs`), and the steps behind (`rest.rs`).
+//! them, and the client gets one reply. Left out: which requests are which (`transaction/place.rs`), and the steps behind (`exec_steps.rs`).
 
 use super::access::is_queued_refused;
 use super::request::Request;
@@ -8,7 +8,7 @@ use crate::gateway::{Fanout, Origin};
 use crate::handlers::ClientState;
 use crate::replication::commit_wait::CommitWait;
 use crate::session::batch::Ahead;
-use crate::transaction::rest::{PartialReply, UnfinishedExec};
+use crate::transaction::steps::{PartialReply, UnfinishedExec};
 use crate::transaction::{self, LocalTransaction, RequestPlace, Transaction, TransactionPlace};
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;
@@ -44,7 +44,7 @@ impl Request<'_> {
         let caching = state.tracking.as_ref().and_then(|mode| mode.caching);
         if place == TransactionPlace::Split {
             state.end_transaction();
-            state.rest = Some(UnfinishedExec::of_requests(transaction.requests, state));
+            state.unfinished_exec = Some(UnfinishedExec::of_requests(transaction.requests, state));
             if let Some(mode) = &mut state.tracking {
                 mode.caching = caching;
             }
@@ -86,7 +86,7 @@ impl Request<'_> {
             return Ok(Some(fanout));
         }
         let kept = PartialReply::default();
-        state.rest = Some(UnfinishedExec::behind(&kept, node, transaction.requests, shares, state));
+        state.unfinished_exec = Some(UnfinishedExec::behind(&kept, node, transaction.requests, shares, state));
         Ok(Some(fanout.keeping(&kept)))
     }
 
@@ -173,7 +173,8 @@ impl Request<'_> {
             held.iter_mut().for_each(|wait| (wait.start, wait.end) = (wait.start - start, wait.end - start));
             let kept = PartialReply::default();
             *kept.lock() = Some((reply, held));
-            state.rest = Some(UnfinishedExec::behind(&kept, self.view.me, transaction.requests, shares, state));
+            state.unfinished_exec =
+                Some(UnfinishedExec::behind(&kept, self.view.me, transaction.requests, shares, state));
         }
         Ok(None)
     }

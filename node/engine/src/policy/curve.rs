@@ -190,7 +190,7 @@ struct CurveState {
     row: u64,
     row_began: u32,
     /// No request is looked at before this tick.
-    rests_until: Option<u32>,
+    paused_until: Option<u32>,
     /// The newest first.
     periods: VecDeque<CurvePeriod>,
 }
@@ -278,17 +278,17 @@ impl CurveState {
             stale: 0,
             row: 0,
             row_began: now,
-            rests_until: None,
+            paused_until: None,
             periods: VecDeque::new(),
         }
     }
 
     /// Whether requests are looked at now.
     fn is_awake(&mut self, now: u32) -> bool {
-        if self.rests_until.is_some_and(|until| until.wrapping_sub(now).cast_signed() > 0) {
+        if self.paused_until.is_some_and(|until| until.wrapping_sub(now).cast_signed() > 0) {
             return false;
         }
-        if self.rests_until.take().is_some() {
+        if self.paused_until.take().is_some() {
             self.stale = self.stale.max(WARM * self.held());
             (self.row, self.row_began) = (0, now);
         }
@@ -310,7 +310,7 @@ impl CurveState {
         let ticks = u32::try_from(self.row * 1000 / A_SECOND).unwrap_or(u32::MAX >> 1);
         let took = now.wrapping_sub(self.row_began);
         if took < ticks && held < HELD_LEAST * 2 {
-            self.rests_until = Some(self.row_began.wrapping_add(ticks));
+            self.paused_until = Some(self.row_began.wrapping_add(ticks));
             return;
         }
         if took < ticks {
@@ -470,7 +470,7 @@ impl NamespacePolicy {
     #[cold]
     pub fn try_sizes(&self, view: &mut CurveSample, hash: u64, request: KeyAccess, reads: (u64, u64), now: u32) {
         let Some(mut trial) = self.curve().state.try_lock() else { return };
-        let Some(state) = trial.state.as_mut().filter(|state| state.rests_until.is_none()) else {
+        let Some(state) = trial.state.as_mut().filter(|state| state.paused_until.is_none()) else {
             view.halvings = ASLEEP;
             return;
         };

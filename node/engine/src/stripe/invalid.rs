@@ -9,7 +9,7 @@ use crate::invalidations::Validity;
 use crate::tags::Tags;
 
 /// After a pass the next one may begin when so many times as long as it took are over, unless it dropped most of what it saw.
-const REST: u64 = 9;
+const IDLE_FACTOR: u64 = 9;
 
 /// How soon the next one begins at most without new marks: old ones of beginnings of keys wait to be forgotten.
 const RESWEEP_INTERVAL_MS: u64 = 60_000;
@@ -119,10 +119,10 @@ impl Stripe {
 
     fn begins_pass(&mut self, now_ms: u64) -> bool {
         let (puts, took_ms) = (self.invalidations.puts(), self.invalid.ended_ms.saturating_sub(self.invalid.begun_ms));
-        let rested_ms = now_ms.saturating_sub(self.invalid.ended_ms);
+        let idle_ms = now_ms.saturating_sub(self.invalid.ended_ms);
         let is_due = match puts == self.invalid.puts {
-            true => self.affects_all_entries() && rested_ms >= RESWEEP_INTERVAL_MS,
-            false => self.invalid.gain > 0 || rested_ms >= took_ms * REST,
+            true => self.affects_all_entries() && idle_ms >= RESWEEP_INTERVAL_MS,
+            false => self.invalid.gain > 0 || idle_ms >= took_ms * IDLE_FACTOR,
         };
         if is_due {
             let renews_to = self.invalidations.renews_to();

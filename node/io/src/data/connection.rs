@@ -169,7 +169,7 @@ impl Connection {
     async fn run(mut self) -> io::Result<()> {
         let mut next_wait = NextWait::Read;
         loop {
-            let event = if next_wait == NextWait::Read && self.is_at_rest() {
+            let event = if next_wait == NextWait::Read && self.is_idle() {
                 poll_fn(|context| self.poll_event(next_wait, true, context)).await?
             } else {
                 // What happened before an answer that the client waited for is told before it.
@@ -247,7 +247,7 @@ impl Connection {
     }
 
     /// Nothing is owed to the client, and nothing has to be looked at but its next request.
-    fn is_at_rest(&self) -> bool {
+    fn is_idle(&self) -> bool {
         self.outbox.is_empty()
             && !self.outbox.is_cut
             && self.input.is_empty()

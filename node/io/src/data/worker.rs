@@ -232,7 +232,7 @@ pub fn start(shared: &Arc<Shared>, count: usize, clients_max: usize) -> io::Resu
     let mut running = Vec::new();
     let activity: Vec<Arc<Notify>> = (0..count).map(|_| Arc::default()).collect();
     let all = activity.clone();
-    shared.core.wake_from_rest_by(Arc::new(move || all.iter().for_each(|worker| worker.notify_one())));
+    shared.core.on_activity(Arc::new(move || all.iter().for_each(|worker| worker.notify_one())));
     for (index, activity) in activity.into_iter().enumerate() {
         let (arrivals, incoming) = mpsc::unbounded_channel();
         let connections = Arc::new(AtomicUsize::new(0));
@@ -295,7 +295,7 @@ fn run(
         let mut stop = worker.shared.stop.clone();
         let (mut iterated_at, mut iterations) = (Instant::now(), 0);
         loop {
-            let next = match worker.shared.core.is_resting() {
+            let next = match worker.shared.core.is_idle() {
                 true => timers::after(iterated_at, IDLE_PROGRESS_INTERVAL),
                 false => iterated_at + MAINTAIN_INTERVAL,
             };
@@ -308,7 +308,7 @@ fn run(
                     worker.shared.watchdog.record_progress(Thread::Worker(index), process::monotonic());
                     iterated_at = Instant::now();
                     iterations += 1;
-                    if worker.shared.core.is_resting() && iterations < IDLE_ITERATIONS_PER_UPKEEP {
+                    if worker.shared.core.is_idle() && iterations < IDLE_ITERATIONS_PER_UPKEEP {
                         continue;
                     }
                     iterations = 0;

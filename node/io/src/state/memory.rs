@@ -53,7 +53,7 @@ pub fn watch(core: &Node, buffers: &Buffers) {
     let (mut excess, mut burst, mut is_full) = (Excess::default(), 0, false);
     let (mut trimmed_at, mut interval, mut counted_at) = (Instant::now(), TRIM_INTERVAL, Instant::now());
     loop {
-        std::thread::sleep(match (core.is_resting(), is_full) {
+        std::thread::sleep(match (core.is_idle(), is_full) {
             (true, false) => IDLE_POLL_INTERVAL,
             (false, true) => FULL_POLL_INTERVAL,
             _ => POLL_INTERVAL,

@@ -97,7 +97,7 @@ enum Event {
         cursor: Option<u64>,
     },
     /// Nothing here is in no other copy.
-    ReadRest {
+    ReadUnreplicated {
         to: Member,
     },
     Committed {
@@ -441,7 +441,7 @@ impl World {
                     self.disturb(index, to.node.0 as usize);
                 }
             }
-            Event::ReadRest { to } => self.nodes[index].replica.carried(to, None, &mut out),
+            Event::ReadUnreplicated { to } => self.nodes[index].replica.carried(to, None, &mut out),
             Event::Committed { lease_end, configuration, learners } => {
                 let Node { knows, hears_from, life, .. } = self.nodes[index];
                 if hears_from > self.now {
@@ -596,10 +596,10 @@ impl World {
                     let delay = self.random.within(MS..self.max_read_time);
                     self.later(delay, whom, Event::ReadChunk { to, attempt, cursor });
                 }
-                ReplicaOutput::ReadRest { to, .. } => {
+                ReplicaOutput::ReadUnreplicated { to, .. } => {
                     let whom = Some((index, node.life));
                     let delay = self.random.within(MS..self.max_read_time);
-                    self.later(delay, whom, Event::ReadRest { to });
+                    self.later(delay, whom, Event::ReadUnreplicated { to });
                 }
                 ReplicaOutput::FetchConfiguration => {
                     let to = self.leader.node;

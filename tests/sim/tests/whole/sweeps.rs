@@ -174,7 +174,7 @@ mod mutants {
             Rule::ExpiryIsLogged,
             Rule::WritesRunOnce,
             Rule::ReplicaReadsAreFresh,
-            Rule::RestGoesAlong,
+            Rule::UnreplicatedKeysMove,
             Rule::LogicalTimesMatch,
             Rule::InvalidationsAreCaughtUp,
         ];
@@ -185,7 +185,7 @@ mod mutants {
                 break_rule(*rule);
                 let only_unseats = *rule == Some(Rule::VotesCarryConfirmations);
                 let keeps_incarnation = rule.is_none();
-                let is_calm = *rule == Some(Rule::RestGoesAlong);
+                let is_calm = *rule == Some(Rule::UnreplicatedKeysMove);
                 let seen = caught(Setting { keeps_incarnation, only_unseats, is_calm, ..Setting::default() });
                 eprintln!("{rule:?}: {seen:?}");
                 seen.is_none()

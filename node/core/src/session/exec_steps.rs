@@ -1,4 +1,4 @@
-//! A session does the steps that are left of an EXEC ([`crate::transaction::rest`]).
+//! A session does the steps that are left of an EXEC ([`crate::transaction::steps`]).
 
 use super::Session;
 use super::request::{Executed, Request};
@@ -7,7 +7,7 @@ use crate::gateway::{self};
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
 use crate::session::batch::Ahead;
-use crate::transaction::rest::{ExecStep, FirstReply};
+use crate::transaction::steps::{ExecStep, FirstReply};
 use crate::transaction::{self};
 use crate::view::View;
 use dcache_keyspace::KeyPlace;
@@ -25,11 +25,11 @@ impl Session {
         out: &mut Vec<u8>,
         commit_waits: &mut Vec<CommitWait>,
     ) -> Executed {
-        let Some(rest) = &mut self.state.rest else { return Executed::Queued };
+        let Some(rest) = &mut self.state.unfinished_exec else { return Executed::Queued };
         let replies = rest.replies;
         let (request, first) = match rest.next_step(self.state.version) {
             None => {
-                self.state.rest = None;
+                self.state.unfinished_exec = None;
                 if let Some(mode) = &mut self.state.tracking {
                     mode.caching = None;
                 }
@@ -49,7 +49,9 @@ impl Session {
         let after = std::mem::replace(&mut self.state.replies, replies);
         let executed = self.run_queued(node, view, &request, first.as_ref(), out, commit_waits);
         self.state.replies = after;
-        if let (Executed::NotServing(_) | Executed::BlockedByScript, Some(rest)) = (&executed, &mut self.state.rest) {
+        if let (Executed::NotServing(_) | Executed::BlockedByScript, Some(rest)) =
+            (&executed, &mut self.state.unfinished_exec)
+        {
             rest.put_back(ExecStep::Run(request, first));
         }
         executed
