@@ -94,7 +94,7 @@ impl Walk<'_> {
     }
 
     /// `cluster upgrade status`, asked of a node that is there.
-    fn standing(&self) -> Value {
+    fn upgrade_status(&self) -> Value {
         self.nodes[0].ok(self.home, &["cluster", "upgrade", "status", "-o", "json"]).json()
     }
 
@@ -159,12 +159,12 @@ impl Walk<'_> {
     /// Waits until a node is to be started again; none: the walk is over.
     fn next_node(&self) -> Option<String> {
         wait_until("somebody's turn, or the end", || {
-            let standing = self.standing();
-            match (standing["state"].as_str().unwrap(), standing["doing"].as_str()) {
-                ("running", Some("restarts")) => Some(Some(standing["current"].as_str().unwrap().to_string())),
+            let state = self.upgrade_status();
+            match (state["state"].as_str().unwrap(), state["doing"].as_str()) {
+                ("running", Some("restarts")) => Some(Some(state["current"].as_str().unwrap().to_string())),
                 ("running", _) => None,
                 ("done", _) => Some(None),
-                _ => panic!("{standing}"),
+                _ => panic!("{state}"),
             }
         })
     }
@@ -176,9 +176,9 @@ impl Walk<'_> {
         assert!(shown.text().contains(&now), "{shown:?}");
         self.restart(self.place(name), self.new);
         wait_until("its turn is over", || {
-            let standing = self.standing();
+            let state = self.upgrade_status();
             let is_its = |node: &&Value| node["name"] == name && node["turn"] == "done" && node["version"] == NEW;
-            standing["nodes"].as_array().unwrap().iter().find(is_its).map(|_| ())
+            state["nodes"].as_array().unwrap().iter().find(is_its).map(|_| ())
         });
     }
 

@@ -78,7 +78,7 @@ pub(crate) struct Waiter {
     /// Nodes, this one too, that keep a place for it as for an asker.
     known_at: Mutex<BTreeSet<NodeId>>,
     request: Mutex<Arc<[u8]>>,
-    standing: Mutex<WaiterState>,
+    state: Mutex<WaiterState>,
 }
 
 #[derive(Debug, Default)]
@@ -103,39 +103,38 @@ pub(crate) enum WaitEnd {
 impl Waiter {
     /// The caller alone may run its request from now on, until [`Waiter::release`].
     fn claim(&self) -> bool {
-        let mut standing = self.standing.lock();
-        let is_free = !standing.is_busy && standing.end.is_none();
-        standing.is_busy |= is_free;
+        let mut state = self.state.lock();
+        let is_free = !state.is_busy && state.end.is_none();
+        state.is_busy |= is_free;
         is_free
     }
 
     /// Whether it may be claimed.
     fn is_free(&self) -> bool {
-        let standing = self.standing.lock();
-        !standing.is_busy && standing.end.is_none()
+        let state = self.state.lock();
+        !state.is_busy && state.end.is_none()
     }
 
     fn release(&self) {
-        self.standing.lock().is_busy = false;
+        self.state.lock().is_busy = false;
         self.client.wake();
     }
 
     /// Has its connection ask again.
     fn retry(&self) {
-        self.standing.lock().again = true;
+        self.state.lock().again = true;
         self.client.wake();
     }
 
     /// Ends it if nothing else has.
     fn end(&self, end: WaitEnd) {
-        self.standing.lock().end.get_or_insert(end);
+        self.state.lock().end.get_or_insert(end);
         self.client.wake();
     }
 
     /// What was taken for it is handed to it, whatever else was about to end it.
     fn serve(&self, reply: Vec<u8>, commit_waits: Vec<CommitWait>) {
-        *self.standing.lock() =
-            WaiterState { end: Some(WaitEnd::Served(reply, commit_waits)), ..WaiterState::default() };
+        *self.state.lock() = WaiterState { end: Some(WaitEnd::Served(reply, commit_waits)), ..WaiterState::default() };
         self.client.wake();
     }
 
@@ -295,7 +294,7 @@ impl Waiters {
             placed: Mutex::default(),
             known_at: Mutex::default(),
             request: Mutex::new(request.request.into()),
-            standing: Mutex::new(WaiterState { is_busy: true, ..WaiterState::default() }),
+            state: Mutex::new(WaiterState { is_busy: true, ..WaiterState::default() }),
         });
         self.queues.lock().own.insert(waiter.token, Arc::clone(&waiter));
         self.own_count.fetch_add(1, Relaxed);
@@ -347,7 +346,7 @@ impl Waiters {
     pub fn unblock(&self, client: u64, with_error: bool) -> bool {
         let queues = self.queues.lock();
         let waiter = queues.own.values().find(|waiter| waiter.client.id == client && waiter.is_waiting());
-        let Some(waiter) = waiter.filter(|waiter| waiter.standing.lock().end.is_none()) else { return false };
+        let Some(waiter) = waiter.filter(|waiter| waiter.state.lock().end.is_none()) else { return false };
         let error = || WireError::Other("UNBLOCKED client unblocked via CLIENT UNBLOCK".into());
         waiter.end(if with_error { WaitEnd::Failed(error()) } else { WaitEnd::TimedOut });
         true
@@ -493,13 +492,13 @@ impl Blocked {
     /// From now on it may be served, and be ended.
     pub(crate) fn park(&self) {
         self.waiter.client.is_blocked.store(true, Relaxed);
-        self.waiter.standing.lock().is_busy = false;
+        self.waiter.state.lock().is_busy = false;
     }
 
     /// When to look again at the latest, by the node's clock.
     pub fn deadline(&self) -> Option<Duration> {
         // Whoever runs its request wakes it.
-        if self.waiter.standing.lock().is_busy {
+        if self.waiter.state.lock().is_busy {
             return None;
         }
         self.until.into_iter().chain(self.retry_at).min()
@@ -515,26 +514,26 @@ impl Blocked {
     pub fn poll(mut self, node: &Node) -> Waited {
         let now = node.now();
         {
-            let mut standing = self.waiter.standing.lock();
-            if standing.is_busy {
-                drop(standing);
+            let mut state = self.waiter.state.lock();
+            if state.is_busy {
+                drop(state);
                 return Waited::Pending(self);
             }
-            if let Some(end) = standing.end.take() {
-                drop(standing);
+            if let Some(end) = state.end.take() {
+                drop(state);
                 return self.over(node, end);
             }
             if self.until.is_some_and(|until| until <= now) {
-                drop(standing);
+                drop(state);
                 return self.over(node, WaitEnd::TimedOut);
             }
             let is_due = self.retry_at.is_some_and(|at| at <= now);
-            if !standing.again && !is_due {
-                drop(standing);
+            if !state.again && !is_due {
+                drop(state);
                 return Waited::Pending(self);
             }
-            standing.again = false;
-            standing.is_busy = true;
+            state.again = false;
+            state.is_busy = true;
         }
         self.retry_at = None;
         // Where it has places is found out anew.

@@ -671,7 +671,7 @@ impl Replication {
     }
 
     /// What a key's present value waits for, told after it was read in that term.
-    pub(crate) fn standing_of_key(&self, number: PartitionId, term: u64, key: u64) -> CommitState {
+    pub(crate) fn key_commit_state(&self, number: PartitionId, term: u64, key: u64) -> CommitState {
         let Some(partition) = self.of(number) else { return CommitState::Lost };
         // Looked at after the read: whoever took over did so after this node had stopped serving.
         if partition.serving.load(Acquire) == term && !partition.is_unsettled.load(Acquire) {
@@ -714,12 +714,12 @@ impl Replication {
         };
         let end = replica.last().seq;
         let (term, seq) = if term == serving { (term, seq.min(end)) } else { (serving, end) };
-        let has_it = |lag: &Lag| lag.standing == SyncState::InSync && lag.unacknowledged <= end - seq;
+        let has_it = |lag: &Lag| lag.sync_state == SyncState::InSync && lag.unacknowledged <= end - seq;
         Reached { term, seq, replicas: replica.lags().filter(has_it).count() as u64 }
     }
 
     /// How it stands with what a reply waits for.
-    pub fn standing(&self, wait: &CommitWait) -> CommitState {
+    pub fn commit_state(&self, wait: &CommitWait) -> CommitState {
         let Some(partition) = self.of(wait.partition) else { return CommitState::Lost };
         if is_broken(Rule::WritesAreHeld) {
             return CommitState::Ready;

@@ -7,11 +7,11 @@
 //!
 //! The silence that starts an election scales with the failure timeout only while there is a leader to wait for. After a
 //! start, during an election, and if the leader is shutting down, the default applies, so a raised failure timeout does
-//! not slow down restarts. Leases do not depend on either value: see `standing.rs`.
+//! not slow down restarts. Leases do not depend on either value: see `vote_lease.rs`.
 
 use super::network::{self, LogMessage};
 use super::runtime::ThreadRng;
-use super::standing::VoterStanding;
+use super::vote_lease::VoteLease;
 use super::{ELECTION, HEARTBEAT, Heard, LogId, RaftId, Transport, TypeConfig, Vote};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::{FailureTimeout, NodeId, NodeRecord, NodeState, Share};
@@ -47,12 +47,12 @@ pub(super) struct LeaderDetector {
 
 impl LeaderDetector {
     /// Returns `true` if this node would vote for a candidate whose log ends at `last`.
-    pub fn would_vote(&self, standing: &VoterStanding, last: Option<LogId>) -> bool {
+    pub fn would_vote(&self, vote_lease: &VoteLease, last: Option<LogId>) -> bool {
         let stickiness = self.timeout().raft_leader_stickiness();
         let known = self.raft.data_metrics();
         let known = known.borrow();
         let leads = known.millis_since_quorum_ack.is_some_and(|silence| Duration::from_millis(silence) < stickiness);
-        !leads && standing.has_been_quiet(stickiness) && last >= known.last_log
+        !leads && vote_lease.has_been_quiet(stickiness) && last >= known.last_log
     }
 
     /// Returns the cluster's failure timeout if the current leader is expected to stay, and the default otherwise.

@@ -7,7 +7,7 @@
 //! ```text
 //! propose ──► openraft ──► network.rs ──► Transport ──► another node's `handle`
 //!                │
-//!                │     standing.rs    how long ago a leader was confirmed, which votes say
+//!                │     vote_lease.rs    how long ago a leader was confirmed, which votes say
 //!                ├── disk.rs          where files are
 //!                ├── alone.rs         going on when most voters are gone for good
 //!                ├── store.rs          vote and entries, in a file of records (wal.rs)
@@ -23,9 +23,9 @@ mod disk;
 mod election;
 mod network;
 pub mod runtime;
-mod standing;
 mod state_machine;
 mod store;
+mod vote_lease;
 mod wal;
 
 pub use alone::vote_alone;
@@ -42,7 +42,6 @@ use openraft::error::{ClientWriteError, Fatal, InitializeError, RaftError};
 use openraft::{Config, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use standing::VoterStanding;
 use state_machine::StateMachine;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Cursor;
@@ -52,6 +51,7 @@ use std::time::Duration;
 use store::LogStore;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
+use vote_lease::VoteLease;
 
 type RaftId = u64;
 type RaftNode = openraft::EmptyNode;
@@ -195,7 +195,7 @@ pub struct MetadataLog {
     committed: watch::Receiver<Arc<Metadata>>,
     leadership: watch::Receiver<Leadership>,
     heard: Arc<Mutex<Heard>>,
-    standing: Arc<VoterStanding>,
+    vote_lease: Arc<VoteLease>,
     last_responses: LastResponses,
     /// When openraft was last told to say that it leads.
     beaten_at: Arc<Mutex<Instant>>,
@@ -242,11 +242,11 @@ impl MetadataLog {
             Arc::new(Config { heartbeat_interval: failure_timeout.raft_append().as_millis() as u64, ..config });
         let committed = state.watch();
         let is_restart = store.has_voted();
-        let standing = Arc::new(VoterStanding::new(is_restart));
+        let vote_lease = Arc::new(VoteLease::new(is_restart));
         let last_responses = LastResponses::default();
         let network = network::Network {
             transport: transport.clone(),
-            standing: standing.clone(),
+            vote_lease: vote_lease.clone(),
             last_responses: last_responses.clone(),
         };
         let raft = Raft::new(id.0, config, network, store, state).await.map_err(|error| stopped(&error))?;
@@ -261,14 +261,14 @@ impl MetadataLog {
         tokio::spawn(Election { detector: detector.clone(), transport }.run());
         let beaten_at = Arc::new(Mutex::new(Instant::now()));
         tokio::spawn(beat(raft.clone(), beaten_at.clone(), heard.clone()));
-        let leadership = follow(&raft, id, Arc::clone(&heard), Arc::clone(&standing), failure_timeout);
+        let leadership = follow(&raft, id, Arc::clone(&heard), Arc::clone(&vote_lease), failure_timeout);
         Ok(MetadataLog {
             id,
             raft,
             committed,
             leadership,
             heard,
-            standing,
+            vote_lease,
             last_responses,
             beaten_at,
             unix_ms,
@@ -415,7 +415,7 @@ impl MetadataLog {
     /// If a majority of the voters takes this node for the leader still, at some moment after the call: the state that holds
     /// everything agreed before that.
     pub async fn as_confirmed_leader(&self) -> Option<Arc<Metadata>> {
-        self.standing.begin_confirmation().await;
+        self.vote_lease.begin_confirmation().await;
         // Both messages reach the others at once.
         *self.beaten_at.lock() = Instant::now();
         self.raft.trigger().heartbeat().await.ok()?;
@@ -425,7 +425,7 @@ impl MetadataLog {
 
     /// Answers another node's log.
     pub async fn handle(&self, rpc: &[u8]) -> Vec<u8> {
-        let (response, leader) = network::respond(&self.raft, self.id, &self.standing, &self.detector, rpc).await;
+        let (response, leader) = network::respond(&self.raft, self.id, &self.vote_lease, &self.detector, rpc).await;
         if let Some(leader) = leader {
             *self.heard.lock() = Some((leader, Instant::now()));
         }
@@ -467,7 +467,7 @@ fn follow(
     raft: &Raft<TypeConfig>,
     me: NodeId,
     heard: Arc<Mutex<Heard>>,
-    standing: Arc<VoterStanding>,
+    vote_lease: Arc<VoteLease>,
     timeout: FailureTimeout,
 ) -> watch::Receiver<Leadership> {
     let mut metrics = raft.metrics();
@@ -479,7 +479,7 @@ fn follow(
             if next.is_me {
                 let current = sender.borrow();
                 let is_elected = !current.is_me || current.term != next.term;
-                next.quiet = if is_elected { standing.quiet(next.term) } else { current.quiet };
+                next.quiet = if is_elected { vote_lease.quiet(next.term) } else { current.quiet };
             }
             sender.send_if_modified(|current| {
                 let has_changed = *current != next;

@@ -11,8 +11,8 @@
 //! replication to that node for good.
 
 use super::election::LeaderDetector;
-use super::standing::VoterStanding;
 use super::state_machine::AppliedState;
+use super::vote_lease::VoteLease;
 use super::{LastResponses, LogId, RaftEntry, RaftId, RaftNode, TypeConfig, Vote};
 use dcache_protocol::NodeId;
 use openraft::error::{
@@ -102,13 +102,13 @@ struct Voted {
 
 pub struct Network {
     pub transport: Arc<dyn Transport>,
-    pub standing: Arc<VoterStanding>,
+    pub vote_lease: Arc<VoteLease>,
     pub last_responses: LastResponses,
 }
 
 pub struct RaftConnection {
     transport: Arc<dyn Transport>,
-    standing: Arc<VoterStanding>,
+    vote_lease: Arc<VoteLease>,
     last_responses: LastResponses,
     target: NodeId,
     /// Entries that one message takes: what the member cannot take in time, here or there, would be sent again and again. Fewer
@@ -122,11 +122,11 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = RaftConnection;
 
     async fn new_client(&mut self, target: RaftId, _node: &RaftNode) -> RaftConnection {
-        let (transport, standing, last_responses) =
-            (self.transport.clone(), self.standing.clone(), self.last_responses.clone());
+        let (transport, vote_lease, last_responses) =
+            (self.transport.clone(), self.vote_lease.clone(), self.last_responses.clone());
         RaftConnection {
             transport,
-            standing,
+            vote_lease,
             last_responses,
             target: NodeId(target),
             at_once: FIRST_AT_ONCE,
@@ -198,7 +198,7 @@ impl RaftNetwork<TypeConfig> for RaftConnection {
         let term = rpc.vote.leader_id.term;
         let voted: Voted = self.call(LogMessage::Vote(rpc), b"", option.hard_ttl()).await?;
         if voted.response.vote_granted {
-            self.standing.note_vote(term, voted.quiet_ms.map(Duration::from_millis));
+            self.vote_lease.note_vote(term, voted.quiet_ms.map(Duration::from_millis));
         }
         Ok(voted.response)
     }
@@ -254,7 +254,7 @@ fn cut(entries: &mut Vec<RaftEntry>, most: usize) -> serde_json::Result<Option<L
 pub async fn respond(
     raft: &Raft<TypeConfig>,
     me: NodeId,
-    standing: &VoterStanding,
+    vote_lease: &VoteLease,
     detector: &LeaderDetector,
     rpc: &[u8],
 ) -> (Vec<u8>, Option<NodeId>) {
@@ -270,24 +270,24 @@ pub async fn respond(
     match message {
         LogMessage::Append(rpc) => {
             let leader = rpc.vote.leader_id().voted_for().map(NodeId);
-            let _hearing = standing.hear().await;
+            let _hearing = vote_lease.hear().await;
             let response = raft.append_entries(rpc).await;
             let is_heard =
                 matches!(&response, Ok(response) if !matches!(response, AppendEntriesResponse::HigherVote(_)));
             if is_heard {
-                standing.note_confirmed();
+                vote_lease.note_confirmed();
             }
             (said(response), leader.filter(|_| is_heard))
         }
         LogMessage::Vote(rpc) => {
-            let Some((_alone, quiet)) = standing.vote().await else {
+            let Some((_alone, quiet)) = vote_lease.vote().await else {
                 return (failed("a leader was confirmed too short a time ago".into()), None);
             };
             let quiet_ms = quiet.map(|quiet| quiet.as_millis() as u64);
             (said(raft.vote(rpc).await.map(|response| Voted { response, quiet_ms })), None)
         }
         LogMessage::WouldVote { last } => {
-            let would = detector.would_vote(standing, last);
+            let would = detector.would_vote(vote_lease, last);
             (said(Ok::<_, Fatal<RaftId>>(would)), None)
         }
         LogMessage::Snapshot { vote, meta } => {

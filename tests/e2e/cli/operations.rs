@@ -474,10 +474,10 @@ fn an_upgrade_tells_the_order_waits_and_is_left_as_it_is() {
     });
     let level = format!("level {}", dcache_protocol::LEVEL);
     assert!(shown.text().contains("0 of 3 nodes run 99.0.0") && shown.text().contains(&level), "{shown:?}");
-    let standing = upgrade(&["status", "-o", "json"]).json();
-    assert_eq!((&standing["doing"], &standing["current"]), (&"restarts".into(), &order[0].as_str().into()));
+    let state = upgrade(&["status", "-o", "json"]).json();
+    assert_eq!((&state["doing"], &state["current"]), (&"restarts".into(), &order[0].as_str().into()));
     let turns: Vec<&str> =
-        standing["nodes"].as_array().unwrap().iter().map(|node| node["turn"].as_str().unwrap()).collect();
+        state["nodes"].as_array().unwrap().iter().map(|node| node["turn"].as_str().unwrap()).collect();
     assert_eq!(turns, ["now", "waits", "waits"]);
     assert_eq!(of(&status(&home, first), &order[0]).unwrap()["partitions"], 0, "it has handed over");
     let check = first.run(&home, &["cluster", "status", "--check"]);

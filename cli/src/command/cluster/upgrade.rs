@@ -220,12 +220,12 @@ async fn status(app: &App, id: Option<&str>) -> Result<Exit> {
     let Some(upgrade) = &found.upgrade else {
         return Err(CliError::failed(format!("{} says nothing of versions", operation::named(&found))));
     };
-    let standing = standing(&found, upgrade, &cluster);
+    let progress = progress(&found, upgrade, &cluster);
     if app.out.is_machine() {
-        app.out.object("Upgrade", &standing)?;
+        app.out.object("Upgrade", &progress)?;
         return Ok(Exit::Ok);
     }
-    print(app, &found, &standing)?;
+    print(app, &found, &progress)?;
     Ok(Exit::Ok)
 }
 
@@ -247,7 +247,7 @@ async fn latest(control: &Control, id: Option<&str>) -> Result<OperationStatus> 
     found.cloned()
 }
 
-fn standing<'a>(
+fn progress<'a>(
     status: &'a OperationStatus,
     upgrade: &'a UpgradeStatus,
     cluster: &'a ClusterStatus,
@@ -280,9 +280,9 @@ fn standing<'a>(
     }
 }
 
-fn print(app: &App, status: &OperationStatus, standing: &UpgradeProgress<'_>) -> Result<()> {
+fn print(app: &App, status: &OperationStatus, progress: &UpgradeProgress<'_>) -> Result<()> {
     let mut table = Table::new(STATUS_COLUMNS);
-    for UpgradeRow { name, version, state, turn } in &standing.nodes {
+    for UpgradeRow { name, version, state, turn } in &progress.nodes {
         let turn = match turn {
             UpgradeTurn::Done => paint(Style::Green, "done"),
             UpgradeTurn::Now => paint(Style::Yellow, "now"),
@@ -296,18 +296,18 @@ fn print(app: &App, status: &OperationStatus, standing: &UpgradeProgress<'_>) ->
     }
     app.out.line(&format!(
         "upgrade {} to {}   {}   {}   level {}   for {}",
-        standing.id,
-        clean(standing.to),
-        standing.state,
+        progress.id,
+        clean(progress.to),
+        progress.state,
         operation::how_far(status),
-        standing.level,
+        progress.level,
         operation::took(status)
     ))?;
     app.out.table(&table)?;
-    if let Some(now) = &standing.now {
+    if let Some(now) = &progress.now {
         app.out.line(&format!("now: {now}"))?;
     }
-    if let Some(why) = standing.why {
+    if let Some(why) = progress.why {
         app.out.line(&format!("why: {}", clean(why)))?;
     }
     Ok(())

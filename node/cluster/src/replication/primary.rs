@@ -85,7 +85,7 @@ pub struct Lag {
     pub unacknowledged: u64,
     /// Entries it is not known to have in its store.
     pub unapplied: u64,
-    pub standing: SyncState,
+    pub sync_state: SyncState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,7 +161,7 @@ impl Replica {
 
     fn lag_of(&self, peer: &ReplicaProgress) -> Lag {
         let end = self.log.last().seq;
-        let standing = match &peer.sync {
+        let sync_state = match &peer.sync {
             _ if self.configuration.in_sync.contains(&peer.member) => SyncState::InSync,
             _ if self.pending == Some(peer.member) => SyncState::Pending,
             Some(sync) => SyncState::Syncing { chunks: sync.loaded },
@@ -171,7 +171,7 @@ impl Replica {
             member: peer.member,
             unacknowledged: end - peer.acked.unwrap_or(0).min(end),
             unapplied: end - peer.applied.min(end),
-            standing,
+            sync_state,
         }
     }
 

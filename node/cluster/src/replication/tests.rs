@@ -366,7 +366,7 @@ fn so_many_chunks_are_on_their_way_and_a_slow_host_does_not_end_a_sync() {
     assert!(primary.chunk(5000, 2, 3, Some(14)).is_empty(), "nobody asked");
     assert_eq!(reads(&primary.hear(5100, 2, Body::Loaded { attempt: 3, index: 1 })), [Some(13)]);
     let lag = primary.replica.lag(member(2)).expect("a learner");
-    assert_eq!((lag.standing, lag.unacknowledged), (SyncState::Syncing { chunks: 2 }, 0));
+    assert_eq!((lag.sync_state, lag.unacknowledged), (SyncState::Syncing { chunks: 2 }, 0));
     // Nothing comes back: a new one, which the learner asks for.
     assert!(!bodies(&primary.tick(5399)).contains(&&Body::GivenUp { attempt: 3 }));
     assert!(bodies(&primary.tick(5400)).contains(&&Body::GivenUp { attempt: 3 }));
@@ -538,7 +538,7 @@ fn it_is_idle_when_everyone_has_everything() {
     assert!(!primary.replica.is_idle(), "it has not heard of the commit");
     primary.hear(0, 2, ack(1, 1, true));
     assert!(primary.replica.is_idle());
-    let lag = Lag { member: member(2), unacknowledged: 0, unapplied: 0, standing: SyncState::InSync };
+    let lag = Lag { member: member(2), unacknowledged: 0, unapplied: 0, sync_state: SyncState::InSync };
     assert_eq!(primary.replica.lags().collect::<Vec<Lag>>(), [lag]);
     let configuration = configuration(1, 1, 2, Some(1), &[1, 2]);
     primary.commit(&configuration, &[3]);

@@ -78,7 +78,7 @@ impl HeldReplies {
     /// Whether every reply may go out. Those that never will are replaced by what is known of them.
     pub fn settle(&mut self, replication: &Replication) -> bool {
         while let Some(wait) = self.commit_waits.get(self.settled).copied() {
-            match replication.standing(&wait) {
+            match replication.commit_state(&wait) {
                 CommitState::Waiting(_) => {
                     self.wait_for(wait, replication);
                     return false;
@@ -92,7 +92,7 @@ impl HeldReplies {
 
     /// Makes sure to be woken about a hold that is not settled.
     fn wait_for(&mut self, wait: CommitWait, replication: &Replication) {
-        let is_awaited = |awaited: &CommitWait| matches!(replication.standing(awaited), CommitState::Waiting(_));
+        let is_awaited = |awaited: &CommitWait| matches!(replication.commit_state(awaited), CommitState::Waiting(_));
         if !self.awaited.as_ref().is_some_and(is_awaited) {
             self.awaited = Some(wait);
             replication.wait_for(&wait, self.wake.clone());

@@ -266,8 +266,8 @@ pub(super) struct Comparing {
 impl Comparing {
     /// Takes a learner's inventory for its next sync. One that is sent again must not disturb a sync that runs.
     pub(super) fn accept(&mut self, replica: &Replica, comparison: Comparison) {
-        let standing = replica.lag(comparison.learner).map(|lag| lag.standing);
-        if standing == Some(SyncState::Learner) {
+        let state = replica.lag(comparison.learner).map(|lag| lag.sync_state);
+        if state == Some(SyncState::Learner) {
             self.comparisons.retain(|known| known.learner.node != comparison.learner.node);
             self.comparisons.push(comparison);
         }
@@ -292,7 +292,7 @@ impl Comparing {
         replica: &Replica,
         out: &[ReplicaOutput],
     ) {
-        let is_behind = |learner| replica.lag(learner).is_some_and(|lag| lag.standing != SyncState::InSync);
+        let is_behind = |learner| replica.lag(learner).is_some_and(|lag| lag.sync_state != SyncState::InSync);
         self.comparisons.retain(|comparison| is_behind(comparison.learner));
         let Some(inventory) = &mut self.inventory else { return };
         for output in out {

@@ -164,12 +164,12 @@ impl GuardedRequest<'_> {
             return Err(WireError::NotServing);
         }
         for key in begun.first.iter().chain(&begun.more) {
-            let standing = match key.is_confirmed {
-                false => replication.standing_of_key(key.partition, key.term, key.hash),
+            let state = match key.is_confirmed {
+                false => replication.key_commit_state(key.partition, key.term, key.hash),
                 // After what it read was written, whatever of that is not committed.
                 true => replication.confirm(key.partition, key.term).map_or(CommitState::Lost, CommitState::Waiting),
             };
-            match standing {
+            match state {
                 CommitState::Ready => {}
                 CommitState::Waiting(seq) => {
                     let wait = CommitWait {

@@ -38,7 +38,7 @@ impl Syncs {
 
 /// Remembers when what is recorded was.
 pub(super) fn add_checkpoint(checkpoints: &mut VecDeque<(Duration, u64)>, now: Duration, replica: &Replica) {
-    let had = replica.lags().filter(|lag| lag.standing == SyncState::InSync).map(|lag| lag.unacknowledged).max();
+    let had = replica.lags().filter(|lag| lag.sync_state == SyncState::InSync).map(|lag| lag.unacknowledged).max();
     let reached = replica.last().seq - had.unwrap_or(0);
     while checkpoints.front().is_some_and(|(_, seq)| *seq <= reached) {
         checkpoints.pop_front();
@@ -90,7 +90,7 @@ impl Node {
                     node: view.node(lag.member.node).map(|node| node.name.clone()).unwrap_or_default(),
                     ..LinkLag::default()
                 });
-                let in_sync = lag.standing == SyncState::InSync;
+                let in_sync = lag.sync_state == SyncState::InSync;
                 let mut other = ReplicaLag {
                     partition: number as u16,
                     node: link.node.clone(),

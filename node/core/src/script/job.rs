@@ -355,7 +355,7 @@ impl Ticket {
         Ticket { scripts: Arc::clone(scripts), job }
     }
 
-    pub fn standing(&self) -> TicketState {
+    pub fn state(&self) -> TicketState {
         match self.job.reply.is_settled() {
             false => TicketState::Waiting,
             true => self.job.reply.refusal().map_or(TicketState::Granted, TicketState::Busy),

@@ -36,7 +36,7 @@ impl Request<'_> {
         commit_waits: &mut Vec<CommitWait>,
     ) -> Executed {
         if let Some(ticket) = &state.ticket {
-            match ticket.standing() {
+            match ticket.state() {
                 TicketState::Waiting => return Executed::BlockedByScript,
                 TicketState::Granted => {
                     let executed = self.execute_now(state, out, commit_waits);
@@ -71,7 +71,7 @@ impl Request<'_> {
         let wake = Arc::new(move || client.wake());
         state.ticket = Some(Ticket::new(&self.node.scripts, slots.to_vec(), self.node.now(), wake));
         // It may have been granted, or refused, at once.
-        match state.ticket.as_ref().map(Ticket::standing) {
+        match state.ticket.as_ref().map(Ticket::state) {
             Some(TicketState::Granted | TicketState::Busy(_)) => self.execute_in_turn(state, out, commit_waits),
             _ => Executed::BlockedByScript,
         }

@@ -42,7 +42,7 @@ pub struct LinkTls {
     /// Held while files are written. LOCK: before `state`, which workers read, and which is never held meanwhile.
     writing: Mutex<()>,
     state: RwLock<LinksState>,
-    standing: watch::Sender<LinkMode>,
+    mode: watch::Sender<LinkMode>,
     plain: AtomicU64,
     encrypted: AtomicU64,
     refused: AtomicU64,
@@ -119,7 +119,7 @@ impl LinkTls {
         let stored = stored.map(|bytes| serde_json::from_slice(&bytes)).transpose();
         let stored: LinksFile = stored.map_err(|error| unusable("links.json", error.to_string()))?.unwrap_or_default();
         let proof = stored.proof().map_err(|why| unusable("links.json", why))?;
-        let standing = LinkMode::of(&stored);
+        let mode = LinkMode::of(&stored);
         let receiver = Receiver::new().map_err(ConfigError::failed)?;
         Ok(LinkTls {
             dir,
@@ -127,7 +127,7 @@ impl LinkTls {
             receiver,
             writing: Mutex::new(()),
             state: RwLock::new(LinksState { stored, keys, proof }),
-            standing: watch::channel(standing).0,
+            mode: watch::channel(mode).0,
             plain: AtomicU64::new(0),
             encrypted: AtomicU64::new(0),
             refused: AtomicU64::new(0),
@@ -135,7 +135,7 @@ impl LinkTls {
     }
 
     pub fn mode(&self) -> TlsMode {
-        self.standing.borrow().mode
+        self.mode.borrow().mode
     }
 
     /// What is agreed on now.
@@ -220,12 +220,12 @@ impl LinkTls {
     fn keep(&self, stored: LinksFile) -> io::Result<()> {
         let proof = stored.proof().map_err(io::Error::other)?;
         write(&self.dir, "links.json", &serde_json::to_vec_pretty(&stored)?)?;
-        let standing = LinkMode::of(&stored);
+        let mode = LinkMode::of(&stored);
         {
             let mut state = self.state.write();
             (state.stored, state.proof) = (stored, proof);
         }
-        self.standing.send_if_modified(|before| std::mem::replace(before, standing) != standing);
+        self.mode.send_if_modified(|before| std::mem::replace(before, mode) != mode);
         Ok(())
     }
 
@@ -233,7 +233,7 @@ impl LinkTls {
     pub fn open_link(self: &Arc<LinkTls>) -> OpenLink {
         // Counted first: who sees that there are no plain links sees this one.
         self.plain.fetch_add(1, SeqCst);
-        let proof = match self.standing.borrow().opens_encrypted() {
+        let proof = match self.mode.borrow().opens_encrypted() {
             true => self.state.read().proof.clone(),
             false => None,
         };
@@ -274,7 +274,7 @@ pub struct OpenLink {
 impl OpenLink {
     /// Another one is to take its place: by now links are encrypted.
     pub fn is_outdated(&self) -> bool {
-        self.config.is_none() && self.links.standing.borrow().opens_encrypted()
+        self.config.is_none() && self.links.mode.borrow().opens_encrypted()
     }
 
     /// Returns once it is.
@@ -283,7 +283,7 @@ impl OpenLink {
             Some(_) => std::future::pending().await,
             None => {
                 // The sender lives as long as the link.
-                let _ = self.links.standing.subscribe().wait_for(|standing| standing.opens_encrypted()).await;
+                let _ = self.links.mode.subscribe().wait_for(|mode| mode.opens_encrypted()).await;
             }
         }
     }

@@ -20,7 +20,7 @@ const DRIFT_PER_MILLE: u32 = 50;
 
 /// One voter's.
 #[derive(Debug, Default)]
-pub struct VoterStanding {
+pub struct VoteLease {
     /// Shared while a leader is heard; alone while a vote is given or a confirmation begins.
     lock: RwLock<()>,
     known: Mutex<KnownVotes>,
@@ -34,11 +34,11 @@ struct KnownVotes {
     votes: Option<(u64, Instant)>,
 }
 
-impl VoterStanding {
+impl VoteLease {
     /// A voter that starts again may have confirmed a leader until just now.
-    pub fn new(is_restart: bool) -> VoterStanding {
+    pub fn new(is_restart: bool) -> VoteLease {
         let known = KnownVotes { confirmed_at: is_restart.then(Instant::now), votes: None };
-        VoterStanding { lock: RwLock::default(), known: Mutex::new(known) }
+        VoteLease { lock: RwLock::default(), known: Mutex::new(known) }
     }
 
     /// This node, as leader, is about to ask whether it still leads.
@@ -47,7 +47,7 @@ impl VoterStanding {
         self.note_confirmed();
     }
 
-    /// To be held while a leader is heard; say [`VoterStanding::note_confirmed`] before it is let go.
+    /// To be held while a leader is heard; say [`VoteLease::note_confirmed`] before it is let go.
     pub async fn hear(&self) -> RwLockReadGuard<'_, ()> {
         self.lock.read().await
     }
@@ -100,18 +100,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_voter_that_confirmed_a_leader_elects_no_other_for_a_while() {
         for is_restart in [true, false] {
-            let standing = VoterStanding::new(is_restart);
+            let vote_lease = VoteLease::new(is_restart);
             if !is_restart {
-                assert!(standing.vote().await.is_some_and(|(_, quiet)| quiet.is_none()), "never confirmed any");
-                standing.begin_confirmation().await;
+                assert!(vote_lease.vote().await.is_some_and(|(_, quiet)| quiet.is_none()), "never confirmed any");
+                vote_lease.begin_confirmation().await;
             }
-            assert!(standing.vote().await.is_none());
+            assert!(vote_lease.vote().await.is_none());
             tokio::time::advance(ELECTION.1).await;
-            assert!(standing.vote().await.is_none());
+            assert!(vote_lease.vote().await.is_none());
             tokio::time::advance(ms(1)).await;
-            let (turn, quiet) = standing.vote().await.expect("long enough ago");
+            let (turn, quiet) = vote_lease.vote().await.expect("long enough ago");
             assert_eq!(quiet, Some(ELECTION.1 + ms(1)));
-            let confirms = tokio::time::timeout(ms(1), standing.begin_confirmation());
+            let confirms = tokio::time::timeout(ms(1), vote_lease.begin_confirmation());
             assert!(confirms.await.is_err(), "no confirmation begins while a vote is given");
             drop(turn);
         }
@@ -119,17 +119,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_new_leader_counts_from_the_last_voter_that_confirmed_any() {
-        let standing = VoterStanding::default();
-        assert_eq!(standing.quiet(7), None, "the first election of all");
-        standing.note_confirmed();
+        let vote_lease = VoteLease::default();
+        assert_eq!(vote_lease.quiet(7), None, "the first election of all");
+        vote_lease.note_confirmed();
         tokio::time::advance(ms(1000)).await;
-        assert_eq!(standing.quiet(7), Some(ms(1000)));
-        standing.note_vote(6, Some(ms(1)));
-        standing.note_vote(7, Some(ms(900)));
-        standing.note_vote(7, None);
-        assert_eq!(standing.quiet(7), Some(ms(855)), "a clock may be wrong");
-        standing.note_vote(7, Some(ms(800)));
-        standing.note_vote(7, Some(ms(990)));
-        assert_eq!(standing.quiet(7), Some(ms(760)));
+        assert_eq!(vote_lease.quiet(7), Some(ms(1000)));
+        vote_lease.note_vote(6, Some(ms(1)));
+        vote_lease.note_vote(7, Some(ms(900)));
+        vote_lease.note_vote(7, None);
+        assert_eq!(vote_lease.quiet(7), Some(ms(855)), "a clock may be wrong");
+        vote_lease.note_vote(7, Some(ms(800)));
+        vote_lease.note_vote(7, Some(ms(990)));
+        assert_eq!(vote_lease.quiet(7), Some(ms(760)));
     }
 }
