@@ -15,8 +15,8 @@ fn watching_commands_end_at_a_signal_as_the_only_process_of_a_container() {
             let mut shell = Process(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
             // It has said something, so it watches.
             let mut line = String::new();
-            let mut said = BufReader::new(shell.0.stdout.take().unwrap());
-            said.read_line(&mut line).unwrap();
+            let mut output = BufReader::new(shell.0.stdout.take().unwrap());
+            output.read_line(&mut line).unwrap();
             let children = format!("/proc/{0}/task/{0}/children", shell.id());
             let first: u32 = wait_until("process 1", || std::fs::read_to_string(&children).ok()?.trim().parse().ok());
             send(signal, first);

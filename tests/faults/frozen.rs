@@ -58,10 +58,10 @@ fn a_worker_that_stands_still_costs_its_node_what_it_serves() {
             (lost["state"] == "down" && status["partitionsServed"] == status["partitions"]).then_some(())
         });
         time_to_write(&nodes[0].gateway, &key);
-        let said = wait_until("the node knows it itself", || {
-            Some(health(&nodes[2])).filter(|said| said.starts_with("HTTP/1.1 503"))
+        let output = wait_until("the node knows it itself", || {
+            Some(health(&nodes[2])).filter(|output| output.starts_with("HTTP/1.1 503"))
         });
-        assert!(said.contains(&format!("thread {thread} has not turned")), "{said}");
+        assert!(output.contains(&format!("thread {thread} has not turned")), "{output}");
         drop(stopper.0.stdin.take());
         stopper.wait();
         wait_until_healthy(&lab.home, &nodes[0]);

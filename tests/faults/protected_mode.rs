@@ -23,11 +23,11 @@ fn other_machines_are_served_once_there_is_a_password() {
     };
     from_there(&["set", "a", "1"], "");
     for address in [gateway, cluster] {
-        let mut said = String::new();
-        std::net::TcpStream::connect(address).unwrap().read_to_string(&mut said).unwrap();
+        let mut output = String::new();
+        std::net::TcpStream::connect(address).unwrap().read_to_string(&mut output).unwrap();
         assert!(
-            said.starts_with("-DENIED dcache has no password yet") && said.contains("dcache user passwd default"),
-            "{said}"
+            output.starts_with("-DENIED dcache has no password yet") && output.contains("dcache user passwd default"),
+            "{output}"
         );
     }
     let http = |path: &str| {

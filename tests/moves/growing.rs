@@ -91,8 +91,8 @@ fn grow_and_shrink(replicas: usize) {
     let times = load.times();
     for (what, quiet, began, ended) in spans {
         println!("{what}: {:?}", ended - began);
-        load.say_latency("before", quiet, began, &times);
-        load.say_latency("during", began, ended, &times);
+        load.report_latency("before", quiet, began, &times);
+        load.report_latency("during", began, ended, &times);
     }
     let what = format!("3, 4, 6, 5, 3 nodes with {replicas} further copies");
     load.must_be_right(&what);

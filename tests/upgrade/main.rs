@@ -236,7 +236,7 @@ fn a_cluster_under_load_gets_the_next_release_node_by_node() {
     let Walk { mut nodes, .. } = walk;
     for (what, history) in [("strong", &strong), ("eventual", &eventual)] {
         history.check_end(&nodes[0].gateway);
-        history.say(what);
+        history.report(what);
         println!("  {} errors of nodes that were stopping", history.farewells.lock().unwrap().len());
         println!("  {} reads that were older than what was acknowledged", history.violations.lock().unwrap().len());
         let errors = history.errors.lock().unwrap();
@@ -282,12 +282,12 @@ fn old_builds_are_refused(home: &Home, nodes: &mut Vec<Node>) {
     command.args(["node", "start", "--name", &gone.name, "--gateway", &gone.gateway, "--listen", &gone.cluster]);
     command.args(["--control", &gone.control, "--peers", &gone.peers, "--memory", "256MiB"]);
     let mut back = Process(command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap());
-    let said = back.0.stderr.take().unwrap();
+    let output = back.0.stderr.take().unwrap();
     assert_ne!(back.wait(), 0);
-    let said = read_all(said);
+    let output = read_all(output);
     assert!(
-        said.contains(&format!("is of a cluster at level {LEVEL}")) && said.contains("there is no way back"),
-        "{said}"
+        output.contains(&format!("is of a cluster at level {LEVEL}")) && output.contains("there is no way back"),
+        "{output}"
     );
 }
 

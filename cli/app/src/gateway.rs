@@ -67,7 +67,7 @@ impl GatewayClient {
                 let nodes = cluster.nodes.into_iter().filter(|node| node.reachable);
                 addresses.extend(nodes.map(|node| node.addresses.gateway).filter(|address| *address != own));
             }
-            Err(error) => self.app.out.say(&format!("only {own} is used, as other nodes are not known: {error}")),
+            Err(error) => self.app.out.status(&format!("only {own} is used, as other nodes are not known: {error}")),
         }
         let (tls, login, database) = (self.tls.clone(), self.login.clone(), self.database);
         Gateways { addresses, tls, login, database, timeout: self.control.timeout() }

@@ -24,44 +24,44 @@ pub struct Output {
     /// Stdout is a terminal.
     pub is_terminal: bool,
     /// Stderr is a terminal.
-    pub talks_to_terminal: bool,
+    pub stderr_is_terminal: bool,
     pub quiet: bool,
     pub verbose: u8,
     headers: bool,
     columns: Vec<String>,
     colour_data: bool,
-    colour_talk: bool,
+    colour_stderr: bool,
 }
 
 impl Output {
     pub fn new(global: &Global) -> Output {
-        let (is_terminal, talks_to_terminal) = (io::stdout().is_terminal(), io::stderr().is_terminal());
+        let (is_terminal, stderr_is_terminal) = (io::stdout().is_terminal(), io::stderr().is_terminal());
         Output {
             format: global.output,
             is_terminal,
-            talks_to_terminal,
+            stderr_is_terminal,
             quiet: global.quiet,
             verbose: global.verbose,
             headers: !global.no_headers,
             columns: global.columns.clone(),
             colour_data: colour_for(global.color, is_terminal),
-            colour_talk: colour_for(global.color, talks_to_terminal),
+            colour_stderr: colour_for(global.color, stderr_is_terminal),
         }
     }
 
     /// For what goes wrong before the flags are known.
     pub fn before_parsing(format: Format, colour: Colour) -> Output {
-        let (is_terminal, talks_to_terminal) = (io::stdout().is_terminal(), io::stderr().is_terminal());
+        let (is_terminal, stderr_is_terminal) = (io::stdout().is_terminal(), io::stderr().is_terminal());
         Output {
             format,
             is_terminal,
-            talks_to_terminal,
+            stderr_is_terminal,
             quiet: false,
             verbose: 0,
             headers: true,
             columns: Vec::new(),
             colour_data: colour_for(colour, is_terminal),
-            colour_talk: colour_for(colour, talks_to_terminal),
+            colour_stderr: colour_for(colour, stderr_is_terminal),
         }
     }
 
@@ -113,32 +113,32 @@ impl Output {
     }
 
     /// A line of talk to stderr; nothing with `--quiet`.
-    pub fn say(&self, text: &str) {
+    pub fn status(&self, text: &str) {
         if !self.quiet {
-            self.talk(text);
+            self.write_stderr(text);
         }
     }
 
     /// A hint at the obvious next step, for people only.
     pub fn next(&self, text: &str) {
-        if self.talks_to_terminal {
-            self.say(&format!("  next: {text}"));
+        if self.stderr_is_terminal {
+            self.status(&format!("  next: {text}"));
         }
     }
 
     /// A question, without a line end.
     pub fn prompt(&self, text: &str) {
-        talk_bytes(render(text, self.colour_talk).as_bytes());
+        write_stderr_bytes(render(text, self.colour_stderr).as_bytes());
     }
 
     /// A line that `-v` asked for.
     pub fn trace(&self, text: &str) {
-        self.talk(&paint(Style::Dim, text));
+        self.write_stderr(&paint(Style::Dim, text));
     }
 
-    fn talk(&self, text: &str) {
+    fn write_stderr(&self, text: &str) {
         let text = as_called(text, &program());
-        talk_bytes(format!("{}\n", render(&text, self.colour_talk)).as_bytes());
+        write_stderr_bytes(format!("{}\n", render(&text, self.colour_stderr)).as_bytes());
     }
 
     /// One object, wrapped as the control API wraps it.
@@ -250,10 +250,10 @@ impl Output {
     pub fn error(&self, error: &CliError) {
         match self.format {
             _ if error.exit == Exit::ClosedPipe => {}
-            Format::Json | Format::Ndjson => talk_bytes(error_json(error).as_bytes()),
+            Format::Json | Format::Ndjson => write_stderr_bytes(error_json(error).as_bytes()),
             _ if error.is_brief && self.quiet => {}
-            _ if error.is_brief => self.talk(&format!("dcache: {}", clean(&error.message))),
-            _ => self.talk(error_text(error).trim_end()),
+            _ if error.is_brief => self.write_stderr(&format!("dcache: {}", clean(&error.message))),
+            _ => self.write_stderr(error_text(error).trim_end()),
         }
     }
 }
@@ -334,11 +334,11 @@ pub fn quoted(word: &str) -> String {
 
 /// A line for stderr when nothing else is known any more: from the panic hook.
 pub fn write_panic_message(text: &str) {
-    talk_bytes(text.as_bytes());
+    write_stderr_bytes(text.as_bytes());
 }
 
 /// Talk has no exit code of its own: when stderr is gone there is nobody left to tell.
-fn talk_bytes(bytes: &[u8]) {
+fn write_stderr_bytes(bytes: &[u8]) {
     let mut stderr = io::stderr().lock();
     let _ = stderr.write_all(bytes).and_then(|()| stderr.flush());
 }

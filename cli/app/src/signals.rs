@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Whether the command that runs listens to signals itself.
-static IS_HEARD: AtomicBool = AtomicBool::new(false);
+static IS_HANDLED: AtomicBool = AtomicBool::new(false);
 
 /// The signals, listened to instead of ending this process.
 pub struct CliSignals {
@@ -52,7 +52,7 @@ impl CliSignals {
 
 /// The command that runs listens to signals in its own way.
 pub fn leave_to_command() {
-    IS_HEARD.store(true, Relaxed);
+    IS_HANDLED.store(true, Relaxed);
 }
 
 /// Sees to it that signals end process 1 too, as the only process of a container is: the kernel spares it those that it does not
@@ -71,7 +71,7 @@ pub fn end_first_process() -> Result<()> {
         runtime.block_on(async {
             loop {
                 let exit = signals.next().await;
-                if !IS_HEARD.load(Relaxed) {
+                if !IS_HANDLED.load(Relaxed) {
                     std::process::exit(exit.code().into());
                 }
             }

@@ -98,14 +98,14 @@ async fn run_bench(app: &App, args: &Bench) -> Result<Exit> {
         data: Arc::new(data),
     });
     let settings = BenchSettings::new(&plan, gateways.addresses.len());
-    app.out.say(&settings.to_string());
+    app.out.status(&settings.to_string());
     let line = LiveLine::start(&app.out);
     if args.workload != Workload::Write {
         let show = |done| line.show(format!("writing keys: {done} of {}", args.keys));
         tokio::select! {
             signal = signals.next() => {
                 line.finish();
-                say_what_stays(app, &plan);
+                print_leftover_keys(app, &plan);
                 return Ok(signal);
             }
             written = fill::for_each_key(&gateways, &plan.data, Dataset::set, show) => written?,
@@ -122,7 +122,7 @@ async fn run_bench(app: &App, args: &Bench) -> Result<Exit> {
     };
     line.finish();
     if !is_removed {
-        say_what_stays(app, &plan);
+        print_leftover_keys(app, &plan);
     }
     let measured = measured?;
     if measured.begun.is_none() {
@@ -179,9 +179,9 @@ async fn confirm(app: &App, gateway: &mut GatewayClient, data: &Dataset) -> Resu
     app.confirm(&question, Danger::Moderate, &target)
 }
 
-fn say_what_stays(app: &App, plan: &BenchPlan) {
+fn print_leftover_keys(app: &App, plan: &BenchPlan) {
     let time = format_duration_ms((plan.duration + TTL_EXTRA).as_millis() as u64);
-    app.out.say(&format!("keys that begin with {} are not removed; they expire within {time}", plan.data.prefix));
+    app.out.status(&format!("keys that begin with {} are not removed; they expire within {time}", plan.data.prefix));
 }
 
 /// What was counted.

@@ -90,7 +90,7 @@ async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
         let mut file = NewFile::create(path).map_err(|error| unwritable(path, &error))?;
         let report = fill(app, args, &mut gateway, &mut file).await?;
         if owners(&gateway.control).await? != before {
-            app.out.say("partitions went to other nodes meanwhile, so keys may be missing: the file is begun anew");
+            app.out.status("partitions went to other nodes meanwhile, so keys may be missing: the file is begun anew");
             continue;
         }
         file.finish().map_err(|error| unwritable(path, &error))?;
@@ -160,10 +160,10 @@ fn print(app: &App, report: &ExportReport<'_>) -> Result<()> {
         return app.out.object("ExportReport", report);
     }
     for (what, keys) in &report.partly {
-        app.out.say(&format!("{} exported without {what}: {keys} keys", paint(Style::Yellow, "!")));
+        app.out.status(&format!("{} exported without {what}: {keys} keys", paint(Style::Yellow, "!")));
     }
     let sign = paint(Style::Green, "✔");
-    app.out.say(&format!("{sign} exported {} keys, {} in {}", report.keys, format_size(report.bytes), report.file));
+    app.out.status(&format!("{sign} exported {} keys, {} in {}", report.keys, format_size(report.bytes), report.file));
     Ok(())
 }
 

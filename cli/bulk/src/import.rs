@@ -108,7 +108,7 @@ async fn load(
     let kept = ProgressFile::of(&source, &format!("{wanted:?} {endpoints:?}"))?;
     let begun = if is_dry || from_start { None } else { kept.load() };
     if let Some(begun) = begun.as_ref().filter(|begun| begun.at > 0) {
-        app.out.say(&format!("going on at byte {}, where it was interrupted (anew: --from-start)", begun.at));
+        app.out.status(&format!("going on at byte {}, where it was interrupted (anew: --from-start)", begun.at));
     }
     let shown = TransferProgress::start(&app.out, source.bytes);
     let progress = begun.unwrap_or_default();
@@ -162,9 +162,9 @@ impl ImportRun<'_> {
     fn interrupted(&self, signal: Exit) -> Result<Exit> {
         if self.gateway.is_some() && self.source.can_resume() {
             self.kept.save(&self.progress)?;
-            self.app.out.say(&format!("stopped at byte {}; the same command goes on there", self.progress.at));
+            self.app.out.status(&format!("stopped at byte {}; the same command goes on there", self.progress.at));
         } else if let Some((_, key)) = &self.progress.begun {
-            self.app.out.say(&format!("{} has only the first part of its value", show_bytes(key)));
+            self.app.out.status(&format!("{} has only the first part of its value", show_bytes(key)));
         }
         Ok(signal)
     }
@@ -193,7 +193,7 @@ impl ImportRun<'_> {
                 return Err(error);
             }
             if gone_since.is_none() {
-                self.app.out.say(&format!("{}; trying again for {} s", error.message, GONE_MAX.as_secs()));
+                self.app.out.status(&format!("{}; trying again for {} s", error.message, GONE_MAX.as_secs()));
             }
             gone_since = Some(since);
             tokio::time::sleep(POLL_INTERVAL).await;

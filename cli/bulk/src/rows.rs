@@ -359,8 +359,8 @@ mod tests {
             (r#"{"key":"a","value":"b","ttl":-1}"#, "ttl is a time as 10m, or seconds"),
             (r#"{"key":"a","value":[["b"]]}"#, "there is a list or an object where a text should be"),
         ] {
-            let said = again(line).unwrap_err();
-            assert!(said.contains(why), "{line}: {said}");
+            let error = again(line).unwrap_err();
+            assert!(error.contains(why), "{line}: {error}");
         }
     }
 }

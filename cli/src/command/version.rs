@@ -61,7 +61,7 @@ pub async fn version(app: &App) -> Result<Exit> {
         }
     }
     if let Some(error) = unreachable {
-        app.out.say(&format!("server  not asked: {error}"));
+        app.out.status(&format!("server  not asked: {error}"));
     }
     Ok(if compatible == Some(false) { Exit::Version } else { Exit::Ok })
 }

@@ -64,7 +64,7 @@ pub enum Input {
     /// Who leads the metadata log, as far as this node knows.
     Leadership { leader: Option<NodeId>, lead: Option<LeadingTerm> },
     /// Another node's heartbeat. The answer goes to whoever asked under this number.
-    Heard { request_id: u64, cluster_id: NodeId, node: NodeRecord },
+    Heartbeat { request_id: u64, cluster_id: NodeId, node: NodeRecord },
     /// Whether a majority still takes this node for the leader, asked for in that round, and if so the state that holds all
     /// that was agreed before.
     Confirmed { round: u64, upon: Option<Arc<Metadata>> },
@@ -176,10 +176,10 @@ impl Heartbeats {
                 self.take_granted(out);
             }
             Input::Leadership { leader, lead } => self.leadership(now, leader, lead, out),
-            Input::Heard { request_id, cluster_id, node } => {
+            Input::Heartbeat { request_id, cluster_id, node } => {
                 let is_ours = self.metadata.cluster_id == Some(cluster_id);
                 if is_ours && self.waiting.len() < WAITING_MAX {
-                    self.heard(now, &node, Whose::Another { request_id }, out);
+                    self.on_heartbeat(now, &node, Whose::Another { request_id }, out);
                 } else {
                     out.push(HeartbeatOutput::Respond { request_id, lease: None });
                 }
@@ -273,7 +273,7 @@ impl Heartbeats {
         if self.membership.is_leading() {
             self.responded_at = now;
             let me = self.me.clone();
-            return self.heard(now, &me, Whose::Mine { sent: now }, out);
+            return self.on_heartbeat(now, &me, Whose::Mine { sent: now }, out);
         }
         let leader_responds = now.saturating_sub(self.responded_at) <= BROADCAST_AFTER;
         match self.leader.filter(|leader| *leader != self.me.id && leader_responds) {
@@ -283,7 +283,7 @@ impl Heartbeats {
         }
     }
 
-    fn heard(&mut self, now: Duration, node: &NodeRecord, whose: Whose, out: &mut Vec<HeartbeatOutput>) {
+    fn on_heartbeat(&mut self, now: Duration, node: &NodeRecord, whose: Whose, out: &mut Vec<HeartbeatOutput>) {
         out.extend(self.membership.heartbeat(now, node, &self.metadata).map(HeartbeatOutput::Propose));
         self.waiting.push(PendingBeat { node: node.id, incarnation: node.incarnation, whose });
         self.confirm(now, out);
@@ -316,7 +316,7 @@ impl Heartbeats {
         }
         if upon.is_some() {
             if !self.is_confirmed_lately(now) {
-                self.membership.hear_out(now);
+                self.membership.begin_grace_period(now);
             }
             self.confirmed_at = self.round_at;
         }
@@ -403,8 +403,8 @@ mod tests {
         heartbeats
     }
 
-    fn heard(request_id: u64, id: u64) -> Input {
-        Input::Heard { request_id, cluster_id: NodeId(99), node: node(id) }
+    fn heartbeat_from(request_id: u64, id: u64) -> Input {
+        Input::Heartbeat { request_id, cluster_id: NodeId(99), node: node(id) }
     }
 
     #[test]
@@ -436,7 +436,7 @@ mod tests {
             lead: Some(LeadingTerm { term, quiet: Duration::from_millis(quiet) }),
         };
         step(&mut heartbeats, 2000, leads(4, 1100));
-        step(&mut heartbeats, 2010, heard(1, 2));
+        step(&mut heartbeats, 2010, heartbeat_from(1, 2));
         assert!(!step(&mut heartbeats, 2470, TICKED).contains(&expire(3)));
         assert!(step(&mut heartbeats, 2480, TICKED).contains(&expire(3)));
         // It lost the lead and won it again before it heard of that: node 2 has a lease of the leader between.
@@ -449,8 +449,8 @@ mod tests {
     #[test]
     fn a_lease_is_granted_once_a_majority_confirmed_the_lead_after_the_heartbeat_came() {
         let mut heartbeats = leader();
-        assert_eq!(step(&mut heartbeats, 10, heard(1, 2)), [HeartbeatOutput::Confirm { round: 1 }]);
-        assert_eq!(step(&mut heartbeats, 11, heard(2, 3)), [], "it came after the question");
+        assert_eq!(step(&mut heartbeats, 10, heartbeat_from(1, 2)), [HeartbeatOutput::Confirm { round: 1 }]);
+        assert_eq!(step(&mut heartbeats, 11, heartbeat_from(2, 3)), [], "it came after the question");
         let granted = |request_id| HeartbeatOutput::Respond { request_id, lease: Some(Epoch(1)) };
         let out = step(&mut heartbeats, 12, Input::Confirmed { round: 1, upon: Some(cluster()) });
         assert_eq!(out, [granted(1), HeartbeatOutput::Confirm { round: 2 }]);
@@ -467,10 +467,10 @@ mod tests {
         let mut heartbeats = leader();
         let confirmed = |round| Input::Confirmed { round, upon: Some(cluster()) };
         let granted = |request_id| HeartbeatOutput::Respond { request_id, lease: Some(Epoch(1)) };
-        assert_eq!(step(&mut heartbeats, 5000, heard(1, 2)), [HeartbeatOutput::Confirm { round: 1 }]);
+        assert_eq!(step(&mut heartbeats, 5000, heartbeat_from(1, 2)), [HeartbeatOutput::Confirm { round: 1 }]);
         assert_eq!(step(&mut heartbeats, 5001, confirmed(1)), [granted(1)]);
-        assert_eq!(step(&mut heartbeats, 5010, heard(2, 3)), []);
-        assert_eq!(step(&mut heartbeats, 5060, heard(3, 2)), []);
+        assert_eq!(step(&mut heartbeats, 5010, heartbeat_from(2, 3)), []);
+        assert_eq!(step(&mut heartbeats, 5060, heartbeat_from(3, 2)), []);
         let out = step(&mut heartbeats, 5185, TICKED);
         assert!(out.contains(&HeartbeatOutput::Confirm { round: 2 }), "{out:?}");
         let out = step(&mut heartbeats, 5186, confirmed(2));
@@ -480,8 +480,8 @@ mod tests {
     #[test]
     fn time_passes_seldom_while_all_are_heard() {
         let mut heartbeats = leader();
-        step(&mut heartbeats, 4990, heard(2, 2));
-        step(&mut heartbeats, 4990, heard(3, 3));
+        step(&mut heartbeats, 4990, heartbeat_from(2, 2));
+        step(&mut heartbeats, 4990, heartbeat_from(3, 3));
         step(&mut heartbeats, 4991, Input::Confirmed { round: 1, upon: Some(cluster()) });
         step(&mut heartbeats, 5000, TICKED);
         assert_eq!(heartbeats.next_tick(), at(5182), "some wait to be confirmed");
@@ -489,7 +489,7 @@ mod tests {
         step(&mut heartbeats, 5183, Input::Confirmed { round: 2, upon: Some(cluster()) });
         assert_eq!(heartbeats.next_tick(), at(5202), "its own heartbeat");
         step(&mut heartbeats, 5202, TICKED);
-        step(&mut heartbeats, 5210, heard(4, 2));
+        step(&mut heartbeats, 5210, heartbeat_from(4, 2));
         step(&mut heartbeats, 5400, TICKED);
         step(&mut heartbeats, 5600, TICKED);
         assert_eq!(heartbeats.next_tick(), at(5620), "node 3 is silent");
@@ -501,13 +501,16 @@ mod tests {
     fn a_leader_that_is_not_confirmed_grants_nothing_itself_included() {
         let mut heartbeats = leader();
         assert_eq!(step(&mut heartbeats, 10, TICKED), [HeartbeatOutput::Confirm { round: 1 }], "its own heartbeat");
-        assert_eq!(step(&mut heartbeats, 20, heard(1, 2)), []);
+        assert_eq!(step(&mut heartbeats, 20, heartbeat_from(1, 2)), []);
         let out = step(&mut heartbeats, 1500, TICKED);
         assert_eq!(out, [HeartbeatOutput::Confirm { round: 2 }], "no answer is a no");
         let refused = [HeartbeatOutput::Respond { request_id: 1, lease: None }];
         assert_eq!(step(&mut heartbeats, 1510, Input::Confirmed { round: 2, upon: None })[..1], refused);
         step(&mut heartbeats, 1520, Input::Leadership { leader: None, lead: None });
-        assert_eq!(step(&mut heartbeats, 1530, heard(2, 2)), [HeartbeatOutput::Respond { request_id: 2, lease: None }]);
+        assert_eq!(
+            step(&mut heartbeats, 1530, heartbeat_from(2, 2)),
+            [HeartbeatOutput::Respond { request_id: 2, lease: None }]
+        );
     }
 
     #[test]
@@ -532,9 +535,9 @@ mod tests {
     #[test]
     fn the_leader_expires_who_is_silent() {
         let mut heartbeats = leader();
-        step(&mut heartbeats, 1000, heard(1, 2));
+        step(&mut heartbeats, 1000, heartbeat_from(1, 2));
         step(&mut heartbeats, 1000, Input::Confirmed { round: 1, upon: Some(cluster()) });
-        let outsider = Input::Heard { request_id: 2, cluster_id: NodeId(98), node: node(3) };
+        let outsider = Input::Heartbeat { request_id: 2, cluster_id: NodeId(98), node: node(3) };
         assert_eq!(step(&mut heartbeats, 1000, outsider), [HeartbeatOutput::Respond { request_id: 2, lease: None }]);
         let out = step(&mut heartbeats, 1600, TICKED);
         let expire = HeartbeatOutput::Propose(Command::Expire { node: NodeId(3), incarnation: Incarnation(3) });
@@ -546,8 +549,8 @@ mod tests {
         let mut heartbeats = leader();
         let proposals =
             |out: Vec<HeartbeatOutput>| out.into_iter().filter(|output| matches!(output, HeartbeatOutput::Propose(_)));
-        step(&mut heartbeats, 10, heard(1, 2));
-        step(&mut heartbeats, 150, heard(2, 3));
+        step(&mut heartbeats, 10, heartbeat_from(1, 2));
+        step(&mut heartbeats, 150, heartbeat_from(2, 3));
         step(&mut heartbeats, 190, Input::Confirmed { round: 1, upon: Some(cluster()) });
         for ms in (200..6000).step_by(20) {
             assert_eq!(proposals(step(&mut heartbeats, ms, TICKED)).count(), 0, "at {ms} ms");
@@ -557,7 +560,7 @@ mod tests {
             step(&mut heartbeats, ms, Input::Confirmed { round, upon: Some(cluster()) });
             assert_eq!(proposals(step(&mut heartbeats, ms, TICKED)).count(), 0, "at {ms} ms");
         }
-        step(&mut heartbeats, 6390, heard(3, 2));
+        step(&mut heartbeats, 6390, heartbeat_from(3, 2));
         let expire = HeartbeatOutput::Propose(Command::Expire { node: NodeId(3), incarnation: Incarnation(3) });
         let is_expired = (6400..7000).step_by(20).any(|ms| {
             let round = heartbeats.round;

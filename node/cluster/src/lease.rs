@@ -34,7 +34,7 @@ fn max_duration(timeout: FailureTimeout) -> Duration {
 pub struct Leases {
     /// Earlier leaders may have granted some that were asked for until then.
     since: Duration,
-    heard: BTreeMap<(NodeId, Incarnation), Duration>,
+    last_seen: BTreeMap<(NodeId, Incarnation), Duration>,
 }
 
 impl Leases {
@@ -42,28 +42,28 @@ impl Leases {
     /// have been confirmed after that.
     pub fn lead(since: Duration) -> Leases {
         let since = if is_broken(Rule::LeaderWaitsForEarlierLeases) { Duration::ZERO } else { since };
-        Leases { since, heard: BTreeMap::new() }
+        Leases { since, last_seen: BTreeMap::new() }
     }
 
     /// A heartbeat of a process came that may be answered by a lease now, or, if it is not registered, once it is.
     pub fn renew(&mut self, process: (NodeId, Incarnation), now: Duration) {
-        let heard = self.heard.entry(process).or_insert(now);
-        *heard = now.max(*heard);
+        let last_seen = self.last_seen.entry(process).or_insert(now);
+        *last_seen = now.max(*last_seen);
     }
 
     /// Whether the last lease of a process has certainly run out, whoever granted it.
     pub fn is_over(&self, process: (NodeId, Incarnation), now: Duration, timeout: FailureTimeout) -> bool {
-        let heard = self.heard.get(&process).copied().unwrap_or(self.since);
-        now > heard.max(self.since) + max_duration(timeout)
+        let last_seen = self.last_seen.get(&process).copied().unwrap_or(self.since);
+        now > last_seen.max(self.since) + max_duration(timeout)
     }
 
-    pub fn is_heard_since(&self, process: (NodeId, Incarnation), since: Duration) -> bool {
-        self.heard.get(&process).is_some_and(|heard| *heard >= since)
+    pub fn is_seen_since(&self, process: (NodeId, Incarnation), since: Duration) -> bool {
+        self.last_seen.get(&process).is_some_and(|last_seen| *last_seen >= since)
     }
 
     /// Processes not heard for so long are no different from those never heard.
     pub fn forget_silent(&mut self, now: Duration, timeout: FailureTimeout) {
-        self.heard.retain(|_, heard| now <= *heard + max_duration(timeout));
+        self.last_seen.retain(|_, last_seen| now <= *last_seen + max_duration(timeout));
     }
 }
 

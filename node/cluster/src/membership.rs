@@ -42,7 +42,7 @@ impl Membership {
     }
 
     /// This node was out of touch with the majority until `now`: others were silent because they could not reach it.
-    pub fn hear_out(&mut self, now: Duration) {
+    pub fn begin_grace_period(&mut self, now: Duration) {
         self.listening_since = now;
     }
 
@@ -124,7 +124,7 @@ impl Membership {
         let Some(leases) = &self.leases else { return false };
         let up = metadata.nodes.values().filter(|node| node.state == NodeState::Up);
         let since = now.saturating_sub(metadata.failure_timeout().new_leader_grace());
-        up.into_iter().any(|node| !leases.is_heard_since((node.id, node.incarnation), since))
+        up.into_iter().any(|node| !leases.is_seen_since((node.id, node.incarnation), since))
     }
 
     fn may_propose(&mut self, now: Duration, node: NodeId) -> bool {

@@ -385,7 +385,7 @@ impl Metadata {
 
     /// Whether every node can read a command. Asked before it is written anywhere, too: an older node cannot even read an entry
     /// that changes nothing.
-    pub fn may_say(&self, command: &Command) -> Result<(), ChangeRefused> {
+    pub fn check_level(&self, command: &Command) -> Result<(), ChangeRefused> {
         // Before there is a cluster, its nodes say themselves what they can read.
         let (nodes, level): (Vec<&NodeRecord>, u16) = match command {
             Command::Form { nodes, .. } => {
@@ -409,7 +409,7 @@ impl Metadata {
 
     /// Applies one command, proposed at that time. On a refusal nothing changes, the epoch included.
     pub fn apply(&mut self, command: &Command, at_unix_ms: u64) -> Result<Epoch, ChangeRefused> {
-        self.may_say(command)?;
+        self.check_level(command)?;
         let before = Before::of(self, command);
         match command {
             Command::Form { cluster_id, spec, nodes, table, namespaces, users } => {

@@ -335,9 +335,9 @@ impl Waiters {
                 false => queues.is_gone(node, waiter.token),
             }
         }
-        let is_to_be_said = !queues.gone.is_empty();
+        let should_report = !queues.gone.is_empty();
         drop(queues);
-        if let Some(wake) = self.interests_wake.get().filter(|_| is_to_be_said) {
+        if let Some(wake) = self.interests_wake.get().filter(|_| should_report) {
             wake();
         }
     }

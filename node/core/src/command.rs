@@ -391,7 +391,7 @@ impl Command {
 
     /// Whether its writes say themselves what they did ([`dcache_keyspace::Context::notify`]). Of others, clients that keep copies are told that all
     /// keys of the request have changed, once it has run.
-    pub fn says_what_it_did(&self) -> bool {
+    pub fn reports_own_changes(&self) -> bool {
         match self.docs.group {
             "string" | "bitmap" | "hyperloglog" | "hash" | "list" | "set" | "sorted-set" | "geo" | "stream" => true,
             group => matches!(group, "generic" | "server" | "connection" | "transactions" | "pubsub"),

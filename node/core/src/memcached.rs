@@ -227,7 +227,7 @@ impl<'a> Item<'a> {
         self.context.args.get(3 + index).unwrap_or_default()
     }
 
-    fn say(&mut self, text: impl AsRef<[u8]>) {
+    fn write_line(&mut self, text: impl AsRef<[u8]>) {
         self.context.reply.raw(text.as_ref());
     }
 
@@ -409,11 +409,11 @@ impl<'a> Item<'a> {
         }
         drop(guard);
         let id = if shows_id { format!(" {}", note.id) } else { String::new() };
-        self.say("VALUE ");
-        self.say(self.key);
-        self.say(format!(" {} {}{id}\r\n", note.flags, value.len()));
-        self.say(&value);
-        self.say("\r\n");
+        self.write_line("VALUE ");
+        self.write_line(self.key);
+        self.write_line(format!(" {} {}{id}\r\n", note.flags, value.len()));
+        self.write_line(&value);
+        self.write_line("\r\n");
         Ok(())
     }
 
@@ -473,7 +473,7 @@ impl<'a> Item<'a> {
             },
         };
         drop(guard);
-        self.say(reply);
+        self.write_line(reply);
         Ok(())
     }
 
@@ -497,14 +497,14 @@ impl<'a> Item<'a> {
         self.count(counted_sum(is_less, found.is_some()));
         let Some(found) = found else {
             drop(guard);
-            self.say("NOT_FOUND\r\n");
+            self.write_line("NOT_FOUND\r\n");
             return Ok(());
         };
         let text = sum(&found.value, by, is_less)?;
         let note = self.fresh(found.note.flags, text.as_bytes());
         self.put(&mut guard, text.as_bytes(), note, found.expires_at_ms, "incrby")?;
         drop(guard);
-        self.say(text + "\r\n");
+        self.write_line(text + "\r\n");
         Ok(())
     }
 
@@ -517,7 +517,7 @@ impl<'a> Item<'a> {
         }
         drop(guard);
         self.count(if is_there { MemcachedCounter::TouchHits } else { MemcachedCounter::TouchMisses });
-        self.say(if is_there { "TOUCHED\r\n" } else { "NOT_FOUND\r\n" });
+        self.write_line(if is_there { "TOUCHED\r\n" } else { "NOT_FOUND\r\n" });
         Ok(())
     }
 
@@ -527,7 +527,7 @@ impl<'a> Item<'a> {
         drop(guard);
         self.count(if is_there { MemcachedCounter::DeleteHits } else { MemcachedCounter::DeleteMisses });
         self.detail(Deed::Delete);
-        self.say(if is_there { "DELETED\r\n" } else { "NOT_FOUND\r\n" });
+        self.write_line(if is_there { "DELETED\r\n" } else { "NOT_FOUND\r\n" });
         Ok(())
     }
 
@@ -596,49 +596,49 @@ impl<'a> Item<'a> {
     /// The reply of a meta command about an entry, with what it asked to be shown.
     fn show(&mut self, options: &MetaOptions<'a>, found: &FoundItem<'_>, code: &str, marks: &str) {
         match options.shows_value {
-            true => self.say(format!("VA {}", found.value.len())),
-            false => self.say(code),
+            true => self.write_line(format!("VA {}", found.value.len())),
+            false => self.write_line(code),
         }
         for flag in &options.shown {
             match flag[0] {
-                b'c' => self.say(format!(" c{}", found.note.id)),
-                b'f' => self.say(format!(" f{}", found.note.flags)),
-                b'h' => self.say(format!(" h{}", u8::from(found.is_used))),
-                b'l' => self.say(format!(" l{}", found.idle_seconds)),
-                b's' => self.say(format!(" s{}", found.value.len())),
+                b'c' => self.write_line(format!(" c{}", found.note.id)),
+                b'f' => self.write_line(format!(" f{}", found.note.flags)),
+                b'h' => self.write_line(format!(" h{}", u8::from(found.is_used))),
+                b'l' => self.write_line(format!(" l{}", found.idle_seconds)),
+                b's' => self.write_line(format!(" s{}", found.value.len())),
                 b't' => {
                     let now_ms = self.context.now_ms;
                     let left = found.expires_at_ms.map(|at| at.saturating_sub(now_ms).div_ceil(1000).to_string());
-                    self.say(format!(" t{}", left.unwrap_or_else(|| "-1".into())));
+                    self.write_line(format!(" t{}", left.unwrap_or_else(|| "-1".into())));
                 }
                 _ => self.show_of_request(options, flag),
             }
         }
-        self.say(marks);
-        self.say("\r\n");
+        self.write_line(marks);
+        self.write_line("\r\n");
         if options.shows_value {
-            self.say(&found.value);
-            self.say("\r\n");
+            self.write_line(&found.value);
+            self.write_line("\r\n");
         }
     }
 
     /// The reply when no entry stands behind it: clients match replies to requests by the key and the token.
     fn show_without_entry(&mut self, options: &MetaOptions<'a>, code: &str) {
-        self.say(code);
+        self.write_line(code);
         options.shown.iter().for_each(|flag| self.show_of_request(options, flag));
-        self.say("\r\n");
+        self.write_line("\r\n");
     }
 
     fn show_of_request(&mut self, options: &MetaOptions<'a>, flag: &[u8]) {
         match flag[0] {
             b'k' => {
-                self.say(" k");
-                self.say(options.key_as_sent.unwrap_or(self.key));
-                self.say(if options.key_as_sent.is_some() { " b" } else { "" });
+                self.write_line(" k");
+                self.write_line(options.key_as_sent.unwrap_or(self.key));
+                self.write_line(if options.key_as_sent.is_some() { " b" } else { "" });
             }
             b'O' => {
-                self.say(" ");
-                self.say(flag);
+                self.write_line(" ");
+                self.write_line(flag);
             }
             _ => {}
         }
@@ -817,14 +817,14 @@ impl<'a> Item<'a> {
         let found = self.find(&mut guard, false)?;
         drop(guard);
         let Some(found) = found else {
-            self.say("EN\r\n");
+            self.write_line("EN\r\n");
             return Ok(());
         };
         let now_ms = self.context.now_ms;
         let left = found.expires_at_ms.map_or("-1".into(), |at| (at.saturating_sub(now_ms) / 1000).to_string());
-        self.say("ME ");
-        self.say(self.key);
-        self.say(format!(
+        self.write_line("ME ");
+        self.write_line(self.key);
+        self.write_line(format!(
             " exp={left} la={} cas={} fetch={} cls=1 size={}\r\n",
             found.idle_seconds,
             found.note.id,

@@ -179,7 +179,7 @@ impl Time {
     }
 
     /// Another node's heartbeat says this.
-    pub fn hear(&self, node: NodeId, reading: &ClockReading, now: Duration) {
+    pub fn receive(&self, node: NodeId, reading: &ClockReading, now: Duration) {
         let mut clocks = self.clocks.lock();
         let kept_ms = (millis(now) - clocks.kept_since_ms).max(0) as u64;
         if reading.kept_ms > kept_ms.saturating_add(LONGER_MS) {
@@ -239,7 +239,7 @@ mod tests {
     }
 
     fn number(client: &mut Caller<'_>, line: &str) -> i64 {
-        let reply = client.say(line);
+        let reply = client.run(line);
         reply.trim_start_matches(':').trim_end().parse().unwrap_or_else(|_| panic!("{line}: {reply}"))
     }
 
@@ -248,12 +248,12 @@ mod tests {
         for ahead_ms in [HOUR_MS, -HOUR_MS, HOUR_MS * 24 * 365, 30] {
             let cluster = Cluster::new(1);
             let mut client = cluster.client(0, ListenerKind::Gateway);
-            client.say("SET lock v EX 60");
-            client.say("HSET hash f v");
-            client.say("HEXPIRE hash 60 FIELDS 1 f");
-            client.say("XADD jobs 1-1 f v");
-            client.say("XGROUP CREATE jobs g 0");
-            client.say("XREADGROUP GROUP g me STREAMS jobs >");
+            client.run("SET lock v EX 60");
+            client.run("HSET hash f v");
+            client.run("HEXPIRE hash 60 FIELDS 1 f");
+            client.run("XADD jobs 1-1 f v");
+            client.run("XGROUP CREATE jobs g 0");
+            client.run("XREADGROUP GROUP g me STREAMS jobs >");
             set(&cluster, ahead_ms);
             pass(SECOND);
             assert_eq!(number(&mut client, "PTTL lock"), 59_000, "{ahead_ms}");
@@ -278,26 +278,26 @@ mod tests {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let start = UNIX_MS as i64;
-        client.say("SET a v PX 60000");
+        client.run("SET a v PX 60000");
         assert_eq!(number(&mut client, "PEXPIRETIME a"), start + 60_000);
         for ahead_ms in [HOUR_MS, -HOUR_MS] {
             set(&cluster, ahead_ms);
             let now = start + ahead_ms;
             assert_eq!(number(&mut client, "PEXPIRETIME a"), now + 60_000, "it lives as long as before");
-            client.say(&format!("SET b v PXAT {}", now + 5000));
-            client.say("SET c v");
-            client.say(&format!("EXPIREAT c {}", (now + 5000) / 1000));
-            client.say("HSET d f v");
-            client.say(&format!("HPEXPIREAT d {} FIELDS 1 f", now + 5000));
+            client.run(&format!("SET b v PXAT {}", now + 5000));
+            client.run("SET c v");
+            client.run(&format!("EXPIREAT c {}", (now + 5000) / 1000));
+            client.run("HSET d f v");
+            client.run(&format!("HPEXPIREAT d {} FIELDS 1 f", now + 5000));
             for command in ["PTTL b", "PTTL c"] {
                 assert_eq!(number(&mut client, command), 5000, "{command}");
             }
             assert_eq!(client.request("HPTTL d FIELDS 1 f"), "*1|:5000|");
             assert_eq!(client.request("HPEXPIRETIME d FIELDS 1 f"), format!("*1|:{}|", now + 5000));
-            assert!(client.say("TIME").contains(&format!("\r\n{}\r\n", now / 1000)), "{}", client.say("TIME"));
-            assert!(client.say("XADD s * f v").contains(&format!("\r\n{now}-0")));
-            client.say("DEL s");
-            client.say(&format!("SET e v PXAT {}", now - 1));
+            assert!(client.run("TIME").contains(&format!("\r\n{}\r\n", now / 1000)), "{}", client.run("TIME"));
+            assert!(client.run("XADD s * f v").contains(&format!("\r\n{now}-0")));
+            client.run("DEL s");
+            client.run(&format!("SET e v PXAT {}", now - 1));
             assert_eq!(client.request("EXISTS e"), ":0|");
         }
         set_clock_ahead(0);
@@ -362,7 +362,7 @@ mod tests {
                 for (number, (time, _)) in self.nodes.iter().enumerate().filter(|(number, _)| *number != leader) {
                     let (sent, reading) = (now(), time.reading(now(), false));
                     pass(Duration::from_millis(1));
-                    self.nodes[leader].0.hear(fixture::id(number), &reading, now());
+                    self.nodes[leader].0.receive(fixture::id(number), &reading, now());
                     let response = self.nodes[leader].0.reading(now(), true);
                     pass(Duration::from_millis(1));
                     time.follow(&response, sent, now());

@@ -163,12 +163,12 @@ impl Store {
         if let Some(Last { written_by, written_unix_ms, partitions }) = last {
             for LastPartition { partition, generation, term, seq, is_empty } in partitions {
                 let age_ms = now_ms.saturating_sub(written_unix_ms);
-                let said =
+                let message =
                     StoredPartition { partition, generation, term, seq, written_by, is_final: true, is_empty, age_ms };
                 let is_as_then =
                     |file: &StoredPartition| (file.generation, file.term, file.seq) == (generation, term, seq);
                 if stored.get(&partition).map_or(is_empty, |file| !is_empty && is_as_then(file)) {
-                    stored.insert(partition, said);
+                    stored.insert(partition, message);
                 }
             }
         }

@@ -101,8 +101,8 @@ pub struct AddressBook {
 
 #[derive(Debug, Default)]
 struct AddressEntry {
-    said: Option<Addresses>,
-    /// `said` is the node's own word to this process, and it was reached there since: no hearsay is newer.
+    reported: Option<Addresses>,
+    /// `reported` is the node's own word to this process, and it was reached there since: no hearsay is newer.
     is_first_hand: bool,
     committed: Option<Addresses>,
     /// Which of the two is tried.
@@ -112,8 +112,8 @@ struct AddressEntry {
 impl AddressEntry {
     fn first(&self) -> Option<&Addresses> {
         match self.prefers_committed {
-            true => self.committed.as_ref().or(self.said.as_ref()),
-            false => self.said.as_ref().or(self.committed.as_ref()),
+            true => self.committed.as_ref().or(self.reported.as_ref()),
+            false => self.reported.as_ref().or(self.committed.as_ref()),
         }
     }
 }
@@ -125,31 +125,31 @@ impl AddressBook {
 
     /// A node says where another one is, or this one remembers it.
     pub fn learn(&self, node: NodeId, addresses: &Addresses) {
-        let knows_better = |entry: &AddressEntry| entry.is_first_hand || entry.said.as_ref() == Some(addresses);
+        let knows_better = |entry: &AddressEntry| entry.is_first_hand || entry.reported.as_ref() == Some(addresses);
         if self.entries.read().get(&node).is_some_and(knows_better) {
             return;
         }
         let mut entries = self.entries.write();
         let entry = entries.entry(node).or_default();
-        (entry.said, entry.prefers_committed) = (Some(addresses.clone()), false);
+        (entry.reported, entry.prefers_committed) = (Some(addresses.clone()), false);
     }
 
     /// A node says itself where it is.
     pub fn meet(&self, node: NodeId, addresses: &Addresses) {
-        let is_known = |entry: &AddressEntry| entry.is_first_hand && entry.said.as_ref() == Some(addresses);
+        let is_known = |entry: &AddressEntry| entry.is_first_hand && entry.reported.as_ref() == Some(addresses);
         if self.entries.read().get(&node).is_some_and(is_known) {
             return;
         }
         let mut entries = self.entries.write();
         let entry = entries.entry(node).or_default();
-        (entry.said, entry.is_first_hand, entry.prefers_committed) = (Some(addresses.clone()), true, false);
+        (entry.reported, entry.is_first_hand, entry.prefers_committed) = (Some(addresses.clone()), true, false);
     }
 
     /// Nodes that said themselves where they are, since this process started.
     pub fn met(&self) -> BTreeMap<NodeId, Addresses> {
         let entries = self.entries.read();
         let met = entries.iter().filter(|(_, entry)| entry.is_first_hand);
-        met.filter_map(|(node, entry)| Some((*node, entry.said.clone()?))).collect()
+        met.filter_map(|(node, entry)| Some((*node, entry.reported.clone()?))).collect()
     }
 
     /// The other nodes of the cluster, as is agreed on now.
@@ -168,7 +168,7 @@ impl AddressBook {
     /// The node was not reached there.
     pub fn missed(&self, node: NodeId, peer_address: &str) {
         let was_there = |entry: &AddressEntry| {
-            entry.is_first_hand && entry.said.as_ref().is_some_and(|said| said.peers == peer_address)
+            entry.is_first_hand && entry.reported.as_ref().is_some_and(|reported| reported.peers == peer_address)
         };
         if self.entries.read().get(&node).is_some_and(was_there)
             && let Some(entry) = self.entries.write().get_mut(&node).filter(|entry| was_there(entry))
@@ -179,8 +179,8 @@ impl AddressBook {
             |addresses: &Option<Addresses>| addresses.as_ref().is_none_or(|known| known.peers == peer_address);
         let may_turn = |entry: &AddressEntry| {
             let (first, other) = match entry.prefers_committed {
-                true => (&entry.committed, &entry.said),
-                false => (&entry.said, &entry.committed),
+                true => (&entry.committed, &entry.reported),
+                false => (&entry.reported, &entry.committed),
             };
             is_there(first) && !is_there(other)
         };

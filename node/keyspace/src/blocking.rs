@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn timeouts_are_read_as_redis_reads_them() {
-        let said = |text: &str| match timeout_of(text.as_bytes()) {
+        let parse = |text: &str| match timeout_of(text.as_bytes()) {
             Ok(timeout) => format!("{timeout:?}"),
             Err(error) => error.to_string(),
         };
@@ -175,7 +175,7 @@ mod tests {
             ("1s", "ERR timeout is not a float or out of range"),
             ("1e400", "ERR timeout is not a float or out of range"),
         ] {
-            assert_eq!(said(text), expected, "{text:?}");
+            assert_eq!(parse(text), expected, "{text:?}");
         }
     }
 }

@@ -53,7 +53,7 @@ impl Keys {
     }
 
     /// The reply to a request as it is typed.
-    pub fn say(&self, line: &str) -> String {
+    pub fn run_line(&self, line: &str) -> String {
         String::from_utf8(self.run(format!("{line}\r\n").as_bytes())).expect("text")
     }
 

@@ -345,7 +345,7 @@ impl<'a> RangeQuery<'a> {
         is_stored: bool,
     ) -> Result<RangeQuery<'a>, WireError> {
         let [mut first, mut last] = [0, 1].map(|at| args.get(at).unwrap_or_default());
-        let (mut said_by, mut said_reverse) = (by, is_reverse);
+        let (mut given_by, mut given_reverse) = (by, is_reverse);
         let (mut has_scores, mut offset, mut count) = (false, 0, -1);
         let mut at = 2;
         while let Some(arg) = args.get(at) {
@@ -355,18 +355,18 @@ impl<'a> RangeQuery<'a> {
                 let number = |at: usize| parse_integer(&args[at]).ok_or(WireError::NotInteger);
                 (offset, count) = (number(at + 1)?, number(at + 2)?);
                 at += 2;
-            } else if is(arg, "rev") && said_reverse.is_none() {
-                said_reverse = Some(true);
-            } else if is(arg, "bylex") && said_by.is_none() {
-                said_by = Some(By::Member);
-            } else if is(arg, "byscore") && said_by.is_none() {
-                said_by = Some(By::Score);
+            } else if is(arg, "rev") && given_reverse.is_none() {
+                given_reverse = Some(true);
+            } else if is(arg, "bylex") && given_by.is_none() {
+                given_by = Some(By::Member);
+            } else if is(arg, "byscore") && given_by.is_none() {
+                given_by = Some(By::Score);
             } else {
                 return Err(WireError::Syntax);
             }
             at += 1;
         }
-        let (by, is_reverse) = (said_by.unwrap_or(By::Rank), said_reverse.unwrap_or(false));
+        let (by, is_reverse) = (given_by.unwrap_or(By::Rank), given_reverse.unwrap_or(false));
         if count != -1 && by == By::Rank {
             return Err(error("syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"));
         }

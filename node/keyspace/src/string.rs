@@ -633,7 +633,7 @@ impl<'a> Expiry<'a> {
         };
         let may_follow = match (self, &next) {
             (Expiry::None, _) => true,
-            (Expiry::In(said, _), Expiry::In(unit, _)) | (Expiry::At(said, _), Expiry::At(unit, _)) => said == unit,
+            (Expiry::In(given, _), Expiry::In(unit, _)) | (Expiry::At(given, _), Expiry::At(unit, _)) => given == unit,
             _ => false,
         };
         may_follow.then_some(next)

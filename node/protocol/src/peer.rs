@@ -257,7 +257,7 @@ pub enum PeerCommand {
     /// Asks for the text of a script: its sum.
     Script,
     /// Tells of subscribers, messages, events of keys and changed keys: as `core::interests` writes them.
-    Talk,
+    PubSub,
     /// Asks what a watched key holds: the key.
     Watch,
 }
@@ -273,7 +273,7 @@ impl PeerCommand {
         PeerCommand::InvalidateVia,
         PeerCommand::Memcached,
         PeerCommand::Script,
-        PeerCommand::Talk,
+        PeerCommand::PubSub,
         PeerCommand::Watch,
     ];
 
@@ -291,7 +291,7 @@ impl PeerCommand {
             PeerCommand::InvalidateVia => b"dcache.markvia",
             PeerCommand::Memcached => b"dcache.memcached",
             PeerCommand::Script => b"dcache.script",
-            PeerCommand::Talk => b"dcache.talk",
+            PeerCommand::PubSub => b"dcache.talk",
             PeerCommand::Watch => b"dcache.watch",
         }
     }
@@ -300,7 +300,7 @@ impl PeerCommand {
     pub const fn since(self) -> u16 {
         match self {
             PeerCommand::ReplicaAcks | PeerCommand::Exec | PeerCommand::Memcached => 1,
-            PeerCommand::Talk | PeerCommand::Watch => 1,
+            PeerCommand::PubSub | PeerCommand::Watch => 1,
             PeerCommand::Acts | PeerCommand::Block | PeerCommand::Script => 2,
             PeerCommand::Invalidate | PeerCommand::ListInvalidations | PeerCommand::InvalidateVia => 3,
         }

@@ -12,7 +12,7 @@
 use super::network::{self, LogMessage};
 use super::runtime::ThreadRng;
 use super::vote_lease::VoteLease;
-use super::{ELECTION, HEARTBEAT, Heard, LogId, RaftId, Transport, TypeConfig, Vote};
+use super::{ELECTION, HEARTBEAT, LeaderContact, LogId, RaftId, Transport, TypeConfig, Vote};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::{FailureTimeout, NodeId, NodeRecord, NodeState, Share};
 use dcache_timers as timers;
@@ -40,7 +40,7 @@ const CALM_FOR: Duration = HEARTBEAT.saturating_mul(2);
 pub(super) struct LeaderDetector {
     pub raft: Raft<TypeConfig>,
     pub me: NodeId,
-    pub heard: Arc<Mutex<Heard>>,
+    pub last_contact: Arc<Mutex<LeaderContact>>,
     pub committed: watch::Receiver<Arc<Metadata>>,
     pub failure_timeout: FailureTimeout,
 }
@@ -59,7 +59,7 @@ impl LeaderDetector {
     fn timeout(&self) -> FailureTimeout {
         let leader = self.raft.metrics().borrow().current_leader.map(NodeId);
         let is_active =
-            |leader: &NodeId| *leader == self.me || self.heard.lock().is_some_and(|(node, _)| node == *leader);
+            |leader: &NodeId| *leader == self.me || self.last_contact.lock().is_some_and(|(node, _)| node == *leader);
         // A drained node exits as soon as its removal commits, possibly before the followers learn of the commit.
         let stays =
             |node: &NodeRecord| node.state == NodeState::Up && !node.is_stopping && node.share != Share::Drained;
@@ -78,11 +78,11 @@ pub(super) struct Election {
 impl Election {
     /// Runs until the log stops. A node that has just started has as much time to hear a leader as one that heard it just now.
     pub async fn run(self) {
-        let LeaderDetector { raft, me, heard, .. } = &self.detector;
+        let LeaderDetector { raft, me, last_contact, .. } = &self.detector;
         let (mut since, mut timeout) = (Instant::now(), election_timeout());
         let mut known_vote = Vote::default();
         loop {
-            let is_calm = heard.lock().is_some_and(|(_, at)| at.elapsed() < CALM_FOR)
+            let is_calm = last_contact.lock().is_some_and(|(_, at)| at.elapsed() < CALM_FOR)
                 || raft.metrics().borrow().state == ServerState::Leader;
             let due = match is_calm {
                 true => timers::unhurried(Instant::now() + STABLE_POLL_INTERVAL),
@@ -102,7 +102,7 @@ impl Election {
                 (metrics.state, metrics.vote, metrics.membership_config.membership().get_joint_config().clone())
             };
             let is_voter = voters.iter().any(|config| config.contains(&me.0));
-            if let Some((_, at)) = *heard.lock() {
+            if let Some((_, at)) = *last_contact.lock() {
                 since = since.max(at);
             }
             // Whom this node voted for has as much time to be heard as a leader.
@@ -117,14 +117,15 @@ impl Election {
             }
             let would_win = self.would_win(&voters).await;
             // Meanwhile another one may have been elected, and is not to be unseated.
-            let has_changed = raft.metrics().borrow().vote != vote || heard.lock().is_some_and(|(_, at)| at > since);
+            let has_changed =
+                raft.metrics().borrow().vote != vote || last_contact.lock().is_some_and(|(_, at)| at > since);
             if would_win && !has_changed {
                 // It fails only when the log has stopped, which is seen above.
                 let _ = raft.trigger().elect().await;
             }
             // Whoever was tied with another one tries again at another time.
             (since, timeout) = (Instant::now(), between(HEARTBEAT, ELECTION.1));
-            if heard.lock().is_some_and(|(_, at)| at.elapsed() < ELECTION.0) {
+            if last_contact.lock().is_some_and(|(_, at)| at.elapsed() < ELECTION.0) {
                 timeout = self::election_timeout();
             }
         }

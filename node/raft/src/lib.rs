@@ -194,7 +194,7 @@ pub struct MetadataLog {
     raft: Raft<TypeConfig>,
     committed: watch::Receiver<Arc<Metadata>>,
     leadership: watch::Receiver<Leadership>,
-    heard: Arc<Mutex<Heard>>,
+    last_contact: Arc<Mutex<LeaderContact>>,
     vote_lease: Arc<VoteLease>,
     last_responses: LastResponses,
     /// When openraft was last told to say that it leads.
@@ -208,7 +208,7 @@ pub struct MetadataLog {
 type LastResponses = Arc<Mutex<BTreeMap<RaftId, Instant>>>;
 
 /// The leader that spoke last, and when.
-type Heard = Option<(NodeId, Instant)>;
+type LeaderContact = Option<(NodeId, Instant)>;
 
 impl MetadataLog {
     /// Opens the log; a restart finds what it had. Must be called on the runtime that is to run it.
@@ -250,24 +250,24 @@ impl MetadataLog {
             last_responses: last_responses.clone(),
         };
         let raft = Raft::new(id.0, config, network, store, state).await.map_err(|error| stopped(&error))?;
-        let heard: Arc<Mutex<Heard>> = Arc::default();
+        let last_contact: Arc<Mutex<LeaderContact>> = Arc::default();
         let detector = LeaderDetector {
             raft: raft.clone(),
             me: id,
-            heard: heard.clone(),
+            last_contact: last_contact.clone(),
             committed: committed.clone(),
             failure_timeout,
         };
         tokio::spawn(Election { detector: detector.clone(), transport }.run());
         let beaten_at = Arc::new(Mutex::new(Instant::now()));
-        tokio::spawn(beat(raft.clone(), beaten_at.clone(), heard.clone()));
-        let leadership = follow(&raft, id, Arc::clone(&heard), Arc::clone(&vote_lease), failure_timeout);
+        tokio::spawn(beat(raft.clone(), beaten_at.clone(), last_contact.clone()));
+        let leadership = follow(&raft, id, Arc::clone(&last_contact), Arc::clone(&vote_lease), failure_timeout);
         Ok(MetadataLog {
             id,
             raft,
             committed,
             leadership,
-            heard,
+            last_contact,
             vote_lease,
             last_responses,
             beaten_at,
@@ -355,7 +355,7 @@ impl MetadataLog {
             return Ok(Err(ChangeRefused::Invalid(why)));
         }
         // It never goes back, so what may be said of what is applied here may be said of all that follows.
-        if let Err(refusal) = self.committed().borrow().may_say(&command) {
+        if let Err(refusal) = self.committed().borrow().check_level(&command) {
             return Ok(Err(refusal));
         }
         let until = Instant::now() + deadline;
@@ -427,7 +427,7 @@ impl MetadataLog {
     pub async fn handle(&self, rpc: &[u8]) -> Vec<u8> {
         let (response, leader) = network::respond(&self.raft, self.id, &self.vote_lease, &self.detector, rpc).await;
         if let Some(leader) = leader {
-            *self.heard.lock() = Some((leader, Instant::now()));
+            *self.last_contact.lock() = Some((leader, Instant::now()));
         }
         response
     }
@@ -441,10 +441,10 @@ impl MetadataLog {
 }
 
 /// Has openraft say that it leads, if it does and has not just said so. It tells its metrics each time, also when nothing happens.
-async fn beat(raft: Raft<TypeConfig>, beaten_at: Arc<Mutex<Instant>>, heard: Arc<Mutex<Heard>>) {
+async fn beat(raft: Raft<TypeConfig>, beaten_at: Arc<Mutex<Instant>>, last_contact: Arc<Mutex<LeaderContact>>) {
     loop {
         let last = *beaten_at.lock();
-        let is_led = heard.lock().is_some_and(|(_, at)| at.elapsed() < HEARTBEAT);
+        let is_led = last_contact.lock().is_some_and(|(_, at)| at.elapsed() < HEARTBEAT);
         let due = match last.elapsed() < HEARTBEAT {
             // Who confirms does so again and again.
             true => timers::after(last, HEARTBEAT * 2),
@@ -466,16 +466,16 @@ async fn beat(raft: Raft<TypeConfig>, beaten_at: Arc<Mutex<Instant>>, heard: Arc
 fn follow(
     raft: &Raft<TypeConfig>,
     me: NodeId,
-    heard: Arc<Mutex<Heard>>,
+    last_contact: Arc<Mutex<LeaderContact>>,
     vote_lease: Arc<VoteLease>,
     timeout: FailureTimeout,
 ) -> watch::Receiver<Leadership> {
     let mut metrics = raft.metrics();
-    let first = leadership(&metrics.borrow_and_update(), me, *heard.lock(), timeout);
+    let first = leadership(&metrics.borrow_and_update(), me, *last_contact.lock(), timeout);
     let (sender, receiver) = watch::channel(first);
     tokio::spawn(async move {
         while metrics.changed().await.is_ok() {
-            let mut next = leadership(&metrics.borrow_and_update(), me, *heard.lock(), timeout);
+            let mut next = leadership(&metrics.borrow_and_update(), me, *last_contact.lock(), timeout);
             if next.is_me {
                 let current = sender.borrow();
                 let is_elected = !current.is_me || current.term != next.term;
@@ -503,10 +503,11 @@ fn follow(
     receiver
 }
 
-fn leadership(metrics: &LogMetrics, me: NodeId, heard: Heard, timeout: FailureTimeout) -> Leadership {
+fn leadership(metrics: &LogMetrics, me: NodeId, last_contact: LeaderContact, timeout: FailureTimeout) -> Leadership {
     let is_recent = |silence: Duration| silence <= timeout.raft_silence();
-    let is_heard = |leader: &NodeId| heard.is_some_and(|(node, at)| node == *leader && is_recent(at.elapsed()));
-    let leader = metrics.current_leader.map(NodeId).filter(|leader| *leader == me || is_heard(leader));
+    let is_in_contact =
+        |leader: &NodeId| last_contact.is_some_and(|(node, at)| node == *leader && is_recent(at.elapsed()));
+    let leader = metrics.current_leader.map(NodeId).filter(|leader| *leader == me || is_in_contact(leader));
     let is_me = leader == Some(me);
     let acknowledged = metrics.millis_since_quorum_ack.map(Duration::from_millis);
     Leadership {

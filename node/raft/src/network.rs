@@ -270,25 +270,25 @@ pub async fn respond(
     match message {
         LogMessage::Append(rpc) => {
             let leader = rpc.vote.leader_id().voted_for().map(NodeId);
-            let _hearing = vote_lease.hear().await;
+            let _hearing = vote_lease.leader_guard().await;
             let response = raft.append_entries(rpc).await;
-            let is_heard =
+            let is_in_contact =
                 matches!(&response, Ok(response) if !matches!(response, AppendEntriesResponse::HigherVote(_)));
-            if is_heard {
+            if is_in_contact {
                 vote_lease.note_confirmed();
             }
-            (said(response), leader.filter(|_| is_heard))
+            (encode_response(response), leader.filter(|_| is_in_contact))
         }
         LogMessage::Vote(rpc) => {
             let Some((_alone, quiet)) = vote_lease.vote().await else {
                 return (failed("a leader was confirmed too short a time ago".into()), None);
             };
             let quiet_ms = quiet.map(|quiet| quiet.as_millis() as u64);
-            (said(raft.vote(rpc).await.map(|response| Voted { response, quiet_ms })), None)
+            (encode_response(raft.vote(rpc).await.map(|response| Voted { response, quiet_ms })), None)
         }
         LogMessage::WouldVote { last } => {
             let would = detector.would_vote(vote_lease, last);
-            (said(Ok::<_, Fatal<RaftId>>(would)), None)
+            (encode_response(Ok::<_, Fatal<RaftId>>(would)), None)
         }
         LogMessage::Snapshot { vote, meta } => {
             // openraft takes a snapshot that cannot be installed for a broken disk, and stops; so it is looked at before.
@@ -298,13 +298,13 @@ pub async fn respond(
             let leader = vote.leader_id().voted_for().map(NodeId);
             let snapshot = Snapshot { meta, snapshot: Box::new(Cursor::new(attached.to_vec())) };
             let response = raft.install_full_snapshot(vote, snapshot).await.map(|response| response.vote);
-            let is_heard = response.as_ref().is_ok_and(|theirs| *theirs == vote);
-            (said(response), leader.filter(|_| is_heard))
+            let is_in_contact = response.as_ref().is_ok_and(|theirs| *theirs == vote);
+            (encode_response(response), leader.filter(|_| is_in_contact))
         }
     }
 }
 
-fn said<T: Serialize>(response: Result<T, impl std::fmt::Display>) -> Vec<u8> {
+fn encode_response<T: Serialize>(response: Result<T, impl std::fmt::Display>) -> Vec<u8> {
     match response {
         Ok(response) => serde_json::to_vec(&LogResponse::Success(response)).expect("answers have only string keys"),
         Err(error) => failed(error.to_string()),

@@ -48,7 +48,7 @@ impl VoteLease {
     }
 
     /// To be held while a leader is heard; say [`VoteLease::note_confirmed`] before it is let go.
-    pub async fn hear(&self) -> RwLockReadGuard<'_, ()> {
+    pub async fn leader_guard(&self) -> RwLockReadGuard<'_, ()> {
         self.lock.read().await
     }
 

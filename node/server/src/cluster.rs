@@ -67,7 +67,7 @@ pub struct Cluster {
     /// The control thread's.
     pub(crate) runtime: tokio::runtime::Handle,
     /// Who leads, as others say, for a node whose own log stopped.
-    pub(crate) hearsay: Mutex<Option<NodeId>>,
+    pub(crate) leader_hint: Mutex<Option<NodeId>>,
     /// As leader: by how much the p99 of clients rose since the operation under way began.
     pub(crate) p99_rise_us: Mutex<i64>,
     /// The process is about to end, and asks for no lease any more.
@@ -124,7 +124,7 @@ impl Cluster {
             inputs,
             forming: tokio::sync::Mutex::new(()),
             runtime,
-            hearsay: Mutex::default(),
+            leader_hint: Mutex::default(),
             p99_rise_us: Mutex::default(),
             is_leaving: AtomicBool::new(false),
             wants_failback: AtomicBool::new(true),
@@ -201,7 +201,7 @@ impl Cluster {
                 let (leader, quorum) = match leadership.stopped {
                     None => (leadership.leader, leadership.has_quorum()),
                     Some(_) => {
-                        let leader = *self.hearsay.lock();
+                        let leader = *self.leader_hint.lock();
                         (leader, leader.is_some())
                     }
                 };
@@ -384,9 +384,9 @@ impl Cluster {
             },
             Call::Heartbeat { cluster_id, node, clock } => {
                 if let Some(clock) = clock.filter(|_| self.cluster_id() == Some(cluster_id)) {
-                    self.shared.core.hear_clock(node.id, &clock);
+                    self.shared.core.receive_clock(node.id, &clock);
                 }
-                self.heard(cluster_id, node).await
+                self.on_heartbeat(cluster_id, node).await
             }
             Call::Propose { command } => self.propose_here(command).await,
             Call::Identify => Response::Identity(self.identify()),
@@ -441,13 +441,13 @@ impl Cluster {
         }
     }
 
-    async fn heard(&self, cluster_id: NodeId, node: NodeRecord) -> Response {
+    async fn on_heartbeat(&self, cluster_id: NodeId, node: NodeRecord) -> Response {
         let mut lease = None;
         if self.cluster_id() == Some(cluster_id) {
             self.shared.book.meet(node.id, &node.addresses);
             let (responder, receiver) = oneshot::channel();
             // The heartbeat thread ends only with the process.
-            let _ = self.beats.send(heartbeat::HeartbeatInput::Heard { cluster_id, node, responder });
+            let _ = self.beats.send(heartbeat::HeartbeatInput::Heartbeat { cluster_id, node, responder });
             lease = receiver.await.unwrap_or(None);
         }
         let lead = self.lead();

@@ -50,10 +50,10 @@ fn an_interrupted_measurement_tells_what_it_has() {
     let mut client = RespClient::connect(&node.gateway);
     wait_until("clients write", || (client.request(&["DBSIZE"]) != ":0\r\n").then_some(()));
     send("INT", bench.id());
-    let (text, talk) = (read_all(bench.stdout.take().unwrap()), read_all(bench.stderr.take().unwrap()));
-    assert_eq!(code(bench.wait().unwrap()), 130, "{talk}");
+    let (text, stderr) = (read_all(bench.stdout.take().unwrap()), read_all(bench.stderr.take().unwrap()));
+    assert_eq!(code(bench.wait().unwrap()), 130, "{stderr}");
     let report: serde_json::Value = serde_json::from_str(&text).unwrap();
-    assert!(report["writes"].as_u64() > Some(0) && talk.contains("expire"), "{report}\n{talk}");
+    assert!(report["writes"].as_u64() > Some(0) && stderr.contains("expire"), "{report}\n{stderr}");
     let key = client.request(&["RANDOMKEY"]);
     let time_to_live = client.request(&["PTTL", key.lines().nth(1).unwrap()]);
     assert!(time_to_live.trim_start_matches(':').trim_end().parse::<i64>().unwrap() > 0, "{time_to_live}");

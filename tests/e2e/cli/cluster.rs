@@ -105,9 +105,9 @@ fn whoever_has_the_usual_port_is_named() {
     let home = Home::new();
     // Whether it is this listener or somebody else's: the port is taken.
     let _redis = TcpListener::bind(("127.0.0.1", 6379));
-    let said = home.ok(&["cluster", "init", "--local", "1", "--name", "beside", "--detach", "--memory", "64MiB"]);
-    assert!(said.stderr.contains("6379 is taken by"), "{said:?}");
-    assert!(said.stderr.contains("redis-cli -p 6"), "{said:?}");
+    let output = home.ok(&["cluster", "init", "--local", "1", "--name", "beside", "--detach", "--memory", "64MiB"]);
+    assert!(output.stderr.contains("6379 is taken by"), "{output:?}");
+    assert!(output.stderr.contains("redis-cli -p 6"), "{output:?}");
     home.ok(&["cluster", "destroy", "beside", "--yes"]);
 }
 
@@ -120,8 +120,8 @@ fn in_the_foreground_logs_are_relayed_and_ctrl_c_leaves_nothing() {
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut process = Process(child);
     let mut lines = BufReader::new(process.0.stderr.take().unwrap()).lines().map(Result::unwrap);
-    let said: Vec<String> = lines.by_ref().take_while(|line| !line.starts_with("Running in this terminal")).collect();
-    assert!(said.iter().any(|line| line.contains("formed, 1024/1024")), "{said:?}");
+    let output: Vec<String> = lines.by_ref().take_while(|line| !line.starts_with("Running in this terminal")).collect();
+    assert!(output.iter().any(|line| line.contains("formed, 1024/1024")), "{output:?}");
     let mut response = String::new();
     BufReader::new(process.0.stdout.take().unwrap()).read_line(&mut response).unwrap();
     let outcome = dcache_harness::Outcome { code: 0, stdout: response.into_bytes(), stderr: String::new() };
@@ -266,8 +266,8 @@ fn namespaces_are_set_listed_and_deleted_on_all_nodes() {
     let home = Home::new();
     let local = Local::start(&home, "spaces", 2);
     let set = ["namespace", "set", "sess", "--prefix", "sess:", "--eviction", "fifo", "--default-ttl", "30m"];
-    let said = home.ok(&set);
-    assert!(said.stderr.contains("eviction fifo"), "{said:?}");
+    let output = home.ok(&set);
+    assert!(output.stderr.contains("eviction fifo"), "{output:?}");
     assert!(home.ok(&set).stderr.contains("nothing to do"));
     for node in &local.nodes {
         let address = format!("127.0.0.1:{}", node.control);

@@ -79,7 +79,7 @@ fn a_setting_holds_on_all_nodes_whoever_changes_it_and_can_be_taken_back() {
 fn what_cannot_be_set_is_said_and_changes_nothing() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    for (args, code, said) in [
+    for (args, code, expected) in [
         (&["config", "set", "timeuot=5"][..], 3, "did you mean timeout?"),
         (&["config", "set", "timeout=soon"], 2, "timeout cannot be \"soon\""),
         (&["config", "set", "timeout", "slowlog-max-len", "5"], 2, "write timeout=VALUE"),
@@ -90,7 +90,7 @@ fn what_cannot_be_set_is_said_and_changes_nothing() {
         (&["config", "set", "timeout", "0", "--dry-run", "--exit-code"], 0, "nothing would change"),
     ] {
         let outcome = node.run(&home, args);
-        assert!(outcome.code == code && outcome.stderr.contains(said), "{args:?} {outcome:?}");
+        assert!(outcome.code == code && outcome.stderr.contains(expected), "{args:?} {outcome:?}");
     }
     assert_eq!((revision(&home, &node), read(&node, "timeout")), (0, "0".into()));
 }

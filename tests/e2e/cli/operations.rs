@@ -260,13 +260,13 @@ fn who_watches_may_leave_and_the_work_goes_on_until_it_is_stopped() {
     let mut command = first.dcache(&home);
     command.args(["op", "watch", "0001"]).stderr(Stdio::piped());
     let mut watcher = Process(command.spawn().unwrap());
-    let mut said = BufReader::new(watcher.0.stderr.take().unwrap());
+    let mut output = BufReader::new(watcher.0.stderr.take().unwrap());
     let mut line = String::new();
-    said.read_line(&mut line).unwrap();
+    output.read_line(&mut line).unwrap();
     assert!(line.contains("drain 0001 of n2"), "it watches: {line}");
     send("INT", watcher.id());
     assert_eq!(watcher.wait(), 130);
-    let farewell = read_all(said);
+    let farewell = read_all(output);
     let dcache = dcache_harness::binary();
     let hint =
         format!("still running as 0001; watch again with: {dcache} op watch 0001   stop it: {dcache} op cancel 0001");
@@ -296,13 +296,13 @@ fn who_watches_may_leave_and_the_work_goes_on_until_it_is_stopped() {
     let mut command = first.dcache(&home);
     command.args(["op", "watch", "--progress", "json"]).stderr(Stdio::piped());
     let mut watcher = Process(command.spawn().unwrap());
-    let mut said = BufReader::new(watcher.0.stderr.take().unwrap());
+    let mut output = BufReader::new(watcher.0.stderr.take().unwrap());
     line.clear();
-    said.read_line(&mut line).unwrap();
+    output.read_line(&mut line).unwrap();
     assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["id"], "0001");
     let cancelled = first.ok(&home, &["op", "cancel"]);
     assert!(cancelled.stderr.contains("drain 0001 of n2 cancelled"), "{cancelled:?}");
-    let rest = read_all(said);
+    let rest = read_all(output);
     assert_eq!(watcher.wait(), 1, "{rest}");
     assert!(rest.contains("drain 0001 of n2 was cancelled"), "{rest}");
     assert!(first.ok(&home, &["op", "cancel", "0001"]).stderr.contains("is cancelled already"));
@@ -325,9 +325,9 @@ fn a_watcher_outlives_the_node_it_asks() {
     let mut command = nodes[0].dcache(&home);
     command.args(["op", "watch", "--progress", "lines"]).stderr(Stdio::piped());
     let mut watcher = Process(command.spawn().unwrap());
-    let mut said = BufReader::new(watcher.0.stderr.take().unwrap());
+    let mut output = BufReader::new(watcher.0.stderr.take().unwrap());
     let mut line = String::new();
-    said.read_line(&mut line).unwrap();
+    output.read_line(&mut line).unwrap();
     assert!(line.contains("drain 0001 of n2"), "it watches: {line}");
     nodes.remove(0);
     let cancel = wait_until("another one leads", || {
@@ -336,7 +336,7 @@ fn a_watcher_outlives_the_node_it_asks() {
         (outcome.code == 0).then_some(outcome)
     });
     assert!(cancel.stderr.contains("cancelled"), "{cancel:?}");
-    let rest = read_all(said);
+    let rest = read_all(output);
     assert_eq!(watcher.wait(), 1, "{rest}");
     assert!(rest.contains("drain 0001 of n2 was cancelled"), "{rest}");
 }
@@ -501,13 +501,13 @@ fn an_upgrade_tells_the_order_waits_and_is_left_as_it_is() {
     let mut command = first.dcache(&home);
     command.args(["cluster", "upgrade", "watch"]).stderr(Stdio::piped());
     let mut watcher = Process(command.spawn().unwrap());
-    let mut said = BufReader::new(watcher.0.stderr.take().unwrap());
+    let mut text = BufReader::new(watcher.0.stderr.take().unwrap());
     let mut line = String::new();
-    said.read_line(&mut line).unwrap();
+    text.read_line(&mut line).unwrap();
     assert!(line.contains("started: 0 of 3 nodes run 99.0.0"), "{line}");
     send("INT", watcher.id());
     assert_eq!(watcher.wait(), 130);
-    assert!(read_all(said).contains("still running as 0001"));
+    assert!(read_all(text).contains("still running as 0001"));
     assert_eq!(upgrade(&["pause"]).code, 0);
     assert!(upgrade(&["status"]).text().contains("now: paused"));
     assert_eq!(upgrade(&["resume"]).code, 0);

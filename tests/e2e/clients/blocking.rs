@@ -22,7 +22,7 @@ fn popped(key: &str, item: &str) -> String {
 /// What a field of `INFO clients` says of this node alone.
 fn field(node: &Node, name: &str) -> String {
     let mut client = RawClient::to(&node.cluster);
-    client.say("INFO clients|");
+    client.send("INFO clients|");
     let info = client.rest();
     let line = info.split('|').find(|line| line.starts_with(&format!("{name}:"))).unwrap().to_string();
     line.split_once(':').unwrap().1.to_string()
@@ -47,33 +47,33 @@ fn clients_wait_at_any_node_for_keys_of_any() {
         let key = key_of(&status, name, "queue");
         for (at, node) in nodes.iter().enumerate() {
             let mut client = RawClient::to(&node.gateway);
-            client.say(&format!("BLPOP {key} 0|PING|BRPOP {key} 30|"));
+            client.send(&format!("BLPOP {key} 0|PING|BRPOP {key} 30|"));
             until_waiting(node, 1);
             let mut pusher = RawClient::to(&nodes[(at + 1) % 3].gateway);
             pusher.request(&format!("RPUSH {key} a"), ":1|");
-            client.hear(&(popped(&key, "a") + "+PONG|"), "served, and what it said behind that");
+            client.expect(&(popped(&key, "a") + "+PONG|"), "served, and what it said behind that");
             until_waiting(node, 1);
             pusher.request(&format!("RPUSH {key} b"), ":1|");
-            client.hear(&popped(&key, "b"), "once more");
+            client.expect(&popped(&key, "b"), "once more");
             let began = Instant::now();
             client.request(&format!("BZPOPMIN {key} 0.2"), "*-1|");
             assert!(began.elapsed() >= Duration::from_millis(200), "{:?}", began.elapsed());
             until_keys(&nodes[owner], 0);
         }
         let mut direct = RawClient::to(&nodes[owner].cluster);
-        direct.say(&format!("BLMOVE {key} {{{key}}}t LEFT RIGHT 0|"));
+        direct.send(&format!("BLMOVE {key} {{{key}}}t LEFT RIGHT 0|"));
         until_waiting(&nodes[owner], 1);
         RawClient::to(&nodes[owner].cluster).request(&format!("RPUSH {key} c"), ":1|");
-        direct.hear("$1|c|", "at the cluster door");
+        direct.expect("$1|c|", "at the cluster door");
     }
     // Keys of several nodes, as a consumer of several queues has them.
     let keys = ["n3", "n1", "n2"].map(|name| key_of(&status, name, "several"));
     let mut client = RawClient::to(&nodes[0].gateway);
     for key in &keys {
-        client.say(&format!("BRPOP {} 0|", keys.join(" ")));
+        client.send(&format!("BRPOP {} 0|", keys.join(" ")));
         until_waiting(&nodes[0], 1);
         RawClient::to(&nodes[1].gateway).request(&format!("LPUSH {key} x"), ":1|");
-        client.hear(&popped(key, "x"), "whichever comes");
+        client.expect(&popped(key, "x"), "whichever comes");
     }
     client.request(&format!("BRPOP {} 0.1", keys.join(" ")), "*-1|");
 }
@@ -86,11 +86,11 @@ fn who_leaves_takes_nothing() {
     let key = key_of(&status, "n2", "queue");
     for node in &nodes {
         let mut gone = RawClient::to(&node.gateway);
-        gone.say(&format!("BLPOP {key} 0|SET never 1|"));
+        gone.send(&format!("BLPOP {key} 0|SET never 1|"));
         let mut killed = RawClient::to(&node.gateway);
-        killed.say("CLIENT ID|");
+        killed.send("CLIENT ID|");
         let id = killed.integer();
-        killed.say(&format!("BLPOP {key} 0|"));
+        killed.send(&format!("BLPOP {key} 0|"));
         until_waiting(node, 2);
         drop(gone);
         until_waiting(node, 1);
@@ -103,12 +103,12 @@ fn who_leaves_takes_nothing() {
         pusher.request(&format!("LPOP {key}"), "$1|a|");
         pusher.request("EXISTS never", ":0|");
         let mut client = RawClient::to(&node.gateway);
-        client.say("CLIENT ID|");
+        client.send("CLIENT ID|");
         let id = client.integer();
-        client.say(&format!("BLPOP {key} 0|"));
+        client.send(&format!("BLPOP {key} 0|"));
         until_waiting(node, 1);
         RawClient::to(&node.gateway).request(&format!("CLIENT UNBLOCK {id} ERROR"), ":1|");
-        client.hear("-UNBLOCKED client unblocked via CLIENT UNBLOCK|", "unblocked");
+        client.expect("-UNBLOCKED client unblocked via CLIENT UNBLOCK|", "unblocked");
     }
 }
 
@@ -119,20 +119,20 @@ fn every_item_reaches_one_of_many_clients() {
     let nodes = trio(&home);
     let key = key_of(&status(&home, &nodes[0]), "n3", "queue");
     let mut clients: Vec<RawClient> = (0..CLIENTS).map(|n| RawClient::to(&nodes[n % 3].gateway)).collect();
-    clients.iter_mut().for_each(|client| client.say(&format!("BLPOP {key} 0|")));
+    clients.iter_mut().for_each(|client| client.send(&format!("BLPOP {key} 0|")));
     nodes.iter().for_each(|node| until_waiting(node, CLIENTS / 3));
     let mut pushers: Vec<RawClient> = nodes.iter().map(|node| RawClient::to(&node.gateway)).collect();
     for n in (0..CLIENTS).step_by(4) {
         let items: String = (n..n + 4).map(|item| format!(" {item:02}")).collect();
-        pushers[n % 3].say(&format!("RPUSH {key}{items}|"));
+        pushers[n % 3].send(&format!("RPUSH {key}{items}|"));
         pushers[n % 3].integer();
     }
     let head = format!("*2|${}|{key}|$2|", key.len());
-    let heard = |client: &mut RawClient| {
-        client.hear(&head, "served");
+    let received = |client: &mut RawClient| {
+        client.expect(&head, "served");
         client.line()
     };
-    let mut items: Vec<String> = clients.iter_mut().map(heard).collect();
+    let mut items: Vec<String> = clients.iter_mut().map(received).collect();
     items.sort();
     let expected: Vec<String> = (0..CLIENTS).map(|item| format!("{item:02}")).collect();
     assert_eq!(items, expected, "each once");
@@ -145,9 +145,9 @@ fn a_node_that_stops_ends_who_waits_there_and_one_that_starts_again_serves() {
     let mut nodes = trio(&home);
     let key = key_of(&status(&home, &nodes[0]), "n2", "queue");
     let mut here = RawClient::to(&nodes[1].gateway);
-    here.say(&format!("BLPOP {key} 0|"));
+    here.send(&format!("BLPOP {key} 0|"));
     let mut elsewhere = RawClient::to(&nodes[0].gateway);
-    elsewhere.say(&format!("BLPOP {key} 0|"));
+    elsewhere.send(&format!("BLPOP {key} 0|"));
     until_waiting(&nodes[1], 1);
     until_waiting(&nodes[0], 1);
     send("TERM", nodes[1].process.id());
@@ -157,10 +157,10 @@ fn a_node_that_stops_ends_who_waits_there_and_one_that_starts_again_serves() {
     nodes[1] = Node::start(&home, "n2", &["--workers", "2"]);
     let mut pusher = RawClient::to(&nodes[2].gateway);
     wait_until("its keys can be written again", || {
-        pusher.say(&format!("RPUSH {key} a|"));
+        pusher.send(&format!("RPUSH {key} a|"));
         (pusher.line() == ":1").then_some(())
     });
-    elsewhere.hear(&popped(&key, "a"), "served by the next process");
+    elsewhere.expect(&popped(&key, "a"), "served by the next process");
 }
 
 #[test]
@@ -172,22 +172,22 @@ fn clients_wait_on_when_the_node_that_has_the_key_is_killed() {
         let victim = nodes[turn + 1].name.clone();
         let [one, other, never] = ["a", "b", "c"].map(|name| key_of(&status, &victim, &format!("{prefix}{name}")));
         let mut clients = [0, 2 - turn].map(|at| RawClient::to(&nodes[at].gateway));
-        clients[0].say(&format!("BRPOP {one} 0|"));
+        clients[0].send(&format!("BRPOP {one} 0|"));
         until_waiting(&nodes[0], 1);
-        clients[1].say(&format!("BRPOP {never} {other} 0|"));
+        clients[1].send(&format!("BRPOP {never} {other} 0|"));
         until_waiting(&nodes[2 - turn], 1);
         send("KILL", nodes[turn + 1].process.id());
         let mut pusher = RawClient::to(&nodes[0].gateway);
         let mut push = |key: &str| {
             wait_until("another node has taken over", || {
-                pusher.say(&format!("LPUSH {key} x|"));
+                pusher.send(&format!("LPUSH {key} x|"));
                 pusher.line().starts_with(':').then_some(())
             });
         };
         push(&one);
-        clients[0].hear(&popped(&one, "x"), "by the node that took over");
+        clients[0].expect(&popped(&one, "x"), "by the node that took over");
         push(&other);
-        clients[1].hear(&popped(&other, "x"), "by the node that took over");
+        clients[1].expect(&popped(&other, "x"), "by the node that took over");
         nodes[turn + 1] = Node::start(&home, &victim, &[]);
         wait_until_healthy(&home, &nodes[0]);
     }
@@ -200,11 +200,11 @@ fn clients_wait_on_when_slots_are_handed_over_and_are_sent_there_at_the_cluster_
     let key = key_of(&status(&home, &nodes[0]), "n2", "s:");
     let mut plain = [&nodes[0], &nodes[1], &nodes[2]].map(|node| RawClient::to(&node.gateway));
     for (client, node) in plain.iter_mut().zip(&nodes) {
-        client.say(&format!("BLPOP {key} 0|"));
+        client.send(&format!("BLPOP {key} 0|"));
         until_waiting(node, 1);
     }
     let mut direct = RawClient::to(&nodes[1].cluster);
-    direct.say(&format!("BLPOP {key} 0|"));
+    direct.send(&format!("BLPOP {key} 0|"));
     until_waiting(&nodes[1], 2);
     nodes[0].ok(&home, &["cluster", "failover", "n2", "--yes", "--timeout", "60s"]);
     let moved = direct.line();
@@ -213,14 +213,14 @@ fn clients_wait_on_when_slots_are_handed_over_and_are_sent_there_at_the_cluster_
     for item in ["a", "b", "c"] {
         pusher.request(&format!("RPUSH {key} {item}"), ":1|");
         wait_until("somebody has it", || {
-            pusher.say(&format!("LLEN {key}|"));
+            pusher.send(&format!("LLEN {key}|"));
             (pusher.integer() == 0).then_some(())
         });
     }
-    let mut heard = plain.map(|mut client| {
-        client.hear(&format!("*2|${}|{key}|$1|", key.len()), "each has something");
+    let mut received = plain.map(|mut client| {
+        client.expect(&format!("*2|${}|{key}|$1|", key.len()), "each has something");
         client.line()
     });
-    heard.sort();
-    assert_eq!(heard, ["a", "b", "c"]);
+    received.sort();
+    assert_eq!(received, ["a", "b", "c"]);
 }

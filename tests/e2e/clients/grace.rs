@@ -12,8 +12,8 @@ fn the_old_value_outlives_the_node_that_had_it() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     let set = ["namespace", "set", "pages", "--prefix", "page:", "--grace", "5m", "--lease", "1m"];
-    let said = nodes[0].ok(&home, &set);
-    assert!(said.stderr.contains("grace 5m; lease 1m"), "{said:?}");
+    let output = nodes[0].ok(&home, &set);
+    assert!(output.stderr.contains("grace 5m; lease 1m"), "{output:?}");
     let spec = &nodes[2].ok(&home, &["namespace", "show", "pages", "-o", "json"]).json()["spec"];
     assert_eq!((&spec["graceMs"], &spec["leaseMs"]), (&300_000.into(), &60_000.into()));
     let refused = nodes[0].run(&home, &["namespace", "set", "pages", "--consistency", "strong"]);

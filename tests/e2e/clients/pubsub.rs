@@ -21,21 +21,21 @@ pub mod wire {
             RawClient(stream)
         }
 
-        pub fn say(&mut self, text: &str) {
+        pub fn send(&mut self, text: &str) {
             self.0.write_all(text.replace('|', "\r\n").as_bytes()).unwrap();
         }
 
         /// Says a line and reads an answer of exactly this form.
         pub fn request(&mut self, line: &str, expected: &str) {
-            self.say(&format!("{line}|"));
-            self.hear(expected, line);
+            self.send(&format!("{line}|"));
+            self.expect(expected, line);
         }
 
-        pub fn hear(&mut self, expected: &str, why: &str) {
+        pub fn expect(&mut self, expected: &str, why: &str) {
             let mut bytes = vec![0; expected.replace('|', "\r\n").len()];
             let read = self.0.read_exact(&mut bytes);
-            let heard = String::from_utf8_lossy(&bytes).replace("\r\n", "|");
-            assert!(read.is_ok() && heard == expected, "{why}: heard {heard:?}, wanted {expected:?}");
+            let received = String::from_utf8_lossy(&bytes).replace("\r\n", "|");
+            assert!(read.is_ok() && received == expected, "{why}: heard {received:?}, wanted {expected:?}");
         }
 
         /// The rest of an array of two numbers, behind its first colon.
@@ -93,19 +93,19 @@ fn messages_reach_every_subscriber_through_any_node_and_both_doors() {
     let mut old = RawClient::to(&nodes[0].gateway);
     let mut new = RawClient::to(&nodes[1].cluster);
     old.request("SUBSCRIBE news", "*3|$9|subscribe|$4|news|:1|");
-    new.say("HELLO 3|");
+    new.send("HELLO 3|");
     new.rest();
     new.request("PSUBSCRIBE n*", ">3|$10|psubscribe|$2|n*|:1|");
     let mut publisher = RawClient::to(&nodes[2].gateway);
     publisher.request("PUBLISH news hello", ":2|");
-    old.hear("*3|$7|message|$4|news|$5|hello|", "the first message");
-    new.hear(">4|$8|pmessage|$2|n*|$4|news|$5|hello|", "the first message");
+    old.expect("*3|$7|message|$4|news|$5|hello|", "the first message");
+    new.expect(">4|$8|pmessage|$2|n*|$4|news|$5|hello|", "the first message");
     // Messages come in the order in which one client sent them, and none is missing.
     let many: String = (0..500).map(|n| format!("PUBLISH news {n:03}|")).collect();
-    publisher.say(&many);
-    publisher.hear(&":2|".repeat(500), "all are counted");
-    old.hear(&(0..500).map(|n| format!("*3|$7|message|$4|news|$3|{n:03}|")).collect::<String>(), "in order");
-    old.say("GET k|");
+    publisher.send(&many);
+    publisher.expect(&":2|".repeat(500), "all are counted");
+    old.expect(&(0..500).map(|n| format!("*3|$7|message|$4|news|$3|{n:03}|")).collect::<String>(), "in order");
+    old.send("GET k|");
     assert!(old.rest().starts_with("-ERR Can't execute 'get': only "));
 }
 
@@ -114,27 +114,27 @@ fn a_client_that_waits_is_told_what_became_stale_and_before_its_answer() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let (mut waiting, mut other) = (RawClient::to(&node.gateway), RawClient::to(&node.gateway));
-    waiting.say("HELLO 3|");
+    waiting.send("HELLO 3|");
     waiting.rest();
     waiting.request("CLIENT TRACKING ON", "+OK|");
     let stale = |key: &str| format!(">2|$10|invalidate|*1|${}|{key}|", key.len());
     let keys: Vec<String> = (0..3000).map(|n| format!("key:{n}")).collect();
     for round in 0..3 {
-        keys.iter().for_each(|key| waiting.say(&format!("GET {key}|")));
+        keys.iter().for_each(|key| waiting.send(&format!("GET {key}|")));
         let none = if round == 0 { "_|" } else { "$1|v|" };
-        waiting.hear(&none.repeat(keys.len()), "all are read");
-        waiting.say("BLPOP queue 0|");
+        waiting.expect(&none.repeat(keys.len()), "all are read");
+        waiting.send("BLPOP queue 0|");
         wait_until("it waits", || {
-            other.say("INFO clients|");
+            other.send("INFO clients|");
             other.rest().contains("blocked_clients:1").then_some(())
         });
         other.request(&format!("SET {} v", keys[0]), "+OK|");
-        waiting.hear(&stale(&keys[0]), "told while it waits");
+        waiting.expect(&stale(&keys[0]), "told while it waits");
         let writes: String = keys[1..].iter().map(|key| format!("SET {key} v|")).collect();
-        other.say(&format!("{writes}LPUSH queue job|"));
+        other.send(&format!("{writes}LPUSH queue job|"));
         let output: String = keys[1..].iter().map(|key| stale(key)).collect();
-        waiting.hear(&format!("{output}*2|$5|queue|$3|job|"), "told before the answer");
-        other.hear(&format!("{}:1|", "+OK|".repeat(keys.len() - 1)), "all are written");
+        waiting.expect(&format!("{output}*2|$5|queue|$3|job|"), "told before the answer");
+        other.expect(&format!("{}:1|", "+OK|".repeat(keys.len() - 1)), "all are written");
     }
 }
 
@@ -154,7 +154,7 @@ fn what_happens_to_keys_is_told_at_every_node() {
             let (channel, length) = (format!("__keyevent@0__:{event}"), key.len());
             format!("*4|$8|pmessage|$16|__keyevent@0__:*|${}|{channel}|${length}|{key}|", channel.len())
         };
-        listener.hear(&(event("set") + &event("expire") + &event("expired")), name);
+        listener.expect(&(event("set") + &event("expire") + &event("expired")), name);
     }
 }
 
@@ -164,7 +164,7 @@ fn a_client_that_keeps_copies_hears_of_changes_at_other_nodes() {
     let mut nodes = three(&home, &[]);
     let mut reader = RawClient::to(&nodes[0].gateway);
     let mut writer = RawClient::to(&nodes[1].gateway);
-    reader.say("HELLO 3|");
+    reader.send("HELLO 3|");
     reader.rest();
     reader.request("CLIENT TRACKING ON", "+OK|");
     let status = status(&home, &nodes[0]);
@@ -172,12 +172,12 @@ fn a_client_that_keeps_copies_hears_of_changes_at_other_nodes() {
         let key = key_of(&status, name, "t");
         reader.request(&format!("GET {key}"), "_|");
         writer.request(&format!("SET {key} v"), "+OK|");
-        reader.hear(&format!(">2|$10|invalidate|*1|${}|{key}|", key.len()), name);
+        reader.expect(&format!(">2|$10|invalidate|*1|${}|{key}|", key.len()), name);
     }
     let key = key_of(&status, "n3", "lost");
     reader.request(&format!("GET {key}"), "_|");
     nodes[2].process.0.kill().unwrap();
-    reader.hear(&format!(">2|$10|invalidate|*1|${}|{key}|", key.len()), "its slot went elsewhere");
+    reader.expect(&format!(">2|$10|invalidate|*1|${}|{key}|", key.len()), "its slot went elsewhere");
 }
 
 #[test]
@@ -195,8 +195,8 @@ fn transactions_run_whole_wherever_their_keys_are() {
                 scope.spawn(move || {
                     let mut client = RawClient::to(&node.gateway);
                     for _ in 0..50 {
-                        client.say(&format!("MULTI|INCR {one}|INCR {two}|EXEC|"));
-                        client.hear("+OK|+QUEUED|+QUEUED|*2|:", "queued");
+                        client.send(&format!("MULTI|INCR {one}|INCR {two}|EXEC|"));
+                        client.expect("+OK|+QUEUED|+QUEUED|*2|:", "queued");
                         let numbers = client.numbers();
                         assert_eq!(numbers.0, numbers.1, "both were added to together");
                     }
@@ -208,8 +208,8 @@ fn transactions_run_whole_wherever_their_keys_are() {
     client.request(&format!("GET {one}"), "$3|300|");
     client.request(&format!("WATCH {one}"), "+OK|");
     RawClient::to(&nodes[2].gateway).request(&format!("INCR {one}"), ":301|");
-    client.say(&format!("MULTI|SET {one} 0|EXEC|"));
-    client.hear("+OK|+QUEUED|*-1|", "it has changed");
+    client.send(&format!("MULTI|SET {one} 0|EXEC|"));
+    client.expect("+OK|+QUEUED|*-1|", "it has changed");
 }
 
 #[test]
@@ -225,21 +225,21 @@ fn memcached_s_clients_use_the_same_keys_through_any_node() {
     let mut two = RawClient::to(&address(&nodes[1]));
     let mut redis = RawClient::to(&nodes[2].gateway);
     for n in 0..20 {
-        one.say(&format!("set key{n} 7 0 5|va{n:03}|"));
-        one.hear("STORED|", "set");
+        one.send(&format!("set key{n} 7 0 5|va{n:03}|"));
+        one.expect("STORED|", "set");
         two.request(&format!("get key{n}"), &format!("VALUE key{n} 7 5|va{n:03}|END|"));
         redis.request(&format!("GET key{n}"), &format!("$5|va{n:03}|"));
     }
-    two.say("get key1 none key2 key3|");
-    two.hear("VALUE key1 7 5|va001|VALUE key2 7 5|va002|VALUE key3 7 5|va003|END|", "in the order of the keys");
-    one.say("mg key1 N30 v f|mg new N30 v t|");
-    one.hear("VA 5 f7|va001|VA 0 t30 W||", "a token");
-    two.say("mg new N30 v t|");
-    two.hear("VA 0 t30 Z||", "somebody else has it");
+    two.send("get key1 none key2 key3|");
+    two.expect("VALUE key1 7 5|va001|VALUE key2 7 5|va002|VALUE key3 7 5|va003|END|", "in the order of the keys");
+    one.send("mg key1 N30 v f|mg new N30 v t|");
+    one.expect("VA 5 f7|va001|VA 0 t30 W||", "a token");
+    two.send("mg new N30 v t|");
+    two.expect("VA 0 t30 Z||", "somebody else has it");
     one.request("flush_all", "OK|");
     wait_until("all is gone", || {
         let mut redis = RawClient::to(&nodes[2].gateway);
-        redis.say("DBSIZE|");
+        redis.send("DBSIZE|");
         (redis.rest() == ":0|").then_some(())
     });
 }
@@ -254,7 +254,7 @@ fn a_subscriber_that_does_not_read_is_ended_and_nobody_else() {
     let message = "x".repeat(1 << 20);
     let mut receivers = 1;
     for _ in 0..200 {
-        publisher.say(&format!("*3|$7|PUBLISH|$5|flood|${}|{message}|", message.len()));
+        publisher.send(&format!("*3|$7|PUBLISH|$5|flood|${}|{message}|", message.len()));
         receivers = publisher.integer();
         if receivers == 0 {
             break;
@@ -262,7 +262,7 @@ fn a_subscriber_that_does_not_read_is_ended_and_nobody_else() {
     }
     assert_eq!(receivers, 0, "32 MiB wait at most, beside what the sockets hold");
     publisher.request("PING", "+PONG|");
-    publisher.say("INFO stats|");
+    publisher.send("INFO stats|");
     assert!(publisher.rest().contains("client_output_buffer_limit_disconnections:1|"));
 }
 
@@ -277,10 +277,10 @@ fn sharded_channels_end_where_their_slot_does() {
     subscriber.request(&format!("SSUBSCRIBE {channel}"), &format!("*3|$10|ssubscribe|${length}|{channel}|:1|"));
     let mut plain = RawClient::to(&nodes[0].gateway);
     plain.request(&format!("SPUBLISH {channel} hi"), ":1|");
-    subscriber.hear(&format!("*3|$8|smessage|${length}|{channel}|$2|hi|"), "through another node");
+    subscriber.expect(&format!("*3|$8|smessage|${length}|{channel}|$2|hi|"), "through another node");
     let mut wrong = RawClient::to(&nodes[0].cluster);
-    wrong.say(&format!("SSUBSCRIBE {channel}|"));
+    wrong.send(&format!("SSUBSCRIBE {channel}|"));
     assert!(wrong.rest().starts_with("-MOVED "));
     nodes[0].ok(&home, &["cluster", "failover", "n2", "--yes", "--timeout", "60s"]);
-    subscriber.hear(&format!("*3|$12|sunsubscribe|${length}|{channel}|:0|"), "its slot went elsewhere");
+    subscriber.expect(&format!("*3|$12|sunsubscribe|${length}|{channel}|:0|"), "its slot went elsewhere");
 }

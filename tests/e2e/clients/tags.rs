@@ -60,8 +60,8 @@ fn one_invalidation_ends_values_on_all_nodes() {
     // By the command line, by the beginning of names, and by names.
     nodes[0].ok(&home, &["set", "page:1", "x", "--tag", "product:42"]);
     nodes[1].ok(&home, &["set", "page:2", "x"]);
-    let said = nodes[2].ok(&home, &["invalidate", "--tag", "product:42", "-o", "json"]).json();
-    assert_eq!((&said["kind"], &said["tags"]), (&"Invalidation".into(), &1.into()));
+    let output = nodes[2].ok(&home, &["invalidate", "--tag", "product:42", "-o", "json"]).json();
+    assert_eq!((&output["kind"], &output["tags"]), (&"Invalidation".into(), &1.into()));
     assert_eq!(there(&mut clients, &["page:1".into(), "page:2".into()]), [":1"; 3]);
     assert_eq!(clients[0].request(&["INVALIDATE", "PREFIX", "page:"]), OK);
     clients[1].request(&["SET", "page:new", "x"]);

@@ -84,7 +84,7 @@ fn a_planned_failover_loses_nothing_in_either_mode_and_no_client_sees_an_error()
             history.converge(&nodes[0].gateway);
         }
         history.check_end(&nodes[0].gateway);
-        history.say(&format!("planned, {prefix}"));
+        history.report(&format!("planned, {prefix}"));
         history.must_be_linearizable();
         let errors = history.errors.lock().unwrap();
         assert!(

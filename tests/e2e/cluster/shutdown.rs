@@ -26,7 +26,7 @@ fn a_node_that_is_asked_to_stop_hands_over_and_no_client_of_the_others_notices()
                 history.converge(&nodes[0].gateway);
             }
             history.check_end(&nodes[0].gateway);
-            history.say(&format!("SIGTERM, {prefix} {went}"));
+            history.report(&format!("SIGTERM, {prefix} {went}"));
             history.must_be_linearizable();
             let errors = history.errors.lock().unwrap();
             let is_unnoticed = errors.is_empty() && history.unknown.load(SeqCst) == 0;
@@ -48,8 +48,8 @@ fn stop(home: &Home, victim: &mut Node, other: &Node) -> String {
         (status["partitionsServed"] == status["partitions"]).then_some(())
     });
     let log = victim.log();
-    let said = log.find("handed over").unwrap_or_else(|| panic!("{log}"));
-    format!("{} ended after {took:?}: {}", victim.name, log[said..].lines().next().unwrap())
+    let position = log.find("handed over").unwrap_or_else(|| panic!("{log}"));
+    format!("{} ended after {took:?}: {}", victim.name, log[position..].lines().next().unwrap())
 }
 
 #[test]

@@ -157,12 +157,12 @@ fn errors_are_told_apart_by_command_and_client() {
 fn the_doctor_finds_a_node_that_is_gone() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
-    let well = wait_until("all is well", || Some(nodes[0].run(&home, &["doctor"])).filter(|said| said.code == 0));
+    let well = wait_until("all is well", || Some(nodes[0].run(&home, &["doctor"])).filter(|output| output.code == 0));
     assert!(well.text().contains("found nothing"), "{well:?}");
     assert_eq!(nodes[0].ok(&home, &["doctor", "--nagios"]).text().split(" - ").next(), Some("DCACHE OK"));
     send("KILL", nodes[2].process.id());
     let ill =
-        wait_until("it is missed", || Some(nodes[0].run(&home, &["doctor", "node"])).filter(|said| said.code == 8));
+        wait_until("it is missed", || Some(nodes[0].run(&home, &["doctor", "node"])).filter(|output| output.code == 8));
     assert!(ill.text().contains("n3") && ill.text().contains("why:") && ill.text().contains("do:"), "{ill:?}");
     let nagios = nodes[1].run(&home, &["doctor", "--nagios", "node"]);
     assert!(matches!(nagios.code, 1 | 2) && nagios.text().lines().count() == 1, "{nagios:?}");

@@ -48,9 +48,9 @@ fn the_leader_tells_of_a_node_that_is_gone() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     let matches = |line: &str| {
-        let said =
+        let output =
             nodes[..2].iter().map(|node| node.run(&home, &["stats", "--prometheus", "--endpoint", &node.control]));
-        said.filter(|said| said.code == 0 && said.text().lines().any(|said| said == line)).count()
+        output.filter(|output| output.code == 0 && output.text().lines().any(|output| output == line)).count()
     };
     wait_until("all are up", || (matches("dcache_nodes{state=\"up\"} 3") <= 1).then_some(()));
     send("KILL", nodes[2].process.id());

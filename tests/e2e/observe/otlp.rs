@@ -199,8 +199,8 @@ fn a_collector_that_is_away_holds_up_nobody() {
     let mut client = RespClient::connect(&node.gateway);
     // Slow requests would have spans that this test does not count.
     assert_eq!(client.request(&["CONFIG", "SET", "slowlog-log-slower-than", "-1"]), "+OK\r\n");
-    let said = |text: &str| node.log().matches(text).count();
-    wait_until("it is missed", || (said("does not take metrics") == 1).then_some(()));
+    let count_in_log = |text: &str| node.log().matches(text).count();
+    wait_until("it is missed", || (count_in_log("does not take metrics") == 1).then_some(()));
     for _ in 0..REQUESTS {
         traced(&mut client, &["PING"]);
     }
@@ -210,13 +210,13 @@ fn a_collector_that_is_away_holds_up_nobody() {
         metrics.text().lines().find_map(|text| text.strip_prefix(&line)).unwrap().parse::<usize>().unwrap()
     };
     // Spans go out once in a while, and these may all have come before the first time.
-    wait_until("they are missed", || (said("does not take spans") == 1).then_some(()));
+    wait_until("they are missed", || (count_in_log("does not take spans") == 1).then_some(()));
     let dropped = count("dropped");
     assert!(0 < dropped && dropped < REQUESTS, "{dropped}");
     collector.is_there.store(true, Relaxed);
     wait_until("the others arrive", || (collector.spans().len() == REQUESTS - dropped).then_some(()));
     wait_until("they are counted", || (count("sent") == REQUESTS - dropped).then_some(()));
-    assert_eq!((said("does not take spans"), said("takes spans again")), (1, 1));
+    assert_eq!((count_in_log("does not take spans"), count_in_log("takes spans again")), (1, 1));
 }
 
 #[test]

@@ -72,8 +72,8 @@ fn rows_are_read_as_people_and_spreadsheets_write_them() {
         ("headless.csv", b"a,1\nb,2\n", "its first line has to name the columns"),
         ("short.csv", b"key,value\na\n", "it has 1 fields, and the first line 2"),
     ] {
-        let said = import(name, text, 2, &[]);
-        assert!(said.contains(why), "{name}: {said}");
+        let output = import(name, text, 2, &[]);
+        assert!(output.contains(why), "{name}: {output}");
     }
     let outcome = run_with_input(node.dcache(&home).args(["import", "-", "--format", "ndjson"]), lines.as_bytes());
     assert_eq!(outcome.code, 0, "{outcome:?}");

@@ -83,8 +83,8 @@ fn every_route_is_for_its_role_and_those_above_it() {
             assert_eq!(is_refused, role < needs, "{what} as {role}: {response}");
             assert_ne!(status, 401, "{what} as {role}: {response}");
             if is_refused {
-                let says = [format!("needs the role {needs}"), format!("user {role} has the role {role}")];
-                assert!(says.iter().all(|part| response.contains(part)), "{response}");
+                let expected = [format!("needs the role {needs}"), format!("user {role} has the role {role}")];
+                assert!(expected.iter().all(|part| response.contains(part)), "{response}");
             }
         }
     }

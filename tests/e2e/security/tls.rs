@@ -19,7 +19,7 @@ fn start(home: &Home, args: &[&str]) -> (Authority, Pair, Node) {
 }
 
 /// What a plain client gets that says this.
-fn say_plain(address: &str, words: &str) -> String {
+fn send_plain(address: &str, words: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.write_all(words.as_bytes()).unwrap();
     read_all(stream)
@@ -115,18 +115,18 @@ fn a_plain_client_hears_that_a_door_takes_tls_only() {
     let home = Home::new();
     let (authority, _, node) = start(&home, &["--tls-mode", "required", "--memcached", "127.0.0.1:0"]);
     for address in [&node.gateway, &node.cluster] {
-        let said = say_plain(address, "PING\r\n");
-        assert_eq!(said, "-ERR this port takes TLS only: use rediss:// or --tls\r\n");
+        let output = send_plain(address, "PING\r\n");
+        assert_eq!(output, "-ERR this port takes TLS only: use rediss:// or --tls\r\n");
     }
     let log = node.log();
     let memcached = log.lines().find_map(|line| line.split_whitespace().skip_while(|word| *word != "memcached").nth(1));
-    assert_eq!(say_plain(memcached.unwrap(), "get a\r\n"), "SERVER_ERROR this port takes TLS only\r\n");
+    assert_eq!(send_plain(memcached.unwrap(), "get a\r\n"), "SERVER_ERROR this port takes TLS only\r\n");
     let mut client = RespClient::connect_tls(memcached.unwrap(), &authority.client(None));
     client.send(b"set a 0 0 1\r\n1\r\nget a\r\nquit\r\n");
     assert_eq!(client.rest().unwrap(), b"STORED\r\nVALUE a 0 1\r\n1\r\nEND\r\n");
 
-    let said = say_plain(&node.control, "GET /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-    let (head, body) = said.split_once("\r\n\r\n").unwrap();
+    let output = send_plain(&node.control, "GET /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+    let (head, body) = output.split_once("\r\n\r\n").unwrap();
     let body: serde_json::Value = serde_json::from_str(body).unwrap();
     assert!(head.starts_with("HTTP/1.1 400 "), "{head}");
     assert_eq!(
@@ -135,8 +135,8 @@ fn a_plain_client_hears_that_a_door_takes_tls_only() {
     );
     let mut client = RespClient::connect_tls(&node.control, &authority.client(None));
     client.send(b"GET /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-    let said = client.rest().unwrap();
-    assert!(said.starts_with(b"HTTP/1.1 200 "), "{}", String::from_utf8_lossy(&said));
+    let output = client.rest().unwrap();
+    assert!(output.starts_with(b"HTTP/1.1 200 "), "{}", String::from_utf8_lossy(&output));
 }
 
 #[test]
@@ -201,10 +201,10 @@ fn files_are_renewed_under_load_and_a_pair_that_does_not_fit_changes_nothing() {
             }
         });
         let reload = || send("HUP", node.process.id());
-        let says = |words: &str| wait_until(words, || node.log().contains(words).then_some(()));
+        let wait_for_log = |words: &str| wait_until(words, || node.log().contains(words).then_some(()));
         authority.sign_node(&home, "node");
         reload();
-        says("new connections have the new certificate");
+        wait_for_log("new connections have the new certificate");
         let second = serial(node, authority);
         assert_ne!(first, second);
 
@@ -213,7 +213,7 @@ fn files_are_renewed_under_load_and_a_pair_that_does_not_fit_changes_nothing() {
         authority.sign_node(&home, "node");
         std::fs::write(&pair.key, key).unwrap();
         reload();
-        says("do not fit together: the key is that of another certificate; the certificate from before stays");
+        wait_for_log("do not fit together: the key is that of another certificate; the certificate from before stays");
         let log = node.log();
         let warning = log.lines().find(|line| line.contains("do not fit together")).unwrap();
         assert!(warning.contains("node.crt") && warning.contains("node.key"), "{warning}");
@@ -221,10 +221,10 @@ fn files_are_renewed_under_load_and_a_pair_that_does_not_fit_changes_nothing() {
 
         authority.sign(&home, "node", &["localhost"], About { is_expired: true, ..About::default() });
         assert!(node.ok(&home, &["node", "reload"]).text().contains("read again"));
-        says("the new certificate has expired");
+        wait_for_log("the new certificate has expired");
         std::fs::remove_file(&pair.cert).unwrap();
         reload();
-        says("cannot use");
+        wait_for_log("cannot use");
         assert_eq!(serial(node, authority), second);
         is_over.store(true, Relaxed);
         stays.join().unwrap();
@@ -246,10 +246,10 @@ fn a_node_without_usable_files_says_what_is_wrong_and_does_not_start() {
         (&["--tls-cert", cert, "--tls-key", "nowhere.key"], "No such file"),
         (&["--tls-cert", cert, "--tls-key", key, "--tls-names", "cache.internal"], "it is not for cache.internal"),
     ];
-    for (args, said) in cases {
+    for (args, output) in cases {
         let outcome = home.run(&[&["node", "start", "--check"], args].concat());
         assert_eq!(outcome.code, 2, "{args:?}: {outcome:?}");
-        assert!(outcome.stderr.contains(said), "{said}: {outcome:?}");
+        assert!(outcome.stderr.contains(output), "{output}: {outcome:?}");
     }
     let yaml = format!("tls:\n  cert: {cert}\n  key: {key}\n  names: [localhost]\n  mode: required\n  gateway: off\n");
     let file = home.file("node.yaml", yaml);

@@ -175,9 +175,9 @@ fn memcached_clients_log_in_with_their_first_set() {
     let mut stream = std::net::TcpStream::connect(&port).unwrap();
     let mut request = |line: &str, expected: &str| {
         stream.write_all(line.as_bytes()).unwrap();
-        let mut heard = vec![0; expected.len()];
-        stream.read_exact(&mut heard).unwrap();
-        assert_eq!(String::from_utf8_lossy(&heard), expected, "{line}");
+        let mut received = vec![0; expected.len()];
+        stream.read_exact(&mut received).unwrap();
+        assert_eq!(String::from_utf8_lossy(&received), expected, "{line}");
     };
     request(
         "get m:1\r\n",

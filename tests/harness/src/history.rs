@@ -222,7 +222,7 @@ impl History {
     }
 
     /// What was measured, and what clients were told, by text.
-    pub fn say(&self, what: &str) {
+    pub fn report(&self, what: &str) {
         println!(
             "{what}: {} writes acknowledged, {} reads, {} unknown, {} late, longest write {:?}",
             self.written.load(SeqCst),
@@ -388,7 +388,7 @@ pub fn survive_rounds<T>(
         })
     });
     history.check_end(&nodes[0].gateway);
-    history.say(what);
+    history.report(what);
     history.must_be_linearizable();
     contended.must_be_linearizable(what);
     given

@@ -197,7 +197,7 @@ impl Load {
     }
 
     /// 99th percentile, and the longest, of requests for values of usual sizes that ended in between; of each door.
-    pub fn say_latency(
+    pub fn report_latency(
         &self,
         what: &str,
         from: Instant,

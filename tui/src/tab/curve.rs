@@ -24,19 +24,21 @@ const CHART_HEIGHT_MIN: u16 = 9;
 const AXIS: usize = 7;
 
 pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
-    let say = |lines: Vec<Line<'static>>, frame: &mut Frame<'_>| {
+    let draw_lines = |lines: Vec<Line<'static>>, frame: &mut Frame<'_>| {
         frame.render_widget(Paragraph::new(lines).block(app.theme.block("Miss ratio by memory (dcache advise)")), area);
     };
     let advice = match &app.curve.advice {
-        None => return say(vec![Line::from(" asking all nodes ...")], frame),
-        Some(Err(why)) => return say(vec![Line::styled(format!(" {why}"), app.theme.style(Meaning::Warning))], frame),
+        None => return draw_lines(vec![Line::from(" asking all nodes ...")], frame),
+        Some(Err(why)) => {
+            return draw_lines(vec![Line::styled(format!(" {why}"), app.theme.style(Meaning::Warning))], frame);
+        }
         Some(Ok(advice)) => advice,
     };
     let Some(curve) = app.curve.shown() else {
         let width = usize::from(area.width).saturating_sub(4);
         let open = advice.open.iter().flat_map(|why| wrap(why, width, 3));
         let lines = std::iter::once("no namespace has a curve yet".into()).chain(open);
-        return say(lines.map(|line| Line::from(format!(" {line}"))).collect(), frame);
+        return draw_lines(lines.map(|line| Line::from(format!(" {line}"))).collect(), frame);
     };
     if area.height < SIZES_HEIGHT + CHART_HEIGHT_MIN {
         return sizes(app, curve, frame, area);
@@ -131,9 +133,9 @@ fn sizes(app: &App, curve: &NamespaceCurve, frame: &mut Frame<'_>, area: Rect) {
 fn reading(app: &App, advice: &Advice, curve: &NamespaceCurve, frame: &mut Frame<'_>, area: Rect) {
     let width = usize::from(area.width).saturating_sub(4);
     let mut lines: Vec<String> = Vec::new();
-    for said in advice.items.iter().filter(|said| said.namespace == curve.namespace) {
-        lines.extend(wrap(&said.message, width, 3));
-        lines.extend(said.command.iter().flat_map(|command| wrap(&format!("try: {command}"), width, 2)));
+    for item in advice.items.iter().filter(|item| item.namespace == curve.namespace) {
+        lines.extend(wrap(&item.message, width, 3));
+        lines.extend(item.command.iter().flat_map(|command| wrap(&format!("try: {command}"), width, 2)));
     }
     if lines.is_empty() {
         lines.push("nothing that would bring something for certain".into());

@@ -62,12 +62,12 @@ pub fn token_of_command(command: &str) -> Result<String> {
         .stdout(Stdio::piped())
         .spawn()
         .map_err(|error| failed(error.to_string()))?;
-    let (said, heard) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     if let Some(stdout) = child.stdout.take() {
         // Ends with the program's output, or with this process.
-        std::thread::spawn(move || said.send(line_of(stdout)));
+        std::thread::spawn(move || sender.send(line_of(stdout)));
     }
-    let Ok(line) = heard.recv_timeout(COMMAND_TIMEOUT) else {
+    let Ok(line) = receiver.recv_timeout(COMMAND_TIMEOUT) else {
         // It may have ended by itself just now.
         let _ = child.kill();
         return Err(failed(format!("it printed nothing within {} s", COMMAND_TIMEOUT.as_secs())));

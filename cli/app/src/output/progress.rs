@@ -12,7 +12,7 @@ fn style(template: &str) -> ProgressStyle {
 
 /// None where nobody looks at a terminal.
 fn bar(output: &Output, total: Option<u64>, template: &str) -> Option<ProgressBar> {
-    (output.talks_to_terminal && !output.quiet).then(|| {
+    (output.stderr_is_terminal && !output.quiet).then(|| {
         let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::stderr());
         bar.set_style(style(template));
         bar
@@ -27,7 +27,7 @@ pub struct WorkProgress {
     what: String,
     total: u64,
     done: u64,
-    said: Instant,
+    last_report: Instant,
 }
 
 impl WorkProgress {
@@ -41,18 +41,18 @@ impl WorkProgress {
         };
         bar.iter().for_each(|bar| bar.set_message(what.to_string()));
         if bar.is_none() && total > 0 {
-            output.say(&format!("{what}: 0/{total}"));
+            output.status(&format!("{what}: 0/{total}"));
         }
-        WorkProgress { bar, output: output.clone(), what: what.into(), total, done: 0, said: Instant::now() }
+        WorkProgress { bar, output: output.clone(), what: what.into(), total, done: 0, last_report: Instant::now() }
     }
 
     pub fn advance(&mut self, by: u64) {
         self.done += by;
         match &self.bar {
             Some(bar) => bar.inc(by),
-            None if self.total > 0 && self.said.elapsed() >= WorkProgress::REPORT_INTERVAL => {
-                self.said = Instant::now();
-                self.output.say(&format!("{}: {}/{}", self.what, self.done, self.total));
+            None if self.total > 0 && self.last_report.elapsed() >= WorkProgress::REPORT_INTERVAL => {
+                self.last_report = Instant::now();
+                self.output.status(&format!("{}: {}/{}", self.what, self.done, self.total));
             }
             None => {}
         }

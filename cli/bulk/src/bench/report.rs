@@ -206,7 +206,7 @@ impl BenchReport {
             out.table(&self.table(before))?;
         }
         for note in self.notes(before) {
-            out.say(&format!("{} {note}", paint(Style::Yellow, "!")));
+            out.status(&format!("{} {note}", paint(Style::Yellow, "!")));
         }
         Ok(())
     }

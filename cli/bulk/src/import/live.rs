@@ -103,7 +103,7 @@ impl Live<'_> {
         let until = if is_live { None } else { Some(self.link.received.borrow().commands) };
         if is_live {
             let keys = self.report.keys();
-            self.app.out.say(&format!("{keys} keys of {name} are here; what it writes follows, until Ctrl-C"));
+            self.app.out.status(&format!("{keys} keys of {name} are here; what it writes follows, until Ctrl-C"));
             self.app.out.next(&format!("when the clients are to move: dcache import redis://{name} --switch"));
         }
         let mut shown = Instant::now();
@@ -219,7 +219,7 @@ impl Live<'_> {
             Ok(replies) => replies,
             Err(error) if matches!(error.exit, Exit::Unreachable | Exit::Timeout) => {
                 self.gateway = None;
-                self.app.out.say(&format!("{}; trying again for {} s", error.message, GONE_MAX.as_secs()));
+                self.app.out.status(&format!("{}; trying again for {} s", error.message, GONE_MAX.as_secs()));
                 return Ok(Err(commands.to_vec()));
             }
             Err(error) => return Err(error),

@@ -132,25 +132,25 @@ impl ImportReport {
             ("commands that the server wrote meanwhile", self.commands),
         ] {
             if count > 0 {
-                out.say(&format!("{what}: {count}"));
+                out.status(&format!("{what}: {count}"));
             }
         }
         for (groups, what) in [(&self.partly, "imported without"), (&self.skipped, "left out:")] {
             for (reason, KeyGroup { keys, first }) in groups {
                 let more = if *keys > first.len() as u64 { " …" } else { "" };
                 let sign = paint(Style::Yellow, "!");
-                out.say(&format!("{sign} {what} {reason}: {keys} keys ({}{more})", first.join(", ")));
+                out.status(&format!("{sign} {what} {reason}: {keys} keys ({}{more})", first.join(", ")));
             }
         }
         if self.checksum == Some(false) {
-            out.say(&format!(
+            out.status(&format!(
                 "{} the file's checksum is wrong: something in it is not as it was saved",
                 paint(Style::Red, "!")
             ));
         }
         let sign = if self.is_whole() { paint(Style::Green, "✔") } else { paint(Style::Yellow, "!") };
         let (keys, size) = (self.keys(), format_size(self.bytes));
-        out.say(&format!("{sign} {done} {keys} keys from {size}"));
+        out.status(&format!("{sign} {done} {keys} keys from {size}"));
         Ok(())
     }
 }

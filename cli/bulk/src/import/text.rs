@@ -135,9 +135,9 @@ impl<'a> TextReader<'a> {
         let header = reader.byte_headers().map_err(|error| foreign(error.to_string()))?.clone();
         let names: Vec<String> = header.iter().map(|name| field_of(&String::from_utf8_lossy(name))).collect();
         if !names.iter().any(|name| name == "key") || !names.iter().any(|name| name == "value") {
-            let said = names.join(", ");
+            let column_list = names.join(", ");
             return Err(foreign(format!(
-                "its first line has to name the columns, key and value among them, and says {said:?}"
+                "its first line has to name the columns, key and value among them, and says {column_list:?}"
             )));
         }
         let mut record = csv::ByteRecord::new();

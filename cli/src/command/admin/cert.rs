@@ -36,7 +36,7 @@ pub async fn run(app: &App, verb: Cert) -> Result<Exit> {
     print(app, &all)?;
     let failed = all.iter().filter(|status| status.error.is_some()).count();
     if failed > 0 {
-        app.out.say(&format!(
+        app.out.status(&format!(
             "{} {failed} of {} nodes did not answer as they should",
             paint(Style::Yellow, "▲"),
             all.len()

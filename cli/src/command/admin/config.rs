@@ -167,13 +167,13 @@ async fn change(
     let lines = differences(&before, &planned);
     if trial.dry_run {
         match lines.is_empty() {
-            true => app.out.say("nothing would change"),
-            false => lines.iter().for_each(|line| app.out.say(line)),
+            true => app.out.status("nothing would change"),
+            false => lines.iter().for_each(|line| app.out.status(line)),
         }
         return Ok(if trial.exit_code && !lines.is_empty() { Exit::Changes } else { Exit::Ok });
     }
     if lines.is_empty() {
-        app.out.say("it is so already, nothing to do");
+        app.out.status("it is so already, nothing to do");
         if app.out.is_machine() {
             app.out.object("Settings", &before)?;
         }
@@ -184,8 +184,8 @@ async fn change(
         app.confirm(&format!("change {}?", lines.join("; ")), Danger::Moderate, &target)?;
     }
     let after = control.change_settings(&request(false)).await?;
-    lines.iter().for_each(|line| app.out.say(line));
-    app.out.say(&format!("{} on all nodes, as revision {}", paint(Style::Green, "✔"), after.revision));
+    lines.iter().for_each(|line| app.out.status(line));
+    app.out.status(&format!("{} on all nodes, as revision {}", paint(Style::Green, "✔"), after.revision));
     app.out.next(&format!("take it back: dcache config rollback {}", after.revision.saturating_sub(1)));
     if app.out.is_machine() {
         app.out.object("Settings", &after)?;
@@ -199,10 +199,12 @@ fn differences(before: &Settings, after: &Settings) -> Vec<String> {
         before.items.iter().map(|item| (item.name.as_str(), item.value.as_str())).collect();
     let was = |item: &Setting| known.get(item.name.as_str()).copied().unwrap_or_default().to_owned();
     let changed = after.items.iter().filter(|item| was(item) != item.value);
-    changed.map(|item| format!("{}  {} -> {}", clean(&item.name), said(&was(item)), said(&item.value))).collect()
+    changed
+        .map(|item| format!("{}  {} -> {}", clean(&item.name), display_value(&was(item)), display_value(&item.value)))
+        .collect()
 }
 
-fn said(value: &str) -> String {
+fn display_value(value: &str) -> String {
     if value.is_empty() { "(empty)".into() } else { clean(value) }
 }
 
@@ -214,7 +216,7 @@ fn history(app: &App, revisions: &[SettingsRevision]) -> Result<Exit> {
     }
     let mut table = Table::new(HISTORY);
     for revision in &newest_first {
-        let text = |value: &Option<String>| value.as_deref().map_or_else(|| "(default)".into(), said);
+        let text = |value: &Option<String>| value.as_deref().map_or_else(|| "(default)".into(), display_value);
         let changes = revision.changes.iter();
         let changes = changes
             .map(|change| format!("{} {} -> {}", clean(&change.name), text(&change.before), text(&change.after)));
@@ -234,10 +236,16 @@ async fn edit_all(app: &App, control: &Control) -> Result<Exit> {
     );
     for setting in &before.items {
         let value = serde_json::Value::from(setting.value.as_str());
-        let _ = write!(text, "\n# {}; default: {}\n{}: {value}\n", setting.about, said(&setting.default), setting.name);
+        let _ = write!(
+            text,
+            "\n# {}; default: {}\n{}: {value}\n",
+            setting.about,
+            display_value(&setting.default),
+            setting.name
+        );
     }
     let Some(edited) = edit::edit(&text, app.global.no_input)? else {
-        app.out.say("nothing was changed");
+        app.out.status("nothing was changed");
         return Ok(Exit::Ok);
     };
     let result = async {

@@ -50,7 +50,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<Exit> {
             profiles.context(&args.name)?;
             profiles.current = Some(args.name.clone());
             profiles.save()?;
-            app.out.say(&format!("context {} selected", args.name));
+            app.out.status(&format!("context {} selected", args.name));
             Ok(Exit::Ok)
         }
         Verb::Rename(args) => rename(app, &mut profiles, &args.name, &args.new_name),
@@ -79,7 +79,7 @@ fn list(app: &App, profiles: &Profiles) -> Result<Exit> {
     }
     app.out.table(&table)?;
     if profiles.contexts.is_empty() {
-        app.out.say("no contexts; without one the node on this machine is meant");
+        app.out.status("no contexts; without one the node on this machine is meant");
     }
     Ok(Exit::Ok)
 }
@@ -153,13 +153,13 @@ fn add(app: &App, profiles: &mut Profiles, args: ContextAdd) -> Result<Exit> {
                 .why(format!("its endpoints are {}", existing.endpoints.join(", ")))
                 .hint(format!("remove it first: dcache context remove {}", args.name)));
         }
-        Some(_) => app.out.say(&format!("context {} is so already", args.name)),
-        None => app.out.say(&format!("context {} added", args.name)),
+        Some(_) => app.out.status(&format!("context {} is so already", args.name)),
+        None => app.out.status(&format!("context {} added", args.name)),
     }
     profiles.contexts.insert(args.name.clone(), context);
     // The only one is the one that is meant.
     if args.select || profiles.contexts.len() == 1 {
-        app.out.say(&format!("context {} selected", args.name));
+        app.out.status(&format!("context {} selected", args.name));
         profiles.current = Some(args.name);
     }
     profiles.save()?;
@@ -178,7 +178,7 @@ fn rename(app: &App, profiles: &mut Profiles, name: &str, new_name: &str) -> Res
         profiles.current = Some(new_name.into());
     }
     profiles.save()?;
-    app.out.say(&format!("context {name} is now {new_name}"));
+    app.out.status(&format!("context {name} is now {new_name}"));
     Ok(Exit::Ok)
 }
 
@@ -187,10 +187,10 @@ fn remove(app: &App, profiles: &mut Profiles, name: &str) -> Result<Exit> {
     profiles.contexts.remove(name);
     if profiles.current.as_deref() == Some(name) {
         profiles.current = None;
-        app.out.say("it was the selected one; none is selected now");
+        app.out.status("it was the selected one; none is selected now");
     }
     profiles.save()?;
-    app.out.say(&format!("context {name} removed"));
+    app.out.status(&format!("context {name} removed"));
     Ok(Exit::Ok)
 }
 

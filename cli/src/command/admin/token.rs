@@ -34,7 +34,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<Exit> {
         Verb::Delete(args) => {
             let token = control.delete_token(&args.id).await?;
             let (name, user) = (clean(&token.name), clean(&token.user));
-            app.out.say(&format!("{} token {name:?} of {user} lets nobody in any more", paint(Style::Green, "✔")));
+            app.out.status(&format!("{} token {name:?} of {user} lets nobody in any more", paint(Style::Green, "✔")));
             if app.out.is_machine() {
                 app.out.object("Token", &token)?;
             }
@@ -60,11 +60,11 @@ async fn create(app: &App, control: &Control, args: &TokenCreate) -> Result<Exit
             let error = CliError::failed(format!("cannot write the token to {}", path.display())).why(error);
             return Err(error.hint(format!("nobody has it now, so delete it: dcache token delete {id}")));
         }
-        app.out.say(&format!("{} token {id} of {} until {until}", paint(Style::Green, "✔"), clean(user)));
+        app.out.status(&format!("{} token {id} of {} until {until}", paint(Style::Green, "✔"), clean(user)));
         app.out.next(&format!("use it: --token-file {}", path.display()));
         return Ok(Exit::Ok);
     }
-    app.out.say(&format!("token {id} of {} until {until}; it is shown this once", clean(user)));
+    app.out.status(&format!("token {id} of {} until {until}; it is shown this once", clean(user)));
     match app.out.is_machine() {
         true => app.out.object("NewToken", &made)?,
         false => app.out.line(&made.token)?,
@@ -98,7 +98,7 @@ pub async fn login(app: &App, args: &LoginArgs) -> Result<Exit> {
         |login| Ok::<_, CliError>(target.trust.control(&target.endpoints, app.global.timeout)?.logged_in(login));
     match control(None)?.whoami().await {
         Ok(caller) if !caller.needs_login => {
-            app.out.say("nobody has to log in here: there is no password yet");
+            app.out.status("nobody has to log in here: there is no password yet");
             app.out.next("have everybody log in: dcache user passwd default");
             return Ok(Exit::Ok);
         }
@@ -129,7 +129,7 @@ pub async fn login(app: &App, args: &LoginArgs) -> Result<Exit> {
         let _ = control.delete_token(before.id()).await;
     }
     let until = rfc3339_seconds(ends_unix_ms);
-    app.out.say(&format!(
+    app.out.status(&format!(
         "{} logged in as {} with the role {role}, until {until}",
         paint(Style::Green, "✔"),
         clean(&user)
@@ -142,16 +142,16 @@ pub async fn logout(app: &App) -> Result<Exit> {
     let target: Target = app.target()?;
     let mut logins = SavedLogins::load()?;
     let Some(saved) = logins.take(&target.endpoints) else {
-        app.out.say("nobody is logged in, nothing to do");
+        app.out.status("nobody is logged in, nothing to do");
         return Ok(Exit::Ok);
     };
     logins.save()?;
     let control = target.trust.control(&target.endpoints, app.global.timeout)?;
     let id = saved.id().to_owned();
     let deleted = control.logged_in(Some(Login::Token(saved.token))).delete_token(&id).await;
-    app.out.say(&format!("{} {} is logged out", paint(Style::Green, "✔"), clean(&saved.user)));
+    app.out.status(&format!("{} {} is logged out", paint(Style::Green, "✔"), clean(&saved.user)));
     if let Err(error) = deleted {
-        app.out.say(&format!(
+        app.out.status(&format!(
             "the cluster was not told ({error}); the login ends there at {}",
             rfc3339_seconds(saved.ends_unix_ms)
         ));

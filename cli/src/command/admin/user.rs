@@ -155,12 +155,12 @@ async fn set(app: &App, control: &Control, args: &UserSet) -> Result<Exit> {
     let has_role = before.as_ref().map(|user| user.role);
     let role = args.role.filter(|role| has_role != Some(*role));
     if before.is_some() && after == known && role.is_none() {
-        app.out.say(&format!("{name} is so already, nothing to do"));
+        app.out.status(&format!("{name} is so already, nothing to do"));
         return Ok(Exit::Ok);
     }
     let with_role = role.map(|role| format!("role {role}, ")).unwrap_or_default();
     if args.dry_run {
-        app.out.say(&format!("would {verb} {name}: {with_role}{}", after.shown()));
+        app.out.status(&format!("would {verb} {name}: {with_role}{}", after.shown()));
         return Ok(Exit::Ok);
     }
     let target = app.target()?;
@@ -171,7 +171,7 @@ async fn set(app: &App, control: &Control, args: &UserSet) -> Result<Exit> {
     let change = UserChange { roles, ..of_one(name, args.rules.clone()) };
     let changed = control.change_users(&change).await?;
     let Some(user) = changed.first() else { return Err(CliError::failed("the node does not tell what was changed")) };
-    app.out.say(&format!("{} {}: {with_role}{}", paint(Style::Green, "✔"), clean(name), clean(&user.rules)));
+    app.out.status(&format!("{} {}: {with_role}{}", paint(Style::Green, "✔"), clean(name), clean(&user.rules)));
     if !user.any_password && user.passwords == 0 {
         app.out.next(&format!("it has no password yet: dcache user passwd {name}"));
     }
@@ -191,7 +191,7 @@ async fn delete(app: &App, control: &Control, name: &str) -> Result<Exit> {
     let question = format!("Delete user {}? Its connections end.", clean(name));
     app.confirm(&question, Danger::Moderate, &app.target()?)?;
     let user = control.delete_user(name).await?;
-    app.out.say(&format!("{} user {} deleted", paint(Style::Green, "✔"), clean(name)));
+    app.out.status(&format!("{} user {} deleted", paint(Style::Green, "✔"), clean(name)));
     if app.out.is_machine() {
         app.out.object("User", &user)?;
     }
@@ -205,7 +205,7 @@ async fn passwd(app: &App, control: &Control, args: &UserPasswd) -> Result<Exit>
         None => secret::prompt_new_password(&app.out, &clean(name), app.global.no_input)?,
     };
     if password.chars().count() < LENGTH_GOOD {
-        app.out.say(&format!(
+        app.out.status(&format!(
             "{} shorter than {LENGTH_GOOD} characters: easy to guess; --generate FILE makes a good one",
             paint(Style::Yellow, "warning:")
         ));
@@ -213,7 +213,7 @@ async fn passwd(app: &App, control: &Control, args: &UserPasswd) -> Result<Exit>
     let reset = (!args.add).then(|| "resetpass".to_owned());
     let rules = reset.into_iter().chain([format!("#{}", hash_password(password.as_bytes()))]).collect();
     control.change_users(&of_one(name, rules)).await?;
-    app.out.say(&format!("{} {} has a new password, on all nodes", paint(Style::Green, "✔"), clean(name)));
+    app.out.status(&format!("{} {} has a new password, on all nodes", paint(Style::Green, "✔"), clean(name)));
     if let Some(path) = &args.generate {
         app.out.next(&format!("it is in {}", path.display()));
     }
@@ -281,7 +281,7 @@ async fn log(app: &App, control: &Control, of: Option<&str>) -> Result<Exit> {
     if missing.is_empty() {
         return Ok(Exit::Ok);
     }
-    app.out.say(&format!("without the logs of {}: no answer", clean(&missing.join(", "))));
+    app.out.status(&format!("without the logs of {}: no answer", clean(&missing.join(", "))));
     Ok(Exit::Partial)
 }
 
@@ -305,7 +305,7 @@ async fn import(app: &App, control: &Control, args: &UserImport) -> Result<Exit>
     }
     let names: Vec<String> = change.users.keys().map(|name| clean(name)).collect();
     if args.dry_run {
-        app.out.say(&format!("would set {}", names.join(", ")));
+        app.out.status(&format!("would set {}", names.join(", ")));
         return Ok(Exit::Ok);
     }
     let target = app.target()?;
@@ -314,7 +314,7 @@ async fn import(app: &App, control: &Control, args: &UserImport) -> Result<Exit>
         app.confirm(&question, Danger::Moderate, &target)?;
     }
     let users = control.change_users(&change).await?;
-    app.out.say(&format!("{} {} set: {}", paint(Style::Green, "✔"), users.len(), names.join(", ")));
+    app.out.status(&format!("{} {} set: {}", paint(Style::Green, "✔"), users.len(), names.join(", ")));
     if app.out.is_machine() {
         app.out.list("UserList", &users)?;
     }
@@ -350,7 +350,7 @@ async fn export(app: &App, control: &Control, file: Option<&Path>) -> Result<Exi
         Some(path) => {
             write_private(path, text.as_bytes())
                 .map_err(|error| CliError::failed(format!("cannot write {}", path.display())).why(error))?;
-            app.out.say(&format!("{} {} users in {}", paint(Style::Green, "✔"), lines.len(), path.display()));
+            app.out.status(&format!("{} {} users in {}", paint(Style::Green, "✔"), lines.len(), path.display()));
         }
     }
     Ok(Exit::Ok)

@@ -53,8 +53,10 @@ async fn from_file(app: &App, args: &ClusterInit, path: &Path) -> Result<Exit> {
     let planned = control.init(&request).await.map_err(|error| with_hint(error.into(), &request.spec))?;
     let name = clean(&request.spec.name);
     if planned.outcome == InitOutcome::AlreadyFormed {
-        app.out
-            .say(&format!("{name} (id {}) is already initialised with this file; nothing to do", planned.cluster_id));
+        app.out.status(&format!(
+            "{name} (id {}) is already initialised with this file; nothing to do",
+            planned.cluster_id
+        ));
         if app.out.is_machine() {
             app.out.object("InitResult", &planned)?;
         }
@@ -65,13 +67,13 @@ async fn from_file(app: &App, args: &ClusterInit, path: &Path) -> Result<Exit> {
     }
     show_plan(app, args, &request.spec, &planned)?;
     if args.dry_run {
-        app.out.say("no changes made");
+        app.out.status("no changes made");
         return Ok(if args.exit_code { Exit::Changes } else { Exit::Ok });
     }
     let question = format!("Initialise {name} with these {} nodes?", request.spec.nodes.len());
     app.confirm(&question, Danger::Moderate, &target)?;
     let formed = control.init(&InitRequest { dry_run: false, ..request.clone() }).await?;
-    app.out.say(&format!("  {} {name} formed, id {}", paint(Style::Green, "✔"), formed.cluster_id));
+    app.out.status(&format!("  {} {name} formed, id {}", paint(Style::Green, "✔"), formed.cluster_id));
     await_replicas(app, &control).await;
     if app.out.is_machine() {
         app.out.object("InitResult", &formed)?;
@@ -97,14 +99,14 @@ fn show_plan(app: &App, args: &ClusterInit, spec: &ClusterSpec, planned: &InitRe
         ]);
     }
     let (name, partitions, nodes) = (clean(&spec.name), spec.partitions, spec.nodes.len());
-    app.out.say(&format!("Plan for {name}: {partitions} partitions over {nodes} nodes"));
+    app.out.status(&format!("Plan for {name}: {partitions} partitions over {nodes} nodes"));
     if !spec.failure_timeout.is_default() {
-        app.out.say(&format!("failure-timeout: {}", spec.failure_timeout));
+        app.out.status(&format!("failure-timeout: {}", spec.failure_timeout));
     }
     match args.dry_run {
         true => app.out.table(&table),
         false => {
-            app.out.say(app.out.table_text(&table)?.trim_end());
+            app.out.status(app.out.table_text(&table)?.trim_end());
             Ok(())
         }
     }
@@ -174,14 +176,14 @@ async fn await_replicas(app: &App, control: &Control) {
     while Instant::now() < until {
         match control.cluster().await {
             Ok(status) if status.formed && !status.findings.iter().any(lacks) => {
-                app.out.say(&format!("  {} every copy in sync", paint(Style::Green, "✔")));
+                app.out.status(&format!("  {} every copy in sync", paint(Style::Green, "✔")));
                 return;
             }
             // Whatever it is, it is asked again.
             _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
-    app.out.say(&format!("  {} copies are being made still: dcache cluster status", paint(Style::Yellow, "▲")));
+    app.out.status(&format!("  {} copies are being made still: dcache cluster status", paint(Style::Yellow, "▲")));
 }
 
 /// Keeps the cluster as a context, and says which cluster a plain command goes to from now on.
@@ -193,10 +195,10 @@ async fn remember(app: &App, name: &str, control: &Control) -> Result<()> {
     let is_other = |known: &Context| !known.endpoints.iter().any(|endpoint| endpoints.contains(endpoint));
     if let Some(known) = profiles.contexts.get(name).filter(|known| is_other(known)) {
         let (sign, addresses) = (paint(Style::Yellow, "▲"), clean(&known.endpoints.join(", ")));
-        app.out.say(&format!(
+        app.out.status(&format!(
             "  {sign} context {shown} is another cluster's ({addresses}), and stays so; this one has none"
         ));
-        app.out.say(&format!("    name it yourself: dcache context add NAME {}", endpoints.join(" ")));
+        app.out.status(&format!("    name it yourself: dcache context add NAME {}", endpoints.join(" ")));
         return Ok(());
     }
     let is_new = !profiles.contexts.contains_key(name);
@@ -214,9 +216,9 @@ async fn remember(app: &App, name: &str, control: &Control) -> Result<()> {
     profiles.save()?;
     let sign = paint(Style::Green, "✔");
     match (selected == name, is_new || is_first) {
-        (true, true) => app.out.say(&format!("  {sign} context {shown} saved and selected")),
+        (true, true) => app.out.status(&format!("  {sign} context {shown} saved and selected")),
         (true, false) => {}
-        (false, _) => app.out.say(&format!(
+        (false, _) => app.out.status(&format!(
             "  {sign} context {shown} saved; {} stays selected, change it: dcache context use {shown}",
             clean(&selected)
         )),

@@ -91,7 +91,7 @@ pub async fn init(app: &App, args: &ClusterInit, count: u16) -> Result<Exit> {
     let started = tokio::select! {
         result = start(app, args, &mut cluster, &missing, &mut children) => result,
         exit = signals.next() => {
-            app.out.say("stopping");
+            app.out.status("stopping");
             undo(&mut cluster, is_new, &missing, &mut signals).await?;
             return Ok(exit);
         }
@@ -101,7 +101,7 @@ pub async fn init(app: &App, args: &ClusterInit, count: u16) -> Result<Exit> {
         return Err(error);
     }
     cluster.save_context()?;
-    app.out.say(&format!("  {} context {name:?} saved and selected", paint(Style::Green, "✔")));
+    app.out.status(&format!("  {} context {name:?} saved and selected", paint(Style::Green, "✔")));
     if app.out.is_machine() {
         let outcome = if is_new { "formed" } else { "restarted" };
         app.out.object("LocalCluster", &LocalOutput { name, outcome, nodes: &cluster.nodes })?;
@@ -111,9 +111,9 @@ pub async fn init(app: &App, args: &ClusterInit, count: u16) -> Result<Exit> {
         return stay(app, cluster, children, signals).await;
     }
     if args.detach {
-        app.out.say(&format!("Running in the background; undo: dcache cluster destroy {name}"));
+        app.out.status(&format!("Running in the background; undo: dcache cluster destroy {name}"));
     } else {
-        app.out.say("Running in the background, as the other nodes of this cluster run already.");
+        app.out.status("Running in the background, as the other nodes of this cluster run already.");
     }
     app.out.next("dcache set hello world        dcache top");
     Ok(Exit::Ok)
@@ -214,9 +214,9 @@ fn print_plan(app: &App, args: &ClusterInit, cluster: &LocalCluster, missing: &[
             .object("LocalCluster", &LocalOutput { name: &cluster.name, outcome: "planned", nodes: &cluster.nodes })?;
     }
     for &index in missing {
-        app.out.say(&format!("would start  {}", describe(&cluster.nodes[index])));
+        app.out.status(&format!("would start  {}", describe(&cluster.nodes[index])));
     }
-    app.out.say("no changes made");
+    app.out.status("no changes made");
     Ok(if args.exit_code && !missing.is_empty() { Exit::Changes } else { Exit::Ok })
 }
 
@@ -229,12 +229,12 @@ fn announce(app: &App, cluster: &LocalCluster, is_new: bool, missing: &[usize]) 
     let (name, nodes) = (&cluster.name, cluster.nodes.len());
     if is_new {
         let plural = if nodes == 1 { "" } else { "s" };
-        app.out.say(&format!("Starting a local cluster {name:?} ({nodes} node{plural}, {} each)", cluster.memory));
+        app.out.status(&format!("Starting a local cluster {name:?} ({nodes} node{plural}, {} each)", cluster.memory));
         if let Some(first) = cluster.nodes.first().filter(|first| first.ports.gateway != GATEWAY_PORT) {
             // Whoever looks for a Redis replacement has a Redis there, which goes on answering.
             let holder = holder_of(GATEWAY_PORT).unwrap_or_else(|| "another process".into());
             let gateway = first.ports.gateway;
-            app.out.say(&format!(
+            app.out.status(&format!(
                 "  {GATEWAY_PORT} is taken by {holder}: the gateway is {gateway}, redis-cli -p {gateway}"
             ));
         }
@@ -242,7 +242,7 @@ fn announce(app: &App, cluster: &LocalCluster, is_new: bool, missing: &[usize]) 
     }
     let gone: Vec<&str> = missing.iter().map(|&index| cluster.nodes[index].name.as_str()).collect();
     let what = if gone.len() == 1 { "is" } else { "are" };
-    app.out.say(&format!("{} of {name:?} {what} not running; starting again on the same data", gone.join(", ")));
+    app.out.status(&format!("{} of {name:?} {what} not running; starting again on the same data", gone.join(", ")));
 }
 
 async fn already_running(app: &App, cluster: &LocalCluster) -> Result<Exit> {
@@ -259,7 +259,7 @@ async fn already_running(app: &App, cluster: &LocalCluster) -> Result<Exit> {
         }
     }
     cluster.save_context()?;
-    app.out.say(&format!("{} is already running, nothing to do", cluster.name));
+    app.out.status(&format!("{} is already running, nothing to do", cluster.name));
     if app.out.is_machine() {
         let response = LocalOutput { name: &cluster.name, outcome: "alreadyRunning", nodes: &cluster.nodes };
         app.out.object("LocalCluster", &response)?;
@@ -300,7 +300,7 @@ async fn start(
         identities.push(await_node(app, cluster, index, children, until).await?);
         if missing.contains(&index) {
             let (sign, seconds) = (paint(Style::Green, "✔"), begun.elapsed().as_secs_f64());
-            app.out.say(&format!("  {sign} {}   {seconds:.2} s", describe(&cluster.nodes[index])));
+            app.out.status(&format!("  {sign} {}   {seconds:.2} s", describe(&cluster.nodes[index])));
         }
     }
     // A node that lost its data joins the others by itself.
@@ -326,7 +326,7 @@ async fn start(
         _ => format!(", {in_sync} with every copy in sync, the others are being built"),
     };
     let seconds = begun.elapsed().as_secs_f64();
-    app.out.say(&format!("  {sign} {verb}, {count}/{count} partitions covered{replicas}   {seconds:.2} s"));
+    app.out.status(&format!("  {sign} {verb}, {count}/{count} partitions covered{replicas}   {seconds:.2} s"));
     Ok(())
 }
 
@@ -512,18 +512,18 @@ pub async fn destroy(app: &App, args: &ClusterDestroy) -> Result<Exit> {
     let running = cluster.nodes.iter().filter(|node| LocalCluster::is_running(node)).count();
     let what = format!("{running} of {} nodes run; their data in {}", cluster.nodes.len(), cluster.data_dir.display());
     if args.dry_run {
-        app.out.say(&format!("would stop and remove {name}: {what}"));
-        app.out.say("no changes made");
+        app.out.status(&format!("would stop and remove {name}: {what}"));
+        app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
     let protected = Profiles::load()?.contexts.get(name).is_some_and(|context| context.protected);
     let target = Target { context: Some(name.into()), protected, source: "its name", ..Target::default() };
-    app.out.say(&format!("{name}: {what}"));
+    app.out.status(&format!("{name}: {what}"));
     app.confirm(&format!("Stop {name} and drop its data?"), Danger::Moderate, &target)?;
     let mut signals = CliSignals::listen()?;
     stop(&cluster.nodes, false, &mut signals).await;
     cluster.remove()?;
-    app.out.say(&format!("{} {name} stopped, data dropped, context removed", paint(Style::Green, "✔")));
+    app.out.status(&format!("{} {name} stopped, data dropped, context removed", paint(Style::Green, "✔")));
     if app.out.is_machine() {
         app.out.object("LocalCluster", &LocalOutput { name, outcome: "destroyed", nodes: &[] })?;
     }

@@ -55,7 +55,7 @@ pub async fn lines(app: &App, args: &NodeLogs) -> Result<Exit> {
         if page.missing.is_empty() {
             return Ok(Exit::Ok);
         }
-        app.out.say(&format!("without {}: no answer", clean(&page.missing.join(", "))));
+        app.out.status(&format!("without {}: no answer", clean(&page.missing.join(", "))));
         return Ok(Exit::Partial);
     }
     let mut shown = BTreeSet::new();
@@ -127,6 +127,6 @@ pub async fn level(app: &App, args: &NodeLogLevel) -> Result<Exit> {
     if filters.missing.is_empty() {
         return Ok(Exit::Ok);
     }
-    app.out.say(&format!("without {}: no answer", clean(&filters.missing.join(", "))));
+    app.out.status(&format!("without {}: no answer", clean(&filters.missing.join(", "))));
     Ok(Exit::Partial)
 }

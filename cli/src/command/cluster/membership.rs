@@ -69,7 +69,7 @@ pub async fn add(app: &App, args: &ClusterAdd) -> Result<Exit> {
             1 => format!("{} is added already", clean(&args.nodes[0])),
             _ => "all of them are added already".to_string(),
         };
-        app.out.say(&text);
+        app.out.status(&text);
         app.out.next("is it even? dcache rebalance --plan");
         return Ok(Exit::Ok);
     }
@@ -117,7 +117,7 @@ pub async fn drain(app: &App, args: &ClusterDrain) -> Result<Exit> {
     }
     if node.share == Share::Drained && holds_nothing(node) && running.is_none() {
         let name = clean(&node.name);
-        app.out.say(&format!("{name} is drained already"));
+        app.out.status(&format!("{name} is drained already"));
         app.out.next(&format!("dcache cluster remove {name}     or put it back: dcache cluster undrain {name}"));
         return Ok(Exit::Ok);
     }
@@ -153,7 +153,7 @@ async fn carry_out<'a>(
             true => app.out.object("Plan", &made)?,
             false => plan::nodes_lines(&made, &pace, "would").iter().try_for_each(|line| app.out.line(line))?,
         }
-        app.out.say("no changes made");
+        app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
     // Before anybody is asked; the cluster sees to it again.
@@ -164,7 +164,7 @@ async fn carry_out<'a>(
     let confirm = |made: &Plan| {
         let (question, danger) = question(made);
         let Some(danger) = danger.or(target.protected.then_some(Danger::Moderate)) else { return Ok(()) };
-        plan::nodes_lines(made, &pace, "Plan:").iter().for_each(|line| app.out.say(line));
+        plan::nodes_lines(made, &pace, "Plan:").iter().for_each(|line| app.out.status(line));
         app.confirm(&question, danger, &target)
     };
     let force = flags.force.iter().map(|check| check.name().to_string()).collect();
@@ -179,7 +179,7 @@ pub async fn undrain(app: &App, args: &ClusterUndrain) -> Result<Exit> {
     let name = clean(&node.name);
     match node.share {
         Share::Full => {
-            app.out.say(&format!("{name} may hold its share already"));
+            app.out.status(&format!("{name} may hold its share already"));
             return Ok(Exit::Ok);
         }
         Share::Joined => {
@@ -189,12 +189,12 @@ pub async fn undrain(app: &App, args: &ClusterUndrain) -> Result<Exit> {
         Share::Drained => {}
     }
     if args.dry_run {
-        app.out.say(&format!("would let {name} hold its share again; nothing moves by that"));
-        app.out.say("no changes made");
+        app.out.status(&format!("would let {name} hold its share again; nothing moves by that"));
+        app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
     control.undrain(&args.node).await?;
-    app.out.say(&format!("{} {name} may hold its share again; nothing has moved yet", paint(Style::Green, "✔")));
+    app.out.status(&format!("{} {name} may hold its share again; nothing has moved yet", paint(Style::Green, "✔")));
     app.out.next("dcache rebalance --plan");
     Ok(Exit::Ok)
 }
@@ -243,7 +243,7 @@ async fn member<'a>(
     if !events.iter().any(is_removed) {
         return Err(missing);
     }
-    app.out.say(&format!("{} is not in the cluster; nothing to do", clean(name)));
+    app.out.status(&format!("{} is not in the cluster; nothing to do", clean(name)));
     Ok(None)
 }
 
@@ -267,11 +267,11 @@ pub async fn forget(app: &App, args: &ClusterForget) -> Result<Exit> {
     let loses = args.force == Some(SafetyCheck::LastReplica);
     let replicas = holdings(node);
     if args.dry_run {
-        app.out.say(&format!("would forget {name}, which is to hold {replicas}; they are built on other nodes"));
-        app.out.say("no changes made");
+        app.out.status(&format!("would forget {name}, which is to hold {replicas}; they are built on other nodes"));
+        app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
-    app.out.say(&format!(
+    app.out.status(&format!(
         "{name} is down. It was to hold {replicas}; they are built on other nodes, as far as copies are left."
     ));
     let (question, danger) = match loses {
@@ -283,7 +283,7 @@ pub async fn forget(app: &App, args: &ClusterForget) -> Result<Exit> {
     };
     app.confirm(&question, danger, &app.target()?)?;
     control.forget(&args.node, loses).await?;
-    app.out.say(&format!("{} {name} has left the cluster", paint(Style::Green, "✔")));
+    app.out.status(&format!("{} {name} has left the cluster", paint(Style::Green, "✔")));
     app.out.next("dcache cluster status");
     Ok(Exit::Ok)
 }
@@ -305,11 +305,11 @@ async fn maintenance_on(app: &App, control: &Control, node: &NodeStatus, args: &
     let until = now_ms + args.time.unwrap_or(MAINTENANCE).as_millis() as u64;
     let serves = if node.serves() { node.partitions } else { 0 };
     if args.dry_run {
-        app.out.say(&format!(
+        app.out.status(&format!(
             "would say that {name} is being worked on until {}, and hand over the {serves} partitions it serves",
             rfc3339_seconds(until)
         ));
-        app.out.say("no changes made");
+        app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
     let target = app.target()?;
@@ -318,7 +318,7 @@ async fn maintenance_on(app: &App, control: &Control, node: &NodeStatus, args: &
     }
     // First: so that nothing is handed back to it meanwhile.
     control.maintenance(&args.node, until).await?;
-    app.out.say(&format!("{} {name} is in maintenance until {}", paint(Style::Green, "✔"), rfc3339_seconds(until)));
+    app.out.status(&format!("{} {name} is in maintenance until {}", paint(Style::Green, "✔"), rfc3339_seconds(until)));
     if serves == 0 {
         app.out.next(&format!("when it is back: dcache cluster maintenance off {name}"));
         return Ok(Exit::Ok);
@@ -332,16 +332,16 @@ async fn maintenance_on(app: &App, control: &Control, node: &NodeStatus, args: &
 async fn maintenance_off(app: &App, control: &Control, node: &NodeStatus, now_ms: u64, dry_run: bool) -> Result<Exit> {
     let name = clean(&node.name);
     if node.maintenance_until_unix_ms <= now_ms {
-        app.out.say(&format!("{name} is not in maintenance; nothing to do"));
+        app.out.status(&format!("{name} is not in maintenance; nothing to do"));
         return Ok(Exit::Ok);
     }
     if dry_run {
-        app.out.say(&format!("would say that {name} is not being worked on any more"));
-        app.out.say("no changes made");
+        app.out.status(&format!("would say that {name} is not being worked on any more"));
+        app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
     control.maintenance(&node.name, 0).await?;
-    app.out.say(&format!("{} {name} is in maintenance no more", paint(Style::Green, "✔")));
+    app.out.status(&format!("{} {name} is in maintenance no more", paint(Style::Green, "✔")));
     app.out.next("dcache rebalance --plan");
     Ok(Exit::Ok)
 }

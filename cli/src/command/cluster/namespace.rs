@@ -137,7 +137,7 @@ fn warn_missing_nodes(app: &App, namespace: &NamespaceStatus) -> Exit {
     if namespace.missing.is_empty() {
         return Exit::Ok;
     }
-    app.out.say(&format!("without the figures of {}: no answer", clean(&namespace.missing.join(", "))));
+    app.out.status(&format!("without the figures of {}: no answer", clean(&namespace.missing.join(", "))));
     Exit::Partial
 }
 
@@ -208,8 +208,8 @@ async fn set(app: &App, control: &Control, args: &NamespaceSet) -> Result<Exit> 
     if args.dry_run {
         let differences = differences(before.as_ref(), &after);
         match differences.is_empty() {
-            true => app.out.say("nothing would change"),
-            false => app.out.say(&format!("would {}: {}", verb(&before), differences.join("; "))),
+            true => app.out.status("nothing would change"),
+            false => app.out.status(&format!("would {}: {}", verb(&before), differences.join("; "))),
         }
         let is_change = !differences.is_empty();
         return Ok(if args.exit_code && is_change { Exit::Changes } else { Exit::Ok });
@@ -227,7 +227,7 @@ async fn edit(app: &App, control: &Control, name: &str) -> Result<Exit> {
     let text = serde_yaml::to_string(&before).map_err(|error| CliError::failed(error.to_string()))?;
     let text = format!("# Namespace {name}. Its fields: dcache help config\n{text}");
     let Some(edited) = crate::edit::edit(&text, app.global.no_input)? else {
-        app.out.say("nothing was changed");
+        app.out.status("nothing was changed");
         return Ok(Exit::Ok);
     };
     let changed = async {
@@ -248,7 +248,7 @@ async fn carry_out(app: &App, control: &Control, before: Option<NamespaceSpec>, 
     let (name, differences) = (after.name.clone(), differences(before.as_ref(), &after));
     let lost = lost_keys(app, before.as_ref(), Some(&after)).await?;
     if differences.is_empty() {
-        app.out.say(&format!("{name} is so already, nothing to do"));
+        app.out.status(&format!("{name} is so already, nothing to do"));
     } else if let Some(lost) = lost {
         app.confirm(
             &format!("{} {name} ({})? {lost}", verb(&before), differences.join("; ")),
@@ -264,7 +264,7 @@ async fn carry_out(app: &App, control: &Control, before: Option<NamespaceSpec>, 
     }
     let status = control.set_namespace(&after).await?;
     if !differences.is_empty() {
-        app.out.say(&format!("{} {name}: {}", paint(Style::Green, "✔"), differences.join("; ")));
+        app.out.status(&format!("{} {name}: {}", paint(Style::Green, "✔"), differences.join("; ")));
     }
     if app.out.is_machine() {
         app.out.object("Namespace", &status)?;
@@ -414,8 +414,8 @@ async fn delete(app: &App, control: &Control, name: &str, is_dry_run: bool) -> R
     let lost = lost_keys(app, Some(&namespace.spec), None).await?;
     if is_dry_run {
         let keys = lost.unwrap_or_else(|| "its keys would fall to the next match".into());
-        app.out.say(&format!("would delete {what}; {keys}"));
-        app.out.say("no changes made");
+        app.out.status(&format!("would delete {what}; {keys}"));
+        app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
     match lost {
@@ -426,7 +426,7 @@ async fn delete(app: &App, control: &Control, name: &str, is_dry_run: bool) -> R
         }
     }
     let status = control.delete_namespace(name).await?;
-    app.out.say(&format!("{} namespace {} deleted", paint(Style::Green, "✔"), clean(name)));
+    app.out.status(&format!("{} namespace {} deleted", paint(Style::Green, "✔"), clean(name)));
     if app.out.is_machine() {
         app.out.object("Namespace", &status)?;
     }

@@ -256,11 +256,11 @@ fn facts_of_moves(status: &OperationStatus) -> Vec<(&'static str, String)> {
 
 fn print_moves(app: &App, status: &OperationStatus) -> Result<()> {
     if status.state.is_over() {
-        app.out.say("its moves are not kept now that it is over");
+        app.out.status("its moves are not kept now that it is over");
         return Ok(());
     }
     if moves_nothing(status) {
-        app.out.say(&format!("{} moves nothing; how far it is: dcache op show {}", named(status), status.id));
+        app.out.status(&format!("{} moves nothing; how far it is: dcache op show {}", named(status), status.id));
         return Ok(());
     }
     let mut table = Table::new(MOVE_COLUMNS);
@@ -344,7 +344,7 @@ fn steered(app: &App, status: &OperationStatus, so: &str, next: Option<String>) 
     if app.out.is_machine() {
         app.out.object("Operation", status)?;
     }
-    app.out.say(&format!("{} {so}", named(status)));
+    app.out.status(&format!("{} {so}", named(status)));
     next.iter().for_each(|next| app.out.next(next));
     Ok(Exit::Ok)
 }
@@ -383,7 +383,7 @@ pub async fn cancel(app: &App, args: &OpCancel, kinds: &[OperationKind]) -> Resu
 
 /// Goes on watching what somebody began before with the same words.
 pub async fn join(app: &App, running: OperationStatus, wait: &WaitFlags) -> Result<Exit> {
-    app.out.say(&format!("{} is under way already", named(&running)));
+    app.out.status(&format!("{} is under way already", named(&running)));
     if wait.no_wait {
         return not_waited_for(app, &running);
     }
@@ -446,9 +446,9 @@ async fn see_through(
     };
     match status.state {
         OperationState::Done => {
-            if app.out.talks_to_terminal {
+            if app.out.stderr_is_terminal {
                 let after = after.unwrap_or_default();
-                app.out.say(&format!("{} {}{after}", paint(Style::Green, "✔"), outcome(&status)));
+                app.out.status(&format!("{} {}{after}", paint(Style::Green, "✔"), outcome(&status)));
             }
             next(&status).iter().for_each(|next| app.out.next(next));
             Ok(Exit::Ok)

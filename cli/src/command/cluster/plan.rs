@@ -226,7 +226,7 @@ pub fn save(app: &App, plan: &Plan, path: &Path) -> Result<()> {
     let failed = |why: String| CliError::failed(format!("cannot write {}", path.display())).why(why);
     let text = serde_yaml::to_string(&Envelope::new("Plan", plan)).map_err(|error| failed(error.to_string()))?;
     std::fs::write(path, text).map_err(|error| failed(error.to_string()))?;
-    app.out.say(&format!("plan {} written to {}", clean(&plan.id), clean(&path.display().to_string())));
+    app.out.status(&format!("plan {} written to {}", clean(&plan.id), clean(&path.display().to_string())));
     Ok(())
 }
 

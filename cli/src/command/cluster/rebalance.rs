@@ -122,11 +122,11 @@ async fn apply(app: &App, args: &RebalanceApply) -> Result<Exit> {
     let pace = pace.on(Pace::default());
     if *dry_run {
         print_plan(app, &made, &pace)?;
-        app.out.say("no changes made");
+        app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
     if made.moves.is_empty() {
-        app.out.say(&format!("nothing to move: imbalance {:.1} %", made.imbalance_after));
+        app.out.status(&format!("nothing to move: imbalance {:.1} %", made.imbalance_after));
         return Ok(Exit::Ok);
     }
     if let Some(running) = operation::under_way(&control).await? {
@@ -134,7 +134,7 @@ async fn apply(app: &App, args: &RebalanceApply) -> Result<Exit> {
     }
     let target = app.target()?;
     let confirm = |made: &Plan| {
-        app.out.say(plan::rebalance_text(&app.out, made, &pace)?.trim_end());
+        app.out.status(plan::rebalance_text(&app.out, made, &pace)?.trim_end());
         let question = format!("Move {}?", plan::partitions(made.moves.len() as u64));
         app.confirm(&question, Danger::Moderate, &target)
     };

@@ -21,21 +21,21 @@ pub async fn recover(app: &App, args: &ClusterRecover) -> Result<Exit> {
     };
     let lost = names(|node| !node.reachable);
     let here = clean(&status.reported_by);
-    app.out.say(&format!(
+    app.out.status(&format!(
         "{here} goes on alone with what it knows of the cluster; the other nodes that are left follow it."
     ));
-    app.out.say(&format!("left: {}; do not answer: {lost}", names(|node| node.reachable)));
-    app.out.say(
+    app.out.status(&format!("left: {}; do not answer: {lost}", names(|node| node.reachable)));
+    app.out.status(
         "What only those had is lost. Make sure that they do not run somewhere out of reach: they would serve on.",
     );
     if args.dry_run {
-        app.out.say("no changes made");
+        app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
     app.confirm(&format!("Go on without {lost}?"), Danger::Severe(&status.name), &app.target()?)?;
     // The node that was named, and no other one should it not answer any more.
     let result = app.control_at(&[control.endpoint()], app.global.timeout)?.recover().await?;
-    app.out.say(&format!("{} {} leads the cluster", paint(Style::Green, "✔"), clean(&result.node)));
+    app.out.status(&format!("{} {} leads the cluster", paint(Style::Green, "✔"), clean(&result.node)));
     app.out.next("dcache cluster status        dcache cluster forget NAME, for each node that is gone");
     Ok(Exit::Ok)
 }

@@ -40,7 +40,7 @@ pub async fn renew_root(app: &App, wait: &WaitFlags) -> Result<Exit> {
     let made = control.plan(&wanted).await?;
     let target = app.target()?;
     let confirm = |made: &Plan| {
-        plan::remarks(made).iter().for_each(|line| app.out.say(line));
+        plan::remarks(made).iter().for_each(|line| app.out.status(line));
         let question = "Make a new authority, and new certificates for all nodes? Tokens from before are void then.";
         app.confirm(question, Danger::Moderate, &target)
     };
@@ -62,7 +62,7 @@ pub async fn create_token(app: &App, args: &JoinTokenCreate) -> Result<Exit> {
     }
     app.out.line(&clean(&made.token))?;
     let nodes = if made.uses == 1 { "one node".into() } else { format!("{} nodes", made.uses) };
-    app.out.say(&format!("good for {nodes}, until {}", rfc3339_seconds(made.expires_unix_ms)));
+    app.out.status(&format!("good for {nodes}, until {}", rfc3339_seconds(made.expires_unix_ms)));
     app.out.next("dcache node start --join HOST:PORT --token-file FILE     with the token in the file");
     Ok(Exit::Ok)
 }

@@ -179,7 +179,7 @@ fn verify(app: &App, args: &SnapshotVerify) -> Result<Exit> {
     }
     let keys = if args.deep { format!("{entries} keys") } else { format!("about {} keys", of.entries) };
     let sealed = if snapshot.is_sealed() { ", sealed" } else { "" };
-    app.out.say(&format!(
+    app.out.status(&format!(
         "{} whole: {} files, {}, {keys}{sealed}, of {}",
         paint(Style::Green, "✔"),
         of.files.len(),
@@ -237,7 +237,7 @@ fn print_schedule(app: &App, settings: &[dcache_protocol::settings::Setting]) ->
             let interval = format_duration_ms(every_ms);
             app.out.line(&format!("every {interval} into {}; {keep} stay", clean(&to)))?;
         }
-        (None, _) => app.out.say("no snapshots are made by themselves"),
+        (None, _) => app.out.status("no snapshots are made by themselves"),
     }
     Ok(Exit::Ok)
 }

@@ -83,13 +83,13 @@ pub async fn failover(app: &App, args: &ClusterFailover) -> Result<Exit> {
     };
     let name = clean(&node.name);
     if node.partitions == 0 {
-        app.out.say(&format!("{name} serves nothing already"));
+        app.out.status(&format!("{name} serves nothing already"));
     } else if args.dry_run {
-        app.out.say(&format!(
+        app.out.status(&format!(
             "would hand over the {} partitions {name} serves, as far as they have copies in sync",
             node.partitions
         ));
-        app.out.say("no changes made");
+        app.out.status("no changes made");
         return Ok(Exit::Ok);
     } else {
         let question = format!("Have other nodes take over the {} partitions {name} serves?", node.partitions);
@@ -110,10 +110,10 @@ pub fn print_failover(app: &App, result: &FailoverResult) -> Exit {
     let (name, seconds) = (clean(&result.node), result.took_ms as f64 / 1000.0);
     if result.moved > 0 {
         let sign = paint(Style::Green, "✔");
-        app.out.say(&format!("{sign} {} partitions of {name} taken over in {seconds:.2} s", result.moved));
+        app.out.status(&format!("{sign} {} partitions of {name} taken over in {seconds:.2} s", result.moved));
     }
     if result.kept > 0 {
-        app.out.say(&format!(
+        app.out.status(&format!(
             "{} {} partitions stay: no other copy of them is in sync",
             paint(Style::Yellow, "▲"),
             result.kept

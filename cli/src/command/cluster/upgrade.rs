@@ -147,11 +147,11 @@ async fn start(app: &App, args: &UpgradeStart) -> Result<Exit> {
     let (made, status) = (make(&control, &args.to).await?, control.cluster().await?);
     if args.dry_run {
         print_plan(app, &made, &status, &args.to)?;
-        app.out.say("no changes made");
+        app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
     if made.nodes.is_empty() {
-        app.out.say(&all_run(&status, &args.to));
+        app.out.status(&all_run(&status, &args.to));
         return Ok(Exit::Ok);
     }
     if let Some(running) = running {
@@ -159,7 +159,7 @@ async fn start(app: &App, args: &UpgradeStart) -> Result<Exit> {
     }
     let target = app.target()?;
     let confirm = |made: &Plan| {
-        app.out.say(plan_text(app, made, &status, &args.to)?.trim_end());
+        app.out.status(plan_text(app, made, &status, &args.to)?.trim_end());
         let question = match &made.nodes[..] {
             [one] => format!("Have {} hand over what it serves, to be started again with {}?", clean(one), args.to),
             all => format!(

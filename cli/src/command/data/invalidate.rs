@@ -48,7 +48,7 @@ pub async fn invalidate(app: &App, args: &Invalidate) -> Result<Exit> {
         let ms = begun.elapsed().as_secs_f64() * 1000.0;
         let (sign, names) = (paint(Style::Green, "✔"), names.join(", "));
         let what = if args.soft { "older values are made anew" } else { "no node answers an older value" };
-        app.out.say(&format!("{sign} invalidated {names} in {ms:.1} ms: {what}"));
+        app.out.status(&format!("{sign} invalidated {names} in {ms:.1} ms: {what}"));
     }
     Ok(Exit::Ok)
 }

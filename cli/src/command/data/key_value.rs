@@ -179,7 +179,7 @@ impl KeyCounts {
             let error = CliError::from_reply(text);
             self.failed += 1;
             if !is_shown {
-                app.out.say(&format!("dcache: {}: {}", show_bytes(key), error.message));
+                app.out.status(&format!("dcache: {}: {}", show_bytes(key), error.message));
             }
             let message = error.message.clone();
             // What may have happened all the same weighs more than what did not.
@@ -194,7 +194,7 @@ impl KeyCounts {
             false => {
                 self.missing += 1;
                 if !is_shown {
-                    app.out.say(&format!("dcache: no such key: {}", show_bytes(key)));
+                    app.out.status(&format!("dcache: no such key: {}", show_bytes(key)));
                 }
             }
         }
@@ -291,7 +291,7 @@ fn read_file(path: &std::path::Path) -> Result<Vec<u8>> {
 
 fn read_stdin(app: &App) -> Result<Vec<u8>> {
     if io::stdin().is_terminal() {
-        app.out.say("reading value from terminal, end with Ctrl-D");
+        app.out.status("reading value from terminal, end with Ctrl-D");
     }
     let read = read_bounded(io::stdin().lock()).map_err(|error| CliError::failed("cannot read stdin").why(error))?;
     read.ok_or_else(|| too_large(VALUE_BYTES_MAX + 1))
@@ -331,7 +331,7 @@ pub async fn del(app: &App, args: &Del) -> Result<Exit> {
             Deleted { deleted: count(found.there), missing: count(found.missing), failed: count(found.failed) };
         app.out.object("Deleted", &deleted)?;
     } else if found.there < keys.len() && keys.len() > 1 {
-        app.out.say(&format!("dcache: deleted {} of {} keys", found.there, keys.len()));
+        app.out.status(&format!("dcache: deleted {} of {} keys", found.there, keys.len()));
     }
     // A key that is gone already is what was wanted.
     KeyCounts { missing: 0, there: found.there + found.missing, ..found }.exit()
@@ -366,7 +366,7 @@ async fn del_pattern(app: &App, gateway: &mut GatewayClient, pattern: &[u8], arg
     }
     let print = |deleted, failed| app.out.object("Deleted", &Deleted { deleted, missing: 0, failed });
     if matched == 0 {
-        app.out.say(&format!("no key matches {shown_pattern}"));
+        app.out.status(&format!("no key matches {shown_pattern}"));
         if app.out.is_machine() {
             print(0, 0)?;
         }
@@ -374,11 +374,11 @@ async fn del_pattern(app: &App, gateway: &mut GatewayClient, pattern: &[u8], arg
     }
     let plan = format!("would delete about {matched} keys. First: {}", first.join(" "));
     if args.dry_run {
-        app.out.say(&plan);
-        app.out.say("nothing was deleted");
+        app.out.status(&plan);
+        app.out.status("nothing was deleted");
         return Ok(Exit::Ok);
     }
-    app.out.say(&plan);
+    app.out.status(&plan);
     let danger = if matched >= SEVERE_FROM { Danger::Severe(&shown_pattern) } else { Danger::Moderate };
     app.confirm(&format!("Delete about {matched} keys that match {shown_pattern}?"), danger, &app.target()?)?;
     let begun = Instant::now();
@@ -398,7 +398,7 @@ async fn del_pattern(app: &App, gateway: &mut GatewayClient, pattern: &[u8], arg
     let seconds = begun.elapsed().as_secs_f64();
     let rate = dcache_protocol::size::format_count(found.there as f64 / seconds.max(0.001));
     let sign = paint(Style::Green, "✔");
-    app.out.say(&format!("{sign} deleted {} keys in {seconds:.1} s ({rate}/s)", found.there));
+    app.out.status(&format!("{sign} deleted {} keys in {seconds:.1} s ({rate}/s)", found.there));
     if app.out.is_machine() {
         print(found.there as u64, found.failed as u64)?;
     }

@@ -122,7 +122,7 @@ pub async fn scan(app: &App, args: &Scan) -> Result<Exit> {
     }
     printer.finish(walk.cursor)?;
     if walk.cursor != 0 {
-        app.out.say(&format!("more: --cursor {}", walk.cursor));
+        app.out.status(&format!("more: --cursor {}", walk.cursor));
     }
     Ok(Exit::Ok)
 }

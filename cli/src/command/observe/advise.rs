@@ -46,7 +46,7 @@ pub async fn run(app: &App) -> Result<Exit> {
         advice.curves.iter().for_each(|curve| table.row(cells(curve)));
         app.out.table(&table)?;
     }
-    advice.open.iter().for_each(|why| app.out.say(&clean(why)));
+    advice.open.iter().for_each(|why| app.out.status(&clean(why)));
     Ok(key_usage::warn_missing_nodes(app, &advice.missing))
 }
 

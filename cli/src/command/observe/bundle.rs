@@ -110,14 +110,14 @@ pub async fn create(app: &App, args: &BundleCreate) -> Result<Exit> {
         app.out.object("Bundle", &Created { file: path.display().to_string(), about: &about })?;
     } else {
         for missing in &about.missing {
-            app.out.say(&format!("{} without {}", paint(Style::Yellow, "!"), clean(missing)));
+            app.out.status(&format!("{} without {}", paint(Style::Yellow, "!"), clean(missing)));
         }
         let (sign, size) = (paint(Style::Green, "✔"), format_size(bytes as u64));
-        app.out.say(&format!(
+        app.out.status(&format!(
             "{sign} {} ({size}): state, figures, events and logs of the cluster",
             clean(&path.display().to_string())
         ));
-        app.out.say("  it has names of nodes, clients and users, and no key, value or password");
+        app.out.status("  it has names of nodes, clients and users, and no key, value or password");
     }
     Ok(if about.missing.is_empty() { Exit::Ok } else { Exit::Partial })
 }

@@ -106,7 +106,7 @@ fn print(app: &App, args: &Doctor, checkup: &Checkup) -> Result<()> {
         }
     }
     if !checkup.missing.is_empty() {
-        app.out.say(&format!("without {}: no answer", clean(&checkup.missing.join(", "))));
+        app.out.status(&format!("without {}: no answer", clean(&checkup.missing.join(", "))));
     }
     Ok(())
 }

@@ -44,7 +44,7 @@ pub async fn run(app: &App) -> Result<Exit> {
     }
     app.out.table(&table)?;
     if errors.items.is_empty() {
-        app.out.say("no client was answered an error");
+        app.out.status("no client was answered an error");
     }
     Ok(key_usage::warn_missing_nodes(app, &errors.missing))
 }

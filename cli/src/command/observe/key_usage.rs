@@ -83,15 +83,15 @@ pub fn warn_missing_nodes(app: &App, missing: &[String]) -> Exit {
     if missing.is_empty() {
         return Exit::Ok;
     }
-    app.out.say(&format!("without {}: no answer", clean(&missing.join(", "))));
+    app.out.status(&format!("without {}: no answer", clean(&missing.join(", "))));
     Exit::Partial
 }
 
 /// How sure the figures are, beside them but not among them.
-fn say_sampled(app: &App, usage: &Usage) {
+fn print_sampling_note(app: &App, usage: &Usage) {
     let seconds = usage.window_ms / 1000;
     let (sampled, requests) = (format_count(usage.sampled as f64), format_count(usage.requests as f64));
-    app.out.say(&match usage.sampled {
+    app.out.status(&match usage.sampled {
         0 => format!("no requests in the last {seconds} s"),
         _ if usage.sampled == usage.requests => format!("all {requests} requests of the last {seconds} s"),
         _ => format!("estimated from {sampled} of {requests} requests of the last {seconds} s"),
@@ -120,7 +120,7 @@ fn show(
     let mut table = Table::new(columns);
     usage.items.iter().for_each(|row| table.row(cells(row)));
     app.out.table(&table)?;
-    say_sampled(app, usage);
+    print_sampling_note(app, usage);
     Ok(warn_missing_nodes(app, &usage.missing))
 }
 
@@ -211,7 +211,7 @@ async fn big(app: &App, options: &KeysOptions) -> Result<Exit> {
     app.out.table(&table)?;
     if largest.others_at_most > largest.items.last().map_or(0, |last| last.bytes) {
         // Nodes looked at as many entries as they may.
-        app.out.say(&format!("there may be others, of up to {}", format_size(largest.others_at_most)));
+        app.out.status(&format!("there may be others, of up to {}", format_size(largest.others_at_most)));
     }
     Ok(warn_missing_nodes(app, &largest.missing))
 }
@@ -241,7 +241,7 @@ async fn sample(app: &App) -> Result<Exit> {
         ]);
     }
     app.out.table(&table)?;
-    app.out.say(&format!("estimated from {} keys", format_count(sample.sampled as f64)));
+    app.out.status(&format!("estimated from {} keys", format_count(sample.sampled as f64)));
     Ok(warn_missing_nodes(app, &sample.missing))
 }
 

@@ -45,7 +45,7 @@ pub async fn run(app: &App) -> Result<Exit> {
     }
     app.out.table(&table)?;
     let (window, sampled) = (format_duration_ms(misses.window_ms), misses.items.iter().map(|one| one.sampled).sum());
-    app.out.say(&match sampled {
+    app.out.status(&match sampled {
         0u64 => format!("nothing was missed in the last {window}"),
         _ => format!("from {} misses that were looked at in the last {window}", format_count(sampled as f64)),
     });

@@ -91,7 +91,7 @@ pub async fn run(app: &App, args: &SlowLog) -> Result<Exit> {
         if args.by == SlowBy::Time
             && control.slow_requests(StoodOut::Waited, limit).await?.items.iter().any(is_selected)
         {
-            app.out.say("others did not run long and waited: dcache slowlog waited");
+            app.out.status("others did not run long and waited: dcache slowlog waited");
         }
     }
     Ok(key_usage::warn_missing_nodes(app, &slow.missing))

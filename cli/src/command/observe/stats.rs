@@ -104,7 +104,7 @@ fn warn_missing_nodes(app: &App, summary: &Summary) -> Exit {
     if summary.missing.is_empty() {
         return Exit::Ok;
     }
-    app.out.say(&format!("without {}: no answer", clean(&summary.missing.join(", "))));
+    app.out.status(&format!("without {}: no answer", clean(&summary.missing.join(", "))));
     Exit::Partial
 }
 

@@ -69,7 +69,7 @@ pub async fn top(app: &App, args: &Top) -> Result<Exit> {
     };
     if let (Some(path), Some(recorded)) = (&args.record, left.recorded) {
         let path = path.display();
-        app.out.say(&format!("recorded {} polls, {}", recorded.polls, format_size(recorded.bytes)));
+        app.out.status(&format!("recorded {} polls, {}", recorded.polls, format_size(recorded.bytes)));
         if let Some(why) = recorded.broke_off {
             return Err(CliError::failed(format!("the recording broke off: cannot write {path}")).why(why));
         }

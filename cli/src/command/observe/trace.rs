@@ -100,7 +100,7 @@ fn show(app: &App, found: &TracedRequests, lines: &mut TraceLines) -> Result<()>
         }
     }
     if left_out > 0 {
-        app.out.say(&format!("{left_out} more left out: a trace has {A_SECOND} requests a second"));
+        app.out.status(&format!("{left_out} more left out: a trace has {A_SECOND} requests a second"));
     }
     Ok(())
 }

@@ -279,10 +279,10 @@ mod tests {
         at(&mut metadata, 50, using("a", 7)).expect("in time");
         assert!(metadata.admits(NodeId(7)));
         assert_eq!(at(&mut metadata, 500, using("a", 7)), Err(ChangeRefused::NoChange), "the same node asks again");
-        let said = |refused: Result<(), ChangeRefused>| refused.expect_err("refused").to_string();
-        assert_eq!(said(at(&mut metadata, 50, using("a", 8))), "the token is used up");
-        assert_eq!(said(at(&mut metadata, 100, using("b", 8))), "the token has run out");
-        assert_eq!(said(at(&mut metadata, 50, using("c", 8))), "the cluster knows no such token");
+        let describe = |refused: Result<(), ChangeRefused>| refused.expect_err("refused").to_string();
+        assert_eq!(describe(at(&mut metadata, 50, using("a", 8))), "the token is used up");
+        assert_eq!(describe(at(&mut metadata, 100, using("b", 8))), "the token has run out");
+        assert_eq!(describe(at(&mut metadata, 50, using("c", 8))), "the cluster knows no such token");
         // A member that is removed does not come back by the token it came with.
         metadata.apply(&Command::Register { node: super::super::tests::node(7, 1) }, 0).expect("it joins");
         assert!(metadata.tokens.iter().all(|token| token.awaited.is_empty()) && metadata.admits(NodeId(7)));

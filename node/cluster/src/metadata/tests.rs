@@ -476,7 +476,7 @@ fn raised_failure_timeout_requires_level_four() {
         command
     };
     let mut metadata = Metadata::empty();
-    assert_eq!(metadata.may_say(&form_with(FailureTimeout::DEFAULT, 3)), Ok(()));
+    assert_eq!(metadata.check_level(&form_with(FailureTimeout::DEFAULT, 3)), Ok(()));
     assert!(matches!(metadata.apply(&form_with(FailureTimeout::MAX, 3), 0), Err(ChangeRefused::TooEarly(_))));
 
     metadata.apply(&form_with(FailureTimeout::MAX, 4), 0).expect("forms");

@@ -559,12 +559,12 @@ impl Replica {
     /// Whether an acknowledgement is not older than what was heard before. It may be of a copy that its node has dropped since.
     pub(super) fn is_current(&mut self, from: Member, config_version: Option<u64>, attempt: u64) -> bool {
         let Some(index) = self.index_of(from) else { return false };
-        let (said, known) =
+        let (reported, known) =
             (config_version.map(|config_version| (config_version, attempt)), &mut self.peers[index].config_version);
-        if said.is_some() && said < *known {
+        if reported.is_some() && reported < *known {
             return false;
         }
-        *known = said;
+        *known = reported;
         true
     }
 

@@ -294,7 +294,7 @@ impl Primary {
         self.replica.write(ms(0), None, vec![0; bytes].into()).expect("serves")
     }
 
-    fn hear(&mut self, now: u64, from: u64, body: Body) -> Vec<ReplicaOutput> {
+    fn receive(&mut self, now: u64, from: u64, body: Body) -> Vec<ReplicaOutput> {
         let Configuration { generation, term, .. } = *self.replica.configuration();
         let message = Message { from: member(from), generation, term, body };
         self.replica.receive(ms(now), message, &mut self.out);
@@ -355,8 +355,8 @@ const MANY: u64 = 1 << 30;
 fn so_many_chunks_are_on_their_way_and_a_slow_host_does_not_end_a_sync() {
     let mut primary = Primary::new(&[1], &[2]);
     primary.write(1);
-    assert_eq!(reads(&primary.hear(0, 2, behind(3))), [None]);
-    assert_eq!(reads(&primary.hear(0, 2, behind(3))), [], "asked for again");
+    assert_eq!(reads(&primary.receive(0, 2, behind(3))), [None]);
+    assert_eq!(reads(&primary.receive(0, 2, behind(3))), [], "asked for again");
     assert!(primary.tick(5000).iter().all(|output| matches!(output, ReplicaOutput::Send(..))), "nobody has read yet");
     assert!(primary.replica.wants_chunk(member(2), 3) && !primary.replica.wants_chunk(member(2), 2));
     for index in 0..3 {
@@ -364,15 +364,15 @@ fn so_many_chunks_are_on_their_way_and_a_slow_host_does_not_end_a_sync() {
     }
     assert_eq!(reads(&primary.chunk(5000, 2, 3, Some(13))), [], "four are on their way");
     assert!(primary.chunk(5000, 2, 3, Some(14)).is_empty(), "nobody asked");
-    assert_eq!(reads(&primary.hear(5100, 2, Body::Loaded { attempt: 3, index: 1 })), [Some(13)]);
+    assert_eq!(reads(&primary.receive(5100, 2, Body::Loaded { attempt: 3, index: 1 })), [Some(13)]);
     let lag = primary.replica.lag(member(2)).expect("a learner");
     assert_eq!((lag.sync_state, lag.unacknowledged), (SyncState::Syncing { chunks: 2 }, 0));
     // Nothing comes back: a new one, which the learner asks for.
     assert!(!bodies(&primary.tick(5399)).contains(&&Body::GivenUp { attempt: 3 }));
     assert!(bodies(&primary.tick(5400)).contains(&&Body::GivenUp { attempt: 3 }));
-    assert_eq!(bodies(&primary.hear(5401, 2, behind(3))), [&Body::GivenUp { attempt: 3 }]);
-    assert_eq!(bodies(&primary.hear(5402, 2, ack(1, 3, false))), [&Body::GivenUp { attempt: 3 }]);
-    assert_eq!(reads(&primary.hear(5403, 2, behind(4))), [None]);
+    assert_eq!(bodies(&primary.receive(5401, 2, behind(3))), [&Body::GivenUp { attempt: 3 }]);
+    assert_eq!(bodies(&primary.receive(5402, 2, ack(1, 3, false))), [&Body::GivenUp { attempt: 3 }]);
+    assert_eq!(reads(&primary.receive(5403, 2, behind(4))), [None]);
 }
 
 #[test]
@@ -385,7 +385,7 @@ fn a_learner_that_takes_long_for_each_piece_has_them_all_in_the_end() {
         if loaded == 0 {
             attempts += 1;
             assert!(attempts < 9, "each begins anew as the one before");
-            assert_eq!(reads(&primary.hear(now, 2, behind(attempts))), [None]);
+            assert_eq!(reads(&primary.receive(now, 2, behind(attempts))), [None]);
         }
         primary.chunk(now, 2, attempts, (loaded < 4).then_some(loaded + 1));
         let until = now + TAKES;
@@ -394,7 +394,7 @@ fn a_learner_that_takes_long_for_each_piece_has_them_all_in_the_end() {
             now += 100;
             is_given_up |= bodies(&primary.tick(now)).contains(&&Body::GivenUp { attempt: attempts });
         }
-        primary.hear(now, 2, Body::Loaded { attempt: attempts, index: loaded });
+        primary.receive(now, 2, Body::Loaded { attempt: attempts, index: loaded });
         loaded = if is_given_up { 0 } else { loaded + 1 };
     }
 }
@@ -403,9 +403,9 @@ fn a_learner_that_takes_long_for_each_piece_has_them_all_in_the_end() {
 fn what_is_written_while_a_piece_is_read_comes_after_it() {
     let mut primary = Primary::new(&[1], &[2]);
     primary.write(1);
-    primary.hear(0, 2, behind(3));
+    primary.receive(0, 2, behind(3));
     primary.chunk(0, 2, 3, Some(10));
-    primary.hear(1, 2, Body::Loaded { attempt: 3, index: 0 });
+    primary.receive(1, 2, Body::Loaded { attempt: 3, index: 0 });
     assert!(primary.replica.begin_chunk(member(2), 3) && !primary.replica.begin_chunk(member(2), 2));
     primary.write(1);
     assert_eq!(appended(&primary.tick(100)), Vec::<Vec<u64>>::new(), "the piece may not have it");
@@ -425,17 +425,17 @@ fn what_a_copy_said_before_its_sync_does_not_count() {
     let mut primary = Primary::new(&[1], &[2]);
     let last = primary.write(1);
     primary.tick(0);
-    assert_eq!(reads(&primary.hear(0, 2, behind(3))), [None]);
+    assert_eq!(reads(&primary.receive(0, 2, behind(3))), [None]);
     primary.chunk(0, 2, 3, None);
-    assert_eq!(proposals(&primary.hear(1, 2, ack(last, 3, true))), [], "it may have emptied its store since");
-    assert_eq!(proposals(&primary.hear(2, 2, Body::Loaded { attempt: 3, index: 0 })), []);
-    assert_eq!(proposals(&primary.hear(3, 2, ack(last, 3, false))), []);
+    assert_eq!(proposals(&primary.receive(1, 2, ack(last, 3, true))), [], "it may have emptied its store since");
+    assert_eq!(proposals(&primary.receive(2, 2, Body::Loaded { attempt: 3, index: 0 })), []);
+    assert_eq!(proposals(&primary.receive(3, 2, ack(last, 3, false))), []);
     // Nor when it was not wanted for a while.
     let configuration = primary.replica.configuration().clone();
     primary.commit(&configuration, &[]);
     primary.commit(&configuration, &[2]);
-    assert_eq!(proposals(&primary.hear(4, 2, ack(last, 3, true))), []);
-    assert_eq!(proposals(&primary.hear(5, 2, ack(last, 4, true))), [Change::Expand(member(2))]);
+    assert_eq!(proposals(&primary.receive(4, 2, ack(last, 3, true))), []);
+    assert_eq!(proposals(&primary.receive(5, 2, ack(last, 4, true))), [Change::Expand(member(2))]);
 }
 
 #[test]
@@ -445,17 +445,17 @@ fn a_member_in_sync_is_sent_the_log_and_never_a_store() {
         primary.write(1);
     }
     primary.tick(0);
-    primary.hear(1, 2, ack(10, 1, true));
+    primary.receive(1, 2, ack(10, 1, true));
     primary.replica.trim(0, MANY);
     assert_eq!(primary.replica.base().seq, 10);
     primary.write(1);
     let known = Some(Position { term: 1, seq: 4 });
-    let out = primary.hear(200, 2, Body::Behind { known, attempt: 1 });
+    let out = primary.receive(200, 2, Body::Behind { known, attempt: 1 });
     assert_eq!((reads(&out), appended(&out)), (vec![], vec![vec![11]]), "all that is committed it has");
-    let out = primary.hear(201, 2, Body::Behind { known, attempt: 1 });
+    let out = primary.receive(201, 2, Body::Behind { known, attempt: 1 });
     assert!(out.is_empty(), "not again and again: {out:?}");
     // One that has not even that is of no use.
-    primary.hear(300, 2, Body::Behind { known: None, attempt: 1 });
+    primary.receive(300, 2, Body::Behind { known: None, attempt: 1 });
     assert_eq!(proposals(&primary.tick(600)), [Change::Shrink(member(2))]);
 }
 
@@ -463,7 +463,7 @@ fn a_member_in_sync_is_sent_the_log_and_never_a_store() {
 fn the_log_is_kept_for_a_sync_up_to_a_limit() {
     let mut primary = Primary::new(&[1], &[2]);
     primary.write(100);
-    primary.hear(0, 2, behind(1));
+    primary.receive(0, 2, behind(1));
     for _ in 0..20 {
         primary.write(100);
     }
@@ -474,8 +474,8 @@ fn the_log_is_kept_for_a_sync_up_to_a_limit() {
     assert!(primary.replica.log_bytes() > bytes * 9 / 10);
     primary.replica.trim(500, 1000);
     assert!(primary.replica.log_bytes() <= 1000 && !primary.replica.wants_chunk(member(2), 1));
-    assert_eq!(bodies(&primary.hear(11, 2, behind(1))), [&Body::GivenUp { attempt: 1 }]);
-    assert_eq!(reads(&primary.hear(12, 2, behind(2))), [None]);
+    assert_eq!(bodies(&primary.receive(11, 2, behind(1))), [&Body::GivenUp { attempt: 1 }]);
+    assert_eq!(reads(&primary.receive(12, 2, behind(2))), [None]);
 }
 
 #[test]
@@ -485,9 +485,9 @@ fn a_member_in_sync_that_holds_up_too_long_a_log_is_proposed_to_leave() {
         primary.write(100);
     }
     primary.tick(0);
-    primary.hear(1, 2, ack(20, 1, true));
+    primary.receive(1, 2, ack(20, 1, true));
     // Slow, and not silent.
-    primary.hear(250, 3, ack(2, 1, true));
+    primary.receive(250, 3, ack(2, 1, true));
     primary.replica.trim(500, 10_000);
     assert_eq!(proposals(&primary.tick(250)), []);
     primary.replica.trim(500, 1000);
@@ -508,13 +508,13 @@ fn a_slow_peer_gets_no_more_than_fits_on_the_way() {
     primary.write(5000);
     primary.write(1);
     primary.tick(0);
-    assert_eq!(appended(&primary.hear(1, 2, ack(0, 1, true))), [[1, 2]]);
-    assert_eq!(appended(&primary.hear(2, 2, ack(1, 1, true))), [[3]]);
-    assert_eq!(appended(&primary.hear(3, 2, ack(3, 1, true))), [[4, 5]]);
-    assert_eq!(appended(&primary.hear(4, 2, ack(4, 1, true))), Vec::<Vec<u64>>::new());
-    assert_eq!(appended(&primary.hear(5, 2, ack(5, 1, true))), [[6]], "one entry may always be on its way");
+    assert_eq!(appended(&primary.receive(1, 2, ack(0, 1, true))), [[1, 2]]);
+    assert_eq!(appended(&primary.receive(2, 2, ack(1, 1, true))), [[3]]);
+    assert_eq!(appended(&primary.receive(3, 2, ack(3, 1, true))), [[4, 5]]);
+    assert_eq!(appended(&primary.receive(4, 2, ack(4, 1, true))), Vec::<Vec<u64>>::new());
+    assert_eq!(appended(&primary.receive(5, 2, ack(5, 1, true))), [[6]], "one entry may always be on its way");
     assert_eq!(appended(&primary.tick(66)), [[6]], "again");
-    assert_eq!(appended(&primary.hear(67, 2, ack(6, 1, true))), [[7]]);
+    assert_eq!(appended(&primary.receive(67, 2, ack(6, 1, true))), [[7]]);
 }
 
 #[test]
@@ -523,7 +523,7 @@ fn a_peer_far_behind_gets_several_messages() {
     for _ in 0..1200 {
         primary.write(1);
     }
-    let lens: Vec<usize> = appended(&primary.hear(1, 2, ack(0, 1, true))).iter().map(Vec::len).collect();
+    let lens: Vec<usize> = appended(&primary.receive(1, 2, ack(0, 1, true))).iter().map(Vec::len).collect();
     assert_eq!(lens, [512, 512, 176]);
 }
 
@@ -531,12 +531,12 @@ fn a_peer_far_behind_gets_several_messages() {
 fn it_is_idle_when_everyone_has_everything() {
     let mut primary = Primary::new(&[1, 2], &[]);
     assert!(!primary.replica.is_idle(), "nothing was heard yet");
-    primary.hear(0, 2, ack(0, 1, true));
+    primary.receive(0, 2, ack(0, 1, true));
     assert!(primary.replica.is_idle());
     primary.write(1);
-    primary.hear(0, 2, Body::Ack { seq: 1, applied: 0, attempt: 1, has_data: true, config_version: None });
+    primary.receive(0, 2, Body::Ack { seq: 1, applied: 0, attempt: 1, has_data: true, config_version: None });
     assert!(!primary.replica.is_idle(), "it has not heard of the commit");
-    primary.hear(0, 2, ack(1, 1, true));
+    primary.receive(0, 2, ack(1, 1, true));
     assert!(primary.replica.is_idle());
     let lag = Lag { member: member(2), unacknowledged: 0, unapplied: 0, sync_state: SyncState::InSync };
     assert_eq!(primary.replica.lags().collect::<Vec<Lag>>(), [lag]);
@@ -564,7 +564,7 @@ impl Learner {
         learner
     }
 
-    fn hear(&mut self, body: Body) -> Vec<ReplicaOutput> {
+    fn receive(&mut self, body: Body) -> Vec<ReplicaOutput> {
         let mut out = Vec::new();
         let Configuration { generation, term, .. } = *self.replica.configuration();
         self.replica.receive(ms(0), Message { from: member(1), generation, term, body }, &mut out);
@@ -575,12 +575,12 @@ impl Learner {
         let position = |seq| Position { term: u64::from(seq > 0), seq };
         let entry = |seq| Entry { position: position(seq), effect: effect(seq as u8) };
         let entries = seqs.map(entry).collect();
-        self.hear(Body::Append { previous: position(previous), entries, commit, term_start: 0 })
+        self.receive(Body::Append { previous: position(previous), entries, commit, term_start: 0 })
     }
 
     fn chunk(&mut self, index: u64, as_of: u64, end: Option<u64>) -> Vec<ReplicaOutput> {
         let start = Position { term: 1, seq: 10 };
-        self.hear(Body::Chunk { attempt: self.attempt, index, start, as_of, state: effect(100 + index as u8), end })
+        self.receive(Body::Chunk { attempt: self.attempt, index, start, as_of, state: effect(100 + index as u8), end })
     }
 }
 
@@ -626,10 +626,10 @@ fn a_chunk_older_than_what_is_applied_or_after_a_gap_ends_the_attempt() {
 fn a_new_term_or_word_of_the_primary_ends_a_sync() {
     let mut learner = Learner::new();
     learner.chunk(0, 10, None);
-    let out = learner.hear(Body::GivenUp { attempt: learner.attempt });
+    let out = learner.receive(Body::GivenUp { attempt: learner.attempt });
     assert_eq!(out[0], ReplicaOutput::Clear);
     assert_eq!(bodies(&out), [&Body::Behind { known: None, attempt: learner.attempt + 1 }]);
-    assert!(learner.hear(Body::GivenUp { attempt: learner.attempt }).is_empty(), "once");
+    assert!(learner.receive(Body::GivenUp { attempt: learner.attempt }).is_empty(), "once");
     let mut learner = Learner::new();
     learner.chunk(0, 10, Some(11));
     let mut out = Vec::new();
@@ -775,19 +775,19 @@ fn ack_with_version(version: u64) -> Body {
 fn a_learner_is_taken_in_once_it_acts_on_what_is_agreed() {
     let mut primary = Primary::new(&[1], &[2]);
     primary.commit(&configuration(1, 1, 5, Some(1), &[1]), &[2]);
-    assert_eq!(proposals(&primary.hear(0, 2, ack_with_version(3))), []);
+    assert_eq!(proposals(&primary.receive(0, 2, ack_with_version(3))), []);
     assert!(!bodies(&primary.tick(100)).is_empty(), "it is asked again");
-    assert_eq!(proposals(&primary.hear(101, 2, ack_with_version(5))), [Change::Expand(member(2))]);
+    assert_eq!(proposals(&primary.receive(101, 2, ack_with_version(5))), [Change::Expand(member(2))]);
 }
 
 #[test]
 fn what_an_earlier_copy_of_a_node_said_last_says_nothing_of_its_next_one() {
     let mut primary = Primary::new(&[1], &[2]);
     primary.commit(&configuration(1, 1, 5, Some(1), &[1]), &[2]);
-    assert_eq!(reads(&primary.hear(0, 2, behind(0))), [None]);
+    assert_eq!(reads(&primary.receive(0, 2, behind(0))), [None]);
     let syncing = Body::Ack { seq: 0, applied: 0, attempt: 0, has_data: false, config_version: Some(5) };
-    primary.hear(1, 2, syncing);
-    assert_eq!(proposals(&primary.hear(2, 2, ack_with_version(3))), []);
+    primary.receive(1, 2, syncing);
+    assert_eq!(proposals(&primary.receive(2, 2, ack_with_version(3))), []);
     assert_eq!(proposals(&primary.tick(100)), []);
 }
 
@@ -798,9 +798,9 @@ fn nothing_is_carried_to_a_successor_that_has_an_earlier_move_to_end() {
     let unreplicated = |out: Vec<ReplicaOutput>| {
         out.iter().filter(|output| matches!(output, ReplicaOutput::ReadUnreplicated { .. })).count()
     };
-    assert_eq!(unreplicated(primary.hear(0, 2, ack_with_version(3))), 0);
-    assert_eq!(unreplicated(primary.hear(1, 2, ack_with_version(5))), 1);
+    assert_eq!(unreplicated(primary.receive(0, 2, ack_with_version(3))), 0);
+    assert_eq!(unreplicated(primary.receive(1, 2, ack_with_version(5))), 1);
     // This node did not hear of the end of that move, and of the beginning of the next.
     primary.commit(&on_its_way(7, 1, &[1, 2]), &[]);
-    assert_eq!(unreplicated(primary.hear(2, 2, ack_with_version(7))), 1);
+    assert_eq!(unreplicated(primary.receive(2, 2, ack_with_version(7))), 1);
 }

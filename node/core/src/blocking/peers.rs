@@ -230,7 +230,7 @@ impl Waiters {
     }
 
     /// What another node said in [`Waiters::listing`]; those that are not known here.
-    pub fn hear_listing(&self, node: NodeId, incarnation: Incarnation, tokens: &[u8], now: Duration) -> Vec<u8> {
+    pub fn receive_listing(&self, node: NodeId, incarnation: Incarnation, tokens: &[u8], now: Duration) -> Vec<u8> {
         let mut queues = self.queues.lock();
         let mut missing = Vec::new();
         for token in tokens_of(tokens) {
@@ -243,7 +243,7 @@ impl Waiters {
     }
 
     /// The answer to a listing.
-    pub fn hear_missing(&self, at: NodeId, tokens: &[u8]) {
+    pub fn receive_missing(&self, at: NodeId, tokens: &[u8]) {
         let queues = self.queues.lock();
         for waiter in tokens_of(tokens).filter_map(|token| queues.own.get(&token)) {
             waiter.known_at.lock().remove(&at);

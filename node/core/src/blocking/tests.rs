@@ -14,7 +14,7 @@ fn waiting<'a>(cluster: &'a Cluster, line: &str) -> Caller<'a> {
 }
 
 fn field(client: &mut Caller<'_>, name: &str) -> String {
-    let info = client.say("INFO clients");
+    let info = client.run("INFO clients");
     let line = info.lines().find(|line| line.starts_with(&format!("{name}:"))).expect("a field of INFO");
     line.split_once(':').expect("a value").1.to_string()
 }
@@ -28,14 +28,14 @@ fn who_came_first_is_served_first() {
         (field(&mut pusher, "blocked_clients"), field(&mut pusher, "total_blocking_keys")),
         ("4".into(), "1".into())
     );
-    assert_eq!(pusher.say("CLIENT LIST").matches(" flags=b ").count(), 4);
+    assert_eq!(pusher.run("CLIENT LIST").matches(" flags=b ").count(), 4);
     assert_eq!(pusher.request("RPUSH k a b"), ":2|", "the length before anybody is served");
     assert_eq!(pusher.request("LLEN k"), ":0|");
-    let heard: Vec<String> = clients.iter_mut().map(Caller::heard).collect();
-    assert_eq!(heard, ["*2|$1|k|$1|a|", "*2|$1|k|$1|b|", "", ""]);
+    let received: Vec<String> = clients.iter_mut().map(Caller::received).collect();
+    assert_eq!(received, ["*2|$1|k|$1|a|", "*2|$1|k|$1|b|", "", ""]);
     assert_eq!(pusher.request("RPUSH k c"), ":1|");
-    assert_eq!(clients[2].heard(), "*2|$1|k|$1|c|");
-    assert_eq!(clients[3].heard(), "");
+    assert_eq!(clients[2].received(), "*2|$1|k|$1|c|");
+    assert_eq!(clients[3].received(), "");
     drop(clients);
     assert_eq!(
         (field(&mut pusher, "blocked_clients"), field(&mut pusher, "total_blocking_keys")),
@@ -52,16 +52,16 @@ fn what_is_said_behind_a_request_that_waits_is_answered_behind_it() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.request("PING\r\nBLPOP k 0\r\nPING\r\nBLPOP k 0\r\nPING"), "+PONG|");
-    cluster.client(0, ListenerKind::Gateway).say("RPUSH k a");
-    assert_eq!(client.heard(), "*2|$1|k|$1|a|+PONG|");
+    cluster.client(0, ListenerKind::Gateway).run("RPUSH k a");
+    assert_eq!(client.received(), "*2|$1|k|$1|a|+PONG|");
     assert!(client.blocked.is_some());
-    cluster.client(0, ListenerKind::Gateway).say("RPUSH k b");
-    assert_eq!(client.heard(), "*2|$1|k|$1|b|+PONG|");
+    cluster.client(0, ListenerKind::Gateway).run("RPUSH k b");
+    assert_eq!(client.received(), "*2|$1|k|$1|b|+PONG|");
 }
 
 #[test]
 fn each_command_answers_as_its_like_and_in_both_protocols() {
-    for (version, line, push, heard) in [
+    for (version, line, push, received) in [
         (2, "BRPOP k 0", "RPUSH k a b", "*2|$1|k|$1|b|"),
         (2, "BLMOVE k t LEFT RIGHT 0", "RPUSH k a b", "$1|a|"),
         (2, "BRPOPLPUSH k t 0", "RPUSH k a b", "$1|b|"),
@@ -73,10 +73,10 @@ fn each_command_answers_as_its_like_and_in_both_protocols() {
     ] {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        client.say(&format!("HELLO {version}"));
+        client.run(&format!("HELLO {version}"));
         assert_eq!(client.request(line), "");
-        cluster.client(0, ListenerKind::Gateway).say(push);
-        assert_eq!(client.heard(), heard, "{line}");
+        cluster.client(0, ListenerKind::Gateway).run(push);
+        assert_eq!(client.received(), received, "{line}");
     }
 }
 
@@ -86,12 +86,12 @@ fn a_client_waits_until_its_time_is_over() {
         for line in ["BLPOP a b 1.5", "BLMOVE a b LEFT LEFT 1.5", "BZPOPMIN a 1.5", "BLMPOP 1.5 1 a LEFT"] {
             let cluster = Cluster::new(1);
             let mut client = cluster.client(0, ListenerKind::Gateway);
-            client.say(&format!("HELLO {version}"));
-            client.say(line);
+            client.run(&format!("HELLO {version}"));
+            client.run(line);
             fixture::pass(Duration::from_millis(1499));
-            assert_eq!(client.heard(), "");
+            assert_eq!(client.received(), "");
             fixture::pass(Duration::from_millis(1));
-            assert_eq!(client.heard(), null, "{line}");
+            assert_eq!(client.received(), null, "{line}");
             assert!(!client.node.blocking.has_waiters());
         }
     }
@@ -101,7 +101,7 @@ fn a_client_waits_until_its_time_is_over() {
 fn arguments_are_looked_at_before_anybody_waits() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.say("SET s x");
+    client.run("SET s x");
     for (line, expected) in [
         ("BLPOP k", "-ERR wrong number of arguments for 'blpop' command|"),
         ("BLPOP k x", "-ERR timeout is not a float or out of range|"),
@@ -130,13 +130,13 @@ fn values_of_another_kind_serve_nobody() {
     let mut list = waiting(&cluster, "BLPOP k 0");
     let mut sorted = waiting(&cluster, "BZPOPMIN k 0");
     for line in ["SET k x", "DEL k", "SADD k x", "DEL k", "HSET k f v", "DEL k"] {
-        pusher.say(line);
-        assert_eq!((list.heard(), sorted.heard()), (String::new(), String::new()), "{line}");
+        pusher.run(line);
+        assert_eq!((list.received(), sorted.received()), (String::new(), String::new()), "{line}");
     }
-    pusher.say("ZADD k 1 m");
-    assert_eq!((list.heard(), sorted.heard()), (String::new(), "*3|$1|k|$1|m|$1|1|".into()));
-    pusher.say("RPUSH k x");
-    assert_eq!(list.heard(), "*2|$1|k|$1|x|");
+    pusher.run("ZADD k 1 m");
+    assert_eq!((list.received(), sorted.received()), (String::new(), "*3|$1|k|$1|m|$1|1|".into()));
+    pusher.run("RPUSH k x");
+    assert_eq!(list.received(), "*2|$1|k|$1|x|");
 }
 
 #[test]
@@ -157,23 +157,23 @@ fn every_way_a_list_comes_to_be_serves() {
         let cluster = Cluster::new(1);
         let mut client = waiting(&cluster, "BRPOP none k 0");
         let mut other = cluster.client(0, ListenerKind::Gateway);
-        other.say("SELECT 5");
+        other.run("SELECT 5");
         assert_eq!(other.request("BRPOP k 0"), "", "another database");
         let mut pusher = cluster.client(0, ListenerKind::Gateway);
-        script.split('|').for_each(|line| drop(pusher.say(line)));
-        assert_eq!(client.heard(), "*2|$1|k|$1|a|", "{script}");
-        assert_eq!(other.heard(), "");
+        script.split('|').for_each(|line| drop(pusher.run(line)));
+        assert_eq!(client.received(), "*2|$1|k|$1|a|", "{script}");
+        assert_eq!(other.received(), "");
     }
     for script in ["ZADD o 1 a|ZUNIONSTORE k 1 o", "ZADD o 1 a|ZRANGESTORE k o 0 -1", "ZINCRBY k 1 a"] {
         let cluster = Cluster::new(1);
         let mut client = waiting(&cluster, "BZPOPMAX k 0");
         let mut pusher = cluster.client(0, ListenerKind::Gateway);
-        script.split('|').for_each(|line| drop(pusher.say(line)));
-        assert_eq!(client.heard(), "*3|$1|k|$1|a|$1|1|", "{script}");
+        script.split('|').for_each(|line| drop(pusher.run(line)));
+        assert_eq!(client.received(), "*3|$1|k|$1|a|$1|1|", "{script}");
     }
     let cluster = Cluster::new(1);
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
-    pusher.say("RPUSH o a");
+    pusher.run("RPUSH o a");
     let dumped = {
         let mut out = Vec::new();
         let request = b"DUMP o\r\n";
@@ -184,7 +184,7 @@ fn every_way_a_list_comes_to_be_serves() {
     let mut request = Vec::new();
     dcache_protocol::resp::value::encode_request(&[&b"RESTORE"[..], b"k", b"0", &dumped], &mut request);
     assert_eq!(pusher.send(&request), b"+OK\r\n");
-    assert_eq!(client.heard(), "*2|$1|k|$1|a|");
+    assert_eq!(client.received(), "*2|$1|k|$1|a|");
 }
 
 #[test]
@@ -193,28 +193,28 @@ fn a_transaction_serves_when_it_is_over() {
     let mut client = waiting(&cluster, "BLPOP k 0");
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
     for line in ["MULTI", "LPUSH k a", "DEL k"] {
-        pusher.say(line);
+        pusher.run(line);
     }
     assert_eq!(pusher.request("EXEC"), "*2|:1|:1|");
-    assert_eq!(client.heard(), "", "nothing is left");
+    assert_eq!(client.received(), "", "nothing is left");
     for line in ["MULTI", "LPUSH k a", "DEL k", "LPUSH k b"] {
-        pusher.say(line);
+        pusher.run(line);
     }
-    pusher.say("EXEC");
-    assert_eq!(client.heard(), "*2|$1|k|$1|b|");
+    pusher.run("EXEC");
+    assert_eq!(client.received(), "*2|$1|k|$1|b|");
     let mut client = waiting(&cluster, "BLPOP k 0");
     for line in ["MULTI", "LPUSH k a", "LPUSH k b", "LPUSH k c"] {
-        pusher.say(line);
+        pusher.run(line);
     }
     assert_eq!(pusher.request("EXEC"), "*3|:1|:2|:3|");
-    assert_eq!(client.heard(), "*2|$1|k|$1|c|", "the first as it is then");
+    assert_eq!(client.received(), "*2|$1|k|$1|c|", "the first as it is then");
 }
 
 #[test]
 fn nobody_waits_in_a_transaction() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.say("RPUSH x a b");
+    client.run("RPUSH x a b");
     let lines = [
         "MULTI",
         "BLPOP x 0",
@@ -224,7 +224,7 @@ fn nobody_waits_in_a_transaction() {
         "BLMPOP 0 1 x LEFT",
         "BZPOPMIN z 0",
     ];
-    lines.iter().for_each(|line| drop(client.say(line)));
+    lines.iter().for_each(|line| drop(client.run(line)));
     assert_eq!(client.request("EXEC"), "*6|*2|$1|x|$1|a|$1|b|*-1|$-1|*-1|*-1|");
     assert!(!client.node.blocking.has_waiters());
     assert!(client.blocked.is_none());
@@ -237,12 +237,12 @@ fn the_first_of_a_client_s_keys_wins() {
     let mut client = waiting(&cluster, "BLPOP a b c 0");
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
     for line in ["MULTI", "RPUSH c 3", "RPUSH b 2", "EXEC"] {
-        pusher.say(line);
+        pusher.run(line);
     }
-    assert_eq!(client.heard(), "*2|$1|b|$1|2|");
+    assert_eq!(client.received(), "*2|$1|b|$1|2|");
     let mut client = waiting(&cluster, "BLPOP a a b 0");
-    pusher.say("RPUSH a x y");
-    assert_eq!(client.heard(), "*2|$1|a|$1|x|", "the same key twice");
+    pusher.run("RPUSH a x y");
+    assert_eq!(client.received(), "*2|$1|a|$1|x|", "the same key twice");
     assert_eq!(pusher.request("LLEN a"), ":1|");
 }
 
@@ -260,12 +260,12 @@ fn several_clients_of_several_keys_share_what_comes() {
     .map(|line| waiting(&cluster, line))
     .collect();
     for line in ["MULTI", "LPUSH a 1 2 3", "LPUSH b 4 5", "EXEC"] {
-        pusher.say(line);
+        pusher.run(line);
     }
-    let heard: Vec<String> = clients.iter_mut().map(Caller::heard).collect();
-    assert_eq!(heard, ["*2|$1|a|*1|$1|3|", "*2|$1|a|*2|$1|1|$1|2|", "*2|$1|b|*2|$1|5|$1|4|", ""]);
-    pusher.say("LPUSH b 1 2 3");
-    assert_eq!(clients[3].heard(), "*2|$1|b|*1|$1|1|");
+    let received: Vec<String> = clients.iter_mut().map(Caller::received).collect();
+    assert_eq!(received, ["*2|$1|a|*1|$1|3|", "*2|$1|a|*2|$1|1|$1|2|", "*2|$1|b|*2|$1|5|$1|4|", ""]);
+    pusher.run("LPUSH b 1 2 3");
+    assert_eq!(clients[3].received(), "*2|$1|b|*1|$1|1|");
 }
 
 #[test]
@@ -274,20 +274,20 @@ fn moves_that_wait_for_each_other_follow() {
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
     let mut one = waiting(&cluster, "BLMOVE l1 l2 RIGHT LEFT 0");
     let mut two = waiting(&cluster, "BLMOVE l2 l3 LEFT RIGHT 0");
-    pusher.say("RPUSH l1 foo");
-    assert_eq!((one.heard(), two.heard()), ("$3|foo|".into(), "$3|foo|".into()));
+    pusher.run("RPUSH l1 foo");
+    assert_eq!((one.received(), two.received()), ("$3|foo|".into(), "$3|foo|".into()));
     assert_eq!(pusher.request("LRANGE l3 0 -1"), "*1|$3|foo|");
     assert_eq!(pusher.request("EXISTS l1 l2"), ":0|");
     // In a circle.
     let mut one = waiting(&cluster, "BRPOPLPUSH c1 c2 0");
     let mut two = waiting(&cluster, "BRPOPLPUSH c2 c1 0");
-    pusher.say("RPUSH c1 foo");
-    assert_eq!((one.heard(), two.heard()), ("$3|foo|".into(), "$3|foo|".into()));
+    pusher.run("RPUSH c1 foo");
+    assert_eq!((one.received(), two.received()), ("$3|foo|".into(), "$3|foo|".into()));
     assert_eq!(pusher.request("LRANGE c1 0 -1"), "*1|$3|foo|");
     // To itself.
     let mut one = waiting(&cluster, "BRPOPLPUSH s s 0");
-    pusher.say("RPUSH s foo");
-    assert_eq!(one.heard(), "$3|foo|");
+    pusher.run("RPUSH s foo");
+    assert_eq!(one.received(), "$3|foo|");
     assert_eq!(pusher.request("LRANGE s 0 -1"), "*1|$3|foo|");
 }
 
@@ -295,12 +295,12 @@ fn moves_that_wait_for_each_other_follow() {
 fn a_move_to_a_value_of_another_kind_fails_and_leaves_what_is_there() {
     let cluster = Cluster::new(1);
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
-    pusher.say("SET target nolist");
+    pusher.run("SET target nolist");
     let mut one = waiting(&cluster, "BRPOPLPUSH k target 0");
     let mut two = waiting(&cluster, "BRPOPLPUSH k other 0");
-    pusher.say("RPUSH k a b c");
-    assert_eq!(one.heard(), "-WRONGTYPE Operation against a key holding the wrong kind of value|");
-    assert_eq!(two.heard(), "$1|c|");
+    pusher.run("RPUSH k a b c");
+    assert_eq!(one.received(), "-WRONGTYPE Operation against a key holding the wrong kind of value|");
+    assert_eq!(two.received(), "$1|c|");
     assert_eq!(pusher.request("LRANGE k 0 -1"), "*2|$1|a|$1|b|");
 }
 
@@ -312,18 +312,18 @@ fn clients_are_unblocked_by_others() {
     let id = client.session.id();
     assert_eq!(other.request(&format!("CLIENT UNBLOCK {id}")), ":1|");
     assert_eq!(other.request(&format!("CLIENT UNBLOCK {id}")), ":0|", "it is over already");
-    assert_eq!(client.heard(), "*-1|");
-    client.say("BLPOP k 0");
+    assert_eq!(client.received(), "*-1|");
+    client.run("BLPOP k 0");
     assert_eq!(other.request(&format!("CLIENT UNBLOCK {id} ERROR")), ":1|");
-    assert_eq!(client.heard(), "-UNBLOCKED client unblocked via CLIENT UNBLOCK|");
+    assert_eq!(client.received(), "-UNBLOCKED client unblocked via CLIENT UNBLOCK|");
     assert_eq!(other.request(&format!("CLIENT UNBLOCK {id} TIMEOUT")), ":0|");
     assert_eq!(other.request("CLIENT UNBLOCK x"), "-ERR value is not an integer or out of range|");
-    client.say("BLPOP k 0");
-    other.say(&format!("CLIENT KILL ID {id}"));
+    client.run("BLPOP k 0");
+    other.run(&format!("CLIENT KILL ID {id}"));
     assert!(client.session.is_killed());
     drop(client);
     assert!(!other.node.blocking.has_waiters());
-    other.say("RPUSH k a");
+    other.run("RPUSH k a");
     assert_eq!(other.request("LLEN k"), ":1|");
 }
 
@@ -335,10 +335,10 @@ fn watched_keys_change_when_a_waiter_is_served_and_not_before() {
     for (pushes, expected) in [(false, "*1|$1|v|"), (true, "*-1|")] {
         let client = waiting(&cluster, "BRPOPLPUSH src dst 0");
         for line in ["SET s v", "WATCH dst", "MULTI", "GET s"] {
-            watcher.say(line);
+            watcher.run(line);
         }
         if pushes {
-            pusher.say("LPUSH src x");
+            pusher.run("LPUSH src x");
         }
         assert_eq!(watcher.request("EXEC"), expected);
         drop(client);
@@ -349,11 +349,11 @@ fn watched_keys_change_when_a_waiter_is_served_and_not_before() {
 fn silent_clients_wait_too_and_hear_nothing() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.say("CLIENT REPLY OFF");
+    client.run("CLIENT REPLY OFF");
     assert_eq!(client.request("BLPOP k 0\r\nCLIENT REPLY ON"), "");
     assert!(client.blocked.is_some());
-    cluster.client(0, ListenerKind::Gateway).say("RPUSH k a");
-    assert_eq!(client.heard(), "+OK|");
+    cluster.client(0, ListenerKind::Gateway).run("RPUSH k a");
+    assert_eq!(client.received(), "+OK|");
     assert_eq!(client.request("LLEN k"), ":0|");
 }
 
@@ -362,8 +362,8 @@ fn a_request_that_waited_is_counted_once() {
     let cluster = Cluster::new(1);
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
     let mut client = waiting(&cluster, "BLPOP k 0");
-    pusher.say("RPUSH k a");
-    client.heard();
+    pusher.run("RPUSH k a");
+    client.received();
     let calls: Vec<(String, u64)> = pusher.node.command_stats().into_iter().map(|f| (f.name, f.calls)).collect();
     assert_eq!(calls, [("blpop".to_string(), 1), ("rpush".to_string(), 1)]);
 }
@@ -374,9 +374,9 @@ fn what_expired_serves_nobody() {
     let mut client = waiting(&cluster, "BLPOP k 0");
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
     for line in ["MULTI", "RPUSH k a", "PEXPIRE k -1", "EXEC"] {
-        pusher.say(line);
+        pusher.run(line);
     }
-    assert_eq!(client.heard(), "");
+    assert_eq!(client.received(), "");
     assert!(client.blocked.is_some());
 }
 
@@ -387,10 +387,10 @@ fn what_nobody_told_is_found_by_the_background() {
     let mut client = waiting(&cluster, "BLPOP k 0");
     // As if the push had not looked: the registry forgets for a moment that anybody waits.
     let places = node.blocking.places.swap(0, std::sync::atomic::Ordering::Relaxed);
-    cluster.client(0, ListenerKind::Gateway).say("RPUSH k a");
+    cluster.client(0, ListenerKind::Gateway).run("RPUSH k a");
     node.blocking.places.store(places, std::sync::atomic::Ordering::Relaxed);
-    assert_eq!(client.heard(), "");
+    assert_eq!(client.received(), "");
     fixture::pass(Duration::from_millis(600));
     node.maintain(0, 1);
-    assert_eq!(client.heard(), "*2|$1|k|$1|a|");
+    assert_eq!(client.received(), "*2|$1|k|$1|a|");
 }

@@ -7,24 +7,24 @@ use std::time::Duration;
 
 /// Has the client send every request, and compares all replies at once.
 pub fn play(client: &mut Caller<'_>, transcript: &str) {
-    let (mut expected, mut heard) = (String::new(), String::new());
+    let (mut expected, mut received) = (String::new(), String::new());
     for line in transcript.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
         if let Some(ms) = line.strip_prefix("~ ") {
             fixture::pass(Duration::from_millis(ms.parse().expect("a number of milliseconds")));
             continue;
         }
         let (request, reply) = line.split_once(" =>").expect("request => reply");
-        let actual = client.say(request).replace("\r\n", " ").replace('\0', "\\0");
+        let actual = client.run(request).replace("\r\n", " ").replace('\0', "\\0");
         writeln!(expected, "{request} => {}", reply.trim()).expect("strings take everything");
-        writeln!(heard, "{request} => {}", actual.trim()).expect("strings take everything");
+        writeln!(received, "{request} => {}", actual.trim()).expect("strings take everything");
     }
     assert!(!expected.is_empty(), "a transcript says something");
-    if heard != expected {
+    if received != expected {
         let wrong: Vec<String> = expected
             .lines()
-            .zip(heard.lines())
-            .filter(|(expected, heard)| expected != heard)
-            .map(|(expected, heard)| format!("expected {expected}\n   heard {heard}"))
+            .zip(received.lines())
+            .filter(|(expected, received)| expected != received)
+            .map(|(expected, received)| format!("expected {expected}\n   heard {received}"))
             .collect();
         panic!("{} replies differ\n{}", wrong.len(), wrong.join("\n"));
     }

@@ -445,7 +445,7 @@ fn peer_request(requester: Requester, request: &[u8]) -> Vec<u8> {
 
 /// Another node's request that is a [`PeerCommand::Block`].
 #[allow(clippy::too_many_arguments)]
-pub(super) fn hear(
+pub(super) fn handle_block(
     node: &Node,
     view: &View,
     worker: usize,

@@ -131,9 +131,9 @@ pub(crate) fn serve(
                     Ok(())
                 }
                 Some(PeerCommand::InvalidateVia) => node.handle_invalidate_via(version, args, out),
-                Some(PeerCommand::Talk) => node.hear(version, args, out),
+                Some(PeerCommand::PubSub) => node.handle_pubsub(version, args, out),
                 Some(PeerCommand::Block) => {
-                    blocking::hear(node, view, worker, database, version, args, out, commit_waits)
+                    blocking::handle_block(node, view, worker, database, version, args, out, commit_waits)
                 }
                 Some(PeerCommand::Memcached) if args.len() >= 3 => {
                     let command = memcached::row_of(&args[2], args.iter().skip(3));

@@ -290,11 +290,11 @@ fn what_writes_one_key_runs_on_values_of_several_nodes() {
     let [a, b, c, d, e] = [(0, 0), (1, 0), (2, 0), (0, 1), (1, 1)].map(|(node, salt)| key_of(node, 3, salt));
     for at in 0..3 {
         let mut client = cluster.client(at, ListenerKind::Gateway);
-        client.say("FLUSHALL");
-        client.say(&format!("SADD {a} 1 2 3"));
-        client.say(&format!("SADD {b} 2 3 4"));
+        client.run("FLUSHALL");
+        client.run(&format!("SADD {a} 1 2 3"));
+        client.run(&format!("SADD {b} 2 3 4"));
         for target in [&c, &d, &e] {
-            client.say(&format!("SET {target} old PX 100000"));
+            client.run(&format!("SET {target} old PX 100000"));
             assert_eq!(client.request(&format!("SINTERSTORE {target} {a} {b}")), ":2|", "from {at} to {target}");
             assert_eq!(client.request(&format!("SMISMEMBER {target} 1 2 3 4")), "*4|:0|:1|:1|:0|");
             assert_eq!(client.request(&format!("TTL {target}")), ":-1|");
@@ -302,7 +302,7 @@ fn what_writes_one_key_runs_on_values_of_several_nodes() {
         assert_eq!(client.request(&format!("SDIFFSTORE {c} {a} {a} {b}")), ":0|");
         assert_eq!(client.request(&format!("EXISTS {c}")), ":0|", "it is empty, so it is gone");
         assert_eq!(client.request(&format!("SINTERCARD 2 {a} {b}")), ":2|");
-        client.say(&format!("SET {c} text"));
+        client.run(&format!("SET {c} text"));
         assert!(client.request(&format!("SUNIONSTORE {d} {a} {c}")).starts_with("-WRONGTYPE "));
         assert_eq!(client.request(&format!("SCARD {d}")), ":2|", "an error changes nothing");
         assert_eq!(client.request(&format!("BITOP NOT {b} {c}")), ":4|");
@@ -317,17 +317,17 @@ fn what_writes_one_key_runs_on_values_of_several_nodes() {
         assert_eq!(client.request(&format!("RENAMENX {b} {c}")), ":1|");
         assert_eq!(client.request(&format!("GETEX {c} PERSIST")), "$4|text|");
         assert_eq!(client.request(&format!("RENAME {b} {c}")), "-ERR no such key|");
-        client.say(&format!("PFADD {d}x 1 2"));
-        client.say(&format!("PFADD {e}x 2 3"));
+        client.run(&format!("PFADD {d}x 1 2"));
+        client.run(&format!("PFADD {e}x 2 3"));
         assert_eq!(client.request(&format!("PFCOUNT {d}x {e}x")), ":3|");
-        client.say(&format!("DEL {a} {b} {c}"));
+        client.run(&format!("DEL {a} {b} {c}"));
         assert_eq!(client.request(&format!("LMPOP 3 {a} {b} {c} LEFT")), "*-1|");
-        client.say(&format!("RPUSH {c} 1 2"));
+        client.run(&format!("RPUSH {c} 1 2"));
         assert_eq!(client.request(&format!("LMPOP 3 {a} {b} {c} LEFT")), format!("*2|${}|{c}|*1|$1|1|", c.len()));
-        client.say(&format!("ZADD {b} 1 x"));
+        client.run(&format!("ZADD {b} 1 x"));
         assert_eq!(client.request(&format!("ZMPOP 2 {a} {b} MAX")), format!("*2|${}|{b}|*1|*2|$1|x|$1|1|", b.len()));
-        client.say(&format!("DEL {c}"));
-        client.say(&format!("SADD {a} 1"));
+        client.run(&format!("DEL {c}"));
+        client.run(&format!("SADD {a} 1"));
         // What takes from one key and gives to another is refused.
         for request in [format!("LMOVE {c} {a} LEFT LEFT"), format!("SMOVE {a} {b} 1"), format!("MSETNX {a} 1 {b} 1")] {
             assert!(client.request(&request).starts_with("-CROSSSLOT "), "{request}");
@@ -340,11 +340,11 @@ fn sort_looks_at_keys_of_all_nodes() {
     let cluster = Cluster::new(3);
     for at in 0..3 {
         let mut client = cluster.client(at, ListenerKind::Gateway);
-        client.say("FLUSHALL");
-        client.say("RPUSH list 3 1 2");
+        client.run("FLUSHALL");
+        client.run("RPUSH list 3 1 2");
         for (element, weight) in [(1, 30), (2, 10), (3, 20)] {
-            client.say(&format!("SET weight_{element} {weight}"));
-            client.say(&format!("HSET hash_{element} f v{element}"));
+            client.run(&format!("SET weight_{element} {weight}"));
+            client.run(&format!("HSET hash_{element} f v{element}"));
         }
         assert_eq!(client.request("SORT list BY weight_*"), "*3|$1|2|$1|3|$1|1|");
         assert_eq!(client.request("SORT_RO list BY weight_* LIMIT 0 1 GET hash_*->f GET #"), "*2|$2|v2|$1|2|");
@@ -363,9 +363,9 @@ fn sort_looks_at_keys_of_all_nodes() {
 fn a_slow_request_is_in_the_log_wherever_it_ran() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
-    client.say("CONFIG SET slowlog-log-slower-than 0");
+    client.run("CONFIG SET slowlog-log-slower-than 0");
     let there = key_of(2, 3, 0);
-    client.say(&format!("GET {there}"));
+    client.run(&format!("GET {there}"));
     assert!(
         client.request("SLOWLOG GET 10").contains(&format!("*2|$3|GET|${}|{there}|$15|192.0.2.1:40000|", there.len()))
     );

@@ -73,8 +73,8 @@ impl Origin {
         node.note_spike(self.command, stages.total());
         let Some(client) = self.client(node) else { return };
         // An earlier release does not say what ran long there: nothing of it is taken for a mere wait.
-        let says_times = node.view().level() >= SERVED_TIMES;
-        let stages = if says_times { stages } else { Stages::run(stages.total()) };
+        let reports_times = node.view().level() >= SERVED_TIMES;
+        let stages = if reports_times { stages } else { Stages::run(stages.total()) };
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, request);
         match is_traced {

@@ -359,9 +359,9 @@ mod tests {
         };
         let expected =
             |map: &str| format!("*2\r\n*3\r\n:0\r\n:8191\r\n{}*3\r\n:8192\r\n:16383\r\n{}", node(0, map), node(1, map));
-        assert_eq!(client.say("CLUSTER SLOTS"), expected("*0"));
-        client.say("HELLO 3");
-        assert_eq!(client.say("CLUSTER SLOTS"), expected("%0"));
+        assert_eq!(client.run("CLUSTER SLOTS"), expected("*0"));
+        client.run("HELLO 3");
+        assert_eq!(client.run("CLUSTER SLOTS"), expected("%0"));
     }
 
     #[test]
@@ -376,9 +376,9 @@ mod tests {
                 id(0).redis_id()
             )
         };
-        assert_eq!(client.say("CLUSTER SHARDS"), expected("*4", "*14"));
-        client.say("HELLO 3");
-        assert_eq!(client.say("CLUSTER SHARDS"), expected("%2", "%7"));
+        assert_eq!(client.run("CLUSTER SHARDS"), expected("*4", "*14"));
+        client.run("HELLO 3");
+        assert_eq!(client.run("CLUSTER SHARDS"), expected("%2", "%7"));
     }
 
     #[test]
@@ -391,14 +391,14 @@ mod tests {
                     let text: Vec<String> = (0..3)
                         .map(|number| {
                             let mut client = cluster.client(number, ListenerKind::Cluster);
-                            client.say(hello);
-                            client.say(line)
+                            client.run(hello);
+                            client.run(line)
                         })
                         .collect();
                     assert!(text.iter().all(|reply| *reply == text[0]), "{line} {hello}");
                 }
             }
-            let slots = value_of(&cluster.client(1, ListenerKind::Cluster).say("CLUSTER SLOTS"));
+            let slots = value_of(&cluster.client(1, ListenerKind::Cluster).run("CLUSTER SLOTS"));
             let mut next = 0;
             for entry in array_of(&slots) {
                 let entry = array_of(entry);
@@ -419,7 +419,7 @@ mod tests {
         metadata.nodes.insert(idle.id, idle);
         cluster.publish(&metadata);
         let lines = |number: usize| {
-            let reply = cluster.client(number, ListenerKind::Cluster).say("CLUSTER NODES");
+            let reply = cluster.client(number, ListenerKind::Cluster).run("CLUSTER NODES");
             let text = value_of(&reply).as_bytes().expect("text").to_vec();
             String::from_utf8(text).expect("text").lines().map(String::from).collect::<Vec<String>>()
         };
@@ -438,8 +438,8 @@ mod tests {
         };
         assert_eq!(lines(0), expected(0));
         assert_eq!(lines(2), expected(2));
-        let slots = cluster.client(0, ListenerKind::Cluster).say("CLUSTER SLOTS");
-        let shards = cluster.client(0, ListenerKind::Cluster).say("CLUSTER SHARDS");
+        let slots = cluster.client(0, ListenerKind::Cluster).run("CLUSTER SLOTS");
+        let shards = cluster.client(0, ListenerKind::Cluster).run("CLUSTER SHARDS");
         assert!(!slots.contains("cache-4") && !shards.contains("cache-4"), "nodes without slots are in NODES only");
         assert!(shards.contains("$6\r\nhealth\r\n$4\r\nfail\r\n"));
     }
@@ -462,11 +462,11 @@ mod tests {
                 "cluster_my_epoch:5".into(),
             ]
         };
-        assert_eq!(head(client.say("CLUSTER INFO")), expected(16384));
+        assert_eq!(head(client.run("CLUSTER INFO")), expected(16384));
         cluster.publish(&with_second_down());
-        assert_eq!(head(client.say("CLUSTER INFO")), expected(16384 - 5120));
+        assert_eq!(head(client.run("CLUSTER INFO")), expected(16384 - 5120));
         cluster.nodes[0].publish(Arc::new(dcache_cluster::metadata::Metadata::empty()), None);
-        assert!(client.say("CLUSTER INFO").contains("cluster_state:fail\r\ncluster_slots_assigned:0\r\n"));
+        assert!(client.run("CLUSTER INFO").contains("cluster_state:fail\r\ncluster_slots_assigned:0\r\n"));
     }
 
     #[test]
@@ -475,7 +475,7 @@ mod tests {
         cluster.nodes[0].publish(Arc::new(dcache_cluster::metadata::Metadata::empty()), None);
         let mut client = cluster.client(0, ListenerKind::Cluster);
         for line in ["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES"] {
-            assert_eq!(client.say(line), "-LOADING dcache does not know its cluster yet\r\n");
+            assert_eq!(client.run(line), "-LOADING dcache does not know its cluster yet\r\n");
         }
     }
 
@@ -626,25 +626,25 @@ mod tests {
         client.call(&["SET", &key, "v"]);
         client.call(&["SET", &format!("{{{key}}}2"), "v"]);
         assert_eq!(client.call(&["CLUSTER", "KEYSLOT", &key]), format!(":{slot}\r\n"));
-        assert_eq!(client.say(&format!("CLUSTER COUNTKEYSINSLOT {slot}")), ":2\r\n");
-        assert_eq!(array_of(&value_of(&client.say(&format!("CLUSTER GETKEYSINSLOT {slot} 10")))).len(), 2);
-        assert_eq!(array_of(&value_of(&client.say(&format!("CLUSTER GETKEYSINSLOT {slot} 1")))).len(), 1);
-        assert_eq!(client.say("CLUSTER COUNTKEYSINSLOT 16384"), "-ERR Invalid slot\r\n");
-        assert_eq!(client.say("CLUSTER COUNTKEYSINSLOT x"), "-ERR value is not an integer or out of range\r\n");
-        assert_eq!(client.say("CLUSTER GETKEYSINSLOT 0 -1"), "-ERR Invalid slot or number of keys\r\n");
-        assert_eq!(client.say("CLUSTER GETKEYSINSLOT -1 1"), "-ERR Invalid slot or number of keys\r\n");
+        assert_eq!(client.run(&format!("CLUSTER COUNTKEYSINSLOT {slot}")), ":2\r\n");
+        assert_eq!(array_of(&value_of(&client.run(&format!("CLUSTER GETKEYSINSLOT {slot} 10")))).len(), 2);
+        assert_eq!(array_of(&value_of(&client.run(&format!("CLUSTER GETKEYSINSLOT {slot} 1")))).len(), 1);
+        assert_eq!(client.run("CLUSTER COUNTKEYSINSLOT 16384"), "-ERR Invalid slot\r\n");
+        assert_eq!(client.run("CLUSTER COUNTKEYSINSLOT x"), "-ERR value is not an integer or out of range\r\n");
+        assert_eq!(client.run("CLUSTER GETKEYSINSLOT 0 -1"), "-ERR Invalid slot or number of keys\r\n");
+        assert_eq!(client.run("CLUSTER GETKEYSINSLOT -1 1"), "-ERR Invalid slot or number of keys\r\n");
     }
 
     #[test]
     fn ids_are_forty_digits() {
         let cluster = Cluster::new(2);
         let mut client = cluster.client(1, ListenerKind::Cluster);
-        assert_eq!(client.say("CLUSTER MYID"), format!("$40\r\n{}\r\n", id(1).redis_id()));
-        assert_eq!(client.say("CLUSTER MYSHARDID"), format!("$40\r\n{}\r\n", id(1).redis_id()));
-        assert_eq!(client.say(&format!("CLUSTER REPLICAS {}", id(0).redis_id())), "*0\r\n");
-        assert_eq!(client.say("CLUSTER REPLICAS nobody"), "-ERR Unknown node nobody\r\n");
-        assert_eq!(client.say("CLUSTER BOGUS"), "-ERR unknown subcommand 'BOGUS'. Try CLUSTER HELP.\r\n");
-        assert!(client.say("CLUSTER HELP").starts_with("*"));
+        assert_eq!(client.run("CLUSTER MYID"), format!("$40\r\n{}\r\n", id(1).redis_id()));
+        assert_eq!(client.run("CLUSTER MYSHARDID"), format!("$40\r\n{}\r\n", id(1).redis_id()));
+        assert_eq!(client.run(&format!("CLUSTER REPLICAS {}", id(0).redis_id())), "*0\r\n");
+        assert_eq!(client.run("CLUSTER REPLICAS nobody"), "-ERR Unknown node nobody\r\n");
+        assert_eq!(client.run("CLUSTER BOGUS"), "-ERR unknown subcommand 'BOGUS'. Try CLUSTER HELP.\r\n");
+        assert!(client.run("CLUSTER HELP").starts_with("*"));
     }
 
     #[test]
@@ -652,7 +652,7 @@ mod tests {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Cluster);
         assert_eq!(
-            client.say("CLUSTER MEET 10.0.0.9 7400"),
+            client.run("CLUSTER MEET 10.0.0.9 7400"),
             "-ERR CLUSTER MEET is not a client's business in dcache; use: dcache cluster init -f cluster.yaml\r\n"
         );
         for line in [
@@ -671,7 +671,7 @@ mod tests {
             "SETSLOT 1 NODE x",
         ] {
             let name = line.split(' ').next().expect("a word");
-            let reply = client.say(&format!("cluster {line}"));
+            let reply = client.run(&format!("cluster {line}"));
             assert!(
                 reply.starts_with(&format!("-ERR CLUSTER {name} is not a client's business in dcache; use: dcache ")),
                 "{reply}"
@@ -698,11 +698,11 @@ mod tests {
             "READWRITE",
             "ASKING",
         ] {
-            assert_eq!(client.say(line), "-ERR This instance has cluster support disabled\r\n", "{line}");
+            assert_eq!(client.run(line), "-ERR This instance has cluster support disabled\r\n", "{line}");
         }
         let mut client = cluster.client(0, ListenerKind::Cluster);
         for line in ["READONLY", "READWRITE", "ASKING"] {
-            assert_eq!(client.say(line), "+OK\r\n");
+            assert_eq!(client.run(line), "+OK\r\n");
         }
     }
 }

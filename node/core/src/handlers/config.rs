@@ -364,11 +364,11 @@ mod tests {
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let mut idle = cluster.client(0, ListenerKind::Gateway);
         let mut subscriber = cluster.client(0, ListenerKind::Gateway);
-        subscriber.say("SUBSCRIBE a");
-        idle.say("PING");
+        subscriber.run("SUBSCRIBE a");
+        idle.run("PING");
         assert_eq!(client.request("CONFIG SET timeout 10 slowlog-max-len 5"), "+OK|");
         fixture::pass(Duration::from_secs(9));
-        client.say("PING");
+        client.run("PING");
         fixture::pass(Duration::from_secs(3));
         client.node.sample();
         assert!(idle.session.is_killed() && !client.session.is_killed() && !subscriber.session.is_killed());
@@ -404,30 +404,30 @@ mod tests {
         let unbounded = client.call(&["CONFIG", "SET", "client-output-buffer-limit", "pubsub 0 0 0"]);
         assert!(unbounded.contains("no client may have memory without bound"), "{unbounded}");
         assert_eq!(client.call(&["CONFIG", "SET", "client-output-buffer-limit", "pubsub 1mb 512kb 5"]), "+OK\r\n");
-        assert!(client.say("CONFIG GET client-output-buffer-limit").contains("pubsub 1048576 524288 5"));
+        assert!(client.run("CONFIG GET client-output-buffer-limit").contains("pubsub 1048576 524288 5"));
     }
 
     #[test]
     fn settings_are_read_by_pattern() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        assert_eq!(client.say("CONFIG GET databases"), "*2\r\n$9\r\ndatabases\r\n$2\r\n16\r\n");
-        assert_eq!(client.say("CONFIG GET timeout"), "*2\r\n$7\r\ntimeout\r\n$1\r\n0\r\n");
-        assert_eq!(client.say("CONFIG GET Slave-Read-Only"), "*2\r\n$15\r\nslave-read-only\r\n$3\r\nyes\r\n");
-        assert_eq!(client.say("CONFIG GET nosuch"), "*0\r\n");
+        assert_eq!(client.run("CONFIG GET databases"), "*2\r\n$9\r\ndatabases\r\n$2\r\n16\r\n");
+        assert_eq!(client.run("CONFIG GET timeout"), "*2\r\n$7\r\ntimeout\r\n$1\r\n0\r\n");
+        assert_eq!(client.run("CONFIG GET Slave-Read-Only"), "*2\r\n$15\r\nslave-read-only\r\n$3\r\nyes\r\n");
+        assert_eq!(client.run("CONFIG GET nosuch"), "*0\r\n");
         assert_eq!(
-            client.say("CONFIG GET maxmemory* save"),
+            client.run("CONFIG GET maxmemory* save"),
             "*6\r\n$9\r\nmaxmemory\r\n$8\r\n67108864\r\n$16\r\nmaxmemory-policy\r\n$11\r\nallkeys-lru\r\n$4\r\nsave\r\n$0\r\n\r\n"
         );
-        client.say("HELLO 3");
-        assert_eq!(client.say("CONFIG GET port"), "%1\r\n$4\r\nport\r\n$4\r\n6379\r\n");
-        assert!(client.say("CONFIG GET *").starts_with("%5"));
+        client.run("HELLO 3");
+        assert_eq!(client.run("CONFIG GET port"), "%1\r\n$4\r\nport\r\n$4\r\n6379\r\n");
+        assert!(client.run("CONFIG GET *").starts_with("%5"));
         assert_eq!(client.request("CONFIG GET *max-*-entries* maxmem*y").matches("-entries|").count(), 6);
         assert_eq!(client.request("CONFIG GET hash-max-listpack-entries"), "%1|$25|hash-max-listpack-entries|$3|128|");
         let mut client = cluster.client(0, ListenerKind::Cluster);
-        assert_eq!(client.say("CONFIG GET port"), "*2\r\n$4\r\nport\r\n$4\r\n7400\r\n");
-        assert_eq!(client.say("CONFIG GET bind"), "*2\r\n$4\r\nbind\r\n$8\r\n10.0.0.1\r\n");
-        assert_eq!(client.say("CONFIG GET cluster-e*"), "*2\r\n$15\r\ncluster-enabled\r\n$3\r\nyes\r\n");
+        assert_eq!(client.run("CONFIG GET port"), "*2\r\n$4\r\nport\r\n$4\r\n7400\r\n");
+        assert_eq!(client.run("CONFIG GET bind"), "*2\r\n$4\r\nbind\r\n$8\r\n10.0.0.1\r\n");
+        assert_eq!(client.run("CONFIG GET cluster-e*"), "*2\r\n$15\r\ncluster-enabled\r\n$3\r\nyes\r\n");
     }
 
     #[test]
@@ -447,24 +447,24 @@ mod tests {
             ("list-max-ziplist-size -1", &format!("RPUSH k {}", "x".repeat(5000)), "listpack", "quicklist"),
         ] {
             let encoding = |client: &mut fixture::Caller<'_>| {
-                client.say("DEL k");
-                client.say(write);
-                client.say("OBJECT ENCODING k")
+                client.run("DEL k");
+                client.run(write);
+                client.run("OBJECT ENCODING k")
             };
             let name = setting.split(' ').next().expect("a name");
-            let usual = client.say(&format!("CONFIG GET {name}")).lines().last().expect("a value").to_string();
+            let usual = client.run(&format!("CONFIG GET {name}")).lines().last().expect("a value").to_string();
             assert!(encoding(&mut client).contains(small), "{setting}");
-            assert_eq!(client.say(&format!("CONFIG SET {setting}")), "+OK\r\n");
+            assert_eq!(client.run(&format!("CONFIG SET {setting}")), "+OK\r\n");
             assert!(encoding(&mut client).contains(large), "{setting}");
-            assert_eq!(client.say(&format!("CONFIG SET {name} {usual}")), "+OK\r\n");
+            assert_eq!(client.run(&format!("CONFIG SET {name} {usual}")), "+OK\r\n");
             assert!(encoding(&mut client).contains(small), "{setting}");
         }
         // Trimming to about a length takes a hundred nodes.
-        client.say("CONFIG SET stream-node-max-entries 1");
-        (0..102).for_each(|_| drop(client.say("XADD s * f v")));
+        client.run("CONFIG SET stream-node-max-entries 1");
+        (0..102).for_each(|_| drop(client.run("XADD s * f v")));
         assert_eq!(client.request("XTRIM s MAXLEN ~ 1"), ":100|");
         // As near as there is.
-        client.say("CONFIG SET hash-max-listpack-entries 1000000 stream-node-max-entries 0");
+        client.run("CONFIG SET hash-max-listpack-entries 1000000 stream-node-max-entries 0");
         assert!(client.request("CONFIG GET hash-max-listpack-entries").contains("|65535|"));
         assert!(client.request("CONFIG GET stream-node-max-entries").contains("|100|"));
     }
@@ -485,7 +485,7 @@ mod tests {
         assert_eq!(client.request("CONFIG GET timeout"), "*2|$7|timeout|$2|10|");
         assert_eq!(other.request("CONFIG GET maxmemory"), "*2|$9|maxmemory|$7|2097152|");
         assert_eq!(other.request("CONFIG GET maxmemory-policy"), "*2|$16|maxmemory-policy|$11|allkeys-lfu|");
-        client.say("MULTI");
+        client.run("MULTI");
         assert_eq!(client.request("CONFIG SET maxmemory 3mb"), "+QUEUED|");
         assert_eq!(client.request("EXEC"), "*1|+OK|");
         cluster.commit();
@@ -517,8 +517,8 @@ mod tests {
             ("CONFIG SET timeout 0 save", "-ERR syntax error"),
             ("CONFIG SET timeout", "-ERR wrong number of arguments for 'config|set' command"),
         ] {
-            assert_eq!(client.say(line), format!("{reply}\r\n"), "{line}");
+            assert_eq!(client.run(line), format!("{reply}\r\n"), "{line}");
         }
-        assert!(client.say("CONFIG HELP").starts_with("*11\r\n+CONFIG <subcommand>"));
+        assert!(client.run("CONFIG HELP").starts_with("*11\r\n+CONFIG <subcommand>"));
     }
 }

@@ -312,14 +312,14 @@ mod tests {
     fn hello_greets_in_the_version_it_agrees_on() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        assert_eq!(client.say("HELLO"), hello_of("*14", 2, 1, "standalone"));
-        assert_eq!(client.say("HELLO 3"), hello_of("%7", 3, 1, "standalone"));
-        assert_eq!(client.say("HELLO"), hello_of("%7", 3, 1, "standalone"));
-        assert_eq!(client.say("GET none"), "_\r\n");
-        assert_eq!(client.say("HELLO 2"), hello_of("*14", 2, 1, "standalone"));
+        assert_eq!(client.run("HELLO"), hello_of("*14", 2, 1, "standalone"));
+        assert_eq!(client.run("HELLO 3"), hello_of("%7", 3, 1, "standalone"));
+        assert_eq!(client.run("HELLO"), hello_of("%7", 3, 1, "standalone"));
+        assert_eq!(client.run("GET none"), "_\r\n");
+        assert_eq!(client.run("HELLO 2"), hello_of("*14", 2, 1, "standalone"));
         let mut client = cluster.client(0, ListenerKind::Cluster);
-        assert_eq!(client.say("hello 3 auth default any SetName me"), hello_of("%7", 3, 2, "cluster"));
-        assert_eq!(client.say("CLIENT GETNAME"), "$2\r\nme\r\n");
+        assert_eq!(client.run("hello 3 auth default any SetName me"), hello_of("%7", 3, 2, "cluster"));
+        assert_eq!(client.run("CLIENT GETNAME"), "$2\r\nme\r\n");
     }
 
     #[test]
@@ -335,9 +335,9 @@ mod tests {
             ("HELLO 3 SETNAME x AUTH nobody x", "WRONGPASS invalid username-password pair or user is disabled."),
             ("HELLO 3 SETNAME \"a b\"", "ERR Client names cannot contain spaces, newlines or special characters."),
         ] {
-            assert_eq!(client.say(line), format!("-{error}\r\n"));
+            assert_eq!(client.run(line), format!("-{error}\r\n"));
         }
-        assert_eq!(client.say("CLIENT GETNAME"), "$-1\r\n");
+        assert_eq!(client.run("CLIENT GETNAME"), "$-1\r\n");
     }
 
     #[test]
@@ -345,25 +345,25 @@ mod tests {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         assert_eq!(
-            client.say("AUTH secret"),
+            client.run("AUTH secret"),
             "-ERR AUTH <password> called without any password configured for the default user. \
              Are you sure your configuration is correct?\r\n"
         );
-        assert_eq!(client.say("AUTH default secret"), "+OK\r\n");
+        assert_eq!(client.run("AUTH default secret"), "+OK\r\n");
         assert_eq!(
-            client.say("AUTH root secret"),
+            client.run("AUTH root secret"),
             "-WRONGPASS invalid username-password pair or user is disabled.\r\n"
         );
-        assert_eq!(client.say("AUTH a b c"), "-ERR syntax error\r\n");
+        assert_eq!(client.run("AUTH a b c"), "-ERR syntax error\r\n");
     }
 
     #[test]
     fn ping_and_echo() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        assert_eq!(client.say("PING"), "+PONG\r\n");
-        assert_eq!(client.say("PING hi"), "$2\r\nhi\r\n");
-        assert_eq!(client.say("PING a b"), "-ERR wrong number of arguments for 'ping' command\r\n");
+        assert_eq!(client.run("PING"), "+PONG\r\n");
+        assert_eq!(client.run("PING hi"), "$2\r\nhi\r\n");
+        assert_eq!(client.run("PING a b"), "-ERR wrong number of arguments for 'ping' command\r\n");
         assert_eq!(client.call(&["ECHO", "a\r\nb"]), "$4\r\na\r\nb\r\n");
     }
 
@@ -382,21 +382,21 @@ mod tests {
             assert_eq!(client.call(&["SELECT", index]), format!("{reply}\r\n"));
         }
         let mut client = cluster.client(0, ListenerKind::Cluster);
-        assert_eq!(client.say("SELECT 0"), "+OK\r\n");
-        assert_eq!(client.say("SELECT 1"), "-ERR SELECT is not allowed in cluster mode\r\n");
+        assert_eq!(client.run("SELECT 0"), "+OK\r\n");
+        assert_eq!(client.run("SELECT 1"), "-ERR SELECT is not allowed in cluster mode\r\n");
     }
 
     #[test]
     fn reset_starts_anew() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        client.say("HELLO 3 SETNAME me");
-        client.say("SELECT 3");
-        client.say("SET k v");
-        assert_eq!(client.say("RESET"), "+RESET\r\n");
-        assert_eq!(client.say("GET k"), "$-1\r\n");
-        assert_eq!(client.say("CLIENT GETNAME"), "$-1\r\n");
-        let info = client.say("CLIENT INFO");
+        client.run("HELLO 3 SETNAME me");
+        client.run("SELECT 3");
+        client.run("SET k v");
+        assert_eq!(client.run("RESET"), "+RESET\r\n");
+        assert_eq!(client.run("GET k"), "$-1\r\n");
+        assert_eq!(client.run("CLIENT GETNAME"), "$-1\r\n");
+        let info = client.run("CLIENT INFO");
         assert!(info.contains(" db=0 ") && info.contains(" resp=2 "), "{info}");
     }
 
@@ -404,29 +404,29 @@ mod tests {
     fn a_client_is_listed_as_redis_does() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        assert_eq!(client.say("CLIENT ID"), ":1\r\n");
-        assert_eq!(client.say("CLIENT SETNAME me"), "+OK\r\n");
-        assert_eq!(client.say("CLIENT SETINFO LIB-NAME redis-py"), "+OK\r\n");
-        assert_eq!(client.say("CLIENT SETINFO lib-ver 5.0.1"), "+OK\r\n");
-        assert_eq!(client.say("CLIENT NO-TOUCH ON"), "+OK\r\n");
-        client.say("SELECT 4");
+        assert_eq!(client.run("CLIENT ID"), ":1\r\n");
+        assert_eq!(client.run("CLIENT SETNAME me"), "+OK\r\n");
+        assert_eq!(client.run("CLIENT SETINFO LIB-NAME redis-py"), "+OK\r\n");
+        assert_eq!(client.run("CLIENT SETINFO lib-ver 5.0.1"), "+OK\r\n");
+        assert_eq!(client.run("CLIENT NO-TOUCH ON"), "+OK\r\n");
+        client.run("SELECT 4");
         fixture::pass(Duration::from_secs(30));
         let line = "id=1 addr=192.0.2.1:40000 laddr=10.0.0.1:6379 fd=-1 name=me age=30 idle=0 flags=T db=4 sub=0 psub=0 ssub=0 \
                     multi=-1 watch=0 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r \
                     cmd=client|info user=default redir=-1 resp=2 lib-name=redis-py lib-ver=5.0.1\n";
-        assert_eq!(client.say("CLIENT INFO"), format!("${}\r\n{line}\r\n", line.len()));
+        assert_eq!(client.run("CLIENT INFO"), format!("${}\r\n{line}\r\n", line.len()));
         let mut second = cluster.client(0, ListenerKind::Cluster);
-        let list = second.say("CLIENT LIST");
+        let list = second.run("CLIENT LIST");
         let ids: Vec<&str> = list.lines().skip(1).filter_map(|line| line.split(' ').next()).collect();
         assert_eq!(ids, ["id=1", "id=2", ""]);
         assert!(
-            second.say("CLIENT LIST ID 2 7").contains("id=2 ") && !second.say("CLIENT LIST ID 2 7").contains("id=1 ")
+            second.run("CLIENT LIST ID 2 7").contains("id=2 ") && !second.run("CLIENT LIST ID 2 7").contains("id=1 ")
         );
-        assert_eq!(second.say("CLIENT LIST TYPE pubsub"), "$0\r\n\r\n");
-        assert!(second.say("CLIENT LIST TYPE normal").contains("id=1 "));
-        assert_eq!(second.say("CLIENT LIST TYPE odd"), "-ERR Unknown client type 'odd'\r\n");
-        assert_eq!(second.say("CLIENT LIST ID x"), "-ERR Invalid client ID\r\n");
-        assert_eq!(second.say("CLIENT LIST BOGUS"), "-ERR syntax error\r\n");
+        assert_eq!(second.run("CLIENT LIST TYPE pubsub"), "$0\r\n\r\n");
+        assert!(second.run("CLIENT LIST TYPE normal").contains("id=1 "));
+        assert_eq!(second.run("CLIENT LIST TYPE odd"), "-ERR Unknown client type 'odd'\r\n");
+        assert_eq!(second.run("CLIENT LIST ID x"), "-ERR Invalid client ID\r\n");
+        assert_eq!(second.run("CLIENT LIST BOGUS"), "-ERR syntax error\r\n");
     }
 
     #[test]
@@ -436,7 +436,7 @@ mod tests {
         let spaces = "cannot contain spaces, newlines or special characters.";
         assert_eq!(client.call(&["CLIENT", "SETNAME", "a b"]), format!("-ERR Client names {spaces}\r\n"));
         assert_eq!(client.call(&["CLIENT", "SETINFO", "lib-name", "a\nb"]), format!("-ERR lib-name {spaces}\r\n"));
-        assert_eq!(client.say("CLIENT SETINFO lib-colour red"), "-ERR Unrecognized option 'lib-colour'\r\n");
+        assert_eq!(client.run("CLIENT SETINFO lib-colour red"), "-ERR Unrecognized option 'lib-colour'\r\n");
         let long = "x".repeat(NAME_BYTES_MAX + 1);
         assert_eq!(
             client.call(&["CLIENT", "SETNAME", &long]),
@@ -444,7 +444,7 @@ mod tests {
         );
         client.call(&["CLIENT", "SETNAME", "me"]);
         assert_eq!(client.call(&["CLIENT", "SETNAME", ""]), "+OK\r\n");
-        assert_eq!(client.say("CLIENT GETNAME"), "$-1\r\n", "an empty name takes it back");
+        assert_eq!(client.run("CLIENT GETNAME"), "$-1\r\n", "an empty name takes it back");
     }
 
     #[test]
@@ -456,7 +456,7 @@ mod tests {
             assert_eq!(client.call(&["CLIENT", name, "OFF"]), "+OK\r\n");
             assert_eq!(client.call(&["CLIENT", name, "maybe"]), "-ERR syntax error\r\n");
         }
-        assert_eq!(client.say("CLIENT CAPA redirect"), "+OK\r\n");
-        assert!(client.say("CLIENT HELP").contains("CLIENT <subcommand>"));
+        assert_eq!(client.run("CLIENT CAPA redirect"), "+OK\r\n");
+        assert!(client.run("CLIENT HELP").contains("CLIENT <subcommand>"));
     }
 }

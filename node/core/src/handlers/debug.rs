@@ -104,13 +104,13 @@ mod tests {
         let begun = client.node.now();
         assert_eq!(client.request("DEBUG SLEEP 0.5"), "+OK|");
         assert!(client.node.now() - begun >= Duration::from_millis(500));
-        client.say("SET k v PX 10");
+        client.run("SET k v PX 10");
         assert!(client.request("DEBUG OBJECT k").starts_with("+Value at:0x0 refcount:1 encoding:embstr "));
         assert_eq!(client.request("DEBUG SET-ACTIVE-EXPIRE 0"), "+OK|");
         fixture::pass(Duration::from_secs(5));
         client.node.maintain(0, 1);
         assert_eq!(client.node.items(), 1);
-        client.say("DEBUG SET-ACTIVE-EXPIRE 1");
+        client.run("DEBUG SET-ACTIVE-EXPIRE 1");
         client.node.maintain(0, 1);
         assert_eq!(client.node.items(), 0);
         assert!(client.request("DEBUG JMAP").starts_with("-ERR DEBUG JMAP is not there"));

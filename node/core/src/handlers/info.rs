@@ -469,7 +469,7 @@ pub(super) mod tests {
 
     /// The fields of `INFO`, by name.
     pub(in crate::handlers) fn info_of(client: &mut Caller<'_>, sections: &str) -> BTreeMap<String, String> {
-        let reply = client.say(&format!("INFO {sections}"));
+        let reply = client.run(&format!("INFO {sections}"));
         let fields = reply.lines().filter_map(|line| line.split_once(':'));
         fields.map(|(field, value)| (field.to_string(), value.to_string())).collect()
     }
@@ -496,16 +496,16 @@ pub(super) mod tests {
             "Keyspace",
             "Namespaces",
         ];
-        assert_eq!(sections_of(&client.say("INFO")), default);
-        assert_eq!(sections_of(&client.say("INFO default")), default);
-        assert_eq!(sections_of(&client.say("INFO ALL")).len(), SECTIONS.len());
-        assert_eq!(sections_of(&client.say("INFO everything")).len(), SECTIONS.len());
-        assert_eq!(sections_of(&client.say("info server KEYSPACE")), ["Server", "Keyspace"]);
-        assert_eq!(client.say("INFO nosuch"), "$0\r\n\r\n");
-        client.say("HELLO 3");
+        assert_eq!(sections_of(&client.run("INFO")), default);
+        assert_eq!(sections_of(&client.run("INFO default")), default);
+        assert_eq!(sections_of(&client.run("INFO ALL")).len(), SECTIONS.len());
+        assert_eq!(sections_of(&client.run("INFO everything")).len(), SECTIONS.len());
+        assert_eq!(sections_of(&client.run("info server KEYSPACE")), ["Server", "Keyspace"]);
+        assert_eq!(client.run("INFO nosuch"), "$0\r\n\r\n");
+        client.run("HELLO 3");
         assert!(
-            client.say("INFO replication").starts_with("=")
-                && client.say("INFO replication").contains("txt:# Replication\r\n")
+            client.run("INFO replication").starts_with("=")
+                && client.run("INFO replication").contains("txt:# Replication\r\n")
         );
     }
 
@@ -515,11 +515,11 @@ pub(super) mod tests {
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let other = cluster.client(0, ListenerKind::Cluster);
         client.node.set_process_memory(9 << 20, 77);
-        client.say("SET k v");
-        client.say("SET t v EX 100000");
-        client.say("GET k");
-        client.say("GET none");
-        client.say("BOGUS");
+        client.run("SET k v");
+        client.run("SET t v EX 100000");
+        client.run("GET k");
+        client.run("GET none");
+        client.run("BOGUS");
         fixture::pass(Duration::from_secs(90_000));
         let info = info_of(&mut client, "");
         for (field, value) in [
@@ -574,24 +574,24 @@ pub(super) mod tests {
         let mine = key_of(0, 2, 0);
         client.call(&["SET", &mine, "x"]);
         client.call(&["INCR", &mine]);
-        client.say("CLIENT SETNAME me");
+        client.run("CLIENT SETNAME me");
         let info = info_of(&mut client, "commandstats latencystats");
         assert_eq!(info["cmdstat_set"], "calls=1,usec=0,usec_per_call=0.00,rejected_calls=0,failed_calls=0");
         assert_eq!(info["cmdstat_incr"], "calls=1,usec=0,usec_per_call=0.00,rejected_calls=0,failed_calls=1");
         assert!(info.contains_key("cmdstat_client|setname"));
         assert!(info.contains_key("latency_percentiles_usec_set") && !info.contains_key("cmdstat_get"));
         let before = client.node.traffic();
-        assert_eq!(client.say("CONFIG RESETSTAT"), "+OK\r\n");
+        assert_eq!(client.run("CONFIG RESETSTAT"), "+OK\r\n");
         let info = info_of(&mut client, "all");
         assert!(!info.contains_key("cmdstat_set") && !info.contains_key("errorstat_ERR"));
         assert!(!info.contains_key("latency_percentiles_usec_set"));
         assert_eq!(info["total_commands_processed"], "1", "the reset itself ends after its own reading");
         assert_eq!(info["total_error_replies"], "0");
         assert!(client.node.traffic().commands > before.commands, "reports never go back");
-        client.say("CONFIG RESETSTAT");
-        client.say("MULTI");
+        client.run("CONFIG RESETSTAT");
+        client.run("MULTI");
         assert_eq!(client.call(&["SET", &mine, "x"]), "+QUEUED\r\n");
-        assert_eq!(client.say("EXEC"), "*1\r\n+OK\r\n");
+        assert_eq!(client.run("EXEC"), "*1\r\n+OK\r\n");
         let info = info_of(&mut client, "commandstats");
         for command in ["multi", "set", "exec"] {
             assert!(info[&format!("cmdstat_{command}")].starts_with("calls=1,"), "once, when it runs: {info:?}");
@@ -612,10 +612,10 @@ pub(super) mod tests {
         metadata.namespaces.insert(spec.name.clone(), spec);
         cluster.publish(&metadata);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        client.say("SET session:1 v");
-        client.say("GET session:1");
-        client.say("GET session:2");
-        client.say("SET other v");
+        client.run("SET session:1 v");
+        client.run("GET session:1");
+        client.run("GET session:2");
+        client.run("SET other v");
         let info = info_of(&mut client, "namespaces");
         let stats = &info["namespace_sessions"];
         assert!(stats.starts_with("items=1,stored_bytes=10,bytes="), "{stats}");
@@ -642,11 +642,11 @@ pub(super) mod tests {
         metadata.namespaces.insert(spec.name.clone(), spec);
         cluster.publish(&metadata);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        client.say("SELECT 3");
+        client.run("SELECT 3");
         let info = info_of(&mut client, "memory");
         assert_eq!((&*info["maxmemory_policy"], &*info["maxmemory"]), ("noeviction", "1048576"));
         assert_eq!(client.request("CONFIG GET maxmemory-policy"), "*2|$16|maxmemory-policy|$10|noeviction|");
-        client.say("SELECT 0");
+        client.run("SELECT 0");
         assert_eq!(info_of(&mut client, "memory")["maxmemory_policy"], "allkeys-lru");
     }
 

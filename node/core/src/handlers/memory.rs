@@ -139,7 +139,7 @@ mod tests {
     fn databases_with_keys_have_their_overhead() {
         let cluster = Cluster::new(1);
         let client = &mut cluster.client(0, ListenerKind::Gateway);
-        client.say("MSET a 1 b 2");
+        client.run("MSET a 1 b 2");
         let stats = client.request("MEMORY STATS");
         assert!(stats.contains("$4|db.0|*4|$23|overhead.hashtable.main|:34|"), "{stats}");
         assert!(!stats.contains("db.1|"));
@@ -150,9 +150,9 @@ mod tests {
         let cluster = Cluster::new(1);
         let client = &mut cluster.client(0, ListenerKind::Gateway);
         // A header of 7 bytes, one more for a length above 255, and 10 of a table.
-        client.say("SET a 1");
-        assert_eq!(client.say("MEMORY USAGE a"), ":19\r\n");
-        client.say(&format!("SET a {}", "x".repeat(1000)));
-        assert_eq!(client.say("memory usage a samples 5"), ":1019\r\n");
+        client.run("SET a 1");
+        assert_eq!(client.run("MEMORY USAGE a"), ":19\r\n");
+        client.run(&format!("SET a {}", "x".repeat(1000)));
+        assert_eq!(client.run("memory usage a samples 5"), ":1019\r\n");
     }
 }

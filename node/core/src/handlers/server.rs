@@ -216,12 +216,12 @@ mod tests {
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let keys: Vec<String> = (0..3).map(|node| key_of(node, 3, 0)).collect();
         for key in &keys {
-            client.say(&format!("SET {key} zero"));
+            client.run(&format!("SET {key} zero"));
             assert_eq!(client.request(&format!("MOVE {key} 2")), ":1|");
             assert_eq!(client.request(&format!("MOVE {key} 2")), ":0|");
         }
         assert_eq!(client.request("DBSIZE"), ":0|");
-        client.say("SELECT 2");
+        client.run("SELECT 2");
         assert_eq!(client.request("DBSIZE"), ":3|");
         assert_eq!(client.request("FLUSHDB"), "+OK|");
         assert_eq!(client.request("DBSIZE"), ":0|");
@@ -235,18 +235,18 @@ mod tests {
     fn databases_are_counted_and_flushed_each() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        client.say("SET a v");
-        client.say("SELECT 1");
-        client.say("MSET b v c v");
-        assert_eq!(client.say("DBSIZE"), ":2\r\n");
+        client.run("SET a v");
+        client.run("SELECT 1");
+        client.run("MSET b v c v");
+        assert_eq!(client.run("DBSIZE"), ":2\r\n");
         assert_eq!(info_of(&mut client, "keyspace")["db1"], "keys=2,expires=0,avg_ttl=0");
-        assert_eq!(client.say("FLUSHDB NOW"), "-ERR syntax error\r\n");
-        assert_eq!(client.say("FLUSHDB ASYNC"), "+OK\r\n");
-        assert_eq!(client.say("DBSIZE"), ":0\r\n");
-        client.say("SELECT 0");
-        assert_eq!(client.say("DBSIZE"), ":1\r\n");
-        assert_eq!(client.say("FLUSHALL sync"), "+OK\r\n");
-        assert_eq!(client.say("DBSIZE"), ":0\r\n");
+        assert_eq!(client.run("FLUSHDB NOW"), "-ERR syntax error\r\n");
+        assert_eq!(client.run("FLUSHDB ASYNC"), "+OK\r\n");
+        assert_eq!(client.run("DBSIZE"), ":0\r\n");
+        client.run("SELECT 0");
+        assert_eq!(client.run("DBSIZE"), ":1\r\n");
+        assert_eq!(client.run("FLUSHALL sync"), "+OK\r\n");
+        assert_eq!(client.run("DBSIZE"), ":0\r\n");
     }
 
     #[test]
@@ -255,20 +255,20 @@ mod tests {
         let mut client = cluster.client(0, ListenerKind::Gateway);
         fixture::pass(Duration::from_millis(5));
         let (seconds, micros) = ((UNIX_MS / 1000).to_string(), "5000");
-        assert_eq!(client.say("TIME"), format!("*2\r\n${}\r\n{seconds}\r\n$4\r\n{micros}\r\n", seconds.len()));
-        assert_eq!(client.say("ROLE"), "*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n");
+        assert_eq!(client.run("TIME"), format!("*2\r\n${}\r\n{seconds}\r\n$4\r\n{micros}\r\n", seconds.len()));
+        assert_eq!(client.run("ROLE"), "*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n");
         fixture::pass(Duration::from_secs(90));
-        assert_eq!(client.say("LASTSAVE"), format!(":{seconds}\r\n"), "the start, since nothing was saved");
-        assert!(client.say("BGSAVE").starts_with("-ERR BGSAVE is not a client's business"));
-        assert!(client.say("LOLWUT 5 6 7").contains("Redis ver. 7."));
-        assert_eq!(client.say("MODULE LIST"), "*0\r\n");
-        assert!(client.say("MODULE LOAD /x").starts_with("-ERR unknown subcommand 'LOAD'"));
-        assert_eq!(client.say("WAIT 1 100"), ":0\r\n");
-        assert_eq!(client.say("WAIT x 100"), "-ERR value is not an integer or out of range\r\n");
-        assert_eq!(client.say("WAIT 1 x"), "-ERR timeout is not an integer or out of range\r\n");
-        assert_eq!(client.say("WAIT 1 -1"), "-ERR timeout is negative\r\n");
-        assert_eq!(client.say("ACL WHOAMI"), "$7\r\ndefault\r\n");
-        assert_eq!(client.say("ACL USERS"), "*1\r\n$7\r\ndefault\r\n");
-        assert!(client.say("ACL LIST").contains("user default on nopass"));
+        assert_eq!(client.run("LASTSAVE"), format!(":{seconds}\r\n"), "the start, since nothing was saved");
+        assert!(client.run("BGSAVE").starts_with("-ERR BGSAVE is not a client's business"));
+        assert!(client.run("LOLWUT 5 6 7").contains("Redis ver. 7."));
+        assert_eq!(client.run("MODULE LIST"), "*0\r\n");
+        assert!(client.run("MODULE LOAD /x").starts_with("-ERR unknown subcommand 'LOAD'"));
+        assert_eq!(client.run("WAIT 1 100"), ":0\r\n");
+        assert_eq!(client.run("WAIT x 100"), "-ERR value is not an integer or out of range\r\n");
+        assert_eq!(client.run("WAIT 1 x"), "-ERR timeout is not an integer or out of range\r\n");
+        assert_eq!(client.run("WAIT 1 -1"), "-ERR timeout is negative\r\n");
+        assert_eq!(client.run("ACL WHOAMI"), "$7\r\ndefault\r\n");
+        assert_eq!(client.run("ACL USERS"), "*1\r\n$7\r\ndefault\r\n");
+        assert!(client.run("ACL LIST").contains("user default on nopass"));
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 fn leased(count: usize) -> Cluster {
     let cluster = Cluster::new(count);
     renew(&cluster, 0..count);
-    cluster.talk();
+    cluster.exchange_interests();
     cluster
 }
 
@@ -29,19 +29,19 @@ fn what_is_invalidated_at_one_node_is_gone_at_all() {
     let cluster = leased(3);
     let mut clients: Vec<_> = (0..3).map(|number| cluster.client(number, ListenerKind::Gateway)).collect();
     for key in ["a", "b", "c", "d", "e", "f"] {
-        assert_eq!(clients[0].say(&format!("SET {key} 1 TAGS 2 all {key}")), "+OK\r\n");
+        assert_eq!(clients[0].run(&format!("SET {key} 1 TAGS 2 all {key}")), "+OK\r\n");
     }
-    clients[0].say("SET plain 1");
-    assert_eq!(clients[1].say("INVALIDATE TAG c d"), "+OK\r\n");
+    clients[0].run("SET plain 1");
+    assert_eq!(clients[1].run("INVALIDATE TAG c d"), "+OK\r\n");
     let all = "MGET a b c d e f plain";
     let left = "*7\r\n$1\r\n1\r\n$1\r\n1\r\n$-1\r\n$-1\r\n$1\r\n1\r\n$1\r\n1\r\n$1\r\n1\r\n";
-    clients.iter_mut().for_each(|client| assert_eq!(client.say(all), left));
-    clients[2].say("SET c 2 TAGS 1 all");
-    assert_eq!(clients[0].say("INVALIDATE TAG c"), "+OK\r\n");
-    assert_eq!(clients[1].say("GET c"), "$1\r\n2\r\n", "it has not this tag any more");
-    assert_eq!(clients[2].say("INVALIDATE TAG all"), "+OK\r\n");
+    clients.iter_mut().for_each(|client| assert_eq!(client.run(all), left));
+    clients[2].run("SET c 2 TAGS 1 all");
+    assert_eq!(clients[0].run("INVALIDATE TAG c"), "+OK\r\n");
+    assert_eq!(clients[1].run("GET c"), "$1\r\n2\r\n", "it has not this tag any more");
+    assert_eq!(clients[2].run("INVALIDATE TAG all"), "+OK\r\n");
     let none = format!("*7\r\n{}$1\r\n1\r\n", "$-1\r\n".repeat(6));
-    clients.iter_mut().for_each(|client| assert_eq!(client.say(all), none));
+    clients.iter_mut().for_each(|client| assert_eq!(client.run(all), none));
 }
 
 #[test]
@@ -54,9 +54,9 @@ fn a_primary_that_is_ahead_has_the_marks_put_again() {
         .iter()
         .enumerate()
         .for_each(|(number, node)| node.engine().invalidations().raise(100 * number as u64));
-    keys.iter().for_each(|key| _ = clients[0].say(&format!("SET {key} 1 TAGS 1 t")));
-    assert_eq!(clients[0].say("INVALIDATE TAG t"), "+OK\r\n");
-    keys.iter().for_each(|key| assert_eq!(clients[1].say(&format!("GET {key}")), "$-1\r\n"));
+    keys.iter().for_each(|key| _ = clients[0].run(&format!("SET {key} 1 TAGS 1 t")));
+    assert_eq!(clients[0].run("INVALIDATE TAG t"), "+OK\r\n");
+    keys.iter().for_each(|key| assert_eq!(clients[1].run(&format!("GET {key}")), "$-1\r\n"));
     let clocks: Vec<u64> = cluster.nodes.iter().map(|node| node.engine().invalidations().clock()).collect();
     assert!(clocks.iter().all(|logical_time| *logical_time >= 200), "{clocks:?}");
 }
@@ -67,13 +67,13 @@ fn a_node_that_does_not_answer_is_waited_for_until_it_is_down() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     cluster.broken.borrow_mut().insert(id(2), ForwardError::TimedOut);
     let late = "-TIMEOUT the invalidation is not confirmed by n3; say it again\r\n";
-    assert_eq!(client.say("INVALIDATE TAG t"), late);
+    assert_eq!(client.run("INVALIDATE TAG t"), late);
     let mut metadata = fixture::metadata(3);
     metadata.epoch.0 += 1;
     metadata.nodes.get_mut(&id(2)).expect("a node").state = NodeState::Down;
     cluster.publish(&metadata);
-    assert_eq!(client.say("INVALIDATE TAG t"), "+OK\r\n");
-    assert_eq!(client.say("INVALIDATE PREFIX page: user:"), "+OK\r\n");
+    assert_eq!(client.run("INVALIDATE TAG t"), "+OK\r\n");
+    assert_eq!(client.run("INVALIDATE PREFIX page: user:"), "+OK\r\n");
 }
 
 #[test]
@@ -85,17 +85,17 @@ fn a_node_without_a_lease_invalidates_nothing_and_shows_nothing_that_has_tags() 
         cluster.nodes[0].view().is_mine(slot)
     });
     let mine = mine.expect("one of a hundred");
-    client.say(&format!("SET {mine} 1 TAGS 1 t"));
-    client.say(&format!("SET {mine}.plain 1"));
-    assert_eq!(client.say(&format!("GET {mine}")), "$1\r\n1\r\n");
+    client.run(&format!("SET {mine} 1 TAGS 1 t"));
+    client.run(&format!("SET {mine}.plain 1"));
+    assert_eq!(client.run(&format!("GET {mine}")), "$1\r\n1\r\n");
     cluster.nodes[0].drop_lease();
-    assert_eq!(client.say(&format!("GET {mine}")), "$-1\r\n");
-    assert!(client.say("INVALIDATE TAG t").starts_with("-CLUSTERDOWN"));
+    assert_eq!(client.run(&format!("GET {mine}")), "$-1\r\n");
+    assert!(client.run("INVALIDATE TAG t").starts_with("-CLUSTERDOWN"));
     pass(Duration::from_secs(10));
     renew(&cluster, 0..1);
-    assert_eq!(client.say(&format!("GET {mine}")), "$-1\r\n", "others may know more");
-    cluster.talk();
-    assert_eq!(client.say(&format!("GET {mine}")), "$1\r\n1\r\n");
+    assert_eq!(client.run(&format!("GET {mine}")), "$-1\r\n", "others may know more");
+    cluster.exchange_interests();
+    assert_eq!(client.run(&format!("GET {mine}")), "$1\r\n1\r\n");
 }
 
 #[test]
@@ -104,36 +104,36 @@ fn a_node_that_was_away_gets_the_marks_before_its_lease_counts() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut other = cluster.client(2, ListenerKind::Gateway);
     let keys: Vec<String> = (0..40).map(|number| format!("k{number}")).collect();
-    keys.iter().for_each(|key| _ = client.say(&format!("SET {key} 1 TAGS 1 t")));
+    keys.iter().for_each(|key| _ = client.run(&format!("SET {key} 1 TAGS 1 t")));
     let mut metadata = fixture::metadata(3);
     metadata.epoch.0 += 1;
     metadata.nodes.get_mut(&id(2)).expect("a node").state = NodeState::Down;
     cluster.nodes[..2].iter().for_each(|node| node.publish(metadata.clone().into(), None));
     cluster.nodes[2].drop_lease();
-    assert_eq!(client.say("INVALIDATE TAG t"), "+OK\r\n");
+    assert_eq!(client.run("INVALIDATE TAG t"), "+OK\r\n");
     metadata.epoch.0 += 1;
     metadata.nodes.get_mut(&id(2)).expect("a node").state = NodeState::Up;
     pass(Duration::from_secs(10));
     cluster.publish(&metadata);
     renew(&cluster, 2..3);
     assert!(!cluster.nodes[2].has_lease(cluster.nodes[2].monotonic()));
-    cluster.talk();
+    cluster.exchange_interests();
     assert!(cluster.nodes[2].has_lease(cluster.nodes[2].monotonic()));
-    keys.iter().for_each(|key| assert_eq!(other.say(&format!("GET {key}")), "$-1\r\n"));
+    keys.iter().for_each(|key| assert_eq!(other.run(&format!("GET {key}")), "$-1\r\n"));
 }
 
 #[test]
 fn what_cannot_be_invalidated_is_said() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(client.say("INVALIDATE TAG t"), "+OK\r\n");
-    assert_eq!(client.say("INVALIDATE THING t"), "-ERR syntax error\r\n");
-    assert_eq!(client.say("INVALIDATE TAG"), "-ERR wrong number of arguments for 'invalidate' command\r\n");
+    assert_eq!(client.run("INVALIDATE TAG t"), "+OK\r\n");
+    assert_eq!(client.run("INVALIDATE THING t"), "-ERR syntax error\r\n");
+    assert_eq!(client.run("INVALIDATE TAG"), "-ERR wrong number of arguments for 'invalidate' command\r\n");
     let long = "x".repeat(1025);
-    assert_eq!(client.say(&format!("INVALIDATE TAG {long}")), "-ERR a tag has at most 1024 bytes\r\n");
-    assert_eq!(client.say(&format!("INVALIDATE PREFIX {long}")), "-ERR a prefix has at most 1024 bytes\r\n");
-    client.say("MULTI");
-    assert_eq!(client.say("INVALIDATE TAG t"), "-ERR Command not allowed inside a transaction\r\n");
+    assert_eq!(client.run(&format!("INVALIDATE TAG {long}")), "-ERR a tag has at most 1024 bytes\r\n");
+    assert_eq!(client.run(&format!("INVALIDATE PREFIX {long}")), "-ERR a prefix has at most 1024 bytes\r\n");
+    client.run("MULTI");
+    assert_eq!(client.run("INVALIDATE TAG t"), "-ERR Command not allowed inside a transaction\r\n");
 }
 
 #[test]
@@ -144,32 +144,32 @@ fn a_cluster_with_a_node_of_an_earlier_release_has_no_tags() {
     cluster.publish(&metadata);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let refused = "-ERR keys can have tags once all nodes of the cluster run this release\r\n";
-    assert_eq!(client.say("SET a 1 TAGS 1 t"), refused);
-    assert_eq!(client.say("SET a 1"), "+OK\r\n");
-    assert_eq!(client.say("TAG ADD a t"), refused);
+    assert_eq!(client.run("SET a 1 TAGS 1 t"), refused);
+    assert_eq!(client.run("SET a 1"), "+OK\r\n");
+    assert_eq!(client.run("TAG ADD a t"), refused);
     let (there, carried) = (fixture::key_of(1, 3, 0), cluster.carried.get());
     for request in ["SET _ 1 EX 5 TAGS 1 t", "SET _ 1 TAGSOF 1 _", "TAG ADD _ t", "TAG HAS _ t"] {
-        assert_eq!(client.say(&request.replace('_', &there)), refused);
+        assert_eq!(client.run(&request.replace('_', &there)), refused);
     }
     assert_eq!(cluster.carried.get(), carried, "the other node may not know what it is asked");
     let refused = "-ERR INVALIDATE works once all nodes of the cluster run this release\r\n";
-    assert_eq!(client.say("INVALIDATE TAG t"), refused);
-    assert_eq!(client.say("GET a"), "$1\r\n1\r\n");
+    assert_eq!(client.run("INVALIDATE TAG t"), refused);
+    assert_eq!(client.run("GET a"), "$1\r\n1\r\n");
 }
 
 #[test]
 fn an_event_that_has_an_id_is_done_once() {
     let cluster = leased(3);
     let mut clients: Vec<_> = (0..2).map(|number| cluster.client(number, ListenerKind::Gateway)).collect();
-    clients[0].say("SET a 1 TAGS 1 t");
-    assert_eq!(clients[0].say("INVALIDATE ID e1 TAG t"), "+OK\r\n");
-    clients[0].say("SET a 2 TAGS 1 t");
-    assert_eq!(clients[1].say("INVALIDATE ID e1 TAG t"), "+OK\r\n");
-    assert_eq!(clients[1].say("GET a"), "$1\r\n2\r\n");
-    assert_eq!(clients[1].say("INVALIDATE ID e2"), "+OK\r\n");
-    assert_eq!(clients[0].say("INVALIDATE ID e2 TAG t"), "+OK\r\n");
-    assert_eq!(clients[1].say("INVALIDATE TAG t"), "+OK\r\n");
-    assert_eq!(clients[0].say("GET a"), "$-1\r\n");
+    clients[0].run("SET a 1 TAGS 1 t");
+    assert_eq!(clients[0].run("INVALIDATE ID e1 TAG t"), "+OK\r\n");
+    clients[0].run("SET a 2 TAGS 1 t");
+    assert_eq!(clients[1].run("INVALIDATE ID e1 TAG t"), "+OK\r\n");
+    assert_eq!(clients[1].run("GET a"), "$1\r\n2\r\n");
+    assert_eq!(clients[1].run("INVALIDATE ID e2"), "+OK\r\n");
+    assert_eq!(clients[0].run("INVALIDATE ID e2 TAG t"), "+OK\r\n");
+    assert_eq!(clients[1].run("INVALIDATE TAG t"), "+OK\r\n");
+    assert_eq!(clients[0].run("GET a"), "$-1\r\n");
 }
 
 /// A tag may be on any key, so who has not all of them ends keys and beginnings of his own.
@@ -177,10 +177,10 @@ fn an_event_that_has_an_id_is_done_once() {
 fn who_may_invalidate_what() {
     let cluster = leased(1);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(admin.say("ACL SETUSER ana on nopass +@all ~carts:*"), "+OK\r\n");
+    assert_eq!(admin.run("ACL SETUSER ana on nopass +@all ~carts:*"), "+OK\r\n");
     cluster.commit();
     let mut ana = cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(ana.say("AUTH ana x"), "+OK\r\n");
+    assert_eq!(ana.run("AUTH ana x"), "+OK\r\n");
     for (request, may) in [
         ("INVALIDATE KEY carts:1", true),
         ("INVALIDATE KEY carts:1 pages:1", false),
@@ -191,7 +191,7 @@ fn who_may_invalidate_what() {
         ("INVALIDATE SOFT TAG t", false),
         ("INVALIDATE ID e3", false),
     ] {
-        let reply = ana.say(request);
+        let reply = ana.run(request);
         assert_eq!(reply == "+OK\r\n", may, "{request}: {reply}");
         assert!(may || reply.starts_with("-NOPERM"), "{request}: {reply}");
     }
@@ -207,12 +207,12 @@ fn a_value_is_as_old_as_the_lease_that_it_was_made_for() {
     for (request, is_stored) in
         [("INVALIDATE TAG t", false), ("INVALIDATE PREFIX pag", false), ("INVALIDATE TAG other", true)]
     {
-        clients[0].say("DEL page");
-        let lease = token(clients[0].say("LEASE GET page"));
-        assert_eq!(clients[1].say(request), "+OK\r\n");
-        let stored = clients[0].say(&format!("SET page old TAGS 1 t LEASE {lease}"));
+        clients[0].run("DEL page");
+        let lease = token(clients[0].run("LEASE GET page"));
+        assert_eq!(clients[1].run(request), "+OK\r\n");
+        let stored = clients[0].run(&format!("SET page old TAGS 1 t LEASE {lease}"));
         assert_eq!(stored == "+OK\r\n", is_stored, "{request}: {stored}");
-        assert_eq!(clients[1].say("EXISTS page"), format!(":{}\r\n", u8::from(is_stored)), "{request}");
+        assert_eq!(clients[1].run("EXISTS page"), format!(":{}\r\n", u8::from(is_stored)), "{request}");
     }
 }
 
@@ -228,7 +228,7 @@ fn a_node_whose_others_are_all_down_has_a_lease() {
     node.renew_lease(node.monotonic() + Duration::from_secs(60));
     node.maintain(0, 1);
     assert!(node.has_lease(node.monotonic()));
-    assert_eq!(cluster.client(0, ListenerKind::Gateway).say("INVALIDATE TAG t"), "+OK\r\n");
+    assert_eq!(cluster.client(0, ListenerKind::Gateway).run("INVALIDATE TAG t"), "+OK\r\n");
 }
 
 #[test]
@@ -236,25 +236,25 @@ fn the_last_node_of_a_cluster_drops_what_it_cannot_vouch_for_and_shows_new_value
     let cluster = leased(2);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let old = fixture::key_of(0, 2, 0);
-    client.say(&format!("SET {old} 1 TAGS 1 t"));
+    client.run(&format!("SET {old} 1 TAGS 1 t"));
     cluster.nodes[0].drop_lease();
-    client.say("PING");
+    client.run("PING");
     let mut alone = fixture::metadata(1);
     alone.epoch.0 += 1;
     cluster.publish(&alone);
-    assert_eq!(client.say("SET k 1 TAGS 1 t"), "+OK\r\n");
-    assert_eq!(client.say(&format!("MGET k {old}")), "*2\r\n$1\r\n1\r\n$-1\r\n");
+    assert_eq!(client.run("SET k 1 TAGS 1 t"), "+OK\r\n");
+    assert_eq!(client.run(&format!("MGET k {old}")), "*2\r\n$1\r\n1\r\n$-1\r\n");
 }
 
 #[test]
 fn a_cluster_that_shrinks_to_one_node_in_order_keeps_its_tagged_values() {
     let cluster = leased(2);
     let (mut client, key) = (cluster.client(0, ListenerKind::Gateway), fixture::key_of(0, 2, 0));
-    client.say(&format!("SET {key} 1 TAGS 1 t"));
+    client.run(&format!("SET {key} 1 TAGS 1 t"));
     let mut alone = fixture::metadata(1);
     alone.epoch.0 += 1;
     cluster.publish(&alone);
-    assert_eq!(client.say(&format!("GET {key}")), "$1\r\n1\r\n");
+    assert_eq!(client.run(&format!("GET {key}")), "$1\r\n1\r\n");
 }
 
 #[test]

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 /// Lines said one after the other, each with its answer; `|` ends a line.
 fn play(client: &mut Caller<'_>, script: &[(&str, &str)]) {
-    for (said, expected) in script {
-        assert_eq!(client.memcached(said), *expected, "{said}");
+    for (request, expected) in script {
+        assert_eq!(client.memcached(request), *expected, "{request}");
     }
 }
 
@@ -95,16 +95,16 @@ fn keys_are_those_of_redis_s_clients() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Memcached);
     let mut redis = cluster.client(0, ListenerKind::Gateway);
-    redis.say("SET a hello EX 100");
+    redis.run("SET a hello EX 100");
     assert_eq!(client.memcached("get a|"), "VALUE a 0 5|hello|END|");
     client.memcached("set b 9 100 2|hi|");
     assert_eq!(redis.request("GET b"), "$2|hi|");
     assert_eq!(redis.request("TTL b"), ":100|");
     assert_eq!(redis.request("DBSIZE"), ":2|", "what is kept beside a value is no key");
-    redis.say("SET b other");
+    redis.run("SET b other");
     assert_eq!(client.memcached("get b|"), "VALUE b 0 5|other|END|", "flags were of another value");
     client.memcached("set b 9 0 2|hi|");
-    redis.say("FLUSHDB");
+    redis.run("FLUSHDB");
     assert_eq!(client.node.items(), 0);
     let month = 60 * 60 * 24 * 30;
     client.memcached(&format!("set c 0 {month} 1|x|"));
@@ -304,20 +304,20 @@ fn a_flush_can_come_later() {
     set_all(&mut client);
     assert_eq!(client.memcached("flush_all 10|"), "OK|");
     fixture::pass(Duration::from_secs(9));
-    cluster.talk();
+    cluster.exchange_interests();
     set_all(&mut client);
     assert_eq!(count(&mut client), 3);
     fixture::pass(Duration::from_secs(1));
-    cluster.talk();
+    cluster.exchange_interests();
     assert_eq!(count(&mut client), 0, "what was written meanwhile goes too, at every node");
     set_all(&mut client);
     fixture::pass(Duration::from_secs(20));
-    cluster.talk();
+    cluster.exchange_interests();
     assert_eq!(count(&mut client), 3, "once");
     assert_eq!(client.memcached("flush_all 5|flush_all|"), "OK|OK|");
     set_all(&mut client);
     fixture::pass(Duration::from_secs(6));
-    cluster.talk();
+    cluster.exchange_interests();
     assert_eq!(count(&mut client), 3, "the later request counts");
     assert_eq!(client.memcached("flush_all x|"), "CLIENT_ERROR invalid exptime argument|");
 }
@@ -407,7 +407,7 @@ fn keys_can_be_listed() {
     let cluster = Cluster::new(3);
     let mut client = cluster.client(0, ListenerKind::Memcached);
     let mut redis = cluster.client(0, ListenerKind::Gateway);
-    redis.say("HSET hash f v");
+    redis.run("HSET hash f v");
     let keys: Vec<String> = (0..3000).map(|number| format!("key {number}%")).collect();
     for key in &keys {
         assert_eq!(redis.call(&["SET", key, "abc"]), "+OK\r\n");

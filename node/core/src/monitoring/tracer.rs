@@ -145,15 +145,15 @@ mod tests {
         let node = &cluster.nodes[0];
         let (mut client, mut other) =
             (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
-        client.say("CLIENT SETNAME job");
+        client.run("CLIENT SETNAME job");
         let there = key_of(1, 2, 0);
         let by_client = TraceFilter { client: Some("job".into()), ..TraceFilter::default() };
         let by_group = TraceFilter { group: Some("key:*".into()), ..TraceFilter::default() };
         assert!(
             node.traced(1, by_client.clone()).items.is_empty() && node.traced(2, by_group.clone()).items.is_empty()
         );
-        client.say(&format!("SET {there} v\r\nPING\r\nSET a:1 secret"));
-        other.say(&format!("GET {there}"));
+        client.run(&format!("SET {there} v\r\nPING\r\nSET a:1 secret"));
+        other.run(&format!("GET {there}"));
         let shown = |id, filter: &TraceFilter| {
             let items = node.traced(id, filter.clone()).items;
             items.iter().map(|item| item.request.clone()).collect::<Vec<_>>()

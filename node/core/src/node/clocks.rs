@@ -38,8 +38,8 @@ impl Node {
     }
 
     /// Another node of the cluster says this of its clocks.
-    pub fn hear_clock(&self, node: NodeId, reading: &ClockReading) {
-        self.time.hear(node, reading, self.now());
+    pub fn receive_clock(&self, node: NodeId, reading: &ClockReading) {
+        self.time.receive(node, reading, self.now());
     }
 
     /// The leader of the cluster's metadata answered this to a heartbeat that was sent at that moment.

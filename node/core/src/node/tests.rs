@@ -173,16 +173,16 @@ fn namespaces_may_limit_how_long_keys_live() {
     metadata.namespaces.insert(short.name.clone(), short);
     cluster.publish(&metadata);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.say("SELECT 2");
-    client.say("SET a v");
-    client.say("SET b v EX 10");
-    client.say("SET c v EX 1000");
-    assert_eq!(client.say("PTTL a"), ":60000\r\n");
-    assert_eq!(client.say("PTTL b"), ":10000\r\n");
-    assert_eq!(client.say("PTTL c"), ":90000\r\n");
-    client.say("SELECT 0");
-    client.say("SET a v");
-    assert_eq!(client.say("PTTL a"), ":-1\r\n");
+    client.run("SELECT 2");
+    client.run("SET a v");
+    client.run("SET b v EX 10");
+    client.run("SET c v EX 1000");
+    assert_eq!(client.run("PTTL a"), ":60000\r\n");
+    assert_eq!(client.run("PTTL b"), ":10000\r\n");
+    assert_eq!(client.run("PTTL c"), ":90000\r\n");
+    client.run("SELECT 0");
+    client.run("SET a v");
+    assert_eq!(client.run("PTTL a"), ":-1\r\n");
 }
 
 #[test]
@@ -193,10 +193,10 @@ fn expired_entries_go_without_being_asked_for() {
     for n in 0..500 {
         client.call(&["SET", &format!("k{n}"), "v", "PX", "100"]);
     }
-    client.say("SET stays v");
-    assert_eq!(client.say("GET k1"), "$1\r\nv\r\n");
+    client.run("SET stays v");
+    assert_eq!(client.run("GET k1"), "$1\r\nv\r\n");
     pass(Duration::from_millis(101));
-    assert_eq!(client.say("GET k1"), "$-1\r\n", "the clock of a batch is read anew");
+    assert_eq!(client.run("GET k1"), "$-1\r\n", "the clock of a batch is read anew");
     for worker in 0..3 {
         (0..50).for_each(|_| node.maintain(worker, 3));
     }
@@ -219,7 +219,7 @@ fn a_node_rests_once_nobody_asks_and_looks_at_its_clocks_before_it_answers_again
         }
     };
     for _ in 0..30 {
-        client.say("SET k v");
+        client.run("SET k v");
         turns(10);
         assert!(!node.is_idle());
     }
@@ -229,7 +229,7 @@ fn a_node_rests_once_nobody_asks_and_looks_at_its_clocks_before_it_answers_again
     assert_eq!(woken.load(Relaxed), 0);
     // As after a pause of the machine, during which others may have taken over.
     fixture::set_clock_ahead(60_000);
-    client.say("PING");
+    client.run("PING");
     assert!(!node.is_idle() && !node.has_lease(node.now()));
     assert_eq!(woken.load(Relaxed), 1);
     // Somebody waits for what upkeep does in time.

@@ -146,7 +146,7 @@ impl Node {
     fn request(&self, args: &[&[u8]]) -> Vec<u8> {
         let me = self.config.id.to_string();
         let args: Vec<&[u8]> =
-            [PeerCommand::Talk.word(), me.as_bytes()].into_iter().chain(args.iter().copied()).collect();
+            [PeerCommand::PubSub.word(), me.as_bytes()].into_iter().chain(args.iter().copied()).collect();
         let mut request = Vec::new();
         encode_request(&args, &mut request);
         request
@@ -322,7 +322,7 @@ impl Node {
             (Some(Sending::Waiters), Ok(reply)) => {
                 let missing = reply.iter().position(|byte| *byte == b'\n').map_or(reply.len(), |end| end + 1);
                 let tokens = reply[missing..].strip_suffix(b"\r\n").unwrap_or_default();
-                self.blocking.hear_missing(to, tokens);
+                self.blocking.receive_missing(to, tokens);
                 false
             }
             (Some(Sending::Flush), Ok(_)) => {
@@ -347,8 +347,8 @@ impl Node {
         }
     }
 
-    /// Another node's request that is a [`PeerCommand::Talk`]: takes in what it says.
-    pub(crate) fn hear(&self, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
+    /// Another node's request that is a [`PeerCommand::PubSub`]: takes in what it says.
+    pub(crate) fn handle_pubsub(&self, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
         let malformed = || WireError::Other("ERR malformed talk of a node".into());
         let arg = |index: usize| args.get(index).unwrap_or_default();
         let text = |index: usize| std::str::from_utf8(arg(index)).unwrap_or_default();
@@ -372,7 +372,7 @@ impl Node {
             }
             b"waits" => {
                 let incarnation: Incarnation = text(3).parse().map_err(|_| malformed())?;
-                reply.bulk(self.blocking.hear_listing(from, incarnation, arg(4), self.now()));
+                reply.bulk(self.blocking.receive_listing(from, incarnation, arg(4), self.now()));
                 return Ok(());
             }
             b"interest" => {

@@ -129,9 +129,9 @@ mod tests {
         let node = cluster.nodes[0].clone();
         let mut client = cluster.client(0, ListenerKind::Cluster);
         let mut silent = cluster.client(0, ListenerKind::Cluster);
-        client.say("HELLO 3");
-        silent.say("HELLO 3");
-        assert_eq!(client.say(ON), "+OK\r\n");
+        client.run("HELLO 3");
+        silent.run("HELLO 3");
+        assert_eq!(client.run(ON), "+OK\r\n");
         assert_eq!(read_pushes(&mut client, &node), "");
         cluster.publish(&after_node_1(NodeState::Down));
         assert_eq!((client.woken.load(Relaxed), silent.woken.load(Relaxed)), (1, 0));
@@ -142,10 +142,10 @@ mod tests {
         assert_eq!(read_pushes(&mut client, &node), "", "once");
         assert_eq!(read_pushes(&mut silent, &node), "");
         let mut late = cluster.client(0, ListenerKind::Cluster);
-        late.say("HELLO 3");
-        late.say(ON);
+        late.run("HELLO 3");
+        late.run(ON);
         assert_eq!(read_pushes(&mut late, &node), "", "it has seen the topology since");
-        client.say("CLIENT MAINT_NOTIFICATIONS OFF");
+        client.run("CLIENT MAINT_NOTIFICATIONS OFF");
         cluster.publish(&fixture::metadata(3));
         cluster.publish(&after_node_1(NodeState::Down));
         assert_eq!(read_pushes(&mut client, &node), "");
@@ -156,8 +156,8 @@ mod tests {
     fn what_a_living_node_hands_over_is_no_news() {
         let cluster = Cluster::new(3);
         let mut client = cluster.client(0, ListenerKind::Cluster);
-        client.say("HELLO 3");
-        client.say(ON);
+        client.run("HELLO 3");
+        client.run(ON);
         cluster.publish(&after_node_1(NodeState::Up));
         assert_eq!(client.woken.load(Relaxed), 0);
         assert_eq!(read_pushes(&mut client, &cluster.nodes[0]), "");
@@ -167,12 +167,12 @@ mod tests {
     fn news_are_for_resp3_at_the_cluster_door() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Cluster);
-        assert_eq!(client.say(ON), "-ERR CLIENT MAINT_NOTIFICATIONS needs RESP3: HELLO 3 first\r\n");
-        client.say("HELLO 3");
-        assert_eq!(client.say("CLIENT MAINT_NOTIFICATIONS perhaps"), "-ERR syntax error\r\n");
+        assert_eq!(client.run(ON), "-ERR CLIENT MAINT_NOTIFICATIONS needs RESP3: HELLO 3 first\r\n");
+        client.run("HELLO 3");
+        assert_eq!(client.run("CLIENT MAINT_NOTIFICATIONS perhaps"), "-ERR syntax error\r\n");
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        client.say("HELLO 3");
-        assert_eq!(client.say(ON), "-ERR unknown subcommand 'MAINT_NOTIFICATIONS'. Try CLIENT HELP.\r\n");
+        client.run("HELLO 3");
+        assert_eq!(client.run(ON), "-ERR unknown subcommand 'MAINT_NOTIFICATIONS'. Try CLIENT HELP.\r\n");
     }
 
     #[test]

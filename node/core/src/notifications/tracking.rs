@@ -45,7 +45,7 @@ impl Mode {
     pub fn remembers(&self) -> bool {
         !self.broadcasts
             && match self.caching {
-                Some(said) => said,
+                Some(notice) => notice,
                 None => !self.opts_in,
             }
     }
@@ -135,9 +135,9 @@ impl Tracking {
     pub fn changed(&mut self, keys: &[(&[u8], u64)], find: FindClient<'_>) -> Notices {
         let mut notices: Notices = keys.iter().flat_map(|(key, by)| self.forget(key, *by, find)).collect();
         for tracker in self.clients.values().filter(|tracker| tracker.broadcasts) {
-            let heard = keys.iter().filter(|(_, by)| !tracker.passes_over(*by)).map(|(key, _)| *key);
+            let received = keys.iter().filter(|(_, by)| !tracker.passes_over(*by)).map(|(key, _)| *key);
             let mut notify = |prefix: &[u8]| {
-                let stale: Vec<&[u8]> = heard.clone().filter(|key| key.starts_with(prefix)).collect();
+                let stale: Vec<&[u8]> = received.clone().filter(|key| key.starts_with(prefix)).collect();
                 if !stale.is_empty() {
                     notices.extend(tracker.notify(Invalidated::Keys(&stale), find));
                 }

@@ -119,7 +119,7 @@ impl Node {
     }
 
     /// What another node answered to a question of this one.
-    pub(super) fn hear_how_fresh(&self, from: Member, requested_at: u64, levels: &[Level]) {
+    pub(super) fn receive_freshness(&self, from: Member, requested_at: u64, levels: &[Level]) {
         if let Some((at, has_response)) = self.replication.freshness.last_queries.lock().get_mut(&from.node) {
             // Of a life before this one it may be anything.
             if requested_at > micros(*at) {

@@ -164,9 +164,9 @@ mod tests {
         wire::encode(PartitionId(0), &message, dcache_protocol::LEVEL, None, &mut bytes);
         assert!(node.receive_replication_frames(member(0), &[&bytes]));
         node.replication().flush();
-        let mut said = Vec::new();
-        node.replication().queues.of(id(0)).drain_into(&mut said);
-        said.get(4..).and_then(|frame| wire::decode(member(1), frame)).map(|(_, message)| message)
+        let mut sent = Vec::new();
+        node.replication().queues.of(id(0)).drain_into(&mut sent);
+        sent.get(4..).and_then(|frame| wire::decode(member(1), frame)).map(|(_, message)| message)
     }
 
     fn held(node: &Node) -> u64 {
@@ -211,7 +211,7 @@ mod tests {
             steps += 1;
             assert!(steps <= 5_000 / 256 + 2);
         }
-        assert!(deliver(&node, chunk()).is_some_and(|said| matches!(said.body, Body::Ack { seq: 7, .. })));
+        assert!(deliver(&node, chunk()).is_some_and(|sent| matches!(sent.body, Body::Ack { seq: 7, .. })));
         assert_eq!(held(&node), 1);
         node.tick_replicas(0, 1);
         assert_eq!(held(&node), 1, "what came stays");
@@ -240,7 +240,7 @@ mod tests {
         pass(Duration::ZERO);
         node.tick_replicas(0, 1);
         assert_eq!(held(&node), FEW + 1, "what came stays");
-        assert!(deliver(&node, chunk(attempt, 1, Some(7))).is_some_and(|said| matches!(said.body, Body::Ack { .. })));
+        assert!(deliver(&node, chunk(attempt, 1, Some(7))).is_some_and(|sent| matches!(sent.body, Body::Ack { .. })));
         assert_eq!(held(&node), FEW + 1);
     }
 

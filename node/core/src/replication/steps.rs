@@ -322,7 +322,7 @@ impl Node {
         let Some((number, message)) = wire::decode(from, frame) else {
             match wire::decode_of_all(frame) {
                 Some(OfAll::FreshnessQuery { requested_at }) => self.report_freshness(from, requested_at),
-                Some(OfAll::Levels { requested_at, levels }) => self.hear_how_fresh(from, requested_at, &levels),
+                Some(OfAll::Levels { requested_at, levels }) => self.receive_freshness(from, requested_at, &levels),
                 None => return self.receive_inventory(from, frame),
             }
             return true;

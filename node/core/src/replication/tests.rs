@@ -89,10 +89,10 @@ impl Target {
     }
 
     fn apply(&self, effect: Effect<'_>) -> bool {
-        self.hear((Tags::NONE, effect))
+        self.receive((Tags::NONE, effect))
     }
 
-    fn hear(&self, tagged: (Tags<'_>, Effect<'_>)) -> bool {
+    fn receive(&self, tagged: (Tags<'_>, Effect<'_>)) -> bool {
         self.with_applier(|applier| applier.apply(tagged))
     }
 
@@ -107,7 +107,9 @@ impl Target {
         for (change, next) in changes.iter().zip(changes.iter().skip(1).map(Some).chain([None])) {
             match Inventory::follow(inventory, &self.engine, change.clone(), next) {
                 Some(ReplicaOutput::Apply(effects)) => {
-                    effects.iter().for_each(|effect| assert!(self.hear(decode_tagged(effect).expect("was encoded"))));
+                    effects
+                        .iter()
+                        .for_each(|effect| assert!(self.receive(decode_tagged(effect).expect("was encoded"))));
                 }
                 Some(ReplicaOutput::Load(chunk)) => {
                     assert!(self.with_applier(|applier| applier.load(&chunk, inventory)))
@@ -502,7 +504,7 @@ fn a_walk_that_is_part_of_the_log_brings_what_the_source_has() {
         source.live_for(20);
         let target = Target::new(64 << 20);
         for effect in source.log.0.lock().iter() {
-            assert!(target.hear(decode_tagged(effect).expect("encoded above")));
+            assert!(target.receive(decode_tagged(effect).expect("encoded above")));
         }
         check(&source, &target, seed);
         assert!(target.partition.stagings.lock().is_empty(), "seed {seed}");
@@ -584,8 +586,10 @@ fn a_sync_that_leaves_out_what_an_older_copy_has_brings_what_the_source_has() {
             &mut |is_dead, (tags, effect)| {
                 assert!(
                     is_dead
-                        || target
-                            .hear((Tags::of_entry(&source.engine.invalidations().since(tags, logical_time)), effect))
+                        || target.receive((
+                            Tags::of_entry(&source.engine.invalidations().since(tags, logical_time)),
+                            effect
+                        ))
                 );
             },
         );

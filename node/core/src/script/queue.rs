@@ -60,7 +60,7 @@ pub(crate) struct ScriptQueue {
     has_held_slots: AtomicBool,
     /// How often that became true, and the last time that all workers have heard of.
     wakes: AtomicU64,
-    heard_wakes: AtomicU64,
+    acknowledged_wakes: AtomicU64,
     /// By slot: jobs in its queue.
     counts: Box<[AtomicU32]>,
     lines: Box<[WorkerSlot]>,
@@ -87,7 +87,7 @@ impl ScriptQueue {
             is_used: AtomicBool::new(false),
             has_held_slots: AtomicBool::new(false),
             wakes: AtomicU64::new(0),
-            heard_wakes: AtomicU64::new(0),
+            acknowledged_wakes: AtomicU64::new(0),
             counts: (0..=UNDECLARED).map(|_| AtomicU32::new(0)).collect(),
             lines: (0..workers).map(|_| WorkerSlot::default()).collect(),
             places: Mutex::default(),
@@ -109,15 +109,15 @@ impl ScriptQueue {
         self.has_held_slots.load(Ordering::Relaxed)
     }
 
-    /// Workers that may not have heard yet that they are to say what they run; a number for [`ScriptQueue::workers_heard`].
+    /// Workers that may not have heard yet that they are to say what they run; a number for [`ScriptQueue::workers_acknowledged`].
     pub fn unheard(&self) -> Option<u64> {
         let wakes = self.wakes.load(Ordering::SeqCst);
-        (self.heard_wakes.load(Ordering::SeqCst) < wakes).then_some(wakes)
+        (self.acknowledged_wakes.load(Ordering::SeqCst) < wakes).then_some(wakes)
     }
 
     /// Every worker has begun a new batch since.
-    pub fn workers_heard(&self, wakes: u64) {
-        self.heard_wakes.fetch_max(wakes, Ordering::SeqCst);
+    pub fn workers_acknowledged(&self, wakes: u64) {
+        self.acknowledged_wakes.fetch_max(wakes, Ordering::SeqCst);
     }
 
     /// Called now and then while nothing runs. When no job has come for a while, workers need not say any more what they run.
@@ -140,12 +140,12 @@ impl ScriptQueue {
     /// Says what the worker is about to run. False: a slot has jobs, and nothing was said.
     pub fn enter(&self, worker: usize, slots: &[u16]) -> bool {
         let Some(line) = self.lines.get(worker) else { return true };
-        let (said, is_one) = match slots {
+        let (announced, is_one) = match slots {
             [] => return true,
             [slot] => (u32::from(*slot) + 1, true),
             _ => (MANY, false),
         };
-        line.0.store(said, Ordering::SeqCst);
+        line.0.store(announced, Ordering::SeqCst);
         let is_free = |slot: &u16| self.counts[usize::from(*slot)].load(Ordering::SeqCst) == 0;
         let is_entered = if is_one { is_free(&slots[0]) } else { slots.iter().all(is_free) };
         if !is_entered {
@@ -312,8 +312,8 @@ impl ScriptQueue {
     pub fn has_no_workers(&self, slots: &[u16]) -> bool {
         self.lines.iter().all(|line| {
             let is_inside = || {
-                let said = line.0.load(Ordering::SeqCst);
-                said == MANY || slots.iter().any(|slot| said == u32::from(*slot) + 1)
+                let announced = line.0.load(Ordering::SeqCst);
+                announced == MANY || slots.iter().any(|slot| announced == u32::from(*slot) + 1)
             };
             let mut spins = 0;
             while is_inside() {

@@ -137,7 +137,7 @@ impl Machine {
         if let Some(wakes) = scripts.queue.unheard() {
             // What workers began before they knew of scripts is over then.
             (0..node.config().workers).for_each(|worker| drop(node.view_of_worker(worker)));
-            scripts.queue.workers_heard(wakes);
+            scripts.queue.workers_acknowledged(wakes);
         }
         scripts.queue.await_workers(&job.slots);
         match self.run_work(&node, &job) {

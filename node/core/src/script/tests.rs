@@ -204,10 +204,10 @@ fn keys_of_several_slots_run_where_one_node_has_all() {
 fn transactions_may_have_scripts() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.say("MULTI");
-    client.say("SET {a} 1");
+    client.run("MULTI");
+    client.run("SET {a} 1");
     client.call(&["EVAL", "return redis.call('incrby', KEYS[1], ARGV[1])", "1", "{a}", "5"]);
-    client.say("GET {a}");
+    client.run("GET {a}");
     assert_eq!(client.request("EXEC"), "*3|+OK|:6|$1|6|");
 }
 
@@ -302,7 +302,7 @@ fn behind_a_gateway_a_script_may_use_keys_of_other_nodes() {
     // Often enough for a worker to run it, if it were for one.
     for round in 1..=4 {
         for queue in &queues {
-            client.say(&format!("ZADD {schedule} 1 {queue}"));
+            client.run(&format!("ZADD {schedule} 1 {queue}"));
             assert_eq!(eval(&mut client, script, &[&schedule]), format!(":{round}|"), "{queue}");
         }
     }
@@ -324,7 +324,7 @@ fn behind_a_gateway_a_script_may_use_keys_of_other_nodes() {
     }
     let refused = eval(&mut cluster.client(1, ListenerKind::Cluster), script, &[&schedule]);
     assert!(refused.starts_with("-ERR Lua redis lib command arguments"), "nothing is left to schedule: {refused}");
-    client.say(&format!("ZADD {schedule} 1 {}", queues[2]));
+    client.run(&format!("ZADD {schedule} 1 {}", queues[2]));
     let refused = eval(&mut cluster.client(1, ListenerKind::Cluster), script, &[&schedule]);
     assert!(refused.contains("non local key"), "as in Redis Cluster: {refused}");
 }
@@ -334,7 +334,7 @@ fn memory_is_asked_for_where_a_script_writes() {
     let cluster = Cluster::new(2);
     let (here, there) = (key_of(0, 2, 0), key_of(1, 2, 0));
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.say("CONFIG SET maxmemory-policy noeviction");
+    client.run("CONFIG SET maxmemory-policy noeviction");
     let value = "x".repeat(60_000);
     // The first node alone is full then.
     let mut numbers = 0..;
@@ -342,11 +342,11 @@ fn memory_is_asked_for_where_a_script_writes() {
     let script = "return redis.call('SET', ARGV[1], 1)";
     assert_eq!(client.call(&["EVAL", script, "0", &there]), "+OK\r\n");
     assert!(client.call(&["EVAL", script, "0", &here]).starts_with("-OOM"));
-    client.say("CONFIG RESETSTAT");
+    client.run("CONFIG RESETSTAT");
     assert!(
         client.call(&["EVAL", "return redis.call('set', KEYS[1], ARGV[1])", "1", &here, &value]).starts_with("-OOM")
     );
-    let counted = client.say("INFO commandstats");
+    let counted = client.run("INFO commandstats");
     assert!(
         counted.lines().any(|line| line.starts_with("cmdstat_set:calls=0,") && line.contains("rejected_calls=1")),
         "{counted}"

@@ -175,13 +175,13 @@ impl Session {
         }
         let args = &request.args;
         let is_silent = is_silent(args);
-        let mut say = |text: &str| {
+        let mut write_line = |text: &str| {
             if !is_silent {
                 out.extend_from_slice(text.as_bytes());
             }
             Ran::Done
         };
-        let Some((&verb, rest)) = args.split_first() else { return say(BAD_FORMAT) };
+        let Some((&verb, rest)) = args.split_first() else { return write_line(BAD_FORMAT) };
         let rest = if is_silent { &rest[..rest.len() - 1] } else { rest };
         if request.excess > 0 {
             node.memcached.count(MemcachedCounter::TooLarge);
@@ -191,23 +191,23 @@ impl Session {
             (b"set" | b"ms", [_, ..]) if request.excess > 0 => (&rest[..1], &[b"q"]),
             (b"get" | b"gets", keys @ [_, ..]) => (keys, &[]),
             (b"gat" | b"gats", [expiry, keys @ ..]) if !keys.is_empty() => (keys, std::slice::from_ref(expiry)),
-            _ if request.excess > 0 => return say(TOO_LARGE),
+            _ if request.excess > 0 => return write_line(TOO_LARGE),
             // A further word is passed over, as memcached does.
             (b"set" | b"add" | b"replace" | b"append" | b"prepend", [_, _, _, _] | [_, _, _, _, _]) => {
                 (&rest[..1], &rest[1..3])
             }
             (b"cas", [_, _, _, _, _] | [_, _, _, _, _, _]) => (&rest[..1], &rest[1..5]),
-            (b"cas", _) if request.data.is_some() => return say(BAD_FORMAT),
+            (b"cas", _) if request.data.is_some() => return write_line(BAD_FORMAT),
             (b"incr" | b"decr" | b"touch", [_, _] | [_, _, _]) => (&rest[..1], &rest[1..2]),
             // Old clients say 0 behind the key.
             (b"delete", [_] | [_, b"0"]) => (&rest[..1], &[]),
             (b"delete", [_, _] | [_, _, _]) => {
-                return say("CLIENT_ERROR bad command line format.  Usage: delete <key> [noreply]\r\n");
+                return write_line("CLIENT_ERROR bad command line format.  Usage: delete <key> [noreply]\r\n");
             }
             (b"mg" | b"ms" | b"md" | b"ma" | b"me", [_, ..]) => (&rest[..1], &rest[1..]),
-            (b"me", []) => return say(BAD_FORMAT),
-            (b"mn", _) => return say("MN\r\n"),
-            (b"version", _) => return say(&format!("VERSION {VERSION}-dcache\r\n")),
+            (b"me", []) => return write_line(BAD_FORMAT),
+            (b"mn", _) => return write_line("MN\r\n"),
+            (b"version", _) => return write_line(&format!("VERSION {VERSION}-dcache\r\n")),
             (b"quit", _) => return Ran::Close,
             _ => return self.administer(node, view, verb, rest, begun, is_silent, out),
         };
@@ -215,11 +215,11 @@ impl Session {
         let is_base64 = is_meta && before.contains(&&b"b"[..]);
         let is_malformed = |key: &&[u8]| key.len() > KEY_BYTES_MAX || key.iter().any(|byte| matches!(byte, 0 | b'\r'));
         if keys.iter().any(is_malformed) {
-            return say(BAD_FORMAT);
+            return write_line(BAD_FORMAT);
         }
         let decoded = if is_base64 { decode_base64(keys[0]) } else { None };
         if is_base64 && decoded.is_none() {
-            return say("CLIENT_ERROR error decoding key\r\n");
+            return write_line("CLIENT_ERROR error decoding key\r\n");
         }
         let as_sent = [b"K", keys[0]].concat();
         let one = [decoded.as_deref().unwrap_or(keys[0])];

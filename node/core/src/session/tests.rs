@@ -102,7 +102,7 @@ fn long_pipelines_are_answered_whole_and_counted_each() {
     let cluster = Cluster::new(3);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let (here, there) = (fixture::key_of(0, 3, 0), fixture::key_of(1, 3, 0));
-    client.say(&format!("SET {here} word"));
+    client.run(&format!("SET {here} word"));
     let mut pipeline = Vec::new();
     let mut expected = String::new();
     for n in 0..1000 {
@@ -176,19 +176,19 @@ fn broken_protocol_is_answered_once_and_closed() {
 fn what_fits_no_row_is_refused_in_redis_s_words() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(client.say("nosuch"), "-ERR unknown command 'nosuch', with args beginning with: \r\n");
+    assert_eq!(client.run("nosuch"), "-ERR unknown command 'nosuch', with args beginning with: \r\n");
     assert_eq!(
         client.call(&["FOO", "a b", "c\r\nd"]),
         "-ERR unknown command 'FOO', with args beginning with: 'a b' 'c  d' \r\n"
     );
-    assert_eq!(client.say("client bogus"), "-ERR unknown subcommand 'bogus'. Try CLIENT HELP.\r\n");
+    assert_eq!(client.run("client bogus"), "-ERR unknown subcommand 'bogus'. Try CLIENT HELP.\r\n");
     assert_eq!(
-        client.say("CLIENT MAINT_NOTIFICATIONS on"),
+        client.run("CLIENT MAINT_NOTIFICATIONS on"),
         "-ERR unknown subcommand 'MAINT_NOTIFICATIONS'. Try CLIENT HELP.\r\n"
     );
-    assert_eq!(client.say("GET"), "-ERR wrong number of arguments for 'get' command\r\n");
-    assert_eq!(client.say("client"), "-ERR wrong number of arguments for 'client' command\r\n");
-    assert_eq!(client.say("Client SetName"), "-ERR wrong number of arguments for 'client|setname' command\r\n");
+    assert_eq!(client.run("GET"), "-ERR wrong number of arguments for 'get' command\r\n");
+    assert_eq!(client.run("client"), "-ERR wrong number of arguments for 'client' command\r\n");
+    assert_eq!(client.run("Client SetName"), "-ERR wrong number of arguments for 'client|setname' command\r\n");
     assert!(!client.closed);
     assert_eq!(client.node.stats().totals().errors, 7);
     assert_eq!(client.node.stats().errors().get("ERR"), Some(&7));
@@ -210,31 +210,31 @@ fn a_browser_is_hung_up_on() {
 fn replies_can_be_switched_off() {
     let cluster = Cluster::new(3);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(client.say("CLIENT REPLY SKIP"), "");
-    assert_eq!(client.say("PING"), "");
-    assert_eq!(client.say("PING"), "+PONG\r\n");
-    assert_eq!(client.say("CLIENT REPLY OFF"), "");
+    assert_eq!(client.run("CLIENT REPLY SKIP"), "");
+    assert_eq!(client.run("PING"), "");
+    assert_eq!(client.run("PING"), "+PONG\r\n");
+    assert_eq!(client.run("CLIENT REPLY OFF"), "");
     let elsewhere = fixture::key_of(2, 3, 0);
-    assert_eq!(client.say(&format!("SET {elsewhere} v")), "", "forwarded ones too");
-    assert_eq!(client.say("nosuch"), "");
-    assert_eq!(client.say("SUBSCRIBE c"), "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n", "that is no reply");
-    assert_eq!(client.say("UNSUBSCRIBE c"), "*3\r\n$11\r\nunsubscribe\r\n$1\r\nc\r\n:0\r\n");
-    assert_eq!(client.say("SUBSCRIBE"), "");
-    assert_eq!(client.say("CLIENT REPLY SKIP"), "");
-    assert_eq!(client.say("PING"), "");
-    assert_eq!(client.say("CLIENT REPLY ON"), "+OK\r\n");
-    assert_eq!(client.say(&format!("GET {elsewhere}")), "$1\r\nv\r\n");
-    assert_eq!(client.say("CLIENT REPLY maybe"), "-ERR syntax error\r\n");
-    assert_eq!(client.say("CLIENT REPLY SKIP"), "");
-    assert_eq!(client.say("CLIENT REPLY ON"), "+OK\r\n");
-    assert_eq!(client.say("PING"), "+PONG\r\n");
+    assert_eq!(client.run(&format!("SET {elsewhere} v")), "", "forwarded ones too");
+    assert_eq!(client.run("nosuch"), "");
+    assert_eq!(client.run("SUBSCRIBE c"), "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n", "that is no reply");
+    assert_eq!(client.run("UNSUBSCRIBE c"), "*3\r\n$11\r\nunsubscribe\r\n$1\r\nc\r\n:0\r\n");
+    assert_eq!(client.run("SUBSCRIBE"), "");
+    assert_eq!(client.run("CLIENT REPLY SKIP"), "");
+    assert_eq!(client.run("PING"), "");
+    assert_eq!(client.run("CLIENT REPLY ON"), "+OK\r\n");
+    assert_eq!(client.run(&format!("GET {elsewhere}")), "$1\r\nv\r\n");
+    assert_eq!(client.run("CLIENT REPLY maybe"), "-ERR syntax error\r\n");
+    assert_eq!(client.run("CLIENT REPLY SKIP"), "");
+    assert_eq!(client.run("CLIENT REPLY ON"), "+OK\r\n");
+    assert_eq!(client.run("PING"), "+PONG\r\n");
 }
 
 #[test]
 fn quit_answers_and_closes() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(client.say("QUIT\r\nPING"), "+OK\r\n");
+    assert_eq!(client.run("QUIT\r\nPING"), "+OK\r\n");
     assert!(client.closed);
 }
 
@@ -264,7 +264,7 @@ fn what_passes_is_counted() {
         format!("INCR {here}"),
     ] {
         sent += line.len() + 2;
-        got += client.say(&line).len();
+        got += client.run(&line).len();
     }
     let traffic = client.node.traffic();
     assert_eq!((traffic.bytes_in, traffic.bytes_out), (sent as u64, got as u64));
@@ -286,11 +286,11 @@ fn what_passes_is_counted() {
 fn what_takes_long_and_fails_is_in_the_slow_log_and_no_secret_is() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.say("CONFIG SET slowlog-log-slower-than 0");
-    client.say("CONFIG SET commandlog-request-larger-than 0");
-    client.say("SET text words");
+    client.run("CONFIG SET slowlog-log-slower-than 0");
+    client.run("CONFIG SET commandlog-request-larger-than 0");
+    client.run("SET text words");
     assert_eq!(client.request("INCR text"), "-ERR value is not an integer or out of range|");
-    client.say("AUTH default secret");
+    client.run("AUTH default secret");
     let slow = client.request("SLOWLOG GET 10");
     assert!(slow.contains("|$4|INCR|$4|text|"), "{slow}");
     let large = client.request("COMMANDLOG GET 10 large-request");

@@ -262,7 +262,7 @@ impl Cluster {
     }
 
     /// Has nodes tell each other all there is to tell.
-    pub fn talk(&self) {
+    pub fn exchange_interests(&self) {
         self.nodes.iter().for_each(|node| node.maintain(0, 1));
         loop {
             let parts: Vec<_> = self
@@ -364,7 +364,7 @@ impl<'a> Caller<'a> {
     }
 
     /// What a client that waits is answered, and what it said behind that; empty while it waits. `|` for the ends of lines.
-    pub fn heard(&mut self) -> String {
+    pub fn received(&mut self) -> String {
         let Some(mut blocked) = self.blocked.take() else { return String::new() };
         let mut out = Vec::new();
         loop {
@@ -399,7 +399,7 @@ impl<'a> Caller<'a> {
 
     /// Sends a line; answers its reply with `|` for the ends of lines.
     pub fn request(&mut self, line: &str) -> String {
-        self.say(line).replace("\r\n", "|")
+        self.run(line).replace("\r\n", "|")
     }
 
     /// Sends lines of memcached's protocol, `|` for their ends; answers the same way.
@@ -416,7 +416,7 @@ impl<'a> Caller<'a> {
     }
 
     /// Sends a line as an inline command; answers its reply as text.
-    pub fn say(&mut self, line: &str) -> String {
+    pub fn run(&mut self, line: &str) -> String {
         String::from_utf8(self.send(format!("{line}\r\n").as_bytes())).expect("replies of these tests are text")
     }
 }

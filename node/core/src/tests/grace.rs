@@ -109,25 +109,25 @@ fn transactions_and_scripts_read_as_others_do() {
 fn clients_that_keep_copies_ask_again_once_a_value_is_old() {
     let cluster = cluster(1);
     let [mut reader, mut refresher, mut subscriber] = [(); 3].map(|()| cluster.client(0, ListenerKind::Gateway));
-    refresher.say("CONFIG SET notify-keyspace-events Ex");
-    subscriber.say("SUBSCRIBE __keyevent@0__:expired");
-    reader.say("HELLO 3");
-    reader.say("CLIENT TRACKING ON");
-    refresher.say("SET p:k old PX 1000");
-    reader.say("GET p:k");
+    refresher.run("CONFIG SET notify-keyspace-events Ex");
+    subscriber.run("SUBSCRIBE __keyevent@0__:expired");
+    reader.run("HELLO 3");
+    reader.run("CLIENT TRACKING ON");
+    refresher.run("SET p:k old PX 1000");
+    reader.run("GET p:k");
     pass(Duration::from_millis(1_100));
-    cluster.talk();
+    cluster.exchange_interests();
     let expected = ">2|$10|invalidate|*1|$3|p:k|";
     assert_eq!(reader.pushes(), expected, "the time of what it keeps is over");
     assert_eq!(refresher.request("GET p:k"), "$-1|");
     assert_eq!(reader.request("GET p:k"), "$3|old|");
-    cluster.talk();
+    cluster.exchange_interests();
     assert_eq!(reader.pushes(), expected, "an old value is not to be kept");
-    reader.say("GET p:k");
+    reader.run("GET p:k");
     reader.pushes();
     assert_eq!(subscriber.pushes(), "", "it is still there");
     pass(Duration::from_secs(60));
-    cluster.talk();
+    cluster.exchange_interests();
     assert_eq!(subscriber.pushes(), "*3|$7|message|$22|__keyevent@0__:expired|$3|p:k|");
     assert_eq!(reader.request("GET p:k"), "_|");
 }
@@ -137,8 +137,8 @@ fn memcached_s_clients_are_told_whose_turn_it_is() {
     let cluster = cluster(1);
     let mut client = cluster.client(0, ListenerKind::Memcached);
     let mut play = |script: &[(&str, &str)]| {
-        for (said, expected) in script {
-            assert_eq!(client.memcached(said), *expected, "{said}");
+        for (request, expected) in script {
+            assert_eq!(client.memcached(request), *expected, "{request}");
         }
     };
     play(&[("set p:a 5 1 3|old|", "STORED|"), ("set p:b 5 1 3|old|", "STORED|")]);

@@ -39,10 +39,10 @@ fn what_was_read_before_a_deletion_is_not_written_after_it() {
     let cluster = Cluster::new(2);
     let [mut one, mut other] = pair(&cluster);
     for change in ["DEL k", "SET k newer", "FLUSHALL", "HSET k f v", "EXPIRE k 100"] {
-        other.say("DEL k");
+        other.run("DEL k");
         let token = token_of(&one.request("LEASE GET k"));
         assert!(token > 0);
-        other.say(change);
+        other.run(change);
         let is_void = change != "EXPIRE k 100";
         assert_eq!(one.request(&format!("SET k old LEASE {token}")) == "$-1|", is_void, "{change}");
     }
@@ -55,7 +55,7 @@ fn a_lease_that_is_over_holds_until_another_client_has_the_next() {
     let first = token_of(&client.request("LEASE GET k"));
     pass(Duration::from_secs(11));
     assert_eq!(client.request(&format!("SET k late LEASE {first}")), "+OK|");
-    client.say("DEL k");
+    client.run("DEL k");
     let second = token_of(&client.request("LEASE GET k"));
     pass(Duration::from_secs(11));
     let third = token_of(&client.request("LEASE GET k"));
@@ -67,26 +67,26 @@ fn a_lease_that_is_over_holds_until_another_client_has_the_next() {
 #[test]
 fn who_waits_hears_of_the_new_value() {
     let cluster = Cluster::new(2);
-    cluster.talk();
+    cluster.exchange_interests();
     for owner in [0, 1] {
         let key = key_of(owner, 2, 0);
         let [mut one, mut other] = pair(&cluster);
         let token = token_of(&one.request(&format!("LEASE GET {key} WAIT 500")));
         assert!(token > 0, "who has the lease does not wait");
         assert_eq!(other.request(&format!("LEASE GET {key} WAIT 500")), "");
-        assert_eq!(other.heard(), "");
+        assert_eq!(other.received(), "");
         assert_eq!(one.request(&format!("SET {key} new LEASE {token}")), "+OK|");
-        cluster.talk();
-        assert_eq!(other.heard(), "*4|$3|new|$5|fresh|:0|:-1|", "of node {owner}");
+        cluster.exchange_interests();
+        assert_eq!(other.received(), "*4|$3|new|$5|fresh|:0|:-1|", "of node {owner}");
 
-        one.say(&format!("DEL {key}"));
+        one.run(&format!("DEL {key}"));
         assert!(token_of(&one.request(&format!("LEASE GET {key}"))) > 0);
         assert_eq!(other.request(&format!("LEASE GET {key} WAIT 500")), "");
         pass(Duration::from_millis(501));
-        assert_eq!(other.heard(), "*-1|", "nothing came");
+        assert_eq!(other.received(), "*-1|", "nothing came");
         assert_eq!(other.request(&format!("LEASE GET {key} WAIT 60000")), "");
         pass(Duration::from_millis(9_500));
-        assert_eq!(other.heard(), "*-1|", "the lease is over");
+        assert_eq!(other.received(), "*-1|", "the lease is over");
         assert!(token_of(&other.request(&format!("LEASE GET {key} WAIT 500"))) > 0, "and it is its turn");
     }
 }

@@ -6,8 +6,8 @@ use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 
 fn play(client: &mut Caller<'_>, script: &[(&str, &str)]) {
-    for (said, expected) in script {
-        assert_eq!(client.request(said), *expected, "{said}");
+    for (request, expected) in script {
+        assert_eq!(client.request(request), *expected, "{request}");
     }
 }
 
@@ -32,7 +32,7 @@ fn requests_are_kept_and_run_together() {
             ],
         );
         assert_eq!(other.request("GET {a}"), "$-1|");
-        assert!(other.say("CLIENT LIST").contains(" multi=2 "));
+        assert!(other.run("CLIENT LIST").contains(" multi=2 "));
         play(
             &mut client,
             &[
@@ -58,7 +58,7 @@ fn requests_are_kept_and_run_together() {
                 ("DEL {a}", ":1|"),
             ],
         );
-        assert!(other.say("CLIENT LIST").contains(" multi=-1 "));
+        assert!(other.run("CLIENT LIST").contains(" multi=-1 "));
     }
 }
 
@@ -76,25 +76,25 @@ fn watched_keys_that_changed_keep_everything_from_running() {
         ("GET k", false),
         ("PING", false),
     ] {
-        client.say("SET k 1");
+        client.run("SET k 1");
         assert_eq!(client.request("WATCH k none"), "+OK|");
-        other.say(touch);
-        client.say("MULTI");
-        client.say("SET k 3");
+        other.run(touch);
+        client.run("MULTI");
+        client.run("SET k 3");
         assert_eq!(client.request("EXEC"), if changed { "*-1|" } else { "*1|+OK|" }, "{touch}");
     }
-    client.say("WATCH k");
+    client.run("WATCH k");
     assert_eq!(client.request("UNWATCH"), "+OK|");
-    other.say("SET k 9");
-    client.say("MULTI");
+    other.run("SET k 9");
+    client.run("MULTI");
     assert_eq!(client.request("EXEC"), "*0|");
-    client.say("WATCH new");
-    other.say("SET new 1");
-    client.say("HELLO 3");
-    client.say("MULTI");
+    client.run("WATCH new");
+    other.run("SET new 1");
+    client.run("HELLO 3");
+    client.run("MULTI");
     assert_eq!(client.request("EXEC"), "_|");
-    client.say("MULTI");
-    client.say("GET k");
+    client.run("MULTI");
+    client.run("GET k");
     assert_eq!(client.request("EXEC"), "*1|$1|9|", "EXEC forgets what was watched");
 }
 
@@ -102,11 +102,11 @@ fn watched_keys_that_changed_keep_everything_from_running() {
 fn what_a_transaction_publishes_is_told_behind_its_reply() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.say("HELLO 3");
-    client.say("SUBSCRIBE c");
-    client.say("MULTI");
-    client.say("PUBLISH c 1");
-    client.say("PING");
+    client.run("HELLO 3");
+    client.run("SUBSCRIBE c");
+    client.run("MULTI");
+    client.run("PUBLISH c 1");
+    client.run("PING");
     assert_eq!(client.request("EXEC"), "*2|:1|+PONG|");
     assert_eq!(client.pushes(), ">3|$7|message|$1|c|$1|1|");
 }
@@ -116,12 +116,12 @@ fn the_cluster_door_takes_keys_of_one_slot_of_its_own() {
     let cluster = Cluster::new(2);
     let (one, two, elsewhere) = (key_of(0, 2, 0), key_of(0, 2, 1), key_of(1, 2, 0));
     let mut client = cluster.client(0, ListenerKind::Cluster);
-    client.say("MULTI");
+    client.run("MULTI");
     assert!(client.request(&format!("GET {elsewhere}")).starts_with("-MOVED "));
     assert_eq!(client.request("EXEC"), "-EXECABORT Transaction discarded because of previous errors.|");
-    client.say("MULTI");
-    client.say(&format!("SET {one} 1"));
-    client.say(&format!("SET {two} 1"));
+    client.run("MULTI");
+    client.run(&format!("SET {one} 1"));
+    client.run(&format!("SET {two} 1"));
     assert_eq!(client.request("EXEC"), "-CROSSSLOT Keys in request don't hash to the same slot|");
     assert_eq!(client.request(&format!("GET {one}")), "$-1|");
     assert!(client.request(&format!("WATCH {elsewhere}")).starts_with("-MOVED "));
@@ -130,21 +130,21 @@ fn the_cluster_door_takes_keys_of_one_slot_of_its_own() {
 #[test]
 fn a_gateway_runs_it_where_the_keys_are() {
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     let (here, there, third) = (key_of(0, 3, 0), key_of(1, 3, 0), key_of(2, 3, 0));
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let before = cluster.carried.get();
-    client.say("MULTI");
-    client.say(&format!("SET {there} 1"));
-    client.say(&format!("INCR {there}"));
+    client.run("MULTI");
+    client.run(&format!("SET {there} 1"));
+    client.run(&format!("INCR {there}"));
     assert_eq!(client.request("EXEC"), "*2|+OK|:2|");
     assert_eq!(cluster.carried.get() - before, 1, "one request, whole");
-    client.say("MULTI");
-    client.say(&format!("MSET {here} 1 {there} 1 {third} 1"));
-    client.say(&format!("INCR {there}"));
-    client.say(&format!("MGET {here} {there} {third}"));
-    client.say("DBSIZE");
-    client.say("ECHO end");
+    client.run("MULTI");
+    client.run(&format!("MSET {here} 1 {there} 1 {third} 1"));
+    client.run(&format!("INCR {there}"));
+    client.run(&format!("MGET {here} {there} {third}"));
+    client.run("DBSIZE");
+    client.run("ECHO end");
     assert_eq!(client.request("EXEC"), "*5|+OK|:2|*3|$1|1|$1|2|$1|1|:3|$3|end|", "split, in order");
     let calls = |name| {
         let stats = client.node.command_stats();
@@ -156,23 +156,23 @@ fn a_gateway_runs_it_where_the_keys_are() {
         "what runs here is counted as what goes elsewhere"
     );
     assert_eq!(client.request(&format!("WATCH {there}")), "+OK|");
-    client.say("MULTI");
-    client.say(&format!("INCR {there}"));
+    client.run("MULTI");
+    client.run(&format!("INCR {there}"));
     assert_eq!(client.request("EXEC"), "*1|:3|");
-    client.say(&format!("WATCH {there}"));
-    cluster.client(2, ListenerKind::Gateway).say(&format!("SET {there} 9"));
-    client.say("MULTI");
-    client.say(&format!("INCR {there}"));
+    client.run(&format!("WATCH {there}"));
+    cluster.client(2, ListenerKind::Gateway).run(&format!("SET {there} 9"));
+    client.run("MULTI");
+    client.run(&format!("INCR {there}"));
     assert_eq!(client.request("EXEC"), "*-1|");
-    client.say(&format!("WATCH {there}"));
-    client.say("MULTI");
-    client.say(&format!("SET {here} 5"));
+    client.run(&format!("WATCH {there}"));
+    client.run("MULTI");
+    client.run(&format!("SET {here} 5"));
     assert!(client.request("EXEC").starts_with("-EXECABORT Transaction discarded because of: watched keys"));
     let mut subscriber = cluster.client(2, ListenerKind::Gateway);
-    subscriber.say("SUBSCRIBE done");
-    client.say("MULTI");
-    client.say(&format!("SET {here} 7"));
-    client.say("PUBLISH done x");
+    subscriber.run("SUBSCRIBE done");
+    client.run("MULTI");
+    client.run(&format!("SET {here} 7"));
+    client.run("PUBLISH done x");
     assert_eq!(client.request("EXEC"), "*2|+OK|:1|");
     assert_eq!(subscriber.pushes(), "*3|$7|message|$4|done|$1|x|");
 }
@@ -182,9 +182,9 @@ fn a_transaction_is_whole_while_its_slot_moves() {
     let cluster = Cluster::new(2);
     let key = key_of(1, 2, 0);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.say("MULTI");
-    client.say(&format!("SET {key} 1"));
-    client.say(&format!("INCR {key}"));
+    client.run("MULTI");
+    client.run(&format!("SET {key} 1"));
+    client.run(&format!("INCR {key}"));
     let mut moved = fixture::metadata(2);
     moved.epoch.0 += 1;
     moved.table.iter_mut().for_each(|partition| *partition = fixture::held_by(0));
@@ -239,14 +239,14 @@ fn changes_of_collections_are_noticed_large_or_small() {
         ("RPUSH", "HSET hash f 1", true),
         ("RPUSH", "HSET hash f 2", true),
     ] {
-        other.say("FLUSHALL");
-        other.say(&filled(fill));
-        other.say("SADD small a b");
-        other.say("HSET hash f 1");
+        other.run("FLUSHALL");
+        other.run(&filled(fill));
+        other.run("SADD small a b");
+        other.run("HSET hash f 1");
         assert_eq!(client.request("WATCH big small hash none"), "+OK|");
-        other.say(touch);
-        client.say("MULTI");
-        client.say("SCARD small");
+        other.run(touch);
+        client.run("MULTI");
+        client.run("SCARD small");
         assert_eq!(client.request("EXEC") == "*-1|", changed, "{fill} {touch}");
     }
 }
@@ -257,9 +257,9 @@ fn requests_on_collections_run_together() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut other = cluster.client(0, ListenerKind::Gateway);
     let mut listener = cluster.client(0, ListenerKind::Gateway);
-    client.say("CONFIG SET notify-keyspace-events KA slowlog-log-slower-than 0");
-    listener.say("PSUBSCRIBE __keyspace@*");
-    client.say("MULTI");
+    client.run("CONFIG SET notify-keyspace-events KA slowlog-log-slower-than 0");
+    listener.run("PSUBSCRIBE __keyspace@*");
+    client.run("MULTI");
     for request in ["RPUSH l a b", "LMOVE l m LEFT LEFT", "SADD l x", "ZADD z 1 a", "ZPOPMIN z", "HINCRBY h f 2"] {
         assert_eq!(client.request(request), "+QUEUED|");
     }
@@ -273,16 +273,16 @@ fn requests_on_collections_run_together() {
     let names: Vec<&str> = pushes.split("*4|").skip(1).filter_map(|event| event.split('|').nth(7)).collect();
     assert_eq!(names, ["rpush", "lpush", "lpop", "zadd", "zpopmin", "del", "hincrby"]);
     assert_eq!(other.request("LRANGE m 0 -1"), "*1|$1|a|");
-    other.say("SADD slow a b c");
-    let slow = other.say("SLOWLOG GET 3");
+    other.run("SADD slow a b c");
+    let slow = other.run("SLOWLOG GET 3");
     assert!(slow.contains("SADD\r\n$4\r\nslow\r\n") && slow.contains("LRANGE\r\n$1\r\nm\r\n"), "{slow}");
-    client.say(
+    client.run(
         "CONFIG SET slowlog-log-slower-than -1 commandlog-request-larger-than 1000 commandlog-reply-larger-than 1000",
     );
-    other.say(&filled("SADD"));
-    other.say("SMEMBERS big");
-    assert!(other.say("COMMANDLOG GET 1 large-request").contains("SADD\r\n$3\r\nbig\r\n"));
-    assert!(other.say("COMMANDLOG GET 1 large-reply").contains("SMEMBERS\r\n$3\r\nbig\r\n"));
+    other.run(&filled("SADD"));
+    other.run("SMEMBERS big");
+    assert!(other.run("COMMANDLOG GET 1 large-request").contains("SADD\r\n$3\r\nbig\r\n"));
+    assert!(other.run("COMMANDLOG GET 1 large-reply").contains("SMEMBERS\r\n$3\r\nbig\r\n"));
 }
 
 #[test]
@@ -292,9 +292,9 @@ fn without_memory_left_writes_are_refused_before_anything_runs() {
         (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
     let full = "CONFIG SET maxmemory 1 maxmemory-policy noeviction";
     let oom = "OOM command not allowed when used memory > 'maxmemory'.";
-    client.say("SET k v");
+    client.run("SET k v");
     play(&mut client, &[("MULTI", "+OK|"), ("DEL k", "+QUEUED|"), ("SET k w", "+QUEUED|")]);
-    operator.say(full);
+    operator.run(full);
     let refused = format!("-EXECABORT Transaction discarded because of: {oom}|");
     play(&mut client, &[("EXEC", &refused), ("GET k", "$1|v|")]);
     let refused = format!("-{oom}|");

@@ -81,10 +81,11 @@ fn misses_with_other_amounts_of_memory_are_foreseen() {
     ] {
         let (now, clients) = settled(32 << 20, policy, life_ms);
         for (quarters, memory_bytes) in others {
-            let (truth, said) = (settled(memory_bytes, policy, life_ms).0, now * clients.estimate(quarters).unwrap());
+            let (truth, reported) =
+                (settled(memory_bytes, policy, life_ms).0, now * clients.estimate(quarters).unwrap());
             // One seed, and two thousand entries that stand for a hundred times as many.
-            let why = format!("{policy} {quarters}: {now} now, {said} said, {truth} true");
-            assert!((truth - said).abs() < 0.025 && (truth - now).abs() > 0.04, "{why}");
+            let why = format!("{policy} {quarters}: {now} now, {reported} said, {truth} true");
+            assert!((truth - reported).abs() < 0.025 && (truth - now).abs() > 0.04, "{why}");
         }
     }
 }

@@ -34,9 +34,9 @@ impl Incoming {
         let _ = match self.session {
             None => io::Write::write_all(&mut self.stream, words),
             Some(mut session) => {
-                let said = io::Write::write_all(&mut session.writer(), words);
+                let result = io::Write::write_all(&mut session.writer(), words);
                 session.send_close_notify();
-                said.and_then(|()| session.write_tls(&mut self.stream).map(drop))
+                result.and_then(|()| session.write_tls(&mut self.stream).map(drop))
             }
         };
     }

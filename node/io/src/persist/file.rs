@@ -153,7 +153,7 @@ impl PartitionWriter {
     /// The file is whole, and on disk.
     pub fn finish(mut self, position: Position) -> io::Result<WrittenTotals> {
         if let Some(mut seals) = self.seals.take() {
-            self.write(&seals.seal(&said(position), true)?)?;
+            self.write(&seals.seal(&encode_position(position), true)?)?;
         }
         let mut foot = vec![0; 4];
         for number in [position.term, position.seq, self.bytes] {
@@ -210,7 +210,7 @@ fn frames(key: Option<&SecretKey>, head: &FileHead, bytes: &[u8]) -> io::Result<
     }
 }
 
-fn said(position: Position) -> Vec<u8> {
+fn encode_position(position: Position) -> Vec<u8> {
     [position.term.to_le_bytes(), position.seq.to_le_bytes()].concat()
 }
 
@@ -258,7 +258,7 @@ pub fn read(path: &Path, key: Option<&SecretKey>, mut show: impl FnMut(&FileHead
         let is_last = bytes == known.bytes;
         let text = seals.open(&mut frame, is_last)?;
         match is_last {
-            true => is_ended = text == said(known.position),
+            true => is_ended = text == encode_position(known.position),
             false => show(&head, text),
         }
     }

@@ -68,7 +68,7 @@ fn plain(error: &io::Error) -> String {
 /// a minute.
 pub struct Refusals {
     listener: &'static str,
-    said_at: Option<Instant>,
+    logged_at: Option<Instant>,
     unsaid: u64,
 }
 
@@ -76,14 +76,14 @@ impl Refusals {
     const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
     pub fn of(listener: &'static str) -> Refusals {
-        Refusals { listener, said_at: None, unsaid: 0 }
+        Refusals { listener, logged_at: None, unsaid: 0 }
     }
 
     pub fn note(&mut self, error: &io::Error) {
         self.unsaid += 1;
-        if self.said_at.is_none_or(|at| at.elapsed() >= Refusals::REPORT_INTERVAL) {
+        if self.logged_at.is_none_or(|at| at.elapsed() >= Refusals::REPORT_INTERVAL) {
             tracing::warn!(times = self.unsaid, "{} cannot accept a connection: {error}", self.listener);
-            (self.said_at, self.unsaid) = (Some(Instant::now()), 0);
+            (self.logged_at, self.unsaid) = (Some(Instant::now()), 0);
         }
     }
 }

@@ -15,7 +15,7 @@ fn event_names(id: StreamId) -> Id {
     Id::new(id.ms, id.sequence)
 }
 
-fn heard(id: Id) -> StreamId {
+fn from_rdb_id(id: Id) -> StreamId {
     StreamId::new(id.ms, id.sequence)
 }
 
@@ -49,19 +49,19 @@ pub fn fill(edit: &mut Edit, reader: &mut PayloadReader<'_>, bytes: usize) -> Op
         match element {
             Element::Entry { id, begins, fields } => {
                 let fields: Vec<(&[u8], &[u8])> = fields.iter().map(|(name, value)| (&name[..], &value[..])).collect();
-                let id = heard(id);
+                let id = from_rdb_id(id);
                 let is_behind = if begins { edit.begin_node(id, &fields) } else { edit.append_entry(id, &fields) };
                 (is_behind && edit.stream().heap_bytes() <= heap_max).then_some(())?;
             }
             Element::State { last_id, counts } => {
-                let (last_id, entries) = (heard(last_id), edit.stream().len());
+                let (last_id, entries) = (from_rdb_id(last_id), edit.stream().len());
                 (last_id >= edit.stream().last_id()).then_some(())?;
                 has_counts = counts.is_some();
                 let counts = counts.unwrap_or(StreamCounts { max_deleted_id: Id::default(), entries_added: entries });
-                edit.set_stream(last_id, counts.entries_added, heard(counts.max_deleted_id));
+                edit.set_stream(last_id, counts.entries_added, from_rdb_id(counts.max_deleted_id));
             }
             Element::Group { name, last_delivered, entries_read } => {
-                let last_delivered = heard(last_delivered);
+                let last_delivered = from_rdb_id(last_delivered);
                 let entries_read = if has_counts { entries_read } else { edit.stream().entries_up_to(last_delivered) };
                 edit.stream().group(&name).is_none().then_some(())?;
                 edit.put_group(&name, last_delivered, entries_read);
@@ -73,7 +73,7 @@ pub fn fill(edit: &mut Edit, reader: &mut PayloadReader<'_>, bytes: usize) -> Op
                 consumer_name = name;
             }
             Element::Pending { id, delivered_ms, count } => {
-                edit.put_pending(&group_name, heard(id), &consumer_name, delivered_ms, count);
+                edit.put_pending(&group_name, from_rdb_id(id), &consumer_name, delivered_ms, count);
             }
             _ => return None,
         }
@@ -125,12 +125,12 @@ mod tests {
         let keys = Keys::new();
         for line in REPLIES.lines().filter(|line| !line.starts_with('#')) {
             let (request, reply) = line.split_once(" =>").expect("request => reply");
-            let heard = keys.say(request).replace("\r\n", " ").replace('\0', "\\0");
-            assert_eq!(heard.trim(), reply.trim(), "{request}");
+            let received = keys.run_line(request).replace("\r\n", " ").replace('\0', "\\0");
+            assert_eq!(received.trim(), reply.trim(), "{request}");
         }
         let active = |text: String| text.matches("active-time\r\n:-1\r\n").count();
-        assert_eq!(active(keys.say("XINFO STREAM 7groups FULL")), 2, "one of each group was never active");
-        assert_eq!(active(keys.say("XINFO STREAM groups FULL")), 0, "that is not known");
+        assert_eq!(active(keys.run_line("XINFO STREAM 7groups FULL")), 2, "one of each group was never active");
+        assert_eq!(active(keys.run_line("XINFO STREAM groups FULL")), 0, "that is not known");
     }
 
     #[test]

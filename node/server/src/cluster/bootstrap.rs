@@ -229,7 +229,7 @@ impl Cluster {
     /// At start with `--join`: asks the given doors until one takes this node in. A member asks on until it hears a leader: when
     /// all nodes have moved, the first door that answers knows only where the others were.
     pub async fn find_cluster(self: &Arc<Cluster>, endpoints: Vec<String>) {
-        let mut said = String::new();
+        let mut last_error = String::new();
         loop {
             for address in &endpoints {
                 let calls = match dial::resolve(address).await {
@@ -240,9 +240,9 @@ impl Cluster {
                 match calls {
                     Ok(()) if self.is_member() && self.lead().leader.is_some() => return,
                     Ok(()) => {}
-                    Err(error) if error != said => {
+                    Err(error) if error != last_error => {
                         tracing::info!(door = address, "not in a cluster yet: {error}");
-                        said = error;
+                        last_error = error;
                     }
                     Err(_) => {}
                 }

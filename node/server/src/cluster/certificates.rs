@@ -22,14 +22,14 @@ impl Cluster {
     /// Follows what is agreed on links, and renews the certificate in time, for as long as the node runs.
     pub async fn tend_certificate(self: Arc<Cluster>) {
         let mut acting = self.watch_metadata();
-        let mut said = None;
+        let mut last_error = None;
         loop {
             let metadata = acting.borrow_and_update().clone();
             let failed = self.follow_links(&metadata).err();
-            if let Some(why) = failed.as_ref().filter(|_| failed != said) {
+            if let Some(why) = failed.as_ref().filter(|_| failed != last_error) {
                 tracing::error!("links to other nodes may fail soon: {why}");
             }
-            said = failed;
+            last_error = failed;
             // Either way it is looked again; the sender lives as long as the process.
             let _ = tokio::time::timeout(POLL_INTERVAL, acting.changed()).await;
         }

@@ -30,7 +30,7 @@ impl Cluster {
                 tried_at = Instant::now();
                 match self.make_log(true).await {
                     Ok(log) => {
-                        *self.hearsay.lock() = None;
+                        *self.leader_hint.lock() = None;
                         tracing::info!("the metadata log can be written again: this node takes part in it");
                         return log;
                     }
@@ -39,8 +39,8 @@ impl Cluster {
             }
             let metadata = self.metadata();
             let others: Vec<NodeId> = metadata.peers_besides(self.shared.id).map(|(node, _)| node).collect();
-            let hearsay = *self.hearsay.lock();
-            let target = hearsay
+            let leader_hint = *self.leader_hint.lock();
+            let target = leader_hint
                 .filter(|leader| *leader != self.shared.id)
                 .or_else(|| others.get(turn % others.len().max(1)).copied());
             turn += 1;
@@ -54,8 +54,8 @@ impl Cluster {
                 _ => (None, None),
             };
             let newer = newer.filter(|newer| newer.cluster_id == metadata.cluster_id);
-            *self.hearsay.lock() = leader;
-            if newer.is_some() || leader != hearsay {
+            *self.leader_hint.lock() = leader;
+            if newer.is_some() || leader != leader_hint {
                 self.feed(newer.as_ref().unwrap_or(&metadata), leader);
                 self.beat(heartbeat::Input::Leadership { leader, lead: None });
             }

@@ -59,16 +59,16 @@ pub fn enroll(addresses: &[String], token: &JoinSecret, node: NodeId) -> Result<
     let runtime = runtime.map_err(|error| ConfigError::failed("cannot ask the cluster").why(error.to_string()))?;
     let config = newcomer(&token.fingerprint).map_err(|error| ConfigError::failed(error.to_string()))?;
     runtime.block_on(async {
-        let mut said = String::new();
+        let mut last_error = String::new();
         loop {
             for address in addresses {
                 let call = tokio::time::timeout(RESPONSE_TIMEOUT, request(address, &config, token, node)).await;
                 match call.unwrap_or_else(|_| Err(Failed::NotYet("no answer in time".into()))) {
                     Ok(enrollment) => return Ok(enrollment),
                     Err(Failed::Refused(error)) => return Err(error),
-                    Err(Failed::NotYet(why)) if why != said => {
+                    Err(Failed::NotYet(why)) if why != last_error => {
                         tracing::info!(door = address, "not let into the cluster yet: {why}");
-                        said = why;
+                        last_error = why;
                     }
                     Err(Failed::NotYet(_)) => {}
                 }

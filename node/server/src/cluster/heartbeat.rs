@@ -18,7 +18,7 @@ use tokio::time::Instant;
 pub enum HeartbeatInput {
     Machine(Input),
     /// Another node's heartbeat, and who waits for the answer.
-    Heard {
+    Heartbeat {
         cluster_id: NodeId,
         node: NodeRecord,
         responder: oneshot::Sender<Option<Epoch>>,
@@ -48,10 +48,10 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
             message = messages.recv() => match message {
                 None => return,
                 Some(HeartbeatInput::Machine(input)) => input,
-                Some(HeartbeatInput::Heard { cluster_id, node, responder }) => {
+                Some(HeartbeatInput::Heartbeat { cluster_id, node, responder }) => {
                     next_request_id += 1;
                     pending.borrow_mut().insert(next_request_id, responder);
-                    Input::Heard { request_id: next_request_id, cluster_id, node }
+                    Input::Heartbeat { request_id: next_request_id, cluster_id, node }
                 }
             },
         };

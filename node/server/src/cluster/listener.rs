@@ -161,7 +161,7 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
                 links.note_refused();
                 return Err(io::Error::other(format!("{there:?} is no member, by its certificate")));
             }
-            let kind = hear_hello(&mut encrypted, cluster).await?;
+            let kind = read_hello(&mut encrypted, cluster).await?;
             let (stream, session) = encrypted.into_inner();
             (kind, Incoming { stream: stream.into_std()?, session: Some(Box::new(session.into())) })
         }
@@ -176,7 +176,7 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
                 let result = tokio::time::timeout(timeout, refuse(&mut stream, why)).await;
                 return Err(io::Error::other(format!("it came unencrypted, and was told so: {result:?}")));
             }
-            (hear_hello(&mut stream, cluster).await?, Incoming::plain(stream.into_std()?))
+            (read_hello(&mut stream, cluster).await?, Incoming::plain(stream.into_std()?))
         }
     };
     Ok(Greeted::Link(kind, incoming))
@@ -194,7 +194,7 @@ async fn serve(
             // It asks again later.
             let _permit = ENROLLMENT_PERMITS.try_acquire().map_err(io::Error::other)?;
             let entered = async {
-                hear_hello(&mut encrypted, &cluster).await?;
+                read_hello(&mut encrypted, &cluster).await?;
                 enroll::respond(&mut encrypted, &cluster).await
             };
             return tokio::time::timeout(cluster.shared.failure_timeout().bootstrap(), entered).await?;
@@ -229,7 +229,7 @@ async fn refuse(stream: &mut TcpStream, why: &str) -> io::Result<()> {
 }
 
 /// What the link is for. Whoever looks for another node is let go.
-async fn hear_hello(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), cluster: &Cluster) -> io::Result<LinkKind> {
+async fn read_hello(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), cluster: &Cluster) -> io::Result<LinkKind> {
     let timeout = cluster.shared.failure_timeout().handshake();
     let mut hello = [0; Hello::BYTES];
     tokio::time::timeout(timeout, stream.read_exact(&mut hello)).await??;

@@ -58,7 +58,7 @@ impl OtlpExporter {
         let counts = cluster.shared.spans.clone().unwrap_or_default();
         let (queue, spans) = sync_channel(QUEUED_MAX);
         let (end, ending) = watch::channel(false);
-        let (say_ended, ended) = sync_channel(1);
+        let (ended_tx, ended) = sync_channel(1);
         let exporter = Exporter {
             http: client(&endpoint)?,
             cluster: cluster.clone(),
@@ -73,7 +73,7 @@ impl OtlpExporter {
         threads::spawn_beside("otlp", move || {
             runtime.block_on(exporter.run(ending));
             // Nobody waits any more when that took too long.
-            let _ = say_ended.send(());
+            let _ = ended_tx.send(());
         })?;
         listen(cluster, queue, counts);
         Ok(Some(OtlpExporter { end, ended }))

@@ -181,7 +181,7 @@ struct Node {
     /// Version of the newest configuration it was told.
     knows: u64,
     /// What is agreed reaches it no sooner than this.
-    hears_from: u64,
+    notified_from: u64,
 }
 
 impl Node {
@@ -319,7 +319,7 @@ impl World {
                 file: None,
                 held: Vec::new(),
                 knows: 0,
-                hears_from: 0,
+                notified_from: 0,
             });
             world.start(index);
         }
@@ -443,10 +443,10 @@ impl World {
             }
             Event::ReadUnreplicated { to } => self.nodes[index].replica.carried(to, None, &mut out),
             Event::Committed { lease_end, configuration, learners } => {
-                let Node { knows, hears_from, life, .. } = self.nodes[index];
-                if hears_from > self.now {
+                let Node { knows, notified_from, life, .. } = self.nodes[index];
+                if notified_from > self.now {
                     let again = Event::Committed { lease_end, configuration, learners };
-                    return self.later(hears_from - self.now, Some((index, life)), again);
+                    return self.later(notified_from - self.now, Some((index, life)), again);
                 }
                 if configuration.version < knows {
                     return;
@@ -912,7 +912,7 @@ impl World {
             if is_ended && self.random.chance(500) {
                 // Begun again before one of them has heard that it ended.
                 let late = to[self.random.within(0..to.len() as u64) as usize].0 as usize;
-                self.nodes[late].hears_from = self.now + self.random.within(MS..500 * MS);
+                self.nodes[late].notified_from = self.now + self.random.within(MS..500 * MS);
                 self.publish();
                 let _ = self.committed.begin_move(version + 1, &to);
             }

@@ -465,13 +465,13 @@ async fn send_heartbeat(process: Rc<Process>, world: Rc<World>, to: NodeId) {
             return None;
         }
         let there = world.process(to)?;
-        there.with(|core| core.hear_clock(process.record.id, &reading));
+        there.with(|core| core.receive_clock(process.record.id, &reading));
         let (responder, lease) = oneshot::channel();
         there.next_request_id.set(there.next_request_id.get() + 1);
         let request_id = there.next_request_id.get();
         there.pending.borrow_mut().insert(request_id, responder);
         let cluster_id = process.core.view().metadata.cluster_id?;
-        there.beat(Input::Heard { request_id, cluster_id, node: process.record.clone() });
+        there.beat(Input::Heartbeat { request_id, cluster_id, node: process.record.clone() });
         let lease = lease.await.ok()?;
         let leads = there.log.leadership().borrow().is_me;
         let clock = there.with(|core| core.clock_response());

@@ -59,8 +59,8 @@ pub struct SourceLink {
 
 impl SourceLink {
     pub fn start(server: SourceServer, spool: &Spool, timeout: Duration) -> SourceLink {
-        let (say_received, received) = watch::channel(Received::default());
-        let (applied, hear_applied) = watch::channel(0);
+        let (received_tx, received) = watch::channel(Received::default());
+        let (applied, applied_rx) = watch::channel(0);
         let (end, ended) = oneshot::channel();
         let mut replica = ReplicaConnection {
             server,
@@ -68,8 +68,8 @@ impl SourceLink {
             file: spool.file(),
             spool: spool.writer(),
             id: String::new(),
-            received: say_received,
-            applied: hear_applied,
+            received: received_tx,
+            applied: applied_rx,
         };
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -242,13 +242,13 @@ impl ReplicaConnection {
     /// Saves what the source does, until the link is lost: why it was.
     async fn follow(&mut self, stream: &mut SourceStream) -> Result<String> {
         let mut timer = tokio::time::interval(ACK_INTERVAL);
-        let mut heard_at = Instant::now();
+        let mut received_at = Instant::now();
         loop {
             if !stream.received.is_empty() {
                 self.spool.write(&stream.received)?;
                 self.received.send_modify(|received| received.commands += stream.received.len() as u64);
                 stream.received.clear();
-                heard_at = Instant::now();
+                received_at = Instant::now();
             }
             stream.received.reserve(READ_BYTES);
             tokio::select! {
@@ -265,7 +265,7 @@ impl ReplicaConnection {
                     Err(_) => return Err(CliError::failed("nobody takes what the source sends")),
                 },
             }
-            if heard_at.elapsed() > SILENT_MAX {
+            if received_at.elapsed() > SILENT_MAX {
                 return Ok(format!("it said nothing for {} s", SILENT_MAX.as_secs()));
             }
             let has = self.received.borrow().begin + *self.applied.borrow();

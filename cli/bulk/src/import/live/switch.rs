@@ -44,8 +44,8 @@ pub async fn switch(app: &App, server: &SourceServer, time: Duration) -> Result<
     }
     let left = time.saturating_sub(begun.elapsed());
     let sign = paint(Style::Green, "✔");
-    app.out.say(&format!("{sign} the cluster has all that {} was asked to write", server.name));
-    app.out.say(&format!("it takes no writes for {} s more: now move the clients", left.as_secs()));
+    app.out.status(&format!("{sign} the cluster has all that {} was asked to write", server.name));
+    app.out.status(&format!("it takes no writes for {} s more: now move the clients", left.as_secs()));
     app.out.next("when none is left there, end the import with Ctrl-C");
     Ok(Exit::Ok)
 }

@@ -78,11 +78,11 @@ pub(super) async fn stay(
         true => format!("data stays in {}", cluster.data_dir.display()),
         false => "data is dropped; keep it with --data-dir".into(),
     };
-    app.out.say(&format!("Running in this terminal; Ctrl-C stops {how} ({data_note})."));
+    app.out.status(&format!("Running in this terminal; Ctrl-C stops {how} ({data_note})."));
     app.out.next("dcache set hello world        dcache top");
     let mut tails: Vec<Tail> = cluster.nodes.iter().map(Tail::at_end).collect();
     let relay = |tails: &mut Vec<Tail>| {
-        tails.iter_mut().for_each(|tail| tail.lines(&mut |node, line| app.out.say(&format!("{node} {line}"))));
+        tails.iter_mut().for_each(|tail| tail.lines(&mut |node, line| app.out.status(&format!("{node} {line}"))));
     };
     loop {
         relay(&mut tails);
@@ -91,16 +91,16 @@ pub(super) async fn stay(
             if let Some(status) = ended {
                 children.remove(&index);
                 let (node, count) = (&cluster.nodes[index], cluster.nodes.len());
-                app.out.say(&format!("{} has ended ({status}); its log: {}", node.name, node.log.display()));
+                app.out.status(&format!("{} has ended ({status}); its log: {}", node.name, node.log.display()));
                 if !children.is_empty() {
                     let again = format!("dcache cluster init --local {count} --name {}", cluster.name);
-                    app.out.say(&format!("  start it again from another terminal: {again}"));
+                    app.out.status(&format!("  start it again from another terminal: {again}"));
                 }
             }
         }
         let written = LocalCluster::load(&cluster.name)?;
         let Some(current) = written else {
-            app.out.say("the cluster was destroyed from elsewhere");
+            app.out.status("the cluster was destroyed from elsewhere");
             return Ok(Exit::Ok);
         };
         if children.is_empty() && !current.nodes.iter().any(LocalCluster::is_running) {
@@ -113,7 +113,7 @@ pub(super) async fn stay(
             () = tokio::time::sleep(MONITOR_INTERVAL) => {}
         }
     }
-    app.out.say("stopping (Ctrl-C again to force)");
+    app.out.status("stopping (Ctrl-C again to force)");
     let _guard = lock(&cluster.name)?;
     // As written down: a node may have been started again from elsewhere.
     let current = LocalCluster::load(&cluster.name)?.unwrap_or(cluster);
@@ -124,10 +124,10 @@ pub(super) async fn stay(
     }
     relay(&mut tails);
     if current.keeps_data {
-        app.out.say(&format!("stopped; data stays in {}", current.data_dir.display()));
+        app.out.status(&format!("stopped; data stays in {}", current.data_dir.display()));
     } else {
         current.remove()?;
-        app.out.say("stopped, data dropped");
+        app.out.status("stopped, data dropped");
     }
     Ok(Exit::Ok)
 }

@@ -36,17 +36,17 @@ impl OperationStages<'_> {
             return Ok(Exit::Ok);
         }
         if made.nodes.is_empty() {
-            app.out.say(self.is_done);
+            app.out.status(self.is_done);
             return Ok(Exit::Ok);
         }
         let show = |made: &Plan| {
             let names: Vec<String> = made.nodes.iter().map(|name| clean(name)).collect();
-            app.out.say(&format!("{}: {}", self.what, names.join(", ")));
-            plan::remarks(made).iter().for_each(|line| app.out.say(line));
+            app.out.status(&format!("{}: {}", self.what, names.join(", ")));
+            plan::remarks(made).iter().for_each(|line| app.out.status(line));
         };
         if dry_run {
             show(&made);
-            app.out.say("no changes made");
+            app.out.status("no changes made");
             return Ok(Exit::Ok);
         }
         if let Some(running) = running {

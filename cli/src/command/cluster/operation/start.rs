@@ -65,7 +65,7 @@ pub async fn start(
         }
         plans += 1;
         if !app.global.yes {
-            app.out.say("the cluster has changed since: this is the plan now");
+            app.out.status("the cluster has changed since: this is the plan now");
             (confirmation.confirm)(&next)?;
         } else if !does_the_same(&next, &request.plan) {
             return Err(refused.hint("the plan is another one now: look at it with --dry-run, then run this again"));
@@ -90,8 +90,8 @@ pub async fn begun(
     if wait.no_wait {
         return not_waited_for(app, &started);
     }
-    if app.out.talks_to_terminal {
-        app.out.say(&format!("operation {}", started.id));
+    if app.out.stderr_is_terminal {
+        app.out.status(&format!("operation {}", started.id));
     }
     see_through(app, started, &wait.watch, signals, after).await
 }

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const UNKNOWN_FOR: Duration = Duration::from_secs(10);
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-const SAY_PERCENT: u64 = 10;
+const REPORT_PERCENT_STEP: u64 = 10;
 /// What is over in some seconds needs no ten lines.
 const PERCENT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -109,7 +109,7 @@ async fn fetch_status(control: &Control, id: OperationId) -> std::result::Result
 /// What somebody is told who leaves.
 pub fn still_running(app: &App, status: &OperationStatus) {
     let id = status.id;
-    app.out.say(&format!(
+    app.out.status(&format!(
         "still running as {id}; watch again with: dcache op watch {id}   stop it: dcache op cancel {id}"
     ));
 }
@@ -130,7 +130,7 @@ struct ProgressReporter {
     begun: (Instant, u64),
     /// What it was like when it changed last, and when that was.
     changed: (Instant, LastShown),
-    said: (Instant, u64),
+    last_report: (Instant, u64),
     is_silent: bool,
 }
 
@@ -156,7 +156,7 @@ impl ProgressReporter {
         let form = match form.unwrap_or(ProgressForm::Auto) {
             _ if app.out.quiet => ProgressStyle::Quiet,
             ProgressForm::Json => ProgressStyle::Json,
-            ProgressForm::Auto if app.out.talks_to_terminal => ProgressStyle::Board(Board::new()),
+            ProgressForm::Auto if app.out.stderr_is_terminal => ProgressStyle::Board(Board::new()),
             ProgressForm::Auto | ProgressForm::Lines => ProgressStyle::Lines,
         };
         let now = Instant::now();
@@ -165,7 +165,7 @@ impl ProgressReporter {
             out: app.out.clone(),
             begun: (now, status.bytes_done),
             changed: (now, seen(status)),
-            said: (now, percent(status)),
+            last_report: (now, percent(status)),
             is_silent: false,
         };
         match &reporter.form {
@@ -190,11 +190,11 @@ impl ProgressReporter {
             ProgressStyle::Lines if !status.state.is_over() => {
                 // Turns of an upgrade are few, and each is of interest.
                 let is_turned = before.0 != status.state || before.3 != self.changed.1.3;
-                let (since, at) = (self.said.0.elapsed(), self.said.1);
-                let is_far = percent(status) >= at + SAY_PERCENT && since >= PERCENT_REPORT_INTERVAL;
+                let (since, at) = (self.last_report.0.elapsed(), self.last_report.1);
+                let is_far = percent(status) >= at + REPORT_PERCENT_STEP && since >= PERCENT_REPORT_INTERVAL;
                 let is_due = since >= REPORT_INTERVAL || is_far;
                 if is_turned || is_due {
-                    self.said = (Instant::now(), percent(status));
+                    self.last_report = (Instant::now(), percent(status));
                     self.line(self.progress(status));
                 }
             }
@@ -229,13 +229,13 @@ impl ProgressReporter {
 
     fn line(&self, text: String) {
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
-        self.out.say(&format!("{} {text}", rfc3339_seconds(now_ms)));
+        self.out.status(&format!("{} {text}", rfc3339_seconds(now_ms)));
     }
 
     fn json(&self, status: &OperationStatus) {
         // Numbers and names always can be written.
         if let Ok(text) = serde_json::to_string(status) {
-            self.out.say(&text);
+            self.out.status(&text);
         }
     }
 

@@ -47,7 +47,7 @@ async fn make_namespaces(app: &App, args: &SnapshotRestore, snapshot: &Opened) -
             continue;
         }
         if args.dry_run {
-            app.out.say(&format!("would make namespace {name}, with the properties that it had"));
+            app.out.status(&format!("would make namespace {name}, with the properties that it had"));
             continue;
         }
         control.set_namespace(spec).await.map_err(|error| {
@@ -55,7 +55,7 @@ async fn make_namespaces(app: &App, args: &SnapshotRestore, snapshot: &Opened) -
                 .hint(format!("namespace {name} is missing, and could not be made as it was"))
                 .hint(format!("make it first, as you want it: dcache namespace set {name}"))
         })?;
-        app.out.say(&format!("made namespace {name}, with the properties that it had"));
+        app.out.status(&format!("made namespace {name}, with the properties that it had"));
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ fn replies_are_those_of_redis() {
 fn replies_in_resp3_are_those_of_redis() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.say("HELLO 3");
+    client.run("HELLO 3");
     play(&mut client, include_str!("collection3.txt"));
 }
 
@@ -132,9 +132,9 @@ fn collections_grow_large_and_say_so() {
         ),
     );
     for number in 0..1000 {
-        assert_eq!(client.say(&format!("RPUSH l item:{number}")), format!(":{}\r\n", number + 1));
-        assert_eq!(client.say(&format!("ZADD z {number} m{number}")), ":1\r\n");
-        assert_eq!(client.say(&format!("HSET h f{number} {number}")), ":1\r\n");
+        assert_eq!(client.run(&format!("RPUSH l item:{number}")), format!(":{}\r\n", number + 1));
+        assert_eq!(client.run(&format!("ZADD z {number} m{number}")), ":1\r\n");
+        assert_eq!(client.run(&format!("HSET h f{number} {number}")), ":1\r\n");
     }
     play(
         &mut client,

@@ -14,7 +14,7 @@ fn commands_tell_what_they_did_to_a_key() {
         client.request("CONFIG GET notify-keyspace-events"),
         "*2|$22|notify-keyspace-events|$5|AKEm|".replace("$5", "$4")
     );
-    listener.say("PSUBSCRIBE __keyspace@*");
+    listener.run("PSUBSCRIBE __keyspace@*");
     for (line, events) in [
         ("SET k 1", "new set"),
         ("SET k 1 EX 100", "set expire"),
@@ -39,13 +39,13 @@ fn commands_tell_what_they_did_to_a_key() {
         ("EXPIRE a -1", "del"),
         ("UNLINK b", "del"),
     ] {
-        client.say(line);
+        client.run(line);
         let pushes = listener.pushes();
         let shown: Vec<&str> = pushes.split("*4|").skip(1).filter_map(|event| event.split('|').nth(7)).collect();
         assert_eq!(shown.join(" "), events, "{line}");
     }
-    client.say("CONFIG SET notify-keyspace-events ''");
-    client.say("SET k 1");
+    client.run("CONFIG SET notify-keyspace-events ''");
+    client.run("SET k 1");
     assert_eq!(listener.pushes(), "");
     assert!(!client.node.keyspace.events.are_watched());
 }
@@ -55,16 +55,16 @@ fn changes_of_collections_tell_what_redis_tells() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut listener = cluster.client(0, ListenerKind::Gateway);
-    client.say("CONFIG SET notify-keyspace-events KAmn");
-    listener.say("PSUBSCRIBE __keyspace@*");
-    let (mut expected, mut heard) = (String::new(), String::new());
+    client.run("CONFIG SET notify-keyspace-events KAmn");
+    listener.run("PSUBSCRIBE __keyspace@*");
+    let (mut expected, mut received) = (String::new(), String::new());
     for line in include_str!("events.txt").lines().filter(|line| !line.starts_with('#')) {
         if let Some(ms) = line.strip_prefix("~ ") {
             fixture::pass(Duration::from_millis(ms.parse().expect("milliseconds")));
             continue;
         }
         let (request, events) = line.split_once(" =>").expect("request => events");
-        client.say(request);
+        client.run(request);
         let pushes = listener.pushes();
         let of = |event: &str| {
             let mut parts = event.split('|').skip(5).step_by(2);
@@ -75,11 +75,12 @@ fn changes_of_collections_tell_what_redis_tells() {
         };
         let published: String = pushes.split("*4|").filter_map(of).collect();
         expected.push_str(&format!("{request} =>{}\n", events.trim_end()));
-        heard.push_str(&format!("{request} =>{published}\n"));
+        received.push_str(&format!("{request} =>{published}\n"));
     }
-    let wrong: Vec<_> = expected.lines().zip(heard.lines()).filter(|(expected, heard)| expected != heard).collect();
+    let wrong: Vec<_> =
+        expected.lines().zip(received.lines()).filter(|(expected, received)| expected != received).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
-    client.say("SADD s a");
+    client.run("SADD s a");
     let event = "*4|$8|pmessage|$12|__keyspace@*|$16|__keyspace@0__:s|$4|sadd|";
     assert_eq!(listener.pushes(), event, "as it is sent");
 }
@@ -87,21 +88,21 @@ fn changes_of_collections_tell_what_redis_tells() {
 #[test]
 fn a_client_that_asks_every_node_hears_an_event_once() {
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.say("CONFIG SET notify-keyspace-events E$");
-    cluster.talk();
+    client.run("CONFIG SET notify-keyspace-events E$");
+    cluster.exchange_interests();
     let mut listeners: Vec<_> = (0..3).map(|node| cluster.client(node, ListenerKind::Cluster)).collect();
     for listener in &mut listeners {
-        listener.say("PSUBSCRIBE __keyevent@0__:* news");
+        listener.run("PSUBSCRIBE __keyevent@0__:* news");
     }
-    cluster.talk();
+    cluster.exchange_interests();
     let keys: Vec<String> = (0..3).map(|node| key_of(node, 3, 0)).collect();
     for key in &keys {
-        client.say(&format!("SET {key} v"));
+        client.run(&format!("SET {key} v"));
     }
-    client.say("PUBLISH news n");
-    cluster.talk();
+    client.run("PUBLISH news n");
+    cluster.exchange_interests();
     for (own, listener) in listeners.iter_mut().enumerate() {
         let pushes = listener.pushes();
         for (index, key) in keys.iter().enumerate() {
@@ -115,24 +116,24 @@ fn a_client_that_asks_every_node_hears_an_event_once() {
 #[test]
 fn events_of_every_node_are_told_at_every_node() {
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut listener = cluster.client(1, ListenerKind::Gateway);
-    client.say("CONFIG SET notify-keyspace-events Ex$");
-    cluster.talk();
+    client.run("CONFIG SET notify-keyspace-events Ex$");
+    cluster.exchange_interests();
     assert_eq!(listener.request("CONFIG GET notify-keyspace-events"), "*2|$22|notify-keyspace-events|$3|$xE|");
-    listener.say("PSUBSCRIBE __keyevent@0__:*");
+    listener.run("PSUBSCRIBE __keyevent@0__:*");
     let keys: Vec<String> = (0..3).map(|node| key_of(node, 3, 0)).collect();
     for key in &keys {
-        client.say(&format!("SET {key} v PX 50"));
+        client.run(&format!("SET {key} v PX 50"));
     }
-    cluster.talk();
+    cluster.exchange_interests();
     let pushes = listener.pushes();
     for key in &keys {
         assert!(pushes.contains(&format!("|__keyevent@0__:set|${}|{key}|", key.len())), "{pushes}");
     }
     fixture::pass(Duration::from_millis(1100));
-    cluster.talk();
+    cluster.exchange_interests();
     let pushes = listener.pushes();
     for key in &keys {
         assert_eq!(pushes.matches(&format!("|__keyevent@0__:expired|${}|{key}|", key.len())).count(), 1, "{pushes}");

@@ -22,7 +22,7 @@ fn scan(client: &mut Caller<'_>, options: &str) -> (Vec<String>, usize) {
     };
     let (mut keys, mut cursor) = (Vec::new(), "0".to_string());
     for steps in 1..100_000 {
-        let reply = client.say(&format!("SCAN {cursor} {options}"));
+        let reply = client.run(&format!("SCAN {cursor} {options}"));
         let parsed = parse_value(reply.as_bytes(), &Limits::default()).expect("RESP").expect("a whole reply").0;
         let Value::Array(parts) = parsed else { panic!("not an array: {reply}") };
         let [next, Value::Array(found)] = &parts[..] else { panic!("not a cursor and keys: {reply}") };
@@ -43,12 +43,12 @@ fn a_scan_visits_every_key_of_its_database() {
     let client = &mut cluster.client(0, ListenerKind::Gateway);
     let names: BTreeSet<String> = (0..500).map(|n| format!("key:{n}")).collect();
     for name in &names {
-        client.say(&format!("SET {name} 1"));
+        client.run(&format!("SET {name} 1"));
     }
-    client.say("SET gone 1 PX 10");
-    client.say("SELECT 3");
-    client.say("SET elsewhere 1");
-    client.say("SELECT 0");
+    client.run("SET gone 1 PX 10");
+    client.run("SELECT 3");
+    client.run("SET elsewhere 1");
+    client.run("SELECT 0");
     fixture::pass(std::time::Duration::from_millis(10));
     for options in ["", "COUNT 1", "COUNT 7", "COUNT 1000000000000", "TYPE string", "MATCH key:*"] {
         let (found, _) = scan(client, options);
@@ -58,7 +58,7 @@ fn a_scan_visits_every_key_of_its_database() {
     assert_eq!(found.into_iter().collect::<BTreeSet<_>>().len(), 10);
     assert_eq!(scan(client, "TYPE hash").0, [""; 0]);
     assert!(scan(client, "COUNT 1").1 > scan(client, "COUNT 1000").1);
-    client.say("SELECT 3");
+    client.run("SELECT 3");
     assert_eq!(scan(client, "").0, ["elsewhere"]);
 }
 
@@ -66,9 +66,9 @@ fn a_scan_visits_every_key_of_its_database() {
 fn cursors_of_strangers_end_somewhere() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, ListenerKind::Cluster);
-    client.say("SET a 1");
+    client.run("SET a 1");
     for cursor in ["1", "12345", "1099511627775", "1099511627776", "4503599627370495", "18446744073709551615"] {
-        let reply = client.say(&format!("SCAN {cursor}"));
+        let reply = client.run(&format!("SCAN {cursor}"));
         assert!(reply.starts_with("*2\r\n") || reply.starts_with("-ERR invalid cursor"), "{cursor}: {reply}");
     }
 }
@@ -166,11 +166,11 @@ fn how_a_value_is_kept_depends_on_the_policy_of_its_namespace() {
          OBJECT IDLETIME a => :0
          MIGRATE 10.0.0.1 6379 a 0 100 => -ERR MIGRATE is not a client's business in dcache; use: dcache cluster status -o wide",
     );
-    let frequency = |client: &mut Caller<'_>| client.say("OBJECT FREQ lfu:a")[1..].trim().parse::<i64>();
+    let frequency = |client: &mut Caller<'_>| client.run("OBJECT FREQ lfu:a")[1..].trim().parse::<i64>();
     let before = frequency(client).expect("a number");
-    client.say("GET lfu:a");
+    client.run("GET lfu:a");
     assert!(frequency(client).expect("a number") > before);
-    client.say("SET lfu:b 1");
+    client.run("SET lfu:b 1");
     assert_eq!(client.request("OBJECT FREQ lfu:b"), ":5|", "where Redis begins");
     // What comes from another server has been used there.
     let dumped = client.send(b"DUMP a\r\n");
@@ -207,7 +207,7 @@ fn help_lists_the_subcommands() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, ListenerKind::Gateway);
     for container in ["OBJECT", "MEMORY", "COMMAND", "ACL"] {
-        let help = client.say(&format!("{container} HELP"));
+        let help = client.run(&format!("{container} HELP"));
         assert!(
             help.contains(&format!("+{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:\r\n")),
             "{help}"
@@ -237,7 +237,7 @@ fn large_collections_change_their_name_and_database_and_stay_where_there_is_no_r
     }
     cluster.publish(&metadata);
     let client = &mut cluster.client(0, ListenerKind::Gateway);
-    client.say("CONFIG SET notify-keyspace-events KA");
+    client.run("CONFIG SET notify-keyspace-events KA");
     let members: Vec<String> = (0..40_000).map(|number| format!("member:{number}")).collect();
     let request: Vec<&str> = ["SADD", "{k}"].into_iter().chain(members.iter().map(String::as_str)).collect();
     assert_eq!(client.call(&request), ":40000\r\n");

@@ -71,12 +71,12 @@ fn groups_give_each_entry_to_one_consumer() {
 fn what_is_pending_is_looked_at_as_far_as_redis_looks() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.say("XGROUP CREATE s g $ MKSTREAM");
+    client.run("XGROUP CREATE s g $ MKSTREAM");
     for number in 1..=40 {
-        client.say(&format!("XADD s {number}-0 f v"));
+        client.run(&format!("XADD s {number}-0 f v"));
     }
-    client.say("XREADGROUP GROUP g a COUNT 20 STREAMS s >");
-    client.say("XREADGROUP GROUP g b STREAMS s >");
+    client.run("XREADGROUP GROUP g a COUNT 20 STREAMS s >");
+    client.run("XREADGROUP GROUP g b STREAMS s >");
     play(
         &mut client,
         "XAUTOCLAIM s g c 1000 0 COUNT 1 => *3 $4 11-0 *0 *0
@@ -104,17 +104,17 @@ fn a_dump_brings_a_stream_back_whole() {
     for line in
         ["XADD s 1-1 f 1", "XADD s 1-2 f 2", "XDEL s 1-2", "XGROUP CREATE s g 0", "XREADGROUP GROUP g a STREAMS s >"]
     {
-        client.say(line);
+        client.run(line);
     }
-    let info = client.say("XINFO STREAM s FULL");
+    let info = client.run("XINFO STREAM s FULL");
     assert!(info.contains("1-1") && info.contains("pel-count"));
-    assert_eq!(client.say("COPY s t"), ":1\r\n");
-    assert_eq!(client.say("RENAME t u"), "+OK\r\n");
-    assert_eq!(client.say("XINFO STREAM u FULL"), info);
-    client.say("XADD u 2-0 f 3");
-    assert_eq!(client.say("XINFO STREAM s FULL"), info, "a copy is its own");
-    assert!(client.say("SCAN 0 TYPE stream COUNT 100").contains("$1\r\ns\r\n"));
-    assert!(client.say("MEMORY USAGE s").starts_with(':'));
+    assert_eq!(client.run("COPY s t"), ":1\r\n");
+    assert_eq!(client.run("RENAME t u"), "+OK\r\n");
+    assert_eq!(client.run("XINFO STREAM u FULL"), info);
+    client.run("XADD u 2-0 f 3");
+    assert_eq!(client.run("XINFO STREAM s FULL"), info, "a copy is its own");
+    assert!(client.run("SCAN 0 TYPE stream COUNT 100").contains("$1\r\ns\r\n"));
+    assert!(client.run("MEMORY USAGE s").starts_with(':'));
 }
 
 /// A client that waits for what it said.
@@ -129,8 +129,8 @@ fn waiting<'a>(cluster: &'a Cluster, line: &str) -> Caller<'a> {
 fn who_waits_for_a_stream_hears_what_is_new() {
     let cluster = Cluster::new(1);
     let mut writer = cluster.client(0, ListenerKind::Gateway);
-    writer.say("XADD s 1-1 f 1");
-    writer.say("XGROUP CREATE s g $");
+    writer.run("XADD s 1-1 f 1");
+    writer.run("XGROUP CREATE s g $");
     let mut readers =
         [waiting(&cluster, "XREAD BLOCK 0 STREAMS s none $ 0"), waiting(&cluster, "XREAD BLOCK 0 STREAMS s 1-1")];
     let mut given = [
@@ -138,28 +138,28 @@ fn who_waits_for_a_stream_hears_what_is_new() {
         waiting(&cluster, "XREADGROUP GROUP g b BLOCK 0 STREAMS s >"),
     ];
     assert_eq!(writer.request("XADD s 1-2 f 2"), "$3|1-2|");
-    let heard = "*1|*2|$1|s|*1|*2|$3|1-2|*2|$1|f|$1|2|";
-    assert_eq!(readers.each_mut().map(|reader| reader.heard()), [heard, heard], "each of them");
-    assert_eq!(given.each_mut().map(|consumer| consumer.heard()), [heard, ""], "one of a group");
-    writer.say("XADD s 1-3 f 3");
-    assert_eq!(given[1].heard(), "*1|*2|$1|s|*1|*2|$3|1-3|*2|$1|f|$1|3|");
+    let received = "*1|*2|$1|s|*1|*2|$3|1-2|*2|$1|f|$1|2|";
+    assert_eq!(readers.each_mut().map(|reader| reader.received()), [received, received], "each of them");
+    assert_eq!(given.each_mut().map(|consumer| consumer.received()), [received, ""], "one of a group");
+    writer.run("XADD s 1-3 f 3");
+    assert_eq!(given[1].received(), "*1|*2|$1|s|*1|*2|$3|1-3|*2|$1|f|$1|3|");
     assert_eq!(
         writer.request("XREAD BLOCK 0 STREAMS s 0-9"),
         "*1|*2|$1|s|*3|*2|$3|1-1|*2|$1|f|$1|1|*2|$3|1-2|*2|$1|f|$1|2|*2|$3|1-3|*2|$1|f|$1|3|"
     );
     let gone = "-NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option|";
     let mut last = waiting(&cluster, "XREADGROUP GROUP g a BLOCK 0 STREAMS s >");
-    writer.say("XGROUP DESTROY s g");
-    assert_eq!(last.heard(), gone);
-    writer.say("XGROUP CREATE s g $");
+    writer.run("XGROUP DESTROY s g");
+    assert_eq!(last.received(), gone);
+    writer.run("XGROUP CREATE s g $");
     let mut last = waiting(&cluster, "XREADGROUP GROUP g a BLOCK 0 STREAMS s >");
-    writer.say("DEL s");
-    assert_eq!(last.heard(), gone);
+    writer.run("DEL s");
+    assert_eq!(last.received(), gone);
     let mut late = waiting(&cluster, "XREAD BLOCK 100 STREAMS s $");
     fixture::pass(Duration::from_millis(99));
-    assert_eq!(late.heard(), "");
+    assert_eq!(late.received(), "");
     fixture::pass(Duration::from_millis(1));
-    assert_eq!(late.heard(), "*-1|");
+    assert_eq!(late.received(), "*-1|");
     for (line, error) in [
         ("XREAD BLOCK -1 STREAMS s $", "-ERR timeout is negative|"),
         ("EVAL \"return redis.call('xread', 'BLOCK', '0', 'STREAMS', 's', '$')\" 0", "$-1|"),
@@ -178,9 +178,9 @@ fn what_a_command_did_to_a_stream_is_told() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut listener = cluster.client(0, ListenerKind::Gateway);
-    client.say("CONFIG SET notify-keyspace-events KEA");
-    listener.say("PSUBSCRIBE __keyspace@0__:s");
-    let mut heard = Vec::new();
+    client.run("CONFIG SET notify-keyspace-events KEA");
+    listener.run("PSUBSCRIBE __keyspace@0__:s");
+    let mut received = Vec::new();
     for line in [
         "XADD s 1-1 f 1",
         "XADD s MAXLEN 1 1-2 f 1",
@@ -195,10 +195,10 @@ fn what_a_command_did_to_a_stream_is_told() {
         "XGROUP SETID s g 0",
         "XGROUP DESTROY s g",
     ] {
-        client.say(line);
+        client.run(line);
         let pushes = listener.pushes();
         let names: Vec<&str> = pushes.split('|').filter(|part| part.starts_with('x')).collect();
-        heard.push(names.join(" "));
+        received.push(names.join(" "));
     }
     let expected = [
         "xadd",
@@ -214,20 +214,20 @@ fn what_a_command_did_to_a_stream_is_told() {
         "xgroup-setid",
         "xgroup-destroy",
     ];
-    assert_eq!(heard, expected);
+    assert_eq!(received, expected);
 }
 
 #[test]
 fn streams_of_several_nodes_make_one_reply() {
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     let keys: Vec<String> = (0..3).map(|node| key_of(node, 3, 0)).collect();
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let names = keys.join(" ");
     assert_eq!(client.request(&format!("XREAD STREAMS {names} 0 0 0")), "*-1|");
     for key in [&keys[2], &keys[0]] {
-        client.say(&format!("XADD {key} 1-1 f v"));
-        client.say(&format!("XADD {key} 2-1 f w"));
+        client.run(&format!("XADD {key} 1-1 f v"));
+        client.run(&format!("XADD {key} 2-1 f w"));
     }
     let of = |key: &str, ids: &[&str]| {
         let entry = |id: &&str| format!("*2|$3|{id}|*2|$1|f|$1|{}|", if *id == "1-1" { "v" } else { "w" });
@@ -238,21 +238,21 @@ fn streams_of_several_nodes_make_one_reply() {
     let newest = of(&keys[2], &["2-1"]);
     assert_eq!(client.request(&format!("XREAD BLOCK 0 STREAMS {names} $ $ 1-1")), format!("*1|*2|{newest}"));
     assert_eq!(client.request(&format!("XREAD COUNT 5 STREAMS {names} 2-1 0 +")), format!("*1|*2|{newest}"));
-    client.say("HELLO 3");
+    client.run("HELLO 3");
     assert_eq!(client.request(&format!("XREAD STREAMS {names} 0 0 0")), format!("%2|{first}{last}"));
     // Behind the ones that were the last when the client began to wait.
     let mut waiting = cluster.client(1, ListenerKind::Gateway);
     assert_eq!(waiting.request(&format!("XREAD BLOCK 0 STREAMS {names} $ $ $")), "");
-    cluster.talk();
-    client.say(&format!("XADD {} 1-1 f v", keys[1]));
-    cluster.talk();
-    assert_eq!(waiting.heard(), format!("*1|*2|{}", of(&keys[1], &["1-1"])));
+    cluster.exchange_interests();
+    client.run(&format!("XADD {} 1-1 f v", keys[1]));
+    cluster.exchange_interests();
+    assert_eq!(waiting.received(), format!("*1|*2|{}", of(&keys[1], &["1-1"])));
     assert_eq!(waiting.request(&format!("XREAD BLOCK 0 STREAMS {names} $ $ $")), "");
-    client.say(&format!("XADD {} 3-1 f w", keys[0]));
-    cluster.talk();
-    assert!(waiting.heard().contains("3-1"));
+    client.run(&format!("XADD {} 3-1 f w", keys[0]));
+    cluster.exchange_interests();
+    assert!(waiting.received().contains("3-1"));
     for key in &keys {
-        client.say(&format!("XGROUP CREATE {key} g 0 MKSTREAM"));
+        client.run(&format!("XGROUP CREATE {key} g 0 MKSTREAM"));
     }
     let given = client.request(&format!("XREADGROUP GROUP g c STREAMS {names} > > >"));
     assert!(given.starts_with("%3|") && given.contains("3-1"), "{given}");

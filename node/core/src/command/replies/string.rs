@@ -140,9 +140,9 @@ fn a_jitter_shortens_times_to_live_by_up_to_its_share_and_not_all_alike() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut ttls = std::collections::BTreeSet::new();
     for number in 0..100 {
-        client.say(&format!("SET ns:{number} v"));
+        client.run(&format!("SET ns:{number} v"));
         let ttl: u64 =
-            client.say(&format!("PTTL ns:{number}")).trim().trim_start_matches(':').parse().expect("a number");
+            client.run(&format!("PTTL ns:{number}")).trim().trim_start_matches(':').parse().expect("a number");
         assert!((80_000..=100_000).contains(&ttl), "{ttl}");
         ttls.insert(ttl);
     }
@@ -217,7 +217,7 @@ fn what_does_not_fit_is_refused_and_changes_nothing() {
 fn numbers_longer_than_usual_fit_too() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, ListenerKind::Gateway);
-    let reply = client.say("INCRBYFLOAT f 1e4000");
+    let reply = client.run("INCRBYFLOAT f 1e4000");
     assert!(reply.starts_with("$4000\r\n"), "{reply:.20}");
     play(client, "STRLEN f => :4000\nINCRBYFLOAT f -1e4000 => $1 0");
 }

@@ -29,7 +29,7 @@ fn hand_over(cluster: &Cluster, from: usize, to: usize) {
 
 /// No node knows of anybody who waits.
 fn nobody_waits(cluster: &Cluster) -> bool {
-    cluster.talk();
+    cluster.exchange_interests();
     fixture::pass(Duration::from_secs(2));
     cluster.nodes.iter().for_each(|node| node.maintain(0, 1));
     cluster.nodes.iter().all(|node| !node.blocking.has_waiters())
@@ -38,29 +38,29 @@ fn nobody_waits(cluster: &Cluster) -> bool {
 #[test]
 fn a_client_waits_at_any_node_for_keys_of_any() {
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     for at in 0..3 {
         for pusher in 0..3 {
             let key = key_of(1, 3, 0);
             let mut client = waiting(&cluster, at, &format!("BLPOP {key} 0"));
             assert!(cluster.nodes[1].blocking.has_waiters(), "its owner knows");
             assert_eq!(cluster.client(pusher, ListenerKind::Gateway).request(&format!("RPUSH {key} a")), ":1|");
-            cluster.talk();
-            assert_eq!(client.heard(), popped(&key, "a"), "waits at {at}, pushed at {pusher}");
+            cluster.exchange_interests();
+            assert_eq!(client.received(), popped(&key, "a"), "waits at {at}, pushed at {pusher}");
         }
     }
     let key = key_of(1, 3, 1);
     let mut client = waiting(&cluster, 0, &format!("BZPOPMIN {key} 0"));
-    cluster.client(1, ListenerKind::Cluster).say(&format!("ZADD {key} 1 a"));
-    cluster.talk();
-    assert_eq!(client.heard(), format!("*3|${}|{key}|$1|a|$1|1|", key.len()));
+    cluster.client(1, ListenerKind::Cluster).run(&format!("ZADD {key} 1 a"));
+    cluster.exchange_interests();
+    assert_eq!(client.received(), format!("*3|${}|{key}|$1|a|$1|1|", key.len()));
     let mut client = waiting(&cluster, 0, &format!("BLMOVE {key} {{{key}}}t LEFT LEFT 0"));
     let mut linked = waiting(&cluster, 2, &format!("BLMOVE {{{key}}}t {{{key}}}u LEFT LEFT 0"));
-    cluster.client(2, ListenerKind::Gateway).say(&format!("RPUSH {key} a"));
-    cluster.talk();
-    assert_eq!(client.heard(), "$1|a|");
-    cluster.talk();
-    assert_eq!(linked.heard(), "$1|a|", "what is moved for one is there for the next");
+    cluster.client(2, ListenerKind::Gateway).run(&format!("RPUSH {key} a"));
+    cluster.exchange_interests();
+    assert_eq!(client.received(), "$1|a|");
+    cluster.exchange_interests();
+    assert_eq!(linked.received(), "$1|a|", "what is moved for one is there for the next");
     drop((client, linked));
     assert!(nobody_waits(&cluster));
 }
@@ -68,22 +68,22 @@ fn a_client_waits_at_any_node_for_keys_of_any() {
 #[test]
 fn streams_of_other_nodes_are_waited_for_from_what_is_there_now() {
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     let key = key_of(1, 3, 0);
     let mut writer = cluster.client(2, ListenerKind::Gateway);
-    writer.say(&format!("XADD {key} 1-1 f old"));
-    writer.say(&format!("XGROUP CREATE {key} g $"));
+    writer.run(&format!("XADD {key} 1-1 f old"));
+    writer.run(&format!("XGROUP CREATE {key} g $"));
     let mut reader = waiting(&cluster, 0, &format!("XREAD BLOCK 0 STREAMS {key} $"));
     let mut consumer = waiting(&cluster, 2, &format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {key} >"));
-    writer.say(&format!("XADD {key} 1-2 f new"));
-    cluster.talk();
-    let heard = format!("*1|*2|${}|{key}|*1|*2|$3|1-2|*2|$1|f|$3|new|", key.len());
-    assert_eq!((reader.heard(), consumer.heard()), (heard.clone(), heard));
+    writer.run(&format!("XADD {key} 1-2 f new"));
+    cluster.exchange_interests();
+    let received = format!("*1|*2|${}|{key}|*1|*2|$3|1-2|*2|$1|f|$3|new|", key.len());
+    assert_eq!((reader.received(), consumer.received()), (received.clone(), received));
     assert!(writer.request(&format!("XPENDING {key} g")).starts_with("*4|:1|$3|1-2|$3|1-2|"));
     let mut consumer = waiting(&cluster, 0, &format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {key} >"));
-    writer.say(&format!("DEL {key}"));
-    cluster.talk();
-    assert!(consumer.heard().starts_with("-NOGROUP No such key"));
+    writer.run(&format!("DEL {key}"));
+    cluster.exchange_interests();
+    assert!(consumer.received().starts_with("-NOGROUP No such key"));
     assert!(nobody_waits(&cluster));
     let other = key_of(2, 3, 0);
     assert_eq!(writer.request(&format!("XREAD STREAMS {key} {other} 0 0")), "*-1|");
@@ -93,24 +93,24 @@ fn streams_of_other_nodes_are_waited_for_from_what_is_there_now() {
 fn clients_wait_for_keys_of_a_pinned_database_as_on_one_server() {
     let cluster = Cluster::new(3);
     cluster.publish(&crate::gateway::tests::pinned::pinning());
-    cluster.talk();
+    cluster.exchange_interests();
     // Of three nodes, if the database were not pinned.
     let [a, b, c] = [0, 1, 2].map(|number| key_of(number, 3, 0));
     for at in 0..3 {
         let mut client = cluster.client(at, ListenerKind::Gateway);
-        client.say("SELECT 3");
+        client.run("SELECT 3");
         assert_eq!(client.request(&format!("BRPOP {a} {b} {c} 0")), "");
         let mut other = cluster.client((at + 1) % 3, ListenerKind::Gateway);
-        other.say(&format!("RPUSH {b} of-database-0"));
-        other.say("SELECT 3");
-        other.say("MULTI");
-        other.say(&format!("RPUSH {c} third"));
-        other.say(&format!("RPUSH {a} first"));
+        other.run(&format!("RPUSH {b} of-database-0"));
+        other.run("SELECT 3");
+        other.run("MULTI");
+        other.run(&format!("RPUSH {c} third"));
+        other.run(&format!("RPUSH {a} first"));
         assert_eq!(other.request("EXEC"), "*2|:1|:1|");
-        cluster.talk();
-        assert_eq!(client.heard(), popped(&a, "first"), "the first of its keys, as all came at once");
+        cluster.exchange_interests();
+        assert_eq!(client.received(), popped(&a, "first"), "the first of its keys, as all came at once");
         assert_eq!(other.request(&format!("LRANGE {c} 0 -1")), "*1|$5|third|");
-        other.say("FLUSHALL");
+        other.run("FLUSHALL");
     }
     assert!(nobody_waits(&cluster));
 }
@@ -118,28 +118,28 @@ fn clients_wait_for_keys_of_a_pinned_database_as_on_one_server() {
 #[test]
 fn who_came_first_has_the_first_turn_wherever_it_waits() {
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     let key = key_of(1, 3, 0);
     let line = format!("BLPOP {key} 0");
     let mut clients = [0, 1, 2, 1].map(|at| waiting(&cluster, at, &line));
     let mut pusher = cluster.client(1, ListenerKind::Gateway);
-    pusher.say(&format!("RPUSH {key} a"));
-    assert_eq!(clients[1].heard(), "", "the element is kept for the first");
-    cluster.talk();
-    assert_eq!(clients[0].heard(), popped(&key, "a"));
-    pusher.say(&format!("RPUSH {key} b"));
-    assert_eq!(clients[1].heard(), popped(&key, "b"), "one that is here is served at once");
-    pusher.say(&format!("RPUSH {key} c d"));
-    assert_eq!(clients[3].heard(), "", "the first element is for one that is on its way");
-    cluster.talk();
-    assert_eq!((clients[2].heard(), clients[3].heard()), (popped(&key, "c"), popped(&key, "d")));
+    pusher.run(&format!("RPUSH {key} a"));
+    assert_eq!(clients[1].received(), "", "the element is kept for the first");
+    cluster.exchange_interests();
+    assert_eq!(clients[0].received(), popped(&key, "a"));
+    pusher.run(&format!("RPUSH {key} b"));
+    assert_eq!(clients[1].received(), popped(&key, "b"), "one that is here is served at once");
+    pusher.run(&format!("RPUSH {key} c d"));
+    assert_eq!(clients[3].received(), "", "the first element is for one that is on its way");
+    cluster.exchange_interests();
+    assert_eq!((clients[2].received(), clients[3].received()), (popped(&key, "c"), popped(&key, "d")));
     assert!(nobody_waits(&cluster));
 }
 
 #[test]
 fn who_comes_later_takes_nothing_of_those_on_their_way() {
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     let key = key_of(1, 3, 0);
     let target = format!("{{{key}}}target");
     let mut pusher = cluster.client(1, ListenerKind::Gateway);
@@ -154,16 +154,16 @@ fn who_comes_later_takes_nothing_of_those_on_their_way() {
     ] {
         let expected = expected.map(|expected| expected.replace('K', &format!("${}|{key}", key.len())));
         let mut first = waiting(&cluster, 0, &line);
-        pusher.say(&push.replace('K', &key));
+        pusher.run(&push.replace('K', &key));
         // The first is told, and has not come yet.
         let mut here = waiting(&cluster, 1, &line);
         let mut elsewhere = waiting(&cluster, 2, &line);
-        cluster.talk();
-        let heard = [first.heard(), here.heard()];
-        cluster.talk();
-        assert_eq!([&heard[..], &[elsewhere.heard()]].concat(), expected, "{line}");
+        cluster.exchange_interests();
+        let received = [first.received(), here.received()];
+        cluster.exchange_interests();
+        assert_eq!([&received[..], &[elsewhere.received()]].concat(), expected, "{line}");
         assert_eq!(pusher.request(&format!("EXISTS {key}")), ":0|", "{line}");
-        pusher.say(&format!("DEL {target}"));
+        pusher.run(&format!("DEL {target}"));
     }
     assert!(nobody_waits(&cluster));
 }
@@ -171,57 +171,57 @@ fn who_comes_later_takes_nothing_of_those_on_their_way() {
 #[test]
 fn what_the_first_cannot_take_is_the_next_one_s() {
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     let key = key_of(1, 3, 0);
     let target = format!("{{{key}}}target");
     let mut pusher = cluster.client(1, ListenerKind::Gateway);
-    pusher.say(&format!("SET {target} no-list"));
+    pusher.run(&format!("SET {target} no-list"));
     let mut first = waiting(&cluster, 0, &format!("BRPOPLPUSH {key} {target} 0"));
     let mut second = waiting(&cluster, 2, &format!("BRPOP {key} 0"));
-    pusher.say(&format!("RPUSH {key} a"));
-    cluster.talk();
-    assert_eq!(first.heard(), "-WRONGTYPE Operation against a key holding the wrong kind of value|");
-    cluster.talk();
-    assert_eq!(second.heard(), popped(&key, "a"));
+    pusher.run(&format!("RPUSH {key} a"));
+    cluster.exchange_interests();
+    assert_eq!(first.received(), "-WRONGTYPE Operation against a key holding the wrong kind of value|");
+    cluster.exchange_interests();
+    assert_eq!(second.received(), popped(&key, "a"));
     assert!(nobody_waits(&cluster));
 }
 
 #[test]
 fn readers_of_a_stream_without_news_are_left_alone() {
     let cluster = Cluster::new(2);
-    cluster.talk();
+    cluster.exchange_interests();
     let key = key_of(1, 2, 0);
     let mut writer = cluster.client(1, ListenerKind::Gateway);
-    writer.say(&format!("XADD {key} 1-1 f old"));
+    writer.run(&format!("XADD {key} 1-1 f old"));
     let mut readers = [0, 1, 0].map(|at| waiting(&cluster, at, &format!("XREAD BLOCK 0 STREAMS {key} $")));
     assert!(cluster.nodes[1].interest_requests().is_empty(), "nobody is told to ask again");
-    writer.say(&format!("XADD {key} 1-2 f new"));
-    cluster.talk();
-    let heard = readers.each_mut().map(Caller::heard);
-    assert!(heard.iter().all(|heard| heard.contains("new") && !heard.contains("old")), "{heard:?}");
+    writer.run(&format!("XADD {key} 1-2 f new"));
+    cluster.exchange_interests();
+    let received = readers.each_mut().map(Caller::received);
+    assert!(received.iter().all(|received| received.contains("new") && !received.contains("old")), "{received:?}");
     assert!(nobody_waits(&cluster));
 }
 
 #[test]
 fn nothing_is_taken_for_a_client_that_is_gone() {
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     let key = key_of(1, 3, 0);
     let line = format!("BLPOP {key} 0");
     let first = waiting(&cluster, 0, &line);
     let mut second = waiting(&cluster, 2, &line);
     let mut pusher = cluster.client(1, ListenerKind::Gateway);
-    pusher.say(&format!("RPUSH {key} a"));
+    pusher.run(&format!("RPUSH {key} a"));
     drop(first);
-    cluster.talk();
-    cluster.talk();
-    assert_eq!(second.heard(), popped(&key, "a"), "the first one's node says that it is gone");
+    cluster.exchange_interests();
+    cluster.exchange_interests();
+    assert_eq!(second.received(), popped(&key, "a"), "the first one's node says that it is gone");
     let first = waiting(&cluster, 0, &line);
     let second = waiting(&cluster, 2, &line);
     drop((first, second));
-    cluster.talk();
-    pusher.say(&format!("RPUSH {key} b"));
-    cluster.talk();
+    cluster.exchange_interests();
+    pusher.run(&format!("RPUSH {key} b"));
+    cluster.exchange_interests();
     assert_eq!(pusher.request(&format!("LLEN {key}")), ":1|");
     assert!(nobody_waits(&cluster));
 }
@@ -229,27 +229,27 @@ fn nothing_is_taken_for_a_client_that_is_gone() {
 #[test]
 fn one_that_is_told_and_does_not_come_keeps_nobody_waiting() {
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     let key = key_of(1, 3, 0);
     let line = format!("BLPOP {key} 0");
     let mut slow = waiting(&cluster, 0, &line);
     let mut next = waiting(&cluster, 1, &line);
-    cluster.client(1, ListenerKind::Gateway).say(&format!("RPUSH {key} a"));
-    assert_eq!(next.heard(), "");
+    cluster.client(1, ListenerKind::Gateway).run(&format!("RPUSH {key} a"));
+    assert_eq!(next.received(), "");
     fixture::pass(Duration::from_millis(1000));
     cluster.nodes[1].maintain(0, 1);
-    assert_eq!(next.heard(), popped(&key, "a"));
-    cluster.talk();
-    assert_eq!(slow.heard(), "", "there is nothing left for it");
-    cluster.client(1, ListenerKind::Gateway).say(&format!("RPUSH {key} b"));
-    cluster.talk();
-    assert_eq!(slow.heard(), popped(&key, "b"), "it has kept its place");
+    assert_eq!(next.received(), popped(&key, "a"));
+    cluster.exchange_interests();
+    assert_eq!(slow.received(), "", "there is nothing left for it");
+    cluster.client(1, ListenerKind::Gateway).run(&format!("RPUSH {key} b"));
+    cluster.exchange_interests();
+    assert_eq!(slow.received(), popped(&key, "b"), "it has kept its place");
 }
 
 #[test]
 fn keys_of_several_nodes_are_tried_in_their_order() {
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     let keys: Vec<String> = [2, 0, 1, 2].iter().zip(0..).map(|(node, salt)| key_of(*node, 3, salt)).collect();
     let mut pusher = cluster.client(2, ListenerKind::Gateway);
     for at in 0..3 {
@@ -261,16 +261,16 @@ fn keys_of_several_nodes_are_tried_in_their_order() {
             };
             for key in &keys {
                 let mut client = waiting(&cluster, at, &line);
-                pusher.say(&format!("RPUSH {key} a"));
+                pusher.run(&format!("RPUSH {key} a"));
                 // Twice: the node may have to be told first that the one before is gone.
-                cluster.talk();
-                cluster.talk();
-                assert_eq!(client.heard(), expected(key), "{line} at {at}");
+                cluster.exchange_interests();
+                cluster.exchange_interests();
+                assert_eq!(client.received(), expected(key), "{line} at {at}");
             }
-            pusher.say(&format!("RPUSH {} a", keys[3]));
-            pusher.say(&format!("RPUSH {} a", keys[1]));
+            pusher.run(&format!("RPUSH {} a", keys[3]));
+            pusher.run(&format!("RPUSH {} a", keys[1]));
             // That the client before is gone.
-            cluster.talk();
+            cluster.exchange_interests();
             let mut client = cluster.client(at, ListenerKind::Gateway);
             assert_eq!(
                 client.request(&line),
@@ -286,12 +286,12 @@ fn keys_of_several_nodes_are_tried_in_their_order() {
     let (one, other) = (&keys[1], &keys[2]);
     let crossed = "-CROSSSLOT Keys in request don't hash to the same slot|";
     assert_eq!(client.request(&format!("BRPOPLPUSH {one} {other} 0")), crossed, "an element cannot move between nodes");
-    client.say("MULTI");
-    client.say(&format!("BLPOP {one} {other} 0"));
-    client.say(&format!("BLPOP {other} 0"));
+    client.run("MULTI");
+    client.run(&format!("BLPOP {one} {other} 0"));
+    client.run(&format!("BLPOP {other} 0"));
     assert_eq!(client.request("EXEC"), "*2|*-1|*-1|", "nobody waits in a transaction, split or not");
-    client.say("MULTI");
-    client.say(&format!("BLPOP {other} 0"));
+    client.run("MULTI");
+    client.run(&format!("BLPOP {other} 0"));
     assert_eq!(client.request("EXEC"), "*1|*-1|");
     assert!(client.blocked.is_none() && nobody_waits(&cluster));
 }
@@ -299,20 +299,20 @@ fn keys_of_several_nodes_are_tried_in_their_order() {
 #[test]
 fn waiting_elsewhere_ends_as_it_does_here() {
     let cluster = Cluster::new(2);
-    cluster.talk();
+    cluster.exchange_interests();
     let key = key_of(1, 2, 0);
     let mut other = cluster.client(0, ListenerKind::Gateway);
     let mut client = waiting(&cluster, 0, &format!("BLPOP {key} 2.5"));
     fixture::pass(Duration::from_millis(2499));
-    assert_eq!(client.heard(), "");
+    assert_eq!(client.received(), "");
     fixture::pass(Duration::from_millis(1));
-    assert_eq!(client.heard(), "*-1|");
+    assert_eq!(client.received(), "*-1|");
     assert_eq!(client.request(&format!("BLPOP {key} x")), "-ERR timeout is not a float or out of range|");
-    client.say(&format!("BLPOP {key} 0"));
+    client.run(&format!("BLPOP {key} 0"));
     assert_eq!(other.request(&format!("CLIENT UNBLOCK {} ERROR", client.session.id())), ":1|");
-    assert_eq!(client.heard(), "-UNBLOCKED client unblocked via CLIENT UNBLOCK|");
+    assert_eq!(client.received(), "-UNBLOCKED client unblocked via CLIENT UNBLOCK|");
     assert!(nobody_waits(&cluster));
-    other.say(&format!("SET {key} x"));
+    other.run(&format!("SET {key} x"));
     assert_eq!(
         client.request(&format!("BLPOP {key} 0")),
         "-WRONGTYPE Operation against a key holding the wrong kind of value|"
@@ -323,33 +323,33 @@ fn waiting_elsewhere_ends_as_it_does_here() {
 #[test]
 fn a_lost_message_is_made_good() {
     let cluster = Cluster::new(2);
-    cluster.talk();
+    cluster.exchange_interests();
     let key = key_of(1, 2, 0);
     let line = format!("BLPOP {key} 0");
     let mut client = waiting(&cluster, 0, &line);
     // That it is its turn does not arrive.
     cluster.broken.borrow_mut().insert(id(0), ForwardError::LinkLost);
-    cluster.client(1, ListenerKind::Gateway).say(&format!("RPUSH {key} a"));
-    cluster.talk();
-    assert_eq!(client.heard(), "");
+    cluster.client(1, ListenerKind::Gateway).run(&format!("RPUSH {key} a"));
+    cluster.exchange_interests();
+    assert_eq!(client.received(), "");
     cluster.broken.borrow_mut().clear();
     fixture::pass(Duration::from_millis(300));
-    cluster.talk();
-    assert_eq!(client.heard(), popped(&key, "a"), "that something was lost is said");
+    cluster.exchange_interests();
+    assert_eq!(client.received(), popped(&key, "a"), "that something was lost is said");
     // Its place is lost.
-    client.say(&line);
+    client.run(&line);
     fixture::pass(Duration::from_millis(1000));
     let lost = cluster.nodes[0].blocking.listing(id(1), cluster.nodes[0].now()).expect("it waits there");
     let token = u64::from_le_bytes(lost.try_into().expect("one"));
     cluster.nodes[1].blocking.withdraw(id(0), token);
-    cluster.client(1, ListenerKind::Gateway).say(&format!("RPUSH {key} b"));
-    cluster.talk();
-    assert_eq!(client.heard(), "");
+    cluster.client(1, ListenerKind::Gateway).run(&format!("RPUSH {key} b"));
+    cluster.exchange_interests();
+    assert_eq!(client.received(), "");
     fixture::pass(Duration::from_millis(1000));
-    cluster.talk();
-    assert_eq!(client.heard(), popped(&key, "b"), "its node says who waits, and is told who is not known");
+    cluster.exchange_interests();
+    assert_eq!(client.received(), popped(&key, "b"), "its node says who waits, and is told who is not known");
     // That it is gone is lost.
-    client.say(&line);
+    client.run(&line);
     cluster.nodes[0].blocking.take_gone(id(1));
     drop(client);
     cluster.nodes[0].blocking.take_gone(id(1));
@@ -362,39 +362,39 @@ fn a_lost_message_is_made_good() {
 #[test]
 fn a_client_waits_on_where_its_slot_goes() {
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     let key = key_of(1, 3, 0);
     let line = format!("BLPOP {key} 0");
     let mut clients = [0, 1, 2].map(|at| waiting(&cluster, at, &line));
     let mut direct = cluster.client(1, ListenerKind::Cluster);
     assert_eq!(direct.request(&line), "");
     hand_over(&cluster, 1, 2);
-    let moved = direct.heard();
+    let moved = direct.received();
     assert!(moved.starts_with("-MOVED ") && moved.ends_with(" 10.0.0.3:7400|"), "{moved}");
-    assert!(clients.iter_mut().all(|client| client.heard().is_empty()));
+    assert!(clients.iter_mut().all(|client| client.received().is_empty()));
     assert!(!cluster.nodes[1].blocking.has_waiters(), "nobody waits where the key is not");
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
-    pusher.say(&format!("RPUSH {key} a b c"));
-    let mut heard = Vec::new();
+    pusher.run(&format!("RPUSH {key} a b c"));
+    let mut received = Vec::new();
     // Each in its turn, which is told when the one before has come.
     for _ in 0..3 {
-        cluster.talk();
-        heard.extend(clients.iter_mut().map(Caller::heard).filter(|heard| !heard.is_empty()));
+        cluster.exchange_interests();
+        received.extend(clients.iter_mut().map(Caller::received).filter(|received| !received.is_empty()));
     }
-    heard.sort();
-    assert_eq!(heard, ["a", "b", "c"].map(|item| popped(&key, item)));
+    received.sort();
+    assert_eq!(received, ["a", "b", "c"].map(|item| popped(&key, item)));
     // Something came there before anybody said that the slot had moved.
     let mut client = waiting(&cluster, 0, &line);
     hand_over(&cluster, 1, 1);
-    cluster.client(1, ListenerKind::Gateway).say(&format!("RPUSH {key} d"));
-    cluster.talk();
-    assert_eq!(client.heard(), popped(&key, "d"));
+    cluster.client(1, ListenerKind::Gateway).run(&format!("RPUSH {key} d"));
+    cluster.exchange_interests();
+    assert_eq!(client.received(), popped(&key, "d"));
 }
 
 #[test]
 fn a_client_waits_on_while_nobody_serves_its_key() {
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     let key = key_of(1, 3, 0);
     let line = format!("BLPOP {key} 0");
     let mut client = waiting(&cluster, 0, &line);
@@ -402,31 +402,31 @@ fn a_client_waits_on_while_nobody_serves_its_key() {
     metadata.nodes.get_mut(&id(1)).expect("a member").state = NodeState::Down;
     metadata.epoch = Epoch(metadata.epoch.0 + 1);
     cluster.nodes[0].publish(Arc::new(metadata), None);
-    assert_eq!(client.heard(), "");
+    assert_eq!(client.received(), "");
     assert!(client.blocked.is_some());
     let mut other = cluster.client(0, ListenerKind::Gateway);
     assert!(other.request(&line).starts_with("-CLUSTERDOWN "), "who comes now is told");
     hand_over(&cluster, 1, 0);
-    cluster.client(2, ListenerKind::Gateway).say(&format!("RPUSH {key} a"));
+    cluster.client(2, ListenerKind::Gateway).run(&format!("RPUSH {key} a"));
     fixture::pass(RETRY_AFTER);
-    assert_eq!(client.heard(), popped(&key, "a"));
+    assert_eq!(client.received(), popped(&key, "a"));
     // A node that does not answer: it is asked again later.
     let key = key_of(2, 3, 0);
-    client.say(&format!("BLPOP {key} 0"));
+    client.run(&format!("BLPOP {key} 0"));
     cluster.broken.borrow_mut().insert(id(2), ForwardError::Unreachable);
     hand_over(&cluster, 2, 2);
     cluster.nodes[0].blocking.may_have_turns(id(2));
-    assert_eq!(client.heard(), "");
+    assert_eq!(client.received(), "");
     cluster.broken.borrow_mut().clear();
-    cluster.client(2, ListenerKind::Gateway).say(&format!("RPUSH {key} b"));
+    cluster.client(2, ListenerKind::Gateway).run(&format!("RPUSH {key} b"));
     fixture::pass(RETRY_AFTER);
-    assert_eq!(client.heard(), popped(&key, "b"));
+    assert_eq!(client.received(), popped(&key, "b"));
 }
 
 #[test]
 fn a_client_whose_answer_is_lost_is_hung_up_on() {
     let cluster = Cluster::new(2);
-    cluster.talk();
+    cluster.exchange_interests();
     let key = key_of(1, 2, 0);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     cluster.broken.borrow_mut().insert(id(1), ForwardError::LinkLost);
@@ -480,8 +480,8 @@ fn what_a_group_was_given_is_answered_though_another_stream_has_to_wait() {
     let (here, there) = (key_of(0, 2, 0), key_of(1, 2, 0));
     let mut client = cluster.client(0, ListenerKind::Gateway);
     for key in [&here, &there] {
-        client.say(&format!("XADD {key} 1-1 f v"));
-        client.say(&format!("XGROUP CREATE {key} g 0"));
+        client.run(&format!("XADD {key} 1-1 f v"));
+        client.run(&format!("XGROUP CREATE {key} g 0"));
     }
     let line = format!("XREADGROUP GROUP g c STREAMS {there} {here} > >\r\n");
     let step = client.session.advance(&client.node, line.as_bytes(), &mut Vec::new()).step;

@@ -43,7 +43,7 @@ fn a_user_set_at_one_node_logs_in_at_another_and_may_do_what_its_rules_say() {
     assert_eq!(app.request("ACL WHOAMI"), "$7|default|", "it stays who it was");
     assert_eq!(app.request("AUTH app secret"), "+OK|");
     assert_eq!(app.request("ACL WHOAMI"), "$3|app|");
-    assert!(app.say("CLIENT INFO").contains(" user=app "));
+    assert!(app.run("CLIENT INFO").contains(" user=app "));
     for (line, reply) in [
         ("SET app:1 x", "+OK|"),
         ("GET x", "-NOPERM No permissions to access a key|"),
@@ -92,7 +92,7 @@ fn users_are_told_in_redis_s_words() {
     let rules = "on >secret ~app:* %R~ro:* &ch* +@all -@admin +config|get (~tmp:* +del)";
     assert_eq!(client.call(&["ACL", "SETUSER", "u"]), "+OK\r\n");
     set(&mut client, &format!("u {rules}"));
-    let list = client.say("ACL LIST");
+    let list = client.run("ACL LIST");
     let line = format!(
         "user u on sanitize-payload #{SECRET} ~app:* %R~ro:* resetchannels &ch* +@all -@admin +config|get \
          (~tmp:* resetchannels -@all +del)"
@@ -122,7 +122,7 @@ fn users_are_told_in_redis_s_words() {
     ] {
         assert_eq!(client.request(line), reply, "{line}");
     }
-    assert!(client.say("ACL LIST").contains(&line), "nothing has changed");
+    assert!(client.run("ACL LIST").contains(&line), "nothing has changed");
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn who_may_not_debug_is_told_that_whatever_follows() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert!(client.request("DEBUG NOSUCH").starts_with("-ERR unknown subcommand"));
     set(&mut client, "u on >secret +@all -debug ~*");
-    client.say("AUTH u secret");
+    client.run("AUTH u secret");
     let denied = "-NOPERM User u has no permissions to run the 'debug' command|";
     assert_eq!([client.request("DEBUG NOSUCH"), client.request("DEBUG")], [denied, denied]);
     assert!(client.request("CONFIG NOSUCH").starts_with("-ERR unknown subcommand"));
@@ -201,11 +201,11 @@ fn exec_runs_what_is_still_allowed_and_says_why_not_the_rest() {
     for number in [0, 1] {
         let key = key_of(number, 2, 0);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        client.say("AUTH u x");
-        client.say("MULTI");
+        client.run("AUTH u x");
+        client.run("MULTI");
         assert!(client.request("PUBLISH c x").starts_with("-NOPERM"));
         assert!(client.request("EXEC").starts_with("-EXECABORT"));
-        client.say("MULTI");
+        client.run("MULTI");
         for line in [format!("SET {key} 1"), format!("INCR {key}"), format!("GET {key}")] {
             assert_eq!(client.request(&line), "+QUEUED|");
         }
@@ -214,7 +214,7 @@ fn exec_runs_what_is_still_allowed_and_says_why_not_the_rest() {
                    longer allowed for the following reason: no permission to execute the command or subcommand";
         assert_eq!(client.request("EXEC"), format!("*3|+OK|-NOPERM {why}|$1|1|"), "{key}");
         set(&mut admin, "u +incr -exec");
-        client.say("MULTI");
+        client.run("MULTI");
         assert_eq!(
             client.request("EXEC"),
             "-EXECABORT Transaction discarded because of: NOPERM User u has no permissions to run the 'exec' command|"
@@ -231,7 +231,7 @@ fn scripts_have_the_rights_of_their_caller_wherever_they_run() {
     for number in [0, 1] {
         let key = key_of(number, 2, 0);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        client.say("AUTH u x");
+        client.run("AUTH u x");
         let refused = client.call(&["EVAL", "return redis.call('get','x')", "1", &key]);
         assert!(
             refused.starts_with("-ERR ACL failure in script: No permissions to access a key script: "),
@@ -240,7 +240,7 @@ fn scripts_have_the_rights_of_their_caller_wherever_they_run() {
         let script = "return redis.acl_check_cmd('get','x') == false and redis.acl_check_cmd('get',KEYS[1])";
         assert_eq!(client.call(&["EVAL", script, "1", &key]), ":1\r\n");
         assert_eq!(client.call(&["EVAL", "return redis.call('set',KEYS[1],'x')", "1", &key]), "+OK\r\n");
-        client.say("MULTI");
+        client.run("MULTI");
         client.call(&["EVAL", "return redis.call('get','x')", "1", &key]);
         assert!(client.request("EXEC").contains("ACL failure in script"));
         let log = cluster.client(number, ListenerKind::Gateway).request("ACL LOG 1");
@@ -255,8 +255,8 @@ fn subscribers_that_lose_a_channel_are_ended_and_others_are_not() {
     set(&mut admin, "u on nopass +@all &news:* &one");
     let subscriber = |line: &str| {
         let mut client = cluster.client(1, ListenerKind::Gateway);
-        client.say("AUTH u x");
-        assert!(client.say(line).starts_with("*3"), "{line}");
+        client.run("AUTH u x");
+        assert!(client.run(line).starts_with("*3"), "{line}");
         client
     };
     let (mut first, mut second) = (subscriber("SUBSCRIBE news:a"), subscriber("PSUBSCRIBE one"));
@@ -264,7 +264,7 @@ fn subscribers_that_lose_a_channel_are_ended_and_others_are_not() {
     first.pushes();
     second.pushes();
     assert!(first.closed && !second.closed);
-    admin.say("ACL DELUSER u");
+    admin.run("ACL DELUSER u");
     second.pushes();
     assert!(second.closed);
 }
@@ -277,10 +277,10 @@ fn whoever_waits_for_a_key_that_it_loses_is_told_and_takes_nothing() {
         set(&mut admin, "u on nopass ~* +@all");
         let key = key_of(number, 2, 0);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        client.say("AUTH u x");
+        client.run("AUTH u x");
         assert_eq!(client.request(&format!("BLPOP {key} 0")), "");
         set(&mut admin, "u resetkeys");
-        assert_eq!(client.heard(), "-NOPERM No permissions to access a key|");
+        assert_eq!(client.received(), "-NOPERM No permissions to access a key|");
         assert_eq!(admin.request(&format!("RPUSH {key} x")), ":1|");
         assert_eq!(client.request("PING"), "+PONG|");
     }
@@ -293,13 +293,13 @@ fn what_is_refused_is_logged_once_with_its_count() {
     set(&mut admin, "u on >x ~a +get +multi");
     let mut client = cluster.client(0, ListenerKind::Gateway);
     for line in ["AUTH u y", "AUTH u x", "GET b", "GET b", "SET a 1", "MULTI", "SET a 1"] {
-        client.say(line);
+        client.run(line);
     }
     let log = admin.request("ACL LOG");
     assert!(log.starts_with("*4|*20|$5|count|:1|$6|reason|$7|command|$7|context|$5|multi|$6|object|$3|set|"), "{log}");
     assert!(log.contains("|:2|$6|reason|$3|key|$7|context|$8|toplevel|$6|object|$1|b|$8|username|$1|u|"), "{log}");
     assert!(log.contains("|$4|auth|$7|context|$8|toplevel|$6|object|$4|AUTH|") && log.contains(" user=u "), "{log}");
-    assert!(admin.say("INFO stats").contains("acl_access_denied_key:2\r\n"));
+    assert!(admin.run("INFO stats").contains("acl_access_denied_key:2\r\n"));
     assert_eq!(admin.request("ACL LOG 2").matches("|$6|reason|").count(), 2);
     assert_eq!(admin.request("ACL LOG RESET"), "+OK|");
     assert_eq!(admin.request("ACL LOG"), "*0|");
@@ -309,10 +309,10 @@ fn what_is_refused_is_logged_once_with_its_count() {
 fn sort_reads_no_keys_by_patterns_for_who_may_not_read_all() {
     let cluster = Cluster::new(1);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
-    admin.say("RPUSH l 2 1");
+    admin.run("RPUSH l 2 1");
     set(&mut admin, "u on nopass ~l +sort");
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.say("AUTH u x");
+    client.run("AUTH u x");
     for option in ["BY", "GET"] {
         let refused = format!("-ERR {option} option of SORT denied due to insufficient ACL permissions.|");
         assert_eq!(client.request(&format!("SORT l {option} w_*")), refused);
@@ -327,8 +327,8 @@ fn nobody_is_shown_a_password() {
     let cluster = Cluster::new(1);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
     let mut monitor = cluster.client(0, ListenerKind::Gateway);
-    admin.say("CONFIG SET slowlog-log-slower-than 0");
-    monitor.say("MONITOR");
+    admin.run("CONFIG SET slowlog-log-slower-than 0");
+    monitor.run("MONITOR");
     for line in [
         "ACL SETUSER u on >hidden1 ~* &* +@all",
         "AUTH u hidden1",
@@ -336,9 +336,9 @@ fn nobody_is_shown_a_password() {
         "CONFIG SET requirepass hidden2",
         "MIGRATE 127.0.0.1 1 k 0 1 AUTH hidden3",
     ] {
-        admin.say(line);
+        admin.run(line);
     }
-    for shown in [monitor.pushes(), admin.say("SLOWLOG GET -1"), admin.say("ACL LIST"), admin.say("CLIENT LIST")] {
+    for shown in [monitor.pushes(), admin.run("SLOWLOG GET -1"), admin.run("ACL LIST"), admin.run("CLIENT LIST")] {
         assert!(!shown.contains("hidden"), "{shown}");
     }
 }

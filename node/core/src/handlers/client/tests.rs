@@ -9,7 +9,7 @@ fn after(line: &str) -> (String, [bool; 3]) {
     let cluster = Cluster::new(1);
     let mut clients = [ListenerKind::Gateway, ListenerKind::Gateway, ListenerKind::Cluster]
         .map(|listener_kind| cluster.client(0, listener_kind));
-    let reply = clients[0].say(line);
+    let reply = clients[0].run(line);
     let alive = clients.each_mut().map(|client: &mut Caller<'_>| client.send(b"PING\r\n") == b"+PONG\r\n");
     (reply, alive)
 }
@@ -46,12 +46,12 @@ fn a_killed_client_is_woken_and_closes_before_its_next_request() {
     let mut killer = cluster.client(0, ListenerKind::Gateway);
     let mut victim = cluster.client(0, ListenerKind::Gateway);
     assert!(!victim.session.is_killed());
-    killer.say(&format!("CLIENT KILL ID {}", victim.session.id()));
+    killer.run(&format!("CLIENT KILL ID {}", victim.session.id()));
     assert_eq!(victim.woken.load(Relaxed), 1);
     assert!(victim.session.is_killed());
-    assert_eq!(victim.say("SET k v"), "");
+    assert_eq!(victim.run("SET k v"), "");
     assert!(victim.closed);
-    assert_eq!(killer.say("DBSIZE"), ":0\r\n");
+    assert_eq!(killer.run("DBSIZE"), ":0\r\n");
 }
 
 #[test]
@@ -59,9 +59,9 @@ fn filters_choose_whom_list_shows() {
     let cluster = Cluster::new(1);
     let mut one = cluster.client(0, ListenerKind::Gateway);
     let mut two = cluster.client(0, ListenerKind::Cluster);
-    two.say("SUBSCRIBE a");
+    two.run("SUBSCRIBE a");
     let mut ids = |line: &str| -> String {
-        let reply = one.say(line);
+        let reply = one.run(line);
         reply.lines().filter_map(|line| line.strip_prefix("id=")?.split(' ').next()).collect::<Vec<_>>().join(" ")
     };
     for (line, expected) in [
@@ -105,7 +105,7 @@ fn a_pause_holds_requests_back_until_it_ends() {
     assert_eq!(client.request("CLIENT PAUSE 50"), "+OK|");
     assert_eq!(other.request("GET k"), "$1|v|");
     assert!((client.node.now() - begun).as_millis() >= 50);
-    client.say("CLIENT PAUSE 10000");
+    client.run("CLIENT PAUSE 10000");
     let begun = client.node.now();
     assert_eq!(client.request("CLIENT UNPAUSE"), "+OK|");
     assert_eq!(client.request("GET k"), "$1|v|");
@@ -127,14 +127,14 @@ fn a_pause_of_writes_lets_transactions_and_scripts_pass_that_only_read() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut other = cluster.client(0, ListenerKind::Gateway);
     let begun = client.node.now();
-    client.say("CLIENT PAUSE 5000 WRITE");
-    other.say("MULTI");
-    other.say("GET k");
+    client.run("CLIENT PAUSE 5000 WRITE");
+    other.run("MULTI");
+    other.run("GET k");
     assert_eq!(other.request("EXEC"), "*1|$-1|");
     assert_eq!(other.request(r##"EVAL "#!lua flags=no-writes\nreturn 7" 0"##), ":7|");
     assert!((client.node.now() - begun).as_millis() < 5000, "the node's clock is the test's");
-    other.say("MULTI");
-    other.say("SET k v");
+    other.run("MULTI");
+    other.run("SET k v");
     assert_eq!(other.request("EXEC"), "*1|+OK|");
     assert!((client.node.now() - begun).as_millis() >= 5000);
 }
@@ -154,13 +154,13 @@ fn a_monitor_is_shown_what_others_run_and_no_secrets() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(monitor.request("MONITOR"), "+OK|");
     client.call(&["SET", "k\n", "a\"b\x01"]);
-    client.say("AUTH default secret");
-    client.say("CONFIG GET port");
-    client.say("SELECT 3");
-    client.say("GET k");
+    client.run("AUTH default secret");
+    client.run("CONFIG GET port");
+    client.run("SELECT 3");
+    client.run("GET k");
     client.call(&["EVAL", "return redis.call('GET', 'k')", "0"]);
-    client.say("MULTI");
-    client.say("EXEC");
+    client.run("MULTI");
+    client.run("EXEC");
     let shown: Vec<String> =
         monitor.pushes().split('|').map(|line| line.split_once(' ').map_or("", |(_, rest)| rest).into()).collect();
     assert_eq!(
@@ -178,7 +178,7 @@ fn a_monitor_is_shown_what_others_run_and_no_secrets() {
     );
     assert_eq!(monitor.request("RESET"), "+RESET|");
     assert_eq!(monitor.pushes(), "");
-    client.say("GET k");
+    client.run("GET k");
     assert_eq!(monitor.pushes(), "");
     assert!(!client.node.keyspace.events.are_requests_watched());
 }
@@ -207,43 +207,43 @@ fn who_tracks_is_told_once_of_each_key_it_read() {
     let cluster = Cluster::new(1);
     let mut reader = cluster.client(0, ListenerKind::Gateway);
     let mut writer = cluster.client(0, ListenerKind::Gateway);
-    reader.say("HELLO 3");
+    reader.run("HELLO 3");
     assert_eq!(reader.request("CLIENT TRACKINGINFO"), "%3|$5|flags|~1|$3|off|$8|redirect|:-1|$8|prefixes|*0|");
     assert_eq!(reader.request("CLIENT TRACKING ON"), "+OK|");
     assert_eq!(reader.request("CLIENT TRACKINGINFO"), "%3|$5|flags|~1|$2|on|$8|redirect|:0|$8|prefixes|*0|");
     assert_eq!(reader.request("CLIENT GETREDIR"), ":0|");
-    reader.say("GET a");
-    reader.say("MGET b c");
-    writer.say("SET a 1");
+    reader.run("GET a");
+    reader.run("MGET b c");
+    writer.run("SET a 1");
     assert_eq!(reader.pushes(), invalidated("a"));
-    writer.say("SET a 2");
+    writer.run("SET a 2");
     assert_eq!(reader.pushes(), "", "it has not read it since");
     reader.call(&["EVAL", "return redis.call('GET', 'a')", "0"]);
-    writer.say("SET a 3");
+    writer.run("SET a 3");
     assert_eq!(reader.pushes(), invalidated("a"), "a script has read it");
     reader.call(&["EVAL", "return redis.call('SET', 'named', 1)", "2", "a", "named"]);
     reader.call(&["EVAL_RO", "return redis.call('PING')", "1", "named"]);
-    writer.say("MSET a 4 named 2");
+    writer.run("MSET a 4 named 2");
     assert_eq!(reader.pushes(), "", "a script that was given keys has read none");
-    writer.say("SET c 1 NX");
-    writer.say("SET c 1 NX");
+    writer.run("SET c 1 NX");
+    writer.run("SET c 1 NX");
     assert_eq!(reader.pushes(), invalidated("c"));
-    reader.say("GET a");
+    reader.run("GET a");
     assert_eq!(reader.request("DEL a"), ":1|");
     assert_eq!(reader.pushes(), invalidated("a"), "its own changes too");
-    reader.say("GET t");
-    writer.say("SET t 1 PX 10");
-    reader.say("GET t");
+    reader.run("GET t");
+    writer.run("SET t 1 PX 10");
+    reader.run("GET t");
     reader.pushes();
     crate::tests::fixture::pass(std::time::Duration::from_millis(20));
-    cluster.talk();
+    cluster.exchange_interests();
     assert_eq!(reader.pushes(), invalidated("t"), "it has expired");
-    reader.say("GET b");
-    writer.say("FLUSHALL");
+    reader.run("GET b");
+    writer.run("FLUSHALL");
     assert_eq!(reader.pushes(), ">2|$10|invalidate|_|");
-    reader.say("CLIENT TRACKING OFF");
-    reader.say("GET b");
-    writer.say("SET b 1");
+    reader.run("CLIENT TRACKING OFF");
+    reader.run("GET b");
+    writer.run("SET b 1");
     assert_eq!(reader.pushes(), "");
     assert!(!reader.node.keyspace.events.are_watched());
 }
@@ -256,31 +256,31 @@ fn what_a_transaction_reads_is_tracked_wherever_it_runs() {
         for read in [vec![&here], vec![&there], vec![&here, &there]] {
             let mut reader = cluster.client(0, ListenerKind::Gateway);
             let mut writer = cluster.client(0, ListenerKind::Gateway);
-            reader.say("HELLO 3");
-            reader.say(&format!("CLIENT TRACKING ON{mode}"));
+            reader.run("HELLO 3");
+            reader.run(&format!("CLIENT TRACKING ON{mode}"));
             if !mode.is_empty() {
-                reader.say("CLIENT CACHING YES");
+                reader.run("CLIENT CACHING YES");
             }
-            reader.say("MULTI");
-            read.iter().for_each(|key| drop(reader.say(&format!("PTTL {key}"))));
-            read.iter().for_each(|key| drop(reader.say(&format!("GET {key}"))));
-            reader.say("EXEC");
-            cluster.talk();
+            reader.run("MULTI");
+            read.iter().for_each(|key| drop(reader.run(&format!("PTTL {key}"))));
+            read.iter().for_each(|key| drop(reader.run(&format!("GET {key}"))));
+            reader.run("EXEC");
+            cluster.exchange_interests();
             for key in &read {
-                writer.say(&format!("SET {key} 1"));
-                cluster.talk();
+                writer.run(&format!("SET {key} 1"));
+                cluster.exchange_interests();
                 assert_eq!(reader.pushes(), invalidated(key), "{mode} {read:?}");
             }
-            reader.say(&format!("GET {here}"));
-            writer.say(&format!("SET {here} 1"));
+            reader.run(&format!("GET {here}"));
+            writer.run(&format!("SET {here} 1"));
             let is_reported = !reader.pushes().is_empty();
             assert_eq!(is_reported, mode.is_empty(), "CLIENT CACHING is over with the transaction");
             if mode.is_empty() {
                 continue;
             }
-            ["CLIENT CACHING YES", "MULTI", "DISCARD"].iter().for_each(|line| drop(reader.say(line)));
-            reader.say(&format!("GET {here}"));
-            writer.say(&format!("SET {here} 1"));
+            ["CLIENT CACHING YES", "MULTI", "DISCARD"].iter().for_each(|line| drop(reader.run(line)));
+            reader.run(&format!("GET {here}"));
+            writer.run(&format!("SET {here} 1"));
             assert_eq!(reader.pushes(), "", "or when it is discarded");
         }
     }
@@ -291,37 +291,37 @@ fn modes_of_tracking_are_redis_s() {
     let cluster = Cluster::new(1);
     let mut reader = cluster.client(0, ListenerKind::Gateway);
     let mut writer = cluster.client(0, ListenerKind::Gateway);
-    reader.say("HELLO 3");
-    reader.say("CLIENT TRACKING ON OPTIN NOLOOP");
-    reader.say("GET a");
+    reader.run("HELLO 3");
+    reader.run("CLIENT TRACKING ON OPTIN NOLOOP");
+    reader.run("GET a");
     assert_eq!(reader.request("CLIENT CACHING YES"), "+OK|");
     assert!(reader.request("CLIENT TRACKINGINFO").contains("|$2|on|$5|optin|$11|caching-yes|$6|noloop|"));
-    reader.say("GET b");
-    reader.say("GET c");
-    reader.say("CLIENT CACHING YES");
-    reader.say("GET d");
-    reader.say("SET d 1");
-    ["a", "b", "c"].iter().for_each(|key| drop(writer.say(&format!("SET {key} 1"))));
+    reader.run("GET b");
+    reader.run("GET c");
+    reader.run("CLIENT CACHING YES");
+    reader.run("GET d");
+    reader.run("SET d 1");
+    ["a", "b", "c"].iter().for_each(|key| drop(writer.run(&format!("SET {key} 1"))));
     assert_eq!(reader.pushes(), invalidated("b"));
-    reader.say("CLIENT TRACKING OFF");
-    reader.say("CLIENT TRACKING ON OPTOUT");
-    reader.say("GET a");
-    reader.say("CLIENT CACHING NO");
-    reader.say("GET b");
-    ["a", "b"].iter().for_each(|key| drop(writer.say(&format!("SET {key} 1"))));
+    reader.run("CLIENT TRACKING OFF");
+    reader.run("CLIENT TRACKING ON OPTOUT");
+    reader.run("GET a");
+    reader.run("CLIENT CACHING NO");
+    reader.run("GET b");
+    ["a", "b"].iter().for_each(|key| drop(writer.run(&format!("SET {key} 1"))));
     assert_eq!(reader.pushes(), invalidated("a"));
-    reader.say("CLIENT TRACKING OFF");
+    reader.run("CLIENT TRACKING OFF");
     assert_eq!(reader.request("CLIENT TRACKING ON BCAST PREFIX user: PREFIX item:"), "+OK|");
-    writer.say("SET user:1 x");
-    writer.say("SET other x");
+    writer.run("SET user:1 x");
+    writer.run("SET other x");
     assert_eq!(reader.pushes(), invalidated("user:1"));
-    writer.say("DEL user:1");
+    writer.run("DEL user:1");
     assert_eq!(reader.pushes(), invalidated("user:1"), "without having read it");
-    writer.say("MSET user:1 x other x item:1 x");
+    writer.run("MSET user:1 x other x item:1 x");
     assert_eq!(reader.pushes(), invalidated("item:1") + &invalidated("user:1"), "a message for each prefix");
-    writer.say("MSET user:1 1 user:2 1");
+    writer.run("MSET user:1 1 user:2 1");
     assert_eq!(reader.pushes(), ">2|$10|invalidate|*2|$6|user:1|$6|user:2|", "all of a request in one");
-    ["MULTI", "INCR user:1", "INCR user:2", "EXEC"].iter().for_each(|line| drop(writer.say(line)));
+    ["MULTI", "INCR user:1", "INCR user:2", "EXEC"].iter().for_each(|line| drop(writer.run(line)));
     assert_eq!(reader.pushes(), ">2|$10|invalidate|*2|$6|user:1|$6|user:2|", "all of a transaction, too");
     for (line, reply) in [
         (
@@ -355,18 +355,18 @@ fn changes_are_told_to_another_connection_that_speaks_resp2() {
     let mut listener = cluster.client(0, ListenerKind::Gateway);
     let mut reader = cluster.client(0, ListenerKind::Gateway);
     let id = listener.session.id();
-    listener.say("SUBSCRIBE __redis__:invalidate");
+    listener.run("SUBSCRIBE __redis__:invalidate");
     assert_eq!(reader.request(&format!("CLIENT TRACKING ON REDIRECT {id}")), "+OK|");
     assert_eq!(reader.request("CLIENT GETREDIR"), format!(":{id}|"));
-    reader.say("GET k");
-    reader.say("SET k v");
+    reader.run("GET k");
+    reader.run("SET k v");
     assert_eq!(listener.pushes(), "*3|$7|message|$20|__redis__:invalidate|*1|$1|k|");
-    reader.say("FLUSHALL");
+    reader.run("FLUSHALL");
     assert_eq!(listener.pushes(), "*3|$7|message|$20|__redis__:invalidate|$-1|");
     drop(listener);
-    reader.say("HELLO 3");
-    reader.say("GET k");
-    reader.say("SET k v");
+    reader.run("HELLO 3");
+    reader.run("GET k");
+    reader.run("SET k v");
     assert_eq!(reader.pushes(), format!(">2|$21|tracking-redir-broken|:{id}|"));
     assert!(reader.request("CLIENT TRACKINGINFO").contains("broken_redirect"));
 }
@@ -375,21 +375,21 @@ fn changes_are_told_to_another_connection_that_speaks_resp2() {
 fn keys_of_other_nodes_are_tracked_through_any_gateway() {
     use crate::tests::fixture::{self, key_of};
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     let mut reader = cluster.client(0, ListenerKind::Gateway);
     let mut writer = cluster.client(2, ListenerKind::Gateway);
-    reader.say("HELLO 3");
-    reader.say("CLIENT TRACKING ON");
+    reader.run("HELLO 3");
+    reader.run("CLIENT TRACKING ON");
     let key = key_of(1, 3, 0);
-    reader.say(&format!("GET {key}"));
-    writer.say(&format!("SET {key} v"));
-    cluster.talk();
+    reader.run(&format!("GET {key}"));
+    writer.run(&format!("SET {key} v"));
+    cluster.exchange_interests();
     assert_eq!(reader.pushes(), invalidated(&key));
-    reader.say(&format!("GET {key}"));
-    writer.say("FLUSHALL");
-    cluster.talk();
+    reader.run(&format!("GET {key}"));
+    writer.run("FLUSHALL");
+    cluster.exchange_interests();
     assert!(reader.pushes().contains(">2|$10|invalidate|_|"));
-    reader.say(&format!("GET {key}"));
+    reader.run(&format!("GET {key}"));
     let mut moved = fixture::metadata(3);
     moved.epoch.0 += 1;
     let its = moved.table.iter_mut().filter(|partition| partition.holder() == Some(fixture::id(1)));
@@ -405,25 +405,25 @@ fn keys_of_other_nodes_are_tracked_through_any_gateway() {
 fn what_this_node_had_others_write_is_told_before_they_tell_it() {
     use crate::tests::fixture::key_of;
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     let mut reader = cluster.client(0, ListenerKind::Gateway);
-    reader.say("HELLO 3");
-    reader.say("CLIENT TRACKING ON");
+    reader.run("HELLO 3");
+    reader.run("CLIENT TRACKING ON");
     let (one, other) = (key_of(1, 3, 0), key_of(2, 3, 0));
-    reader.say(&format!("GET {one}"));
-    reader.say(&format!("SET {one} v"));
+    reader.run(&format!("GET {one}"));
+    reader.run(&format!("SET {one} v"));
     assert_eq!(reader.pushes(), invalidated(&one), "by its own write");
-    reader.say(&format!("MGET {one} {other}"));
-    cluster.client(0, ListenerKind::Gateway).say(&format!("MSET {one} v {other} v"));
+    reader.run(&format!("MGET {one} {other}"));
+    cluster.client(0, ListenerKind::Gateway).run(&format!("MSET {one} v {other} v"));
     let output = reader.pushes();
     assert!(output.contains(&invalidated(&one)) && output.contains(&invalidated(&other)), "{output}");
     // The keys' nodes have yet to tell of these writes.
-    cluster.talk();
-    reader.say("CLIENT TRACKING OFF");
-    reader.say("CLIENT TRACKING ON NOLOOP");
-    reader.say(&format!("GET {one}"));
-    reader.say(&format!("SET {one} v"));
-    cluster.talk();
+    cluster.exchange_interests();
+    reader.run("CLIENT TRACKING OFF");
+    reader.run("CLIENT TRACKING ON NOLOOP");
+    reader.run(&format!("GET {one}"));
+    reader.run(&format!("SET {one} v"));
+    cluster.exchange_interests();
     assert_eq!(reader.pushes(), "", "it knows what it wrote");
 }
 
@@ -431,24 +431,24 @@ fn what_this_node_had_others_write_is_told_before_they_tell_it() {
 fn noloop_holds_for_keys_of_other_nodes_and_hides_no_write_of_others() {
     use crate::tests::fixture::key_of;
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     let mut other = cluster.client(2, ListenerKind::Gateway);
-    other.say("HELLO 3");
-    other.say("CLIENT TRACKING ON NOLOOP");
+    other.run("HELLO 3");
+    other.run("CLIENT TRACKING ON NOLOOP");
     for (mode, node) in [("", 0), ("", 1), ("BCAST", 0), ("BCAST", 1)] {
         let key = key_of(node, 3, 0);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        client.say("HELLO 3");
-        client.say(&format!("CLIENT TRACKING ON NOLOOP {mode}"));
+        client.run("HELLO 3");
+        client.run(&format!("CLIENT TRACKING ON NOLOOP {mode}"));
         for write in ["SET KEY v", "MSET KEY v elsewhere v", "DEL KEY"] {
-            client.say(&format!("GET {key}"));
-            client.say(&write.replace("KEY", &key));
+            client.run(&format!("GET {key}"));
+            client.run(&write.replace("KEY", &key));
             // Read again before the key's node has told of the write.
-            client.say(&format!("GET {key}"));
-            cluster.talk();
+            client.run(&format!("GET {key}"));
+            cluster.exchange_interests();
             assert_eq!(client.pushes(), "", "{mode} {write} at node {node}");
-            other.say(&format!("SET {key} w"));
-            cluster.talk();
+            other.run(&format!("SET {key} w"));
+            cluster.exchange_interests();
             assert_eq!(client.pushes(), invalidated(&key), "{mode} after {write} at node {node}");
         }
     }
@@ -458,20 +458,20 @@ fn noloop_holds_for_keys_of_other_nodes_and_hides_no_write_of_others() {
 fn a_node_that_could_not_be_told_of_a_change_forgets_everything() {
     use crate::tests::fixture::{self, key_of};
     let cluster = Cluster::new(2);
-    cluster.talk();
+    cluster.exchange_interests();
     let mut reader = cluster.client(0, ListenerKind::Gateway);
-    reader.say("HELLO 3");
-    reader.say("CLIENT TRACKING ON");
+    reader.run("HELLO 3");
+    reader.run("CLIENT TRACKING ON");
     let key = key_of(1, 2, 0);
-    reader.say(&format!("GET {key}"));
+    reader.run(&format!("GET {key}"));
     cluster.broken.borrow_mut().insert(fixture::id(0), crate::sub_request::ForwardError::LinkLost);
     let mut writer = cluster.client(1, ListenerKind::Gateway);
-    writer.say(&format!("SET {key} v"));
-    cluster.talk();
+    writer.run(&format!("SET {key} v"));
+    cluster.exchange_interests();
     assert_eq!(reader.pushes(), "");
     cluster.broken.borrow_mut().clear();
     fixture::pass(std::time::Duration::from_secs(1));
-    cluster.talk();
+    cluster.exchange_interests();
     assert_eq!(reader.pushes(), ">2|$10|invalidate|_|");
 }
 
@@ -480,10 +480,10 @@ fn only_what_changed_of_collections_is_told() {
     let cluster = Cluster::new(1);
     let mut reader = cluster.client(0, ListenerKind::Gateway);
     let mut writer = cluster.client(0, ListenerKind::Gateway);
-    reader.say("HELLO 3");
-    reader.say("CLIENT TRACKING ON");
-    writer.say("SADD s a b");
-    writer.say("SET bits a");
+    reader.run("HELLO 3");
+    reader.run("CLIENT TRACKING ON");
+    writer.run("SADD s a b");
+    writer.run("SET bits a");
     for (request, stale) in [
         ("SADD s a", ""),
         ("SADD s c", "s"),
@@ -497,10 +497,10 @@ fn only_what_changed_of_collections_is_told() {
         ("LPOP none", ""),
     ] {
         for key in ["s", "u", "none", "bits", "h"] {
-            reader.say(&format!("EXISTS {key}"));
+            reader.run(&format!("EXISTS {key}"));
         }
         assert_eq!(reader.pushes(), "", "before {request}");
-        writer.say(request);
+        writer.run(request);
         let output: String = stale.split_whitespace().map(invalidated).collect();
         assert_eq!(reader.pushes(), output, "{request}");
     }

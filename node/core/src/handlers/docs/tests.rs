@@ -11,7 +11,7 @@ fn replies_are_those_of_redis() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, ListenerKind::Gateway);
     play(client, include_str!("replies.txt"));
-    client.say("HELLO 3");
+    client.run("HELLO 3");
     play(client, include_str!("resp3.txt"));
 }
 
@@ -50,9 +50,9 @@ fn top_level() -> Vec<&'static Command> {
 fn command_tells_every_row() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(client.say("COMMAND COUNT"), format!(":{}\r\n", top_level().len()));
+    assert_eq!(client.run("COMMAND COUNT"), format!(":{}\r\n", top_level().len()));
     for request in ["COMMAND", "COMMAND INFO"] {
-        let reply = value(&client.say(request));
+        let reply = value(&client.run(request));
         let infos = array(&reply);
         assert_eq!(infos.len(), top_level().len());
         for (info, command) in infos.iter().zip(top_level()) {
@@ -61,7 +61,7 @@ fn command_tells_every_row() {
             assert_eq!(array(&info[9]).len(), command.subcommands().len());
         }
     }
-    let reply = value(&client.say("COMMAND LIST"));
+    let reply = value(&client.run("COMMAND LIST"));
     assert_eq!(
         array(&reply).iter().map(text).collect::<Vec<_>>(),
         COMMANDS.iter().map(|c| c.name).collect::<Vec<_>>(),
@@ -73,8 +73,8 @@ fn command_tells_every_row() {
 fn command_docs_tell_every_row() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, ListenerKind::Gateway);
-    client.say("HELLO 3");
-    let reply = value(&client.say("COMMAND DOCS"));
+    client.run("HELLO 3");
+    let reply = value(&client.run("COMMAND DOCS"));
     let docs = map(&reply);
     assert_eq!(docs.len(), top_level().len());
     for ((name, fields), command) in docs.iter().zip(top_level()) {
@@ -87,8 +87,8 @@ fn command_docs_tell_every_row() {
          $10 connection $10 complexity $4 O(1) $9 arguments *1 %3 $4 name $7 message $4 type $6 string $12 display_text \
          $7 message",
     );
-    client.say("HELLO 2");
-    let flat = value(&client.say("COMMAND DOCS get object|freq"));
+    client.run("HELLO 2");
+    let flat = value(&client.run("COMMAND DOCS get object|freq"));
     assert_eq!(array(&flat).iter().step_by(2).map(text).collect::<Vec<_>>(), ["get", "object|freq"]);
 }
 
@@ -113,12 +113,12 @@ fn categories_hold_the_commands_of_redis() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, ListenerKind::Gateway);
     let names = |reply: String| array(&value(&reply)).iter().map(|name| text(name).to_string()).collect::<Vec<_>>();
-    let categories = names(client.say("ACL CAT"));
+    let categories = names(client.run("ACL CAT"));
     assert!(categories.contains(&"string".into()) && categories.contains(&"dangerous".into()));
     for category in categories {
-        assert!(!names(client.say(&format!("ACL CAT {category}"))).is_empty(), "{category}");
+        assert!(!names(client.run(&format!("ACL CAT {category}"))).is_empty(), "{category}");
     }
-    let strings = names(client.say("ACL CAT string"));
+    let strings = names(client.run("ACL CAT string"));
     assert!(strings.contains(&"get".into()) && !strings.contains(&"del".into()));
-    assert_eq!(names(client.say("COMMAND LIST FILTERBY ACLCAT string")), strings);
+    assert_eq!(names(client.run("COMMAND LIST FILTERBY ACLCAT string")), strings);
 }

@@ -235,7 +235,7 @@ mod tests {
         }
         let of_node = info_of(&mut cluster.client(1, ListenerKind::Cluster), "keyspace");
         assert_eq!(of_node["db0"], "keys=1,expires=0,avg_ttl=0");
-        assert_eq!(clients[0].say("CONFIG RESETSTAT"), "+OK\r\n");
+        assert_eq!(clients[0].run("CONFIG RESETSTAT"), "+OK\r\n");
         assert_eq!(info_of(&mut clients[1], "stats")["keyspace_hits"], "0");
     }
 }

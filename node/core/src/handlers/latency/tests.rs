@@ -7,12 +7,12 @@ use crate::tests::fixture::Cluster;
 fn slow_requests_are_kept_newest_first() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.say("CLIENT SETNAME me");
+    client.run("CLIENT SETNAME me");
     assert_eq!(client.request("SLOWLOG GET"), "*0|");
-    client.say("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 3");
+    client.run("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 3");
     assert_eq!(client.request("SLOWLOG RESET"), "+OK|");
-    client.say("GET one");
-    client.say("GET two");
+    client.run("GET one");
+    client.run("GET two");
     let long = "x".repeat(200);
     client.call(&["SET", "k", &long]);
     let log = client.request("SLOWLOG GET 1");
@@ -26,9 +26,9 @@ fn slow_requests_are_kept_newest_first() {
         client.request("SLOWLOG GET 1").contains("$2|29|$25|... (10 more arguments)|".replace("$25", "$23").as_str())
             || client.request("SLOWLOG GET 2").contains("... (10 more arguments)")
     );
-    client.say("CONFIG SET slowlog-log-slower-than -1");
-    client.say("SLOWLOG RESET");
-    client.say("GET k");
+    client.run("CONFIG SET slowlog-log-slower-than -1");
+    client.run("SLOWLOG RESET");
+    client.run("GET k");
     assert_eq!(client.request("SLOWLOG LEN"), ":0|");
     assert_eq!(client.request("SLOWLOG GET x"), "-ERR count should be greater than or equal to -1|");
     assert_eq!(client.request("SLOWLOG GET -2"), "-ERR count should be greater than or equal to -1|");
@@ -40,14 +40,14 @@ fn what_ran_in_a_transaction_or_after_it_waited_is_kept_by_itself() {
     let (mut client, mut waiting) =
         (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
     let mut operator = cluster.client(0, ListenerKind::Gateway);
-    waiting.say("BLPOP l 0");
-    ["MULTI", "RPUSH l a", "GET k"].iter().for_each(|line| drop(client.say(line)));
-    operator.say("CONFIG SET slowlog-log-slower-than 0");
-    client.say("EXEC");
-    client.say("CLIENT SETNAME me");
+    waiting.run("BLPOP l 0");
+    ["MULTI", "RPUSH l a", "GET k"].iter().for_each(|line| drop(client.run(line)));
+    operator.run("CONFIG SET slowlog-log-slower-than 0");
+    client.run("EXEC");
+    client.run("CLIENT SETNAME me");
     client.call(&["EVAL", "return redis.call('strlen', KEYS[1])", "1", "k"]);
-    assert_eq!(waiting.heard(), "*2|$1|l|$1|a|");
-    operator.say("CONFIG SET slowlog-log-slower-than -1");
+    assert_eq!(waiting.received(), "*2|$1|l|$1|a|");
+    operator.run("CONFIG SET slowlog-log-slower-than -1");
     let log = operator.request("SLOWLOG GET");
     for shown in ["|*3|$5|RPUSH|$1|l|$1|a|", "|*2|$3|GET|$1|k|", "|*3|$5|BLPOP|$1|l|$1|0|", "|*2|$6|strlen|$1|k|"] {
         assert!(log.contains(shown), "{shown}: {log}");
@@ -60,10 +60,10 @@ fn what_ran_in_a_transaction_or_after_it_waited_is_kept_by_itself() {
 fn large_requests_and_replies_are_kept() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.say("CONFIG SET commandlog-request-larger-than 1000 commandlog-reply-larger-than 1000");
+    client.run("CONFIG SET commandlog-request-larger-than 1000 commandlog-reply-larger-than 1000");
     let long = "x".repeat(2000);
     client.call(&["SET", "k", &long]);
-    client.say("GET k");
+    client.run("GET k");
     assert_eq!(client.request("COMMANDLOG LEN large-request"), ":1|");
     assert_eq!(client.request("COMMANDLOG LEN large-reply"), ":1|");
     assert!(client.request("COMMANDLOG GET -1 large-reply").contains("|:2009|*2|$3|GET|$1|k|"));
@@ -83,9 +83,9 @@ fn latencies_are_told() {
     assert_eq!(client.request("LATENCY HISTORY command"), "*0|");
     assert_eq!(client.request("LATENCY RESET"), ":0|");
     assert_eq!(client.request("LATENCY GRAPH x"), "-ERR No samples available for event 'x'|");
-    assert!(client.say("LATENCY DOCTOR").contains("latency-monitor-threshold"));
-    client.say("GET k");
-    client.say("GET k");
+    assert!(client.run("LATENCY DOCTOR").contains("latency-monitor-threshold"));
+    client.run("GET k");
+    client.run("GET k");
     let histogram = client.request("LATENCY HISTOGRAM get nosuch");
     assert_eq!(histogram, "*2|$3|get|*4|$5|calls|:2|$14|histogram_usec|*2|:1|:2|");
     client.node.slow.set_latency_bound_ms(5);
@@ -93,6 +93,6 @@ fn latencies_are_told() {
     client.node.slow.note_latency("command", std::time::Duration::from_millis(6), 101);
     assert_eq!(client.request("LATENCY LATEST"), "*1|*4|$7|command|:101|:6|:7|");
     assert_eq!(client.request("LATENCY HISTORY command"), "*2|*2|:100|:7|*2|:101|:6|");
-    assert!(client.say("LATENCY GRAPH command").contains("command - high 7 ms"));
+    assert!(client.run("LATENCY GRAPH command").contains("command - high 7 ms"));
     assert_eq!(client.request("LATENCY RESET command"), ":1|");
 }

@@ -22,7 +22,7 @@ fn confirmations_and_messages_are_redis_s_in_both_versions() {
     assert_eq!(one.request("UNSUBSCRIBE"), "*3|$11|unsubscribe|$1|b|:1|");
     assert_eq!(one.request("PUNSUBSCRIBE"), "*3|$12|punsubscribe|$2|a*|:0|");
     assert_eq!(one.request("UNSUBSCRIBE"), "*3|$11|unsubscribe|$-1|:0|");
-    two.say("HELLO 3");
+    two.run("HELLO 3");
     assert_eq!(two.request("SUBSCRIBE a"), ">3|$9|subscribe|$1|a|:1|");
     assert_eq!(two.request("SET k v"), "+OK|", "RESP3 is not restricted");
     assert_eq!(one.request("PUBLISH a hi"), ":1|");
@@ -36,7 +36,7 @@ fn a_subscriber_of_resp2_may_do_little_else() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.request("PING"), "+PONG|");
-    client.say("SUBSCRIBE a");
+    client.run("SUBSCRIBE a");
     assert_eq!(client.request("PING"), "*2|$4|pong|$0||");
     assert_eq!(client.request("PING hi"), "*2|$4|pong|$2|hi|");
     for (line, name) in [("GET k", "get"), ("CLIENT ID", "client|id"), ("PUBLISH a b", "publish")] {
@@ -49,10 +49,10 @@ fn a_subscriber_of_resp2_may_do_little_else() {
     assert_eq!(client.request("GET k"), "$-1|");
     let mut other = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(other.request("PUBLISH a x"), ":0|");
-    client.say("SUBSCRIBE a");
-    client.say("UNSUBSCRIBE");
+    client.run("SUBSCRIBE a");
+    client.run("UNSUBSCRIBE");
     assert_eq!(client.request("GET k"), "$-1|");
-    client.say("SUBSCRIBE a");
+    client.run("SUBSCRIBE a");
     drop(client);
     assert_eq!(other.request("PUBLISH a x"), ":0|", "who is gone is not subscribed");
     assert_eq!(other.request("PUBSUB CHANNELS"), "*0|");
@@ -61,12 +61,12 @@ fn a_subscriber_of_resp2_may_do_little_else() {
 #[test]
 fn messages_reach_subscribers_of_every_node_through_any_node_and_no_other_node() {
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     let mut one = cluster.client(0, ListenerKind::Gateway);
     let mut two = cluster.client(1, ListenerKind::Cluster);
     let mut publisher = cluster.client(2, ListenerKind::Gateway);
-    one.say("SUBSCRIBE news");
-    two.say("PSUBSCRIBE new*");
+    one.run("SUBSCRIBE news");
+    two.run("PSUBSCRIBE new*");
     let before = cluster.carried.get();
     assert_eq!(publisher.request("PUBLISH news x"), ":2|", "the gateway counts all");
     assert_eq!(cluster.carried.get() - before, 2);
@@ -77,9 +77,9 @@ fn messages_reach_subscribers_of_every_node_through_any_node_and_no_other_node()
     let mut publisher = cluster.client(2, ListenerKind::Cluster);
     assert_eq!(publisher.request("PUBLISH news y"), ":0|", "the cluster door counts its own");
     assert_eq!((one.pushes().is_empty(), two.pushes().is_empty()), (false, false));
-    one.say("UNSUBSCRIBE");
-    two.say("PUNSUBSCRIBE");
-    cluster.talk();
+    one.run("UNSUBSCRIBE");
+    two.run("PUNSUBSCRIBE");
+    cluster.exchange_interests();
     let before = cluster.carried.get();
     assert_eq!(publisher.request("PUBLISH news z"), ":0|");
     assert_eq!(cluster.carried.get() - before, 0);
@@ -88,12 +88,12 @@ fn messages_reach_subscribers_of_every_node_through_any_node_and_no_other_node()
 #[test]
 fn a_node_that_was_not_told_hears_of_it_later() {
     let cluster = Cluster::new(2);
-    cluster.talk();
+    cluster.exchange_interests();
     cluster.broken.borrow_mut().insert(fixture::id(1), ForwardError::TimedOut);
     let mut subscriber = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(subscriber.request("SUBSCRIBE a"), "*3|$9|subscribe|$1|a|:1|", "it does not wait for ever");
     cluster.broken.borrow_mut().clear();
-    cluster.talk();
+    cluster.exchange_interests();
     let mut publisher = cluster.client(1, ListenerKind::Gateway);
     assert_eq!(publisher.request("PUBLISH a x"), ":1|");
     assert_eq!(subscriber.pushes(), "*3|$7|message|$1|a|$1|x|");
@@ -102,11 +102,11 @@ fn a_node_that_was_not_told_hears_of_it_later() {
 #[test]
 fn shard_channels_are_where_their_slot_is() {
     let cluster = Cluster::new(2);
-    cluster.talk();
+    cluster.exchange_interests();
     let channel = key_of(1, 2, 0);
     let mut wrong = cluster.client(0, ListenerKind::Cluster);
-    assert!(wrong.say(&format!("SSUBSCRIBE {channel}")).starts_with("-MOVED "));
-    assert!(wrong.say(&format!("SPUBLISH {channel} x")).starts_with("-MOVED "));
+    assert!(wrong.run(&format!("SSUBSCRIBE {channel}")).starts_with("-MOVED "));
+    assert!(wrong.run(&format!("SPUBLISH {channel} x")).starts_with("-MOVED "));
     let mut owner = cluster.client(1, ListenerKind::Cluster);
     let length = channel.len();
     assert_eq!(owner.request(&format!("SSUBSCRIBE {channel}")), format!("*3|$10|ssubscribe|${length}|{channel}|:1|"));
@@ -115,7 +115,7 @@ fn shard_channels_are_where_their_slot_is() {
         "-CROSSSLOT Keys in request don't hash to the same slot|"
     );
     let mut gateway = cluster.client(0, ListenerKind::Gateway);
-    gateway.say(&format!("SSUBSCRIBE {channel}"));
+    gateway.run(&format!("SSUBSCRIBE {channel}"));
     let mut publisher = cluster.client(1, ListenerKind::Cluster);
     assert_eq!(publisher.request(&format!("SPUBLISH {channel} x")), ":1|");
     let message = format!("*3|$8|smessage|${length}|{channel}|$1|x|");
@@ -143,18 +143,18 @@ fn pubsub_tells_of_this_node() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut other = cluster.client(0, ListenerKind::Gateway);
-    other.say("SUBSCRIBE ab ac b");
-    client.say("HELLO 3");
-    client.say("PSUBSCRIBE x* y*");
-    client.say("SUBSCRIBE b");
+    other.run("SUBSCRIBE ab ac b");
+    client.run("HELLO 3");
+    client.run("PSUBSCRIBE x* y*");
+    client.run("SUBSCRIBE b");
     assert_eq!(client.request("PUBSUB CHANNELS a?"), "*2|$2|ab|$2|ac|");
     assert_eq!(client.request("PUBSUB CHANNELS"), "*3|$2|ab|$2|ac|$1|b|");
     assert_eq!(client.request("PUBSUB NUMSUB b none"), "*4|$1|b|:2|$4|none|:0|");
     assert_eq!(client.request("PUBSUB NUMSUB"), "*0|");
     assert_eq!(client.request("PUBSUB NUMPAT"), ":2|");
-    assert!(client.say("CLIENT LIST").contains(" sub=3 psub=0 ssub=0 "));
-    assert!(client.say("CLIENT LIST TYPE pubsub").contains(" sub=1 psub=2 ssub=0 "));
-    assert!(client.say("PUBSUB HELP").contains("NUMPAT"));
+    assert!(client.run("CLIENT LIST").contains(" sub=3 psub=0 ssub=0 "));
+    assert!(client.run("CLIENT LIST TYPE pubsub").contains(" sub=1 psub=2 ssub=0 "));
+    assert!(client.run("PUBSUB HELP").contains("NUMPAT"));
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn a_subscriber_that_does_not_read_is_ended() {
     let cluster = Cluster::new(1);
     let mut slow = cluster.client(0, ListenerKind::Gateway);
     let mut publisher = cluster.client(0, ListenerKind::Gateway);
-    slow.say("SUBSCRIBE a");
+    slow.run("SUBSCRIBE a");
     let message = "x".repeat(1 << 20);
     for _ in 0..40 {
         publisher.call(&["PUBLISH", "a", &message]);
@@ -178,12 +178,12 @@ fn subscribers_of_all_nodes_are_told_at_the_gateway() {
     let cluster = Cluster::new(3);
     let mut one = cluster.client(1, ListenerKind::Gateway);
     let mut two = cluster.client(2, ListenerKind::Gateway);
-    one.say("SUBSCRIBE a b");
-    one.say("PSUBSCRIBE a* x*");
-    two.say("SUBSCRIBE a c");
-    two.say("PSUBSCRIBE a*");
-    two.say("SSUBSCRIBE s");
-    cluster.talk();
+    one.run("SUBSCRIBE a b");
+    one.run("PSUBSCRIBE a* x*");
+    two.run("SUBSCRIBE a c");
+    two.run("PSUBSCRIBE a*");
+    two.run("SSUBSCRIBE s");
+    cluster.exchange_interests();
     for node in 0..3 {
         let mut requester = cluster.client(node, ListenerKind::Gateway);
         assert_eq!(requester.request("PUBSUB NUMSUB a none c a"), "*8|$1|a|:2|$4|none|:0|$1|c|:1|$1|a|:2|");

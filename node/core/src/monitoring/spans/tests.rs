@@ -54,18 +54,18 @@ fn the_next_request_has_a_span_wherever_it_runs() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let (here, there) = (key_of(0, 2, 0), key_of(1, 2, 0));
     let parent = format!("CLIENT TRACEPARENT {PARENT}\r\n");
-    client.say(&format!("{parent}SET {here} a\r\nSET {here} b\r\nGET {here}"));
-    client.say(&format!("{parent}CLIENT ID\r\nINCR {here}\r\n{parent}SET {there} c\r\nGET {there}"));
-    client.say(&format!("{parent}MGET {here} {there}"));
+    client.run(&format!("{parent}SET {here} a\r\nSET {here} b\r\nGET {here}"));
+    client.run(&format!("{parent}CLIENT ID\r\nINCR {here}\r\n{parent}SET {there} c\r\nGET {there}"));
+    client.run(&format!("{parent}MGET {here} {there}"));
     let spans = std::mem::take(&mut *recorded.lock());
     let failed = Some("ERR".into());
     assert_eq!(spans, [("set", true, None), ("incr", true, failed), ("set", true, None), ("mget", true, None)]);
 
     // A transaction is one request, and a trace that nobody records has no spans.
-    client.say(&format!("{parent}MULTI\r\nSET {here} 1\r\nINCR {here}\r\nEXEC\r\nGET {here}"));
-    client.say(&format!("{}GET {here}", parent.replace("-01", "-00")));
+    client.run(&format!("{parent}MULTI\r\nSET {here} 1\r\nINCR {here}\r\nEXEC\r\nGET {here}"));
+    client.run(&format!("{}GET {here}", parent.replace("-01", "-00")));
     assert_eq!(std::mem::take(&mut *recorded.lock()), [("exec", true, None)]);
-    assert!(client.say("CLIENT TRACEPARENT 00-1-2-3").starts_with("-ERR invalid traceparent: "));
+    assert!(client.run("CLIENT TRACEPARENT 00-1-2-3").starts_with("-ERR invalid traceparent: "));
 }
 
 #[test]
@@ -74,10 +74,10 @@ fn a_slow_request_has_a_span_and_not_two() {
     let recorded = listen(&cluster.nodes[0]);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let (here, there) = (key_of(0, 2, 0), key_of(1, 2, 0));
-    client.say("CONFIG SET slowlog-log-slower-than 0");
+    client.run("CONFIG SET slowlog-log-slower-than 0");
     recorded.lock().clear();
-    client.say(&format!("GET {here}\r\nGET {there}\r\nCLIENT TRACEPARENT {PARENT}\r\nGET {here}"));
-    client.say(&format!("CLIENT TRACEPARENT {PARENT}\r\nGET {there}"));
+    client.run(&format!("GET {here}\r\nGET {there}\r\nCLIENT TRACEPARENT {PARENT}\r\nGET {here}"));
+    client.run(&format!("CLIENT TRACEPARENT {PARENT}\r\nGET {there}"));
     let gets = |has_parent| recorded.lock().iter().filter(|span| span.0 == "get" && span.1 == has_parent).count();
     assert_eq!((gets(false), gets(true)), (2, 2));
 }

@@ -209,8 +209,9 @@ mod tests {
             counted("flat", evicted, &[(1, 1.3), (2, 1.001), (4, 1.0), (8, 0.999)]),
             counted("brief", expired, &[]),
         ];
-        let said = advice(counted, &[&steep, &flat, &brief]);
-        let by_id = |id: &str| said.items.iter().find(|one| one.id == id).unwrap_or_else(|| panic!("{id}: {said:?}"));
+        let advice = advice(counted, &[&steep, &flat, &brief]);
+        let by_id =
+            |id: &str| advice.items.iter().find(|one| one.id == id).unwrap_or_else(|| panic!("{id}: {advice:?}"));
         let more = by_id("MEM-A1");
         assert_eq!(more.command.as_deref(), Some("dcache namespace set steep --memory-max 160MiB"));
         assert!(
@@ -223,8 +224,8 @@ mod tests {
         let longer = by_id("TTL-A1");
         assert_eq!(longer.command.as_deref(), Some("dcache namespace set brief --default-ttl 4s"));
         assert!(longer.message.contains("80.0%") && longer.message.contains("50.0% of these"), "{}", longer.message);
-        assert_eq!(said.items.len(), 3, "{said:?}");
-        assert!(said.open.len() == 1 && said.open[0].contains("brief: nothing had to go"), "{:?}", said.open);
+        assert_eq!(advice.items.len(), 3, "{advice:?}");
+        assert!(advice.open.len() == 1 && advice.open[0].contains("brief: nothing had to go"), "{:?}", advice.open);
     }
 
     #[test]
@@ -233,8 +234,8 @@ mod tests {
         let mut few = counted("few", recent, &[(4, 0.1), (8, 0.05)]);
         few.curve.iter_mut().flat_map(|curve| &mut curve.points).for_each(|point| point.misses.truncate(2));
         let few_spec = spec("few", |_| {});
-        let said = advice(vec![few], &[&few_spec]);
-        assert!(said.items.is_empty() && said.curves.is_empty(), "{said:?}");
-        assert!(said.open[0].contains("1000 sampled misses; there are 20"), "{:?}", said.open);
+        let advice = advice(vec![few], &[&few_spec]);
+        assert!(advice.items.is_empty() && advice.curves.is_empty(), "{advice:?}");
+        assert!(advice.open[0].contains("1000 sampled misses; there are 20"), "{:?}", advice.open);
     }
 }

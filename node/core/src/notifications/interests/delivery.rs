@@ -104,7 +104,7 @@ impl Node {
     /// A command has run, and somebody wants to know what happens to keys: now, or with what runs next, if that is not too much.
     #[cold]
     pub(crate) fn after_command(&self, command: &'static Command, args: Args<'_>, is_last: bool) {
-        if command.is_write() && !command.says_what_it_did() && self.keyspace.events.has(WatchReason::TRACKED) {
+        if command.is_write() && !command.reports_own_changes() && self.keyspace.events.has(WatchReason::TRACKED) {
             self.stale(&keys_of(command, args).map(|key| (key, 0)).collect::<Vec<_>>());
         }
         if is_last || self.keyspace.events.are_many() {

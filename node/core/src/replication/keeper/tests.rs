@@ -26,7 +26,7 @@ impl Keeper for VoidCounter {
 }
 
 /// The primary sends entries, and says that all before them is committed.
-fn hear(replica: &Node, previous: Position, entries: Vec<Entry>) {
+fn receive(replica: &Node, previous: Position, entries: Vec<Entry>) {
     let body = Body::Append { previous, entries, commit: previous.seq, term_start: 0 };
     let mut frame = Vec::new();
     wire::encode(PARTITION, &Message { from: member(0), generation: 2, term: 2, body }, LEVEL, None, &mut frame);
@@ -52,8 +52,8 @@ fn a_copy_writes_no_file_between_a_flush_and_its_commit() {
 
     let (flush, mut effect) = (Position { term: 2, seq: 1 }, Vec::new());
     Effect::Clear { database: None }.encode(&mut effect);
-    hear(&replica, start, vec![Entry { position: flush, effect: effect.into() }]);
+    receive(&replica, start, vec![Entry { position: flush, effect: effect.into() }]);
     assert_eq!((voids.load(Relaxed), save(&replica)), (1, SavingStep::Void));
-    hear(&replica, flush, Vec::new());
+    receive(&replica, flush, Vec::new());
     assert_eq!(save(&replica), SavingStep::All(flush));
 }

@@ -204,7 +204,7 @@ fn what_is_told_of_libraries_and_dumped_is_all_of_them() {
     assert!(other.request("FUNCTION LIST WITHCODE").contains("|$12|library_code|$"));
     let stats = "*4|$14|running_script|$-1|$7|engines|*2|$3|LUA|*4|$15|libraries_count|:2|$15|functions_count|:2|";
     assert_eq!(other.request("FUNCTION STATS"), stats);
-    let info = other.say("INFO memory");
+    let info = other.run("INFO memory");
     assert!(info.contains("number_of_functions:2\r\nnumber_of_libraries:2\r\n"), "{info}");
 
     let dump = {
@@ -238,12 +238,12 @@ fn transactions_call_functions_and_change_libraries() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     load(&mut client, LIBRARY);
-    client.say("MULTI");
-    client.say("FCALL set 1 {a} 5");
-    client.say("INCR {a}");
+    client.run("MULTI");
+    client.run("FCALL set 1 {a} 5");
+    client.run("INCR {a}");
     assert_eq!(client.request("EXEC"), "*2|+OK|:6|");
-    client.say("MULTI");
-    client.say("FUNCTION FLUSH");
+    client.run("MULTI");
+    client.run("FUNCTION FLUSH");
     assert_eq!(client.request("EXEC"), "*1|+OK|");
     assert_eq!(client.request("FUNCTION LIST"), "*0|");
     load(&mut client, LIBRARY);

@@ -144,8 +144,8 @@ thread_local! {
 fn nothing_that_a_script_uses_expires_while_it_runs() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.say("RPUSH l first");
-    client.say("PEXPIRE l 250");
+    client.run("RPUSH l first");
+    client.run("PEXPIRE l 250");
     let script = "redis.call('rpush', KEYS[1], 'x') redis.log(redis.LOG_NOTICE, '') redis.call('rpush', KEYS[1], 'y') \
                   redis.call('persist', KEYS[1]) return redis.call('lrange', KEYS[1], 0, -1)";
     let job = job_of(&cluster, &["EVAL", script, "1", "l"]);
@@ -159,7 +159,7 @@ fn nothing_that_a_script_uses_expires_while_it_runs() {
     while machine.run_next() {}
     let crate::Settled::Replied(_, reply, _) = cluster.nodes[0].settled(&job) else { panic!("it is answered") };
     assert_eq!(String::from_utf8_lossy(&reply), "*3\r\n$5\r\nfirst\r\n$1\r\nx\r\n$1\r\ny\r\n");
-    client.say("PEXPIRE l 250");
+    client.run("PEXPIRE l 250");
     pass(Duration::from_secs(1));
     cluster.nodes[0].maintain(0, 1);
     assert_eq!(cluster.nodes[0].items(), 0, "it does once none runs");

@@ -125,7 +125,7 @@ impl Session {
         is_silent: bool,
         out: &mut Vec<u8>,
     ) -> Ran {
-        let mut say = |text: &str| {
+        let mut write_line = |text: &str| {
             if !is_silent {
                 out.extend_from_slice(text.as_bytes());
             }
@@ -133,14 +133,14 @@ impl Session {
         };
         let seconds = match delay.map(|delay| parse_integer(delay)) {
             None => 0,
-            Some(None) => return say("CLIENT_ERROR invalid exptime argument\r\n"),
+            Some(None) => return write_line("CLIENT_ERROR invalid exptime argument\r\n"),
             Some(Some(seconds)) if seconds > RELATIVE_SECONDS_MAX => seconds - (node.wall_ms() / 1000) as i64,
             Some(Some(seconds)) => seconds,
         };
         if let Ok(seconds @ 1..) = u64::try_from(seconds) {
             node.memcached.count(MemcachedCounter::FlushCommands);
             node.delayed_flush.set(begun + Duration::from_secs(seconds));
-            return say("OK\r\n");
+            return write_line("OK\r\n");
         }
         let row = command::lookup(b"flushdb").expect("FLUSHDB is a command");
         let scripts = &node.scripts.queue;
@@ -150,11 +150,11 @@ impl Session {
         };
         match gateway::flush(node, view, self.origin(row, view, begun, is_silent), &mut Vec::new()) {
             Err(why @ (WireError::NotServing | WireError::NoLease)) => Ran::NotServing(why),
-            Err(error) => say(&error_line(&error)),
+            Err(error) => write_line(&error_line(&error)),
             Ok(fanout) => {
                 node.memcached.count(MemcachedCounter::FlushCommands);
                 node.delayed_flush.cancel();
-                fanout.map_or_else(|| say("OK\r\n"), Ran::Forward)
+                fanout.map_or_else(|| write_line("OK\r\n"), Ran::Forward)
             }
         }
     }

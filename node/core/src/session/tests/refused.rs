@@ -52,11 +52,11 @@ fn replies_that_nobody_wants_are_not_sent_for_refusals_either() {
 fn a_request_that_subscribers_may_not_send_has_the_transaction_fail() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.say("MULTI");
-    client.say("SUBSCRIBE c");
-    client.say("EXEC");
+    client.run("MULTI");
+    client.run("SUBSCRIBE c");
+    client.run("EXEC");
     assert!(client.request("EXEC").starts_with("-ERR Can't execute 'exec'"));
-    client.say("UNSUBSCRIBE c");
+    client.run("UNSUBSCRIBE c");
     assert_eq!(client.request("PING"), "+PONG|");
 }
 

@@ -59,11 +59,11 @@ fn a_request_that_cannot_run_has_waited_since_it_was_there() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let (mut client, mut other) = (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
-    other.say("CLIENT PAUSE 50 ALL");
-    client.say("GET a\r\nGET b\r\nPING");
+    other.run("CLIENT PAUSE 50 ALL");
+    client.run("GET a\r\nGET b\r\nPING");
     let (gets, time) = waited(node, "get");
     assert!(gets == 2 && (ms(100)..ms(110)).contains(&time), "{time:?}");
-    client.say("GET c");
+    client.run("GET c");
     assert_eq!(waited(node, "get"), (3, time));
     let found = slow(node, StoodOut::Waited);
     assert_eq!(found.len(), 2, "one for each command: {found:?}");

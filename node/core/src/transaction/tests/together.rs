@@ -15,7 +15,7 @@ fn exec(client: &mut Caller<'_>, requests: &[&str]) -> String {
 #[test]
 fn requests_without_keys_take_no_transaction_apart() {
     let cluster = Cluster::new(3);
-    cluster.talk();
+    cluster.exchange_interests();
     for owner in 0..3 {
         let key = key_of(owner, 3, 0);
         let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -35,12 +35,12 @@ fn requests_without_keys_take_no_transaction_apart() {
             ("SCRIPT EXISTS none", "*1|:0"),
             ("PUBSUB NUMPAT", ":0"),
         ] {
-            client.say("FLUSHALL");
+            client.run("FLUSHALL");
             assert_eq!(client.request(&format!("WATCH {key}")), "+OK|");
             let reply = exec(&mut client, &[&format!("SET {key} 1"), request, &format!("INCR {key}")]);
             assert_eq!(reply, format!("*3|+OK|{expected}|:2|"), "{request} at node {owner}");
-            client.say(&format!("WATCH {key}"));
-            other.say(&format!("SET {key} 5"));
+            client.run(&format!("WATCH {key}"));
+            other.run(&format!("SET {key} 5"));
             assert_eq!(exec(&mut client, &[request, &format!("INCR {key}")]), "*-1|", "{request}: it has changed");
         }
     }
@@ -52,12 +52,12 @@ fn what_is_for_all_nodes_has_its_place_among_the_others() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     for owner in 0..3 {
         let key = key_of(owner, 3, 0);
-        (0..3).for_each(|node| drop(client.say(&format!("SET {} old", key_of(node, 3, 1)))));
+        (0..3).for_each(|node| drop(client.run(&format!("SET {} old", key_of(node, 3, 1)))));
         let reply = exec(&mut client, &["DBSIZE", "FLUSHALL", &format!("SET {key} new"), "ECHO x"]);
         assert_eq!(reply, "*4|:3|+OK|+OK|$1|x|", "node {owner}");
         assert_eq!(client.request(&format!("GET {key}")), "$3|new|", "what was written behind the flush stays");
         assert_eq!(client.request("DBSIZE"), ":1|");
-        client.say("FLUSHALL");
+        client.run("FLUSHALL");
     }
 }
 
@@ -65,13 +65,13 @@ fn what_is_for_all_nodes_has_its_place_among_the_others() {
 fn nothing_is_published_by_a_transaction_that_does_not_run() {
     let cluster = Cluster::new(2);
     let mut subscriber = cluster.client(1, ListenerKind::Gateway);
-    subscriber.say("SUBSCRIBE c");
-    cluster.talk();
+    subscriber.run("SUBSCRIBE c");
+    cluster.exchange_interests();
     for owner in 0..2 {
         let key = key_of(owner, 2, 0);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        client.say(&format!("WATCH {key}"));
-        cluster.client(0, ListenerKind::Gateway).say(&format!("INCR {key}"));
+        client.run(&format!("WATCH {key}"));
+        cluster.client(0, ListenerKind::Gateway).run(&format!("INCR {key}"));
         assert_eq!(exec(&mut client, &[&format!("SET {key} 1"), "PUBLISH c m"]), "*-1|");
         assert_eq!(subscriber.pushes(), "");
         assert_eq!(exec(&mut client, &["PUBLISH c m", &format!("SET {key} 1")]), "*2|:1|+OK|", "all subscribers");
@@ -85,7 +85,7 @@ fn select_holds_from_its_place_on() {
     for owner in 0..2 {
         let key = key_of(owner, 2, 0);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        client.say(&format!("SET {key} zero"));
+        client.run(&format!("SET {key} zero"));
         assert_eq!(exec(&mut client, &["SELECT 3", &format!("SET {key} three"), "ECHO x"]), "*3|+OK|+OK|$1|x|");
         assert_eq!(client.request(&format!("GET {key}")), "$5|three|");
         let reply = exec(&mut client, &["EVAL 'return 1' 0", "SELECT 0", &format!("GET {key}")]);
@@ -94,10 +94,10 @@ fn select_holds_from_its_place_on() {
     }
     let (mut client, mut other) = (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
     let key = key_of(0, 2, 1);
-    client.say(&format!("WATCH {key}"));
-    client.say("SELECT 1");
+    client.run(&format!("WATCH {key}"));
+    client.run("SELECT 1");
     assert_eq!(client.request(&format!("WATCH {key}")), "+OK|", "keys of two databases");
-    other.say(&format!("SET {key} 1"));
+    other.run(&format!("SET {key} 1"));
     assert_eq!(exec(&mut client, &["PING"]), "*-1|");
 }
 
@@ -110,18 +110,18 @@ fn without_memory_left_nothing_runs_wherever_the_keys_are() {
         for script in [false, true] {
             let mut client = cluster.client(0, ListenerKind::Gateway);
             let mut operator = cluster.client(0, ListenerKind::Gateway);
-            client.say(&format!("SET {key} v"));
-            client.say("MULTI");
-            client.say(&format!("DEL {key}"));
-            client.say(&format!("SET {key} w"));
+            client.run(&format!("SET {key} v"));
+            client.run("MULTI");
+            client.run(&format!("DEL {key}"));
+            client.run(&format!("SET {key} w"));
             if script {
-                client.say(&format!("EVAL 'return 1' 1 {key}"));
+                client.run(&format!("EVAL 'return 1' 1 {key}"));
             }
-            operator.say("CONFIG SET maxmemory 1 maxmemory-policy noeviction");
+            operator.run("CONFIG SET maxmemory 1 maxmemory-policy noeviction");
             let refused = format!("-EXECABORT Transaction discarded because of: {oom}|");
             assert_eq!(client.request("EXEC"), refused, "node {owner}, with a script: {script}");
             assert_eq!(client.request(&format!("GET {key}")), "$1|v|");
-            operator.say("CONFIG SET maxmemory 0");
+            operator.run("CONFIG SET maxmemory 0");
         }
     }
 }
@@ -131,7 +131,7 @@ fn multi_asks_the_memory_of_the_node_that_has_the_key() {
     let cluster = Cluster::new(2);
     let (here, there) = (key_of(0, 2, 0), key_of(1, 2, 0));
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.say("CONFIG SET maxmemory-policy noeviction");
+    client.run("CONFIG SET maxmemory-policy noeviction");
     let value = "x".repeat(60_000);
     // The first node alone is full then.
     for number in 0.. {
@@ -140,7 +140,7 @@ fn multi_asks_the_memory_of_the_node_that_has_the_key() {
         }
     }
     assert_eq!(exec(&mut client, &[&format!("SET {there} 1")]), "*1|+OK|");
-    client.say("MULTI");
+    client.run("MULTI");
     assert!(client.request(&format!("SET {here} 1")).starts_with("-OOM"));
 }
 
@@ -150,13 +150,13 @@ fn requests_run_together_are_counted_wherever_that_is() {
     for owner in 0..2 {
         let key = key_of(owner, 2, 0);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        client.say("CONFIG SET slowlog-log-slower-than 0");
-        cluster.client(1, ListenerKind::Gateway).say("CONFIG SET slowlog-log-slower-than 0");
+        client.run("CONFIG SET slowlog-log-slower-than 0");
+        cluster.client(1, ListenerKind::Gateway).run("CONFIG SET slowlog-log-slower-than 0");
         assert_eq!(exec(&mut client, &[&format!("SADD {key} a"), &format!("EVAL 'return 1' 1 {key}")]), "*2|:1|:1|");
         let stats = cluster.nodes[owner].command_stats();
         let calls = |name| stats.iter().find(|stats| stats.name == name).map(|stats| stats.calls);
         assert_eq!((calls("sadd"), calls("eval")), (Some(1), Some(1)), "node {owner}");
-        let slow = cluster.client(owner, ListenerKind::Gateway).say("SLOWLOG GET 10");
+        let slow = cluster.client(owner, ListenerKind::Gateway).run("SLOWLOG GET 10");
         assert!(slow.contains(&format!("SADD\r\n${}\r\n{key}", key.len())), "{slow}");
     }
 }
@@ -171,13 +171,13 @@ fn a_write_that_leaves_the_value_as_it_was_is_a_change() {
         for touch in
             [vec!["SET K x"], vec!["SET K y", "SET K x"], vec!["DEL K", "SET K x"], vec!["EXPIRE K 9", "PERSIST K"]]
         {
-            client.say(&format!("SET {key} x"));
-            client.say(&format!("WATCH {key}"));
-            touch.iter().for_each(|line| drop(other.say(&line.replace('K', &key))));
+            client.run(&format!("SET {key} x"));
+            client.run(&format!("WATCH {key}"));
+            touch.iter().for_each(|line| drop(other.run(&line.replace('K', &key))));
             assert_eq!(exec(&mut client, &["PING"]), "*-1|", "{touch:?} at node {owner}");
         }
-        client.say(&format!("WATCH {key}"));
-        other.say(&format!("GET {key}"));
+        client.run(&format!("WATCH {key}"));
+        other.run(&format!("GET {key}"));
         assert_eq!(exec(&mut client, &["PING"]), "*1|+PONG|");
     }
 }
@@ -192,10 +192,10 @@ fn a_slot_that_nobody_serves_refuses_all_of_it() {
     for (watched, written) in [(None, &here), (None, &lost), (Some(&lost), &lost)] {
         cluster.publish(&fixture::metadata(3));
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        watched.iter().for_each(|key| drop(client.say(&format!("WATCH {key}"))));
-        client.say("MULTI");
-        client.say(&format!("SET {written} 1"));
-        client.say(&format!("SET {lost} 1"));
+        watched.iter().for_each(|key| drop(client.run(&format!("WATCH {key}"))));
+        client.run("MULTI");
+        client.run(&format!("SET {written} 1"));
+        client.run(&format!("SET {lost} 1"));
         cluster.publish(&metadata);
         assert_eq!(client.request("EXEC"), "-CLUSTERDOWN Hash slot not served: node n2 is down|");
         assert_eq!(client.request("EXEC"), "-ERR EXEC without MULTI|");
@@ -212,7 +212,7 @@ fn a_script_without_keys_is_of_its_own_database() {
         let script = format!("EVAL \"return redis.call('SET', '{other}', 1)\" 0");
         assert_eq!(exec(&mut client, &[&script, "SELECT 3", &format!("SET {key} 1")]), "*3|+OK|+OK|+OK|");
         assert_eq!(client.request(&format!("EXISTS {other}")), ":0|");
-        client.say("SELECT 0");
+        client.run("SELECT 0");
         assert_eq!(client.request(&format!("EXISTS {other}")), ":1|", "node {owner}");
     }
 }
@@ -220,13 +220,13 @@ fn a_script_without_keys_is_of_its_own_database() {
 #[test]
 fn clients_that_track_hear_of_it_before_it_is_answered() {
     let cluster = Cluster::new(2);
-    cluster.talk();
+    cluster.exchange_interests();
     for owner in 0..2 {
         let key = key_of(owner, 2, 0);
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        client.say("HELLO 3");
-        client.say("CLIENT TRACKING ON");
-        client.say(&format!("GET {key}"));
+        client.run("HELLO 3");
+        client.run("CLIENT TRACKING ON");
+        client.run(&format!("GET {key}"));
         assert_eq!(exec(&mut client, &[&format!("SET {key} 1")]), "*1|+OK|");
         assert!(client.pushes().contains(&key), "node {owner}");
     }

@@ -132,12 +132,12 @@ impl Script {
 #[test]
 fn trimming_leaves_what_redis_leaves() {
     // What XLEN, XINFO STREAM and the replies of a Redis 7.0.15 said to the same commands.
-    let said = [
+    let cases = [
         (1, 20_000, (1890, 49, 4933724169768620546)),
         (2, 20_000, (1635, 45, 3169966727410346195)),
         (3, 20_000, (1910, 58, 4477860234715837383)),
     ];
-    for (seed, commands, expected) in said {
+    for (seed, commands, expected) in cases {
         assert_eq!(Script::run(seed, commands), expected, "seed {seed}");
     }
 }

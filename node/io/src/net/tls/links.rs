@@ -299,15 +299,15 @@ impl Drop for OpenLink {
 impl LinksFile {
     fn proof(&self) -> Result<Option<Proof>, String> {
         let (Some(authority), Some(pair)) = (&self.authority, &self.pair) else { return Ok(None) };
-        let said = |error: &dyn std::fmt::Display| error.to_string();
-        let own = CertificateDer::from_pem_slice(pair.certificate.as_bytes()).map_err(|error| said(&error))?;
-        let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).map_err(|error| said(&error))?;
+        let describe = |error: &dyn std::fmt::Display| error.to_string();
+        let own = CertificateDer::from_pem_slice(pair.certificate.as_bytes()).map_err(|error| describe(&error))?;
+        let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).map_err(|error| describe(&error))?;
         let mut roots = RootCertStore::empty();
         // The root goes with it, for newcomers that know only its fingerprint.
         let mut chain = vec![own];
         for text in authority.roots() {
-            let root = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|error| said(&error))?;
-            roots.add(root.clone()).map_err(|error| said(&error))?;
+            let root = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|error| describe(&error))?;
+            roots.add(root.clone()).map_err(|error| describe(&error))?;
             if fingerprint_of(&root) == pair.about.root {
                 chain.push(root);
             }
@@ -315,11 +315,13 @@ impl LinksFile {
         let trust = Arc::new(LinkVerifier::new(roots));
         let provider = Arc::new(default_provider());
         let client = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
-        let client = client.map_err(|error| said(&error))?.dangerous().with_custom_certificate_verifier(trust.clone());
-        let mut client = client.with_client_auth_cert(chain.clone(), key.clone_key()).map_err(|error| said(&error))?;
+        let client =
+            client.map_err(|error| describe(&error))?.dangerous().with_custom_certificate_verifier(trust.clone());
+        let mut client =
+            client.with_client_auth_cert(chain.clone(), key.clone_key()).map_err(|error| describe(&error))?;
         let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
-        let server = server.map_err(|error| said(&error))?.with_client_cert_verifier(trust);
-        let mut server = server.with_single_cert(chain, key).map_err(|error| said(&error))?;
+        let server = server.map_err(|error| describe(&error))?.with_client_cert_verifier(trust);
+        let mut server = server.with_single_cert(chain, key).map_err(|error| describe(&error))?;
         // Links last, and each shows who it is of.
         client.resumption = Resumption::disabled();
         server.send_tls13_tickets = 0;

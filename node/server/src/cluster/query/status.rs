@@ -244,8 +244,8 @@ impl Cluster {
 }
 
 /// Whether the process that says it is this one is another one than the process that was agreed on. 0: it does not say.
-fn is_other_process(says: Incarnation, committed: Incarnation) -> bool {
-    says != Incarnation::default() && says != committed
+fn is_other_process(reported: Incarnation, committed: Incarnation) -> bool {
+    reported != Incarnation::default() && reported != committed
 }
 
 fn node_status(

@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A span's flags: the trace is recorded; it is known whether the parent is another program's; it is.
 const SAMPLED: u32 = 0x001;
-const SAYS_IF_REMOTE: u32 = 0x100;
+const HAS_IS_REMOTE: u32 = 0x100;
 const IS_REMOTE: u32 = 0x200;
 
 /// A request that was answered, as it waits to be sent.
@@ -180,7 +180,7 @@ fn span(request: &QueuedSpan) -> Span {
         trace_id: request.parent.map_or_else(rand::random::<[u8; 16]>, |parent| parent.trace).to_vec(),
         span_id: rand::random::<[u8; 8]>().to_vec(),
         parent_span_id: request.parent.map(|parent| parent.span.to_vec()).unwrap_or_default(),
-        flags: SAMPLED | SAYS_IF_REMOTE | origin,
+        flags: SAMPLED | HAS_IS_REMOTE | origin,
         name: operation,
         kind: SPAN_KIND_SERVER,
         start_time_unix_nano: nanoseconds(request.ended_at.checked_sub(request.took).unwrap_or(UNIX_EPOCH)),

@@ -35,7 +35,7 @@ fn keys_have_to_be_in_a_namespace_of_the_user() {
     );
     for number in [0, 1] {
         let mut client = cluster.client(number, ListenerKind::Gateway);
-        client.say("AUTH u x");
+        client.run("AUTH u x");
         let cart = cart_of(0, 2);
         for (line, reply) in [
             ("SET x 1", NO_KEY),
@@ -86,7 +86,7 @@ fn a_whole_database_is_what_the_user_may_use_of_it() {
             assert_eq!(admin.request(&format!("SET {key} 1")), "+OK|");
         }
         let mut client = cluster.client(nodes - 1, listener_kind);
-        client.say("AUTH u x");
+        client.run("AUTH u x");
         let count = |client: &mut Caller<'_>| client.request("DBSIZE");
         assert_eq!(count(&mut client), format!(":{nodes}|"));
         let shown = client.request("KEYS *");
@@ -97,12 +97,12 @@ fn a_whole_database_is_what_the_user_may_use_of_it() {
         assert!((0..20).all(|_| client.request("RANDOMKEY").contains("|c:{")));
         let in_script = client.call(&["EVAL", "return #redis.call('keys', '*')", "1", &carts[0]]);
         assert_eq!(in_script, format!(":{nodes}\r\n"));
-        client.say("MULTI");
-        client.say("DBSIZE");
+        client.run("MULTI");
+        client.run("DBSIZE");
         assert_eq!(client.request("EXEC"), format!("*1|:{nodes}|"));
 
         let mut scans = |user: &str| {
-            client.say(&format!("AUTH {user} x"));
+            client.run(&format!("AUTH {user} x"));
             let (mut cursor, mut seen) = (String::from("0"), String::new());
             loop {
                 let page = client.request(&format!("SCAN {cursor} COUNT 100"));
@@ -116,12 +116,12 @@ fn a_whole_database_is_what_the_user_may_use_of_it() {
         assert!(!others.iter().any(|key| scans("u").contains(key)));
         assert!(others.iter().chain(&carts).all(|key| scans("v").contains(key)));
 
-        client.say("AUTH v x");
+        client.run("AUTH v x");
         assert!(client.request("FLUSHALL").starts_with("-NOPERM"));
         assert_eq!(client.request("FLUSHDB"), "+OK|");
         assert_eq!((count(&mut client), count(&mut admin)), (":0|".into(), format!(":{nodes}|")));
         admin.request(&format!("SET {} 1", carts[0]));
-        client.say("AUTH u x");
+        client.run("AUTH u x");
         assert_eq!(client.request("FLUSHALL"), "+OK|");
         assert_eq!(count(&mut admin), format!(":{nodes}|"), "what is not the user's stays");
     }
@@ -132,7 +132,7 @@ fn memcached_s_flush_is_not_for_users_with_some_namespaces() {
     let cluster = cluster(1);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
     set(&mut admin, "default resetpass >x");
-    admin.say("AUTH x");
+    admin.run("AUTH x");
     set(&mut admin, "u on >secret ~* +@all namespace=carts");
     let mut client = cluster.client(0, ListenerKind::Memcached);
     assert_eq!(client.memcached("set a 0 0 8|u secret|"), "STORED|");
