@@ -14,10 +14,10 @@
 //! - Nodes say which processes they take for up. When that changes meanwhile, all are asked anew.
 //! - A node whose lease had a gap has none until it has the marks of the others: of one that had no gap, or of all there are. What
 //!   nobody knows of costs it the tagged entries it holds; but all nodes of the cluster know everything if their disks have the marks
-//!   (`kept.rs`).
+//!   (`persisted.rs`).
 //! - A new process builds no copies before it has the marks for the first time, so that getting them costs it no living entries.
 
-mod kept;
+mod persisted;
 mod relay;
 #[cfg(test)]
 mod tests;
@@ -66,8 +66,8 @@ pub(crate) struct InvalidationState {
     /// The highest era of what its disk had at the start.
     persisted_clock: AtomicU64,
     /// The disk is told of marks, and this process began with those that it had.
-    are_kept: AtomicBool,
-    were_kept: AtomicBool,
+    are_persisted: AtomicBool,
+    were_persisted: AtomicBool,
     catching_up: Mutex<CatchingUp>,
     /// LOCK: a leaf. Held by whoever hides tagged entries or shows them again.
     hiding: Mutex<()>,
@@ -85,7 +85,7 @@ struct CatchingUp {
     /// Nodes whose marks are here, and whether one of them knows those of the gap.
     merged: BTreeSet<NodeId>,
     /// Those of them whose disks had marks.
-    kept: BTreeSet<NodeId>,
+    persisted: BTreeSet<NodeId>,
     is_gap_known: bool,
 }
 
@@ -111,7 +111,7 @@ impl Node {
         let has_others = view.cluster_id().is_some() && view.nodes().len() > 1;
         if !has_others && self.may_lack_invalidations(self.now()) {
             // Nobody is left who could tell what was invalidated meanwhile.
-            self.engine().invalidations().void_tagged();
+            self.engine().invalidations().invalidate_all_tagged();
         }
         self.invalidations.has_others.store(has_others, Release);
         self.invalidations.members.store(members_of(view), Release);
@@ -167,7 +167,7 @@ impl Node {
         {
             (catching_up.since, catching_up.is_gap_known) = (now, false);
             catching_up.merged.clear();
-            catching_up.kept.clear();
+            catching_up.persisted.clear();
             self.invalidations.is_behind.store(true, Release);
             self.interests.wake();
         } else if !self.is_missing_invalidations() {
@@ -214,7 +214,8 @@ impl Node {
             // It may not wait for this node yet when something is invalidated.
             return false;
         }
-        let is_kept = |id: NodeId| id == view.me || id == of && theirs.were_kept || catching_up.kept.contains(&id);
+        let is_kept =
+            |id: NodeId| id == view.me || id == of && theirs.were_persisted || catching_up.persisted.contains(&id);
         // Whatever was answered, the disks of those that were up then have it.
         let is_on_disks = self.has_persisted_invalidations() && view.nodes().iter().all(|node| is_kept(node.id));
         let is_gap_known = catching_up.is_gap_known
@@ -231,8 +232,8 @@ impl Node {
         }
         catching_up.is_gap_known = is_gap_known;
         catching_up.merged.insert(of);
-        if theirs.were_kept {
-            catching_up.kept.insert(of);
+        if theirs.were_persisted {
+            catching_up.persisted.insert(of);
         }
         catching_up.knows_from = match (catching_up.knows_from, theirs.knows_from) {
             (Some(mine), Some(theirs)) => Some(mine.min(theirs)),
@@ -253,7 +254,7 @@ impl Node {
         if !catching_up.is_gap_known {
             // While nothing was ever marked there is nothing to lack.
             if invalidations.are_used() {
-                invalidations.void_tagged();
+                invalidations.invalidate_all_tagged();
             }
             catching_up.knows_from = Some(self.view().epoch().0);
         }
@@ -270,7 +271,7 @@ impl Node {
             knows_from: catching_up.knows_from,
             // A process that has begun and had no lease yet knows nothing either.
             is_behind: self.is_missing_invalidations() || catching_up.knows_from.is_none(),
-            were_kept: self.has_persisted_invalidations(),
+            were_persisted: self.has_persisted_invalidations(),
             known: self.engine().invalidations().all(),
         };
         drop(catching_up);
@@ -439,7 +440,7 @@ struct InvalidationsReply {
     knows_from: Option<u64>,
     is_behind: bool,
     /// It began with the marks that its disk had.
-    were_kept: bool,
+    were_persisted: bool,
     known: KnownInvalidations,
 }
 
@@ -448,7 +449,7 @@ impl InvalidationsReply {
         let mut bytes = Vec::with_capacity(40 + 20 * self.known.invalidations.len());
         bytes.extend_from_slice(&self.epoch.to_le_bytes());
         bytes.extend_from_slice(&self.knows_from.unwrap_or(0).to_le_bytes());
-        bytes.push(u8::from(self.is_behind) | u8::from(self.were_kept) << 1);
+        bytes.push(u8::from(self.is_behind) | u8::from(self.were_persisted) << 1);
         bytes.extend_from_slice(&self.known.logical_time.to_le_bytes());
         bytes.extend_from_slice(&self.known.floor.to_le_bytes());
         append_invalidations(&self.known.invalidations, &mut bytes);
@@ -469,12 +470,12 @@ impl InvalidationsReply {
         rest = after;
         let (logical_time, floor, invalidations) =
             (number(&mut rest)?, number(&mut rest)?, decode_invalidations(rest)?);
-        let (is_behind, were_kept) = (is_behind & 1 == 1, is_behind & 2 == 2);
+        let (is_behind, were_persisted) = (is_behind & 1 == 1, is_behind & 2 == 2);
         Some(InvalidationsReply {
             epoch,
             knows_from,
             is_behind,
-            were_kept,
+            were_persisted,
             known: KnownInvalidations { logical_time, floor, invalidations },
         })
     }
@@ -495,8 +496,13 @@ mod answer_tests {
         ];
         let known = KnownInvalidations { logical_time: 9, floor: 2, invalidations };
         for (knows_from, is_behind) in [(Some(5), false), (None, true)] {
-            let response =
-                InvalidationsReply { epoch: 11, knows_from, is_behind, were_kept: !is_behind, known: known.clone() };
+            let response = InvalidationsReply {
+                epoch: 11,
+                knows_from,
+                is_behind,
+                were_persisted: !is_behind,
+                known: known.clone(),
+            };
             let (bytes, mut reply) = (response.encode(), Vec::new());
             Reply::new(&mut reply, Version::Resp2).bulk(&bytes);
             assert_eq!(InvalidationsReply::decode(&reply), Some(response));

@@ -28,8 +28,8 @@ mod disk_recovery;
 pub mod effect;
 mod freshness;
 pub(crate) mod guard;
-pub mod keeper;
 mod loading;
+pub mod persistence_hook;
 pub mod queue;
 mod returning;
 pub mod saving;
@@ -61,8 +61,8 @@ use dcache_protocol::namespace::{DATABASES, PINNED};
 use dcache_protocol::{NodeId, PartitionId, SLOTS, SlotRange};
 use effect::Effect;
 use freshness::ReplicaFreshness;
-use keeper::KeeperSlot;
 use parking_lot::Mutex;
+use persistence_hook::PersistenceHookSlot;
 use queue::Queues;
 use returning::AwaitedFromDisk;
 use saving::Tap;
@@ -148,7 +148,7 @@ pub struct Replication {
     has_changed: AtomicBool,
     proposals: Proposals,
     /// Of files that partitions are written to.
-    keeper: KeeperSlot,
+    persistence_hook: PersistenceHookSlot,
     /// Generations of the files that there were at the start.
     files: Mutex<BTreeMap<PartitionId, u64>>,
     chunks: Mutex<VecDeque<WantedChunk>>,
@@ -426,7 +426,7 @@ impl Replication {
             changed: Mutex::default(),
             has_changed: AtomicBool::new(false),
             proposals: Proposals::default(),
-            keeper: KeeperSlot::default(),
+            persistence_hook: PersistenceHookSlot::default(),
             files: Mutex::default(),
             chunks: Mutex::default(),
             unreplicated: Mutex::default(),

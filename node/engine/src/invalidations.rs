@@ -472,7 +472,7 @@ impl Invalidations {
     }
 
     /// What has tags and was written until now is dead: nobody knows which marks there were.
-    pub fn void_tagged(&self) {
+    pub fn invalidate_all_tagged(&self) {
         let logical_time = self.clock.fetch_add(1, Release) + 1;
         self.floor.fetch_max(logical_time, Release);
         self.puts.fetch_add(1, Release);

@@ -31,7 +31,7 @@ use dcache_cluster::failover::{Change, Configuration};
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_cluster::snapshot::under_way;
 use dcache_core::Node;
-use dcache_core::replication::keeper::Keeper;
+use dcache_core::replication::persistence_hook::PersistenceHook;
 use dcache_protocol::control::DiskStats;
 use dcache_protocol::{LEVEL, NodeId, PartitionId};
 use dir::{Last, LastPartition, StoreDir};
@@ -86,12 +86,12 @@ struct DiskCounts {
 /// What `core` tells the store.
 struct StoreHook(Weak<Store>);
 
-impl Keeper for StoreHook {
-    fn void(&self, partition: Option<PartitionId>) {
+impl PersistenceHook for StoreHook {
+    fn discard(&self, partition: Option<PartitionId>) {
         let in_use = |store: &Arc<Store>| !store.dir.is_empty() || store.writing.is_locked();
         match (self.0.upgrade().filter(in_use), partition) {
-            (Some(store), Some(partition)) => store.dir.void(partition),
-            (Some(store), None) => store.dir.void_all(),
+            (Some(store), Some(partition)) => store.dir.discard(partition),
+            (Some(store), None) => store.dir.discard_all(),
             (None, _) => {}
         }
     }

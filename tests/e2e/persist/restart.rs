@@ -132,13 +132,13 @@ fn one_node_comes_back_warm_and_has_only_what_was_asked_for_on_disk() {
 #[test]
 fn keys_are_written_while_clients_are_served() {
     // Long enough not to be in a checksum by chance.
-    const NOT_KEPT: &str = "not-kept:";
+    const NOT_PERSISTED: &str = "not-kept:";
     let home = Home::for_failover();
     let mut node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["namespace", "set", "default", "--persist", "1s"]);
-    node.ok(&home, &["namespace", "set", "private", "--prefix", NOT_KEPT, "--persist", "off"]);
+    node.ok(&home, &["namespace", "set", "private", "--prefix", NOT_PERSISTED, "--persist", "off"]);
     fill(&node.gateway, "a:", "1");
-    fill(&node.gateway, NOT_KEPT, "1");
+    fill(&node.gateway, NOT_PERSISTED, "1");
     // Each round changes all keys while files are written.
     for round in 2..6 {
         fill(&node.gateway, "a:", &round.to_string());
@@ -150,10 +150,10 @@ fn keys_are_written_while_clients_are_served() {
         (count >= KEYS).then_some(all)
     };
     let all = wait_until("all keys are on disk", is_written);
-    assert!(!all.windows(NOT_KEPT.len()).any(|window| window == NOT_KEPT.as_bytes()));
+    assert!(!all.windows(NOT_PERSISTED.len()).any(|window| window == NOT_PERSISTED.as_bytes()));
     kill(std::slice::from_mut(&mut node));
     node = node.again(&home, binary());
-    assert_eq!((served(&node.gateway, "a:"), served(&node.gateway, NOT_KEPT)), (KEYS, 0));
+    assert_eq!((served(&node.gateway, "a:"), served(&node.gateway, NOT_PERSISTED)), (KEYS, 0));
     assert_eq!(RespClient::connect(&node.gateway).request(&["GET", "a:7"]), "$4\r\nlast\r\n");
 }
 

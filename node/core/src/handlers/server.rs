@@ -50,7 +50,7 @@ pub fn flushdb(context: &mut Context<'_>) -> Result<(), WireError> {
         }
     }
     context.node.stale_all();
-    context.node.replication().void(None);
+    context.node.replication().discard(None);
     context.reply.ok();
     Ok(())
 }
@@ -78,7 +78,7 @@ pub fn flushall(context: &mut Context<'_>) -> Result<(), WireError> {
         true => clear_own(context, None)?,
     }
     context.node.stale_all();
-    context.node.replication().void(None);
+    context.node.replication().discard(None);
     context.reply.ok();
     Ok(())
 }

@@ -63,7 +63,7 @@ pub enum SavingStep {
     /// The file has everything up to there; seq 0: of no log.
     All(Position),
     /// The partition was given up or emptied, or the file is written too slowly.
-    Void,
+    Discarded,
 }
 
 impl Tap {
@@ -191,26 +191,26 @@ impl Node {
     /// Tells the next part, as a piece of a full sync.
     pub fn save_on(&self, saving: &mut Saving, out: &mut Vec<u8>) -> SavingStep {
         let (view, Some(partition)) = (self.view(), self.replication.of(saving.number)) else {
-            return SavingStep::Void;
+            return SavingStep::Discarded;
         };
         let generation = view.metadata.table.get(saving.number.index()).map(|config| config.generation);
         if generation != Some(saving.generation) {
-            return SavingStep::Void;
+            return SavingStep::Discarded;
         }
         let (position, changes) = {
             // What was told is in the store by then, so that no piece that is read later is older.
             let _order = partition.order.lock();
             let position = self.position_of(&view.metadata, saving.number, saving.is_final);
-            let Some(position) = position else { return SavingStep::Void };
+            let Some(position) = position else { return SavingStep::Discarded };
             let mut state = partition.state.lock();
             // A flush that is acknowledged and not done yet may have been answered: its keys must not be in a file again.
             let awaits_flush = |replica: &Replica| replica.due(u64::MAX).any(|change| effect::is_clear(change));
             if !saving.is_final && saving.cursor.is_none() && state.replica.as_ref().is_some_and(awaits_flush) {
-                return SavingStep::Void;
+                return SavingStep::Discarded;
             }
             match (&mut state.tap, saving.is_final) {
                 (Some(tap), false) => (position, std::mem::take(tap).changes),
-                (None, false) => return SavingStep::Void,
+                (None, false) => return SavingStep::Discarded,
                 // Acknowledged, perhaps, and to be done once it is known to be committed.
                 (_, true) if saving.cursor.is_none() => {
                     let replica = state.replica.as_ref();

@@ -4,7 +4,7 @@
 use super::apply::{After, Applier};
 use super::comparing::{Comparing, Comparison, Inventory};
 use super::effect::Effect;
-use super::keeper;
+use super::persistence_hook;
 use super::wire::{self, OfAll};
 use super::{
     ANY_REPLICA, BACKUP, CONFIRM, MINORITY, NOTHING, PRIMARY, Partition, PartitionState, Partitions, RECORDED,
@@ -289,7 +289,7 @@ impl Node {
             lossy = !self.carry_out(partition, changes, after, &mut inventory) || keeps_loss;
             if clears {
                 // A file may have been begun since the entry came.
-                self.replication.void(Some(number));
+                self.replication.discard(Some(number));
             }
         }
         if is_new_role && role == PRIMARY {
@@ -330,15 +330,15 @@ impl Node {
         if let Body::Chunk { state, end, .. } = &message.body {
             self.replication.syncs.count(state, end.is_some());
         }
-        let voids_file = keeper::voids_file(&message.body);
+        let discards_file = persistence_hook::discards_file(&message.body);
         let is_wanted =
             |partition: &&Partition| partition.admits(&message.body) && !self.is_too_early(partition, &message.body);
         let wanted = self.replication.of(number).filter(is_wanted);
         let stepped = wanted.and_then(|partition| {
             self.step(number, partition, |replica, now, out| {
                 // Within the step, so that no file is finished between this and the message, and before it is acknowledged.
-                if voids_file {
-                    self.replication.void(Some(number));
+                if discards_file {
+                    self.replication.discard(Some(number));
                 }
                 let committed = replica.commit();
                 replica.receive(now, message, out);
@@ -349,8 +349,8 @@ impl Node {
             })
         });
         if stepped.is_none() {
-            if voids_file {
-                self.replication.void(Some(number));
+            if discards_file {
+                self.replication.discard(Some(number));
             }
             wanted.into_iter().for_each(|partition| partition.note_call(from));
         }

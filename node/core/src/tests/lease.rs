@@ -43,8 +43,8 @@ fn what_was_read_before_a_deletion_is_not_written_after_it() {
         let token = token_of(&one.request("LEASE GET k"));
         assert!(token > 0);
         other.run(change);
-        let is_void = change != "EXPIRE k 100";
-        assert_eq!(one.request(&format!("SET k old LEASE {token}")) == "$-1|", is_void, "{change}");
+        let is_revoked = change != "EXPIRE k 100";
+        assert_eq!(one.request(&format!("SET k old LEASE {token}")) == "$-1|", is_revoked, "{change}");
     }
 }
 

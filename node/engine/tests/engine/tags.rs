@@ -178,7 +178,7 @@ fn nothing_tagged_is_shown_while_marks_may_be_missing() {
     assert_eq!(["tagged", "plain"].map(|key| has(&engine, key)), [false, true]);
     engine.invalidations().hide(false);
     assert!(has(&engine, "tagged"), "it was not dropped");
-    engine.invalidations().void_tagged();
+    engine.invalidations().invalidate_all_tagged();
     assert_eq!(["tagged", "plain"].map(|key| has(&engine, key)), [false, true]);
 }
 

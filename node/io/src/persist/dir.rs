@@ -87,8 +87,8 @@ pub struct LastPartition {
 struct StoreDirState {
     files: BTreeMap<PartitionId, FileSummary>,
     /// How often files of each partition became void, and those of all.
-    voids: BTreeMap<PartitionId, u64>,
-    voids_of_all: u64,
+    discards: BTreeMap<PartitionId, u64>,
+    discards_of_all: u64,
     last: Option<Last>,
 }
 
@@ -96,7 +96,7 @@ struct StoreDirState {
 pub struct DraftFile {
     pub writer: PartitionWriter,
     head: FileHead,
-    voids: u64,
+    discards: u64,
 }
 
 impl StoreDir {
@@ -185,26 +185,26 @@ impl StoreDir {
             && let Some(oldest) = self.files().into_values().min_by_key(|known| known.head.written_unix_ms)
         {
             tracing::warn!("the disk is nearly full: partition {} is not kept there any more", oldest.head.partition.0);
-            self.void(oldest.head.partition);
+            self.discard(oldest.head.partition);
         }
     }
 
     pub fn create(&self, head: FileHead) -> io::Result<DraftFile> {
         let head = FileHead { salt: self.key.as_ref().map(|_| SecretKey::salt()), ..head };
-        let voids = self.state.lock().voids_of(head.partition);
+        let discards = self.state.lock().discards_of(head.partition);
         fs::create_dir_all(&self.dir)?;
         let writer =
             PartitionWriter::create(&self.path(head.partition).with_extension("tmp"), &head, self.key.as_ref())?;
-        Ok(DraftFile { writer, head, voids })
+        Ok(DraftFile { writer, head, discards })
     }
 
     /// The file takes the place of the one before. False: it became void while it was written.
     pub fn finish(&self, draft: DraftFile, position: Position) -> io::Result<bool> {
-        let DraftFile { writer, head, voids } = draft;
+        let DraftFile { writer, head, discards } = draft;
         let (path, bytes) = (self.path(head.partition), writer.bytes());
         writer.finish(position)?;
         let mut state = self.state.lock();
-        if state.voids_of(head.partition) != voids {
+        if state.discards_of(head.partition) != discards {
             drop(state);
             self.give_up(head.partition);
             return Ok(false);
@@ -246,9 +246,9 @@ impl StoreDir {
     }
 
     /// What the disk has of a partition is void.
-    pub fn void(&self, partition: PartitionId) {
+    pub fn discard(&self, partition: PartitionId) {
         let mut state = self.state.lock();
-        *state.voids.entry(partition).or_default() += 1;
+        *state.discards.entry(partition).or_default() += 1;
         self.is_unsynced.store(true, Relaxed);
         if state.files.remove(&partition).is_some()
             && let Err(error) = fs::remove_file(self.path(partition))
@@ -258,13 +258,13 @@ impl StoreDir {
     }
 
     /// The same of all partitions.
-    pub fn void_all(&self) {
+    pub fn discard_all(&self) {
         let mut state = self.state.lock();
-        state.voids_of_all += 1;
+        state.discards_of_all += 1;
         state.files.clear();
         state.last = None;
         self.is_unsynced.store(true, Relaxed);
-        let aside = self.dir.with_extension(format!("void-{}", state.voids_of_all));
+        let aside = self.dir.with_extension(format!("void-{}", state.discards_of_all));
         match fs::rename(&self.dir, &aside) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -280,7 +280,7 @@ impl StoreDir {
             return Ok(());
         }
         self.sync()?;
-        let count = self.state.lock().voids_of_all;
+        let count = self.state.lock().discards_of_all;
         for aside in (1..=count).rev().map(|number| self.dir.with_extension(format!("void-{number}"))) {
             match fs::remove_dir_all(&aside) {
                 Ok(()) => {}
@@ -300,8 +300,8 @@ impl StoreDirState {
         !self.files.contains_key(&partition) && self.last.iter().flat_map(|last| &last.partitions).any(is_it)
     }
 
-    fn voids_of(&self, partition: PartitionId) -> u64 {
-        self.voids_of_all + self.voids.get(&partition).copied().unwrap_or(0)
+    fn discards_of(&self, partition: PartitionId) -> u64 {
+        self.discards_of_all + self.discards.get(&partition).copied().unwrap_or(0)
     }
 }
 
@@ -362,7 +362,7 @@ mod tests {
         let damaged = dir.path().join("store/00004.part");
         let bytes = fs::read(&damaged).expect("there");
         fs::write(&damaged, &bytes[..bytes.len() - 3]).expect("written");
-        directory.void(PartitionId(1));
+        directory.discard(PartitionId(1));
         let last = Last {
             written_by: Incarnation(9),
             written_unix_ms: 1,
@@ -392,10 +392,10 @@ mod tests {
         let directory = StoreDir::open(dir.path(), None, |_| true).expect("opened");
         write(&directory, 1);
         let drafts = [2, 3].map(|partition| directory.create(head(partition)).expect("created"));
-        directory.void(PartitionId(2));
+        directory.discard(PartitionId(2));
         let [second, third] = drafts;
         assert!(!directory.finish(second, Position::default()).expect("given up"));
-        directory.void_all();
+        directory.discard_all();
         assert!(directory.is_empty() && !directory.finish(third, Position::default()).expect("given up"));
         write(&directory, 4);
         directory.sweep().expect("swept");

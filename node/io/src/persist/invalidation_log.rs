@@ -2,7 +2,7 @@
 //! invalidated since.
 //!
 //! ```text
-//!  "dcache-marks 1\n", then records: u32 length │ u32 crc32 │ as `core` makes them (`invalidation/kept.rs`)
+//!  "dcache-marks 1\n", then records: u32 length │ u32 crc32 │ as `core` makes them (`invalidation/persisted.rs`)
 //! ```
 //!
 //! Each record is written before the invalidation is answered, and reaches the disk itself a moment later: a process that is killed loses

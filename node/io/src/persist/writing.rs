@@ -27,7 +27,7 @@ const RATE: u64 = 64 << 20;
 const AGAIN_AFTER: Duration = Duration::from_secs(10);
 
 /// How long after a flush the next files are written, at most: clients may flush again and again.
-const AFTER_VOID: Duration = Duration::from_secs(30);
+const DELAY_AFTER_DISCARD: Duration = Duration::from_secs(30);
 
 /// What is known of files that were written.
 #[derive(Debug, Default)]
@@ -63,7 +63,7 @@ impl Store {
     fn drop_useless(&self, metadata: &Metadata, rules: Option<&DiskRules>) {
         let Some(rules) = rules else {
             if !self.dir.is_empty() {
-                self.dir.void_all();
+                self.dir.discard_all();
             }
             return;
         };
@@ -79,7 +79,7 @@ impl Store {
                 // Where keys are written while the node runs, a new file takes its place.
                 && (head.rules == rules.sum || rules.every_ms.is_some() || !is_served);
             if !is_needed {
-                self.dir.void(head.partition);
+                self.dir.discard(head.partition);
             }
         }
     }
@@ -114,7 +114,7 @@ impl Store {
                     written.is_failing = false;
                 }
                 // It was emptied or moved away meanwhile, or changes faster than the disk takes it.
-                Ok(false) => written.not_before = now + AFTER_VOID.min(Duration::from_millis(every_ms)),
+                Ok(false) => written.not_before = now + DELAY_AFTER_DISCARD.min(Duration::from_millis(every_ms)),
                 Err(error) => {
                     self.counts.errors.fetch_add(1, Relaxed);
                     if !std::mem::replace(&mut written.is_failing, true) {
@@ -179,7 +179,7 @@ impl Store {
                     std::thread::sleep(Duration::from_micros(due).saturating_sub(begun.elapsed()));
                 }
                 SavingStep::All(position) => return Ok(Some(position)),
-                SavingStep::Void => return Ok(None),
+                SavingStep::Discarded => return Ok(None),
             }
         }
     }
@@ -187,7 +187,7 @@ impl Store {
     /// The node was removed from its cluster, and what it had is of no use to anybody.
     pub fn drop_all(&self) {
         self.is_ending.store(true, Relaxed);
-        self.dir.void_all();
+        self.dir.discard_all();
         self.sweep();
     }
 
@@ -214,7 +214,7 @@ impl Store {
                 if let Some(Position { term, seq }) = position.filter(|_| is_empty || known.is_some_and(is_same)) {
                     let partition = *partition;
                     if is_empty {
-                        self.dir.void(partition);
+                        self.dir.discard(partition);
                     }
                     as_before.lock().push(LastPartition { partition, generation, term, seq, is_empty });
                     continue;

@@ -21,7 +21,7 @@ impl Node {
 
     /// Tells the disk of marks that were put.
     pub(super) fn persist_invalidations(&self, targets: &[InvalidationTarget], logical_time: u64) {
-        if self.invalidations.are_kept.load(Relaxed) {
+        if self.invalidations.are_persisted.load(Relaxed) {
             let invalidations = targets.iter().map(|target| (target.clone(), logical_time)).collect();
             self.replication().persist_invalidations(&record(&KnownInvalidations {
                 logical_time,
@@ -32,12 +32,12 @@ impl Node {
     }
 
     /// From now on, or no more, the disk has all marks that there are.
-    pub fn set_invalidations_persisted(&self, are_kept: bool) {
-        self.invalidations.are_kept.store(are_kept, Release);
+    pub fn set_invalidations_persisted(&self, are_persisted: bool) {
+        self.invalidations.are_persisted.store(are_persisted, Release);
     }
 
     pub(super) fn has_persisted_invalidations(&self) -> bool {
-        self.invalidations.were_kept.load(Acquire)
+        self.invalidations.were_persisted.load(Acquire)
     }
 
     /// The disk has keys of this era: marks that are put from now on are newer.
@@ -60,7 +60,7 @@ impl Node {
         all.invalidations = newest.into_iter().collect();
         let merged: Result<(), InvalidationsFull> = self.engine().invalidations().merge(&all, self.unix_ms());
         self.advance_invalidation_clock(all.logical_time);
-        self.invalidations.were_kept.store(merged.is_ok(), Release);
+        self.invalidations.were_persisted.store(merged.is_ok(), Release);
         merged.is_ok()
     }
 }

@@ -1,6 +1,6 @@
 //! A copy acknowledges a flush before it carries it out. Its disk must not keep the flushed keys in between.
 
-use super::Keeper;
+use super::PersistenceHook;
 use crate::node::Node;
 use crate::replication::effect::Effect;
 use crate::replication::saving::SavingStep;
@@ -15,10 +15,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 const PARTITION: PartitionId = PartitionId(0);
 
 /// Counts how often the partition's file became void.
-struct VoidCounter(Arc<AtomicUsize>);
+struct DiscardCounter(Arc<AtomicUsize>);
 
-impl Keeper for VoidCounter {
-    fn void(&self, partition: Option<PartitionId>) {
+impl PersistenceHook for DiscardCounter {
+    fn discard(&self, partition: Option<PartitionId>) {
         self.0.fetch_add(usize::from(partition == Some(PARTITION)), Relaxed);
     }
 
@@ -44,16 +44,16 @@ fn save(replica: &Node) -> SavingStep {
 fn a_copy_writes_no_file_between_a_flush_and_its_commit() {
     let mut metadata = fixture::metadata(2);
     metadata.table.iter_mut().for_each(|partition| *partition = fixture::copied(0, 1));
-    let (replica, voids) = (fixture::node(1, &metadata), Arc::new(AtomicUsize::new(0)));
+    let (replica, discards) = (fixture::node(1, &metadata), Arc::new(AtomicUsize::new(0)));
     replica.publish(Arc::new(metadata), None);
     let start = Position { term: 0, seq: 0 };
-    replica.replication().keep(Box::new(VoidCounter(voids.clone())));
+    replica.replication().keep(Box::new(DiscardCounter(discards.clone())));
     assert_eq!(save(&replica), SavingStep::All(start));
 
     let (flush, mut effect) = (Position { term: 2, seq: 1 }, Vec::new());
     Effect::Clear { database: None }.encode(&mut effect);
     receive(&replica, start, vec![Entry { position: flush, effect: effect.into() }]);
-    assert_eq!((voids.load(Relaxed), save(&replica)), (1, SavingStep::Void));
+    assert_eq!((discards.load(Relaxed), save(&replica)), (1, SavingStep::Discarded));
     receive(&replica, flush, Vec::new());
     assert_eq!(save(&replica), SavingStep::All(flush));
 }
