@@ -75,18 +75,18 @@ pub struct Cluster {
     /// Others may serve in this node's place what it is to take back.
     pub(crate) wants_failback: AtomicBool,
     /// Why the process is to end.
-    pub(crate) parted: watch::Sender<Option<Parted>>,
+    pub(crate) shutdown_reason: watch::Sender<Option<ShutdownReason>>,
     pub(crate) speeds: Mutex<Option<crate::cluster::operations::Speed>>,
     pub(crate) first_sync: FirstSync,
 }
 
 /// Why a process ends without a signal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Parted {
+pub(crate) enum ShutdownReason {
     /// The cluster has this node no more.
     Removed,
     /// It is to make room for a new one of the same node.
-    Restarts,
+    Restart,
     /// The cluster has agreed on things that this build may not be able to read.
     Outdated { level: u16 },
 }
@@ -128,7 +128,7 @@ impl Cluster {
             p99_rise_us: Mutex::default(),
             is_leaving: AtomicBool::new(false),
             wants_failback: AtomicBool::new(true),
-            parted: watch::channel(None).0,
+            shutdown_reason: watch::channel(None).0,
             speeds: Mutex::default(),
             first_sync: FirstSync::default(),
         })
@@ -141,7 +141,7 @@ impl Cluster {
     /// Has this process make room for a new one, if it is the one that is meant. What is agreed on may still tell of the one before it.
     pub(crate) fn start_again(&self, process: Incarnation) {
         if process == self.shared.core.config().incarnation
-            && self.parted.send_replace(Some(Parted::Restarts)).is_none()
+            && self.shutdown_reason.send_replace(Some(ShutdownReason::Restart)).is_none()
         {
             tracing::info!("asked to start again");
         }
@@ -154,7 +154,7 @@ impl Cluster {
         if let Err(error) = identity.save() {
             tracing::warn!("cannot write node.json: {error}; do not start this node again with its data directory");
         }
-        self.parted.send_replace(Some(Parted::Removed));
+        self.shutdown_reason.send_replace(Some(ShutdownReason::Removed));
     }
 
     /// For the next start, which may be another build's.
@@ -268,7 +268,7 @@ impl Cluster {
 
     pub(crate) fn feed(&self, metadata: &Arc<Metadata>, leader: Option<NodeId>) {
         if metadata.level > LEVEL {
-            self.parted.send_replace(Some(Parted::Outdated { level: metadata.level }));
+            self.shutdown_reason.send_replace(Some(ShutdownReason::Outdated { level: metadata.level }));
             return;
         }
         if metadata.is_formed() {

@@ -44,8 +44,8 @@ pub enum StartError {
 
 /// How a node ended in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NodeEnd {
-    Stopped,
+pub enum ExitAction {
+    Stop,
     /// It was asked to start again, which the caller has to see to.
-    Restarts,
+    Restart,
 }

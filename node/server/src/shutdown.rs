@@ -1,7 +1,7 @@
 //! Stops a node: handles signals, switches its partitions over to replicas, and writes persisted keys.
 
 use crate::cluster::systemd;
-use crate::cluster::{Cluster, Parted};
+use crate::cluster::{Cluster, ShutdownReason};
 use anyhow::Context as _;
 use dcache_node_io::net::tls::ListenerTls;
 use dcache_node_io::state::StopPhase;
@@ -77,25 +77,27 @@ pub async fn wait_and_stop(
     threads: Vec<JoinHandle<()>>,
     persist_within: Duration,
     begun: Instant,
-) -> Option<Parted> {
-    let mut parts = cluster.parted.subscribe();
-    let parted = tokio::select! {
+) -> Option<ShutdownReason> {
+    let mut parts = cluster.shutdown_reason.subscribe();
+    let shutdown_reason = tokio::select! {
         () = signals.recv() => None,
         // Its sender lives as long as the cluster.
-        parted = parts.wait_for(Option::is_some) => parted.ok().and_then(|parted| parted.clone()),
+        shutdown_reason = parts.wait_for(Option::is_some) => shutdown_reason.ok().and_then(|shutdown_reason| shutdown_reason.clone()),
         never = systemd::report(cluster) => match never {},
         never = cluster.log_readiness(begun) => match never {},
     };
     let timeout = LEAVE_TIMEOUT + persist_within + SHUTDOWN_TIMEOUT;
-    match &parted {
-        Some(Parted::Restarts) => systemd::restarting(timeout),
+    match &shutdown_reason {
+        Some(ShutdownReason::Restart) => systemd::restarting(timeout),
         _ => systemd::stopping(timeout),
     }
     let clients = cluster.shared.core.clients().count();
-    match &parted {
-        Some(Parted::Removed) => tracing::info!(clients, "this node was removed from the cluster: stopping"),
-        Some(Parted::Outdated { .. }) => tracing::error!(clients, "this build is too old for its cluster: stopping"),
-        None | Some(Parted::Restarts) => {
+    match &shutdown_reason {
+        Some(ShutdownReason::Removed) => tracing::info!(clients, "this node was removed from the cluster: stopping"),
+        Some(ShutdownReason::Outdated { .. }) => {
+            tracing::error!(clients, "this build is too old for its cluster: stopping")
+        }
+        None | Some(ShutdownReason::Restart) => {
             tracing::info!(clients, "stopping (SIGTERM or Ctrl-C again to force)");
             tokio::select! {
                 () = cluster.leave_orderly(LEAVE_TIMEOUT) => {}
@@ -104,7 +106,7 @@ pub async fn wait_and_stop(
         }
     }
     stop.send_replace(StopPhase::Orderly);
-    let (last, is_removed) = (cluster.clone(), matches!(parted, Some(Parted::Removed)));
+    let (last, is_removed) = (cluster.clone(), matches!(shutdown_reason, Some(ShutdownReason::Removed)));
     let ended = tokio::task::spawn_blocking(move || {
         for thread in threads {
             // A thread that panicked has said so on stderr.
@@ -120,7 +122,7 @@ pub async fn wait_and_stop(
         _ = ended => {}
         () = signals.recv() => force(),
     }
-    parted
+    shutdown_reason
 }
 
 fn force() {

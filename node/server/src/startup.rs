@@ -18,13 +18,13 @@
 
 mod banner;
 
-use crate::cluster::{Cluster, Parted};
+use crate::cluster::{Cluster, ShutdownReason};
 use crate::cluster::{certificates, control_loop, enroll, heartbeat, listener, operations, proposer, rpc};
 use crate::config::data_dir::Identity;
 use crate::config::{Config, StartOptions};
 use crate::http::{self, otlp};
 use crate::shutdown::{StopSignals, wait_and_stop};
-use crate::{NodeEnd, StartError};
+use crate::{ExitAction, StartError};
 use anyhow::Context as _;
 use banner::banner;
 use dcache_cluster::control::ControlInput;
@@ -64,7 +64,7 @@ const FILES_RESERVED: u64 = 256;
 const CLIENTS_MAX: u64 = 100_000;
 
 /// Starts a node and runs it until a signal ends it.
-pub fn run(options: StartOptions) -> Result<NodeEnd, StartError> {
+pub fn run(options: StartOptions) -> Result<ExitAction, StartError> {
     let begun = Instant::now();
     let config = Config::load(&options)?;
     let tls = config.tls.clone().map(ListenerTls::open).transpose()?.map(Arc::new);
@@ -149,7 +149,7 @@ fn serve(
     identity: Identity,
     admin_token: AdminToken,
     begun: Instant,
-) -> anyhow::Result<NodeEnd> {
+) -> anyhow::Result<ExitAction> {
     let me = NodeRecord {
         zone: config.zone.clone(),
         weight: config.weight,
@@ -248,7 +248,8 @@ fn serve(
     let signals = main_runtime.block_on(async { StopSignals::listen(tls) })?;
     // Only threads that serve clients are joined. The others end with the process.
     let running = [http, acceptor].into_iter().chain(workers).collect();
-    let parted = main_runtime.block_on(wait_and_stop(signals, stop, &cluster, running, config.persist_within, begun));
+    let shutdown_reason =
+        main_runtime.block_on(wait_and_stop(signals, stop, &cluster, running, config.persist_within, begun));
     cluster.remember_addresses();
     export.into_iter().for_each(otlp::OtlpExporter::finish);
     if let Some(log) = cluster.log() {
@@ -258,18 +259,18 @@ fn serve(
         });
     }
     shared.audit.finish();
-    if let Some(Parted::Outdated { level }) = parted {
+    if let Some(ShutdownReason::Outdated { level }) = shutdown_reason {
         anyhow::bail!(
             "the cluster is at level {level}, and {VERSION} speaks up to level {LEVEL}: start a newer build; \
              there is no way back once all nodes run the newer release"
         );
     }
-    if parted == Some(Parted::Restarts) {
+    if shutdown_reason == Some(ShutdownReason::Restart) {
         tracing::info!(node = me.name, "stopped, starting again");
-        return Ok(NodeEnd::Restarts);
+        return Ok(ExitAction::Restart);
     }
     tracing::info!(node = me.name, "stopped, bye");
-    Ok(NodeEnd::Stopped)
+    Ok(ExitAction::Stop)
 }
 
 fn start_control(

@@ -7,7 +7,7 @@ use dcache_app::exit::Exit;
 use dcache_app::output::format_us;
 use dcache_app::output::{Column, Output, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
-use dcache_node::{NodeEnd, StartOptions, TlsOptions};
+use dcache_node::{ExitAction, StartOptions, TlsOptions};
 use dcache_protocol::control::{ClusterStatus, DiskStats, NodeStatus, Window};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::time::rfc3339_seconds;
@@ -62,8 +62,8 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
     let program =
         std::env::current_exe().map_err(|error| CliError::failed("cannot tell which program this is").why(error))?;
     match dcache_node::run(options)? {
-        NodeEnd::Stopped => Ok(Exit::Ok),
-        NodeEnd::Restarts => {
+        ExitAction::Stop => Ok(Exit::Ok),
+        ExitAction::Restart => {
             let mut argv = std::env::args_os();
             let mut successor = Command::new(&program);
             successor.arg0(argv.next().unwrap_or_else(|| program.clone().into())).args(argv);
