@@ -37,7 +37,7 @@ pub type Direction = (u8, u8);
 type Faults = BTreeMap<Direction, Fault>;
 
 /// Chunks of one connection's direction that may be under way.
-const UNDER_WAY_MAX: usize = 256;
+const MAX_IN_FLIGHT: usize = 256;
 
 pub struct Proxy {
     runtime: tokio::runtime::Handle,
@@ -114,7 +114,7 @@ impl Link {
     /// One direction, until it breaks.
     async fn pass(&self, direction: Direction, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) -> io::Result<()> {
         let fault_now = |faults: &Faults| faults.get(&direction).copied().unwrap_or_default();
-        let (under_way, mut due) = mpsc::channel::<(Instant, Vec<u8>)>(UNDER_WAY_MAX);
+        let (in_progress, mut due) = mpsc::channel::<(Instant, Vec<u8>)>(MAX_IN_FLIGHT);
         let reading = async {
             let faults = self.faults.clone();
             let mut last = Instant::now();
@@ -128,7 +128,7 @@ impl Link {
                 let fault = fault_now(&faults.borrow());
                 // What was sent first arrives first.
                 last = last.max(Instant::now() + self.delay(fault));
-                under_way.send((last, bytes)).await.map_err(io::Error::other)?;
+                in_progress.send((last, bytes)).await.map_err(io::Error::other)?;
             }
         };
         let writing = async {

@@ -101,7 +101,7 @@ pub struct OperationPoll {
 
 impl OperationPoll {
     /// There is one at most.
-    pub fn under_way(&self) -> Option<&OperationStatus> {
+    pub fn in_progress(&self) -> Option<&OperationStatus> {
         self.all.iter().find(|operation| !operation.state.is_over())
     }
 }

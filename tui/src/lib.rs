@@ -155,7 +155,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
                     suspend(terminal)?;
                     continue;
                 }
-                SignalAction::GoOn => {
+                SignalAction::Resume => {
                     take_again(terminal)?;
                     continue;
                 }
@@ -229,7 +229,7 @@ pub async fn record(options: Options) -> anyhow::Result<Left> {
                 SignalAction::Interrupt => break LeftBy::Interrupt,
                 SignalAction::Terminate => break LeftBy::Terminate,
                 SignalAction::Suspend => signals::stop_here().context("stopping this process")?,
-                SignalAction::GoOn => {}
+                SignalAction::Resume => {}
             },
             () = next => {}
         }

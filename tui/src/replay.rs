@@ -124,7 +124,7 @@ async fn show(
                     SignalAction::Interrupt => return Ok(LeftBy::Interrupt),
                     SignalAction::Terminate => return Ok(LeftBy::Terminate),
                     SignalAction::Suspend => suspend(terminal)?,
-                    SignalAction::GoOn => take_again(terminal)?,
+                    SignalAction::Resume => take_again(terminal)?,
                 }
                 last = Instant::now();
                 continue;

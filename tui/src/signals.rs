@@ -13,7 +13,7 @@ pub enum SignalAction {
     /// SIGTSTP, as from `kill -TSTP`; Ctrl-Z is a key here.
     Suspend,
     /// SIGCONT after whatever stopped the process: the terminal may be as the shell left it.
-    GoOn,
+    Resume,
 }
 
 pub struct Signals {
@@ -22,7 +22,7 @@ pub struct Signals {
     terminate: Signal,
     hangup: Signal,
     suspend: Signal,
-    go_on: Signal,
+    resume: Signal,
 }
 
 impl Signals {
@@ -34,7 +34,7 @@ impl Signals {
             terminate: signal(SignalKind::terminate())?,
             hangup: signal(SignalKind::hangup())?,
             suspend: signal(number(rustix::process::Signal::TSTP))?,
-            go_on: signal(number(rustix::process::Signal::CONT))?,
+            resume: signal(number(rustix::process::Signal::CONT))?,
         })
     }
 
@@ -45,7 +45,7 @@ impl Signals {
             _ = self.terminate.recv() => SignalAction::Terminate,
             _ = self.hangup.recv() => SignalAction::Terminate,
             _ = self.suspend.recv() => SignalAction::Suspend,
-            _ = self.go_on.recv() => SignalAction::GoOn,
+            _ = self.resume.recv() => SignalAction::Resume,
         }
     }
 }

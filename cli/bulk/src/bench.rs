@@ -71,9 +71,9 @@ async fn run_bench(app: &App, args: &Bench) -> Result<Exit> {
         app.out.describe(report::COLUMNS, report::KIND, report::FIELDS)?;
         return Ok(Exit::Ok);
     }
-    let at_once = usize::from(args.clients) * usize::from(args.pipeline) * args.size;
-    if at_once > SENT_BYTES_MAX {
-        let (requested, most) = (format_size(at_once as u64), format_size(SENT_BYTES_MAX as u64));
+    let in_flight = usize::from(args.clients) * usize::from(args.pipeline) * args.size;
+    if in_flight > SENT_BYTES_MAX {
+        let (requested, most) = (format_size(in_flight as u64), format_size(SENT_BYTES_MAX as u64));
         return Err(CliError::usage(format!("clients would send {requested} at once, and {most} is the most"))
             .hint("fewer --clients, a shorter --pipeline, or a smaller --size"));
     }

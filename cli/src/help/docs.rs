@@ -57,9 +57,9 @@ fn read(name: &str, reference: fn(&str) -> String) -> Option<Vec<Block>> {
     let mut blocks = Vec::new();
     let mut columns: Vec<&str> = Vec::new();
     let mut lines = text.lines();
-    let mut goes_on = false;
+    let mut is_continuation = false;
     while let Some(line) = lines.next() {
-        let is_next = std::mem::replace(&mut goes_on, !line.is_empty());
+        let is_next = std::mem::replace(&mut is_continuation, !line.is_empty());
         match (line.split_once(' '), blocks.last_mut()) {
             _ if line.is_empty() => columns.clear(),
             _ if line.starts_with("```") => {

@@ -294,7 +294,7 @@ mod tests {
         let mut data = Data::connect(&[gone.clone(), alive.clone()], Duration::from_secs(5)).await.unwrap();
         assert_eq!(data.address(), alive);
         assert_eq!(data.call(&["PING"]).await, Ok(Value::Simple("PONG".into())));
-        let nobody = Data::connect(&[gone], Duration::from_secs(5)).await;
-        assert!(matches!(nobody, Err(Error::Unreachable { tried }) if tried.len() == 1));
+        let unreachable = Data::connect(&[gone], Duration::from_secs(5)).await;
+        assert!(matches!(unreachable, Err(Error::Unreachable { tried }) if tried.len() == 1));
     }
 }

@@ -24,7 +24,7 @@ use std::time::Duration;
 pub const RECOVERY_DELAY: Duration = Duration::from_secs(60);
 
 /// Partitions of one command.
-const AT_ONCE: usize = 4096;
+const MAX_PER_COMMAND: usize = 4096;
 
 /// The file of a partition that a node has on its disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,7 +117,7 @@ impl LostSince {
                 recoveries.push(RecoveryDecision { partition, version: config.version, from });
             }
         }
-        recoveries.truncate(AT_ONCE);
+        recoveries.truncate(MAX_PER_COMMAND);
         (!recoveries.is_empty()).then_some(Command::RecoverFromDisk { recoveries })
     }
 }

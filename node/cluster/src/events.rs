@@ -48,11 +48,11 @@ impl NewEvent {
 impl EventLog {
     pub fn record(&mut self, at_unix_ms: u64, new_event: NewEvent) {
         let NewEvent { kind, level, node, mut count, of, detail } = new_event;
-        let goes_on = |last: &&Arc<ClusterEvent>| {
+        let is_continuation = |last: &&Arc<ClusterEvent>| {
             let is_near = at_unix_ms.saturating_sub(last.at_unix_ms) <= COALESCE_WINDOW_MS;
             is_counted(kind) && is_near && last.kind == kind && last.node == node && last.detail == detail
         };
-        if let Some(at) = self.newest.iter().rev().take(4).find(goes_on).map(|last| last.seq) {
+        if let Some(at) = self.newest.iter().rev().take(4).find(is_continuation).map(|last| last.seq) {
             // Whoever read it sees it again, with the sum.
             let before = self.newest.iter().position(|event| event.seq == at);
             count += before.and_then(|index| self.newest.remove(index)).map_or(0, |event| event.count);

@@ -173,7 +173,7 @@ impl Configuration {
         match change {
             Change::RecoverFromDisk => {
                 let files_from = self.files_from.unwrap_or(self.generation);
-                self.begin_anew(from);
+                self.reset_to(from);
                 self.files_from = Some(files_from);
                 return Ok(());
             }
@@ -320,7 +320,7 @@ impl Configuration {
     /// No disk has it: one of its nodes begins with nothing. False: there is none, or it is not lost.
     pub fn begin_empty(&mut self, registry: &Registry) -> bool {
         let member = self.replicas.iter().find_map(|node| registry.alive(*node)).filter(|_| self.is_lost(registry));
-        member.map(|member| self.begin_anew(member)).is_some()
+        member.map(|member| self.reset_to(member)).is_some()
     }
 
     /// One of the partition's nodes is to read it from its disk.
@@ -340,7 +340,7 @@ impl Configuration {
     }
 
     /// What was there is given up, and the partition is what this member has.
-    fn begin_anew(&mut self, member: Member) {
+    fn reset_to(&mut self, member: Member) {
         self.generation += 1;
         self.term += 1;
         self.version += 1;
@@ -371,7 +371,7 @@ impl Configuration {
         } else if self.in_sync.iter().all(|member| registry.is_gone(*member))
             && let Some(member) = self.replicas.iter().find_map(|node| registry.alive(*node))
         {
-            self.begin_anew(member);
+            self.reset_to(member);
             return true;
         } else {
             return false;

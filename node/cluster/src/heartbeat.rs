@@ -114,7 +114,7 @@ pub struct Heartbeats {
     beat_at: Option<Duration>,
     ticked_at: Duration,
     /// At that tick a node was silent that is up.
-    misses_somebody: bool,
+    has_silent_node: bool,
     responded_at: Duration,
     /// Came since the last confirmation began, and before it.
     waiting: Vec<PendingBeat>,
@@ -154,7 +154,7 @@ impl Heartbeats {
             term: None,
             beat_at: None,
             ticked_at: Duration::ZERO,
-            misses_somebody: false,
+            has_silent_node: false,
             responded_at: Duration::ZERO,
             waiting: Vec::new(),
             confirming: Vec::new(),
@@ -240,7 +240,7 @@ impl Heartbeats {
         if self.is_confirmed_lately(now) {
             out.extend(self.membership.expired(now, &self.metadata).map(HeartbeatOutput::Propose));
         }
-        self.misses_somebody = self.membership.misses_somebody(now, &self.metadata);
+        self.has_silent_node = self.membership.has_silent_node(now, &self.metadata);
     }
 
     fn is_confirmed_lately(&self, now: Duration) -> bool {
@@ -253,7 +253,7 @@ impl Heartbeats {
         let beat = self.beat_at.map_or(Duration::ZERO, |at| at + HEARTBEAT_INTERVAL);
         let due = match (self.metadata.is_formed(), self.waiting.is_empty()) {
             (false, _) => self.ticked_at + HEARTBEAT_INTERVAL,
-            _ if self.misses_somebody => Duration::ZERO,
+            _ if self.has_silent_node => Duration::ZERO,
             (_, true) => beat,
             (_, false) => beat.min(self.round_at + GATHER),
         };

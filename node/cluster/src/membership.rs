@@ -120,7 +120,7 @@ impl Membership {
     }
 
     /// While it leads: whether a node that is up has not been heard within the grace period of a new leader.
-    pub fn misses_somebody(&self, now: Duration, metadata: &Metadata) -> bool {
+    pub fn has_silent_node(&self, now: Duration, metadata: &Metadata) -> bool {
         let Some(leases) = &self.leases else { return false };
         let up = metadata.nodes.values().filter(|node| node.state == NodeState::Up);
         let since = now.saturating_sub(metadata.failure_timeout().new_leader_grace());

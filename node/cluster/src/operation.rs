@@ -113,7 +113,7 @@ impl Operations {
             _ if operation.kind == OperationKind::Snapshot => {
                 self.snapshot.step(now, metadata, operation).map(NextAction::Step).into_iter().collect()
             }
-            _ => self.go_on(now, operation, metadata, pressure),
+            _ => self.resume(now, operation, metadata, pressure),
         };
         steps.into_iter().map(|step| self.command(id, step)).collect()
     }
@@ -144,7 +144,7 @@ impl Operations {
         self.allowed = Some(next).filter(|next| *next < most);
     }
 
-    fn go_on(
+    fn resume(
         &mut self,
         now: Duration,
         operation: &Operation,
@@ -188,8 +188,8 @@ impl Operations {
                 steps.push(NextAction::Step(OperationStep::Held(held)));
             }
         }
-        let is_under_way = |each: &Move| matches!(each.state, MoveState::Waiting | MoveState::Moving);
-        if !operation.moves.iter().any(is_under_way) {
+        let is_in_progress = |each: &Move| matches!(each.state, MoveState::Waiting | MoveState::Moving);
+        if !operation.moves.iter().any(is_in_progress) {
             steps.extend(end(operation, metadata));
         }
         steps
@@ -203,7 +203,7 @@ impl Operations {
         metadata: &Metadata,
         pressure: Pressure,
     ) -> (Vec<(PartitionId, u64)>, Option<String>) {
-        let at_once = usize::from(self.allowed.unwrap_or(operation.pace.moves_at_once));
+        let concurrency = usize::from(self.allowed.unwrap_or(operation.pace.moves_at_once));
         let is_turn = now >= self.next_turn;
         let mut busy: BTreeMap<NodeId, usize> = BTreeMap::new();
         let mut begin = Vec::new();
@@ -221,14 +221,14 @@ impl Operations {
                 held.get_or_insert(format!("partition {} waits for its last copy", each.partition));
                 continue;
             }
-            if at_once == 0 {
+            if concurrency == 0 {
                 let rise = self.p99_rise_us(pressure) as f64 / 1000.0;
                 let allowed = operation.pace.guard_p99_us as f64 / 1000.0;
                 held.get_or_insert(format!("p99 of clients rose by {rise:.1} ms, {allowed:.1} ms are allowed"));
                 continue;
             }
             let parts = parts_of(each, partition);
-            let is_full = |node: &NodeId| busy.get(node).is_some_and(|busy| *busy >= at_once);
+            let is_full = |node: &NodeId| busy.get(node).is_some_and(|busy| *busy >= concurrency);
             if !is_turn {
                 is_any = true;
             } else if begin.len() < BEGIN_MAX && partition.moving.is_none() && !parts.iter().any(is_full) {
@@ -390,7 +390,7 @@ mod tests {
         // The newcomer has part in all of them.
         let in_turns = [(1000, 3), (1750, 3), (2500, 3)];
         assert_eq!(begun(&mut growing(pace), 1000..3000), in_turns);
-        let at_once: Vec<_> = (1000..1010).map(|ms| (ms, 3)).collect();
-        assert_eq!(begun(&mut growing(Pace { rate_bytes: 0, ..pace }), 1000..1010), at_once, "no limit, no turns");
+        let concurrency: Vec<_> = (1000..1010).map(|ms| (ms, 3)).collect();
+        assert_eq!(begun(&mut growing(Pace { rate_bytes: 0, ..pace }), 1000..1010), concurrency, "no limit, no turns");
     }
 }

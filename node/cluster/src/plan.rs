@@ -104,7 +104,7 @@ pub enum PlanError {
     #[error("node {0} is down: it can be given nothing before it is back")]
     Down(String),
     #[error("nothing is left to hold what {0} holds: no other node is up that is to hold partitions")]
-    NobodyLeft(String),
+    NoNodeLeft(String),
     #[error("partition {} is pinned, and {node} is to give up its copy of it: leave out the pin", partition.0)]
     Pinned { partition: PartitionId, node: String },
     #[error("{}", stale(*planned, *now, *partition))]

@@ -19,7 +19,7 @@ use std::time::Duration;
 pub const VOTER_GRACE: Duration = Duration::from_secs(10);
 
 /// Copies that are built at the same time, in the whole cluster: each takes memory and network of two nodes.
-pub const BUILT_AT_ONCE: usize = 32;
+pub const MAX_CONCURRENT_REBUILDS: usize = 32;
 
 /// How many of `nodes` vote on metadata: 3, or 5 from 30 nodes on.
 pub fn voters_of(nodes: usize) -> usize {
@@ -182,7 +182,7 @@ fn rebuilt(metadata: &Metadata, away: &BTreeSet<NodeId>) -> Vec<(PartitionId, u6
         replicas.extend(&new);
         (!new.is_empty()).then_some((PartitionId(number as u16), metadata.table[number].version, replicas))
     };
-    short.into_iter().filter_map(replicas).take(BUILT_AT_ONCE.saturating_sub(building)).collect()
+    short.into_iter().filter_map(replicas).take(MAX_CONCURRENT_REBUILDS.saturating_sub(building)).collect()
 }
 
 #[cfg(test)]
@@ -329,10 +329,10 @@ mod tests {
             repair.step(secs(1) + grace, &metadata, &log).into_iter().find(|task| is_placing(&task))
         {
             let Command::Place { replicas } = &command else { unreachable!("found as such") };
-            assert!(replicas.len() <= BUILT_AT_ONCE);
+            assert!(replicas.len() <= MAX_CONCURRENT_REBUILDS);
             metadata.apply(&command, 0).expect("nothing changed meanwhile");
             // No more before some of these are built.
-            if replicas.len() == BUILT_AT_ONCE {
+            if replicas.len() == MAX_CONCURRENT_REBUILDS {
                 assert_eq!(repair.step(secs(1) + grace, &metadata, &log).iter().find(is_placing), None);
             }
             sync(&mut metadata);

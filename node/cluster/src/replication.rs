@@ -185,8 +185,8 @@ pub enum Mutant {
     ExpandsBeforeEnd,
     ServesHalfInNewTerm,
     KeepsNoLogForSync,
-    LossyServesAtOnce,
-    LossyGoesOnByLog,
+    LossyServesImmediately,
+    LossyResumesFromLog,
 }
 
 /// What this copy has of the partition's data.
@@ -407,7 +407,7 @@ impl Replica {
 
     /// Whether a store that lacks what others hold must not be seen yet.
     fn must_be_alone(&self) -> bool {
-        self.is_lossy && !broken!(self, LossyServesAtOnce)
+        self.is_lossy && !broken!(self, LossyServesImmediately)
     }
 
     fn refusal(&self, now: Duration) -> Option<Refusal> {
@@ -571,7 +571,7 @@ impl Replica {
         if !self.must_be_alone() || !is_alone || !self.is_primary() || !self.has_data() {
             return;
         }
-        if broken!(self, LossyGoesOnByLog) {
+        if broken!(self, LossyResumesFromLog) {
             self.is_lossy = false;
             return;
         }

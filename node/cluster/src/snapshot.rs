@@ -20,7 +20,7 @@ pub const GIVE_UP_AFTER: Duration = Duration::from_secs(600);
 const LOST: &str = "nobody serves partition";
 
 /// The snapshot that nodes are to write now.
-pub fn under_way(metadata: &Metadata) -> Option<(&Operation, &Snapshot)> {
+pub fn in_progress(metadata: &Metadata) -> Option<(&Operation, &Snapshot)> {
     let operation = metadata.operation().filter(|operation| operation.state == OperationState::Running)?;
     Some((operation, operation.snapshot.as_ref()?))
 }
@@ -135,7 +135,7 @@ mod tests {
 
     /// Each primary writes what it serves and is missing.
     fn write(metadata: &mut Metadata) -> usize {
-        let (_, snapshot) = under_way(metadata).expect("one");
+        let (_, snapshot) = in_progress(metadata).expect("one");
         let file = |partition: PartitionId| {
             let by = metadata.table[partition.index()].primary.expect("served");
             SnapshotFile {
@@ -162,7 +162,7 @@ mod tests {
         let (mut metadata, mut progress) = (begun(), SnapshotWatch::default());
         let partitions = usize::from(metadata.partitions);
         let writes_manifest = |metadata: &Metadata, number| {
-            under_way(metadata).is_some_and(|(_, snapshot)| should_write_manifest(metadata, snapshot, NodeId(number)))
+            in_progress(metadata).is_some_and(|(_, snapshot)| should_write_manifest(metadata, snapshot, NodeId(number)))
         };
         assert!(!writes_manifest(&metadata, 1));
         assert_eq!(write(&mut metadata), partitions);

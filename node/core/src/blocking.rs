@@ -397,7 +397,7 @@ impl Waiter {
                 self.end(WaitEnd::Failed(WireError::Moved { slot, address }));
             }
             Owner::Down(node) => self.end(WaitEnd::Failed(route::down(node))),
-            Owner::Nobody => self.end(WaitEnd::Failed(route::nobody())),
+            Owner::Unassigned => self.end(WaitEnd::Failed(route::unassigned_slot())),
         }
     }
 }

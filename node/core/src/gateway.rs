@@ -49,7 +49,7 @@ pub(crate) use split::split;
 
 use crate::blocking::Blocked;
 use crate::clients::Client;
-use crate::clients::order::{OrderedTarget, RequestOrder, Underway};
+use crate::clients::order::{InProgress, OrderedTarget, RequestOrder};
 use crate::clients::traced::TracedRequest;
 use crate::command::{self, Command, Merge};
 use crate::monitoring::audited::AuditedRequest;
@@ -100,7 +100,7 @@ pub struct Fanout {
     plan: FanoutPlan,
     origin: Origin,
     /// Until it is finished, the client's later requests know of it.
-    underway: Option<Underway>,
+    underway: Option<InProgress>,
     /// Where the reply goes when it is a part of another one.
     kept: Option<PartialReply>,
     /// How long it took at another node, as far as that says.
@@ -307,7 +307,7 @@ impl Fanout {
         let outcome = self.conclude(node, replies, if kept.is_some() { &mut reply } else { out }, &mut traced);
         let outcome = match outcome {
             FanoutOutcome::Again(again) => {
-                underway.iter().for_each(Underway::leave_line);
+                underway.iter().for_each(InProgress::leave_line);
                 return FanoutOutcome::Again(Fanout { underway, kept, audited, traced, ..again });
             }
             FanoutOutcome::Wait(blocked) => {

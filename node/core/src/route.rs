@@ -101,7 +101,7 @@ fn route_cluster<'a>(
         Owner::Other(node) if view.has_handed_over(slot, now) => Ok(Route::There(node)),
         Owner::Other(node) => Err(WireError::Moved { slot, address: format!("{}:{}", node.host, node.port) }),
         Owner::Down(node) => Err(down(node)),
-        Owner::Nobody => Err(nobody()),
+        Owner::Unassigned => Err(unassigned_slot()),
     }
 }
 
@@ -165,7 +165,7 @@ pub(crate) fn to_owner(view: &View, slot: Slot) -> Result<Route<'_>, WireError> 
         Owner::Me => Ok(Route::Here),
         Owner::Other(node) => Ok(Route::There(node)),
         Owner::Down(node) => Err(down(node)),
-        Owner::Nobody => Err(nobody()),
+        Owner::Unassigned => Err(unassigned_slot()),
     }
 }
 
@@ -199,6 +199,6 @@ pub fn down(node: &ViewNode) -> WireError {
 }
 
 /// The reply for a slot the metadata gives to no node.
-pub fn nobody() -> WireError {
+pub fn unassigned_slot() -> WireError {
     WireError::ClusterDown { reason: "Hash slot not served: it has no owner yet".into() }
 }

@@ -212,7 +212,7 @@ impl Session {
                 break Step::OutputFull;
             }
             if self.state.unfinished_exec.is_some() {
-                match self.go_on(node, &view, out, &mut commit_waits) {
+                match self.resume_exec(node, &view, out, &mut commit_waits) {
                     Executed::NotServing(_) => break Step::Pause,
                     Executed::BlockedByScript => break Step::BlockedByScript,
                     Executed::Forwarded(fanout) => break Step::Forward(fanout.followed(&self.state.order)),

@@ -35,7 +35,7 @@ use topology::Topology;
 /// Highest tag a node has in a gateway's `SCAN` cursor: 12 bits.
 pub const TAG_MAX: u16 = 4095;
 
-const NOBODY: u16 = u16::MAX;
+const NO_OWNER: u16 = u16::MAX;
 
 /// Beside an index: that node is waited for, and serves nothing of the partition now.
 const WAITED_FOR: u16 = 1 << 15;
@@ -59,7 +59,7 @@ pub struct View {
     member: Member,
     nodes: Arc<[ViewNode]>,
     my_index: u16,
-    /// By partition: an index into `nodes`, perhaps [`WAITED_FOR`], or [`NOBODY`].
+    /// By partition: an index into `nodes`, perhaps [`WAITED_FOR`], or [`NO_OWNER`].
     owners: Box<[u16]>,
     /// By partition: whether another node could take over.
     replicated: Box<[bool]>,
@@ -105,7 +105,7 @@ pub enum Owner<'a> {
     Other(&'a ViewNode),
     /// The cluster took its owner for down: nobody serves it now.
     Down(&'a ViewNode),
-    Nobody,
+    Unassigned,
 }
 
 impl View {
@@ -126,7 +126,7 @@ impl View {
         let mut nodes = nodes_of(&metadata);
         let index_of: BTreeMap<NodeId, u16> = nodes.iter().zip(0u16..).map(|(node, index)| (node.id, index)).collect();
         let owner = |partition: &Configuration| {
-            let Some(index) = partition.holder().and_then(|id| index_of.get(&id)).copied() else { return NOBODY };
+            let Some(index) = partition.holder().and_then(|id| index_of.get(&id)).copied() else { return NO_OWNER };
             // What this node held in an earlier life is gone.
             let serves = partition.primary.is_some_and(|primary| primary.node != me || primary == member);
             if serves { index } else { index | WAITED_FOR }
@@ -136,7 +136,7 @@ impl View {
         let nodes = match before.filter(|b| b.owners == owners && b.metadata.nodes == metadata.nodes) {
             Some(before) => before.nodes.clone(),
             None => {
-                for (number, owner) in (0..metadata.partitions).zip(&owners).filter(|(_, owner)| **owner != NOBODY) {
+                for (number, owner) in (0..metadata.partitions).zip(&owners).filter(|(_, owner)| **owner != NO_OWNER) {
                     let slots = PartitionId(number).slots(metadata.partitions);
                     let node = &mut nodes[usize::from(owner & !WAITED_FOR)];
                     SlotRange::push(&mut node.slots, slots);
@@ -145,7 +145,7 @@ impl View {
                 nodes.into()
             }
         };
-        let my_index = index_of.get(&me).copied().unwrap_or(NOBODY);
+        let my_index = index_of.get(&me).copied().unwrap_or(NO_OWNER);
         let replicated = by_partition(&metadata, before, |view| &view.replicated, Configuration::is_replicated);
         let is_read =
             |config: &Configuration| config.disk_recovery.is_some_and(|disk_recovery| disk_recovery.member == member);
@@ -162,7 +162,7 @@ impl View {
             me,
             member,
             my_index,
-            owns_everything: my_index != NOBODY && owners.iter().all(|&owner| owner == my_index),
+            owns_everything: my_index != NO_OWNER && owners.iter().all(|&owner| owner == my_index),
             topology: Topology::default(),
             nodes,
             owners,
@@ -187,7 +187,7 @@ impl View {
         }
         self.handed_over =
             before.handed_over.iter().filter(|(_, since)| is_late(**since, now)).map(|(&id, &at)| (id, at)).collect();
-        let was_mine = |index: usize| before.owners[index] == before.my_index && before.my_index != NOBODY;
+        let was_mine = |index: usize| before.owners[index] == before.my_index && before.my_index != NO_OWNER;
         let is_mine = |index: usize| self.owners[index] == self.my_index;
         let lost = (0..self.owners.len()).filter(|&index| was_mine(index) && !is_mine(index));
         self.handed_over.extend(lost.map(|index| (PartitionId(index as u16), now)));
@@ -221,7 +221,7 @@ impl View {
     #[inline]
     pub fn owner(&self, slot: Slot) -> Owner<'_> {
         match self.owners[slot.index() >> self.slot_shift] {
-            NOBODY => Owner::Nobody,
+            NO_OWNER => Owner::Unassigned,
             index if index == self.my_index => Owner::Me,
             index => {
                 let node = &self.nodes[usize::from(index & !WAITED_FOR)];
@@ -235,7 +235,7 @@ impl View {
         let id = match self.owner(slot) {
             Owner::Me => self.me,
             Owner::Other(node) | Owner::Down(node) => node.id,
-            Owner::Nobody => return None,
+            Owner::Unassigned => return None,
         };
         Some((id, self.process_of(id)))
     }
@@ -243,7 +243,7 @@ impl View {
     /// Whether this node answers for a slot.
     pub fn is_mine(&self, slot: Slot) -> bool {
         let owner = self.owners[slot.index() >> self.slot_shift];
-        owner == self.my_index && owner != NOBODY
+        owner == self.my_index && owner != NO_OWNER
     }
 
     /// Whether a slot has further copies.
@@ -660,7 +660,7 @@ mod tests {
                 Owner::Me => assert_eq!(primary, fixture::id(0)),
                 Owner::Other(node) => assert_eq!((primary, node.id), (fixture::id(1), fixture::id(1))),
                 Owner::Down(node) => assert_eq!((primary, node.id), (down, down)),
-                Owner::Nobody => panic!("slot {slot} has an owner"),
+                Owner::Unassigned => panic!("slot {slot} has an owner"),
             }
             assert_eq!(view.is_mine(slot), primary == fixture::id(0));
         }
@@ -674,7 +674,7 @@ mod tests {
     fn before_the_first_entry_nobody_owns_anything() {
         let ids = NamespaceIds::new().assign(std::iter::empty()).clone();
         let view = View::new(Arc::new(Metadata::empty()), None, fixture::member(0), &ids, None);
-        assert!(Slot::all().all(|slot| view.owner(slot) == Owner::Nobody && !view.is_mine(slot)));
+        assert!(Slot::all().all(|slot| view.owner(slot) == Owner::Unassigned && !view.is_mine(slot)));
         assert_eq!((view.slots_served(), view.my_node(), view.owns_everything()), (0, None, false));
     }
 

@@ -279,7 +279,7 @@ impl<'a> Guard<'a> {
         }
         let after = before.max(at + patch.len());
         let fits = after == before || self.stripe.may_lengthen(&found, after);
-        if !fits && !has_room && after > MOVED_AT_ONCE {
+        if !fits && !has_room && after > INLINE_MOVE_BYTES {
             return Ok(Spliced::NeedsRoom(after + after / ROOM_TO_GROW));
         }
         let namespace = self.stripe.namespace_of(found.word);
@@ -585,7 +585,7 @@ impl<'a> Guard<'a> {
 }
 
 /// A string of so many bytes that has outgrown its place is moved without more being asked.
-const MOVED_AT_ONCE: usize = 4 << 10;
+const INLINE_MOVE_BYTES: usize = 4 << 10;
 
 /// Steps of reclaiming for a write whose room turned out too small, which takes another thread in between.
 const RESCUES: usize = 64;

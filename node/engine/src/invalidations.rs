@@ -146,7 +146,7 @@ impl Invalidations {
 
     /// The present era, once the marks that raised it can be seen: an entry that lives after this call lived in that era.
     pub fn settled_clock(&self) -> u64 {
-        let _no_put_under_way = self.forgetting.lock();
+        let _no_insert_in_progress = self.forgetting.lock();
         self.clock()
     }
 

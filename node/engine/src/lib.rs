@@ -349,7 +349,7 @@ impl Engine {
         if self.watch.is_watched() != on {
             self.watch.set_watched(on);
             if on {
-                self.stripes.iter().for_each(|stripe| stripe.lock().sweep_anew());
+                self.stripes.iter().for_each(|stripe| stripe.lock().restart_sweep());
             }
         }
     }

@@ -164,7 +164,7 @@ impl Drop for StagedCollection {
 }
 
 /// Bytes of a value that are copied for another length before room is looked for again.
-const RESTAGED_AT_ONCE: usize = 1 << 20;
+const INLINE_RESTAGE_BYTES: usize = 1 << 20;
 
 /// What operations can add beyond their own bytes, besides a part of these.
 const OPS_SLACK: usize = 32 << 10;
@@ -270,8 +270,8 @@ impl Engine {
         let mut longer = self.stage((place.0, place.1, &place.2), staged.namespace, value_bytes, now_ms)?;
         let value_at = GAP + staged.key_len;
         let filled = staged.filled.min(longer.value_len);
-        for from in (0..filled).step_by(RESTAGED_AT_ONCE) {
-            let to = filled.min(from + RESTAGED_AT_ONCE);
+        for from in (0..filled).step_by(INLINE_RESTAGE_BYTES) {
+            let to = filled.min(from + INLINE_RESTAGE_BYTES);
             self.fill(&mut longer, &staged.bytes()[value_at + from..value_at + to], now_ms)?;
         }
         staged.filled = 0;

@@ -29,7 +29,7 @@ use crate::sys::process;
 use dcache_cluster::disk_recovery::StoredPartition;
 use dcache_cluster::failover::{Change, Configuration};
 use dcache_cluster::metadata::{Command, Metadata};
-use dcache_cluster::snapshot::under_way;
+use dcache_cluster::snapshot::in_progress;
 use dcache_core::Node;
 use dcache_core::replication::persistence_hook::PersistenceHook;
 use dcache_protocol::control::DiskStats;
@@ -275,7 +275,7 @@ pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
         }
         store.persist_invalidations(metadata.persists());
         store.write_due(&metadata);
-        let is_wanted = || under_way(&cluster.metadata()).is_some();
+        let is_wanted = || in_progress(&cluster.metadata()).is_some();
         if let Some((operation, steps)) = store.take_snapshot(&metadata, &is_wanted) {
             for step in steps {
                 // What the cluster does not hear of is told again.

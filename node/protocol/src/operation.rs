@@ -127,7 +127,7 @@ pub struct Pace {
 }
 
 impl Pace {
-    pub const MOVES_AT_ONCE_MAX: u16 = 64;
+    pub const MAX_CONCURRENT_MOVES: u16 = 64;
 
     /// What a move counts for however little is to be copied: nodes agree four times on one, and the partition's clients wait for
     /// a round trip.

@@ -33,8 +33,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Entries in one message at most, and in the first ones to a member.
-const ENTRIES_AT_ONCE: usize = 64;
-const FIRST_AT_ONCE: usize = 8;
+const MAX_BATCH_ENTRIES: usize = 64;
+const INITIAL_BATCH_ENTRIES: usize = 8;
 
 /// Entries sent in one message have at most this many bytes, or are one.
 const APPEND_BYTES_MAX: usize = 1 << 20;
@@ -113,7 +113,7 @@ pub struct RaftConnection {
     target: NodeId,
     /// Entries that one message takes: what the member cannot take in time, here or there, would be sent again and again. Fewer
     /// after each message without an answer, more after each with one.
-    at_once: usize,
+    batch_size: usize,
     /// The last message with entries has no answer; openraft may have given it up.
     awaits_response: bool,
 }
@@ -129,7 +129,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             vote_lease,
             last_responses,
             target: NodeId(target),
-            at_once: FIRST_AT_ONCE,
+            batch_size: INITIAL_BATCH_ENTRIES,
             awaits_response: false,
         }
     }
@@ -176,12 +176,13 @@ impl RaftNetwork<TypeConfig> for RaftConnection {
     ) -> Result<AppendEntriesResponse<RaftId>, RPCError<RaftId, RaftNode, RaftError<RaftId>>> {
         let has_entries = !rpc.entries.is_empty();
         if has_entries && std::mem::replace(&mut self.awaits_response, true) {
-            self.at_once = (self.at_once / 4).max(1);
+            self.batch_size = (self.batch_size / 4).max(1);
         }
-        let sent = cut(&mut rpc.entries, self.at_once).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
+        let sent =
+            cut(&mut rpc.entries, self.batch_size).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
         let response = self.call(LogMessage::Append(rpc), b"", option.hard_ttl()).await?;
         if has_entries {
-            (self.awaits_response, self.at_once) = (false, (self.at_once * 2).min(ENTRIES_AT_ONCE));
+            (self.awaits_response, self.batch_size) = (false, (self.batch_size * 2).min(MAX_BATCH_ENTRIES));
         }
         self.last_responses.lock().insert(self.target.0, Instant::now());
         Ok(match (response, sent) {

@@ -28,7 +28,7 @@ const SAME_NAMES: i64 = 2;
 const UNKNOWN: u64 = u64::MAX;
 
 /// Has entries that consumers gave back, in a group that has no consumer. They are pending as before, and can be claimed.
-const NOBODY: &[u8] = b"nobody";
+const PLACEHOLDER_CONSUMER: &[u8] = b"nobody";
 
 /// A block of entries that is being read.
 #[derive(Debug)]
@@ -186,8 +186,9 @@ impl StreamReader {
             }
             StreamPhase::Unassigned { left, groups } if !self.has_consumer => {
                 self.has_consumer = true;
-                let nobody = Element::Consumer { name: NOBODY.to_vec(), seen_ms: 0, active_ms: None };
-                return Ok((StreamPhase::Unassigned { left, groups }, Some(nobody)));
+                let placeholder =
+                    Element::Consumer { name: PLACEHOLDER_CONSUMER.to_vec(), seen_ms: 0, active_ms: None };
+                return Ok((StreamPhase::Unassigned { left, groups }, Some(placeholder)));
             }
             StreamPhase::Unassigned { left: Some(left), groups } => {
                 let pending = self.claimed(Id::from_raw(rest.array()?))?;

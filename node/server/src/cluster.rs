@@ -262,7 +262,7 @@ impl Cluster {
             if leadership.borrow().stopped.is_none() {
                 return;
             }
-            log = self.go_on_without_log().await;
+            log = self.run_without_log().await;
         }
     }
 

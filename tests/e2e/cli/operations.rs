@@ -104,8 +104,8 @@ fn a_cluster_grows_and_shrinks_and_says_so_when_it_is_so_already() {
     assert_eq!(state_of(&home, first, "n4"), "up");
     let again = first.ok(&home, &["cluster", "add", "n4", "--yes"]);
     assert!(again.stderr.contains("n4 is added already"), "{again:?}");
-    let nobody = first.ok(&home, &["cluster", "add", "--yes"]);
-    assert!(nobody.stderr.contains("no node that is up has joined"), "{nobody:?}");
+    let unreachable = first.ok(&home, &["cluster", "add", "--yes"]);
+    assert!(unreachable.stderr.contains("no node that is up has joined"), "{unreachable:?}");
 
     assert_eq!(first.run(&home, &["cluster", "drain", "n2"]).code, 2, "it asks");
     let drained = first.ok(&home, &["cluster", "drain", "n2", "--yes", "-q"]);

@@ -45,17 +45,17 @@ fn allowed_mib(limit_mib: u64) -> u64 {
 
 /// Writes so many bytes of values in requests that `args` makes, some at a time.
 fn fill(address: &str, bytes: u64, seed: u64, args: impl Fn(&mut Rng) -> (Vec<String>, usize)) {
-    const AT_ONCE: usize = 32;
+    const BATCH_SIZE: usize = 32;
     let (mut client, mut rng, mut written) = (RespClient::connect(address), Rng(seed), 0);
     while written < bytes {
         let mut requests = Vec::new();
-        for _ in 0..AT_ONCE {
+        for _ in 0..BATCH_SIZE {
             let (args, length) = args(&mut rng);
             written += length as u64;
             requests.extend(request(&args.iter().map(String::as_str).collect::<Vec<_>>()));
         }
         client.send(&requests);
-        for _ in 0..AT_ONCE {
+        for _ in 0..BATCH_SIZE {
             let reply = client.reply();
             assert!(!reply.starts_with(b"-"), "{}", String::from_utf8_lossy(&reply));
         }

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// As fast as it can, so many moves at once.
-pub const fn unbounded(moves_at_once: u16) -> Pace {
-    Pace { rate_bytes: 0, moves_at_once, guard_p99_us: 0 }
+pub const fn unbounded(concurrent_moves: u16) -> Pace {
+    Pace { rate_bytes: 0, moves_at_once: concurrent_moves, guard_p99_us: 0 }
 }
 
 pub struct Admin {

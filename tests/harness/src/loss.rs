@@ -73,13 +73,13 @@ fn lag_entries(control: &str) -> Option<u64> {
 }
 
 /// Clients of an eventual namespace write while a fault comes to a node, each time to the busiest. `fault` has to look on for as long as
-/// the node takes writes, and leaves it out of reach of the others; `mend` brings it back when others serve what it did.
+/// the node takes writes, and leaves it out of reach of the others; `heal` brings it back when others serve what it did.
 pub fn lose_no_more_than_was_shown(
     what: &str,
     home: &Home,
     mut nodes: Vec<Node>,
     fault: impl Fn(&Node, &Watch),
-    mend: impl Fn(&mut Node),
+    heal: impl Fn(&mut Node),
 ) {
     let (mut lost_at_all, mut shown_at_all) = (0, 0);
     for round in 0..rounds() {
@@ -126,7 +126,7 @@ pub fn lose_no_more_than_was_shown(
         }
         lost_at_all += lost;
         shown_at_all += bound;
-        mend(&mut nodes[victim]);
+        heal(&mut nodes[victim]);
         wait_until_healthy(home, &nodes[witness]);
         assert_replicas_match(home, &nodes, &history);
     }

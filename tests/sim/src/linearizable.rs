@@ -50,7 +50,7 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
         _ => true,
     });
     operations.sort_by_key(|operation| operation.begin);
-    Search { operations: &operations, under_way: Vec::new(), states: BTreeSet::from([(None, Vec::new())]) }.run()
+    Search { operations: &operations, in_progress: Vec::new(), states: BTreeSet::from([(None, Vec::new())]) }.run()
 }
 
 /// The key's value, and those of the operations under way that have happened.
@@ -58,7 +58,7 @@ type State = (Option<u64>, Vec<usize>);
 
 struct Search<'a> {
     operations: &'a [Operation],
-    under_way: Vec<usize>,
+    in_progress: Vec<usize>,
     /// All that may be, after what has been looked at.
     states: BTreeSet<State>,
 }
@@ -72,7 +72,7 @@ impl Search<'_> {
         moments.sort_unstable();
         for (_, has_ended, index) in moments {
             if !has_ended {
-                self.under_way.push(index);
+                self.in_progress.push(index);
                 continue;
             }
             self.end(index);
@@ -95,7 +95,7 @@ impl Search<'_> {
                 self.states.insert((value, rest));
                 continue;
             }
-            for index in &self.under_way {
+            for index in &self.in_progress {
                 let Err(place) = applied.binary_search(index) else { continue };
                 let after = match self.operations[*index].kind {
                     Kind::Write(written) => Some(written),
@@ -110,7 +110,7 @@ impl Search<'_> {
                 }
             }
         }
-        self.under_way.retain(|index| *index != ended);
+        self.in_progress.retain(|index| *index != ended);
     }
 }
 

@@ -180,7 +180,7 @@ impl App {
             }
             _ => {
                 let Some(operations) = &self.operations else { return Err("operations are not known yet".into()) };
-                let Some(operation) = operations.under_way() else { return Err("no operation is under way".into()) };
+                let Some(operation) = operations.in_progress() else { return Err("no operation is under way".into()) };
                 let id = operation.id;
                 match (operation.state, action) {
                     (OperationState::Cancelling, _) => Err(format!("operation {id} is being cancelled already")),
@@ -208,7 +208,7 @@ impl App {
                 Some(change::failover_notice(status, node))
             }),
             ClusterChange::Pause { .. } | ClusterChange::Resume { .. } | ClusterChange::Cancel { .. } => {
-                let operation = self.operations.as_ref().and_then(|operations| operations.under_way());
+                let operation = self.operations.as_ref().and_then(|operations| operations.in_progress());
                 operation.map(|operation| change::steering_notice(change, operation))
             }
         };

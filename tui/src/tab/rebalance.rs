@@ -29,8 +29,8 @@ pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect
     };
     let old = staleness(app, operations);
     let view = RebalanceView { app, width: area.width, old };
-    match operations.under_way() {
-        Some(operation) => view.draw_under_way(operations, operation, frame, area),
+    match operations.in_progress() {
+        Some(operation) => view.draw_in_progress(operations, operation, frame, area),
         None => view.draw_idle(operations, status, frame, area),
     }
 }
@@ -55,7 +55,7 @@ struct RebalanceView<'a> {
 }
 
 impl RebalanceView<'_> {
-    fn draw_under_way(
+    fn draw_in_progress(
         &self,
         operations: &OperationPoll,
         operation: &OperationStatus,
@@ -77,13 +77,13 @@ impl RebalanceView<'_> {
         let state = state(operation).to_uppercase();
         let title = format!("{} {}{nodes}  {state}{resumes}", operation.id, operation.kind);
         self.boxed(&title, self.why_old(), lines, frame, top);
-        let under_way = operation.moving.len() as u64;
+        let in_progress = operation.moving.len() as u64;
         let waiting = operation
             .moves_total
             .saturating_sub(operation.moves_done)
             .saturating_sub(operation.moves_failed)
-            .saturating_sub(under_way);
-        let title = format!("Moving now ({under_way})  waiting {waiting}");
+            .saturating_sub(in_progress);
+        let title = format!("Moving now ({in_progress})  waiting {waiting}");
         self.boxed(&title, "", self.moving(operation, middle), frame, middle);
         let over: Vec<&OperationStatus> = operations.all.iter().filter(|each| each.state.is_over()).collect();
         let [notes, last] = match (area.width >= WIDE, bottom.height) {

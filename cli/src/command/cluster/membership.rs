@@ -50,7 +50,7 @@ pub async fn add(app: &App, args: &ClusterAdd) -> Result<Exit> {
     let status = control.cluster().await?;
     let named: Vec<&NodeStatus> =
         args.nodes.iter().map(|name| by_name_or_address(&status, name)).collect::<Result<_>>()?;
-    let running = operation::under_way(&control).await?;
+    let running = operation::in_progress(&control).await?;
     if let Some(running) = running.as_ref().filter(|running| running.kind == OperationKind::Add) {
         let names: Vec<String> = named.iter().map(|node| node.name.clone()).collect();
         if names.is_empty() || is_about(running, OperationKind::Add, &names) {
@@ -111,7 +111,7 @@ pub async fn drain(app: &App, args: &ClusterDrain) -> Result<Exit> {
     let control = app.control()?;
     let status = control.cluster().await?;
     let node = node::find(&status, &args.node)?;
-    let running = operation::under_way(&control).await?;
+    let running = operation::in_progress(&control).await?;
     if let Some(running) = same(running.as_ref(), OperationKind::Drain, &args.node) {
         return operation::join(app, running, &args.start.wait).await;
     }
@@ -158,7 +158,7 @@ async fn carry_out<'a>(
     }
     // Before anybody is asked; the cluster sees to it again.
     if let Some(running) = running {
-        return Err(operation::is_under_way(&running));
+        return Err(operation::in_progress_error(&running));
     }
     let target = app.target()?;
     let confirm = |made: &Plan| {
@@ -205,7 +205,7 @@ pub async fn remove(app: &App, args: &ClusterRemove) -> Result<Exit> {
     }
     let control = app.control()?;
     let status = control.cluster().await?;
-    let running = operation::under_way(&control).await?;
+    let running = operation::in_progress(&control).await?;
     if let Some(running) = same(running.as_ref(), OperationKind::Remove, &args.node) {
         return operation::join(app, running, &args.start.wait).await;
     }

@@ -97,12 +97,12 @@ pub fn describe(app: &App) -> Result<Exit> {
 }
 
 /// The operation under way, if there is one.
-pub async fn under_way(control: &Control) -> Result<Option<OperationStatus>> {
+pub async fn in_progress(control: &Control) -> Result<Option<OperationStatus>> {
     Ok(control.operations().await?.into_iter().find(|status| !status.state.is_over()))
 }
 
 /// What is said to somebody who wants another one.
-pub fn is_under_way(status: &OperationStatus) -> CliError {
+pub fn in_progress_error(status: &OperationStatus) -> CliError {
     let id = status.id;
     CliError::new(Exit::Conflict, format!("{} is under way; one operation at a time", named(status)))
         .hint(format!("watch it: dcache op watch {id}"))

@@ -97,12 +97,12 @@ fn copying_ms(plan: &Plan, pace: &Pace) -> Option<u64> {
 
 /// `256 partitions   2.30 GiB   about 2m at 32 MiB/s (limit), 2 at a time`.
 pub fn amount(plan: &Plan, pace: &Pace) -> String {
-    let at_once = pace.moves_at_once;
+    let concurrency = pace.moves_at_once;
     let speed = match copying_ms(plan, pace) {
         Some(ms) => {
-            format!("about {} at {}/s a node (limit), {at_once} at a time", about(ms), format_size(pace.rate_bytes))
+            format!("about {} at {}/s a node (limit), {concurrency} at a time", about(ms), format_size(pace.rate_bytes))
         }
-        None => format!("as fast as nodes can send, {at_once} at a time"),
+        None => format!("as fast as nodes can send, {concurrency} at a time"),
     };
     format!("{}   {}   {speed}", partitions(plan.moves.len() as u64), format_size(plan.bytes))
 }

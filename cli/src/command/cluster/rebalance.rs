@@ -129,8 +129,8 @@ async fn apply(app: &App, args: &RebalanceApply) -> Result<Exit> {
         app.out.status(&format!("nothing to move: imbalance {:.1} %", made.imbalance_after));
         return Ok(Exit::Ok);
     }
-    if let Some(running) = operation::under_way(&control).await? {
-        return Err(operation::is_under_way(&running));
+    if let Some(running) = operation::in_progress(&control).await? {
+        return Err(operation::in_progress_error(&running));
     }
     let target = app.target()?;
     let confirm = |made: &Plan| {

@@ -33,8 +33,8 @@ pub async fn run(app: &App, args: &ClusterSecure) -> Result<Exit> {
 /// `cert rotate --root`: the same operation, where links are encrypted already.
 pub async fn renew_root(app: &App, wait: &WaitFlags) -> Result<Exit> {
     let control = app.control()?;
-    if let Some(running) = operation::under_way(&control).await? {
-        return Err(operation::is_under_way(&running));
+    if let Some(running) = operation::in_progress(&control).await? {
+        return Err(operation::in_progress_error(&running));
     }
     let wanted = PlanRequest { to: Some(NEW_ROOT.into()), ..PlanRequest::of(OperationKind::Secure) };
     let made = control.plan(&wanted).await?;

@@ -139,7 +139,7 @@ async fn start(app: &App, args: &UpgradeStart) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
     let control = app.control()?;
-    let running = operation::under_way(&control).await?;
+    let running = operation::in_progress(&control).await?;
     let is_to = |running: &OperationStatus| running.upgrade.as_ref().is_some_and(|upgrade| upgrade.to == args.to);
     if let Some(running) = running.as_ref().filter(|running| is_to(running) && !args.dry_run) {
         return operation::join(app, running.clone(), &args.wait).await;
@@ -155,7 +155,7 @@ async fn start(app: &App, args: &UpgradeStart) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
     if let Some(running) = running {
-        return Err(operation::is_under_way(&running));
+        return Err(operation::in_progress_error(&running));
     }
     let target = app.target()?;
     let confirm = |made: &Plan| {

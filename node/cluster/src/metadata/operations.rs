@@ -153,8 +153,8 @@ impl Metadata {
     ) -> Result<(), ChangeRefused> {
         let registry = self.registry();
         let is_secure = |operation: &Operation| {
-            let goes_on = matches!(operation.state, OperationState::Running | OperationState::Paused);
-            operation.id == id && operation.kind == OperationKind::Secure && goes_on
+            let is_continuation = matches!(operation.state, OperationState::Running | OperationState::Paused);
+            operation.id == id && operation.kind == OperationKind::Secure && is_continuation
         };
         if matches!(step, OperationStep::Cancel) && self.operation().is_some_and(is_secure) {
             self.leave_links()?;
@@ -275,8 +275,8 @@ impl Metadata {
                 changed += 1;
             }
             OperationStep::Pace(pace) => {
-                if !(1..=Pace::MOVES_AT_ONCE_MAX).contains(&pace.moves_at_once) {
-                    let why = format!("moves at once: 1 to {}", Pace::MOVES_AT_ONCE_MAX);
+                if !(1..=Pace::MAX_CONCURRENT_MOVES).contains(&pace.moves_at_once) {
+                    let why = format!("moves at once: 1 to {}", Pace::MAX_CONCURRENT_MOVES);
                     return Err(ChangeRefused::Invalid(why));
                 }
                 changed += usize::from(operation.pace != *pace);

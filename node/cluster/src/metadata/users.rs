@@ -193,8 +193,8 @@ mod tests {
         let second = changed(&first, &rules("ana", &["~a:*"]), Epoch(8)).expect("a change");
         assert_eq!(second["ana"].rules.shown(), "on sanitize-payload ~a:* resetchannels -@all +get");
         assert_eq!(first["ana"].number, second["ana"].number);
-        let anew = changed(&Users::new(), &rules("ana", &["on"]), Epoch(9)).expect("a user");
-        assert_ne!(anew["ana"].number, first["ana"].number);
+        let recreated = changed(&Users::new(), &rules("ana", &["on"]), Epoch(9)).expect("a user");
+        assert_ne!(recreated["ana"].number, first["ana"].number);
     }
 
     #[test]

@@ -84,8 +84,8 @@ pub(crate) fn place_holders(
     around: &Around,
     shares: &BTreeMap<NodeId, u64>,
 ) -> Vec<Vec<NodeId>> {
-    let nobody = vec![Assignment::default(); today.len()];
-    let mut flow = Flow::new(&nobody, nodes, replicas, today, around);
+    let unassigned = vec![Assignment::default(); today.len()];
+    let mut flow = Flow::new(&unassigned, nodes, replicas, today, around);
     flow.room = flow.nodes.iter().map(|node| shares.get(node).copied().unwrap_or_default() as usize).collect();
     for partition in 0..today.len() {
         if around.fixed.contains(&partition) {
@@ -98,7 +98,7 @@ pub(crate) fn place_holders(
     }
     flow.keep();
     flow.fill();
-    flow.table(&nobody).into_iter().map(|holders| holders.backups).collect()
+    flow.table(&unassigned).into_iter().map(|holders| holders.backups).collect()
 }
 
 /// Copies of a partition that one zone may hold at most, so that all find a place.

@@ -137,9 +137,10 @@ fn primaries(situation: &Situation, today: &[Assignment]) -> Primaries {
     let quotas = quotas_around(total, &situation.nodes, &held(&now), &fixed);
 
     // What stays is nobody's while the rest is given and taken.
-    let nobody = (0..=u64::MAX).rev().map(NodeId).find(|node| !known.contains(node));
-    let mut placed: Vec<Option<NodeId>> =
-        (0..today.len()).map(|number| if situation.is_fixed(number) { nobody } else { today_of(number) }).collect();
+    let placeholder = (0..=u64::MAX).rev().map(NodeId).find(|node| !known.contains(node));
+    let mut placed: Vec<Option<NodeId>> = (0..today.len())
+        .map(|number| if situation.is_fixed(number) { placeholder } else { today_of(number) })
+        .collect();
     let free: BTreeMap<NodeId, u16> =
         quotas.iter().map(|(node, quota)| (*node, quota - fixed.get(node).copied().unwrap_or_default())).collect();
     settle(&mut placed, &situation.nodes, &free);

@@ -44,7 +44,7 @@ impl Situation {
         let is_held = metadata.table.iter().any(|partition| !partition.replicas.is_empty());
         if nodes.is_empty() && is_held {
             let names: Vec<&str> = named.iter().map(|node| metadata.nodes[node].name.as_str()).collect();
-            return Err(PlanError::NobodyLeft(if names.is_empty() { "the cluster".into() } else { names.join(", ") }));
+            return Err(PlanError::NoNodeLeft(if names.is_empty() { "the cluster".into() } else { names.join(", ") }));
         }
         let replicas = metadata.spec.as_ref().map_or(1, |spec| usize::from(spec.replicas) + 1);
         let mut situation = Situation {

@@ -108,8 +108,8 @@ impl Replica {
     /// What was carried to a copy that is not in sync any more, or not the successor, is void. `has_gaps`: it may have been neither
     /// for a while.
     pub(super) fn keep_carry(&mut self, has_gaps: bool) {
-        let goes_on = |carry: &Carry| !has_gaps && self.successor() == Some(carry.to);
-        if !self.carry.as_ref().is_some_and(goes_on) {
+        let is_continuation = |carry: &Carry| !has_gaps && self.successor() == Some(carry.to);
+        if !self.carry.as_ref().is_some_and(is_continuation) {
             self.carry = None;
         }
     }

@@ -143,8 +143,8 @@ impl UserPermissions {
         if number == 0 {
             return None;
         }
-        let nobody = || Arc::new(Permissions::new("", Arc::new(Account::new(number, User::default()))));
-        Some(self.numbered(number).cloned().unwrap_or_else(nobody))
+        let no_permissions = || Arc::new(Permissions::new("", Arc::new(Account::new(number, User::default()))));
+        Some(self.numbered(number).cloned().unwrap_or_else(no_permissions))
     }
 
     /// The user of a client that does not log in; none: it has to.

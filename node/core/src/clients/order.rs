@@ -36,19 +36,19 @@ struct OpenRequests {
 
 /// A request that is not answered yet. Dropped, it is.
 #[derive(Debug)]
-pub(crate) struct Underway {
+pub(crate) struct InProgress {
     order: Arc<RequestOrder>,
     is_read: bool,
 }
 
-impl Underway {
+impl InProgress {
     /// The request is asked again, perhaps elsewhere: what comes later is in line behind it no more, and waits until it is answered.
     pub fn leave_line(&self) {
         self.order.requests.lock().place = Some(OrderedTarget::Several);
     }
 }
 
-impl Drop for Underway {
+impl Drop for InProgress {
     fn drop(&mut self) {
         let mut requests = self.order.requests.lock();
         requests.open -= 1;
@@ -66,14 +66,14 @@ impl RequestOrder {
         self.open.load(Relaxed) > 0
     }
 
-    pub fn begin(self: &Arc<RequestOrder>, place: OrderedTarget, is_read: bool) -> Underway {
+    pub fn begin(self: &Arc<RequestOrder>, place: OrderedTarget, is_read: bool) -> InProgress {
         let mut requests = self.requests.lock();
         requests.open += 1;
         requests.writes += usize::from(!is_read);
         requests.place = Some(requests.place.filter(|known| *known != place).map_or(place, |_| OrderedTarget::Several));
         self.open.store(requests.open, Relaxed);
         drop(requests);
-        Underway { order: Arc::clone(self), is_read }
+        InProgress { order: Arc::clone(self), is_read }
     }
 
     /// Whether a request may go to `place` now.

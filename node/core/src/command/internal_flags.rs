@@ -10,7 +10,7 @@ impl InternalFlags {
     /// EXEC: runs what its client queued, and ends the transaction whatever it is answered.
     pub const EXEC: InternalFlags = InternalFlags(1 << 0);
     /// Runs at once although its client queues a transaction.
-    pub const AT_ONCE: InternalFlags = InternalFlags(1 << 1);
+    pub const NEVER_QUEUED: InternalFlags = InternalFlags(1 << 1);
     /// About its client's transaction alone: nobody else can tell when it ran.
     pub const TRANSACTION: InternalFlags = InternalFlags(1 << 2);
     /// Cannot be part of a transaction.

@@ -86,7 +86,7 @@ pub(crate) fn begin(
     let fragments = fragments_of(view, origin.database, origin.command, args)?;
     let trying = Trying { blocked, request, fragments, found: Vec::new() };
     let (start, mut held) = (out.len(), Vec::new());
-    let next = trying.go_on(node, view, origin, out, &mut held)?;
+    let next = trying.resume(node, view, origin, out, &mut held)?;
     if matches!(next, NextAttempt::Done) {
         wait_for_all(start..out.len(), held, commit_waits);
     }
@@ -119,7 +119,7 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
         Err(error) => return blocked.over(node, WaitEnd::Failed(error)),
     };
     let trying = Trying { blocked: Some(blocked), request: request.to_vec(), fragments, found: Vec::new() };
-    match trying.go_on(node, &view, origin, &mut out, &mut commit_waits) {
+    match trying.resume(node, &view, origin, &mut out, &mut commit_waits) {
         Ok(NextAttempt::Forward(fanout)) => Waited::Forward(fanout),
         Ok(NextAttempt::Wait(blocked)) => Waited::Pending(blocked),
         Ok(NextAttempt::Done) => finished(node, origin, out, commit_waits),
@@ -160,7 +160,7 @@ fn fragments_of(
             Owner::Me => None,
             Owner::Other(owner) => Some(owner.id),
             Owner::Down(owner) => return Err(route::down(owner)),
-            Owner::Nobody => return Err(route::nobody()),
+            Owner::Unassigned => return Err(route::unassigned_slot()),
         };
         let place = match groups.len() < FRAGMENTS_MAX {
             true => groups.last_mut().filter(|last| last.0 == owner),
@@ -245,7 +245,7 @@ fn fragment_args(command: &'static Command, args: Args<'_>, indexes: &[usize]) -
 
 impl Trying {
     /// `commit_waits` are those of this request alone: what its pieces here wait for goes with it to other nodes.
-    fn go_on(
+    fn resume(
         mut self,
         node: &Node,
         view: &View,
@@ -425,7 +425,7 @@ impl Trying {
             }
             Some(Err(error)) => return self.not_now(node, origin, explain(error)),
         }
-        self.go_on(node, &view, origin, out, commit_waits)
+        self.resume(node, &view, origin, out, commit_waits)
     }
 }
 

@@ -171,7 +171,7 @@ impl Fetched {
                     sub_requests.extend(brought.requests().map(|args| origin.sub_request(owner.id, &args)))
                 }
                 Owner::Down(owner) => return Err(route::down(owner)),
-                Owner::Nobody => return Err(route::nobody()),
+                Owner::Unassigned => return Err(route::unassigned_slot()),
             }
         }
         let fanout = self.with(origin, sub_requests, std::mem::take(commit_waits));
@@ -204,7 +204,7 @@ impl CompletedFanout<'_> {
                 _ if is_late => Err(self.explain(index, error)),
                 Some(made) if is_known => self.write(made, &fetched.request, RETRY_INTERVAL, out, commit_waits),
                 Some(_) => Err(self.explain(index, error)),
-                None => self.begin_anew(&fetched.request, Some((index, error)), out, commit_waits),
+                None => self.restart(&fetched.request, Some((index, error)), out, commit_waits),
             };
         }
         let mut replies = replies.into_iter().flatten();
@@ -237,9 +237,7 @@ impl CompletedFanout<'_> {
                 fetched.is_complete = true;
                 fetched.keys.extend(keys.into_iter().map(|key| FetchedKey::new(&key, VALUE)));
                 match fetched.bring(self.node, self.view, self.retried(), out, commit_waits) {
-                    Err(WireError::NotServing | WireError::NoLease) => {
-                        self.begin_anew(&request, None, out, commit_waits)
-                    }
+                    Err(WireError::NotServing | WireError::NoLease) => self.restart(&request, None, out, commit_waits),
                     brought => brought,
                 }
             }
@@ -274,7 +272,7 @@ impl CompletedFanout<'_> {
                 },
                 Owner::Other(owner) => owner.id,
                 Owner::Down(owner) => return Err(route::down(owner)),
-                Owner::Nobody => return Err(route::nobody()),
+                Owner::Unassigned => return Err(route::unassigned_slot()),
             };
             let sub_requests = vec![origin.sub_request(to, &args)];
             let sent = Fetched { request: request.to_vec(), keys: Vec::new(), is_complete: true, made: Some(made) };
@@ -285,7 +283,7 @@ impl CompletedFanout<'_> {
     }
 
     /// Nothing was written, since a slot changes hands: everything is asked again in a moment.
-    fn begin_anew(
+    fn restart(
         &self,
         request: &[u8],
         failed: Option<(usize, ForwardError)>,

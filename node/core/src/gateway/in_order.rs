@@ -43,7 +43,7 @@ impl Fanout {
             match view.owner(slot_of(key)) {
                 Owner::Me | Owner::Other(_) => {}
                 Owner::Down(owner) => return Err(route::down(owner)),
-                Owner::Nobody => return Err(route::nobody()),
+                Owner::Unassigned => return Err(route::unassigned_slot()),
             }
         }
         for key in keys {
@@ -82,7 +82,7 @@ impl Fanout {
                 Ok(OrderedReply::OfSubRequest(self.sub_requests.len() - 1))
             }
             Owner::Down(owner) => Err(route::down(owner)),
-            Owner::Nobody => Err(route::nobody()),
+            Owner::Unassigned => Err(route::unassigned_slot()),
         }
     }
 }

@@ -49,12 +49,12 @@ pub(super) fn scan(
     let count = argv.iter().rposition(|arg| arg.eq_ignore_ascii_case(b"count"));
     let count = count.and_then(|at| parse_integer(argv.get(at + 1)?)).unwrap_or(COUNT);
     let wanted = usize::try_from(count).unwrap_or(1);
-    Page { request, wanted, cursor, tag: 0, found: 0, keys: Vec::new() }.go_on(node, view, origin, cursor, out)
+    Page { request, wanted, cursor, tag: 0, found: 0, keys: Vec::new() }.resume(node, view, origin, cursor, out)
 }
 
 impl Page {
     /// Asks from a cursor on, until the page is full, or no node is left, or another one is to answer first.
-    fn go_on(
+    fn resume(
         mut self,
         node: &Node,
         view: &View,
@@ -94,7 +94,7 @@ impl Page {
             }
             let reply = origin.run_here(node, view, &argv, &mut Vec::new())?;
             match self.add(&reply, &owners)? {
-                Some(next) if self.goes_on_at(next) => cursor = next,
+                Some(next) if self.continues_at(next) => cursor = next,
                 next => {
                     self.end(next, &reply, origin.version, out);
                     return Ok(None);
@@ -104,7 +104,7 @@ impl Page {
     }
 
     /// Whether another node is to be asked for this page: one is through, and has not filled it.
-    fn goes_on_at(&self, next: u64) -> bool {
+    fn continues_at(&self, next: u64) -> bool {
         next != 0 && next.trailing_zeros() >= CURSOR_BITS && self.found < self.wanted
     }
 
@@ -152,13 +152,13 @@ impl CompletedFanout<'_> {
             Ok(reply) => reply,
             Err(ForwardError::NotOwner) if self.has_time() => {
                 let cursor = page.cursor;
-                let again = page.go_on(self.node, self.view, self.retried(), cursor, out)?;
+                let again = page.resume(self.node, self.view, self.retried(), cursor, out)?;
                 return Ok(again.map(|again| again.with_barrier(RETRY_INTERVAL)));
             }
             Err(error) => return Err(self.explain(0, error)),
         };
         match page.add(&reply, &self.view.owners_by_tag())? {
-            Some(next) if page.goes_on_at(next) => page.go_on(self.node, self.view, self.origin, next, out),
+            Some(next) if page.continues_at(next) => page.resume(self.node, self.view, self.origin, next, out),
             next => {
                 page.end(next, &reply, self.origin.version, out);
                 Ok(None)

@@ -101,7 +101,7 @@ impl CompletedFanout<'_> {
                     let reason = "Hash slot is changing hands: the script did not run".into();
                     return Err(if why == WireError::NoLease { why } else { WireError::TryAgain { reason } });
                 }
-                self.plan_anew(job.request().clone()).map(Some)
+                self.replan(job.request().clone()).map(Some)
             }
             JobState::Refused(error) => Err(error),
             JobState::Busy(text) => Err(busy(text)),
@@ -125,7 +125,7 @@ impl CompletedFanout<'_> {
         name.is_some_and(|name| libraries::find(&self.view.metadata.libraries, name).is_some())
     }
 
-    fn plan_anew(&self, request: EncodedRequest) -> Result<Fanout, WireError> {
+    fn replan(&self, request: EncodedRequest) -> Result<Fanout, WireError> {
         let origin = self.retried();
         let database = origin.database;
         let request = EncodedRequest { database, ..request };
@@ -193,7 +193,7 @@ impl CompletedFanout<'_> {
         let argv: Vec<&[u8]> = [name, &text[..]].into_iter().chain(args.iter().skip(2)).collect();
         let mut bytes = Vec::new();
         encode_request(&argv, &mut bytes);
-        self.plan_anew(EncodedRequest { bytes, ..search.request.clone() })
+        self.replan(EncodedRequest { bytes, ..search.request.clone() })
             .map(|fanout| Some(Fanout { delay: Duration::ZERO, ..fanout }))
     }
 }

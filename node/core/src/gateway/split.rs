@@ -58,7 +58,7 @@ impl Split {
                 Owner::Me => Destination::Here,
                 Owner::Other(owner) => Destination::There(owner.id),
                 Owner::Down(owner) => return Err(route::down(owner)),
-                Owner::Nobody => return Err(route::nobody()),
+                Owner::Unassigned => return Err(route::unassigned_slot()),
             };
             match groups.iter_mut().find(|(known, _)| *known == target) {
                 Some((_, indexes)) => indexes.push(index),

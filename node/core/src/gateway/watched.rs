@@ -16,7 +16,7 @@ impl Fanout {
         let sub_request = |key: &[u8]| match view.owner(slot_in(origin.database, key)) {
             Owner::Other(owner) => Ok(origin.sub_request(owner.id, &[PeerCommand::Watch.word(), key])),
             Owner::Down(owner) => Err(route::down(owner)),
-            Owner::Me | Owner::Nobody => Err(route::nobody()),
+            Owner::Me | Owner::Unassigned => Err(route::unassigned_slot()),
         };
         let sub_requests = watched.keys.iter().map(|key| sub_request(key)).collect::<Result<_, _>>()?;
         Ok(Fanout { sub_requests, barrier: true, ..Fanout::new(origin, FanoutPlan::Watched(watched)) })

@@ -45,7 +45,7 @@ struct Filter<'a> {
     ids: Option<BTreeSet<u64>>,
     is_pubsub: Option<bool>,
     /// A type of Redis that no client here is of.
-    is_nobody: bool,
+    matches_none: bool,
     remote: Option<&'a [u8]>,
     local: Option<&'a [u8]>,
     age_min: Option<u64>,
@@ -71,7 +71,9 @@ impl<'a> Filter<'a> {
                 match () {
                     _ if is(value, "normal") => filter.is_pubsub = Some(false),
                     _ if is(value, "pubsub") => filter.is_pubsub = Some(true),
-                    _ if ["master", "replica", "slave"].iter().any(|kind| is(value, kind)) => filter.is_nobody = true,
+                    _ if ["master", "replica", "slave"].iter().any(|kind| is(value, kind)) => {
+                        filter.matches_none = true
+                    }
                     _ => return Err(other(format!("ERR Unknown client type '{}'", shown(value)))),
                 }
             } else if is(argument, "user") {
@@ -97,7 +99,7 @@ impl<'a> Filter<'a> {
 
     fn fits(&self, client: &Client, now: Duration) -> bool {
         let is_of_type = self.is_pubsub.is_none_or(|is_pubsub| client.is_subscriber() == is_pubsub);
-        !self.is_nobody
+        !self.matches_none
             && is_of_type
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
             && self.remote.is_none_or(|remote| client.remote.as_bytes() == remote)

@@ -211,7 +211,7 @@ pub fn cluster_getkeysinslot(context: &mut Context<'_>) -> Result<(), WireError>
     let most = usize::try_from(most).map_err(|_| WireError::Other("ERR Invalid slot or number of keys".into()))?;
     let keys = match context.view.owner(slot) {
         Owner::Me => keys_shown(context, slot, most.min(KEYS_MAX)),
-        Owner::Other(_) | Owner::Down(_) | Owner::Nobody => Vec::new(),
+        Owner::Other(_) | Owner::Down(_) | Owner::Unassigned => Vec::new(),
     };
     context.reply.array(keys.len());
     for key in &keys {

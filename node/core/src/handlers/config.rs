@@ -172,10 +172,10 @@ pub fn config_set(context: &mut Context<'_>) -> Result<(), WireError> {
         }
     }
     if !committed.is_empty() && context.view.metadata.level >= SETTINGS {
-        node.scripts.propose_for_nobody(changed_settings(committed, &user), now);
+        node.scripts.propose_detached(changed_settings(committed, &user), now);
     }
     if let Some(spec) = namespace {
-        node.scripts.propose_for_nobody(ClusterCommand::SetNamespace { spec: Box::new(spec) }, now);
+        node.scripts.propose_detached(ClusterCommand::SetNamespace { spec: Box::new(spec) }, now);
     }
     context.reply.ok();
     Ok(())

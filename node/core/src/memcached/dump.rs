@@ -59,11 +59,11 @@ impl Dump {
             }
         });
         let is_whole = found.iter().all(|entry| self.show(node, entry, now_ms, out));
-        let goes_on = is_whole && self.cursor != 0;
-        if !goes_on {
+        let is_continuation = is_whole && self.cursor != 0;
+        if !is_continuation {
             out.extend_from_slice(b"END\r\n");
         }
-        goes_on
+        is_continuation
     }
 
     /// False when that was enough.

@@ -67,7 +67,7 @@ pub(crate) fn between(before: &View, next: &View) -> Option<Vec<u8>> {
         let to = match next.owner(slot) {
             Owner::Me => next.me,
             Owner::Other(to) => to.id,
-            Owner::Down(_) | Owner::Nobody => continue,
+            Owner::Down(_) | Owner::Unassigned => continue,
         };
         if from.id != to && next.node(from.id).is_some_and(|from| !from.is_up) {
             moved.entry((from.id, to)).or_default().push(slot);

@@ -84,7 +84,7 @@ impl Scripts {
     }
 
     /// Has the cluster agree on a change without anybody who waits for it.
-    pub(crate) fn propose_for_nobody(&self, change: Change, now: Duration) {
+    pub(crate) fn propose_detached(&self, change: Change, now: Duration) {
         let request = EncodedRequest {
             bytes: Vec::new(),
             database: 0,

@@ -110,11 +110,11 @@ fn named<'a>(tokens: &[LuaToken<'a>]) -> Vec<&'a [u8]> {
     let mut found = Vec::new();
     for name in names.iter().filter(|token| **token != LuaToken::Sign(b',')) {
         let (LuaToken::Word(name), Some((value, rest))) = (name, values.split_at_checked(4)) else { break };
-        let goes_on = !matches!(
+        let is_continuation = !matches!(
             rest.first(),
             Some(LuaToken::Sign(b'.' | b':' | b'[' | b'(')) | Some(LuaToken::Word(b"or" | b"and"))
         );
-        if !is_declared(value, &[]) || !goes_on {
+        if !is_declared(value, &[]) || !is_continuation {
             break;
         }
         found.push(*name);

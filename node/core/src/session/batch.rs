@@ -137,9 +137,9 @@ impl Batch {
     /// Goes on to the next request if it was read already and is such a one.
     #[inline]
     pub fn next_if(&mut self, is_such: impl Fn(&Ahead) -> bool) -> bool {
-        let goes_on = self.requests.get(self.next).is_some_and(is_such);
-        self.next += usize::from(goes_on);
-        goes_on
+        let is_continuation = self.requests.get(self.next).is_some_and(is_such);
+        self.next += usize::from(is_continuation);
+        is_continuation
     }
 
     /// The request that [`Batch::next`] answered and its arguments, from the input it was given.

@@ -18,7 +18,7 @@ use std::time::Duration;
 impl Session {
     /// Does the next step of an EXEC that is not through.
     #[cold]
-    pub(super) fn go_on(
+    pub(super) fn resume_exec(
         &mut self,
         node: &Node,
         view: &View,

@@ -77,7 +77,7 @@ impl Session {
                 break Step::OutputFull;
             }
             if self.reading.dump.is_some() {
-                match self.go_on_with_dump(node, &view, out) {
+                match self.resume_dump(node, &view, out) {
                     true => break Step::Pause,
                     false => continue,
                 }
@@ -143,7 +143,7 @@ impl Session {
     }
 
     /// Whether there is more to come when other clients have had their turn.
-    fn go_on_with_dump(&mut self, node: &Node, view: &View, out: &mut Vec<u8>) -> bool {
+    fn resume_dump(&mut self, node: &Node, view: &View, out: &mut Vec<u8>) -> bool {
         let begun = node.now();
         let Some(dump) = &mut self.reading.dump else { return false };
         while dump.step(node, view, out) {

@@ -46,7 +46,7 @@ impl Request<'_> {
             return Some(self.reject(command, &WireError::Other(text), state, out));
         }
         let is_queueing = state.transaction.as_ref().is_some_and(|transaction| transaction.is_open);
-        if is_queueing && !command.internal_flags.has(InternalFlags::AT_ONCE) {
+        if is_queueing && !command.internal_flags.has(InternalFlags::NEVER_QUEUED) {
             return Some(self.queue(command, state, out));
         }
         self.track(command, state, &client);

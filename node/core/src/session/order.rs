@@ -27,7 +27,7 @@ impl Request<'_> {
     pub(super) fn is_out_of_order(&self, state: &ClientState) -> bool {
         let Some(command) = self.ahead.command else { return false };
         let is_queued = state.transaction.as_ref().is_some_and(|transaction| transaction.is_open);
-        let is_kept = is_queued && !command.internal_flags.has(InternalFlags::AT_ONCE);
+        let is_kept = is_queued && !command.internal_flags.has(InternalFlags::NEVER_QUEUED);
         let admits = |order: &Arc<RequestOrder>| order.admits(self.bound_for(command, state), command.is_read());
         !is_kept && !is_of_connection(command) && !state.order.as_ref().is_none_or(admits)
     }

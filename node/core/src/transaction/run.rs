@@ -74,13 +74,13 @@ impl LocalTransaction<'_> {
         }
         let begin = out.len();
         Reply::new(out, self.version).array(self.requests.len());
-        let (mut database, mut may_begin_anew) = (self.database, true);
+        let (mut database, mut may_restart) = (self.database, true);
         for bytes in &self.requests {
             let ran = with_request(bytes, |command, args| {
                 let queued = QueuedRequest { bytes, command, args, database };
                 database = selected_by(self.view, command, args).unwrap_or(database);
-                let ran = self.run_one(&queued, may_begin_anew, out, commit_waits, run_one);
-                may_begin_anew &= command.is_read();
+                let ran = self.run_one(&queued, may_restart, out, commit_waits, run_one);
+                may_restart &= command.is_read();
                 ran
             });
             match ran {
@@ -99,7 +99,7 @@ impl LocalTransaction<'_> {
     fn run_one(
         &self,
         queued: &QueuedRequest<'_>,
-        may_begin_anew: bool,
+        may_restart: bool,
         out: &mut Vec<u8>,
         commit_waits: &mut Vec<CommitWait>,
         run_one: &mut RunOne<'_>,
@@ -110,7 +110,7 @@ impl LocalTransaction<'_> {
             out.truncate(at);
             let mut reply = Reply::new(out, self.version);
             match error {
-                WireError::NotServing | WireError::NoLease if may_begin_anew => return Err(error),
+                WireError::NotServing | WireError::NoLease if may_restart => return Err(error),
                 WireError::NotServing | WireError::NoLease => reply.error(&A_PART_RAN),
                 error => reply.error(&error),
             }

@@ -479,7 +479,7 @@ impl Stripe {
     }
 
     /// Has the sweeper look at all that expires: what it is to tell has changed.
-    pub fn sweep_anew(&mut self) {
+    pub fn restart_sweep(&mut self) {
         for segment in self.segments.iter_mut().flatten().filter(|segment| segment.expires_at_ms != NEVER) {
             segment.sweep_at_ms = 0;
         }

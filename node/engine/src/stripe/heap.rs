@@ -11,7 +11,7 @@ use crate::value::{HANDLE_BYTES, IS_LARGE, Kind, Large, ValueRef};
 const PAGES_AHEAD: u32 = 8;
 
 /// What is smaller is freed at once.
-const FREED_AT_ONCE: usize = 32 << 10;
+const INLINE_FREE_BYTES: usize = 32 << 10;
 
 /// What a step of freeing counts for among the entries that reclaiming looks at.
 const FREE_STEP_ENTRIES: usize = 8;
@@ -151,7 +151,7 @@ impl Stripe {
     /// Frees a collection that was kept here, now or later.
     pub fn discard(&mut self, large: Box<Large>, namespace: NamespaceId, slot: Option<u16>) {
         let bytes = large.heap_bytes() as u64;
-        if bytes <= FREED_AT_ONCE as u64 {
+        if bytes <= INLINE_FREE_BYTES as u64 {
             drop(large);
             return self.heap_changed(namespace, slot, bytes, 0);
         }

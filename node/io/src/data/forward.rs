@@ -368,14 +368,14 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
         if opened.is_outdated() && retirement.may_begin() && link.unsent.borrow().is_empty() {
             retirement.begin();
         }
-        if !retirement.is_under_way() {
+        if !retirement.is_in_progress() {
             write_unsent(link, &mut stream)?;
         } else if link.is_idle() {
             return Ok(());
         }
         input.yield_now().await;
         account.set(link.unsent.borrow().capacity() + input.capacity());
-        let interest = match link.unsent.borrow().is_empty() || retirement.is_under_way() {
+        let interest = match link.unsent.borrow().is_empty() || retirement.is_in_progress() {
             true => Interest::READABLE,
             false => Interest::READABLE | Interest::WRITABLE,
         };
@@ -439,7 +439,7 @@ impl StreamRetirement {
         self.begun_at = Some(Instant::now());
     }
 
-    fn is_under_way(&self) -> bool {
+    fn is_in_progress(&self) -> bool {
         self.begun_at.is_some_and(|at| at.elapsed() < RETIRE_TIMEOUT)
     }
 }

@@ -43,14 +43,14 @@ pub struct ClientAcceptor {
     tls: Arc<ListenerTls>,
     /// Of the thread that makes handshakes.
     handshakes: Handle,
-    under_way: Semaphore,
+    in_progress: Semaphore,
     failures: Mutex<Refusals>,
 }
 
 impl ClientAcceptor {
     pub fn new(tls: Arc<ListenerTls>, handshakes: Handle) -> ClientAcceptor {
         let failures = Mutex::new(Refusals::of("a door that takes TLS"));
-        ClientAcceptor { tls, handshakes, under_way: Semaphore::new(HANDSHAKES_MAX), failures }
+        ClientAcceptor { tls, handshakes, in_progress: Semaphore::new(HANDSHAKES_MAX), failures }
     }
 
     pub fn mode(&self, listener_kind: ListenerKind) -> TlsMode {
@@ -101,7 +101,7 @@ impl ClientAcceptor {
         let client = stream.peer_addr().map(|address| address.to_string()).unwrap_or_default();
         let shaken = async {
             // The semaphore is never closed.
-            let _permit = self.under_way.acquire().await.map_err(io::Error::other)?;
+            let _permit = self.in_progress.acquire().await.map_err(io::Error::other)?;
             self.tls.accept(TcpStream::from_std(stream)?).await
         };
         let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, shaken).await.unwrap_or_else(|late| Err(late.into()));

@@ -18,7 +18,7 @@ use crate::sys::process;
 use dcache_cluster::failover::Member;
 use dcache_cluster::metadata::{Metadata, OperationStep};
 use dcache_cluster::replication::Position;
-use dcache_cluster::snapshot::{manifest, missing, should_write_manifest, under_way};
+use dcache_cluster::snapshot::{in_progress, manifest, missing, should_write_manifest};
 use dcache_core::replication::saving::Savable;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::operation::{Operation, OperationId, OperationState};
@@ -60,7 +60,7 @@ struct RunningSnapshot<'a> {
     dir: &'a Path,
     /// Of the node, and of its folder in that one.
     name: &'a str,
-    goes_on: &'a dyn Fn() -> bool,
+    should_continue: &'a dyn Fn() -> bool,
 }
 
 impl Store {
@@ -70,7 +70,7 @@ impl Store {
         metadata: &Metadata,
         is_wanted: &dyn Fn() -> bool,
     ) -> Option<(OperationId, Vec<OperationStep>)> {
-        let (operation, snapshot) = under_way(metadata)?;
+        let (operation, snapshot) = in_progress(metadata)?;
         let (me, now, mut memory) = (self.core.config().member(), process::monotonic(), self.snapshots.lock());
         if memory.of != operation.id {
             *memory = SnapshotState { of: operation.id, over: memory.over, ..SnapshotState::default() };
@@ -80,15 +80,15 @@ impl Store {
         }
         // No partition is told for two files at once.
         let _writing = self.writing.lock();
-        let goes_on = || !self.is_ending.load(Relaxed) && is_wanted();
+        let should_continue = || !self.is_ending.load(Relaxed) && is_wanted();
         let (dir, name) = (Path::new(&snapshot.dir), &*metadata.nodes.get(&me.node)?.name);
-        let target = RunningSnapshot { metadata, operation, snapshot, dir, name, goes_on: &goes_on };
+        let target = RunningSnapshot { metadata, operation, snapshot, dir, name, should_continue: &should_continue };
         let (mut steps, mut files) = (Vec::new(), Vec::new());
         let mut done = self.write_missing(&target, &mut memory, &mut files);
         if !files.is_empty() {
             done = done.and(File::open(dir.join(name)).and_then(|own| own.sync_all()));
             steps.push(OperationStep::Wrote(files));
-        } else if done.is_ok() && should_write_manifest(metadata, snapshot, me.node) && goes_on() {
+        } else if done.is_ok() && should_write_manifest(metadata, snapshot, me.node) && should_continue() {
             done = target.write_manifest(me.node);
             steps.extend(done.is_ok().then_some(OperationStep::ManifestWritten(me.node)));
         }
@@ -132,7 +132,7 @@ impl Store {
                 memory.files.insert(part.partition, file.clone());
                 files.push(file);
             }
-            if begun.elapsed() >= WRITE_SLICE || !(target.goes_on)() {
+            if begun.elapsed() >= WRITE_SLICE || !(target.should_continue)() {
                 break;
             }
         }
@@ -154,8 +154,12 @@ impl Store {
         let fresh = own.join(format!("{:05}.tmp", number.0));
         let written =
             PartitionWriter::create(&fresh, &head, key.as_ref().map(|(key, _)| *key)).and_then(|mut writer| {
-                let position =
-                    self.save_partition(&mut writer, &mut saving, target.operation.pace.rate_bytes, target.goes_on)?;
+                let position = self.save_partition(
+                    &mut writer,
+                    &mut saving,
+                    target.operation.pace.rate_bytes,
+                    target.should_continue,
+                )?;
                 position.map(|position| Ok((position, process::unix_ms(), writer.finish(position)?))).transpose()
             });
         self.core.end_saving(&saving);

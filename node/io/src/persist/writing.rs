@@ -164,7 +164,7 @@ impl Store {
         writer: &mut PartitionWriter,
         saving: &mut Saving,
         rate: u64,
-        goes_on: &dyn Fn() -> bool,
+        should_continue: &dyn Fn() -> bool,
     ) -> io::Result<Option<Position>> {
         let (begun, mut frame) = (Instant::now(), Vec::new());
         loop {
@@ -173,7 +173,7 @@ impl Store {
             writer.add(&frame)?;
             self.counts.bytes_written.fetch_add(frame.len() as u64, Relaxed);
             match saved {
-                SavingStep::More if !goes_on() => return Ok(None),
+                SavingStep::More if !should_continue() => return Ok(None),
                 SavingStep::More => {
                     let due = (writer.bytes() * 1_000_000).checked_div(rate).unwrap_or(0);
                     std::thread::sleep(Duration::from_micros(due).saturating_sub(begun.elapsed()));

@@ -38,7 +38,7 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
     cluster.shared.core.replication().on_proposal(Arc::new(move || notify.notify_one()));
     let repair = Arc::new(Mutex::new((Repair::default(), LostSince::default())));
     let interval = [SAMPLE_INTERVAL, SAVE_ADDRESSES_INTERVAL, REPAIR_INTERVAL];
-    let [mut sample, mut remember, mut mending] = interval.map(|interval| {
+    let [mut sample, mut remember, mut repairing] = interval.map(|interval| {
         let mut timer = tokio::time::interval(interval);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         timer
@@ -73,9 +73,9 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
                 propose_changes(&cluster, &proposing, &proposals);
                 continue;
             }
-            _ = mending.tick() => {
+            _ = repairing.tick() => {
                 filter::go_back_when_due();
-                tokio::spawn(mend(cluster.clone(), repair.clone()));
+                tokio::spawn(run_repair(cluster.clone(), repair.clone()));
                 continue;
             }
         };
@@ -121,7 +121,7 @@ fn report(event: ControlEvent) {
 }
 
 /// On the leader: mends what is to be mended, one round at a time.
-async fn mend(cluster: Arc<Cluster>, repair: Arc<Mutex<(Repair, LostSince)>>) {
+async fn run_repair(cluster: Arc<Cluster>, repair: Arc<Mutex<(Repair, LostSince)>>) {
     let Ok(mut leading) = repair.try_lock() else { return };
     let (repair, waiting) = &mut *leading;
     let Some(log) = cluster.log() else { return };

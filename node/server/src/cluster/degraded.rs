@@ -23,7 +23,7 @@ const REOPEN_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Cluster {
     /// Until the disk takes the log again, or the process ends.
-    pub(crate) async fn go_on_without_log(self: &Arc<Cluster>) -> MetadataLog {
+    pub(crate) async fn run_without_log(self: &Arc<Cluster>) -> MetadataLog {
         let (mut turn, mut tried_at) = (0, Instant::now());
         loop {
             if tried_at.elapsed() >= REOPEN_INTERVAL {

@@ -35,8 +35,9 @@ impl EventLogger {
         let mut newest = self.settled;
         for event in events.after(self.settled) {
             newest = event.seq;
-            let goes_on = is_counted(event.kind) && unix_ms.saturating_sub(event.at_unix_ms) <= COALESCE_WINDOW_MS;
-            if goes_on {
+            let should_continue =
+                is_counted(event.kind) && unix_ms.saturating_sub(event.at_unix_ms) <= COALESCE_WINDOW_MS;
+            if should_continue {
                 waits = waits.or(Some(event.seq));
             } else if self.logged.insert(event.seq) && event.at_unix_ms + OLDER_BY_MS >= self.began_unix_ms {
                 new_events.push(event);

@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Partitions that one node gives back at once; each is without a primary for a moment.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT: usize = 16;
 
 impl Cluster {
     /// After each start, and after each maintenance: until all that this node is to serve is served by it.
@@ -79,7 +79,7 @@ impl Cluster {
         let needs_failback =
             |partition: &Configuration| partition.primary == Some(me) && prefers_primary(partition, to);
         let candidates = metadata.table.iter().enumerate().filter(|(_, partition)| needs_failback(partition));
-        for (number, _) in candidates.take(AT_ONCE) {
+        for (number, _) in candidates.take(MAX_CONCURRENT) {
             self.shared.core.hand_over(PartitionId(number as u16));
         }
         self.shared.replication_links.flush(&self.shared.core);

@@ -256,14 +256,14 @@ async fn serve_calls(
     let peer = stream.node();
     let (mut reader, mut writer) = tokio::io::split(stream);
     let (responses, mut ready) = mpsc::channel::<(u64, Vec<u8>)>(CALLS_MAX);
-    let under_way = Arc::new(Semaphore::new(CALLS_MAX));
+    let in_progress = Arc::new(Semaphore::new(CALLS_MAX));
     let reading = async {
         loop {
             let (id, body) = read_frame(&mut reader, CONTROL_FRAME_BYTES_MAX).await?;
             cluster.shared.still_admits(peer)?;
             let call: Call = serde_json::from_slice(&body)?;
             let (cluster, responses) = (cluster.clone(), responses.clone());
-            let permit = under_way.clone().acquire_owned().await.map_err(io::Error::other)?;
+            let permit = in_progress.clone().acquire_owned().await.map_err(io::Error::other)?;
             tokio::spawn(async move {
                 let _permit = permit;
                 let response = cluster.handle_call(call).await;

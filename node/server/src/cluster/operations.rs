@@ -53,8 +53,8 @@ pub async fn drive(cluster: Arc<Cluster>) {
         // A node that stands alone agrees with itself.
         let is_alone = !cluster.is_member() && !metadata.is_formed();
         let leads = cluster.log().is_some_and(|log| log.leads_with_quorum());
-        let is_under_way = metadata.operation().is_some();
-        if (leads || is_alone) && is_under_way {
+        let is_in_progress = metadata.operation().is_some();
+        if (leads || is_alone) && is_in_progress {
             if felt_at.is_none_or(|at: Instant| at.elapsed() >= SAMPLE_INTERVAL) {
                 felt_at = Some(Instant::now());
                 let (cluster, felt) = (cluster.clone(), felt.clone());
@@ -86,14 +86,14 @@ pub async fn drive(cluster: Arc<Cluster>) {
         if leads {
             cluster.end_maintenance(&metadata).await;
         }
-        if leads && !is_under_way {
+        if leads && !is_in_progress {
             cluster.add_joined(&metadata, &mut joined_since).await;
         }
-        if (leads || is_alone) && !is_under_way {
+        if (leads || is_alone) && !is_in_progress {
             cluster.snapshot_when_due(&metadata, &mut no_snapshot_before).await;
         }
         let turn = operations.until_turn(process::monotonic());
-        let wait = match is_under_way {
+        let wait = match is_in_progress {
             true if turn > Duration::ZERO => turn.min(POLL_INTERVAL),
             true => POLL_INTERVAL,
             false => IDLE_POLL_INTERVAL,
@@ -189,8 +189,8 @@ impl Cluster {
     /// `POST /v1/operations`.
     pub async fn start_operation(self: &Arc<Cluster>, request: StartRequest) -> Result<OperationStatus, ApiError> {
         let StartRequest { plan, pace, force } = request;
-        if !(1..=Pace::MOVES_AT_ONCE_MAX).contains(&pace.moves_at_once) {
-            return Err(invalid(format!("moves at once: 1 to {}", Pace::MOVES_AT_ONCE_MAX)));
+        if !(1..=Pace::MAX_CONCURRENT_MOVES).contains(&pace.moves_at_once) {
+            return Err(invalid(format!("moves at once: 1 to {}", Pace::MAX_CONCURRENT_MOVES)));
         }
         let metadata = self.metadata();
         self.expect_none(&metadata)?;
@@ -255,9 +255,9 @@ impl Cluster {
     ) -> Result<OperationStatus, ApiError> {
         let parsed: OperationId = id.parse().map_err(|_| no_such_operation(id))?;
         if let OperationStep::Pace(pace) = &step
-            && !(1..=Pace::MOVES_AT_ONCE_MAX).contains(&pace.moves_at_once)
+            && !(1..=Pace::MAX_CONCURRENT_MOVES).contains(&pace.moves_at_once)
         {
-            return Err(invalid(format!("moves at once: 1 to {}", Pace::MOVES_AT_ONCE_MAX)));
+            return Err(invalid(format!("moves at once: 1 to {}", Pace::MAX_CONCURRENT_MOVES)));
         }
         let epoch = self.commit(Command::StepOperation { operation: parsed, step }).await?;
         self.metadata_at(epoch).await;
@@ -346,8 +346,8 @@ impl Cluster {
         };
         let moving: Vec<MoveStatus> =
             operation.moves.iter().filter(|each| each.state == MoveState::Moving).map(status).collect();
-        let under_way: u64 = moving.iter().map(|each| each.bytes / 100 * u64::from(each.percent)).sum();
-        let bytes_done = totals.bytes_done + under_way;
+        let in_progress: u64 = moving.iter().map(|each| each.bytes / 100 * u64::from(each.percent)).sum();
+        let bytes_done = totals.bytes_done + in_progress;
         let stages = secure::stages(metadata, operation);
         OperationStatus {
             id: operation.id,
@@ -472,7 +472,7 @@ fn plan_error(error: &PlanError) -> ApiError {
             (ErrorCode::Conflict, Some("make a new plan: dcache rebalance --plan --out plan.yaml"))
         }
         PlanError::Down(_) => (ErrorCode::Conflict, Some("start it, or leave it out")),
-        PlanError::NobodyLeft(_) => (ErrorCode::Conflict, Some("add a node first: dcache cluster add NODE")),
+        PlanError::NoNodeLeft(_) => (ErrorCode::Conflict, Some("add a node first: dcache cluster add NODE")),
         PlanError::Pinned { .. } => (ErrorCode::Conflict, None),
         PlanError::NotPlanned(_) | PlanError::NoSuchPartition(..) | PlanError::Nodes(_) | PlanError::Invalid(_) => {
             (ErrorCode::Invalid, None)

@@ -19,7 +19,7 @@ const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Partitions that are being handed over at once: while one is, its writes wait.
-const AT_ONCE: usize = 64;
+const MAX_CONCURRENT: usize = 64;
 
 /// How often it is looked how far it came.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -154,7 +154,7 @@ impl Cluster {
             };
             let may_go = |number: &PartitionId| metadata.table[number.index()].in_sync.iter().any(stays);
             let left = served(&metadata);
-            let going: Vec<PartitionId> = left.iter().copied().filter(may_go).take(AT_ONCE).collect();
+            let going: Vec<PartitionId> = left.iter().copied().filter(may_go).take(MAX_CONCURRENT).collect();
             // Of what has no other copy in sync this node has the only one: it stays while another one is being built.
             let builds = |node: &NodeId| {
                 let known = metadata.nodes.get(node).filter(|node| node.id != me.node);

@@ -85,8 +85,8 @@ mod mutants {
             Mutant::ExpandsBeforeEnd,
             Mutant::ServesHalfInNewTerm,
             Mutant::KeepsNoLogForSync,
-            Mutant::LossyServesAtOnce,
-            Mutant::LossyGoesOnByLog,
+            Mutant::LossyServesImmediately,
+            Mutant::LossyResumesFromLog,
         ] {
             let seed = caught(|seed| Setting { mutant: Some(mutant), ..setting(seed) });
             eprintln!("{mutant:?}: seed {seed:?}");

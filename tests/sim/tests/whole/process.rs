@@ -145,7 +145,7 @@ impl Process {
                 process.propose_changes();
             }
         });
-        process.task(mend);
+        process.task(repair_loop);
         process.task(operate);
         for other in world.nodes().filter(|other| *other != index) {
             process.task(move |process, world| run_replication_link(process, world, other));
@@ -486,7 +486,7 @@ async fn send_heartbeat(process: Rc<Process>, world: Rc<World>, to: NodeId) {
 }
 
 /// On the leader: mends what is to be mended.
-async fn mend(process: Rc<Process>, world: Rc<World>) {
+async fn repair_loop(process: Rc<Process>, world: Rc<World>) {
     let mut repair = Repair::default();
     loop {
         sleep(Duration::from_secs(1)).await;

@@ -90,8 +90,8 @@ fn last() -> Vec<OperationStatus> {
 
 fn operations(second: u64, operations: Result<Vec<OperationStatus>, String>) -> Event {
     let mut status = status(second);
-    let under_way = operations.iter().flatten().find(|operation| !operation.state.is_over());
-    status.operation = under_way.map(|operation| OperationBrief {
+    let in_progress = operations.iter().flatten().find(|operation| !operation.state.is_over());
+    status.operation = in_progress.map(|operation| OperationBrief {
         id: operation.id,
         kind: operation.kind,
         nodes: operation.nodes.clone(),
@@ -101,12 +101,12 @@ fn operations(second: u64, operations: Result<Vec<OperationStatus>, String>) -> 
         upgrade: None,
         held: operation.held.clone(),
     });
-    if let Some(operation) = under_way {
+    if let Some(operation) = in_progress {
         status.partitions_moving = operation.moving.len() as u16;
         status.nodes[1].share = Share::Drained;
     }
     let mut table = table(second, true);
-    under_way
+    in_progress
         .iter()
         .flat_map(|operation| &operation.moving)
         .for_each(|each| table.moving[each.partition.index()] = true);

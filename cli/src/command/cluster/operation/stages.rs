@@ -1,7 +1,7 @@
 //! Operations that nodes go through one after the other or all together, and of which there is nothing to say but the nodes: how a verb
 //! plans one, shows it, asks, and has it begin.
 
-use super::{Confirmation, is_under_way, join, start, under_way};
+use super::{Confirmation, in_progress, in_progress_error, join, start};
 use crate::args::operation::WaitFlags;
 use crate::command::cluster::plan;
 use dcache_app::App;
@@ -25,7 +25,7 @@ pub struct OperationStages<'a> {
 
 impl OperationStages<'_> {
     pub async fn run(self, app: &App, control: &Control, dry_run: bool, wait: &WaitFlags) -> Result<Exit> {
-        let running = under_way(control).await?;
+        let running = in_progress(control).await?;
         let is_wanted = self.joins && !dry_run;
         if let Some(running) = running.as_ref().filter(|running| is_wanted && running.kind == self.wanted.kind) {
             return join(app, running.clone(), wait).await;
@@ -50,7 +50,7 @@ impl OperationStages<'_> {
             return Ok(Exit::Ok);
         }
         if let Some(running) = running {
-            return Err(is_under_way(&running));
+            return Err(in_progress_error(&running));
         }
         let target = app.target()?;
         let confirm = |made: &Plan| {

@@ -79,7 +79,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        internal_flags: InternalFlags::AT_ONCE,
+        internal_flags: InternalFlags::NEVER_QUEUED,
         docs: Docs {
             deprecated: Some(("7.2.0", "just closing the connection")),
             ..docs("connection", "1.0.0", "O(1)", "Closes the connection.", &[])
@@ -98,7 +98,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        internal_flags: InternalFlags::AT_ONCE,
+        internal_flags: InternalFlags::NEVER_QUEUED,
         docs: docs("connection", "6.2.0", "O(1)", "Puts the connection back into the state it began in.", &[]),
         ..command(
             "reset",

@@ -8,12 +8,12 @@ const FLAGS: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flag
 
 pub(super) const ROWS: &[Command] = &[
     Command {
-        internal_flags: InternalFlags::AT_ONCE.or(InternalFlags::TRANSACTION),
+        internal_flags: InternalFlags::NEVER_QUEUED.or(InternalFlags::TRANSACTION),
         docs: docs("transactions", "1.2.0", "O(1)", "Has the requests that follow kept until EXEC.", &[]),
         ..command("multi", 1, FLAGS, Categories::TRANSACTION, Run::Node(transaction::multi))
     },
     Command {
-        internal_flags: InternalFlags::EXEC.or(InternalFlags::AT_ONCE),
+        internal_flags: InternalFlags::EXEC.or(InternalFlags::NEVER_QUEUED),
         gateway: Gateway::Broadcast,
         docs: docs(
             "transactions",
@@ -31,7 +31,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        internal_flags: InternalFlags::AT_ONCE.or(InternalFlags::TRANSACTION),
+        internal_flags: InternalFlags::NEVER_QUEUED.or(InternalFlags::TRANSACTION),
         docs: docs(
             "transactions",
             "2.0.0",
@@ -42,7 +42,7 @@ pub(super) const ROWS: &[Command] = &[
         ..command("discard", 1, FLAGS, Categories::TRANSACTION, Run::Node(transaction::discard))
     },
     Command {
-        internal_flags: InternalFlags::AT_ONCE,
+        internal_flags: InternalFlags::NEVER_QUEUED,
         keys: &[keys(1, -1, 1, &["RO"])],
         gateway: Gateway::Broadcast,
         docs: docs(

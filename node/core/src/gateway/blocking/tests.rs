@@ -28,7 +28,7 @@ fn hand_over(cluster: &Cluster, from: usize, to: usize) {
 }
 
 /// No node knows of anybody who waits.
-fn nobody_waits(cluster: &Cluster) -> bool {
+fn has_no_waiters(cluster: &Cluster) -> bool {
     cluster.exchange_interests();
     fixture::pass(Duration::from_secs(2));
     cluster.nodes.iter().for_each(|node| node.maintain(0, 1));
@@ -62,7 +62,7 @@ fn a_client_waits_at_any_node_for_keys_of_any() {
     cluster.exchange_interests();
     assert_eq!(linked.received(), "$1|a|", "what is moved for one is there for the next");
     drop((client, linked));
-    assert!(nobody_waits(&cluster));
+    assert!(has_no_waiters(&cluster));
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn streams_of_other_nodes_are_waited_for_from_what_is_there_now() {
     writer.run(&format!("DEL {key}"));
     cluster.exchange_interests();
     assert!(consumer.received().starts_with("-NOGROUP No such key"));
-    assert!(nobody_waits(&cluster));
+    assert!(has_no_waiters(&cluster));
     let other = key_of(2, 3, 0);
     assert_eq!(writer.request(&format!("XREAD STREAMS {key} {other} 0 0")), "*-1|");
 }
@@ -112,7 +112,7 @@ fn clients_wait_for_keys_of_a_pinned_database_as_on_one_server() {
         assert_eq!(other.request(&format!("LRANGE {c} 0 -1")), "*1|$5|third|");
         other.run("FLUSHALL");
     }
-    assert!(nobody_waits(&cluster));
+    assert!(has_no_waiters(&cluster));
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn who_came_first_has_the_first_turn_wherever_it_waits() {
     assert_eq!(clients[3].received(), "", "the first element is for one that is on its way");
     cluster.exchange_interests();
     assert_eq!((clients[2].received(), clients[3].received()), (popped(&key, "c"), popped(&key, "d")));
-    assert!(nobody_waits(&cluster));
+    assert!(has_no_waiters(&cluster));
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn who_comes_later_takes_nothing_of_those_on_their_way() {
         assert_eq!(pusher.request(&format!("EXISTS {key}")), ":0|", "{line}");
         pusher.run(&format!("DEL {target}"));
     }
-    assert!(nobody_waits(&cluster));
+    assert!(has_no_waiters(&cluster));
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn what_the_first_cannot_take_is_the_next_one_s() {
     assert_eq!(first.received(), "-WRONGTYPE Operation against a key holding the wrong kind of value|");
     cluster.exchange_interests();
     assert_eq!(second.received(), popped(&key, "a"));
-    assert!(nobody_waits(&cluster));
+    assert!(has_no_waiters(&cluster));
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn readers_of_a_stream_without_news_are_left_alone() {
     cluster.exchange_interests();
     let received = readers.each_mut().map(Caller::received);
     assert!(received.iter().all(|received| received.contains("new") && !received.contains("old")), "{received:?}");
-    assert!(nobody_waits(&cluster));
+    assert!(has_no_waiters(&cluster));
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn nothing_is_taken_for_a_client_that_is_gone() {
     pusher.run(&format!("RPUSH {key} b"));
     cluster.exchange_interests();
     assert_eq!(pusher.request(&format!("LLEN {key}")), ":1|");
-    assert!(nobody_waits(&cluster));
+    assert!(has_no_waiters(&cluster));
 }
 
 #[test]
@@ -281,7 +281,7 @@ fn keys_of_several_nodes_are_tried_in_their_order() {
             assert_eq!(client.request(&format!("LLEN {}", keys[3])), ":0|");
         }
     }
-    assert!(nobody_waits(&cluster));
+    assert!(has_no_waiters(&cluster));
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let (one, other) = (&keys[1], &keys[2]);
     let crossed = "-CROSSSLOT Keys in request don't hash to the same slot|";
@@ -293,7 +293,7 @@ fn keys_of_several_nodes_are_tried_in_their_order() {
     client.run("MULTI");
     client.run(&format!("BLPOP {other} 0"));
     assert_eq!(client.request("EXEC"), "*1|*-1|");
-    assert!(client.blocked.is_none() && nobody_waits(&cluster));
+    assert!(client.blocked.is_none() && has_no_waiters(&cluster));
 }
 
 #[test]
@@ -311,13 +311,13 @@ fn waiting_elsewhere_ends_as_it_does_here() {
     client.run(&format!("BLPOP {key} 0"));
     assert_eq!(other.request(&format!("CLIENT UNBLOCK {} ERROR", client.session.id())), ":1|");
     assert_eq!(client.received(), "-UNBLOCKED client unblocked via CLIENT UNBLOCK|");
-    assert!(nobody_waits(&cluster));
+    assert!(has_no_waiters(&cluster));
     other.run(&format!("SET {key} x"));
     assert_eq!(
         client.request(&format!("BLPOP {key} 0")),
         "-WRONGTYPE Operation against a key holding the wrong kind of value|"
     );
-    assert!(nobody_waits(&cluster));
+    assert!(has_no_waiters(&cluster));
 }
 
 #[test]

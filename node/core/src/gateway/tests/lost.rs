@@ -427,9 +427,9 @@ fn a_slot_nobody_has_yet_is_said_to_be_so() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     node.publish(Arc::new(dcache_cluster::metadata::Metadata::empty()), None);
-    let nobody = "-CLUSTERDOWN Hash slot not served: it has no owner yet\r\n";
-    assert_eq!(gateway(&cluster).call(&["GET", "k"]), nobody);
-    assert_eq!(cluster.client(0, ListenerKind::Cluster).call(&["GET", "k"]), nobody);
+    let unassigned = "-CLUSTERDOWN Hash slot not served: it has no owner yet\r\n";
+    assert_eq!(gateway(&cluster).call(&["GET", "k"]), unassigned);
+    assert_eq!(cluster.client(0, ListenerKind::Cluster).call(&["GET", "k"]), unassigned);
     assert_eq!(gateway(&cluster).call(&["DBSIZE"]), ":0\r\n");
     assert_eq!(gateway(&cluster).call(&["SCAN", "0"]), "*2\r\n$1\r\n0\r\n*0\r\n");
     assert!(!node.is_serving());

@@ -7,7 +7,7 @@ use crate::sub_request::ForwardError;
 use crate::tests::fixture::{Caller, Cluster, key_of};
 
 /// Has a session read these lines as far as it goes; the requests that are under way then, and how many bytes are left.
-fn under_way(client: &mut Caller<'_>, lines: &[String]) -> (Vec<Fanout>, String) {
+fn in_progress(client: &mut Caller<'_>, lines: &[String]) -> (Vec<Fanout>, String) {
     let mut input = lines.join("\r\n") + "\r\n";
     let mut fanouts = Vec::new();
     loop {
@@ -32,7 +32,7 @@ fn who_could_tell_the_order_is_not_given_another_one() {
         };
         requests.iter().map(named).collect()
     };
-    for (requests, at_once) in [
+    for (requests, concurrency) in [
         (&["SET ONE 1", "SET ONE+ 1", "GET ONE", "DEL ONE+"][..], 4),
         (&["SET ONE 1", "SET TWO 1", "SET TWO 2"], 1),
         (&["SET ONE 1", "SET HERE 1"], 1),
@@ -50,8 +50,8 @@ fn who_could_tell_the_order_is_not_given_another_one() {
         (&["EVAL return(1) 1 HERE", "GET ONE"], 1),
     ] {
         let mut client = cluster.client(0, ListenerKind::Gateway);
-        let (fanouts, left) = under_way(&mut client, &lines(requests));
-        assert_eq!(requests.len() - left.lines().count(), at_once, "{requests:?}");
+        let (fanouts, left) = in_progress(&mut client, &lines(requests));
+        assert_eq!(requests.len() - left.lines().count(), concurrency, "{requests:?}");
         let node = client.node.clone();
         for fanout in fanouts {
             cluster.finish(&node, fanout, &mut Vec::new());
@@ -66,13 +66,13 @@ fn what_is_asked_again_is_not_overtaken() {
     let cluster = Cluster::new(2);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let key = key_of(1, 2, 0);
-    let (mut fanouts, _) = under_way(&mut client, &[format!("SET {key} 1")]);
+    let (mut fanouts, _) = in_progress(&mut client, &[format!("SET {key} 1")]);
     let (node, fanout) = (client.node.clone(), fanouts.remove(0));
     // Its slot is changing hands, and a moment later it is not any more.
     let FanoutOutcome::Again(again) = fanout.finish(&node, vec![Err(ForwardError::NotOwner)], &mut Vec::new()) else {
         panic!("nothing ran")
     };
-    let (fanouts, left) = under_way(&mut client, &[format!("SET {key} 2")]);
+    let (fanouts, left) = in_progress(&mut client, &[format!("SET {key} 2")]);
     assert!(fanouts.is_empty(), "{fanouts:?}");
     cluster.finish(&node, again, &mut Vec::new());
     client.send(left.as_bytes());
