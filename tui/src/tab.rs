@@ -126,8 +126,8 @@ fn silence(app: &App, width: u16) -> Vec<Line<'static>> {
         app.theme.mark(Meaning::Critical),
         status.reported_by
     );
-    let room = usize::from(width).saturating_sub(2);
-    let lines = wrap(&text, room, 2).into_iter();
+    let available = usize::from(width).saturating_sub(2);
+    let lines = wrap(&text, available, 2).into_iter();
     lines.map(|line| Line::styled(format!(" {line}"), app.theme.style(Meaning::Critical))).collect()
 }
 
@@ -237,12 +237,12 @@ fn header(app: &App, width: u16) -> Line<'static> {
     };
     let used: usize = spans.iter().map(Span::width).sum();
     // The age of the data stays on the line, the clock goes where there is no room.
-    let room = usize::from(width).saturating_sub(used + 1);
+    let available = usize::from(width).saturating_sub(used + 1);
     let day = app.playing.map_or(String::new(), |_| format!("{} ", &rfc3339_seconds(app.unix_ms)[..10]));
     let with_clock = format!("{freshness}  {day}{}Z ", clock(app.unix_ms));
-    let right = match with_clock.chars().count() <= room {
+    let right = match with_clock.chars().count() <= available {
         true => with_clock,
-        false => short(&freshness, room, &app.theme),
+        false => short(&freshness, available, &app.theme),
     };
     let gap = usize::from(width).saturating_sub(used + right.chars().count());
     spans.push(Span::raw(" ".repeat(gap.max(1))));

@@ -170,9 +170,9 @@ async fn confirm(app: &App, gateway: &mut GatewayClient, data: &Dataset) -> Resu
         None => "this user may not count them".into(),
     };
     let target = app.target()?;
-    let room = format_size(u64::from(data.keys) * data.value.len() as u64);
+    let reserve = format_size(u64::from(data.keys) * data.value.len() as u64);
     let question = format!(
-        "The cluster has keys already ({there}). Up to {} more are written, with {room} of values, and removed at the end. \
+        "The cluster has keys already ({there}). Up to {} more are written, with {reserve} of values, and removed at the end. \
          Where memory is short others are evicted for them, and all clients feel the load. Go on?",
         data.keys
     );

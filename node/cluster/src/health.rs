@@ -200,9 +200,9 @@ fn refusing(node: &NodeStatus) -> Option<Finding> {
             let is_at = |used: u64, limit: u64| used.saturating_mul(10) >= limit.saturating_mul(9);
             let limit = n.memory_max_bytes.unwrap_or(u64::MAX).min(report.memory_limit_bytes);
             // Others may have taken the room of one that evicts nothing.
-            let has_no_room =
+            let is_out_of_memory =
                 n.eviction == Eviction::None && is_at(report.memory_used_bytes, report.memory_limit_bytes);
-            is_at(n.memory_used_bytes, limit) || has_no_room
+            is_at(n.memory_used_bytes, limit) || is_out_of_memory
         })
         .map(|n| n.name.as_str())
         .collect();

@@ -170,11 +170,11 @@ pub(crate) fn settle(primary: &mut [Option<NodeId>], nodes: &[Candidate], quotas
         release(primary, node, usize::from(surplus), takers);
         held.insert(node, held[&node] - surplus);
     }
-    let mut room: BTreeMap<NodeId, usize> =
+    let mut capacity: BTreeMap<NodeId, usize> =
         quotas.iter().map(|(node, quota)| (*node, usize::from(quota - held[node]))).collect();
-    let has_room = |node: &&&Candidate| room.get(&node.id).is_some_and(|room| *room > 0);
-    let ring = Ring::new(distinct(nodes).values().filter(has_room).map(|node| (node.id, node.weight)));
-    fill(primary, &ring, &mut room);
+    let has_capacity = |node: &&&Candidate| capacity.get(&node.id).is_some_and(|capacity| *capacity > 0);
+    let ring = Ring::new(distinct(nodes).values().filter(has_capacity).map(|node| (node.id, node.weight)));
+    fill(primary, &ring, &mut capacity);
 }
 
 /// What changes between two tables, in the order of partitions.
@@ -235,11 +235,11 @@ const CANDIDATES_WEIGHED: usize = 8;
 
 /// Gives every free run to nodes with room: to its neighbours first, whose ranges grow by it, then to the first node in ring
 /// order that takes all of it, then to the first that takes a part.
-fn fill(primary: &mut [Option<NodeId>], ring: &Ring, room: &mut BTreeMap<NodeId, usize>) {
+fn fill(primary: &mut [Option<NodeId>], ring: &Ring, capacity: &mut BTreeMap<NodeId, usize>) {
     for (start, end) in runs_where(primary, None) {
         let mut take = |beside: Option<usize>, from_start: bool, run: Run| {
             let Some(node) = beside.and_then(|at| primary.get(at).copied().flatten()) else { return run };
-            let taken = room.get_mut(&node).map_or(0, |room| take_up_to(room, run.1 - run.0));
+            let taken = capacity.get_mut(&node).map_or(0, |capacity| take_up_to(capacity, run.1 - run.0));
             let (mine, rest) = match from_start {
                 true => ((run.0, run.0 + taken), (run.0 + taken, run.1)),
                 false => ((run.1 - taken, run.1), (run.0, run.1 - taken)),
@@ -253,22 +253,22 @@ fn fill(primary: &mut [Option<NodeId>], ring: &Ring, room: &mut BTreeMap<NodeId,
     let count = primary.len() as u16;
     for (mut start, end) in runs_where(primary, None) {
         while start < end {
-            let left = |node: &NodeId| room.get(node).copied().unwrap_or_default();
+            let left = |node: &NodeId| capacity.get(node).copied().unwrap_or_default();
             let order = ring.candidates(PartitionId(start as u16), count).filter(|node| left(node) > 0);
             let first: Vec<NodeId> = order.take(CANDIDATES_WEIGHED).collect();
             let whole = first.iter().find(|node| left(node) >= end - start);
             // Quotas add up to the number of partitions, so room never runs out before them.
             let Some(node) = whole.or(first.first()).copied() else { return };
-            let taken = room.get_mut(&node).map_or(0, |room| take_up_to(room, end - start));
+            let taken = capacity.get_mut(&node).map_or(0, |capacity| take_up_to(capacity, end - start));
             primary[start..start + taken].fill(Some(node));
             start += taken;
         }
     }
 }
 
-fn take_up_to(room: &mut usize, wanted: usize) -> usize {
-    let taken = wanted.min(*room);
-    *room -= taken;
+fn take_up_to(capacity: &mut usize, wanted: usize) -> usize {
+    let taken = wanted.min(*capacity);
+    *capacity -= taken;
     taken
 }
 

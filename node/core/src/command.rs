@@ -407,7 +407,7 @@ impl Command {
     }
 
     /// Whether it may take memory.
-    pub fn needs_room(&self) -> bool {
+    pub fn may_allocate(&self) -> bool {
         self.flags.has(Flags::DENYOOM)
     }
 

@@ -275,10 +275,10 @@ impl<'a> Item<'a> {
         self.context.lock(self.key)
     }
 
-    fn lock_with_room(&self, value_bytes: usize) -> MemcachedResult<Guard<'a>> {
+    fn reserve_and_lock(&self, value_bytes: usize) -> MemcachedResult<Guard<'a>> {
         // A note beside it takes its own key along.
-        let room = value_bytes + self.key.len() + NOTE_BYTES + dcache_engine::ENTRY_OVERHEAD as usize;
-        Ok(self.context.lock_with_room(self.key, self.namespace, room)?)
+        let reserve = value_bytes + self.key.len() + NOTE_BYTES + dcache_engine::ENTRY_OVERHEAD as usize;
+        Ok(self.context.reserve_and_lock(self.key, self.namespace, reserve)?)
     }
 
     fn note_at(&self, guard: &mut Guard<'_>, value: &[u8]) -> ItemMeta {
@@ -449,7 +449,7 @@ impl<'a> Item<'a> {
             b"cas" => Some(number_of(self.arg(3)).ok_or(MemcachedError::Client(BAD_FORMAT))?),
             _ => None,
         };
-        let mut guard = self.lock_with_room(data.len())?;
+        let mut guard = self.reserve_and_lock(data.len())?;
         let reply = match verb {
             b"append" | b"prepend" => match self.find(&mut guard, false)? {
                 Some(found) => {
@@ -492,7 +492,7 @@ impl<'a> Item<'a> {
     fn add(&mut self, is_less: bool) -> MemcachedResult {
         let by =
             number_of(self.arg(0)).ok_or(MemcachedError::Client("CLIENT_ERROR invalid numeric delta argument\r\n"))?;
-        let mut guard = self.lock_with_room(20)?;
+        let mut guard = self.reserve_and_lock(20)?;
         let found = self.find(&mut guard, false)?;
         self.count(counted_sum(is_less, found.is_some()));
         let Some(found) = found else {
@@ -543,7 +543,7 @@ impl<'a> Item<'a> {
         let expiry = options.ttl.map(|seconds| self.moment(seconds));
         // A write makes its room before it locks; a read that might mark what it finds does not wait for any.
         let mut guard = match options.vivify {
-            Some(_) => self.lock_with_room(0)?,
+            Some(_) => self.reserve_and_lock(0)?,
             None => self.lock(),
         };
         let turn = self.should_refresh_stale(&mut guard);
@@ -660,7 +660,7 @@ impl<'a> Item<'a> {
             return Err(MemcachedError::Client("CLIENT_ERROR invalid mode for ms M token\r\n"));
         }
         let expires_at_ms = options.ttl.and_then(|seconds| self.moment(seconds));
-        let mut guard = self.lock_with_room(data.len())?;
+        let mut guard = self.reserve_and_lock(data.len())?;
         // An entry that is replaced whatever it is may be of any type.
         let found = match (mode, options.wanted_id) {
             (b'S', None) => None,
@@ -726,7 +726,7 @@ impl<'a> Item<'a> {
 
     fn meta_delete(&mut self) -> MemcachedResult {
         let options = self.options(0, 0, b"k")?;
-        let mut guard = self.lock_with_room(0)?;
+        let mut guard = self.reserve_and_lock(0)?;
         let found = self.find(&mut guard, false)?;
         let code = match &found {
             None => "NF",
@@ -773,7 +773,7 @@ impl<'a> Item<'a> {
             b'D' | b'd' | b'-' => true,
             _ => return Err(MemcachedError::Client("CLIENT_ERROR invalid mode for ma M token\r\n")),
         };
-        let mut guard = self.lock_with_room(20)?;
+        let mut guard = self.reserve_and_lock(20)?;
         let found = self.find(&mut guard, false)?;
         self.count(counted_sum(is_less, found.is_some()));
         let (value, flags, expires_at_ms) = match (found, options.vivify) {

@@ -490,9 +490,9 @@ impl Node {
     }
 
     /// Whether a request may take memory where the namespace of its first key has none left and evicts nothing.
-    pub(crate) fn has_no_room_for(&self, view: &View, command: &Command, args: Args<'_>, database: u16) -> bool {
+    pub(crate) fn is_out_of_memory_for(&self, view: &View, command: &Command, args: Args<'_>, database: u16) -> bool {
         let namespace = || view.namespace_of(database, command.first_key(args).unwrap_or_default());
-        command.needs_room() && self.engine().is_full(namespace())
+        command.may_allocate() && self.engine().is_full(namespace())
     }
 
     pub(crate) fn topology_pushes(&self) -> &TopologyPushes {

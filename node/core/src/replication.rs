@@ -100,7 +100,7 @@ impl LogBounds {
 }
 
 /// Small effects of a partition lie in pieces of memory of so many bytes, which go when the last of them is forgotten.
-const ROOM_BYTES: usize = 4096;
+const EFFECT_BUFFER_BYTES: usize = 4096;
 
 /// For so long reads of eventual namespaces wait, too, when another copy is about to take over. By then it mostly has; without a majority it
 /// does not, and they go on.
@@ -270,7 +270,7 @@ struct PartitionState {
     /// Once it has this seq in its store, it is as new as its primary was when it was asked.
     awaited_level: Option<(u64, u64)>,
     /// Where the next effects are written.
-    room: BytesMut,
+    buffer: BytesMut,
     outputs: Vec<ReplicaOutput>,
     tap: Option<Tap>,
     comparing: Comparing,
@@ -476,7 +476,7 @@ impl Replication {
         (tags, effect): (Tags<'_>, Effect<'_>),
     ) -> Option<LogPosition> {
         let length = effect.len_max() + effect::tags_len(tags) + addressee.map_or(0, |_| effect::addressee_len());
-        let large = (length > ROOM_BYTES / 4).then(|| {
+        let large = (length > EFFECT_BUFFER_BYTES / 4).then(|| {
             let mut bytes = Vec::with_capacity(length);
             addressee.into_iter().for_each(|node| effect::put_addressee(node, &mut bytes));
             effect::put_tags(tags, &mut bytes);
@@ -488,15 +488,15 @@ impl Replication {
             return None;
         }
         // The lease is looked at once a batch, by the session.
-        let PartitionState { replica, room, tap, .. } = &mut *state;
+        let PartitionState { replica, buffer, tap, .. } = &mut *state;
         let bytes = large.unwrap_or_else(|| {
-            if room.capacity() < length {
-                *room = BytesMut::with_capacity(ROOM_BYTES);
+            if buffer.capacity() < length {
+                *buffer = BytesMut::with_capacity(EFFECT_BUFFER_BYTES);
             }
-            addressee.into_iter().for_each(|node| effect::put_addressee(node, room));
-            effect::put_tags(tags, room);
-            effect.encode(room);
-            room.split().freeze()
+            addressee.into_iter().for_each(|node| effect::put_addressee(node, buffer));
+            effect::put_tags(tags, buffer);
+            effect.encode(buffer);
+            buffer.split().freeze()
         });
         let replica = replica.as_mut()?;
         let tapped = tap.is_some().then(|| bytes.clone());

@@ -33,7 +33,7 @@ fn timed<R>(longest: &mut Duration, step: impl FnOnce() -> R) -> R {
 }
 
 fn set(engine: &Engine, key: &[u8], value: &[u8]) {
-    let mut guard = engine.lock_with_room(0, NS, charge(key.len(), value.len() as u64), 0).unwrap();
+    let mut guard = engine.reserve_and_lock(0, NS, charge(key.len(), value.len() as u64), 0).unwrap();
     guard.set(0, key, ValueRef::String(value), None, NS, 0).unwrap();
 }
 

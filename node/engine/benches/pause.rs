@@ -100,8 +100,8 @@ fn key_of(number: u64) -> [u8; 16] {
 
 fn set(engine: &Engine, number: u64, value: &[u8], now_ms: u64) {
     let key = key_of(number);
-    let room = charge(key.len(), value.len() as u64);
-    let mut guard = engine.lock_with_room(slot_of(&key), NamespaceId::DEFAULT, room, now_ms).unwrap();
+    let reserve = charge(key.len(), value.len() as u64);
+    let mut guard = engine.reserve_and_lock(slot_of(&key), NamespaceId::DEFAULT, reserve, now_ms).unwrap();
     guard.set(0, &key, ValueRef::String(value), None, NamespaceId::DEFAULT, now_ms).unwrap();
 }
 

@@ -347,21 +347,21 @@ fn soft(max: u64) -> u64 {
 
 /// How far the search for room for one write has come.
 #[derive(Debug)]
-pub(crate) struct RoomSearch {
+pub(crate) struct ReclaimProgress {
     steps: usize,
     /// Namespaces with this surplus or more have nothing to give.
     victims_below: u64,
 }
 
-impl Default for RoomSearch {
-    fn default() -> RoomSearch {
-        RoomSearch { steps: 0, victims_below: u64::MAX }
+impl Default for ReclaimProgress {
+    fn default() -> ReclaimProgress {
+        ReclaimProgress { steps: 0, victims_below: u64::MAX }
     }
 }
 
 impl Engine {
     /// Locks a stripe with room for `bytes` in `namespace`.
-    pub(crate) fn lock_stripe_with_room(
+    pub(crate) fn reserve_and_lock_stripe(
         &self,
         stripe: usize,
         namespace: NamespaceId,
@@ -370,7 +370,7 @@ impl Engine {
     ) -> Result<(MutexGuard<'_, Stripe>, Prepared), OutOfMemory> {
         self.budget.notice(namespace);
         let mut locked = self.stripes[stripe].lock();
-        let mut search = RoomSearch::default();
+        let mut search = ReclaimProgress::default();
         let length = usize::try_from(bytes).map_err(|_| OutOfMemory)?;
         loop {
             if let Some(prepared) = locked.prepare(namespace, length) {
@@ -380,13 +380,13 @@ impl Engine {
                 return Ok((locked, prepared));
             }
             drop(locked);
-            self.make_room(&mut search, stripe, namespace, bytes, now_ms)?;
+            self.reclaim_step(&mut search, stripe, namespace, bytes, now_ms)?;
             locked = self.stripes[stripe].lock();
         }
     }
 
     /// Lets a run that is of no stripe yet grow by so many pages, which are to be this stripe's. Holds no lock meanwhile.
-    pub(crate) fn grow_with_room(
+    pub(crate) fn reserve_and_grow(
         &self,
         stripe: usize,
         namespace: NamespaceId,
@@ -395,9 +395,9 @@ impl Engine {
         now_ms: u64,
     ) -> Result<(), OutOfMemory> {
         let bytes = u64::from(pages) * PAGE as u64;
-        let mut search = RoomSearch::default();
+        let mut search = ReclaimProgress::default();
         while !self.budget.grow(namespace, run, pages) {
-            self.make_room(&mut search, stripe, namespace, bytes, now_ms)?;
+            self.reclaim_step(&mut search, stripe, namespace, bytes, now_ms)?;
         }
         if let Some(victim) = self.budget.pressed(namespace) {
             self.pay(stripe, &mut self.stripes[stripe].lock(), victim, namespace, bytes, now_ms);
@@ -406,7 +406,7 @@ impl Engine {
     }
 
     /// Counts so many pages of the heap that are of no stripe yet. Holds no lock meanwhile.
-    pub(crate) fn charge_with_room(
+    pub(crate) fn reserve_and_charge(
         &self,
         stripe: usize,
         namespace: NamespaceId,
@@ -414,17 +414,17 @@ impl Engine {
         now_ms: u64,
     ) -> Result<(), OutOfMemory> {
         let bytes = u64::from(pages) * PAGE as u64;
-        let mut search = RoomSearch::default();
+        let mut search = ReclaimProgress::default();
         while !self.budget.charge_unsettled(namespace, pages) {
-            self.make_room(&mut search, stripe, namespace, bytes, now_ms)?;
+            self.reclaim_step(&mut search, stripe, namespace, bytes, now_ms)?;
         }
         Ok(())
     }
 
     /// One step of making room for a write, under one stripe's lock at a time.
-    fn make_room(
+    fn reclaim_step(
         &self,
-        search: &mut RoomSearch,
+        search: &mut ReclaimProgress,
         stripe: usize,
         namespace: NamespaceId,
         bytes: u64,
@@ -439,7 +439,7 @@ impl Engine {
 
     fn yield_now(
         &self,
-        search: &mut RoomSearch,
+        search: &mut ReclaimProgress,
         stripe: usize,
         namespace: NamespaceId,
         bytes: u64,
@@ -474,9 +474,9 @@ impl Engine {
 
     /// One step of making room for a change that is under way in a stripe. Takes another one's lock only if nobody holds it. False:
     /// there is nothing more to be had.
-    pub(crate) fn make_room_beside(
+    pub(crate) fn reclaim_step_beside(
         &self,
-        search: &mut RoomSearch,
+        search: &mut ReclaimProgress,
         stripe: usize,
         locked: &mut Stripe,
         (writer, bytes): (NamespaceId, u64),

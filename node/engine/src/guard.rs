@@ -1,6 +1,6 @@
 //! One command's hold on one stripe: the operations on entries. Those on collections are in `guard/collections.rs`.
 //!
-//! Room for what a command adds is made before it looks at anything ([`Engine::lock_with_room`]), so that one that is refused
+//! Room for what a command adds is made before it looks at anything ([`Engine::reserve_and_lock`]), so that one that is refused
 //! changed nothing; pages that were kept for it and not used go back when the guard is dropped.
 
 mod collections;
@@ -16,7 +16,7 @@ use crate::item::{Draft, HEADER_MAX, Layout, NEVER, TICK_MS, tick_of};
 use crate::journal::{Cause, EntryChange, SlotRole};
 use crate::pages::Need;
 use crate::staged::Staged;
-use crate::stripe::{Found, Prepared, ROOM_TO_GROW, ReclaimUrgency, Stripe};
+use crate::stripe::{Found, GROWTH_PADDING_DIVISOR, Prepared, ReclaimUrgency, Stripe};
 use crate::table::Word;
 use crate::tags::Tags;
 use crate::value::ValueRef;
@@ -71,7 +71,7 @@ pub enum Spliced {
     /// There is no string that reaches to that place.
     Missing,
     /// Nothing is changed: the string has to be moved for it, and is to be asked for again with room for a value of so many bytes.
-    NeedsRoom(usize),
+    NeedsSpace(usize),
 }
 
 impl<'a> EntryRef<'a> {
@@ -222,8 +222,8 @@ impl<'a> Guard<'a> {
             ValueRef::Packed(block) => (block, true),
             ValueRef::Large(large) => {
                 let large = Box::new(large.clone());
-                let room = Some(large.heap_bytes() as u64);
-                let set = self.set_large((database, key), large, expires_at_ms, namespace, room, now_ms);
+                let reserve = Some(large.heap_bytes() as u64);
+                let set = self.set_large((database, key), large, expires_at_ms, namespace, reserve, now_ms);
                 return set.map_err(|(why, _)| why);
             }
         };
@@ -262,14 +262,14 @@ impl<'a> Guard<'a> {
     }
 
     /// Writes bytes over a part of a string, or behind it, from a place on that it has or ends at. The rest of it is neither looked
-    /// at nor copied, but when it has outgrown its place: then it gets room to grow by an eighth. `has_room`: the guard was made
-    /// with as much room as [`Spliced::NeedsRoom`] asked for.
+    /// at nor copied, but when it has outgrown its place: then it gets room to grow by an eighth. `has_capacity`: the guard was made
+    /// with as much room as [`Spliced::NeedsSpace`] asked for.
     pub fn splice(
         &mut self,
         (database, key): (u16, &[u8]),
         at: usize,
         patch: &[u8],
-        has_room: bool,
+        has_capacity: bool,
         now_ms: u64,
     ) -> Result<Spliced, Refused> {
         let (hash, Some(mut found)) = self.present(database, key, now_ms) else { return Ok(Spliced::Missing) };
@@ -279,8 +279,8 @@ impl<'a> Guard<'a> {
         }
         let after = before.max(at + patch.len());
         let fits = after == before || self.stripe.may_lengthen(&found, after);
-        if !fits && !has_room && after > INLINE_MOVE_BYTES {
-            return Ok(Spliced::NeedsRoom(after + after / ROOM_TO_GROW));
+        if !fits && !has_capacity && after > INLINE_MOVE_BYTES {
+            return Ok(Spliced::NeedsSpace(after + after / GROWTH_PADDING_DIVISOR));
         }
         let namespace = self.stripe.namespace_of(found.word);
         let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled;

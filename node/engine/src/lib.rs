@@ -76,7 +76,7 @@ pub use scan::{EntryPart, Visit};
 pub use staged::{Staged, StagedCollection};
 pub use stats::NamespaceCounters;
 pub use stripe::{GROUPS as MISS_GROUPS, KNOWN_MS, MissCauseCounts, MissStats};
-pub use tags::{TAGS_MAX, TagHash, Tags, TagsOf, room_for_tags};
+pub use tags::{TAGS_MAX, TagHash, Tags, TagsOf, max_tag_bytes};
 pub use value::packed::is_block;
 pub use value::{
     Consumer, Edit, Group, HashRef, Keep, Kind, Large, Limit, ListRef, Met, Op, PendingEntry, Precision, SetRef,
@@ -117,7 +117,7 @@ pub(crate) const TABLE_SHARE: u64 = 10;
 /// The most an entry can take beyond the bytes of its key and value, its table's share aside; 7 is usual, 13 with an expiry.
 pub const ENTRY_OVERHEAD: u64 = item::HEADER_MAX as u64;
 
-/// Room to ask [`Engine::lock_with_room`] for, for an entry with a key and a value of so many bytes.
+/// Room to ask [`Engine::reserve_and_lock`] for, for an entry with a key and a value of so many bytes.
 pub fn charge(key_bytes: usize, value_bytes: u64) -> u64 {
     key_bytes as u64 + value_bytes + ENTRY_OVERHEAD
 }
@@ -430,7 +430,7 @@ impl Engine {
     /// the caller is about to change: look at it after, not before. Under pressure some tens of entries are looked at; only
     /// a write for which that left no room looks at more.
     #[inline]
-    pub fn lock_with_room(
+    pub fn reserve_and_lock(
         &self,
         slot: u16,
         namespace: NamespaceId,
@@ -438,7 +438,7 @@ impl Engine {
         now_ms: u64,
     ) -> Result<Guard<'_>, OutOfMemory> {
         let number = self.stripe_of(slot);
-        let (stripe, prepared) = self.lock_stripe_with_room(number, namespace, bytes, now_ms)?;
+        let (stripe, prepared) = self.reserve_and_lock_stripe(number, namespace, bytes, now_ms)?;
         Ok(Guard::new(self, number, stripe, slot, Some(prepared)))
     }
 

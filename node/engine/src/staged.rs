@@ -16,13 +16,13 @@
 use crate::budget::Budget;
 use crate::item::{self, HEADER_MAX, Head, NEVER, tick_of};
 use crate::pages::{PageRun, pages_for};
-use crate::tags::{TAGS_MAX, Tags, room_for_tags};
+use crate::tags::{TAGS_MAX, Tags, max_tag_bytes};
 use crate::value::{Kind, Large, Value};
 use crate::{Engine, NamespaceId, OutOfMemory, Refused, charge};
 use std::sync::Arc;
 
 /// Bytes before the key: room for the longest head.
-const GAP: usize = HEADER_MAX + room_for_tags(TAGS_MAX);
+const GAP: usize = HEADER_MAX + max_tag_bytes(TAGS_MAX);
 
 /// A value that is not stored yet. Dropped, it gives its memory back.
 #[derive(Debug)]
@@ -189,7 +189,7 @@ impl Engine {
         let Some(large) = &mut staged.large else { return Ok(()) };
         let wanted = pages_for(large.heap_bytes() + 2 * ops.len() + OPS_SLACK);
         if let Some(pages) = wanted.checked_sub(staged.pages).filter(|pages| *pages > 0) {
-            self.charge_with_room(self.stripe_of(staged.slot), staged.namespace, pages, now_ms)?;
+            self.reserve_and_charge(self.stripe_of(staged.slot), staged.namespace, pages, now_ms)?;
             staged.pages = wanted;
         }
         crate::ops_in(ops).for_each(|op| large.apply(&op));
@@ -226,7 +226,7 @@ impl Engine {
         let stripe = self.stripe_of(slot);
         // An entry's length has 32 bits.
         let bytes = charge(
-            key.len() + room_for_tags(TAGS_MAX),
+            key.len() + max_tag_bytes(TAGS_MAX),
             u64::from(u32::try_from(value_bytes).map_err(|_| OutOfMemory)?),
         );
         let bytes = u32::try_from(bytes).map_err(|_| OutOfMemory)? as usize;
@@ -236,7 +236,7 @@ impl Engine {
         let arena = self.budget.shared_arena();
         let mut run = arena.reserve(arena.pages_for(bytes)).ok_or(OutOfMemory)?;
         let value_at = GAP + key.len();
-        self.grow_with_room(stripe, namespace, &mut run, arena.pages_for(value_at), now_ms)?;
+        self.reserve_and_grow(stripe, namespace, &mut run, arena.pages_for(value_at), now_ms)?;
         run.bytes_mut()[GAP..value_at].copy_from_slice(key);
         Ok(Staged {
             budget: Arc::clone(&self.budget),
@@ -257,7 +257,7 @@ impl Engine {
         let from = GAP + staged.key_len + staged.filled;
         let pages = self.budget.arena().pages_for(from + bytes.len()).saturating_sub(pages_for(run.len()));
         if pages > 0 {
-            self.grow_with_room(self.stripe_of(staged.slot), staged.namespace, run, pages, now_ms)?;
+            self.reserve_and_grow(self.stripe_of(staged.slot), staged.namespace, run, pages, now_ms)?;
         }
         run.bytes_mut()[from..from + bytes.len()].copy_from_slice(bytes);
         staged.filled += bytes.len();

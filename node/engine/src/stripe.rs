@@ -65,7 +65,7 @@ const VISITS_PER_STEP: usize = 4096;
 const SEGMENTS_PER_SPACE: u64 = 192;
 
 /// Of its bytes, one in so many is left unused behind a collection or a string that has outgrown its place, for what it grows by next.
-pub const ROOM_TO_GROW: usize = 8;
+pub const GROWTH_PADDING_DIVISOR: usize = 8;
 
 /// Bytes of an entry that are asked for ahead at most; the processor itself goes on with what is read in order.
 const PREFETCHED_MAX: u32 = 256;
@@ -203,7 +203,7 @@ pub struct Stripe {
     pub leases: FillLeases,
     pub fills: FillLog,
     /// Records of what became of keys that namespaces may still have beside those they have.
-    room_for_records: usize,
+    record_capacity: usize,
     /// Bytes that pressure asks to be reclaimed and that were not yet.
     pub debt: u64,
 }
@@ -263,7 +263,7 @@ impl Stripe {
             invalid: invalid::Pass::default(),
             leases: FillLeases::new(bytes),
             fills: FillLog::new(bytes),
-            room_for_records: miss_causes::room_for_records(bytes),
+            record_capacity: miss_causes::record_capacity(bytes),
             debt: 0,
         }
     }

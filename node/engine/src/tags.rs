@@ -145,7 +145,7 @@ pub(crate) fn encode(logical_time: u64, hashes: impl IntoIterator<Item = TagHash
 }
 
 /// Bytes that so many tags take in an entry, at most.
-pub const fn room_for_tags(count: usize) -> usize {
+pub const fn max_tag_bytes(count: usize) -> usize {
     HASH_BYTES * if count < TAGS_MAX { count } else { TAGS_MAX }
 }
 

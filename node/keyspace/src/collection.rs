@@ -24,10 +24,10 @@ use dcache_protocol::resp::reply::Reply;
 const COUNT_MAX: usize = 10_000;
 
 /// Room beyond what is added for a small collection that moves as a whole.
-const BLOCK_ROOM: usize = 1024;
+const BLOCK_HEADROOM: usize = 1024;
 
 /// Room for one element beside its bytes.
-const ELEMENT_ROOM: usize = 64;
+const ELEMENT_OVERHEAD: usize = 64;
 
 /// Most elements drawn with repetition at a time, so that a reply stays within bounds.
 const DRAWN_MAX: i64 = 1 << 24;
@@ -81,8 +81,8 @@ pub(super) fn is(arg: &[u8], argument: &str) -> bool {
 
 /// Room for elements that are added.
 #[inline]
-pub(super) fn room<'a>(elements: impl Iterator<Item = &'a [u8]>) -> usize {
-    elements.map(|element| element.len() + ELEMENT_ROOM).sum()
+pub(super) fn bytes_needed<'a>(elements: impl Iterator<Item = &'a [u8]>) -> usize {
+    elements.map(|element| element.len() + ELEMENT_OVERHEAD).sum()
 }
 
 /// As Redis reads a score: infinities that are said, no NaN, and nothing before or behind it.
@@ -150,26 +150,26 @@ impl<'a> Context<'a> {
         self.value(guard, key).map(|value| value.as_sorted_set().ok_or(WireError::WrongType)).transpose()
     }
 
-    /// Changes a collection, or makes one. `room`: see [`room`]. `events`: the events of what it did.
+    /// Changes a collection, or makes one. `reserve`: see [`reserve`]. `events`: the events of what it did.
     #[inline]
     pub fn edit<R>(
         &self,
         key: &[u8],
         kind: Kind,
-        room: usize,
+        reserve: usize,
         events: impl FnOnce(&R) -> EventNames,
         change: impl FnOnce(&mut Edit) -> Result<R, WireError>,
     ) -> Result<R, WireError> {
         let namespace = self.namespace_of(key);
-        let mut guard = self.lock_for(key, namespace, room)?;
-        self.edit_in(&mut guard, key, kind, room, events, change)
+        let mut guard = self.lock_for(key, namespace, reserve)?;
+        self.edit_in(&mut guard, key, kind, reserve, events, change)
     }
 
     /// Locks a key's slot with room for what a change adds.
     #[inline]
-    pub fn lock_for(&self, key: &[u8], namespace: NamespaceId, room: usize) -> Result<Guard<'a>, WireError> {
+    pub fn lock_for(&self, key: &[u8], namespace: NamespaceId, reserve: usize) -> Result<Guard<'a>, WireError> {
         self.may_have_collections()?;
-        self.lock_with_room(key, namespace, room + BLOCK_ROOM)
+        self.reserve_and_lock(key, namespace, reserve + BLOCK_HEADROOM)
     }
 
     /// Takes elements out of a collection, which needs no room.
@@ -208,11 +208,11 @@ impl<'a> Context<'a> {
         guard: &mut Guard<'_>,
         key: &[u8],
         kind: Kind,
-        room: usize,
+        reserve: usize,
         events: impl FnOnce(&R) -> EventNames,
         change: impl FnOnce(&mut Edit) -> Result<R, WireError>,
     ) -> Result<R, WireError> {
-        let (result, key_change) = self.edit_without_events(guard, key, kind, room, change)?;
+        let (result, key_change) = self.edit_without_events(guard, key, kind, reserve, change)?;
         if self.keyspace.events.are_watched() {
             self.notify_change(key, kind, events(&result), key_change);
         }
@@ -226,14 +226,14 @@ impl<'a> Context<'a> {
         guard: &mut Guard<'_>,
         key: &[u8],
         kind: Kind,
-        room: usize,
+        reserve: usize,
         change: impl FnOnce(&mut Edit) -> Result<R, WireError>,
     ) -> Result<(R, KeyChange), WireError> {
         let namespace = self.namespace_of(key);
         let expires_at_ms = self.expiry_of_write(namespace, None);
         let place = (self.database, key);
         let mut key_change = KeyChange::Same;
-        let changed = guard.edit(place, kind, namespace, expires_at_ms, room, self.now_ms, |edit| {
+        let changed = guard.edit(place, kind, namespace, expires_at_ms, reserve, self.now_ms, |edit| {
             let was_empty = edit.is_empty();
             let result = change(edit);
             key_change = match (was_empty, edit.is_empty()) {
@@ -305,7 +305,8 @@ impl<'a> Context<'a> {
     ) -> Result<(Guard<'a>, bool), WireError> {
         self.may_have_collections()?;
         let namespace = self.namespace_of(key);
-        let mut guard = self.lock_with_room(key, namespace, ValueRef::from(&value).beside_key().len() + tags.room())?;
+        let mut guard =
+            self.reserve_and_lock(key, namespace, ValueRef::from(&value).beside_key().len() + tags.bytes_needed())?;
         let is_new = self.keyspace.events.are_watched() && guard.peek(self.database, key, self.now_ms).is_none();
         let expires_at_ms = self.expiry_of_write(namespace, requested_ms);
         tags.give(self, &mut guard, key);

@@ -202,27 +202,27 @@ impl<'a> Context<'a> {
 
     /// Locks a key's slot once there is room for a value of `value_bytes` under it.
     #[inline]
-    pub fn lock_with_room(
+    pub fn reserve_and_lock(
         &self,
         key: &[u8],
         namespace: NamespaceId,
         value_bytes: usize,
     ) -> Result<Guard<'a>, WireError> {
-        self.lock_place_with_room(self.place_of(key), key, namespace, value_bytes)
+        self.reserve_and_lock_place(self.place_of(key), key, namespace, value_bytes)
     }
 
     /// The same for a key of another database, which this node serves.
-    pub fn lock_with_room_in(
+    pub fn reserve_and_lock_in(
         &self,
         database: u16,
         key: &[u8],
         namespace: NamespaceId,
         value_bytes: usize,
     ) -> Result<Guard<'a>, WireError> {
-        self.lock_place_with_room(KeyPlace::new(&self.keyspace.engine, database, key), key, namespace, value_bytes)
+        self.reserve_and_lock_place(KeyPlace::new(&self.keyspace.engine, database, key), key, namespace, value_bytes)
     }
 
-    fn lock_place_with_room(
+    fn reserve_and_lock_place(
         &self,
         place: KeyPlace,
         key: &[u8],
@@ -230,7 +230,7 @@ impl<'a> Context<'a> {
         value_bytes: usize,
     ) -> Result<Guard<'a>, WireError> {
         let bytes = charge(key.len(), value_bytes as u64);
-        let guard = self.keyspace.engine.lock_with_room(place.slot.number(), namespace, bytes, self.now_ms);
+        let guard = self.keyspace.engine.reserve_and_lock(place.slot.number(), namespace, bytes, self.now_ms);
         let guard = guard.map_err(|OutOfMemory| WireError::OutOfMemory)?;
         Ok(guard.knows(place.database, key, place.hash))
     }

@@ -169,7 +169,7 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
         None => context.delete_for_nothing(key)?,
         Some(Value::String(text)) => {
             let namespace = context.namespace_of(key);
-            let mut guard = context.lock_with_room(key, namespace, text.len() + tags.room())?;
+            let mut guard = context.reserve_and_lock(key, namespace, text.len() + tags.bytes_needed())?;
             let expires_at_ms = context.expiry_of_write(namespace, requested_ms);
             // If they were invalidated since, the value is stored and dead, as the one it came from.
             tags.give(context, &mut guard, key);

@@ -3,7 +3,7 @@
 //! A search looks at the ranges of scores of nine cells around the center, of a size at which they cover the shape, and measures
 //! each place in them on a sphere of Redis's radius. Geohash: Gustavo Niemeyer, 2008. Left out: sorted sets as such.
 
-use super::collection::{error, is, parse_double, room};
+use super::collection::{bytes_needed, error, is, parse_double};
 use super::sorted_set::{Adding, store};
 use crate::Context;
 use crate::number::parse_integer;
@@ -158,9 +158,9 @@ pub fn geoadd(context: &mut Context<'_>) -> Result<(), WireError> {
         Ok((cell.bits as f64, rest.get(at + 2).unwrap_or_default()))
     };
     let elements: Vec<(f64, &[u8])> = (0..rest.len()).step_by(3).map(element).collect::<Result<_, _>>()?;
-    let room = room(elements.iter().map(|element| element.1));
+    let reserve = bytes_needed(elements.iter().map(|element| element.1));
     let (new, changed) = context
-        .edit(context.arg(1), Kind::SortedSet, room, Adding::event_names, |set| adding.put_all(set, &elements))?;
+        .edit(context.arg(1), Kind::SortedSet, reserve, Adding::event_names, |set| adding.put_all(set, &elements))?;
     context.reply.integer((new + if adding.returns_changed { changed } else { 0 }) as i64);
     Ok(())
 }

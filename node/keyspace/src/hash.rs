@@ -3,7 +3,7 @@
 //! A field whose time has come is not there, wherever it is asked for. What a change leaves of a field's expiry: HSET takes it
 //! away, HINCRBY and HINCRBYFLOAT keep it.
 
-use super::collection::{EventNames, ScanOptions, distinct, error, is, parse_draws, room, when};
+use super::collection::{EventNames, ScanOptions, bytes_needed, distinct, error, is, parse_draws, when};
 use crate::Context;
 use crate::number::{Extended, TEXT_BYTES_MAX, parse_integer};
 use dcache_engine::{Edit, HashRef, Kind};
@@ -38,7 +38,7 @@ fn put_pairs(context: &Context<'_>) -> Result<i64, WireError> {
     context.edit(
         context.arg(1),
         Kind::Hash,
-        room(args.iter().skip(2)),
+        bytes_needed(args.iter().skip(2)),
         |_| &["hset"],
         |hash| {
             let put = |at: usize| hash.put_field(&args[at], &args[at + 1], None);
@@ -52,7 +52,7 @@ pub fn hsetnx(context: &mut Context<'_>) -> Result<(), WireError> {
     let is_set = context.edit(
         context.arg(1),
         Kind::Hash,
-        room([field, value].into_iter()),
+        bytes_needed([field, value].into_iter()),
         |is_set| when(*is_set, &["hset"]),
         |hash| {
             let is_absent = hash_of(hash).get(field).is_none();
@@ -156,7 +156,7 @@ pub fn hincrby(context: &mut Context<'_>) -> Result<(), WireError> {
     let sum = context.edit(
         context.arg(1),
         Kind::Hash,
-        room([field].into_iter()),
+        bytes_needed([field].into_iter()),
         |_| &["hincrby"],
         |hash| {
             let (value, expires_at_ms) = match hash_of(hash).find(field) {
@@ -183,7 +183,7 @@ pub fn hincrbyfloat(context: &mut Context<'_>) -> Result<(), WireError> {
     let sum = context.edit(
         context.arg(1),
         Kind::Hash,
-        room([field].into_iter()) + TEXT_BYTES_MAX,
+        bytes_needed([field].into_iter()) + TEXT_BYTES_MAX,
         |_| &["hincrbyfloat"],
         |hash| {
             let (value, expires_at_ms) = match hash_of(hash).find(field) {
@@ -521,7 +521,7 @@ pub fn hsetex(context: &mut Context<'_>) -> Result<(), WireError> {
         Some(_) => &["hset", "hexpire"],
         None => &["hset"],
     };
-    let is_set = context.edit(context.arg(1), Kind::Hash, room(pairs.iter().copied()), events, |hash| {
+    let is_set = context.edit(context.arg(1), Kind::Hash, bytes_needed(pairs.iter().copied()), events, |hash| {
         let is_there = |pair: &[&[u8]]| hash_of(hash).get(pair[0]).is_some();
         let is_met = match lasting.condition {
             Some("fnx") => !pairs.chunks(2).any(is_there),

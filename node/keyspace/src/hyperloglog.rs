@@ -180,7 +180,7 @@ fn is_sparse(value: ValueRef<'_>) -> bool {
 pub fn pfadd(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let namespace = context.namespace_of(key);
-    let mut guard = context.lock_with_room(key, namespace, DENSE_BYTES)?;
+    let mut guard = context.reserve_and_lock(key, namespace, DENSE_BYTES)?;
     let (mut registers, may_be_sparse, expires_at_ms, mut is_changed) =
         match guard.peek(context.database, key, context.now_ms) {
             Some(entry) => (registers_of(entry.value())?, is_sparse(entry.value()), entry.expires_at_ms(), false),
@@ -227,7 +227,7 @@ pub fn pfmerge(context: &mut Context<'_>) -> Result<(), WireError> {
     let (registers, is_dense) = union(context, context.args.iter().skip(1))?;
     let namespace = context.namespace_of(key);
     let text = write(&registers, !is_dense);
-    let mut guard = context.lock_with_room(key, namespace, text.len())?;
+    let mut guard = context.reserve_and_lock(key, namespace, text.len())?;
     let expires_at_ms = match guard.peek(context.database, key, context.now_ms) {
         Some(entry) => entry.expires_at_ms(),
         None => context.expiry_of_write(namespace, None),

@@ -363,7 +363,7 @@ fn rename_to(context: &Context<'_>, replaces: bool) -> Result<bool, WireError> {
     // What a large collection takes moves along with it.
     let bytes_of = |value: ValueRef<'_>| value.beside_key().len();
     let visited = context.lock(source).peek(context.database, source, context.now_ms).map(|e| bytes_of(e.value()));
-    let mut guard = context.lock_with_room(target, namespace, visited.unwrap_or(0))?;
+    let mut guard = context.reserve_and_lock(target, namespace, visited.unwrap_or(0))?;
     if !replaces && is_there(&mut guard, target) {
         return Ok(false);
     }
@@ -414,8 +414,8 @@ fn rename_between_slots(context: &Context<'_>, replaces: bool, namespace: Namesp
     drop(guard);
     let (value, expires_at_ms) = taken.ok_or(WireError::NoSuchKey)?;
     let put = |key: &[u8], value: Value, namespace: NamespaceId, expires_at_ms: Option<u64>| {
-        let room = ValueRef::from(&value).beside_key().len() + tags.len();
-        let mut guard = match context.lock_with_room(key, namespace, room) {
+        let reserve = ValueRef::from(&value).beside_key().len() + tags.len();
+        let mut guard = match context.reserve_and_lock(key, namespace, reserve) {
             Ok(guard) => guard,
             Err(error) => return Err((error, value)),
         };
@@ -482,8 +482,8 @@ fn put_copy(
     replaces: bool,
 ) -> Result<bool, WireError> {
     let namespace = context.namespaces.of(database, target);
-    let room = ValueRef::from(&value).beside_key().len() + tags.len();
-    let mut guard = context.lock_with_room_in(database, target, namespace, room)?;
+    let reserve = ValueRef::from(&value).beside_key().len() + tags.len();
+    let mut guard = context.reserve_and_lock_in(database, target, namespace, reserve)?;
     if !replaces && guard.peek(database, target, context.now_ms).is_some() {
         return Ok(false);
     }
@@ -528,7 +528,7 @@ pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
     let bytes_of = |value: ValueRef<'_>| value.beside_key().len();
     let visited = context.lock(key).peek(context.database, key, context.now_ms).map(|e| bytes_of(e.value()));
     let bytes = visited.unwrap_or(0);
-    let mut guard = context.lock_with_room(key, namespace, bytes)?;
+    let mut guard = context.reserve_and_lock(key, namespace, bytes)?;
     let is_free = guard.peek(database, key, context.now_ms).is_none();
     let found = guard.peek(context.database, key, context.now_ms).filter(|_| is_free);
     // What a large collection takes moves along with it, and is not copied.

@@ -1,6 +1,6 @@
 //! Commands on lists. Left out: the blocking ones (`blocking.rs`), which are these asked again when something was pushed.
 
-use super::collection::{EventNames, KeyChange, error, is, room, when};
+use super::collection::{EventNames, KeyChange, bytes_needed, error, is, when};
 use super::sorted_set::{counted_keys, pop_count, positive};
 use crate::Context;
 use crate::number::parse_integer;
@@ -75,7 +75,7 @@ impl ListEnd {
 fn push(context: &mut Context<'_>, end: ListEnd, if_there: bool) -> Result<(), WireError> {
     let items = context.args.from(2);
     let events = |length: &usize| when(*length > 0, end.pushed());
-    let length = context.edit(context.arg(1), Kind::List, room(items.iter()), events, |list| {
+    let length = context.edit(context.arg(1), Kind::List, bytes_needed(items.iter()), events, |list| {
         if !if_there || !list_of(list).is_empty() {
             items.iter().for_each(|item| end.push(list, item));
         }
@@ -181,7 +181,7 @@ pub fn lset(context: &mut Context<'_>) -> Result<(), WireError> {
     context.edit(
         context.arg(1),
         Kind::List,
-        room([item].into_iter()),
+        bytes_needed([item].into_iter()),
         |()| &["lset"],
         |list| {
             let count = list_of(list).len();
@@ -206,7 +206,7 @@ pub fn linsert(context: &mut Context<'_>) -> Result<(), WireError> {
         _ => return Err(WireError::Syntax),
     };
     let events = |length: &i64| when(*length > 0, &["linsert"]);
-    let length = context.edit(context.arg(1), Kind::List, room([item].into_iter()), events, |list| {
+    let length = context.edit(context.arg(1), Kind::List, bytes_needed([item].into_iter()), events, |list| {
         let count = list_of(list).len();
         if count == 0 {
             return Ok(0);
@@ -385,8 +385,8 @@ pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -
         let index = if from == ListEnd::Left { 0 } else { list.len() - 1 };
         list.get(index).map_or(0, <[u8]>::len)
     };
-    let room = longest + 64;
-    let mut guard = context.lock_for(target, namespace, room)?;
+    let reserve = longest + 64;
+    let mut guard = context.lock_for(target, namespace, reserve)?;
     let kind_of = |guard: &mut dcache_engine::Guard<'_>| {
         guard.peek(context.database, target, context.now_ms).map(|entry| entry.value().kind())
     };
@@ -394,7 +394,7 @@ pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -
         return Err(WireError::WrongType);
     }
     if source == target {
-        let (moved, left) = context.edit_without_events(&mut guard, source, Kind::List, room, |list| {
+        let (moved, left) = context.edit_without_events(&mut guard, source, Kind::List, reserve, |list| {
             let item = from.pop(list, 1).pop();
             item.iter().for_each(|item| to.push(list, item));
             Ok(item)
@@ -413,7 +413,7 @@ pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -
                 &mut guard,
                 target,
                 Kind::List,
-                room,
+                reserve,
                 |()| to.pushed(),
                 |list| {
                     to.push(list, item);
@@ -421,7 +421,7 @@ pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -
                 },
             );
             if let Err(why) = pushed {
-                context.edit_without_events(&mut guard, source, Kind::List, room, |list| {
+                context.edit_without_events(&mut guard, source, Kind::List, reserve, |list| {
                     from.push(list, item);
                     Ok(())
                 })?;
@@ -439,7 +439,7 @@ pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -
             context.edit(
                 key,
                 Kind::List,
-                room,
+                reserve,
                 |()| names,
                 |list| {
                     end.push(list, item);

@@ -1,6 +1,6 @@
 //! Commands on sets.
 
-use super::collection::{ScanOptions, SetOperation, SlotLock, distinct, error, is, room, when};
+use super::collection::{ScanOptions, SetOperation, SlotLock, bytes_needed, distinct, error, is, when};
 use super::sorted_set::positive;
 use crate::Context;
 use crate::number::parse_integer;
@@ -17,7 +17,7 @@ pub fn sadd(context: &mut Context<'_>) -> Result<(), WireError> {
     let added = context.edit(
         context.arg(1),
         Kind::Set,
-        room(members.iter()),
+        bytes_needed(members.iter()),
         |added| when(*added > 0, &["sadd"]),
         |set| Ok(members.iter().filter(|member| set.add(member)).count()),
     )?;
@@ -169,7 +169,7 @@ pub fn spop(context: &mut Context<'_>) -> Result<(), WireError> {
 /// With both in one slot under one lock; otherwise the member goes back if it cannot arrive.
 pub fn smove(context: &mut Context<'_>) -> Result<(), WireError> {
     let (source, target, member) = (context.arg(1), context.arg(2), context.arg(3));
-    let room = member.len() + 64;
+    let reserve = member.len() + 64;
     let is_there = {
         let mut kept = SlotLock::new();
         let is_there = peeked(context, kept.of(context, source), source)?.map(|set| set.contains(member));
@@ -186,17 +186,17 @@ pub fn smove(context: &mut Context<'_>) -> Result<(), WireError> {
     let put = |set: &mut Edit| Ok(set.add(member));
     let (taken, added) = (|is: &bool| when(*is, &["srem"]), |is: &bool| when(*is, &["sadd"]));
     let is_moved = if context.slot_of(source) == context.slot_of(target) {
-        let mut guard = context.lock_for(target, context.namespace_of(target), room)?;
+        let mut guard = context.lock_for(target, context.namespace_of(target), reserve)?;
         let is_moved = context.edit_in(&mut guard, source, Kind::Set, 0, taken, take)?;
-        if is_moved && let Err(why) = context.edit_in(&mut guard, target, Kind::Set, room, added, put) {
-            context.edit_in(&mut guard, source, Kind::Set, room, added, put)?;
+        if is_moved && let Err(why) = context.edit_in(&mut guard, target, Kind::Set, reserve, added, put) {
+            context.edit_in(&mut guard, source, Kind::Set, reserve, added, put)?;
             return Err(why);
         }
         is_moved
     } else {
         let is_moved = context.shrink(source, Kind::Set, taken, take)?;
-        if is_moved && let Err(why) = context.edit(target, Kind::Set, room, added, put) {
-            context.edit(source, Kind::Set, room, added, put)?;
+        if is_moved && let Err(why) = context.edit(target, Kind::Set, reserve, added, put) {
+            context.edit(source, Kind::Set, reserve, added, put)?;
             return Err(why);
         }
         is_moved

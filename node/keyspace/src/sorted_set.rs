@@ -7,7 +7,7 @@
 pub mod combine;
 
 use super::collection::{
-    EventNames, ScanOptions, distinct, error, is, parse_bound, parse_double, parse_draws, room, when,
+    EventNames, ScanOptions, bytes_needed, distinct, error, is, parse_bound, parse_double, parse_draws, when,
 };
 use crate::Context;
 use crate::number::parse_integer;
@@ -131,10 +131,10 @@ pub fn zadd(context: &mut Context<'_>) -> Result<(), WireError> {
 
 fn add(context: &mut Context<'_>, adding: Adding, elements: &[(f64, &[u8])]) -> Result<(), WireError> {
     let key = context.arg(1);
-    let room = room(elements.iter().map(|element| element.1));
+    let reserve = bytes_needed(elements.iter().map(|element| element.1));
     if adding.adds_up {
         let events = |added: &Added| when(matches!(added, Added::New(_) | Added::Changed(_)), &["zincr"]);
-        let added = context.edit(key, Kind::SortedSet, room, events, |set| {
+        let added = context.edit(key, Kind::SortedSet, reserve, events, |set| {
             let (score, member) = elements[0];
             adding.put(set, member, score)
         })?;
@@ -145,7 +145,7 @@ fn add(context: &mut Context<'_>, adding: Adding, elements: &[(f64, &[u8])]) -> 
         return Ok(());
     }
     let (new, changed) =
-        context.edit(key, Kind::SortedSet, room, Adding::event_names, |set| adding.put_all(set, elements))?;
+        context.edit(key, Kind::SortedSet, reserve, Adding::event_names, |set| adding.put_all(set, elements))?;
     context.reply.integer((new + if adding.returns_changed { changed } else { 0 }) as i64);
     Ok(())
 }

@@ -6,7 +6,7 @@ pub mod groups;
 pub mod info;
 pub mod read;
 
-use super::collection::{error, is, room, when};
+use super::collection::{bytes_needed, error, is, when};
 use crate::number::parse_integer;
 use crate::{Context, wrong_arity};
 use dcache_engine::{Edit, Guard, Keep, Kind, Limit, Precision, Stream, StreamEntry, StreamId};
@@ -228,8 +228,8 @@ pub fn xadd(context: &mut Context<'_>) -> Result<(), WireError> {
         return Err(error("The ID specified in XADD must be greater than 0-0"));
     }
     let fields: Vec<(&[u8], &[u8])> = pairs.iter().map(|[name, value]| (*name, *value)).collect();
-    let (namespace, room) = (context.namespace_of(key), room(texts.iter().copied()));
-    let mut guard = context.lock_for(key, namespace, room)?;
+    let (namespace, reserve) = (context.namespace_of(key), bytes_needed(texts.iter().copied()));
+    let mut guard = context.lock_for(key, namespace, reserve)?;
     if options.only_if_there && context.stream_unread(&mut guard, key)?.is_none() {
         context.reply.null();
         return Ok(());
@@ -237,7 +237,7 @@ pub fn xadd(context: &mut Context<'_>) -> Result<(), WireError> {
     let events = |(_, trimmed): &(StreamId, u64)| if *trimmed > 0 { &["xadd", "xtrim"][..] } else { &["xadd"] };
     // Ids are moments that users know.
     let now_ms = context.keyspace.unix.at(context.now_ms);
-    let (id, _) = context.edit_in(&mut guard, key, Kind::Stream, room, events, |edit| {
+    let (id, _) = context.edit_in(&mut guard, key, Kind::Stream, reserve, events, |edit| {
         let id = append(edit, options.id, now_ms, &fields)?;
         Ok((id, options.trim.map_or(0, |how| trim(edit, how))))
     })?;

@@ -103,7 +103,7 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
     let requested_ms = options.expiry.at_ms(context, "set")?;
     let tags = options.tags.with_those_of(context, options.parts.map(|at| context.arg(SET_OPTIONS + at)))?;
     let namespace = context.namespace_of(key);
-    let mut guard = context.lock_with_room(key, namespace, value.len() + tags.room())?;
+    let mut guard = context.reserve_and_lock(key, namespace, value.len() + tags.bytes_needed())?;
     // A value that was made for a lease is as old as that.
     let since = options.lease.map(|token| guard.lease_logical_time(context.database, key, token));
     let is_valid = match since {
@@ -185,7 +185,7 @@ fn set_for(context: &mut Context<'_>, unit: TimeUnit, command: &'static str) -> 
 pub fn setnx(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, value) = (context.arg(1), context.arg(2));
     let namespace = context.namespace_of(key);
-    let mut guard = context.lock_with_room(key, namespace, value.len())?;
+    let mut guard = context.reserve_and_lock(key, namespace, value.len())?;
     let is_absent = guard.peek(context.database, key, context.now_ms).is_none();
     if is_absent {
         let expires_at_ms = context.expiry_of_write(namespace, None);
@@ -215,9 +215,9 @@ pub fn msetnx(context: &mut Context<'_>) -> Result<(), WireError> {
     let is_taken = |guard: &mut Guard<'_>, key: &[u8]| guard.peek(context.database, key, context.now_ms).is_some();
     if is_one_place {
         let namespace = context.namespace_of(first);
-        // The room of all pairs but the first key, which `lock_with_room` counts itself.
+        // The room of all pairs but the first key, which `reserve_and_lock` counts itself.
         let bytes: usize = pairs().map(|(key, value)| key.len() + value.len() + ENTRY_OVERHEAD as usize).sum();
-        let mut guard = context.lock_with_room(first, namespace, bytes)?;
+        let mut guard = context.reserve_and_lock(first, namespace, bytes)?;
         if pairs().any(|(key, _)| is_taken(&mut guard, key)) {
             context.reply.integer(0);
             return Ok(());
@@ -243,7 +243,7 @@ pub fn msetnx(context: &mut Context<'_>) -> Result<(), WireError> {
 pub fn getset(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, value) = (context.arg(1), context.arg(2));
     let namespace = context.namespace_of(key);
-    let mut guard = context.lock_with_room(key, namespace, value.len())?;
+    let mut guard = context.reserve_and_lock(key, namespace, value.len())?;
     match context.read(&mut guard, key, namespace) {
         Some(entry) => context.reply.bulk(string(entry.value())?),
         None => context.reply.null(),
@@ -329,7 +329,7 @@ pub fn decrby(context: &mut Context<'_>) -> Result<(), WireError> {
 fn add(context: &mut Context<'_>, by: i64) -> Result<(), WireError> {
     let key = context.arg(1);
     let namespace = context.namespace_of(key);
-    let mut guard = context.lock_with_room(key, namespace, INTEGER_BYTES)?;
+    let mut guard = context.reserve_and_lock(key, namespace, INTEGER_BYTES)?;
     let (value, expires_at_ms) = match guard.peek(context.database, key, context.now_ms) {
         Some(entry) => (parse_integer(string(entry.value())?).ok_or(WireError::NotInteger)?, entry.expires_at_ms()),
         None => (0, context.expiry_of_write(namespace, None)),
@@ -343,9 +343,9 @@ fn add(context: &mut Context<'_>, by: i64) -> Result<(), WireError> {
 pub fn incrbyfloat(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let namespace = context.namespace_of(key);
-    let mut room = FLOAT_BYTES;
+    let mut reserve = FLOAT_BYTES;
     loop {
-        let mut guard = context.lock_with_room(key, namespace, room)?;
+        let mut guard = context.reserve_and_lock(key, namespace, reserve)?;
         let (value, expires_at_ms) = match guard.peek(context.database, key, context.now_ms) {
             Some(entry) => (Some(string(entry.value())?), entry.expires_at_ms()),
             None => (None, context.expiry_of_write(namespace, None)),
@@ -357,13 +357,13 @@ pub fn incrbyfloat(context: &mut Context<'_>) -> Result<(), WireError> {
             return Err(WireError::NanOrInfinity);
         }
         let text = sum.to_text();
-        if text.len() <= room {
+        if text.len() <= reserve {
             put(context, &mut guard, key, text.as_bytes(), expires_at_ms, namespace, "incrbyfloat")?;
             context.reply.bulk(text);
             return Ok(());
         }
         // Longer than usual: once more with the room the longest needs.
-        room = crate::number::PRINTED_BYTES_MAX;
+        reserve = crate::number::PRINTED_BYTES_MAX;
     }
 }
 
@@ -379,11 +379,11 @@ pub(super) fn splice<R>(
     if context.level < SPLICES {
         return Ok(None);
     }
-    let mut room = None;
+    let mut reserve = None;
     loop {
-        let mut guard = match room {
+        let mut guard = match reserve {
             None => context.lock(key),
-            Some(bytes) => context.lock_with_room(key, namespace, bytes)?,
+            Some(bytes) => context.reserve_and_lock(key, namespace, bytes)?,
         };
         let Some(entry) = guard.peek(context.database, key, context.now_ms) else { return Ok(None) };
         let value = string(entry.value())?;
@@ -397,10 +397,10 @@ pub(super) fn splice<R>(
             patch.splice(0..0, std::iter::repeat_n(0, at - before));
         }
         let place = (context.database, key);
-        match guard.splice(place, at.min(before), &patch, room.is_some(), context.now_ms).map_err(refused)? {
+        match guard.splice(place, at.min(before), &patch, reserve.is_some(), context.now_ms).map_err(refused)? {
             Spliced::Done => return Ok(Some((after, result))),
             Spliced::Missing => return Ok(None),
-            Spliced::NeedsRoom(bytes) => room = Some(bytes),
+            Spliced::NeedsSpace(bytes) => reserve = Some(bytes),
         }
     }
 }
@@ -420,7 +420,7 @@ pub fn append(context: &mut Context<'_>) -> Result<(), WireError> {
         context.reply.integer(length as i64);
         return Ok(());
     }
-    let mut guard = context.lock_with_room(key, namespace, more.len())?;
+    let mut guard = context.reserve_and_lock(key, namespace, more.len())?;
     let (value, expires_at_ms) = match guard.peek(context.database, key, context.now_ms) {
         Some(entry) => {
             let value = string(entry.value())?;
@@ -459,17 +459,17 @@ pub fn setrange(context: &mut Context<'_>) -> Result<(), WireError> {
         context.reply.integer(length as i64);
         return Ok(());
     }
-    let mut room = end.saturating_sub(length_before);
+    let mut reserve = end.saturating_sub(length_before);
     loop {
-        let mut guard = context.lock_with_room(key, namespace, room)?;
+        let mut guard = context.reserve_and_lock(key, namespace, reserve)?;
         let (mut value, expires_at_ms) = match guard.peek(context.database, key, context.now_ms) {
-            Some(entry) if end.saturating_sub(string(entry.value())?.len()) <= room => {
+            Some(entry) if end.saturating_sub(string(entry.value())?.len()) <= reserve => {
                 (string(entry.value())?.to_vec(), entry.expires_at_ms())
             }
-            None if end <= room => (Vec::new(), context.expiry_of_write(namespace, None)),
+            None if end <= reserve => (Vec::new(), context.expiry_of_write(namespace, None)),
             // It became shorter, or was evicted, since its length was read: once more with the room the whole needs.
             _ => {
-                room = end;
+                reserve = end;
                 continue;
             }
         };
@@ -486,7 +486,7 @@ pub fn setrange(context: &mut Context<'_>) -> Result<(), WireError> {
 fn store(context: &Context<'_>, key: &[u8], value: &[u8], requested_ms: Option<u64>) -> Result<(), WireError> {
     let namespace = context.namespace_of(key);
     let expires_at_ms = context.expiry_of_write(namespace, requested_ms);
-    let mut guard = context.lock_with_room(key, namespace, value.len())?;
+    let mut guard = context.reserve_and_lock(key, namespace, value.len())?;
     guard.untag();
     put_whole(context, &mut guard, key, value, expires_at_ms, namespace)?;
     Ok(())

@@ -39,14 +39,15 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
     };
     let from = if area.width >= WIDE { 30 } else { 0 };
     let hot = |width: usize| {
-        let room = width.saturating_sub(49 + from);
-        let head = format!("{:<room$}{:>8}{:>13}{:>6}{:>11}  {:<9}", "KEY", "REQ/S", "SHARE", "HIT", "OUT/S", "NODE");
+        let available = width.saturating_sub(49 + from);
+        let head =
+            format!("{:<available$}{:>8}{:>13}{:>6}{:>11}  {:<9}", "KEY", "REQ/S", "SHARE", "HIT", "OUT/S", "NODE");
         let row = |row: &UsageRow| {
             let node = short(row.node.as_deref().unwrap_or("-"), 8, &app.theme);
             let clients = if from > 0 { short(&row.clients.join(", "), from, &app.theme) } else { String::new() };
             format!(
                 "{}{:>11}  {node:<9}{clients}",
-                row_label(app, row, room),
+                row_label(app, row, available),
                 format_size(row.bytes_out_a_second as u64)
             )
         };
@@ -57,9 +58,9 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
     };
     list(app, frame, top, title, hot);
     list(app, frame, groups, "Groups (dcache keys groups)".into(), |width| {
-        let room = width.saturating_sub(53);
+        let available = width.saturating_sub(53);
         let head = format!(
-            "{:<room$}{:>8}{:>13}{:>6}{:>8}{:>10}{:>8}",
+            "{:<available$}{:>8}{:>13}{:>6}{:>8}{:>10}{:>8}",
             "GROUP", "REQ/S", "SHARE", "HIT", "KEYS", "MEMORY", "TTL"
         );
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".into());
@@ -67,27 +68,32 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
             let keys = or_dash(row.keys.map(|keys| format_count(keys as f64)));
             let (memory, ttl) =
                 (or_dash(row.memory_bytes.map(format_size)), or_dash(row.ttl_ms.map(format_duration_ms)));
-            format!("{}{keys:>8}{memory:>10}{ttl:>8}", row_label(app, row, room))
+            format!("{}{keys:>8}{memory:>10}{ttl:>8}", row_label(app, row, available))
         };
         (head, usage.groups.as_ref().map(|groups| groups.items.iter().map(row).collect()))
     });
     list(app, frame, big, "Largest (dcache keys big)".into(), |width| {
-        let room = width.saturating_sub(28);
-        let head = format!("{:<room$}{:>10}  {:<7}{:<8}", "KEY", "SIZE", "TYPE", "NODE");
+        let available = width.saturating_sub(28);
+        let head = format!("{:<available$}{:>10}  {:<7}{:<8}", "KEY", "SIZE", "TYPE", "NODE");
         let row = |key: &StoredKey| {
             let (name, node) =
-                (short(&key.name, room.saturating_sub(1), &app.theme), key.node.as_deref().unwrap_or("-"));
-            format!("{name:<room$}{:>10}  {:<7}{:<8}", format_size(key.bytes), key.kind, short(node, 8, &app.theme))
+                (short(&key.name, available.saturating_sub(1), &app.theme), key.node.as_deref().unwrap_or("-"));
+            format!(
+                "{name:<available$}{:>10}  {:<7}{:<8}",
+                format_size(key.bytes),
+                key.kind,
+                short(node, 8, &app.theme)
+            )
         };
         (head, usage.largest.as_ref().map(|largest| largest.items.iter().map(row).collect()))
     });
 }
 
 /// The name of a row, and how much it is asked for.
-fn row_label(app: &App, row: &UsageRow, room: usize) -> String {
+fn row_label(app: &App, row: &UsageRow, available: usize) -> String {
     let share = row.format_share(if app.theme.ascii { "+-" } else { "±" });
-    let name = short(&row.name, room.saturating_sub(1), &app.theme);
-    format!("{name:<room$}{:>8}{share:>13}{:>6}", format_count(row.requests_a_second), row.format_hits())
+    let name = short(&row.name, available.saturating_sub(1), &app.theme);
+    format!("{name:<available$}{:>8}{share:>13}{:>6}", format_count(row.requests_a_second), row.format_hits())
 }
 
 /// Rows in a box, or why there are none. `made` gets the room for text.

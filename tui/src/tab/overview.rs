@@ -123,8 +123,8 @@ fn tile_texts(app: &App, status: &ClusterStatus) -> [Tile; 4] {
 }
 
 fn one_line(app: &App, tile: &Tile, width: usize) -> String {
-    let room = width.saturating_sub(23).min(20);
-    format!("{:<22} {}", tile.short, sparkline(&app.theme, &tile.values, room, tile.top))
+    let available = width.saturating_sub(23).min(20);
+    format!("{:<22} {}", tile.short, sparkline(&app.theme, &tile.values, available, tile.top))
 }
 
 fn draw_tile(app: &App, tile: &Tile, frame: &mut Frame<'_>, area: Rect) {
@@ -183,9 +183,9 @@ fn draw_attention(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area
     summary.push((Meaning::Plain, format!("{served}/{all} partitions served, leader {leader}, {quorum}")));
     let (name, took) = (&status.reported_by, status.collected_in_ms);
     summary.push((Meaning::Plain, format!("answered by {name} in {took} ms")));
-    let room = usize::from(area.width).saturating_sub(4);
+    let available = usize::from(area.width).saturating_sub(4);
     let lines = |(meaning, text): (Meaning, String)| {
-        let lines = wrap(&format!("{} {text}", app.theme.mark(meaning)), room, 2).into_iter();
+        let lines = wrap(&format!("{} {text}", app.theme.mark(meaning)), available, 2).into_iter();
         lines.map(move |line| Line::styled(format!(" {line}"), app.theme.style(meaning)))
     };
     let lines: Vec<Line<'_>> = summary.into_iter().flat_map(lines).collect();

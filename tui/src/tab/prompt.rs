@@ -15,20 +15,20 @@ const WIDTH_MAX: u16 = 72;
 pub fn draw(app: &App, prompt: &PendingChange, frame: &mut Frame<'_>, area: Rect) {
     let width = WIDTH_MAX.min(area.width.saturating_sub(2)).max(1);
     // Borders, and a cell at each side.
-    let room = usize::from(width.saturating_sub(4)).max(1);
-    let below = below(prompt, room);
+    let available = usize::from(width.saturating_sub(4)).max(1);
+    let below = below(prompt, available);
     let mut lines: Vec<(Meaning, String)> = Vec::new();
     for (meaning, text) in &above(app, prompt) {
         let mark = match meaning {
             Meaning::Plain => String::new(),
             marked => format!("{} ", app.theme.mark(*marked)),
         };
-        lines.extend(wrap(&format!("{mark}{text}"), room, 2).into_iter().map(|line| (*meaning, line)));
+        lines.extend(wrap(&format!("{mark}{text}"), available, 2).into_iter().map(|line| (*meaning, line)));
     }
-    let room = usize::from(area.height).saturating_sub(2 + below.len());
-    if lines.len() > room {
-        let hidden = lines.len() - room.saturating_sub(1);
-        lines.truncate(room.saturating_sub(1));
+    let available = usize::from(area.height).saturating_sub(2 + below.len());
+    if lines.len() > available {
+        let hidden = lines.len() - available.saturating_sub(1);
+        lines.truncate(available.saturating_sub(1));
         lines.push((Meaning::Warning, format!("{hidden} more lines need a larger terminal")));
     }
     lines.extend(below);
@@ -62,11 +62,11 @@ fn above(app: &App, prompt: &PendingChange) -> Vec<(Meaning, String)> {
     lines
 }
 
-fn below(prompt: &PendingChange, room: usize) -> Vec<(Meaning, String)> {
+fn below(prompt: &PendingChange, available: usize) -> Vec<(Meaning, String)> {
     let mut lines = vec![(Meaning::Plain, String::new())];
     if !matches!(prompt.stage, Stage::Done) {
         let same = format!("same as: {}", prompt.change.command());
-        lines.extend(wrap(&same, room, 2).into_iter().map(|line| (Meaning::Plain, line)));
+        lines.extend(wrap(&same, available, 2).into_iter().map(|line| (Meaning::Plain, line)));
     }
     lines.push((Meaning::Selected, choices(prompt)));
     lines

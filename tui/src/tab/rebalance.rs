@@ -120,12 +120,12 @@ impl RebalanceView<'_> {
         if area.is_empty() {
             return;
         }
-        let room = usize::from(area.width.saturating_sub(4));
+        let available = usize::from(area.width.saturating_sub(4));
         let old = self.old.as_ref().map_or("", |(word, _)| word);
-        let title = short(&format!("{title}{old}{why}"), room, &self.app.theme);
+        let title = short(&format!("{title}{old}{why}"), available, &self.app.theme);
         let line = |(meaning, text): (Meaning, String)| {
             let meaning = if self.old.is_some() && meaning != Meaning::Critical { Meaning::Dim } else { meaning };
-            Line::styled(format!(" {}", short(&text, room, &self.app.theme)), self.app.theme.style(meaning))
+            Line::styled(format!(" {}", short(&text, available, &self.app.theme)), self.app.theme.style(meaning))
         };
         let lines: Vec<Line<'_>> = lines.into_iter().map(line).collect();
         frame.render_widget(Paragraph::new(lines).block(self.app.theme.block(title)), area);
@@ -202,7 +202,7 @@ impl RebalanceView<'_> {
     }
 
     fn moving(&self, operation: &OperationStatus, area: Rect) -> StyledLines {
-        let room = usize::from(area.height.saturating_sub(2));
+        let available = usize::from(area.height.saturating_sub(2));
         let moving = &operation.moving;
         if moving.is_empty() {
             let why = match (operation.state, &operation.held) {
@@ -212,7 +212,7 @@ impl RebalanceView<'_> {
             };
             return vec![(Meaning::Plain, why)];
         }
-        let shown = if moving.len() > room { room.saturating_sub(1) } else { moving.len() };
+        let shown = if moving.len() > available { available.saturating_sub(1) } else { moving.len() };
         let bar = usize::from(self.width).saturating_sub(60).clamp(10, 40);
         let row = |each: &MoveStatus| {
             let way = format!("{} -> {}", from_of(each), to_of(each));
@@ -255,9 +255,9 @@ impl RebalanceView<'_> {
                 72.. => format!("{moves:>9} in {took:<7} {ago:>6} ago"),
                 _ => format!("{moves:>9} {ago:>6} ago"),
             };
-            let room = inner.saturating_sub(fixed.chars().count() + stats.chars().count() + 2);
-            let of = short(&of, room, &self.app.theme);
-            lines.push((style, format!("{fixed} {of:<room$} {stats}")));
+            let available = inner.saturating_sub(fixed.chars().count() + stats.chars().count() + 2);
+            let of = short(&of, available, &self.app.theme);
+            lines.push((style, format!("{fixed} {of:<available$} {stats}")));
             lines.extend(each.why.iter().map(|why| (style, format!("      {why}"))));
         }
         lines

@@ -94,8 +94,8 @@ fn draw_replicas(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area:
     let title = format!("Copies  {} of {} partitions have all in sync", status.partitions_in_sync, status.partitions);
     let head = format!(" {:<12}{:>9}{:>9}{:>9}{:>10}", "NODE", "SERVES", "COPIES", "IN SYNC", "BUILDS");
     let mut lines = vec![Line::styled(head, app.theme.style(Meaning::Dim))];
-    let room = usize::from(area.height).saturating_sub(3);
-    let shown = if status.nodes.len() > room { room.saturating_sub(1) } else { status.nodes.len() };
+    let available = usize::from(area.height).saturating_sub(3);
+    let shown = if status.nodes.len() > available { available.saturating_sub(1) } else { status.nodes.len() };
     lines.extend(status.nodes.iter().take(shown).map(|node| {
         let builds: u64 =
             status.nodes.iter().filter_map(|from| lag(from, &node.name)).map(|link| u64::from(link.building)).sum();

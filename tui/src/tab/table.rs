@@ -263,9 +263,9 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
         head.push_str(&cell(column, *width, format!("{}{mark}", column.title)));
     }
     let mut lines = vec![Line::styled(head, app.theme.style(Meaning::Dim))];
-    let room = usize::from(inner.height).saturating_sub(1);
-    let first = (app.selected + 1).saturating_sub(room);
-    for (index, node) in nodes.iter().enumerate().skip(first).take(room) {
+    let available = usize::from(inner.height).saturating_sub(1);
+    let first = (app.selected + 1).saturating_sub(available);
+    for (index, node) in nodes.iter().enumerate().skip(first).take(available) {
         let is_selected = index == app.selected;
         let mut text = String::from(if is_selected { ">" } else { " " });
         for (column, width) in &columns {

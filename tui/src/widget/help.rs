@@ -6,8 +6,8 @@ use crate::theme::{Meaning, Theme};
 use crossterm::event::KeyModifiers;
 use ratatui::text::Line;
 
-/// One line a key of this screen, and what marks mean; at most `room` lines, of which the last counts those left out.
-pub fn lines(screen: Screen, theme: Theme, is_recorded: bool, room: usize) -> Vec<Line<'static>> {
+/// One line a key of this screen, and what marks mean; at most `available` lines, of which the last counts those left out.
+pub fn lines(screen: Screen, theme: Theme, is_recorded: bool, available: usize) -> Vec<Line<'static>> {
     // Keys that do the same share a line: the page is to fit on 24.
     let mut rows: Vec<(Action, Vec<String>, &str)> = Vec::new();
     let is_shown = |binding: &&Binding| {
@@ -34,9 +34,9 @@ pub fn lines(screen: Screen, theme: Theme, is_recorded: bool, room: usize) -> Ve
         mark(Meaning::Critical)
     )));
     lines.push(Line::from(" ops/s: requests since the poll before; latency: of the last 10 s"));
-    if lines.len() > room {
-        let hidden = lines.len() - room.saturating_sub(1);
-        lines.truncate(room.saturating_sub(1));
+    if lines.len() > available {
+        let hidden = lines.len() - available.saturating_sub(1);
+        lines.truncate(available.saturating_sub(1));
         lines.push(Line::from(format!("  {hidden} more lines need a taller terminal; all keys: dcache top --help")));
     }
     lines

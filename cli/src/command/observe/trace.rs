@@ -23,7 +23,7 @@ struct TraceLines {
 }
 
 impl TraceLines {
-    fn has_room(&mut self, at_unix_ms: u64) -> bool {
+    fn has_capacity(&mut self, at_unix_ms: u64) -> bool {
         if self.second != at_unix_ms / 1000 {
             *self = TraceLines { second: at_unix_ms / 1000, of_second: 0 };
         }
@@ -91,7 +91,7 @@ pub async fn run(app: &App, args: &Args) -> Result<Exit> {
 fn show(app: &App, found: &TracedRequests, lines: &mut TraceLines) -> Result<()> {
     let mut left_out = found.left_out;
     for request in &found.items {
-        if !lines.has_room(request.at_unix_ms) {
+        if !lines.has_capacity(request.at_unix_ms) {
             left_out += 1;
         } else if app.out.is_machine() {
             app.out.json_line(request)?;

@@ -86,11 +86,11 @@ pub(crate) fn place_holders(
 ) -> Vec<Vec<NodeId>> {
     let unassigned = vec![Assignment::default(); today.len()];
     let mut flow = Flow::new(&unassigned, nodes, replicas, today, around);
-    flow.room = flow.nodes.iter().map(|node| shares.get(node).copied().unwrap_or_default() as usize).collect();
+    flow.capacity = flow.nodes.iter().map(|node| shares.get(node).copied().unwrap_or_default() as usize).collect();
     for partition in 0..today.len() {
         if around.fixed.contains(&partition) {
             flow.backups[partition] = flow.today[partition].clone();
-            flow.today[partition].iter().for_each(|node| flow.room[*node] = flow.room[*node].saturating_sub(1));
+            flow.today[partition].iter().for_each(|node| flow.capacity[*node] = flow.capacity[*node].saturating_sub(1));
             flow.wanted[partition] = flow.backups[partition].len();
         } else {
             flow.wanted[partition] += 1;
@@ -329,7 +329,7 @@ struct Flow {
     /// Copies of a partition in one zone at most, the primary's included.
     zone_cap: usize,
     /// Further copies a node may take.
-    room: Vec<usize>,
+    capacity: Vec<usize>,
     /// Further copies of each partition.
     wanted: Vec<usize>,
     primary: Vec<Option<usize>>,
@@ -355,7 +355,7 @@ impl Flow {
             backups[*partition] = ground.backups_today(today, *partition);
             backups[*partition].iter().for_each(|node| floors[*node] += 1);
         }
-        let room =
+        let capacity =
             ground.shares(&floors).into_iter().zip(&floors).map(|(share, floor)| share.saturating_sub(*floor) as usize);
         let wanted = |partition: usize| match around.fixed.contains(&partition) {
             true => backups[partition].len(),
@@ -365,7 +365,7 @@ impl Flow {
         let zones =
             |partition: usize| around.elsewhere.get(&partition).into_iter().flatten().filter_map(zone).collect();
         Flow {
-            room: room.collect(),
+            capacity: capacity.collect(),
             wanted: (0..partitions).map(wanted).collect(),
             today: (0..partitions).map(|p| today.get(p).map(|all| ground.numbers(all)).unwrap_or_default()).collect(),
             elsewhere: (0..partitions).map(zones).collect(),
@@ -410,10 +410,10 @@ impl Flow {
     fn keep(&mut self) {
         for partition in 0..self.backups.len() {
             for node in self.today[partition].clone() {
-                let has_room = self.held[node].len() < self.room[node];
+                let has_capacity = self.held[node].len() < self.capacity[node];
                 let fits = self.in_zone(partition, self.zone_of[node]) < self.zone_cap;
                 if self.backups[partition].len() < self.wanted[partition]
-                    && has_room
+                    && has_capacity
                     && fits
                     && self.is_free(partition, node)
                 {
@@ -434,13 +434,14 @@ impl Flow {
 
     /// Puts a copy on a node with room, the one with most of it; false when there is none.
     fn put(&mut self, partition: usize) -> bool {
-        let has_room = |node: &usize| self.held[*node].len() < self.room[*node];
+        let has_capacity = |node: &usize| self.held[*node].len() < self.capacity[*node];
         let fits = |node: &usize| self.in_zone(partition, self.zone_of[*node]) < self.zone_cap;
-        let free = (0..self.nodes.len()).filter(has_room).filter(|node| self.is_free(partition, *node)).filter(fits);
+        let free =
+            (0..self.nodes.len()).filter(has_capacity).filter(|node| self.is_free(partition, *node)).filter(fits);
         // Of equals the first after the primary's, which is another for each primary.
         let from = self.primary[partition].unwrap_or(partition);
         let best = free.max_by_key(|node| {
-            let left = (self.room[*node] - self.held[*node].len()) * 64 / self.room[*node].max(1);
+            let left = (self.capacity[*node] - self.held[*node].len()) * 64 / self.capacity[*node].max(1);
             let distance = (node + self.nodes.len() - from % self.nodes.len() + partition) % self.nodes.len();
             (-self.cost(partition, *node), left, std::cmp::Reverse(distance))
         });
@@ -480,7 +481,7 @@ impl Flow {
         let start = PathPlace::Partition(partition);
         search.reach(self.index(start), 0, None);
         let mut queue = VecDeque::from([start]);
-        let has_room = |node: usize| self.held[node].len() < self.room[node];
+        let has_capacity = |node: usize| self.held[node].len() < self.capacity[node];
         let mut end: Option<usize> = None;
         while let Some(place) = queue.pop_front().filter(|_| end.is_none()) {
             let at = self.index(place);
@@ -496,7 +497,7 @@ impl Flow {
                     queue.push_back(next);
                 }
                 if let PathPlace::Node(node) = next
-                    && has_room(node)
+                    && has_capacity(node)
                     && cost <= i32::from(may_move)
                 {
                     end = end.or(Some(node));
@@ -504,7 +505,7 @@ impl Flow {
             });
         }
         let cost_of = |node: &usize| search.costs[self.index(PathPlace::Node(*node))];
-        let reached = |node: &usize| has_room(*node) && cost_of(node) < i32::MAX;
+        let reached = |node: &usize| has_capacity(*node) && cost_of(node) < i32::MAX;
         let Some(end) = end.or_else(|| (0..self.nodes.len()).filter(reached).min_by_key(cost_of)) else {
             search.give_up();
             return None;

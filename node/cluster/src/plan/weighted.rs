@@ -155,7 +155,7 @@ impl<'a> LoadTable<'a> {
     }
 
     /// Whether the zone has room for one more copy, were that of `without` not there.
-    fn has_zone_room(&self, partition: usize, node: NodeId, without: Option<NodeId>) -> bool {
+    fn zone_has_capacity(&self, partition: usize, node: NodeId, without: Option<NodeId>) -> bool {
         let zone = self.zones[&node];
         let holders = self.after[partition].iter().filter(|other| Some(**other) != without);
         let here = holders.filter(|other| self.zones.get(other) == Some(&zone)).count();
@@ -196,7 +196,7 @@ impl<'a> LoadTable<'a> {
             while self.after[partition].len() < wanted {
                 let free = self.nodes.iter().enumerate().filter(|(_, node)| !self.after[partition].contains(node));
                 let emptiest = free.min_by(|(a, of_a), (b, of_b)| {
-                    let full = |node: &NodeId| !self.has_zone_room(partition, *node, None);
+                    let full = |node: &NodeId| !self.zone_has_capacity(partition, *node, None);
                     let by_weight = |held: &[i128]| self.for_weight(held[*a], *a, held[*b], *b);
                     let less = by_weight(&self.held).then(by_weight(&replicas));
                     full(of_a).cmp(&full(of_b)).then(less).then(a.cmp(b))
@@ -323,7 +323,7 @@ impl<'a> LoadTable<'a> {
         let (from, to) = (self.nodes[giver], self.nodes[taker]);
         match self.after[partition].contains(&to) {
             true => self.by == Balance::Load,
-            false => self.has_zone_room(partition, to, Some(from)),
+            false => self.zone_has_capacity(partition, to, Some(from)),
         }
     }
 

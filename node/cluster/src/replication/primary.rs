@@ -240,11 +240,11 @@ impl Replica {
         };
         loop {
             let ahead = self.log.bytes_between(peer.acked.unwrap_or(end), peer.sent);
-            let room = self.in_flight_bytes.saturating_sub(ahead);
+            let available = self.in_flight_bytes.saturating_sub(ahead);
             let (mut bytes, mut count) = (0, 0);
             for entry in self.log.after(peer.sent).take(BATCH) {
                 bytes += log::cost(entry);
-                if bytes > room && (count > 0 || ahead > 0) {
+                if bytes > available && (count > 0 || ahead > 0) {
                     break;
                 }
                 count += 1;

@@ -71,9 +71,9 @@ fn strays_in_lost_slots_are_found() {
     let other = key_of(1, 2, 0);
     let slot = slot_of(other.as_bytes()).number();
     let value = dcache_engine::ValueRef::String(b"v");
-    let room = node.engine().lock_with_room(slot, dcache_engine::NamespaceId(0), 500, fixture::UNIX_MS);
+    let reserve = node.engine().reserve_and_lock(slot, dcache_engine::NamespaceId(0), 500, fixture::UNIX_MS);
     let namespace = dcache_engine::NamespaceId(0);
-    room.expect("room").set(0, other.as_bytes(), value, None, namespace, fixture::UNIX_MS).expect("room");
+    reserve.expect("room").set(0, other.as_bytes(), value, None, namespace, fixture::UNIX_MS).expect("room");
     settle(node);
     assert_eq!(node.items(), 1);
     node.sample();

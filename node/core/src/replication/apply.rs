@@ -78,13 +78,13 @@ impl Applier<'_> {
                 self.set((database, slot, key), ValueRef::Packed(block), expires_at_ms, tags)
             }
             Effect::Edit { database, slot, key, ops } => {
-                let has_room = self.stagings.edit(database, key, ops, engine, now_ms);
+                let has_capacity = self.stagings.edit(database, key, ops, engine, now_ms);
                 let done = engine.lock(slot).repeat(database, key, ops, now_ms).is_ok();
                 if !done {
                     // What is there is older.
                     let _ = engine.lock(slot).remove(database, key, now_ms);
                 }
-                has_room && done
+                has_capacity && done
             }
             Effect::Splice { database, slot, key, at, bytes } => {
                 self.stagings.splice(database, key, at, bytes);
@@ -124,7 +124,7 @@ impl Applier<'_> {
         let Applier { engine, view, now_ms, .. } = *self;
         let namespace = view.namespace_of(database, key);
         let bytes = charge(key.len() + tags.bytes().len(), value.bytes());
-        let stored = engine.lock_with_room(slot, namespace, bytes, now_ms).is_ok_and(|mut guard| {
+        let stored = engine.reserve_and_lock(slot, namespace, bytes, now_ms).is_ok_and(|mut guard| {
             match is_broken(Rule::LogicalTimesMatch) && tags != Tags::NONE {
                 true => guard.tag(tags.hashes()),
                 false => guard.tag_as(tags),
@@ -144,9 +144,9 @@ impl Applier<'_> {
         let Applier { engine, view, now_ms, .. } = *self;
         let at = usize::try_from(at).unwrap_or(usize::MAX);
         let mut spliced = engine.lock(slot).splice((database, key), at, bytes, false, now_ms);
-        if let Ok(Spliced::NeedsRoom(length)) = spliced {
-            let room = charge(key.len(), length as u64);
-            let guard = engine.lock_with_room(slot, view.namespace_of(database, key), room, now_ms);
+        if let Ok(Spliced::NeedsSpace(length)) = spliced {
+            let reserve = charge(key.len(), length as u64);
+            let guard = engine.reserve_and_lock(slot, view.namespace_of(database, key), reserve, now_ms);
             spliced = match guard {
                 Ok(mut guard) => guard.splice((database, key), at, bytes, true, now_ms),
                 Err(OutOfMemory) => Err(OutOfMemory.into()),

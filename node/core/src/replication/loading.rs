@@ -60,13 +60,13 @@ impl Node {
         let is_wanted = |(database, _, key): (u16, u16, &[u8])| {
             only.is_none_or(|only| view.namespace(view.namespace_of(database, key)).name == only)
         };
-        let mut has_room = true;
+        let mut has_capacity = true;
         for (tags, effect) in effect::decode_chunk(chunk) {
             if effect.place().is_none_or(is_wanted) {
-                has_room &= applier.apply((tags, effect));
+                has_capacity &= applier.apply((tags, effect));
             }
         }
-        has_room
+        has_capacity
     }
 
     /// Empties the partition again.

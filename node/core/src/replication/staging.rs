@@ -109,11 +109,11 @@ impl Stagings {
     pub fn edit(&mut self, database: u16, key: &[u8], ops: &[u8], engine: &Engine, now_ms: u64) -> bool {
         let is_of = |(staged, _): &(StagedCollection, u64)| staged.database() == database && staged.key() == key;
         let Some(index) = self.collections.iter().position(is_of) else { return true };
-        let has_room = engine.add(&mut self.collections[index].0, ops, now_ms).is_ok();
-        if !has_room {
+        let has_capacity = engine.add(&mut self.collections[index].0, ops, now_ms).is_ok();
+        if !has_capacity {
             self.collections.swap_remove(index);
         }
-        has_room
+        has_capacity
     }
 
     fn apply_elements(

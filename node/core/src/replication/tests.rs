@@ -338,11 +338,11 @@ impl Source {
         let kind = [Kind::Hash, Kind::List, Kind::Set, Kind::SortedSet, Kind::Stream][usize::from(key[1] % 5)];
         let (count, seed) = ([1, 3, 40, 300][random.below(4) as usize], random.below(1 << 20));
         let expires_at_ms = (random.below(6) == 0).then(|| *now_ms + random.below(500));
-        let room = count as usize * 100;
-        let Ok(mut guard) = engine.lock_with_room(slot_of(0, &key), NS, room as u64, *now_ms) else { return };
+        let reserve = count as usize * 100;
+        let Ok(mut guard) = engine.reserve_and_lock(slot_of(0, &key), NS, reserve as u64, *now_ms) else { return };
         let mut random = Random(seed);
         // Without room nothing happens.
-        let _ = guard.edit((database, &key), kind, NS, expires_at_ms, room, *now_ms, |edit| {
+        let _ = guard.edit((database, &key), kind, NS, expires_at_ms, reserve, *now_ms, |edit| {
             for _ in 0..count {
                 change_one(edit, kind, &mut random);
             }
@@ -363,8 +363,8 @@ impl Source {
                 let lengths = [0, 10, PART - 1, PART, PART + 1, 2 * PART, 3 * PART, 12 * PART];
                 let length = lengths[random.below(8) as usize];
                 let value = value(length, random.below(1 << 20));
-                let room = charge(key.len(), length as u64);
-                if let Ok(mut guard) = engine.lock_with_room(slot, NS, room + 40, *now_ms) {
+                let reserve = charge(key.len(), length as u64);
+                if let Ok(mut guard) = engine.reserve_and_lock(slot, NS, reserve + 40, *now_ms) {
                     match random.below(4) {
                         0 => guard.untag(),
                         1 => guard.tag((0..random.below(4)).map(|_| TagHash(random.below(9) as u32))),
@@ -382,8 +382,8 @@ impl Source {
                 let patch = value([3, PART, 4 * PART][random.below(3) as usize], random.below(1 << 20));
                 let place = (database, &key[..]);
                 let spliced = engine.lock(slot).splice(place, at, &patch, false, *now_ms);
-                if let Ok(Spliced::NeedsRoom(bytes)) = spliced
-                    && let Ok(mut guard) = engine.lock_with_room(slot, NS, charge(key.len(), bytes as u64), *now_ms)
+                if let Ok(Spliced::NeedsSpace(bytes)) = spliced
+                    && let Ok(mut guard) = engine.reserve_and_lock(slot, NS, charge(key.len(), bytes as u64), *now_ms)
                 {
                     let _ = guard.splice(place, at, &patch, true, *now_ms);
                 }

@@ -169,7 +169,7 @@ impl Machine {
         command: &Command,
         args: Args<'_>,
     ) -> Came {
-        if node.has_no_room_for(&node.view(), command, args, request.database) {
+        if node.is_out_of_memory_for(&node.view(), command, args, request.database) {
             return Came::Refused(WireError::OutOfMemory);
         }
         let mut reply = Vec::new();

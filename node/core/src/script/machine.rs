@@ -210,7 +210,12 @@ impl ScriptHost {
         if running.rules.is_plain
             && !running.job.has_written()
             && !is_remote
-            && self.node.has_no_room_for(&self.node.view_of_worker(self.worker), command, args, running.state.database)
+            && self.node.is_out_of_memory_for(
+                &self.node.view_of_worker(self.worker),
+                command,
+                args,
+                running.state.database,
+            )
         {
             self.node.stats().worker(self.worker).record(
                 usize::from(command.id),

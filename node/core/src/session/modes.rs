@@ -106,7 +106,7 @@ impl Request<'_> {
         };
         // Of another node's memory that one knows, and says so to EXEC.
         let is_mine = first.is_none_or(|slot| self.view.is_mine(slot));
-        let is_full = is_mine && self.node.has_no_room_for(self.view, command, self.args, state.database);
+        let is_full = is_mine && self.node.is_out_of_memory_for(self.view, command, self.args, state.database);
         let Some(transaction) = &mut state.transaction else { return Executed::Refused };
         let routed = match () {
             () if command.internal_flags.has(InternalFlags::NOT_QUEUED) => {

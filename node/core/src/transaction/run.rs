@@ -68,7 +68,7 @@ impl LocalTransaction<'_> {
             Reply::new(out, self.version).null_array();
             return Ok(());
         }
-        if self.has_no_room() {
+        if self.is_out_of_memory() {
             let text = format!("EXECABORT Transaction discarded because of: {}", WireError::OutOfMemory);
             return Err(WireError::Other(text));
         }
@@ -148,12 +148,12 @@ impl LocalTransaction<'_> {
     }
 
     /// As Redis, which refuses the whole of it.
-    fn has_no_room(&self) -> bool {
+    fn is_out_of_memory(&self) -> bool {
         let is_any_full = self.view.namespaces().any(|(id, _)| self.node.engine().is_full(id));
-        let has_room = |command: &'static Command, args: Args<'_>, database| {
-            !self.node.has_no_room_for(self.view, command, args, database)
+        let has_capacity = |command: &'static Command, args: Args<'_>, database| {
+            !self.node.is_out_of_memory_for(self.view, command, args, database)
         };
-        is_any_full && !self.all(has_room)
+        is_any_full && !self.all(has_capacity)
     }
 
     /// Whether this is so of all requests, each in its database.

@@ -1,7 +1,7 @@
 //! Collections as values: stored, moved, taken out and changed in place, and fields of hashes whose time has come.
 
 use super::{Guard, Tagging};
-use crate::budget::RoomSearch;
+use crate::budget::ReclaimProgress;
 use crate::item::{Draft, NEVER, tick_of};
 use crate::journal::{Cause, EntryChange, SlotRole};
 use crate::pages::Need;
@@ -35,8 +35,8 @@ impl Guard<'_> {
     ) -> Result<(), (Refused, Value)> {
         match value {
             Value::Large(large) => {
-                let room = Some(large.heap_bytes() as u64);
-                let set = self.set_large((database, key), large, expires_at_ms, namespace, room, now_ms);
+                let reserve = Some(large.heap_bytes() as u64);
+                let set = self.set_large((database, key), large, expires_at_ms, namespace, reserve, now_ms);
                 set.map_err(|(why, large)| (why, Value::Large(large)))
             }
             value => {
@@ -64,7 +64,7 @@ impl Guard<'_> {
         let Some((before, bytes)) = find(self) else { return Ok(false) };
         let other = (before != namespace).then_some(bytes);
         if let Some(bytes) = other {
-            self.heap_room(namespace, bytes, now_ms)?;
+            self.reserve_heap(namespace, bytes, now_ms)?;
         }
         let tags = self.tags(from.0, from.1, now_ms);
         let Some((Value::Large(large), expires_at_ms)) = self.take(from.0, from.1, now_ms)? else { return Ok(false) };
@@ -80,22 +80,22 @@ impl Guard<'_> {
         }
     }
 
-    /// `room`: bytes to make room for on the heap; none where it was there until now.
+    /// `reserve`: bytes to make room for on the heap; none where it was there until now.
     pub(super) fn set_large(
         &mut self,
         (database, key): (u16, &[u8]),
         large: Box<Large>,
         expires_at_ms: Option<u64>,
         namespace: NamespaceId,
-        room: Option<u64>,
+        reserve: Option<u64>,
         now_ms: u64,
     ) -> Result<(), (Refused, Box<Large>)> {
         // What was kept as a run is room on the heap now.
         if let Some(prepared) = self.prepared.take() {
             self.stripe.release_prepared(prepared);
         }
-        if let Some(bytes) = room
-            && let Err(why) = self.heap_room(namespace, bytes, now_ms)
+        if let Some(bytes) = reserve
+            && let Err(why) = self.reserve_heap(namespace, bytes, now_ms)
         {
             return Err((why.into(), large));
         }
@@ -127,12 +127,12 @@ impl Guard<'_> {
     }
 
     /// Makes room for so many bytes more on the heap.
-    fn heap_room(&mut self, namespace: NamespaceId, bytes: u64, now_ms: u64) -> Result<(), OutOfMemory> {
+    fn reserve_heap(&mut self, namespace: NamespaceId, bytes: u64, now_ms: u64) -> Result<(), OutOfMemory> {
         if self.stripe.reserve_heap(namespace, bytes, Need::Write) {
             return Ok(());
         }
-        let mut search = RoomSearch::default();
-        while self.engine.make_room_beside(&mut search, self.number, &mut self.stripe, (namespace, bytes), now_ms) {
+        let mut search = ReclaimProgress::default();
+        while self.engine.reclaim_step_beside(&mut search, self.number, &mut self.stripe, (namespace, bytes), now_ms) {
             if self.stripe.reserve_heap(namespace, bytes, Need::Write) {
                 return Ok(());
             }
@@ -141,7 +141,7 @@ impl Guard<'_> {
     }
 
     /// Has `change` change a collection of a kind, an empty one where there is none, and keeps what it left, or deletes the key if
-    /// that is empty. A new one gets an expiry. `room`: bytes of all that may be added, with 64 for each element. Nothing is
+    /// that is empty. A new one gets an expiry. `reserve`: bytes of all that may be added, with 64 for each element. Nothing is
     /// changed when that is refused.
     #[allow(clippy::too_many_arguments)]
     #[inline]
@@ -151,7 +151,7 @@ impl Guard<'_> {
         kind: Kind,
         namespace: NamespaceId,
         if_new_expires_at_ms: Option<u64>,
-        room: usize,
+        reserve: usize,
         now_ms: u64,
         change: impl FnOnce(&mut Edit) -> R,
     ) -> Result<R, Unedited> {
@@ -162,10 +162,10 @@ impl Guard<'_> {
                 return Err(Unedited::WrongKind);
             }
             handle = self.stripe.handle_at(of);
-            if handle.is_some() && room > 0 {
+            if handle.is_some() && reserve > 0 {
                 // Twice, as buckets are cut with what is added; and what one cut takes besides.
                 let of_entry = self.stripe.namespace_of(of.word);
-                self.heap_room(of_entry, 2 * room as u64 + HEAP_SLACK, now_ms).map_err(Refused::from)?;
+                self.reserve_heap(of_entry, 2 * reserve as u64 + HEAP_SLACK, now_ms).map_err(Refused::from)?;
                 found = self.stripe.find(self.slot, hash, database, key);
                 handle = found.as_ref().and_then(|found| self.stripe.handle_at(found));
             }
@@ -181,7 +181,7 @@ impl Guard<'_> {
                 Some(large) => EditedCollection::Large(large),
                 None => {
                     let block = &self.stripe.bytes_at(found.word)[found.layout.value()];
-                    let mut copy = Vec::with_capacity(block.len() + room.min(256));
+                    let mut copy = Vec::with_capacity(block.len() + reserve.min(256));
                     copy.extend_from_slice(block);
                     EditedCollection::Packed(copy)
                 }
@@ -271,8 +271,9 @@ impl Guard<'_> {
             }
             EditedCollection::Large(large) => {
                 let expires_at_ms = Some(expires_at_ms).filter(|at| *at != NEVER);
-                let room = Some(large.heap_bytes() as u64);
-                self.set_large((database, key), large, expires_at_ms, namespace, room, now_ms).map_err(|(why, _)| why)
+                let reserve = Some(large.heap_bytes() as u64);
+                self.set_large((database, key), large, expires_at_ms, namespace, reserve, now_ms)
+                    .map_err(|(why, _)| why)
             }
         }
     }

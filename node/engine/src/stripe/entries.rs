@@ -16,12 +16,13 @@ impl Stripe {
     ) -> Option<Word> {
         let (queue, uses) = target;
         let bytes = draft.len();
-        let wanted = if draft.grows { bytes + bytes / ROOM_TO_GROW } else { bytes };
+        let wanted = if draft.grows { bytes + bytes / GROWTH_PADDING_DIVISOR } else { bytes };
         let is_apart = wanted > bytes && self.gets_own_segment(namespace, bytes);
         // Pages of its own are as many as were asked for; a shared segment has some room anyway.
-        let number = match is_apart.then(|| self.room_in(namespace, queue, wanted, need, prepared)).flatten() {
+        let number = match is_apart.then(|| self.segment_with_space(namespace, queue, wanted, need, prepared)).flatten()
+        {
             Some(number) => number,
-            None => self.room_in(namespace, queue, bytes, need, prepared)?,
+            None => self.segment_with_space(namespace, queue, bytes, need, prepared)?,
         };
         let segment = self.segment_mut(number);
         let offset = segment.len;
@@ -29,7 +30,7 @@ impl Stripe {
         let stored = (draft.key.len() + draft.value.len()) as u64;
         self.count_in(number, bytes as u32, stored, draft.database, draft.expires_at_ms, draft.key);
         if draft.grows {
-            self.leave_room(number, bytes / ROOM_TO_GROW);
+            self.leave_padding(number, bytes / GROWTH_PADDING_DIVISOR);
         }
         let word = Word::new(hash, uses, number, offset);
         self.note_fields(word);
@@ -37,7 +38,7 @@ impl Stripe {
     }
 
     /// Leaves so many bytes unused behind what was appended last, if they are there.
-    fn leave_room(&mut self, number: u32, bytes: usize) {
+    fn leave_padding(&mut self, number: u32, bytes: usize) {
         let segment = self.segment_mut(number);
         let end = segment.len as usize;
         let bytes = bytes.min(segment.run.len() - end);
@@ -262,9 +263,9 @@ impl Stripe {
             let bytes = self.bytes_at(word);
             let expires_at_ms = Layout::read(bytes).expires_at_ms(bytes);
             let life = (expires_at_ms != NEVER).then(|| tick_of(expires_at_ms).wrapping_sub(now));
-            let mut room = self.room_for_records;
-            self.space(namespace).miss_tracker.written(hash, life, now, &mut room);
-            self.room_for_records = room;
+            let mut capacity = self.record_capacity;
+            self.space(namespace).miss_tracker.written(hash, life, now, &mut capacity);
+            self.record_capacity = capacity;
         }
     }
 
@@ -322,9 +323,9 @@ impl Stripe {
                 (Some(RemovalCause::Expired), tick_of(Layout::read(bytes).expires_at_ms(bytes)))
             }
         };
-        let (mut room, space) = (self.room_for_records, self.space(namespace));
-        space.miss_tracker.went(hash, (removal_cause, at), now, (space.stats.hits, space.stats.misses), &mut room);
-        self.room_for_records = room;
+        let (mut capacity, space) = (self.record_capacity, self.space(namespace));
+        space.miss_tracker.went(hash, (removal_cause, at), now, (space.stats.hits, space.stats.misses), &mut capacity);
+        self.record_capacity = capacity;
     }
 
     /// Counts a read that found nothing to answer with; `is_there`: but an entry that is past its time.
@@ -376,16 +377,16 @@ impl Stripe {
             return false;
         }
         let offset = found.word.offset() as usize;
-        let room = if new > old { segment.room_behind(offset + old, new - old) } else { 0 };
-        if old + room < new {
+        let capacity = if new > old { segment.free_bytes_after(offset + old, new - old) } else { 0 };
+        if old + capacity < new {
             return false;
         }
         self.release(found.word, found.layout);
         let had_expiry = found.layout.has_expiry();
         let sweep_at_ms = self.sweep_due(namespace, draft.expires_at_ms);
         let segment = self.segment_mut(number);
-        segment.len = segment.len.max((offset + old + room) as u32);
-        let bytes = &mut segment.run.bytes_mut()[offset..offset + old + room];
+        segment.len = segment.len.max((offset + old + capacity) as u32);
+        let bytes = &mut segment.run.bytes_mut()[offset..offset + old + capacity];
         draft.write(bytes);
         let new_layout = Layout::read(bytes);
         if new < bytes.len() {
@@ -394,7 +395,7 @@ impl Stripe {
         segment.live = segment.live + new as u32 - old as u32;
         segment.expires_at_ms = segment.expires_at_ms.min(draft.expires_at_ms);
         segment.sweep_at_ms = segment.sweep_at_ms.min(sweep_at_ms);
-        self.sweeps_past(number, offset..offset + old + room, sweep_at_ms);
+        self.sweeps_past(number, offset..offset + old + capacity, sweep_at_ms);
         self.note_fields(found.word);
         let stored_before = u64::from(found.layout.key_len() + found.layout.value_len());
         let stored = u64::from(new_layout.key_len() + new_layout.value_len());
@@ -446,7 +447,7 @@ impl Stripe {
         let more = value_len - found.layout.value_len() as usize;
         segment.state != SegmentState::Walked
             && found.layout.has_width_for(value_len)
-            && segment.room_behind(found.word.offset() as usize + found.layout.len(), more) >= more
+            && segment.free_bytes_after(found.word.offset() as usize + found.layout.len(), more) >= more
     }
 
     /// Has a value take unused bytes behind it; what is in them is left over.
@@ -458,15 +459,15 @@ impl Stripe {
             return false;
         }
         let segment = self.segment_mut(number);
-        let room = segment.room_behind(offset + old, more);
+        let capacity = segment.free_bytes_after(offset + old, more);
         found.layout.set_value_len(&mut segment.run.bytes_mut()[offset..], value_len);
-        segment.len = segment.len.max((offset + old + room) as u32);
-        if room > more {
-            item::fill(&mut segment.run.bytes_mut()[offset + old + more..offset + old + room]);
+        segment.len = segment.len.max((offset + old + capacity) as u32);
+        if capacity > more {
+            item::fill(&mut segment.run.bytes_mut()[offset + old + more..offset + old + capacity]);
         }
         segment.live += more as u32;
         let (namespace, expires_at_ms) = (segment.namespace, segment.expires_at_ms);
-        self.sweeps_past(number, offset..offset + old + room, expires_at_ms);
+        self.sweeps_past(number, offset..offset + old + capacity, expires_at_ms);
         self.space(namespace).stats.stored_bytes += more as u64;
         self.count_length(slot, number, old as u64, (old + more) as u64);
         true

@@ -183,7 +183,7 @@ impl Stripe {
     }
 
     /// The same while room is looked for.
-    pub(super) fn free_for_room(&mut self, max: usize, done: &mut Reclaimed) {
+    pub(super) fn free_under_pressure(&mut self, max: usize, done: &mut Reclaimed) {
         while done.visited < max {
             let Some(freed) = self.free_some() else { return };
             done.bytes += freed;

@@ -141,7 +141,7 @@ struct MissPeriod {
 }
 
 /// Records that a stripe of so many bytes may have for all namespaces.
-pub fn room_for_records(stripe_bytes: u64) -> usize {
+pub fn record_capacity(stripe_bytes: u64) -> usize {
     usize::try_from(stripe_bytes / MEMORY_SHARE).unwrap_or(usize::MAX) / size_of::<RemovalRecord>()
 }
 
@@ -185,10 +185,10 @@ impl MissTracker {
 
     /// A key of the sample was written that was not there; `life`: the ticks after which it expires.
     #[cold]
-    pub fn written(&mut self, hash: u64, life: Option<u32>, now: u32, room: &mut usize) {
+    pub fn written(&mut self, hash: u64, life: Option<u32>, now: u32, capacity: &mut usize) {
         let life = life.map_or(0, |ticks| ticks / LIFE_UNIT).min(LIFE_MAX);
         let spared = self.find(hash).map_or(0, |record| record.bits & SPARED);
-        self.put(hash, RemovalCause::Written as u32 | spared | life << LIFE_SHIFT, now, now, room);
+        self.put(hash, RemovalCause::Written as u32 | spared | life << LIFE_SHIFT, now, now, capacity);
     }
 
     /// A key of the sample went at a tick; no fate: nobody said why. `reads`: hits and misses of the namespace.
@@ -199,12 +199,12 @@ impl MissTracker {
         (cause, at): (Option<RemovalCause>, u32),
         now: u32,
         reads: (u64, u64),
-        room: &mut usize,
+        capacity: &mut usize,
     ) {
         self.rotate(now, reads);
         let before = self.find(hash).map_or(0, |record| record.bits);
         match cause {
-            Some(cause) => self.put(hash, before & !(CAUSE_MASK | REQUESTED) | cause as u32, at, now, room),
+            Some(cause) => self.put(hash, before & !(CAUSE_MASK | REQUESTED) | cause as u32, at, now, capacity),
             None => _ = self.find(hash).map(|record| *record = RemovalRecord::default()),
         }
         if cause == Some(RemovalCause::Evicted) && is_sampled(tag_of(hash), self.counted) {
@@ -293,7 +293,7 @@ impl MissTracker {
         self.bucket(tag).iter_mut().find(|record| record.bits & CAUSE_MASK != 0 && record.tag == tag)
     }
 
-    fn put(&mut self, hash: u64, bits: u32, at: u32, now: u32, room: &mut usize) {
+    fn put(&mut self, hash: u64, bits: u32, at: u32, now: u32, capacity: &mut usize) {
         let new = RemovalRecord { tag: tag_of(hash), at, bits };
         while self.has(hash) {
             if let Some(found) = self.find(hash) {
@@ -306,15 +306,15 @@ impl MissTracker {
                 *oldest = new;
                 return;
             }
-            self.make_room(room);
+            self.grow_or_thin(capacity);
         }
     }
 
     /// More records if there may be more; otherwise every other key leaves the sample.
-    fn make_room(&mut self, room: &mut usize) {
+    fn grow_or_thin(&mut self, capacity: &mut usize) {
         let (held, wanted) = (self.records.len(), (self.records.len() * 2).max(FIRST));
-        if held == 0 || wanted <= self.records_max && wanted - held <= *room {
-            *room = room.saturating_sub(wanted - held);
+        if held == 0 || wanted <= self.records_max && wanted - held <= *capacity {
+            *capacity = capacity.saturating_sub(wanted - held);
             let before = std::mem::replace(&mut self.records, vec![RemovalRecord::default(); wanted]);
             for record in before.into_iter().filter(|record| record.bits & CAUSE_MASK != 0) {
                 let free = self.bucket(record.tag).iter_mut().find(|record| record.bits & CAUSE_MASK == 0);

@@ -53,7 +53,7 @@ impl Stripe {
         let mut done = Reclaimed::default();
         self.now = item::tick_of(now_ms);
         let keeps_all = urgency == ReclaimUrgency::DeadSpace;
-        self.free_for_room(max, &mut done);
+        self.free_under_pressure(max, &mut done);
         let space = self.space(namespace);
         space.kept_max = match urgency {
             ReclaimUrgency::Now => KEPT_MAX,
@@ -363,7 +363,9 @@ impl Stripe {
     /// Copies an entry to the young end of a queue; false when there is no room.
     fn forward(&mut self, namespace: NamespaceId, hash: u64, slot: u16, found: &Found, target: (u8, u8)) -> bool {
         let length = found.layout.len();
-        let Some(to) = self.room_in(namespace, target.0, length, Need::Reclaim, &mut None) else { return false };
+        let Some(to) = self.segment_with_space(namespace, target.0, length, Need::Reclaim, &mut None) else {
+            return false;
+        };
         let from = found.word.segment();
         let Some(source) = self.segments[from as usize].take() else { return false };
         let bytes = &source.run.bytes()[found.word.offset() as usize..][..length];

@@ -10,20 +10,20 @@ impl Segment {
     }
 
     /// Unused bytes from a place on: those that nothing was appended to, or fillers, no more of them than it takes for `needed`.
-    pub(super) fn room_behind(&self, place: usize, needed: usize) -> usize {
+    pub(super) fn free_bytes_after(&self, place: usize, needed: usize) -> usize {
         let end = self.len as usize;
         if place == end {
             return needed.min(self.run.len() - end);
         }
         let bytes = &self.run.bytes()[..end];
-        let mut room = 0;
-        while room < needed
-            && place + room < end
-            && let SegmentRecord::Filler(length) = item::read(&bytes[place + room..])
+        let mut available = 0;
+        while available < needed
+            && place + available < end
+            && let SegmentRecord::Filler(length) = item::read(&bytes[place + available..])
         {
-            room += length;
+            available += length;
         }
-        room
+        available
     }
 }
 
@@ -58,11 +58,11 @@ impl Stripe {
             return none;
         }
         let opens = space.queues.map(|queue| queue.open);
-        let has_room = |open: u32| {
+        let has_capacity = |open: u32| {
             let segment = self.segment(open);
             segment.run.len() - segment.len as usize >= bytes
         };
-        if opens.iter().all(|open| *open != NIL && has_room(*open)) {
+        if opens.iter().all(|open| *open != NIL && has_capacity(*open)) {
             return none;
         }
         let length = self.segment_bytes(namespace).max(bytes);
@@ -97,7 +97,7 @@ impl Stripe {
     }
 
     /// A segment of a queue with room for so many bytes.
-    pub(super) fn room_in(
+    pub(super) fn segment_with_space(
         &mut self,
         namespace: NamespaceId,
         queue: u8,

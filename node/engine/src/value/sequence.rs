@@ -119,7 +119,7 @@ impl TreeNode {
     }
 
     /// Whether this is a leaf with room for one item more.
-    fn has_room(&self, length: usize) -> bool {
+    fn has_capacity(&self, length: usize) -> bool {
         matches!(self, TreeNode::Leaf { bytes, count } if bytes.len() + length <= LEAF_BYTES && *count < LEAF_ITEMS)
     }
 
@@ -148,8 +148,8 @@ impl TreeNode {
                 // Between two leaves it goes to the one with room, or each insert there would cut one.
                 let length = length_bytes(item.len()) + item.len();
                 if index == children[child].count()
-                    && !children[child].has_room(length)
-                    && children.get(child + 1).is_some_and(|next| next.has_room(length))
+                    && !children[child].has_capacity(length)
+                    && children.get(child + 1).is_some_and(|next| next.has_capacity(length))
                 {
                     (child, index) = (child + 1, 0);
                 }

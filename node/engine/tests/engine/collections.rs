@@ -30,11 +30,11 @@ impl Random {
 /// Adds members to a set; how many there are then.
 fn add(engine: &Engine, key: &[u8], members: impl Iterator<Item = Vec<u8>>, now_ms: u64) -> Result<usize, Unedited> {
     let members: Vec<Vec<u8>> = members.collect();
-    let room: usize = members.iter().map(|member| member.len() + 64).sum();
-    let needed = charge(key.len(), room as u64);
+    let reserve: usize = members.iter().map(|member| member.len() + 64).sum();
+    let needed = charge(key.len(), reserve as u64);
     let mut guard =
-        engine.lock_with_room(slot_of(key), NS, needed, now_ms).map_err(|why| Unedited::Refused(why.into()))?;
-    guard.edit((0, key), Kind::Set, NS, None, room, now_ms, |set| {
+        engine.reserve_and_lock(slot_of(key), NS, needed, now_ms).map_err(|why| Unedited::Refused(why.into()))?;
+    guard.edit((0, key), Kind::Set, NS, None, reserve, now_ms, |set| {
         members.iter().for_each(|member| _ = set.add(member));
         set.value().as_set().unwrap().len()
     })
@@ -42,11 +42,12 @@ fn add(engine: &Engine, key: &[u8], members: impl Iterator<Item = Vec<u8>>, now_
 
 /// Adds so many members of 50 bytes to a set of a namespace.
 fn add_to(engine: &Engine, namespace: NamespaceId, key: &[u8], count: u32, now_ms: u64) -> Result<(), Unedited> {
-    let room = count as usize * (50 + 64);
+    let reserve = count as usize * (50 + 64);
     let needed = charge(key.len(), 4096);
-    let mut guard =
-        engine.lock_with_room(slot_of(key), namespace, needed, now_ms).map_err(|why| Unedited::Refused(why.into()))?;
-    guard.edit((0, key), Kind::Set, namespace, None, room, now_ms, |set| {
+    let mut guard = engine
+        .reserve_and_lock(slot_of(key), namespace, needed, now_ms)
+        .map_err(|why| Unedited::Refused(why.into()))?;
+    guard.edit((0, key), Kind::Set, namespace, None, reserve, now_ms, |set| {
         (0..count).for_each(|number| _ = set.add(format!("{number:050}").as_bytes()));
     })
 }
@@ -141,9 +142,9 @@ fn what_a_large_collection_takes_is_counted_and_freed_in_steps() {
 fn what_a_stream_and_its_groups_take_is_counted_and_freed_in_steps() {
     let engine = engine(256 << 20, Policy::Lru);
     let empty = engine.used_bytes();
-    let change = |room: usize, change: &mut dyn FnMut(&mut Edit)| {
+    let change = |reserve: usize, change: &mut dyn FnMut(&mut Edit)| {
         let mut guard = engine.lock(slot_of(b"log"));
-        guard.edit((0, b"log"), Kind::Stream, NS, None, room, 0, |edit| change(edit)).unwrap();
+        guard.edit((0, b"log"), Kind::Stream, NS, None, reserve, 0, |edit| change(edit)).unwrap();
     };
     for batch in 0..100u64 {
         change(1000 * 100, &mut |edit| {
@@ -173,7 +174,7 @@ fn what_a_stream_and_its_groups_take_is_counted_and_freed_in_steps() {
 fn fields_expire_unasked() {
     let engine = engine(16 << 20, Policy::Lru);
     for (key, count) in [(b"a1", 5), (b"b2", 500)] {
-        let mut guard = engine.lock_with_room(slot_of(key), NS, 1000, 0).unwrap();
+        let mut guard = engine.reserve_and_lock(slot_of(key), NS, 1000, 0).unwrap();
         let put = |hash: &mut Edit| {
             for number in 0..count {
                 let expiry = (number % 2 == 0).then_some(1000 + number as u64);
@@ -229,7 +230,7 @@ fn what_grows_and_shrinks_is_what_was_done_to_it() {
                 model.remove(&key);
             }
             let item = vec![b'a' + random.below(26) as u8; random.below(90) as usize];
-            let mut guard = engine.lock_with_room(slot_of(&key), NS, 16 << 10, now_ms).unwrap();
+            let mut guard = engine.reserve_and_lock(slot_of(&key), NS, 16 << 10, now_ms).unwrap();
             match random.below(12) {
                 0..4 => {
                     let at_front = random.below(2) == 0;
@@ -310,7 +311,7 @@ fn an_expiry_that_comes_behind_a_sweep_under_way_is_seen_by_the_next_one() {
     let engine = engine(16 << 20, Policy::Lru);
     let keys: Vec<Vec<u8>> = (0..100u8).map(|n| vec![0, n]).collect();
     for key in &keys {
-        let mut guard = engine.lock_with_room(slot_of(key), NS, 1000, 0).unwrap();
+        let mut guard = engine.reserve_and_lock(slot_of(key), NS, 1000, 0).unwrap();
         guard.set(0, key, ValueRef::String(b"value"), Some(1_000_000), NS, 0).unwrap();
     }
     // The first expires, which starts a sweep, and then others before and behind where that is.
@@ -337,7 +338,7 @@ fn a_collection_grows_when_much_less_is_left_for_entries_than_they_have() {
     }
     for number in 0..20_000u32 {
         let key = [&[number as u8 % 8][..], &number.to_le_bytes()].concat();
-        let mut guard = engine.lock_with_room(slot_of(&key), NS, charge(key.len(), 2000), 0).unwrap();
+        let mut guard = engine.reserve_and_lock(slot_of(&key), NS, charge(key.len(), 2000), 0).unwrap();
         guard.set(0, &key, ValueRef::String(&[7; 2000]), None, NS, 0).unwrap();
     }
     engine.set_outside_bytes(16 << 20);
@@ -378,14 +379,14 @@ fn a_namespace_below_its_maximum_takes_nothing_from_others_for_a_write_above_it(
         let config = NamespaceConfig { policy, memory_max_bytes: Some(1 << 20), ..NamespaceConfig::default() };
         engine.configure(&[Some(NamespaceConfig::default()), Some(config)]);
         let write = |namespace, key: &[u8], length: usize| -> Result<(), Refused> {
-            let room = charge(key.len(), length as u64);
-            let mut guard = engine.lock_with_room(slot_of(key), namespace, room, 0)?;
+            let reserve = charge(key.len(), length as u64);
+            let mut guard = engine.reserve_and_lock(slot_of(key), namespace, reserve, 0)?;
             guard.set(0, key, ValueRef::String(&vec![7; length]), None, namespace, 0)
         };
         (0..4000u32).for_each(|number| write(NS, &number.to_le_bytes(), 2000).unwrap());
         (0..6u8).for_each(|number| write(small, &[number, 1, 1], 100_000).unwrap());
-        let has_room = write(small, b"large", 450_000).is_ok();
-        assert_eq!(has_room, policy == Policy::Lru);
+        let has_capacity = write(small, b"large", 450_000).is_ok();
+        assert_eq!(has_capacity, policy == Policy::Lru);
         // And for a collection that grows.
         add_to(&engine, small, b"set", 3000, 0).unwrap_or_default();
         add_to(&engine, small, b"set", 9000, 0).unwrap_or_default();

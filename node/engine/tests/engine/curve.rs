@@ -49,7 +49,7 @@ impl Clients {
             }
             misses += 1;
             let value = [b'v'; 150];
-            let mut guard = self.engine.lock_with_room(slot, NS, charge(8, 150), now_ms).unwrap();
+            let mut guard = self.engine.reserve_and_lock(slot, NS, charge(8, 150), now_ms).unwrap();
             let expires_at_ms = self.life_ms.map(|life| now_ms + life);
             guard.set(0, &key, ValueRef::String(&value), expires_at_ms, NS, now_ms).unwrap();
         }

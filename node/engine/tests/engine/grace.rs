@@ -52,7 +52,7 @@ fn new(refresh: Refresh) -> Engine {
 }
 
 fn set(engine: &Engine, key: &[u8], value: &[u8], expires_at_ms: u64, now_ms: u64) {
-    let mut guard = engine.lock_with_room(0, NS0, charge(key.len(), value.len() as u64), now_ms).unwrap();
+    let mut guard = engine.reserve_and_lock(0, NS0, charge(key.len(), value.len() as u64), now_ms).unwrap();
     guard.set(0, key, ValueRef::String(value), Some(expires_at_ms), NS0, now_ms).unwrap();
 }
 
@@ -125,12 +125,16 @@ fn only_readers_see_an_old_value() {
     assert!(engine.keys_in_slot(0, 0, 100, 1_000).is_empty());
     assert_eq!(get(&engine, b"k", 1_001), Some(b"old".to_vec()), "looking changed nothing");
     // A change of another kind begins anew.
-    let room = charge(1, 100);
-    let added =
-        engine
-            .lock_with_room(0, NS0, room, 1_002)
-            .unwrap()
-            .edit((0, b"k"), Kind::List, NS0, None, 64, 1_002, |list| list.push_back(b"new"));
+    let reserve = charge(1, 100);
+    let added = engine.reserve_and_lock(0, NS0, reserve, 1_002).unwrap().edit(
+        (0, b"k"),
+        Kind::List,
+        NS0,
+        None,
+        64,
+        1_002,
+        |list| list.push_back(b"new"),
+    );
     assert!(added.is_ok());
     assert_eq!(engine.lock(0).peek(0, b"k", 1_002).unwrap().value().as_list().unwrap().len(), 1);
 }

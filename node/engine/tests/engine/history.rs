@@ -113,7 +113,7 @@ fn apply(engine: &Engine, model: &mut Model, op: &Op, is_roomy: bool) {
             let namespace = model.namespace(&id);
             let expires_at_ms = ttl_ms.map(|ttl| now_ms + ttl);
             let needed = charge(id.1.len(), bytes as u64);
-            let guard = engine.lock_with_room(slot_of(&id.1), namespace, needed, now_ms);
+            let guard = engine.reserve_and_lock(slot_of(&id.1), namespace, needed, now_ms);
             let set = guard.map_err(Refused::from).and_then(|mut guard| {
                 // Making room may have cost the very key.
                 if guard.peek(id.0, &id.1, now_ms).is_none() {
@@ -134,11 +134,12 @@ fn apply(engine: &Engine, model: &mut Model, op: &Op, is_roomy: bool) {
             let patch: Vec<u8> = (0..bytes).map(|at| (model.written as usize * 13 + at * 5) as u8).collect();
             let length = engine.lock(slot_of(&id.1)).peek(id.0, &id.1, now_ms).map_or(0, |found| found.value().bytes());
             let at = length as usize * at.min(1000) / 1000;
-            let splice = |guard: &mut Guard<'_>, has_room| guard.splice((id.0, &id.1), at, &patch, has_room, now_ms);
+            let splice =
+                |guard: &mut Guard<'_>, has_capacity| guard.splice((id.0, &id.1), at, &patch, has_capacity, now_ms);
             let mut spliced = splice(&mut engine.lock(slot_of(&id.1)), false);
-            if let Ok(Spliced::NeedsRoom(bytes)) = spliced {
-                let room = charge(id.1.len(), bytes as u64);
-                let guard = engine.lock_with_room(slot_of(&id.1), model.namespace(&id), room, now_ms);
+            if let Ok(Spliced::NeedsSpace(bytes)) = spliced {
+                let reserve = charge(id.1.len(), bytes as u64);
+                let guard = engine.reserve_and_lock(slot_of(&id.1), model.namespace(&id), reserve, now_ms);
                 spliced = guard.map_err(Refused::from).and_then(|mut guard| splice(&mut guard, true));
             }
             if model.is_expired(&id) {

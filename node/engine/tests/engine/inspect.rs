@@ -16,7 +16,7 @@ fn filled(sizes: &[usize]) -> Engine {
     for (number, size) in sizes.iter().enumerate() {
         let (key, value) = (format!("key:{number}"), vec![b'v'; *size]);
         let slot = slot_of(key.as_bytes());
-        let mut guard = engine.lock_with_room(slot, NS, charge(key.len(), *size as u64), 0).unwrap();
+        let mut guard = engine.reserve_and_lock(slot, NS, charge(key.len(), *size as u64), 0).unwrap();
         let expires_at_ms = number.is_multiple_of(4).then_some(1000 + number as u64);
         guard.set(0, key.as_bytes(), ValueRef::String(&value), expires_at_ms, NS, 0).unwrap();
     }
@@ -80,7 +80,7 @@ fn a_large_collection_counts_with_all_it_takes() {
         })
     };
     engine
-        .lock_with_room(slot, NS, 1000, 0)
+        .reserve_and_lock(slot, NS, 1000, 0)
         .unwrap()
         .edit((0, b"hash"), Kind::Hash, NS, None, 600_000, 0, fill)
         .unwrap();

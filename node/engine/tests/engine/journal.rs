@@ -81,7 +81,7 @@ fn new(memory_bytes: u64, policy: Policy) -> (Engine, Arc<Replica>) {
 
 fn set(engine: &Engine, id: &Id, value: &[u8], expires_at_ms: Option<u64>, now_ms: u64) -> Result<(), Refused> {
     let needed = charge(id.1.len(), value.len() as u64);
-    let mut guard = engine.lock_with_room(slot_of(&id.1), NS0, needed, now_ms)?;
+    let mut guard = engine.reserve_and_lock(slot_of(&id.1), NS0, needed, now_ms)?;
     guard.set(id.0, &id.1, ValueRef::String(value), expires_at_ms, NS0, now_ms)
 }
 
@@ -172,10 +172,10 @@ proptest! {
                     let (slot, patch) = (slot_of(&id.1), vec![!number as u8; *bytes]);
                     let before = engine.lock(slot).peek(id.0, &id.1, now_ms).map_or(0, |found| found.value().bytes());
                     let at = if *appends { before } else { before / 2 } as usize;
-                    let splice = |guard: &mut Guard<'_>, has_room| guard.splice((id.0, &id.1), at, &patch, has_room, now_ms);
+                    let splice = |guard: &mut Guard<'_>, has_capacity| guard.splice((id.0, &id.1), at, &patch, has_capacity, now_ms);
                     let mut spliced = splice(&mut engine.lock(slot), false);
-                    if let Ok(Spliced::NeedsRoom(bytes)) = spliced {
-                        let guard = engine.lock_with_room(slot, NS0, charge(id.1.len(), bytes as u64), now_ms);
+                    if let Ok(Spliced::NeedsSpace(bytes)) = spliced {
+                        let guard = engine.reserve_and_lock(slot, NS0, charge(id.1.len(), bytes as u64), now_ms);
                         spliced = guard.map_err(Refused::from).and_then(|mut guard| splice(&mut guard, true));
                     }
                     let is_journaled = role_of(slot) == SlotRole::Journaled;

@@ -19,7 +19,7 @@ fn key(kind: &str, number: u32) -> Vec<u8> {
 
 fn set(engine: &Engine, key: &[u8], life_ms: Option<u64>, now_ms: u64) {
     let value = [b'v'; 100];
-    let mut guard = engine.lock_with_room(slot_of(key), NS, charge(key.len(), 100), now_ms).unwrap();
+    let mut guard = engine.reserve_and_lock(slot_of(key), NS, charge(key.len(), 100), now_ms).unwrap();
     guard.set(0, key, ValueRef::String(&value), life_ms.map(|life| now_ms + life), NS, now_ms).unwrap();
 }
 

@@ -21,7 +21,7 @@ fn new(memory_bytes: u64) -> Engine {
 }
 
 fn set(engine: &Engine, key: &[u8], value: &[u8], expires_at_ms: Option<u64>) {
-    let mut guard = engine.lock_with_room(slot_of(key), NS0, charge(key.len(), value.len() as u64), 0).unwrap();
+    let mut guard = engine.reserve_and_lock(slot_of(key), NS0, charge(key.len(), value.len() as u64), 0).unwrap();
     guard.set(0, key, ValueRef::String(value), expires_at_ms, NS0, 0).unwrap();
 }
 
@@ -156,7 +156,7 @@ fn where_nothing_may_go_a_value_that_does_not_fit_any_more_is_refused_and_its_me
     engine.fill(&mut staged, &part, 0).unwrap();
     // Others take the room meanwhile.
     let mut number = 0u32;
-    while let Ok(mut guard) = engine.lock_with_room(slot_of(&number.to_be_bytes()), NS0, charge(4, 50_000), 0) {
+    while let Ok(mut guard) = engine.reserve_and_lock(slot_of(&number.to_be_bytes()), NS0, charge(4, 50_000), 0) {
         guard.set(0, &number.to_be_bytes(), ValueRef::String(&[1; 50_000]), None, NS0, 0).unwrap();
         number += 1;
     }
@@ -195,7 +195,7 @@ fn a_staged_value_survives_that_its_neighbours_are_evicted() {
     engine.enter(staged(&engine, 0, b"kept", &bytes, 256 << 10), None, Tags::NONE, 0).unwrap();
     for number in 0..30_000u32 {
         let (key, now_ms) = (numbered(number), u64::from(number));
-        let mut guard = engine.lock_with_room(slot_of(&key), NS0, charge(4, 1000), now_ms).unwrap();
+        let mut guard = engine.reserve_and_lock(slot_of(&key), NS0, charge(4, 1000), now_ms).unwrap();
         guard.set(0, &key, ValueRef::String(&[1; 1000]), None, NS0, now_ms).unwrap();
         drop(guard);
         if number % 50 == 0 {

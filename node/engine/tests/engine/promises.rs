@@ -29,8 +29,8 @@ fn value_of(number: u32) -> Vec<u8> {
 }
 
 fn set_sized(engine: &Engine, namespace: NamespaceId, key: &[u8], value: &[u8], now_ms: u64) -> Result<(), Refused> {
-    let room = charge(key.len(), value.len() as u64);
-    let mut guard = engine.lock_with_room(slot_of(key), namespace, room, now_ms)?;
+    let reserve = charge(key.len(), value.len() as u64);
+    let mut guard = engine.reserve_and_lock(slot_of(key), namespace, reserve, now_ms)?;
     guard.set(0, key, ValueRef::String(value), None, namespace, now_ms)
 }
 
@@ -247,7 +247,7 @@ fn entries_expire_on_lookup_and_in_steps() {
     let engine = engine(4 * MIB);
     for number in 0..1000u32 {
         let key = number.to_be_bytes();
-        let mut guard = engine.lock_with_room(slot_of(&key), NS0, charge(4, 1000), 0).unwrap();
+        let mut guard = engine.reserve_and_lock(slot_of(&key), NS0, charge(4, 1000), 0).unwrap();
         let expires_at_ms = (number % 2 == 0).then_some(u64::from(number) + 1);
         guard.set(0, &key, ValueRef::String(&value_of(number)), expires_at_ms, NS0, 0).unwrap();
     }
@@ -285,7 +285,7 @@ fn entries_expire_on_lookup_and_in_steps() {
 fn an_entry_knows_its_use() {
     let engine = engine(MIB);
     engine.configure(&[Some(config(Policy::Lfu))]);
-    let mut guard = engine.lock_with_room(1, NS0, 1000, 0).unwrap();
+    let mut guard = engine.reserve_and_lock(1, NS0, 1000, 0).unwrap();
     guard.set(3, b"\x01", ValueRef::String(b"abc"), None, NS0, 0).unwrap();
     assert!(guard.touch(3, b"\x01", 800) && !guard.touch(2, b"\x01", 800));
     let entry = guard.peek(3, b"\x01", 8800).unwrap();
@@ -363,7 +363,7 @@ fn threads_never_pass_a_bound_and_never_see_another_value() {
                 _ => {
                     let value = [&key[..], &vec![key[3]; bytes - 4]].concat();
                     // Asks for more than it uses, so that room goes back all the time.
-                    match engine.lock_with_room(slot, namespace, charge(4, bytes as u64) + 50, step) {
+                    match engine.reserve_and_lock(slot, namespace, charge(4, bytes as u64) + 50, step) {
                         Ok(mut guard) => {
                             let expires_at_ms = state.is_multiple_of(5).then_some(step + 50);
                             _ = guard.set(0, &key, ValueRef::String(&value), expires_at_ms, namespace, step);
@@ -470,7 +470,7 @@ fn entries_of_all_databases_are_found_when_room_is_made() {
     for number in 0..20_000_u32 {
         let (database, key) = ((number % 3) as u16, number.to_be_bytes());
         let slot = slot_in(database, &key);
-        let mut guard = engine.lock_with_room(slot, NS0, charge(4, 100), 0).unwrap();
+        let mut guard = engine.reserve_and_lock(slot, NS0, charge(4, 100), 0).unwrap();
         guard.set(database, &key, ValueRef::String(&[7; 100]), None, NS0, 0).unwrap();
     }
     let stats = engine.stats()[0];

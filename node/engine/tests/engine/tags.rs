@@ -22,7 +22,7 @@ fn hashes(names: &[&str]) -> Vec<TagHash> {
 
 fn set(engine: &Engine, key: &str, value: ValueRef<'_>, tags: Option<&[&str]>) {
     let key = key.as_bytes();
-    let mut guard = engine.lock_with_room(slot_of(key), NS, charge(key.len() + 64, value.bytes()), 0).unwrap();
+    let mut guard = engine.reserve_and_lock(slot_of(key), NS, charge(key.len() + 64, value.bytes()), 0).unwrap();
     if let Some(tags) = tags {
         guard.tag(hashes(tags));
     }
@@ -274,7 +274,7 @@ proptest! {
         let engine = engine();
         let mut model: BTreeMap<u8, BTreeSet<u8>> = BTreeMap::new();
         let value = [1; 40];
-        let lock = |key: u8| engine.lock_with_room(slot_of(&[key]), NS, charge(100, 100), 0).unwrap();
+        let lock = |key: u8| engine.reserve_and_lock(slot_of(&[key]), NS, charge(100, 100), 0).unwrap();
         for step in steps {
             match step {
                 Step::Set(key, tags) => {

@@ -94,7 +94,7 @@ pub async fn serve(stream: Stream, listener_kind: ListenerKind, worker: Rc<Worke
         input: Vec::new(),
         read_at: Instant::now(),
         replies_are_large: false,
-        lacks_room: Cell::new(false),
+        awaits_buffer_space: Cell::new(false),
         outbox: Outbox::default(),
         sends_file: false,
         paused_until: None,
@@ -125,7 +125,7 @@ struct Connection {
     /// The last request had a reply that takes much memory; the next one may have too.
     replies_are_large: bool,
     /// The next request waits until other clients' buffers are smaller.
-    lacks_room: Cell<bool>,
+    awaits_buffer_space: Cell<bool>,
     outbox: Outbox,
     /// Behind all replies it is sent a file of all keys.
     sends_file: bool,
@@ -197,10 +197,10 @@ impl Connection {
                 let waiting = self.outbox.waits_until(&self.shared.core);
                 // Decided once: other threads make room meanwhile, and who was refused some has to look again.
                 let may_read = self.may_read();
-                let lacks_room = !may_read || next_wait == NextWait::Unblock && self.lacks_room.get();
+                let awaits_buffer_space = !may_read || next_wait == NextWait::Unblock && self.awaits_buffer_space.get();
                 let is_full = self.shared.buffers.is_full();
-                let room =
-                    (lacks_room || is_full && !self.input.is_empty()).then(|| Instant::now() + BUFFER_POLL_INTERVAL);
+                let retry = (awaits_buffer_space || is_full && !self.input.is_empty())
+                    .then(|| Instant::now() + BUFFER_POLL_INTERVAL);
                 if is_full && self.is_stalled() {
                     self.cut(
                         &self.shared.cut.buffers_full,
@@ -209,7 +209,7 @@ impl Connection {
                     return Ok(());
                 }
                 let deadline =
-                    unread.into_iter().chain(unconfirmed).chain(waiting).chain(room).chain(self.gathers_until).min();
+                    unread.into_iter().chain(unconfirmed).chain(waiting).chain(retry).chain(self.gathers_until).min();
                 let event = poll_fn(|context| self.poll_event(next_wait, may_read, context));
                 match deadline {
                     None => event.await?,
@@ -360,9 +360,9 @@ impl Connection {
     /// The session must not run another request now.
     fn is_blocked(&self) -> bool {
         let may_grow = || self.account.may_grow(self.replies_are_large || self.outbox.replies_are_large());
-        self.lacks_room.set(!self.waits && !may_grow());
+        self.awaits_buffer_space.set(!self.waits && !may_grow());
         self.waits
-            || self.lacks_room.get()
+            || self.awaits_buffer_space.get()
             || self.paused_until.is_some_and(|until| Instant::now() < until)
             || self.outbox.must_wait()
             || self.outbox.unwritten_bytes() > self.shared.buffers.unread_bytes_max

@@ -38,7 +38,7 @@ pub fn free_in(dir: &Path) -> Option<(u64, u64)> {
 }
 
 /// An error that says what is missing, unless a folder's disk has room for so many bytes more.
-pub fn expect_room_in(dir: &Path, bytes: u64) -> io::Result<()> {
+pub fn require_free_space_in(dir: &Path, bytes: u64) -> io::Result<()> {
     let Some((free, wanted)) = free_in(dir).filter(|(free, wanted)| free.saturating_sub(bytes) < *wanted) else {
         return Ok(());
     };
@@ -165,8 +165,8 @@ impl StoreDir {
     }
 
     /// An error that says what is missing, unless the disk has room for so many bytes more.
-    pub fn expect_room(&self, bytes: u64) -> io::Result<()> {
-        self.dir.parent().map_or(Ok(()), |data_dir| expect_room_in(data_dir, bytes))
+    pub fn require_free_space(&self, bytes: u64) -> io::Result<()> {
+        self.dir.parent().map_or(Ok(()), |data_dir| require_free_space_in(data_dir, bytes))
     }
 
     /// Bytes that are free, and that are to stay so. None: the disk does not say, and is taken to have room.

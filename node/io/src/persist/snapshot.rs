@@ -11,7 +11,7 @@ pub use loaded::LoadedSnapshot;
 pub use opened::{Opened, SnapshotError, list};
 
 use super::Store;
-use super::dir::expect_room_in;
+use super::dir::require_free_space_in;
 use super::file::{PartitionWriter, WrittenTotals};
 use super::seal::{SecretKey, write_whole};
 use crate::sys::process;
@@ -143,7 +143,7 @@ impl Store {
     fn write_part(&self, target: &RunningSnapshot<'_>, part: &Savable) -> io::Result<Option<SnapshotFile>> {
         let (own, number, me) = (target.dir.join(target.name), part.partition, self.core.config().member());
         create_dirs(target.dir, &own)?;
-        expect_room_in(&own, part.bytes)?;
+        require_free_space_in(&own, part.bytes)?;
         let key = self.dir.key();
         if let Some((_, keys_file)) = &key {
             copy_key(keys_file, &own)?;
@@ -239,7 +239,7 @@ impl Store {
             failed(ErrorCode::Conflict, format!("nothing can be written into the folder {dir}: {error}"))
         })?;
         let bytes = self.core.partition_stats().memory_bytes.iter().sum();
-        expect_room_in(path, bytes).map_err(|error| failed(ErrorCode::Limit, format!("{dir}: {error}")))
+        require_free_space_in(path, bytes).map_err(|error| failed(ErrorCode::Limit, format!("{dir}: {error}")))
     }
 }
 

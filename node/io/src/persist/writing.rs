@@ -136,7 +136,7 @@ impl Store {
         rules: &DiskRules,
         last_until: Option<Instant>,
     ) -> io::Result<bool> {
-        self.dir.expect_room(bytes)?;
+        self.dir.require_free_space(bytes)?;
         let is_final = last_until.is_some();
         let Some(mut saving) = self.core.begin_saving(partition, is_final) else { return Ok(false) };
         let written = self.dir.create(self.head_of(metadata, partition, rules.sum, is_final)).and_then(|draft| {

@@ -2,7 +2,7 @@
 //!
 //! Left out: reading for a group (`read`).
 
-use super::read::PENDING_ROOM;
+use super::read::PENDING_OVERHEAD;
 use super::{parse_bound, parse_count, parse_end, parse_id, parse_start, put_all, put_entry};
 use crate::collection::{EventNames, error, is, when};
 use crate::help;
@@ -14,7 +14,7 @@ use dcache_protocol::resp::reply::{Reply, Version};
 use std::ops::RangeInclusive;
 
 /// Room for a group or a consumer, with the trees that begin with it.
-const GROUP_ROOM: usize = 4096;
+const GROUP_OVERHEAD: usize = 4096;
 
 /// Most bytes of a name that an error repeats.
 const SHOWN: usize = 1024;
@@ -66,12 +66,12 @@ impl Context<'_> {
     fn change_group<R>(
         &self,
         needs_group: bool,
-        room: usize,
+        reserve: usize,
         events: impl FnOnce(&R) -> EventNames,
         change: impl FnOnce(&mut Edit, &[u8]) -> Result<R, WireError>,
     ) -> Result<R, WireError> {
         let (key, group) = (self.arg(2), self.arg(3));
-        let mut guard = if room > 0 { self.lock_for(key, self.namespace_of(key), room)? } else { self.lock(key) };
+        let mut guard = if reserve > 0 { self.lock_for(key, self.namespace_of(key), reserve)? } else { self.lock(key) };
         let stream = self.stream_unread(&mut guard, key)?.ok_or_else(|| {
             error(
                 "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM \
@@ -81,7 +81,7 @@ impl Context<'_> {
         if needs_group && stream.group(group).is_none() {
             return Err(no_group_of(key, group));
         }
-        self.edit_in(&mut guard, key, Kind::Stream, room, events, |edit| change(edit, group))
+        self.edit_in(&mut guard, key, Kind::Stream, reserve, events, |edit| change(edit, group))
     }
 }
 
@@ -98,9 +98,15 @@ pub fn xgroup_create(context: &mut Context<'_>) -> Result<(), WireError> {
         Ok(())
     };
     if makes {
-        context.edit(context.arg(2), Kind::Stream, GROUP_ROOM, |()| events(()), |edit| change(edit, context.arg(3)))?;
+        context.edit(
+            context.arg(2),
+            Kind::Stream,
+            GROUP_OVERHEAD,
+            |()| events(()),
+            |edit| change(edit, context.arg(3)),
+        )?;
     } else {
-        context.change_group(false, GROUP_ROOM, |()| events(()), change)?;
+        context.change_group(false, GROUP_OVERHEAD, |()| events(()), change)?;
     }
     context.reply.ok();
     Ok(())
@@ -133,7 +139,7 @@ pub fn xgroup_destroy(context: &mut Context<'_>) -> Result<(), WireError> {
 pub fn xgroup_createconsumer(context: &mut Context<'_>) -> Result<(), WireError> {
     let (name, now_ms) = (context.arg(4), context.now_ms);
     let events = |is_new: &bool| when(*is_new, &["xgroup-createconsumer"]);
-    let is_new = context.change_group(true, GROUP_ROOM, events, |edit, group| {
+    let is_new = context.change_group(true, GROUP_OVERHEAD, events, |edit, group| {
         let is_new = edit.stream().group(group).is_some_and(|group| group.consumer(name).is_none());
         if is_new {
             edit.put_consumer(group, name, now_ms, None);
@@ -372,13 +378,13 @@ fn min_idle(text: &[u8], command: &str) -> Result<u64, WireError> {
 }
 
 /// Room for a consumer, and for what is pending that was not.
-fn claim_room(count: usize, consumer: &[u8]) -> usize {
-    GROUP_ROOM + count * (PENDING_ROOM + consumer.len())
+fn claim_bytes(count: usize, consumer: &[u8]) -> usize {
+    GROUP_OVERHEAD + count * (PENDING_OVERHEAD + consumer.len())
 }
 
 /// The lock of a stream that has this group.
 fn lock_of_group<'a>(context: &Context<'a>, key: &[u8], group: &[u8]) -> Result<Guard<'a>, WireError> {
-    let mut guard = context.lock_for(key, context.namespace_of(key), GROUP_ROOM)?;
+    let mut guard = context.lock_for(key, context.namespace_of(key), GROUP_OVERHEAD)?;
     let stream = context.stream_unread(&mut guard, key)?;
     stream.and_then(|stream| stream.group(group)).ok_or_else(|| no_group(key, group, ""))?;
     Ok(guard)
@@ -421,10 +427,10 @@ pub fn xclaim(context: &mut Context<'_>) -> Result<(), WireError> {
             return Err(error(format!("Unrecognized XCLAIM option '{}'", text(arg, SHOWN))));
         }
     }
-    let room = claim_room(if claim.forces { ids.len() } else { 0 }, consumer);
+    let reserve = claim_bytes(if claim.forces { ids.len() } else { 0 }, consumer);
     let mut bytes = Vec::new();
     let events = |(is_new, _): &(bool, usize)| when(*is_new, &["xgroup-createconsumer"]);
-    let (_, taken) = context.edit_in(&mut guard, key, Kind::Stream, room, events, |edit| {
+    let (_, taken) = context.edit_in(&mut guard, key, Kind::Stream, reserve, events, |edit| {
         let read = edit.stream().group(group).map(|of| (of.last_delivered(), of.entries_read()));
         if let Some((_, read)) = read.filter(|(last, _)| last_id > *last) {
             edit.put_group(group, last_id, read);
@@ -462,12 +468,12 @@ pub fn xautoclaim(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut guard = lock_of_group(context, key, group)?;
     let claim = Claim { only_ids, ..Claim::new(context, min_idle_ms) };
     let (mut bytes, mut taken, mut gone, mut next) = (Vec::new(), 0, Vec::new(), StreamId::MIN);
-    let room = claim_room(0, consumer);
+    let reserve = claim_bytes(0, consumer);
     context.edit_in(
         &mut guard,
         key,
         Kind::Stream,
-        room,
+        reserve,
         |is_new| when(*is_new, &["xgroup-createconsumer"]),
         |edit| {
             let is_new = claim.begin(edit);

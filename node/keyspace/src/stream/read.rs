@@ -17,7 +17,7 @@ use dcache_protocol::resp::value::encode_request;
 use std::time::Duration;
 
 /// Room for one pending entry, in its group's tree and its consumer's.
-pub(super) const PENDING_ROOM: usize = 192;
+pub(super) const PENDING_OVERHEAD: usize = 192;
 
 const ONLY_NEW: &str = "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
                         specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty \
@@ -251,12 +251,12 @@ pub fn xreadgroup(context: &mut Context<'_>) -> Result<(), WireError> {
             }
             _ => 0,
         };
-        let room = (added + usize::from(is_new)) * (PENDING_ROOM + consumer.len());
+        let reserve = (added + usize::from(is_new)) * (PENDING_OVERHEAD + consumer.len());
         let version = context.reply.version();
         let now_ms = context.now_ms;
         let reading = Reading { group, consumer, count: options.count, no_ack: options.no_ack, now_ms, version };
         let events = |_: &Option<Vec<u8>>| when(is_new, &["xgroup-createconsumer"]);
-        let entries = context.edit_in(&mut guard, key, Kind::Stream, room, events, |edit| {
+        let entries = context.edit_in(&mut guard, key, Kind::Stream, reserve, events, |edit| {
             if is_new {
                 edit.put_consumer(group, consumer, now_ms, None);
             }

@@ -6,7 +6,7 @@
 
 use super::{error, too_many};
 use crate::Context;
-use dcache_engine::{Guard, TAGS_MAX, TagHash, room_for_tags};
+use dcache_engine::{Guard, TAGS_MAX, TagHash, max_tag_bytes};
 use dcache_protocol::error::WireError;
 
 /// The tags of a value that is about to be written.
@@ -70,8 +70,8 @@ impl NewTags {
     }
 
     /// Bytes that they take in an entry.
-    pub fn room(&self) -> usize {
-        room_for_tags(self.hashes.len())
+    pub fn bytes_needed(&self) -> usize {
+        max_tag_bytes(self.hashes.len())
     }
 
     /// Gives them to what the guard writes next. False: that would be invalid already.

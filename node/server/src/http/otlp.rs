@@ -158,8 +158,8 @@ impl Exporter {
     /// Sends all spans, unless the collector does not answer.
     async fn send_spans(&mut self) {
         loop {
-            let room = BATCH_MAX - self.batch.len();
-            self.batch.extend(self.spans.try_iter().take(room));
+            let available = BATCH_MAX - self.batch.len();
+            self.batch.extend(self.spans.try_iter().take(available));
             if self.batch.is_empty() {
                 return;
             }

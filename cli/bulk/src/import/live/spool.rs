@@ -60,8 +60,8 @@ impl SpoolWriter {
                 Some(file) => file,
                 none => none.insert(File::create(&path).map_err(failed)?),
             };
-            let room = PART_BYTES - self.at % PART_BYTES;
-            let (now, later) = bytes.split_at(bytes.len().min(room as usize));
+            let available = PART_BYTES - self.at % PART_BYTES;
+            let (now, later) = bytes.split_at(bytes.len().min(available as usize));
             file.write_all(now).map_err(failed)?;
             self.at += now.len() as u64;
             if self.at.is_multiple_of(PART_BYTES) {

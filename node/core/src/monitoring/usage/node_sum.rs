@@ -77,10 +77,10 @@ fn row(run: SameSubject<'_>, by: UsageBy) -> SampledRow {
     let (mut counts, mut clients) = (RequestCounts::default(), BTreeMap::<String, f64>::new());
     for request in run {
         counts.add(&request.counts());
-        let has_room = clients.len() < CLIENTS_OF_A_ROW && by != UsageBy::Clients;
+        let has_capacity = clients.len() < CLIENTS_OF_A_ROW && by != UsageBy::Clients;
         if let Some(requests) = clients.get_mut(&*request.client) {
             *requests += f64::from(request.weight);
-        } else if has_room {
+        } else if has_capacity {
             clients.insert(request.client.to_string(), f64::from(request.weight));
         }
     }

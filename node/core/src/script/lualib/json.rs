@@ -242,7 +242,7 @@ impl Encoder<'_> {
     }
 
     /// A table may be in others as often as they like, so what comes of little can be much.
-    fn has_room(&self, more: usize, out: &[u8]) -> Result<()> {
+    fn has_capacity(&self, more: usize, out: &[u8]) -> Result<()> {
         match out.len() + more <= MADE_BYTES_MAX {
             true => Ok(()),
             false => Err(error_at(self.lua, "Cannot serialise, the text is too long")),
@@ -250,7 +250,7 @@ impl Encoder<'_> {
     }
 
     fn string(&self, text: &[u8], out: &mut Vec<u8>) -> Result<()> {
-        self.has_room(text.len(), out)?;
+        self.has_capacity(text.len(), out)?;
         string(text, out);
         Ok(())
     }
@@ -273,7 +273,7 @@ impl Encoder<'_> {
         if depth > self.settings.encode_depth.min(DEPTH_MAX) {
             return Err(error_at(self.lua, &format!("Cannot serialise, excessive depth ({depth})")));
         }
-        self.has_room(0, out)?;
+        self.has_capacity(0, out)?;
         if let Some(length) = self.array_length(table)? {
             out.push(b'[');
             for index in 1..=length {

@@ -33,12 +33,12 @@ impl LoadedSnapshot {
     /// Loads a file, or its keys of one namespace.
     pub fn load(&mut self, snapshot: &Opened, file: &SnapshotFile, only: Option<&str>) -> Result<(), SnapshotError> {
         self.held.push(file.partition);
-        let mut has_room = true;
+        let mut has_capacity = true;
         snapshot.read_file(file, |logical_time, frame| {
             self.node.advance_invalidation_clock(logical_time);
-            has_room &= self.node.load(file.partition, frame, only);
+            has_capacity &= self.node.load(file.partition, frame, only);
         })?;
-        match has_room {
+        match has_capacity {
             true => Ok(()),
             false => Err(snapshot.damaged(file, "it has what no node could hold")),
         }
