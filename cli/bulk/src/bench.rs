@@ -10,9 +10,9 @@
 
 pub mod args;
 mod client;
+mod cpu;
 mod fill;
 mod pace;
-mod processor;
 mod report;
 mod requests;
 mod schedule;
@@ -21,6 +21,7 @@ mod worker;
 
 use crate::CommandFuture;
 use args::{Bench, Workload};
+use cpu::CpuLoad;
 use dcache_app::confirm::Danger;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
@@ -32,7 +33,6 @@ use dcache_app::{App, is_describing};
 use dcache_client::Value;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
-use processor::ProcessorLoad;
 use report::{BenchReport, BenchSettings};
 use requests::{Dataset, TTL_EXTRA};
 use std::sync::Arc;
@@ -143,8 +143,8 @@ async fn run_bench(app: &App, args: &Bench) -> Result<Exit> {
 
 /// Half of the processors: nodes may be on this machine too.
 fn threads(clients: u16) -> u32 {
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    processors.div_ceil(2).min(THREADS_MAX).min(clients.into()) as u32
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    cpus.div_ceil(2).min(THREADS_MAX).min(clients.into()) as u32
 }
 
 /// Asks before keys are written where others are, which may have to go for them.
@@ -192,7 +192,7 @@ pub struct BenchCounts {
     begun: Option<Instant>,
     took: Duration,
     /// Of the busiest thread.
-    load: ProcessorLoad,
+    load: CpuLoad,
     /// The signal that ended it early.
     ended: Option<Exit>,
 }

@@ -120,7 +120,7 @@ pub struct Node {
     pub(crate) expires: AtomicBool,
     peak_bytes: AtomicU64,
     /// Microseconds of the processors, in the kernel and outside.
-    processor_us: [AtomicU64; 2],
+    cpu_us: [AtomicU64; 2],
     stats: Stats,
     pub(crate) sampler: Sampler,
     pub(crate) errors: ErrorTables,
@@ -217,7 +217,7 @@ impl Node {
             has_debug: AtomicBool::new(false),
             expires: AtomicBool::new(true),
             peak_bytes: AtomicU64::new(0),
-            processor_us: Default::default(),
+            cpu_us: Default::default(),
             stats: Stats::new(threads, command::COMMANDS.len()),
             sampler: Sampler::new(threads, config.seed),
             errors: ErrorTables::new(threads),

@@ -196,19 +196,19 @@ fn a_line_added_to_a_long_log_costs_the_line() {
     let node = Node::start(&home, "n1", &[]);
     let mut client = RespClient::connect(&node.gateway);
     assert_eq!(client.request(&["SET", "log", &"l".repeat(20 << 20)]), "+OK\r\n");
-    let processor_ms = || {
+    let cpu_ms = || {
         let text = std::fs::read_to_string(format!("/proc/{}/stat", node.process.id())).unwrap();
         let fields: Vec<&str> = text.rsplit_once(')').unwrap().1.split_whitespace().collect();
         fields[11..=12].iter().map(|ticks| ticks.parse::<u64>().unwrap() * 10).sum::<u64>()
     };
-    let before = processor_ms();
+    let before = cpu_ms();
     for number in 1..=3000 {
         let length = (20 << 20) + number * 10;
         assert_eq!(client.request(&["APPEND", "log", "ten bytes."]), format!(":{length}\r\n"));
         assert_eq!(client.request(&["SETBIT", "log", &(number * 5000).to_string(), "1"]).len(), 4);
     }
     // Copied each time it would be 120 GB: a minute of a processor.
-    let took = processor_ms() - before;
+    let took = cpu_ms() - before;
     assert!(took < 15_000, "{took} ms of the processor for 6000 small changes");
     assert_eq!(client.request(&["STRLEN", "log"]), format!(":{}\r\n", (20 << 20) + 30_000));
 }

@@ -16,8 +16,8 @@ fn logged(home: &Home, node: &Node, log: &[&str], request: &str) -> Option<Value
 }
 
 /// The figure of a line that begins so.
-fn metric(text: &str, beginning: &str) -> f64 {
-    let rest = text.lines().find_map(|line| line.strip_prefix(beginning)).unwrap_or_else(|| panic!("{beginning}"));
+fn metric(text: &str, prefix: &str) -> f64 {
+    let rest = text.lines().find_map(|line| line.strip_prefix(prefix)).unwrap_or_else(|| panic!("{prefix}"));
     rest.trim().parse().unwrap()
 }
 

@@ -2,8 +2,8 @@
 
 use super::BenchPlan;
 use super::client::{BenchClient, ThreadShared};
+use super::cpu::{CpuLoad, CpuReading};
 use super::pace::{BenchPace, GRACE};
-use super::processor::{Processor, ProcessorLoad};
 use super::requests::RequestGenerator;
 use super::schedule::RequestSchedule;
 use super::tally::Tally;
@@ -35,7 +35,7 @@ pub enum WorkerReport {
     /// What was counted since the last time.
     Counted(Box<Tally>),
     /// How busy the thread was.
-    Done(ProcessorLoad),
+    Done(CpuLoad),
     Failed(CliError),
 }
 
@@ -64,7 +64,7 @@ impl BenchWorker {
         started.map(drop).map_err(|error| CliError::failed("cannot start a thread").why(error))
     }
 
-    async fn work(mut self) -> Result<ProcessorLoad> {
+    async fn work(mut self) -> Result<CpuLoad> {
         let threads = self.plan.threads;
         let mut clients = Vec::new();
         for number in (self.thread..self.plan.clients).step_by(threads as usize) {
@@ -76,7 +76,7 @@ impl BenchWorker {
             match order {
                 WorkerOrder::Run(begun) => break begun,
                 WorkerOrder::Wait if self.orders.changed().await.is_ok() => {}
-                WorkerOrder::Wait | WorkerOrder::Stop => return Ok(ProcessorLoad::default()),
+                WorkerOrder::Wait | WorkerOrder::Stop => return Ok(CpuLoad::default()),
             }
         };
         let schedule = self.plan.rate.map(|rate| RequestSchedule { rate, threads, thread: self.thread });
@@ -89,7 +89,7 @@ impl BenchWorker {
             tally: RefCell::default(),
             pipeline: self.plan.pipeline,
         });
-        let before = Processor::read();
+        let before = CpuReading::read();
         let mut running = JoinSet::new();
         for client in clients {
             running.spawn_local(client.run(shared.clone()));
@@ -116,7 +116,7 @@ impl BenchWorker {
                 }
             }
         }
-        let load = Processor::read().load_since(before);
+        let load = CpuReading::read().load_since(before);
         let mut rest = shared.tally.take();
         shared.pace.count_unsent(&mut rest);
         self.report(WorkerReport::Counted(Box::new(rest))).await;

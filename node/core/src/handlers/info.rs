@@ -326,7 +326,7 @@ fn replication_section(context: &Context<'_>, lines: &mut InfoLines) {
 
 /// What the whole process took of the processors.
 fn cpu_section(context: &Context<'_>, lines: &mut InfoLines) {
-    let [system, user] = context.node.processor_seconds();
+    let [system, user] = context.node.cpu_seconds();
     lines.add("used_cpu_sys", format_args!("{system:.6}"));
     lines.add("used_cpu_user", format_args!("{user:.6}"));
     lines.add("used_cpu_sys_children", "0.000000");

@@ -3,7 +3,7 @@
 use crate::clients::Client;
 use crate::clients::traced::TracedRequest;
 use crate::command::Command;
-use crate::monitoring::slow::beginnings;
+use crate::monitoring::slow::truncate_args;
 use crate::monitoring::stages::Stages;
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_protocol::resp::value::encode_request;
@@ -45,7 +45,7 @@ pub(crate) fn kept_request(mut request: &[u8]) -> Vec<u8> {
         request = &request[consumed..];
     }
     let mut kept = Vec::new();
-    let args = beginnings(parser.args(request).iter().collect::<Vec<_>>().into_iter());
+    let args = truncate_args(parser.args(request).iter().collect::<Vec<_>>().into_iter());
     encode_request(&args.iter().map(Vec::as_slice).collect::<Vec<_>>(), &mut kept);
     kept
 }

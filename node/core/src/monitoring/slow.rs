@@ -218,7 +218,7 @@ impl SlowLogs {
             value,
             stages,
             slowest_replica,
-            args: beginnings(args),
+            args: truncate_args(args),
             remote,
             name,
         });
@@ -277,10 +277,10 @@ impl SlowLogs {
 }
 
 /// What is kept of a request's arguments, in Redis's words. Of what was kept so, all is kept.
-pub(crate) fn beginnings<'a>(args: impl ExactSizeIterator<Item = &'a [u8]>) -> Vec<Vec<u8>> {
+pub(crate) fn truncate_args<'a>(args: impl ExactSizeIterator<Item = &'a [u8]>) -> Vec<Vec<u8>> {
     let count = args.len();
     let shown = if count > ARGS_MAX { ARGS_MAX - 1 } else { count };
-    let mut kept: Vec<Vec<u8>> = args.take(shown).map(beginning).collect();
+    let mut kept: Vec<Vec<u8>> = args.take(shown).map(truncate_arg).collect();
     if count > shown {
         kept.push(format!("... ({} more arguments)", count - shown).into_bytes());
     }
@@ -294,7 +294,7 @@ pub(crate) fn length_of(kept: &[u8]) -> usize {
     more.map_or(kept.len(), |more| ARG_BYTES_MAX + more)
 }
 
-fn beginning(arg: &[u8]) -> Vec<u8> {
+fn truncate_arg(arg: &[u8]) -> Vec<u8> {
     if arg.len() <= ARG_BYTES_MAX || length_of(arg) != arg.len() {
         return arg.to_vec();
     }

@@ -6,7 +6,7 @@ use crate::clients::Client;
 use crate::clients::traced::TracedRequest;
 use crate::command::{Command, keys_of};
 use crate::monitoring::held::HeldRequest;
-use crate::monitoring::slow::{Bounds, Measurement, beginnings};
+use crate::monitoring::slow::{Bounds, Measurement, truncate_args};
 use crate::monitoring::spans::RequestSpan;
 use crate::monitoring::stages::{Stages, micros};
 use crate::monitoring::usage::sampler::{LookupResult, SampledKey, SampledRequest};
@@ -49,7 +49,7 @@ impl Node {
             value: took,
             stages: Some(stages.shown()),
             client: client.shown_name(),
-            request: without_values(&beginnings(args.iter()), self.view().metadata.hides_key_names()),
+            request: without_values(&truncate_args(args.iter()), self.view().metadata.hides_key_names()),
         });
     }
 

@@ -28,14 +28,14 @@ pub struct PartitionStats {
 
 impl Node {
     /// What the process took of the processors, in the kernel and outside, for `INFO`.
-    pub fn set_processor_time(&self, system: Duration, user: Duration) {
-        for (place, time) in self.processor_us.iter().zip([system, user]) {
+    pub fn set_cpu_time(&self, system: Duration, user: Duration) {
+        for (place, time) in self.cpu_us.iter().zip([system, user]) {
             place.store(u64::try_from(time.as_micros()).unwrap_or(u64::MAX), Relaxed);
         }
     }
 
-    pub(crate) fn processor_seconds(&self) -> [f64; 2] {
-        self.processor_us.each_ref().map(|us| us.load(Relaxed) as f64 / 1e6)
+    pub(crate) fn cpu_seconds(&self) -> [f64; 2] {
+        self.cpu_us.each_ref().map(|us| us.load(Relaxed) as f64 / 1e6)
     }
 
     /// How much memory this process may use, for `INFO`.

@@ -4,7 +4,7 @@ use crate::sys::os;
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-pub use os::{anonymous_bytes, decline_huge_pages, open_files, processor_time, resident_bytes, yield_to_workers};
+pub use os::{anonymous_bytes, cpu_time, decline_huge_pages, open_files, resident_bytes, yield_to_workers};
 
 /// Files that this process makes are readable by its user alone: hashes of passwords are among what they hold.
 pub fn keep_files_private() {

@@ -107,7 +107,7 @@ pub struct Parser {
     /// Unquoted arguments of an inline command; `ranges` point here when `is_inline`.
     unquoted: Vec<u8>,
     is_inline: bool,
-    beginning: Beginning,
+    prefix: RequestPrefix,
     /// The last request began as the one before it.
     is_alike: bool,
     /// No limit can stop a request of short headers and bulk strings ([`SHORT_ARGS_MAX`], [`short_header`]).
@@ -117,7 +117,7 @@ pub struct Parser {
 /// How the last request began, up to the end of its name, and how many arguments it had. Requests of one kind come in rows, and begin
 /// with the same bytes, which need not be understood again.
 #[derive(Clone, Copy, Debug)]
-struct Beginning {
+struct RequestPrefix {
     bytes: u128,
     /// Of the bytes that are compared; none is like a request that cannot be.
     mask: u128,
@@ -126,15 +126,15 @@ struct Beginning {
     args: usize,
 }
 
-impl Beginning {
-    const NONE: Beginning = Beginning { bytes: 1, mask: 0, length: 0, name: (0, 0), args: 0 };
+impl RequestPrefix {
+    const NONE: RequestPrefix = RequestPrefix { bytes: 1, mask: 0, length: 0, name: (0, 0), args: 0 };
 
     /// Of a request of so many arguments, the first of which stands at `name`.
-    fn new(input: &[u8], name: Range<u32>, args: usize) -> Beginning {
+    fn new(input: &[u8], name: Range<u32>, args: usize) -> RequestPrefix {
         let length = name.end as usize + 2;
-        let (Some(first), 1..=16) = (input.first_chunk(), length) else { return Beginning::NONE };
+        let (Some(first), 1..=16) = (input.first_chunk(), length) else { return RequestPrefix::NONE };
         let mask = u128::MAX >> (128 - 8 * length);
-        Beginning { bytes: u128::from_le_bytes(*first) & mask, mask, length, name: (name.start, name.end), args }
+        RequestPrefix { bytes: u128::from_le_bytes(*first) & mask, mask, length, name: (name.start, name.end), args }
     }
 
     #[inline]
@@ -179,7 +179,7 @@ impl Parser {
             first: 0,
             unquoted: Vec::new(),
             is_inline: false,
-            beginning: Beginning::NONE,
+            prefix: RequestPrefix::NONE,
             is_alike: false,
             takes_short: limits.bulk_bytes_max >= SHORT_BYTES_MAX
                 && limits.args_max >= SHORT_ARGS_MAX
@@ -215,7 +215,7 @@ impl Parser {
                 }
                 Some(_) => {}
             }
-            (self.beginning, self.is_alike) = (Beginning::NONE, false);
+            (self.prefix, self.is_alike) = (RequestPrefix::NONE, false);
             if input[0] != b'*' {
                 return self.inline(input);
             }
@@ -281,8 +281,8 @@ impl Parser {
     /// A whole request of few and short arguments, at one go: the usual one. `None` for any other, which is then read the
     /// general way, from its start.
     fn short(&mut self, input: &[u8]) -> Option<usize> {
-        self.is_alike = self.beginning.is_of(input);
-        let Beginning { name, mut args, length: mut at, .. } = self.beginning;
+        self.is_alike = self.prefix.is_of(input);
+        let RequestPrefix { name, mut args, length: mut at, .. } = self.prefix;
         let mut read = 0;
         if self.is_alike {
             self.ranges.push(name.0..name.1);
@@ -304,7 +304,7 @@ impl Parser {
             at += end + 2;
         }
         if !self.is_alike {
-            self.beginning = Beginning::new(input, self.ranges[self.first].clone(), args);
+            self.prefix = RequestPrefix::new(input, self.ranges[self.first].clone(), args);
         }
         Some(at)
     }

@@ -52,8 +52,8 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
             _ = sample.tick() => {
                 let core = &cluster.shared.core;
                 core.set_process_memory(process::resident_bytes(), cluster.shared.buffers.held());
-                let [system, user] = process::processor_time();
-                core.set_processor_time(system, user);
+                let [system, user] = process::cpu_time();
+                core.set_cpu_time(system, user);
                 core.sample();
                 let metadata = cluster.metadata();
                 logger.events(metadata.cluster_id, &metadata.events, process::unix_ms()).into_iter().for_each(log_event);

@@ -106,7 +106,7 @@ fn process_metrics(metrics: &mut Metrics) {
         "process_cpu_seconds_total",
         Counter,
         "Time of processors that the process took.",
-        process::processor_time().iter().sum::<Duration>().as_secs_f64(),
+        process::cpu_time().iter().sum::<Duration>().as_secs_f64(),
     );
     let gauges = [
         ("process_resident_memory_bytes", "Resident memory.", Some(process::resident_bytes())),

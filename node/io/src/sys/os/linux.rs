@@ -40,7 +40,7 @@ pub fn swapped_bytes() -> Option<u64> {
 }
 
 /// Returns the system and user CPU time of this process, or zeros if `/proc` is not mounted.
-pub fn processor_time() -> [Duration; 2] {
+pub fn cpu_time() -> [Duration; 2] {
     parse_cpu_time(&read("/proc/self/stat")).unwrap_or_default()
 }
 

@@ -20,7 +20,7 @@ pub fn memory_bytes() -> Option<u64> {
 }
 
 /// Returns the system and user CPU time of this process.
-pub fn processor_time() -> [Duration; 2] {
+pub fn cpu_time() -> [Duration; 2] {
     let mut usage = MaybeUninit::<libc::rusage>::zeroed();
     // SAFETY: `usage` is writable and holds only integers, so it is valid before and after the call. With these arguments
     // the call cannot fail.
@@ -85,10 +85,10 @@ mod tests {
     #[test]
     fn cpu_time_matches_native() {
         let deadline = Instant::now() + Duration::from_secs(30);
-        while native::processor_time()[1].is_zero() {
+        while native::cpu_time()[1].is_zero() {
             assert!(Instant::now() < deadline, "no user time is reported");
         }
-        let (before, times, after) = (native::processor_time(), processor_time(), native::processor_time());
+        let (before, times, after) = (native::cpu_time(), cpu_time(), native::cpu_time());
         // `/proc` rounds down to a clock tick.
         let tick = Duration::from_secs(1) / rustix::param::clock_ticks_per_second() as u32;
         for kind in 0..2 {

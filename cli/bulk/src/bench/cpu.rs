@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 /// A reading of the calling thread.
 #[derive(Clone, Copy, Debug)]
-pub struct Processor {
+pub struct CpuReading {
     at: Instant,
     ran: Duration,
     /// Time spent waiting for a CPU, if the system reports it.
@@ -14,31 +14,31 @@ pub struct Processor {
 
 /// Shares of a stretch of time, each from 0 to 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct ProcessorLoad {
+pub struct CpuLoad {
     pub ran: f64,
     pub delayed: Option<f64>,
 }
 
-impl ProcessorLoad {
+impl CpuLoad {
     pub fn total(self) -> f64 {
         self.ran + self.delayed.unwrap_or(0.0)
     }
 }
 
-impl Processor {
-    pub fn read() -> Processor {
+impl CpuReading {
+    pub fn read() -> CpuReading {
         let (ran, delayed) = os::thread_times();
-        Processor { at: Instant::now(), ran, delayed }
+        CpuReading { at: Instant::now(), ran, delayed }
     }
 
-    pub fn load_since(self, earlier: Processor) -> ProcessorLoad {
+    pub fn load_since(self, earlier: CpuReading) -> CpuLoad {
         let time = (self.at - earlier.at).as_secs_f64();
         let share = |now: Duration, before: Duration| match time > 0.0 {
             true => (now.saturating_sub(before).as_secs_f64() / time).min(1.0),
             false => 0.0,
         };
         let delayed = self.delayed.zip(earlier.delayed).map(|(now, before)| share(now, before));
-        ProcessorLoad { ran: share(self.ran, earlier.ran), delayed }
+        CpuLoad { ran: share(self.ran, earlier.ran), delayed }
     }
 }
 
@@ -51,14 +51,14 @@ mod tests {
         let at = Instant::now();
         let reading = |passed, ran, delayed| {
             let [passed, ran, delayed] = [passed, ran, delayed].map(Duration::from_secs);
-            Processor { at: at + passed, ran, delayed: Some(delayed) }
+            CpuReading { at: at + passed, ran, delayed: Some(delayed) }
         };
         let earlier = reading(0, 5, 1);
-        assert_eq!(reading(4, 6, 3).load_since(earlier), ProcessorLoad { ran: 0.25, delayed: Some(0.5) });
-        assert_eq!(reading(4, 20, 1).load_since(earlier), ProcessorLoad { ran: 1.0, delayed: Some(0.0) });
+        assert_eq!(reading(4, 6, 3).load_since(earlier), CpuLoad { ran: 0.25, delayed: Some(0.5) });
+        assert_eq!(reading(4, 20, 1).load_since(earlier), CpuLoad { ran: 1.0, delayed: Some(0.0) });
         assert_eq!(earlier.load_since(earlier).total(), 0.0);
-        let unreported = Processor { delayed: None, ..reading(4, 6, 3) };
-        assert_eq!(unreported.load_since(earlier), ProcessorLoad { ran: 0.25, delayed: None });
+        let unreported = CpuReading { delayed: None, ..reading(4, 6, 3) };
+        assert_eq!(unreported.load_since(earlier), CpuLoad { ran: 0.25, delayed: None });
     }
 
     #[test]
@@ -67,6 +67,6 @@ mod tests {
         while os::thread_cpu_time() == before {
             number = std::hint::black_box(number + 1);
         }
-        assert!(Processor::read().ran > Duration::ZERO);
+        assert!(CpuReading::read().ran > Duration::ZERO);
     }
 }
