@@ -28,7 +28,7 @@ use dcache_protocol::operation::{OperationId, OperationStatus, Pace, Plan, PlanR
 use dcache_protocol::settings::{Settings, SettingsRequest, SettingsRevision};
 use dcache_protocol::snapshot::SnapshotRequest;
 use dcache_protocol::trace::{TraceFilter, TracedRequests};
-use dcache_protocol::usage::{KeySample, LargestKeys, SlowRequests, StoodOut, Usage};
+use dcache_protocol::usage::{KeySample, LargestKeys, SlowLogReason, SlowRequests, Usage};
 use reqwest::Method;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -320,12 +320,12 @@ impl Control {
     }
 
     /// Requests of all nodes that stood out.
-    pub async fn slow_requests(&self, which: StoodOut, limit: u16) -> Result<SlowRequests, Error> {
+    pub async fn slow_requests(&self, which: SlowLogReason, limit: u16) -> Result<SlowRequests, Error> {
         let which = match which {
-            StoodOut::Slow => "slow",
-            StoodOut::LargeRequest => "large-request",
-            StoodOut::LargeReply => "large-reply",
-            StoodOut::Waited => "waited",
+            SlowLogReason::Slow => "slow",
+            SlowLogReason::LargeRequest => "large-request",
+            SlowLogReason::LargeReply => "large-reply",
+            SlowLogReason::Waited => "waited",
         };
         self.read(&format!("/v1/slowlog?which={which}&limit={limit}")).await
     }

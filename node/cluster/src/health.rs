@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 
 /// What the cluster looks like from one node.
 #[derive(Clone, Copy, Debug)]
-pub struct Sight<'a> {
+pub struct ClusterSnapshot<'a> {
     pub nodes: &'a [NodeStatus],
     pub quorum: bool,
     /// Voters that are nodes of the cluster no more.
@@ -87,29 +87,29 @@ impl ReplicaHealth {
 }
 
 /// Findings, worst first, and the health they add up to.
-pub fn assess(sight: Sight<'_>) -> (Health, Vec<Finding>) {
+pub fn assess(snapshot: ClusterSnapshot<'_>) -> (Health, Vec<Finding>) {
     let mut findings = Vec::new();
-    for node in sight.nodes.iter().filter(|node| !node.serves()) {
+    for node in snapshot.nodes.iter().filter(|node| !node.serves()) {
         findings.push(lost(node));
     }
-    if !sight.unowned.is_empty() {
-        findings.push(finding("SLOT-01", None, format!("slots {} have no owner", list(sight.unowned)), None));
+    if !snapshot.unowned.is_empty() {
+        findings.push(finding("SLOT-01", None, format!("slots {} have no owner", list(snapshot.unowned)), None));
     }
-    findings.extend(sight.replicas.findings(sight.nodes.iter().all(NodeStatus::serves)));
-    findings.extend(metadata(sight));
+    findings.extend(snapshot.replicas.findings(snapshot.nodes.iter().all(NodeStatus::serves)));
+    findings.extend(metadata(snapshot));
     // A snapshot changes nothing, and one may be made every few hours.
     let is_quiet = |of: &&OperationBrief| {
         of.kind == OperationKind::Snapshot && of.held.is_none() && of.state != OperationState::Paused
     };
-    findings.extend(sight.operation.filter(|operation| !is_quiet(operation)).map(unfinished));
-    let versions: BTreeSet<&str> = sight.nodes.iter().map(|node| node.version.as_str()).collect();
+    findings.extend(snapshot.operation.filter(|operation| !is_quiet(operation)).map(unfinished));
+    let versions: BTreeSet<&str> = snapshot.nodes.iter().map(|node| node.version.as_str()).collect();
     if versions.len() > 1 {
         let versions = versions.into_iter().collect::<Vec<_>>().join(", ");
         findings.push(finding("VERS-01", None, format!("nodes run different versions: {versions}"), None));
     }
-    findings.extend(sight.nodes.iter().filter_map(stopped));
-    findings.extend(sight.nodes.iter().filter_map(off));
-    findings.extend(sight.nodes.iter().filter_map(refusing));
+    findings.extend(snapshot.nodes.iter().filter_map(stopped));
+    findings.extend(snapshot.nodes.iter().filter_map(off));
+    findings.extend(snapshot.nodes.iter().filter_map(refusing));
     findings.cold_sort_by_key(|finding| std::cmp::Reverse(finding.level));
     let health = match findings.first().map(|finding| finding.level) {
         Some(Severity::Critical) => Health::Critical,
@@ -152,18 +152,18 @@ fn lost(node: &NodeStatus) -> Finding {
     finding(check, Some(&node.name), format!("{} {what}{slots}", node.name), hint)
 }
 
-fn metadata(sight: Sight<'_>) -> Option<Finding> {
-    let voters: Vec<&NodeStatus> = sight.nodes.iter().filter(|node| node.voter).collect();
+fn metadata(snapshot: ClusterSnapshot<'_>) -> Option<Finding> {
+    let voters: Vec<&NodeStatus> = snapshot.nodes.iter().filter(|node| node.voter).collect();
     let has_log = |node: &NodeStatus| node.report.as_ref().is_none_or(|report| report.log_stopped.is_none());
     let up = voters.iter().filter(|node| node.reachable && has_log(node)).count();
-    let all = voters.len() + sight.voters_gone;
-    if !sight.quorum {
+    let all = voters.len() + snapshot.voters_gone;
+    if !snapshot.quorum {
         let message = format!("no quorum ({up} of {all} voters answer): metadata cannot change");
         let hint = "bring back enough voters; if most are gone for good: dcache cluster recover".into();
         return Some(finding("META-01", None, message, Some(hint)));
     }
-    if sight.voters_gone > 0 {
-        let gone = sight.voters_gone;
+    if snapshot.voters_gone > 0 {
+        let gone = snapshot.voters_gone;
         let message = format!("{gone} of {all} voters are gone for good and no other node votes in their place yet");
         let hint = "wait for that, some seconds, before you stop another node".into();
         return Some(finding("META-04", None, message, Some(hint)));
@@ -256,8 +256,8 @@ pub(crate) mod tests {
         }
     }
 
-    fn sight() -> Sight<'static> {
-        Sight {
+    fn snapshot() -> ClusterSnapshot<'static> {
+        ClusterSnapshot {
             nodes: &[],
             quorum: true,
             voters_gone: 0,
@@ -268,7 +268,7 @@ pub(crate) mod tests {
     }
 
     fn checks(nodes: &[NodeStatus], quorum: bool) -> (Health, Vec<String>) {
-        let (health, findings) = assess(Sight { nodes, quorum, ..sight() });
+        let (health, findings) = assess(ClusterSnapshot { nodes, quorum, ..snapshot() });
         (health, findings.into_iter().map(|f| f.check).collect())
     }
 
@@ -279,7 +279,7 @@ pub(crate) mod tests {
             node("n2", NodeState::Down, false, 100),
             node("n3", NodeState::Up, true, 0),
         ];
-        let (health, findings) = assess(Sight { nodes: &nodes, ..sight() });
+        let (health, findings) = assess(ClusterSnapshot { nodes: &nodes, ..snapshot() });
         assert_eq!(health, Health::Critical);
         assert_eq!(findings[0].check, "NODE-01");
         assert_eq!(findings[0].node.as_deref(), Some("n2"));
@@ -292,7 +292,7 @@ pub(crate) mod tests {
         let mut nodes = ["n1", "n2", "n3"].map(|name| node(name, NodeState::Up, true, 100));
         let report = NodeReport { log_stopped: Some("No space left on device".into()), ..NodeReport::default() };
         nodes[1].report = Some(report);
-        let (health, findings) = assess(Sight { nodes: &nodes, ..sight() });
+        let (health, findings) = assess(ClusterSnapshot { nodes: &nodes, ..snapshot() });
         let checks: Vec<&str> = findings.iter().map(|finding| finding.check.as_str()).collect();
         assert_eq!((health, checks), (Health::Degraded, vec!["META-02", "META-03"]));
         assert!(findings[1].message.contains("n2 stopped: No space left"), "{}", findings[1].message);
@@ -328,7 +328,11 @@ pub(crate) mod tests {
         let found = |clock_ahead_ms| {
             let mut nodes = ["n1", "n2", "n3"].map(|name| node(name, NodeState::Up, true, 100));
             nodes[1].report = Some(NodeReport { clock_ahead_ms, ..NodeReport::default() });
-            assess(Sight { nodes: &nodes, ..sight() }).1.into_iter().map(|finding| finding.message).collect::<Vec<_>>()
+            assess(ClusterSnapshot { nodes: &nodes, ..snapshot() })
+                .1
+                .into_iter()
+                .map(|finding| finding.message)
+                .collect::<Vec<_>>()
         };
         assert_eq!(found(900), [""; 0]);
         assert_eq!(found(3_600_000), ["the clock of n2 is 1h ahead of the cluster's time"]);
@@ -339,7 +343,7 @@ pub(crate) mod tests {
     fn missing_copies_are_told_and_partitions_that_wait_are_critical() {
         let up = [node("n1", NodeState::Up, true, 100)];
         let found = |replicas| {
-            let (health, findings) = assess(Sight { nodes: &up, replicas, ..sight() });
+            let (health, findings) = assess(ClusterSnapshot { nodes: &up, replicas, ..snapshot() });
             (health, findings.into_iter().map(|finding| finding.check).collect::<Vec<_>>())
         };
         assert_eq!(found(ReplicaHealth { partitions: 9, in_sync: 9, waiting: 0 }), (Health::Healthy, vec![]));
@@ -357,7 +361,7 @@ pub(crate) mod tests {
     fn a_node_that_started_again_serves_nothing_before_it_took_its_place() {
         let mut nodes = ["n1", "n2", "n3"].map(|name| node(name, NodeState::Up, true, 100));
         nodes[1].restarted = true;
-        let (health, findings) = assess(Sight { nodes: &nodes, ..sight() });
+        let (health, findings) = assess(ClusterSnapshot { nodes: &nodes, ..snapshot() });
         let checks: Vec<&str> = findings.iter().map(|finding| finding.check.as_str()).collect();
         assert_eq!((health, checks), (Health::Critical, vec!["NODE-01"]), "it votes all the same");
         assert!(findings[0].message.starts_with("n2 started again"), "{}", findings[0].message);
@@ -366,7 +370,7 @@ pub(crate) mod tests {
     #[test]
     fn a_voter_that_is_gone_counts_until_another_one_votes() {
         let nodes = ["n1", "n2"].map(|name| node(name, NodeState::Up, true, 100));
-        let (health, findings) = assess(Sight { nodes: &nodes, voters_gone: 1, ..sight() });
+        let (health, findings) = assess(ClusterSnapshot { nodes: &nodes, voters_gone: 1, ..snapshot() });
         assert_eq!((health, findings[0].check.as_str()), (Health::Degraded, "META-04"));
         assert!(findings[0].message.starts_with("1 of 3 voters"), "{}", findings[0].message);
     }

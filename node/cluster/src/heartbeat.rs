@@ -135,13 +135,13 @@ pub struct Heartbeats {
 struct PendingBeat {
     node: NodeId,
     incarnation: Incarnation,
-    whose: Whose,
+    source: BeatSource,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Whose {
-    Another { request_id: u64 },
-    Mine { sent: Duration },
+enum BeatSource {
+    Peer { request_id: u64 },
+    Local { sent: Duration },
 }
 
 impl Heartbeats {
@@ -179,7 +179,7 @@ impl Heartbeats {
             Input::Heartbeat { request_id, cluster_id, node } => {
                 let is_ours = self.metadata.cluster_id == Some(cluster_id);
                 if is_ours && self.waiting.len() < WAITING_MAX {
-                    self.on_heartbeat(now, &node, Whose::Another { request_id }, out);
+                    self.on_heartbeat(now, &node, BeatSource::Peer { request_id }, out);
                 } else {
                     out.push(HeartbeatOutput::Respond { request_id, lease: None });
                 }
@@ -273,7 +273,7 @@ impl Heartbeats {
         if self.membership.is_leading() {
             self.responded_at = now;
             let me = self.me.clone();
-            return self.on_heartbeat(now, &me, Whose::Mine { sent: now }, out);
+            return self.on_heartbeat(now, &me, BeatSource::Local { sent: now }, out);
         }
         let leader_responds = now.saturating_sub(self.responded_at) <= BROADCAST_AFTER;
         match self.leader.filter(|leader| *leader != self.me.id && leader_responds) {
@@ -283,9 +283,9 @@ impl Heartbeats {
         }
     }
 
-    fn on_heartbeat(&mut self, now: Duration, node: &NodeRecord, whose: Whose, out: &mut Vec<HeartbeatOutput>) {
+    fn on_heartbeat(&mut self, now: Duration, node: &NodeRecord, source: BeatSource, out: &mut Vec<HeartbeatOutput>) {
         out.extend(self.membership.heartbeat(now, node, &self.metadata).map(HeartbeatOutput::Propose));
-        self.waiting.push(PendingBeat { node: node.id, incarnation: node.incarnation, whose });
+        self.waiting.push(PendingBeat { node: node.id, incarnation: node.incarnation, source });
         self.confirm(now, out);
     }
 
@@ -327,15 +327,15 @@ impl Heartbeats {
 
     /// `upon`: the newest agreed state, while this node leads.
     fn respond(&mut self, heartbeats: &[PendingBeat], upon: Option<&Metadata>, out: &mut Vec<HeartbeatOutput>) {
-        for PendingBeat { node, incarnation, whose } in heartbeats {
+        for PendingBeat { node, incarnation, source } in heartbeats {
             let may = |upon: &&Metadata| self.membership.may_grant(*node, *incarnation, upon);
             let lease = upon.filter(may).map(|upon| upon.epoch);
-            match (whose, lease) {
-                (Whose::Another { request_id }, lease) => {
+            match (source, lease) {
+                (BeatSource::Peer { request_id }, lease) => {
                     out.push(HeartbeatOutput::Respond { request_id: *request_id, lease })
                 }
-                (Whose::Mine { sent }, Some(epoch)) => self.granted(epoch, *sent, out),
-                (Whose::Mine { .. }, None) => {}
+                (BeatSource::Local { sent }, Some(epoch)) => self.granted(epoch, *sent, out),
+                (BeatSource::Local { .. }, None) => {}
             }
         }
     }

@@ -16,7 +16,7 @@ pub(crate) struct Access {
     /// Those it was looked up in.
     users: Option<Arc<UserPermissions>>,
     /// It logged in as this one, or came when `default` needed no password.
-    who: Option<Arc<Permissions>>,
+    user: Option<Arc<Permissions>>,
     pub limits: AccessChecks,
     /// Whose namespaces requests about a whole database are limited to; none: they have all. Also for requests of another node.
     pub database_limits: Option<Arc<Permissions>>,
@@ -39,7 +39,7 @@ impl Access {
     /// Of a client that has just connected, or begins anew.
     pub fn begin(users: &Arc<UserPermissions>) -> Access {
         let who = users.without_login().filter(|_| users.are_known()).cloned();
-        let mut access = Access { users: Some(Arc::clone(users)), who, ..Access::default() };
+        let mut access = Access { users: Some(Arc::clone(users)), user: who, ..Access::default() };
         access.find_limits();
         access
     }
@@ -54,7 +54,7 @@ impl Access {
 
     /// The client gave the right password of this user.
     pub fn log_in(&mut self, user: &Arc<Permissions>) {
-        self.who = Some(Arc::clone(user));
+        self.user = Some(Arc::clone(user));
         self.find_limits();
     }
 
@@ -68,16 +68,16 @@ impl Access {
     pub fn follow(&mut self, users: &Arc<UserPermissions>) -> bool {
         let were_known = self.users.replace(Arc::clone(users)).is_some_and(|before| before.are_known());
         if users.are_known()
-            && let Some(who) = self.who.take()
+            && let Some(who) = self.user.take()
         {
             match users.numbered(who.account.number) {
                 // In another cluster the same name is somebody else.
-                Some(now) if were_known || now.account == who.account => self.who = Some(Arc::clone(now)),
+                Some(now) if were_known || now.account == who.account => self.user = Some(Arc::clone(now)),
                 None if were_known => return false,
                 _ => {}
             }
         }
-        if !were_known && self.who.is_none() {
+        if !were_known && self.user.is_none() {
             *self = Access::begin(users);
         }
         self.find_limits();
@@ -97,7 +97,7 @@ impl Access {
 
     /// Whose rights it has.
     pub fn user(&self) -> Option<&Arc<Permissions>> {
-        self.who.as_ref().or_else(|| self.users.as_ref()?.without_login())
+        self.user.as_ref().or_else(|| self.users.as_ref()?.without_login())
     }
 
     /// What scripts that run for it are to check.

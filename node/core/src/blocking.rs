@@ -146,7 +146,7 @@ impl Waiter {
 /// One waiter's place in the queue of one key.
 #[derive(Clone)]
 struct QueuePlace {
-    who: Who,
+    waiter: WaiterRef,
     kind: Kind,
     when_gone: bool,
 }
@@ -159,7 +159,7 @@ impl QueuePlace {
 }
 
 #[derive(Clone)]
-enum Who {
+enum WaiterRef {
     Own(Arc<Waiter>),
     /// Of this or another node's client, some of whose keys are elsewhere.
     Remote(NodeId, u64),
@@ -307,8 +307,11 @@ impl Waiters {
         let mut queues = self.queues.lock();
         let mut placed = waiter.placed.lock();
         for key in &waits_for.keys {
-            let place =
-                QueuePlace { who: Who::Own(Arc::clone(waiter)), kind: waits_for.kind, when_gone: waits_for.when_gone };
+            let place = QueuePlace {
+                waiter: WaiterRef::Own(Arc::clone(waiter)),
+                kind: waits_for.kind,
+                when_gone: waits_for.when_gone,
+            };
             queues.put(self, (waiter.database, key), waiter.token, place)?;
             placed.push(key.clone());
         }

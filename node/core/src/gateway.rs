@@ -182,7 +182,7 @@ enum FanoutPlan {
     /// Values are brought, and what a request makes of them is sent off.
     Fetched(Box<fetched::Fetched>),
     /// Keys are tried for a client that waits for them.
-    Blocking(Box<blocking::Trying>),
+    Blocking(Box<blocking::BlockingAttempt>),
 }
 
 /// The keys of a split request that one node has.
@@ -213,8 +213,8 @@ impl Fragment {
 /// Where a piece goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Destination {
-    Here,
-    There(NodeId),
+    Local,
+    Remote(NodeId),
 }
 
 impl Fanout {

@@ -31,7 +31,7 @@ pub(crate) mod stats;
 
 use crate::command::{self, Categories, Command, Find, Flags, Gateway, KeySpec, Run};
 use crate::handlers::Context;
-use crate::monitoring::memcached::{Deed, MemcachedCounter, MemcachedStats};
+use crate::monitoring::memcached::{DetailOp, MemcachedCounter, MemcachedStats};
 use dcache_engine::{Guard, NamespaceId, ValueRef};
 use dcache_keyspace::events::EventClass;
 use dcache_keyspace::number::parse_integer;
@@ -292,8 +292,8 @@ impl<'a> Item<'a> {
         self.stats.count(what);
     }
 
-    fn detail(&self, deed: Deed) {
-        self.stats.detail(self.key, deed);
+    fn detail(&self, op: DetailOp) {
+        self.stats.detail(self.key, op);
     }
 
     /// Whether there is an entry, of whatever type. Counts as nothing.
@@ -402,7 +402,7 @@ impl<'a> Item<'a> {
         let mut guard = self.lock();
         let found = self.find(&mut guard, true)?;
         self.count(if found.is_some() { hit } else { miss });
-        self.detail(Deed::Get { is_hit: found.is_some() });
+        self.detail(DetailOp::Get { is_hit: found.is_some() });
         let Some(FoundItem { value, note, .. }) = found else { return Ok(()) };
         if let Some(expires_at_ms) = expiry {
             self.set_expiry(&mut guard, expires_at_ms)?;
@@ -420,7 +420,7 @@ impl<'a> Item<'a> {
     /// `flags exptime [id]` and data.
     fn store(&mut self, verb: &[u8]) -> MemcachedResult {
         self.count(MemcachedCounter::SetCommands);
-        self.detail(Deed::Set);
+        self.detail(DetailOp::Set);
         let stored = self.store_if(verb);
         self.or_forget(stored, verb == b"set")
     }
@@ -526,7 +526,7 @@ impl<'a> Item<'a> {
         let is_there = self.remove(&mut guard)?;
         drop(guard);
         self.count(if is_there { MemcachedCounter::DeleteHits } else { MemcachedCounter::DeleteMisses });
-        self.detail(Deed::Delete);
+        self.detail(DetailOp::Delete);
         self.write_line(if is_there { "DELETED\r\n" } else { "NOT_FOUND\r\n" });
         Ok(())
     }
@@ -557,7 +557,7 @@ impl<'a> Item<'a> {
             (Some(_), Some(_)) => MemcachedCounter::TouchHits,
             (Some(_), None) => MemcachedCounter::TouchMisses,
         });
-        self.detail(Deed::Get { is_hit: found.is_some() });
+        self.detail(DetailOp::Get { is_hit: found.is_some() });
         if let (None, Some(seconds)) = (&found, options.vivify) {
             let expires_at_ms = self.context.expiry_of_write(self.namespace, self.moment(seconds));
             let id = options.new_id.unwrap_or_else(|| self.context.keyspace.random.draw() >> 1 | 1);
@@ -647,7 +647,7 @@ impl<'a> Item<'a> {
     /// `datalen flags…` and data.
     fn meta_set(&mut self) -> MemcachedResult {
         self.count(MemcachedCounter::SetCommands);
-        self.detail(Deed::Set);
+        self.detail(DetailOp::Set);
         let stored = self.meta_set_if();
         self.or_forget(stored, true)
     }
@@ -759,7 +759,7 @@ impl<'a> Item<'a> {
         }
         drop(guard);
         self.count(if code == "HD" { MemcachedCounter::DeleteHits } else { MemcachedCounter::DeleteMisses });
-        self.detail(Deed::Delete);
+        self.detail(DetailOp::Delete);
         if !(options.is_quiet && matches!(code, "HD" | "NF")) {
             self.show_without_entry(&options, code);
         }

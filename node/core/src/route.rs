@@ -20,9 +20,9 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route<'a> {
     /// On this node.
-    Here,
+    Local,
     /// As it is, on another node.
-    There(&'a ViewNode),
+    Remote(&'a ViewNode),
     /// On several nodes, each for its own keys.
     Split(Merge),
     /// On every node that owns slots.
@@ -46,7 +46,7 @@ pub fn route<'a>(
     match listener_kind {
         ListenerKind::Cluster => route_cluster(view, command, args, first, now),
         ListenerKind::Gateway | ListenerKind::Memcached => route_gateway(view, command, args, database, first),
-        ListenerKind::Peer => Ok(Route::Here),
+        ListenerKind::Peer => Ok(Route::Local),
     }
 }
 
@@ -91,14 +91,14 @@ fn route_cluster<'a>(
     first: Option<Slot>,
     now: Duration,
 ) -> Result<Route<'a>, WireError> {
-    let Some(slot) = first else { return Ok(Route::Here) };
+    let Some(slot) = first else { return Ok(Route::Local) };
     let has_one_key = command.gateway == Gateway::Single;
     if !has_one_key && keys_of(command, args).skip(1).any(|key| slot_of(key) != slot) {
         return Err(WireError::CrossSlot);
     }
     match view.owner(slot) {
-        Owner::Me => Ok(Route::Here),
-        Owner::Other(node) if view.has_handed_over(slot, now) => Ok(Route::There(node)),
+        Owner::Me => Ok(Route::Local),
+        Owner::Other(node) if view.has_handed_over(slot, now) => Ok(Route::Remote(node)),
         Owner::Other(node) => Err(WireError::Moved { slot, address: format!("{}:{}", node.host, node.port) }),
         Owner::Down(node) => Err(down(node)),
         Owner::Unassigned => Err(unassigned_slot()),
@@ -115,23 +115,23 @@ fn route_gateway<'a>(
 ) -> Result<Route<'a>, WireError> {
     match command.gateway {
         Gateway::Local | Gateway::WaitForReplicas | Gateway::Broadcast | Gateway::Stats | Gateway::Proposed => {
-            Ok(Route::Here)
+            Ok(Route::Local)
         }
-        Gateway::Everywhere(_) if view.owns_everything() => Ok(Route::Here),
+        Gateway::Everywhere(_) if view.owns_everything() => Ok(Route::Local),
         Gateway::Everywhere(gather) => match implied_slot(command, database) {
             Some(slot) => to_owner(view, slot),
             None => Ok(Route::Everywhere(gather)),
         },
-        Gateway::Single => first.map_or(Ok(Route::Here), |slot| to_owner(view, slot)),
+        Gateway::Single => first.map_or(Ok(Route::Local), |slot| to_owner(view, slot)),
         Gateway::Split(merge) => Ok(to_common_owner(view, command, args, database)?.unwrap_or(Route::Split(merge))),
         Gateway::InTurn => Ok(to_common_owner(view, command, args, database)?.unwrap_or(Route::InTurn)),
-        Gateway::Script if view.owns_everything() => Ok(Route::Here),
+        Gateway::Script if view.owns_everything() => Ok(Route::Local),
         Gateway::Script => {
             let mut slots = keys_of(command, args).map(|key| slot_in(database, key));
             match slots.next() {
                 Some(first) if slots.any(|slot| slot != first) => Err(WireError::CrossSlot),
                 Some(first) => to_owner(view, first),
-                None => implied_slot(command, database).map_or(Ok(Route::Here), |slot| to_owner(view, slot)),
+                None => implied_slot(command, database).map_or(Ok(Route::Local), |slot| to_owner(view, slot)),
             }
         }
         Gateway::SameSlot => match to_common_owner(view, command, args, database)? {
@@ -162,8 +162,8 @@ fn may_be_brought(command: &'static Command, args: Args<'_>) -> bool {
 #[inline]
 pub(crate) fn to_owner(view: &View, slot: Slot) -> Result<Route<'_>, WireError> {
     match view.owner(slot) {
-        Owner::Me => Ok(Route::Here),
-        Owner::Other(node) => Ok(Route::There(node)),
+        Owner::Me => Ok(Route::Local),
+        Owner::Other(node) => Ok(Route::Remote(node)),
         Owner::Down(node) => Err(down(node)),
         Owner::Unassigned => Err(unassigned_slot()),
     }
@@ -177,7 +177,7 @@ fn to_common_owner<'a>(
     database: u16,
 ) -> Result<Option<Route<'a>>, WireError> {
     if view.owns_everything() {
-        return Ok(Some(Route::Here));
+        return Ok(Some(Route::Local));
     }
     let mut common: Option<Route<'a>> = None;
     let mut differ = false;
@@ -185,12 +185,12 @@ fn to_common_owner<'a>(
         let route = to_owner(view, slot_in(database, key))?;
         match (common, route) {
             (None, route) => common = Some(route),
-            (Some(Route::Here), Route::Here) => {}
-            (Some(Route::There(one)), Route::There(other)) if one.id == other.id => {}
+            (Some(Route::Local), Route::Local) => {}
+            (Some(Route::Remote(one)), Route::Remote(other)) if one.id == other.id => {}
             _ => differ = true,
         }
     }
-    Ok(if differ { None } else { Some(common.unwrap_or(Route::Here)) })
+    Ok(if differ { None } else { Some(common.unwrap_or(Route::Local)) })
 }
 
 /// The reply for a slot whose owner the cluster took for down.

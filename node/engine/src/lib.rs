@@ -79,8 +79,8 @@ pub use stripe::{GROUPS as MISS_GROUPS, KNOWN_MS, MissCauseCounts, MissStats};
 pub use tags::{TAGS_MAX, TagHash, Tags, TagsOf, max_tag_bytes};
 pub use value::packed::is_block;
 pub use value::{
-    Consumer, Edit, Group, HashRef, Keep, Kind, Large, Limit, ListRef, Met, Op, PendingEntry, Precision, SetRef,
-    SortedSetRef, Stream, StreamEntry, StreamId, Value, ValueRef, ops_in,
+    Consumer, Edit, Group, HashRef, Keep, Kind, Large, Limit, ListRef, Op, PendingEntry, Precision, ScannedElement,
+    SetRef, SortedSetRef, Stream, StreamEntry, StreamId, Value, ValueRef, ops_in,
 };
 
 use budget::Budget;

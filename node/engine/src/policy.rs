@@ -98,7 +98,7 @@ impl Policy {
             Policy::Lfu => Box::new(lfu::Lfu::default()),
             Policy::S3Fifo => Box::new(s3_fifo::S3Fifo::default()),
             Policy::WTinyLfu => Box::new(w_tinylfu::WTinyLfu::default()),
-            Policy::Lhd => Box::new(lhd::Taught::new(Arc::clone(shared))),
+            Policy::Lhd => Box::new(lhd::LhdPolicy::new(Arc::clone(shared))),
             Policy::Cost => Box::new(cost::Cost::default()),
             Policy::Random => Box::new(random::Random::default()),
             Policy::Fifo | Policy::None => Box::new(fifo::Fifo),

@@ -29,7 +29,7 @@ pub(crate) use large::PLACE_BITS;
 pub use limits::Limit;
 pub(crate) use limits::PackingLimits;
 pub use op::{Op, ops_in};
-pub use read::{HashRef, ListRef, Met, SetRef, SortedSetRef};
+pub use read::{HashRef, ListRef, ScannedElement, SetRef, SortedSetRef};
 pub use stream::{Consumer, Group, Keep, PendingEntry, Precision, Stream, StreamEntry, StreamId};
 
 /// A value of its own.

@@ -13,7 +13,7 @@ use crate::number::{Extended, TEXT_BYTES_MAX, parse_integer};
 use crate::tag::NewTags;
 use crate::{Context, refused};
 use dcache_engine::{
-    Edit, Guard, HashRef, Kind, ListRef, Met, NamespaceId, SetRef, SortedSetRef, Unedited, Value, ValueRef,
+    Edit, Guard, HashRef, Kind, ListRef, NamespaceId, ScannedElement, SetRef, SortedSetRef, Unedited, Value, ValueRef,
 };
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::COLLECTIONS;
@@ -387,28 +387,32 @@ impl<'a> ScanOptions<'a> {
     }
 
     /// Answers the next cursor and what was met.
-    pub fn reply(&self, reply: &mut Reply<'_>, step: impl FnOnce(&ScanOptions<'a>, &mut dyn FnMut(Met<'_>)) -> u64) {
+    pub fn reply(
+        &self,
+        reply: &mut Reply<'_>,
+        step: impl FnOnce(&ScanOptions<'a>, &mut dyn FnMut(ScannedElement<'_>)) -> u64,
+    ) {
         let (mut found, mut count) = (Vec::new(), 0);
         let mut items = Reply::new(&mut found, reply.version());
         let next = step(self, &mut |met| {
-            let (Met::Field(key, _) | Met::Member(key) | Met::Scored(key, _)) = met;
+            let (ScannedElement::Field(key, _) | ScannedElement::Member(key) | ScannedElement::Scored(key, _)) = met;
             if self.pattern.is_some_and(|pattern| !glob::matches(pattern, key, Case::Sensitive)) {
                 return;
             }
             items.bulk(key);
             count += 1;
             match met {
-                Met::Field(_, value) if !self.has_no_values => {
+                ScannedElement::Field(_, value) if !self.has_no_values => {
                     items.bulk(value);
                     count += 1;
                 }
-                Met::Scored(_, score) => {
+                ScannedElement::Scored(_, score) => {
                     let mut text = Vec::new();
                     dcache_protocol::resp::reply::write_double(score, &mut text);
                     items.bulk(text);
                     count += 1;
                 }
-                Met::Field(..) | Met::Member(_) => {}
+                ScannedElement::Field(..) | ScannedElement::Member(_) => {}
             }
         });
         reply.array(2);

@@ -116,7 +116,7 @@ struct AddOptions {
 enum NewId {
     #[default]
     Any,
-    Of(StreamId),
+    Explicit(StreamId),
     In(u64),
 }
 
@@ -124,7 +124,7 @@ impl NewId {
     fn parse(text: &[u8]) -> Result<NewId, WireError> {
         match text {
             [ms @ .., b'-', b'*'] if !ms.contains(&b'-') => parse_id(ms, 0).map(|id| NewId::In(id.ms)),
-            text => parse_id(text, 0).map(NewId::Of),
+            text => parse_id(text, 0).map(NewId::Explicit),
         }
     }
 }
@@ -201,7 +201,7 @@ fn append(edit: &mut Edit, requested: NewId, now_ms: u64, fields: &[(&[u8], &[u8
     }
     let id = match requested {
         NewId::Any => stream.next_id(now_ms),
-        NewId::Of(id) => Some(id),
+        NewId::Explicit(id) => Some(id),
         NewId::In(ms) => stream.next_id_in(ms),
     };
     let too_low = || error("The ID specified in XADD is equal or smaller than the target stream top item");
@@ -224,7 +224,7 @@ pub fn xadd(context: &mut Context<'_>) -> Result<(), WireError> {
     if pairs.is_empty() || !rest.is_empty() {
         return Err(wrong_arity("xadd"));
     }
-    if matches!(options.id, NewId::Of(StreamId::MIN)) {
+    if matches!(options.id, NewId::Explicit(StreamId::MIN)) {
         return Err(error("The ID specified in XADD must be greater than 0-0"));
     }
     let fields: Vec<(&[u8], &[u8])> = pairs.iter().map(|[name, value]| (*name, *value)).collect();

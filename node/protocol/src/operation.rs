@@ -447,15 +447,15 @@ pub struct UpgradeStatus {
     /// Whose turn it is.
     pub current: Option<String>,
     /// How far that one is.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub doing: Option<Doing>,
+    #[serde(rename = "doing", default, skip_serializing_if = "Option::is_none")]
+    pub phase: Option<UpgradePhase>,
     pub done: Vec<String>,
 }
 
 /// How far the node is whose turn it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Doing {
+pub enum UpgradePhase {
     HandsOver,
     /// It has handed over what it can; its new process is waited for.
     Restarts,

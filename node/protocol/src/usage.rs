@@ -82,7 +82,7 @@ pub struct UsageRow {
 /// Which requests of those that stood out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum StoodOut {
+pub enum SlowLogReason {
     /// They ran long.
     #[default]
     Slow,

@@ -62,7 +62,7 @@ pub mod lost {
 
 /// What the elements of a value are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Of {
+enum ElementKind {
     Item,
     Member,
     /// In blocks the expiry is behind the member, elsewhere before it.
@@ -83,13 +83,13 @@ enum ValueLayout {
         left: Option<u64>,
     },
     Plain {
-        of: Of,
+        of: ElementKind,
         left: Option<u64>,
         soonest_ms: u64,
     },
     /// One block. None: it is still to be read.
     Packed {
-        of: Of,
+        of: ElementKind,
         form: PackedFormat,
         pack: Option<Pack>,
     },
@@ -133,35 +133,39 @@ pub struct ValueReader {
 impl ValueReader {
     /// By the type's number. The error says what cannot be read, nor skipped.
     pub fn new(number: u8, version: RdbVersion, part_bytes: u64) -> Result<ValueReader, &'static str> {
-        let plain = |of| ValueLayout::Plain { of, left: None, soonest_ms: 0 };
-        let packed = |of, form| ValueLayout::Packed { of, form, pack: None };
+        let plain = |kind| ValueLayout::Plain { of: kind, left: None, soonest_ms: 0 };
+        let packed = |kind, form| ValueLayout::Packed { of: kind, form, pack: None };
         let blocks = |form| ValueLayout::Blocks { form, left: None, pack: None };
         let (kind, shape) = match number {
             types::VALKEY_HASH_WITH_EXPIRIES if version.is_valkey() => {
-                (RdbKind::Hash, plain(Of::FieldExpiringOfValkey))
+                (RdbKind::Hash, plain(ElementKind::FieldExpiringOfValkey))
             }
             types::VALKEY_HASH_OF_PATHS if version.is_valkey() => {
                 return Ok(ValueReader::skipping(ValueLayout::Paths { left: None, fields: 0 }));
             }
             24.. if version.is_valkey() => return Err("a value of a type that is not known"),
             types::STRING => (RdbKind::String, ValueLayout::Text { left: None }),
-            types::LIST => (RdbKind::List, plain(Of::Item)),
-            types::SET => (RdbKind::Set, plain(Of::Member)),
-            types::SORTED_SET_TEXT => (RdbKind::SortedSet, plain(Of::ScoredText)),
-            types::SORTED_SET => (RdbKind::SortedSet, plain(Of::Scored)),
-            types::HASH => (RdbKind::Hash, plain(Of::Field)),
-            types::HASH_WITH_EXPIRIES => (RdbKind::Hash, plain(Of::FieldExpiring)),
-            types::SET_WITH_EXPIRIES => (RdbKind::Set, plain(Of::MemberExpiring)),
-            types::HASH_ZIPMAP => (RdbKind::Hash, packed(Of::Field, PackedFormat::Zipmap)),
-            types::LIST_ZIPLIST => (RdbKind::List, packed(Of::Item, PackedFormat::Ziplist)),
-            types::SORTED_SET_ZIPLIST => (RdbKind::SortedSet, packed(Of::Scored, PackedFormat::Ziplist)),
-            types::HASH_ZIPLIST => (RdbKind::Hash, packed(Of::Field, PackedFormat::Ziplist)),
-            types::INTEGERS => (RdbKind::Set, packed(Of::Member, PackedFormat::Integers)),
-            types::SET_PACKED => (RdbKind::Set, packed(Of::Member, PackedFormat::Listpack)),
-            types::SET_WITH_EXPIRIES_PACKED => (RdbKind::Set, packed(Of::MemberExpiring, PackedFormat::Listpack)),
-            types::HASH_PACKED => (RdbKind::Hash, packed(Of::Field, PackedFormat::Listpack)),
-            types::HASH_WITH_EXPIRIES_PACKED => (RdbKind::Hash, packed(Of::FieldExpiring, PackedFormat::Listpack)),
-            types::SORTED_SET_PACKED => (RdbKind::SortedSet, packed(Of::Scored, PackedFormat::Listpack)),
+            types::LIST => (RdbKind::List, plain(ElementKind::Item)),
+            types::SET => (RdbKind::Set, plain(ElementKind::Member)),
+            types::SORTED_SET_TEXT => (RdbKind::SortedSet, plain(ElementKind::ScoredText)),
+            types::SORTED_SET => (RdbKind::SortedSet, plain(ElementKind::Scored)),
+            types::HASH => (RdbKind::Hash, plain(ElementKind::Field)),
+            types::HASH_WITH_EXPIRIES => (RdbKind::Hash, plain(ElementKind::FieldExpiring)),
+            types::SET_WITH_EXPIRIES => (RdbKind::Set, plain(ElementKind::MemberExpiring)),
+            types::HASH_ZIPMAP => (RdbKind::Hash, packed(ElementKind::Field, PackedFormat::Zipmap)),
+            types::LIST_ZIPLIST => (RdbKind::List, packed(ElementKind::Item, PackedFormat::Ziplist)),
+            types::SORTED_SET_ZIPLIST => (RdbKind::SortedSet, packed(ElementKind::Scored, PackedFormat::Ziplist)),
+            types::HASH_ZIPLIST => (RdbKind::Hash, packed(ElementKind::Field, PackedFormat::Ziplist)),
+            types::INTEGERS => (RdbKind::Set, packed(ElementKind::Member, PackedFormat::Integers)),
+            types::SET_PACKED => (RdbKind::Set, packed(ElementKind::Member, PackedFormat::Listpack)),
+            types::SET_WITH_EXPIRIES_PACKED => {
+                (RdbKind::Set, packed(ElementKind::MemberExpiring, PackedFormat::Listpack))
+            }
+            types::HASH_PACKED => (RdbKind::Hash, packed(ElementKind::Field, PackedFormat::Listpack)),
+            types::HASH_WITH_EXPIRIES_PACKED => {
+                (RdbKind::Hash, packed(ElementKind::FieldExpiring, PackedFormat::Listpack))
+            }
+            types::SORTED_SET_PACKED => (RdbKind::SortedSet, packed(ElementKind::Scored, PackedFormat::Listpack)),
             types::LIST_OF_ZIPLISTS => (RdbKind::List, blocks(PackedFormat::Ziplist)),
             types::LIST_PACKED => (RdbKind::List, blocks(PackedFormat::Listpack)),
             types::STREAM
@@ -217,26 +221,30 @@ impl ValueReader {
         match &mut self.shape {
             ValueLayout::Text { left } => text(left, part_bytes, rest),
             ValueLayout::Plain { left: Some(0), .. } => Ok(ReadStep::End),
-            ValueLayout::Plain { of, left: Some(left), soonest_ms } => {
-                let element = plain(*of, *soonest_ms, rest, &mut self.lost)?;
+            ValueLayout::Plain { of: kind, left: Some(left), soonest_ms } => {
+                let element = plain(*kind, *soonest_ms, rest, &mut self.lost)?;
                 *left -= 1;
                 Ok(ReadStep::Element(element))
             }
-            ValueLayout::Plain { of, left, soonest_ms } => {
-                let soonest = if matches!(of, Of::FieldExpiring | Of::MemberExpiring) { rest.word()? } else { 0 };
+            ValueLayout::Plain { of: kind, left, soonest_ms } => {
+                let soonest = if matches!(kind, ElementKind::FieldExpiring | ElementKind::MemberExpiring) {
+                    rest.word()?
+                } else {
+                    0
+                };
                 (*left, *soonest_ms) = (Some(rest.length()?), soonest);
                 Ok(ReadStep::Silent)
             }
-            ValueLayout::Packed { of, pack: Some(pack), .. } => packed(*of, pack, &mut self.lost),
-            ValueLayout::Packed { of, form, pack } => {
-                if matches!(of, Of::FieldExpiring | Of::MemberExpiring) {
+            ValueLayout::Packed { of: kind, pack: Some(pack), .. } => packed(*kind, pack, &mut self.lost),
+            ValueLayout::Packed { of: kind, form, pack } => {
+                if matches!(kind, ElementKind::FieldExpiring | ElementKind::MemberExpiring) {
                     rest.word()?;
                 }
                 *pack = Some(Pack::new(*form, rest.text()?));
                 Ok(ReadStep::Silent)
             }
             ValueLayout::Blocks { form, left, pack } => blocks(*form, left, pack, rest),
-            ValueLayout::Template { of, names, pack } => template(*of, names, pack, rest, templates),
+            ValueLayout::Template { of: kind, names, pack } => template(*kind, names, pack, rest, templates),
             ValueLayout::Stream(stream) => stream.step(rest),
             ValueLayout::Module { is_begun } => {
                 if !*is_begun {
@@ -284,25 +292,30 @@ fn score_of(text: &[u8]) -> Parsed<f64> {
     score.ok_or(Interruption::Bad("a score is no number"))
 }
 
-fn plain(of: Of, soonest_ms: u64, rest: &mut UnreadBytes<'_>, lost: &mut Option<&'static str>) -> Parsed<Element> {
+fn plain(
+    kind: ElementKind,
+    soonest_ms: u64,
+    rest: &mut UnreadBytes<'_>,
+    lost: &mut Option<&'static str>,
+) -> Parsed<Element> {
     // Moments are told as 1 more than how long they are after the first; 0 is never.
     let expiry = |rest: &mut UnreadBytes<'_>| match rest.length()? {
         0 => Ok(None),
         after => soonest_ms.checked_add(after - 1).map(Some).ok_or(Interruption::Bad("an expiry is out of range")),
     };
-    Ok(match of {
-        Of::Item => Element::Item(rest.text()?),
-        Of::Member => Element::Member(rest.text()?),
-        Of::MemberExpiring => {
+    Ok(match kind {
+        ElementKind::Item => Element::Item(rest.text()?),
+        ElementKind::Member => Element::Member(rest.text()?),
+        ElementKind::MemberExpiring => {
             let (expires_at_ms, member) = (expiry(rest)?, rest.text()?);
             *lost = lost.or(expires_at_ms.map(|_| lost::MEMBER_EXPIRY));
             Element::Member(member)
         }
-        Of::Scored => {
+        ElementKind::Scored => {
             let member = rest.text()?;
             scored(member, f64::from_bits(rest.word()?))?
         }
-        Of::ScoredText => {
+        ElementKind::ScoredText => {
             let member = rest.text()?;
             let score = match rest.byte()? {
                 253 => f64::NAN,
@@ -312,12 +325,12 @@ fn plain(of: Of, soonest_ms: u64, rest: &mut UnreadBytes<'_>, lost: &mut Option<
             };
             scored(member, score)?
         }
-        Of::Field => Element::Field { field: rest.text()?, value: rest.text()?, expires_at_ms: None },
-        Of::FieldExpiring => {
+        ElementKind::Field => Element::Field { field: rest.text()?, value: rest.text()?, expires_at_ms: None },
+        ElementKind::FieldExpiring => {
             let expires_at_ms = expiry(rest)?;
             Element::Field { field: rest.text()?, value: rest.text()?, expires_at_ms }
         }
-        Of::FieldExpiringOfValkey => {
+        ElementKind::FieldExpiringOfValkey => {
             let (field, value) = (rest.text()?, rest.text()?);
             let expires_at_ms = Some(rest.word()?).filter(|at| *at != u64::MAX);
             Element::Field { field, value, expires_at_ms }
@@ -325,22 +338,22 @@ fn plain(of: Of, soonest_ms: u64, rest: &mut UnreadBytes<'_>, lost: &mut Option<
     })
 }
 
-fn packed(of: Of, pack: &mut Pack, lost: &mut Option<&'static str>) -> Parsed<ReadStep> {
+fn packed(kind: ElementKind, pack: &mut Pack, lost: &mut Option<&'static str>) -> Parsed<ReadStep> {
     let Some(first) = pack.next()? else { return Ok(ReadStep::End) };
     let expiry = |pack: &mut Pack| match pack.number()? {
         0 => Ok(None),
         at => u64::try_from(at).map(Some).map_err(|_| Interruption::Bad("an expiry is before 1970")),
     };
-    Ok(ReadStep::Element(match of {
-        Of::Item => Element::Item(first),
-        Of::Member => Element::Member(first),
-        Of::MemberExpiring => {
+    Ok(ReadStep::Element(match kind {
+        ElementKind::Item => Element::Item(first),
+        ElementKind::Member => Element::Member(first),
+        ElementKind::MemberExpiring => {
             *lost = lost.or(expiry(pack)?.map(|_| lost::MEMBER_EXPIRY));
             Element::Member(first)
         }
-        Of::Scored | Of::ScoredText => scored(first, score_of(&pack.text()?)?)?,
-        Of::Field => Element::Field { field: first, value: pack.text()?, expires_at_ms: None },
-        Of::FieldExpiring | Of::FieldExpiringOfValkey => {
+        ElementKind::Scored | ElementKind::ScoredText => scored(first, score_of(&pack.text()?)?)?,
+        ElementKind::Field => Element::Field { field: first, value: pack.text()?, expires_at_ms: None },
+        ElementKind::FieldExpiring | ElementKind::FieldExpiringOfValkey => {
             let value = pack.text()?;
             Element::Field { field: first, value, expires_at_ms: expiry(pack)? }
         }
@@ -385,7 +398,7 @@ fn blocks(
 }
 
 fn template(
-    of: u8,
+    kind: u8,
     names: &mut Option<std::vec::IntoIter<Vec<u8>>>,
     pack: &mut Option<Pack>,
     rest: &mut UnreadBytes<'_>,
@@ -409,11 +422,11 @@ fn template(
     let known = |number: u64| {
         templates.get(&number).cloned().ok_or(Interruption::Bad("a hash's names are nowhere in the file"))
     };
-    let own = match of {
+    let own = match kind {
         types::HASH_TEMPLATE_PACKED | types::HASH_TEMPLATE => Some(names_of(rest)?),
         _ => None,
     };
-    let found = if matches!(of, types::HASH_TEMPLATE_PACKED | types::HASH_TEMPLATE_PACKED_REF) {
+    let found = if matches!(kind, types::HASH_TEMPLATE_PACKED | types::HASH_TEMPLATE_PACKED_REF) {
         let mut values = Pack::new(PackedFormat::Listpack, rest.text()?);
         let number = values.number()?.unsigned_abs();
         *pack = Some(values);

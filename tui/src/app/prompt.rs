@@ -32,7 +32,7 @@ pub enum Stage {
     /// Waits for yes or no; on yes this goes out.
     Confirming(ApiCall),
     /// Confirmed, not answered yet.
-    Doing,
+    Running,
     Done,
     Failed,
 }
@@ -75,11 +75,11 @@ impl App {
         match prompt.stage {
             Stage::Done | Stage::Failed => return LoopEffect::None,
             Stage::Confirming(call) if is_yes && !self.is_too_small_to_prompt() => {
-                prompt.stage = Stage::Doing;
+                prompt.stage = Stage::Running;
                 self.prompt = Some(prompt);
                 return LoopEffect::Call(call);
             }
-            Stage::Doing if is_no => {
+            Stage::Running if is_no => {
                 self.notice = Some(format!("{}: what comes of it is said here", prompt.change.name()));
             }
             _ if is_no => {}
@@ -136,10 +136,10 @@ impl App {
             self.learn(*status);
         }
         match &mut self.prompt {
-            Some(prompt) if prompt.change == change && prompt.stage == Stage::Doing && !begun => {
+            Some(prompt) if prompt.change == change && prompt.stage == Stage::Running && !begun => {
                 (prompt.stage, prompt.notice) = (stage, notice);
             }
-            Some(prompt) if prompt.change == change && prompt.stage == Stage::Doing => {
+            Some(prompt) if prompt.change == change && prompt.stage == Stage::Running => {
                 // From here on it is looked at where it goes on.
                 self.prompt = None;
                 self.show(Screen::Rebalance);

@@ -39,7 +39,7 @@ pub fn draw(app: &App, prompt: &PendingChange, frame: &mut Frame<'_>, area: Rect
     let name = prompt.change.name();
     let title = match prompt.stage {
         Stage::Planning | Stage::Confirming(_) => format!("{}?", capitalised(&name)),
-        Stage::Doing => format!("{} ...", capitalised(&name)),
+        Stage::Running => format!("{} ...", capitalised(&name)),
         Stage::Done | Stage::Failed => capitalised(&name),
     };
     frame.render_widget(Clear, place);
@@ -50,7 +50,7 @@ fn above(app: &App, prompt: &PendingChange) -> Vec<(Meaning, String)> {
     let mut lines = prompt.notice.clone();
     match prompt.stage {
         Stage::Planning => lines.push((Meaning::Plain, "asking the cluster what that would do ...".into())),
-        Stage::Doing => lines.push((Meaning::Plain, "asked; waiting for the answer ...".into())),
+        Stage::Running => lines.push((Meaning::Plain, "asked; waiting for the answer ...".into())),
         // A plan is fresh, whatever the screen below shows.
         Stage::Confirming(crate::event::ApiCall::Drain { .. }) | Stage::Done | Stage::Failed => {}
         Stage::Confirming(_) if app.error.is_some() || app.paused || is_stale(app) => {
@@ -87,7 +87,7 @@ pub fn keys(prompt: &PendingChange) -> &'static str {
     match prompt.stage {
         Stage::Planning => "n or esc leaves",
         Stage::Confirming(_) => "y does it  n or esc leaves  arrows and enter choose",
-        Stage::Doing => "esc leaves this box, not what was asked",
+        Stage::Running => "esc leaves this box, not what was asked",
         Stage::Done | Stage::Failed => "any key closes",
     }
 }

@@ -16,7 +16,7 @@ use dcache_client::Control;
 use dcache_protocol::NodeState;
 use dcache_protocol::control::{ClusterStatus, NodeStatus};
 use dcache_protocol::operation::{
-    Doing, OperationId, OperationKind, OperationState, OperationStatus, Pace, Plan, PlanRequest, StartRequest,
+    OperationId, OperationKind, OperationState, OperationStatus, Pace, Plan, PlanRequest, StartRequest, UpgradePhase,
     UpgradeStatus,
 };
 use serde::Serialize;
@@ -185,7 +185,8 @@ struct UpgradeProgress<'a> {
     level: u16,
     nodes: Vec<UpgradeRow<'a>>,
     current: Option<&'a str>,
-    doing: Option<Doing>,
+    #[serde(rename = "doing")]
+    phase: Option<UpgradePhase>,
     now: Option<String>,
     why: Option<&'a str>,
 }
@@ -274,7 +275,7 @@ fn progress<'a>(
         level: cluster.level,
         nodes: nodes.into_iter().map(turn).collect(),
         current: upgrade.current.as_deref(),
-        doing: upgrade.doing,
+        phase: upgrade.phase,
         now: operation::upgrade_step(status, upgrade),
         why: status.why.as_deref(),
     }

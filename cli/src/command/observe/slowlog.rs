@@ -10,7 +10,7 @@ use dcache_app::output::{Column, Table, clean};
 use dcache_app::{App, is_describing};
 use dcache_protocol::size::format_size;
 use dcache_protocol::time::rfc3339_seconds;
-use dcache_protocol::usage::{SlowRequest, StageTimes, StoodOut};
+use dcache_protocol::usage::{SlowLogReason, SlowRequest, StageTimes};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// More than are shown, where some are left out here.
@@ -53,10 +53,10 @@ pub async fn run(app: &App, args: &SlowLog) -> Result<Exit> {
         node::find(&control.cluster().await?, name)?;
     }
     let which = match args.by {
-        SlowBy::Time => StoodOut::Slow,
-        SlowBy::Waited => StoodOut::Waited,
-        SlowBy::Request => StoodOut::LargeRequest,
-        SlowBy::Reply => StoodOut::LargeReply,
+        SlowBy::Time => SlowLogReason::Slow,
+        SlowBy::Waited => SlowLogReason::Waited,
+        SlowBy::Request => SlowLogReason::LargeRequest,
+        SlowBy::Reply => SlowLogReason::LargeReply,
     };
     let is_filtered = args.node.is_some() || args.since.is_some();
     let limit = if is_filtered { ALL } else { args.limit };
@@ -89,7 +89,7 @@ pub async fn run(app: &App, args: &SlowLog) -> Result<Exit> {
         }
         app.out.table(&table)?;
         if args.by == SlowBy::Time
-            && control.slow_requests(StoodOut::Waited, limit).await?.items.iter().any(is_selected)
+            && control.slow_requests(SlowLogReason::Waited, limit).await?.items.iter().any(is_selected)
         {
             app.out.status("others did not run long and waited: dcache slowlog waited");
         }

@@ -13,7 +13,7 @@
 //! node.
 
 use super::serve::WaitedKey;
-use super::{KeyQueues, QueuePlace, Waiters, Who};
+use super::{KeyQueues, QueuePlace, WaiterRef, Waiters};
 use crate::node::Node;
 use crate::view::View;
 use dcache_keyspace::WaitsFor;
@@ -73,10 +73,10 @@ pub(super) struct WaitedKeysWalk {
 
 impl KeyQueues {
     /// Whether whoever waits will take what there is for it.
-    pub(super) fn comes(&self, who: &Who, now: Duration) -> bool {
+    pub(super) fn comes(&self, who: &WaiterRef, now: Duration) -> bool {
         match who {
-            Who::Own(waiter) => waiter.is_free(),
-            Who::Remote(node, token) => self.requesters.get(&(*node, *token)).is_some_and(|registration| {
+            WaiterRef::Own(waiter) => waiter.is_free(),
+            WaiterRef::Remote(node, token) => self.requesters.get(&(*node, *token)).is_some_and(|registration| {
                 let in_time = |at| now.saturating_sub(at) < CLAIM_TIMEOUT;
                 !registration.is_late && registration.notified_at.is_none_or(in_time)
             }),
@@ -158,8 +158,8 @@ impl Waiters {
             if put.is_err() || registration.keys.contains(key) {
                 continue;
             }
-            let who = Who::Remote(requester.node, requester.token);
-            let place = QueuePlace { who, kind: waits_for.kind, when_gone: waits_for.when_gone };
+            let who = WaiterRef::Remote(requester.node, requester.token);
+            let place = QueuePlace { waiter: who, kind: waits_for.kind, when_gone: waits_for.when_gone };
             put = queues.put(self, (database, key), registration.age, place);
             if put.is_ok() {
                 registration.keys.insert(key.clone());

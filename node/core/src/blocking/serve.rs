@@ -4,7 +4,7 @@
 //! queue whose kind the key is of is served, then the next, as long as there is something. What a served request changes is looked
 //! at in its turn, so moves that wait for each other follow one another; each takes a waiter away, so this ends.
 
-use super::{QueuePlace, Waiter, Waiters, Who};
+use super::{QueuePlace, Waiter, WaiterRef, Waiters};
 use crate::command::Command;
 use crate::handlers::ClientState;
 use crate::node::Node;
@@ -57,7 +57,7 @@ impl Waiters {
             let Some(queue) = queues.keys.get(&key) else { continue };
             let waits = |kind: &Kind| {
                 let mut older = queue.places.range(..age).map(|(_, place)| place).filter(|place| place.kind == *kind);
-                older.any(|place| queues.comes(&place.who, now))
+                older.any(|place| queues.comes(&place.waiter, now))
             };
             let kinds: Vec<Kind> = [Kind::List, Kind::SortedSet].into_iter().filter(waits).collect();
             if !kinds.is_empty() {
@@ -156,7 +156,7 @@ impl Node {
             }
             after = age;
             if !is_mine {
-                if let Who::Own(waiter) = &place.who {
+                if let WaiterRef::Own(waiter) = &place.waiter {
                     waiter.moved(view);
                 }
                 continue;
@@ -172,12 +172,12 @@ impl Node {
                 continue;
             }
             let is_behind = place.takes_turns() && kept > 0;
-            match &place.who {
+            match &place.waiter {
                 // The first elements are for those on their way: looked at again when they have come.
-                Who::Own(_) if is_behind => kept += 1,
-                Who::Own(waiter) if waiter.claim() => self.serve_one(view, worker, waiter, ready),
-                Who::Own(_) => {}
-                Who::Remote(node, token) => kept += usize::from(self.notify_requester(*node, *token, is_behind)),
+                WaiterRef::Own(_) if is_behind => kept += 1,
+                WaiterRef::Own(waiter) if waiter.claim() => self.serve_one(view, worker, waiter, ready),
+                WaiterRef::Own(_) => {}
+                WaiterRef::Remote(node, token) => kept += usize::from(self.notify_requester(*node, *token, is_behind)),
             }
         }
     }

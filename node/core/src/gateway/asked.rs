@@ -63,7 +63,7 @@ impl CompletedFanout<'_> {
         let Origin { command, worker, database, .. } = origin;
         let among = (database, command.first_key(args).map(|key| slot_in(database, key)));
         match route::route(self.view, ListenerKind::Gateway, command, args, among, self.node.now())? {
-            Route::There(to) => {
+            Route::Remote(to) => {
                 let takes_long = !self.sub_requests[0].extra_timeout.is_zero();
                 Ok(Some(Fanout::whole(origin, to, args).may_take_long(takes_long).with_barrier(self.delay())))
             }

@@ -45,7 +45,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// A request whose nodes are being asked.
 #[derive(Debug)]
-pub(super) struct Trying {
+pub(super) struct BlockingAttempt {
     /// None for a client that must not wait.
     blocked: Option<Blocked>,
     request: Vec<u8>,
@@ -84,7 +84,7 @@ pub(crate) fn begin(
     let mut request = Vec::new();
     encode_request(&argv, &mut request);
     let fragments = fragments_of(view, origin.database, origin.command, args)?;
-    let trying = Trying { blocked, request, fragments, found: Vec::new() };
+    let trying = BlockingAttempt { blocked, request, fragments, found: Vec::new() };
     let (start, mut held) = (out.len(), Vec::new());
     let next = trying.resume(node, view, origin, out, &mut held)?;
     if matches!(next, NextAttempt::Done) {
@@ -118,7 +118,7 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
         }
         Err(error) => return blocked.over(node, WaitEnd::Failed(error)),
     };
-    let trying = Trying { blocked: Some(blocked), request: request.to_vec(), fragments, found: Vec::new() };
+    let trying = BlockingAttempt { blocked: Some(blocked), request: request.to_vec(), fragments, found: Vec::new() };
     match trying.resume(node, &view, origin, &mut out, &mut commit_waits) {
         Ok(NextAttempt::Forward(fanout)) => Waited::Forward(fanout),
         Ok(NextAttempt::Wait(blocked)) => Waited::Pending(blocked),
@@ -243,7 +243,7 @@ fn fragment_args(command: &'static Command, args: Args<'_>, indexes: &[usize]) -
     args.iter().enumerate().filter_map(arg).collect()
 }
 
-impl Trying {
+impl BlockingAttempt {
     /// `commit_waits` are those of this request alone: what its pieces here wait for goes with it to other nodes.
     fn resume(
         mut self,
@@ -375,7 +375,8 @@ impl Trying {
                     return Err(why);
                 }
                 // Planned anew in a moment: a fan-out of nothing, which is settled then.
-                let trying = Trying { blocked, request: self.request, fragments: VecDeque::new(), found: Vec::new() };
+                let trying =
+                    BlockingAttempt { blocked, request: self.request, fragments: VecDeque::new(), found: Vec::new() };
                 let plan = FanoutPlan::Blocking(Box::new(trying));
                 Ok(NextAttempt::Forward(Fanout { barrier: true, delay: RETRY_INTERVAL, ..Fanout::new(origin, plan) }))
             }

@@ -37,12 +37,12 @@ pub(super) struct Fetched {
     keys: Vec<FetchedKey>,
     /// The keys that follow from patterns are among them.
     is_complete: bool,
-    made: Option<Made>,
+    computed: Option<ComputedWrites>,
 }
 
 /// What came of it.
 #[derive(Debug)]
-struct Made {
+struct ComputedWrites {
     /// None: that of the one write.
     reply: Option<Vec<u8>>,
     /// The words of requests that are still to run, each with its key second; the last one is on its way.
@@ -65,7 +65,7 @@ const TAGS: Questions = &[&[b"TAG", b"DUMP"]];
 /// The tags come first, so that an invalidation between the questions is newer than their era.
 const TAGS_AND_VALUE: Questions = &[TAGS[0], VALUE[0], VALUE[1]];
 
-impl Made {
+impl ComputedWrites {
     /// Takes the reply to the last of the writes. An error ends them all.
     fn on_reply(&mut self, reply: Vec<u8>) {
         self.writes.pop();
@@ -116,12 +116,12 @@ fn bulk_of(reply: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// `SET … TAGSOF n key…` with the tags of these keys in their place.
-fn with_tag_dumps(args: Args<'_>, sub_requests: &[FetchedKey]) -> Made {
+fn with_tag_dumps(args: Args<'_>, sub_requests: &[FetchedKey]) -> ComputedWrites {
     let keys = string::parts_of_set(args);
     let others = args.iter().take(keys.start - 2).chain(args.iter().skip(keys.end)).map(<[u8]>::to_vec);
     let dumps =
         sub_requests.iter().flat_map(|sub_request| [b"TAGDUMP".to_vec(), sub_request.tag_dump().unwrap_or_default()]);
-    Made { reply: None, writes: vec![others.chain(dumps).collect()] }
+    ComputedWrites { reply: None, writes: vec![others.chain(dumps).collect()] }
 }
 
 /// What a key holds, as `DUMP` tells it, and when it expires: -1 never. None: it is not there.
@@ -144,7 +144,7 @@ pub(crate) fn fetched(
     }
     let keys = FetchedKey::all_of(view, origin.command, args);
     let (start, mut held) = (out.len(), Vec::new());
-    let fetched = Fetched { request, keys, is_complete: false, made: None };
+    let fetched = Fetched { request, keys, is_complete: false, computed: None };
     let planned = fetched.bring(node, view, origin, out, &mut held)?;
     wait_for_all(start..out.len(), held, commit_waits);
     Ok(planned)
@@ -200,7 +200,7 @@ impl CompletedFanout<'_> {
             let is_late =
                 self.node.now().saturating_sub(self.origin.started) >= self.node.failure_timeout().gateway_retry();
             let is_known = matches!(error, ForwardError::NotOwner | ForwardError::Unreachable);
-            return match fetched.made {
+            return match fetched.computed {
                 _ if is_late => Err(self.explain(index, error)),
                 Some(made) if is_known => self.write(made, &fetched.request, RETRY_INTERVAL, out, commit_waits),
                 Some(_) => Err(self.explain(index, error)),
@@ -208,7 +208,7 @@ impl CompletedFanout<'_> {
             };
         }
         let mut replies = replies.into_iter().flatten();
-        if let Some(mut made) = fetched.made {
+        if let Some(mut made) = fetched.computed {
             made.on_reply(replies.next().unwrap_or_default());
             return self.write(made, &fetched.request, Duration::ZERO, out, commit_waits);
         }
@@ -241,14 +241,14 @@ impl CompletedFanout<'_> {
                     brought => brought,
                 }
             }
-            ScratchOutcome::Made(made) => self.write(made, &request, Duration::ZERO, out, commit_waits),
+            ScratchOutcome::Computed(made) => self.write(made, &request, Duration::ZERO, out, commit_waits),
         }
     }
 
     /// Sends off what was written, one key after the other, and replies once that is done.
     fn write(
         &self,
-        mut made: Made,
+        mut made: ComputedWrites,
         request: &[u8],
         mut delay: Duration,
         out: &mut Vec<u8>,
@@ -275,7 +275,7 @@ impl CompletedFanout<'_> {
                 Owner::Unassigned => return Err(route::unassigned_slot()),
             };
             let sub_requests = vec![origin.sub_request(to, &args)];
-            let sent = Fetched { request: request.to_vec(), keys: Vec::new(), is_complete: true, made: Some(made) };
+            let sent = Fetched { request: request.to_vec(), keys: Vec::new(), is_complete: true, computed: Some(made) };
             return Ok(Some(Fanout { delay, ..sent.with(origin, sub_requests, std::mem::take(commit_waits)) }));
         }
         out.extend_from_slice(&made.reply.unwrap_or_default());
@@ -305,8 +305,11 @@ impl CompletedFanout<'_> {
                 let requests = keys.iter().flat_map(FetchedKey::requests);
                 let sub_requests = requests.map(|argv| origin.sub_request(self.view.me, &argv)).collect();
                 let request = request.to_vec();
-                let again =
-                    Fetched { request, keys, is_complete: false, made: None }.with(origin, sub_requests, Vec::new());
+                let again = Fetched { request, keys, is_complete: false, computed: None }.with(
+                    origin,
+                    sub_requests,
+                    Vec::new(),
+                );
                 Ok(Some(Fanout { delay: RETRY_INTERVAL, ..again }))
             }
             planned => planned.map(|planned| planned.map(|fanout| Fanout { delay: RETRY_INTERVAL, ..fanout })),

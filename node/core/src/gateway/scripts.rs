@@ -75,7 +75,7 @@ impl CompletedFanout<'_> {
     ) -> Result<Option<Fanout>, WireError> {
         let Running { job } = running;
         match job.reply.take() {
-            JobState::Made(made) => {
+            JobState::Finished(made) => {
                 if is_unknown(&made.bytes)
                     && let Some(fanout) = self.search(&job)
                 {
@@ -137,7 +137,7 @@ impl CompletedFanout<'_> {
         };
         let among = (database, command.first_key(args).map(|key| slot_in(database, key)));
         match route::route(self.view, ListenerKind::Gateway, command, args, among, self.node.now())? {
-            Route::There(to) => Ok(Fanout::whole(origin, to, args).may_take_long(true).with_barrier(RETRY_INTERVAL)),
+            Route::Remote(to) => Ok(Fanout::whole(origin, to, args).may_take_long(true).with_barrier(RETRY_INTERVAL)),
             _ => {
                 let again = job_of(self.node, request.clone(), command, args);
                 Ok(Fanout { delay: RETRY_INTERVAL, ..Fanout::script(origin, again, true) })
@@ -314,7 +314,7 @@ impl Node {
             Settled::Replied(DataStatus::Replied, out, Vec::new())
         };
         match job.reply.take() {
-            JobState::Made(made) => Settled::Replied(DataStatus::Replied, made.bytes, made.commit_waits),
+            JobState::Finished(made) => Settled::Replied(DataStatus::Replied, made.bytes, made.commit_waits),
             JobState::Refused(WireError::NotServing | WireError::NoLease) | JobState::Waiting | JobState::Granted => {
                 Settled::Replied(DataStatus::NotOwner, Vec::new(), Vec::new())
             }

@@ -55,8 +55,8 @@ impl Split {
         for index in 0..places.len() {
             let key = args.get(1 + index * width).unwrap_or_default();
             let target = match view.owner(slot_in(self.origin.database, key)) {
-                Owner::Me => Destination::Here,
-                Owner::Other(owner) => Destination::There(owner.id),
+                Owner::Me => Destination::Local,
+                Owner::Other(owner) => Destination::Remote(owner.id),
                 Owner::Down(owner) => return Err(route::down(owner)),
                 Owner::Unassigned => return Err(route::unassigned_slot()),
             };
@@ -70,7 +70,7 @@ impl Split {
             let of_key = |index: &usize| (1 + index * width..1 + (index + 1) * width).filter_map(|i| args.get(i));
             let request: Vec<&[u8]> = name.chain(indexes.iter().flat_map(of_key)).collect();
             let reply = match target {
-                Destination::Here => {
+                Destination::Local => {
                     let is_first = self.fragments.iter().all(|fragment| fragment.completed_reply().is_none());
                     match self.origin.run_here(node, view, &request, &mut self.commit_waits) {
                         Ok(reply) => FragmentReply::Have(reply),
@@ -86,7 +86,7 @@ impl Split {
                         }
                     }
                 }
-                Destination::There(id) => {
+                Destination::Remote(id) => {
                     self.sub_requests.push(self.origin.sub_request(id, &request));
                     FragmentReply::OfSubRequest(self.sub_requests.len() - 1)
                 }

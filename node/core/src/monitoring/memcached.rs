@@ -78,7 +78,7 @@ struct Detail {
 
 /// What `stats detail` tells apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Deed {
+pub(crate) enum DetailOp {
     Get { is_hit: bool },
     Set,
     Delete,
@@ -120,7 +120,7 @@ impl MemcachedStats {
     }
 
     /// Counts for the part of the key before its first colon, while that is asked for; keys without one are not counted.
-    pub fn detail(&self, key: &[u8], deed: Deed) {
+    pub fn detail(&self, key: &[u8], op: DetailOp) {
         if !self.has_details() {
             return;
         }
@@ -130,13 +130,13 @@ impl MemcachedStats {
             return;
         }
         let detail = details.entry(key[..end].into()).or_default();
-        match deed {
-            Deed::Get { is_hit } => {
+        match op {
+            DetailOp::Get { is_hit } => {
                 detail.gets += 1;
                 detail.hits += u64::from(is_hit);
             }
-            Deed::Set => detail.sets += 1,
-            Deed::Delete => detail.deletes += 1,
+            DetailOp::Set => detail.sets += 1,
+            DetailOp::Delete => detail.deletes += 1,
         }
     }
 

@@ -11,7 +11,7 @@ use dcache_protocol::level::SERVED_TIMES;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::usage::name_text;
-use dcache_protocol::usage::{SlowRequest, SlowRequests, StoodOut};
+use dcache_protocol::usage::{SlowLogReason, SlowRequest, SlowRequests};
 use std::time::Duration;
 
 /// How many arguments of a command may be shown to others, in logs and by MONITOR: of some the rest is secret.
@@ -43,12 +43,12 @@ impl Node {
     }
 
     /// The newest of those that stood out, without values: operators are no clients.
-    pub fn slow_requests(&self, which: StoodOut, count: usize) -> SlowRequests {
+    pub fn slow_requests(&self, which: SlowLogReason, count: usize) -> SlowRequests {
         let log = match which {
-            StoodOut::Slow => SlowLogKind::Slow,
-            StoodOut::LargeRequest => SlowLogKind::LargeRequest,
-            StoodOut::LargeReply => SlowLogKind::LargeReply,
-            StoodOut::Waited => SlowLogKind::Waited,
+            SlowLogReason::Slow => SlowLogKind::Slow,
+            SlowLogReason::LargeRequest => SlowLogKind::LargeRequest,
+            SlowLogReason::LargeReply => SlowLogKind::LargeReply,
+            SlowLogReason::Waited => SlowLogKind::Waited,
         };
         let view = self.view();
         let entries = self.slow.entries(log, count).into_iter().map(|entry| SlowRequest {

@@ -5,7 +5,7 @@ use super::apply::{After, Applier};
 use super::comparing::{Comparing, Comparison, Inventory};
 use super::effect::Effect;
 use super::persistence_hook;
-use super::wire::{self, OfAll};
+use super::wire::{self, NodeMessage};
 use super::{
     ANY_REPLICA, BACKUP, CONFIRM, MINORITY, NOTHING, PRIMARY, Partition, PartitionState, Partitions, RECORDED,
     REPLICATED, SAVED, SAVED_WHILE_RUNNING, STRONG, is_settled, wake_committed,
@@ -321,8 +321,10 @@ impl Node {
             .for_each(|logical_time| self.engine().invalidations().raise(logical_time));
         let Some((number, message)) = wire::decode(from, frame) else {
             match wire::decode_of_all(frame) {
-                Some(OfAll::FreshnessQuery { requested_at }) => self.report_freshness(from, requested_at),
-                Some(OfAll::Levels { requested_at, levels }) => self.receive_freshness(from, requested_at, &levels),
+                Some(NodeMessage::FreshnessQuery { requested_at }) => self.report_freshness(from, requested_at),
+                Some(NodeMessage::Levels { requested_at, levels }) => {
+                    self.receive_freshness(from, requested_at, &levels)
+                }
                 None => return self.receive_inventory(from, frame),
             }
             return true;

@@ -43,7 +43,7 @@ const ALL: u16 = u16::MAX;
 
 /// A message about all partitions between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum OfAll {
+pub enum NodeMessage {
     FreshnessQuery { requested_at: u64 },
     Levels { requested_at: u64, levels: Vec<Level> },
 }
@@ -67,14 +67,14 @@ pub fn encode_levels(requested_at: u64, levels: &[Level], out: &mut Vec<u8>) {
 }
 
 /// None: these are not the bytes of a message about all partitions.
-pub fn decode_of_all(bytes: &[u8]) -> Option<OfAll> {
+pub fn decode_of_all(bytes: &[u8]) -> Option<NodeMessage> {
     let mut rest = UnreadEffect(bytes);
     if u16::from_le_bytes(rest.take()?) != ALL {
         return None;
     }
     let ([kind], requested_at) = (rest.take()?, rest.number()?);
     let message = match kind {
-        8 => OfAll::FreshnessQuery { requested_at },
+        8 => NodeMessage::FreshnessQuery { requested_at },
         9 => {
             let count = u32::from_le_bytes(rest.take()?) as usize;
             // Each takes 18 bytes: no memory for what is not there.
@@ -83,7 +83,7 @@ pub fn decode_of_all(bytes: &[u8]) -> Option<OfAll> {
                 let partition = PartitionId(u16::from_le_bytes(rest.take()?));
                 levels.push(Level { partition, term: rest.number()?, seq: rest.number()? });
             }
-            OfAll::Levels { requested_at, levels }
+            NodeMessage::Levels { requested_at, levels }
         }
         _ => return None,
     };
@@ -369,8 +369,8 @@ mod tests {
         let (mut request, mut response) = (Vec::new(), Vec::new());
         encode_freshness_query(7, &mut request);
         encode_levels(8, &levels, &mut response);
-        assert_eq!(decode_of_all(&request), Some(OfAll::FreshnessQuery { requested_at: 7 }));
-        assert_eq!(decode_of_all(&response), Some(OfAll::Levels { requested_at: 8, levels }));
+        assert_eq!(decode_of_all(&request), Some(NodeMessage::FreshnessQuery { requested_at: 7 }));
+        assert_eq!(decode_of_all(&response), Some(NodeMessage::Levels { requested_at: 8, levels }));
         assert!((0..response.len()).all(|length| decode_of_all(&response[..length]).is_none()));
         let from = some()[0].from;
         assert!([&request, &response].iter().all(|bytes| decode(from, bytes).is_none() && commit_of(bytes).is_none()));

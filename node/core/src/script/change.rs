@@ -9,7 +9,7 @@ use super::functions::{LOAD_TIMEOUT, head_of};
 use super::job::{EncodedRequest, Job, JobState, Work};
 use super::machine::Machine;
 use super::repeats::Repeats;
-use super::run::Came;
+use super::run::ScriptOutcome;
 use super::{ScriptReply, Scripts, WakeCell};
 use crate::clients::Wake;
 use crate::command::Command;
@@ -119,7 +119,7 @@ impl Scripts {
 
     fn respond(&self, proposal: Proposal) {
         self.proposals.open.fetch_sub(1, Relaxed);
-        proposal.job.reply.settle(JobState::Made(ScriptReply { bytes: proposal.reply, commit_waits: Vec::new() }));
+        proposal.job.reply.settle(JobState::Finished(ScriptReply { bytes: proposal.reply, commit_waits: Vec::new() }));
         proposal.job.wake();
     }
 
@@ -168,9 +168,9 @@ impl Machine {
         request: &EncodedRequest,
         command: &Command,
         args: Args<'_>,
-    ) -> Came {
+    ) -> ScriptOutcome {
         if node.is_out_of_memory_for(&node.view(), command, args, request.database) {
-            return Came::Refused(WireError::OutOfMemory);
+            return ScriptOutcome::Refused(WireError::OutOfMemory);
         }
         let mut reply = Vec::new();
         let repeats = request.is_one_slot.then_some(&node.scripts.repeats);
@@ -198,13 +198,13 @@ impl Machine {
                     Reply::new(&mut reply, request.version).ok();
                 }
                 match change {
-                    Some(change) => Came::Proposed(Box::new(change), reply),
-                    None => Came::Replied(reply, Vec::new()),
+                    Some(change) => ScriptOutcome::Proposed(Box::new(change), reply),
+                    None => ScriptOutcome::Replied(reply, Vec::new()),
                 }
             }
             Err(text) => {
                 Reply::new(&mut reply, request.version).error(&format!("ERR {text}").as_str());
-                Came::Replied(reply, Vec::new())
+                ScriptOutcome::Replied(reply, Vec::new())
             }
         }
     }

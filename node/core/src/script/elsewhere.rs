@@ -53,7 +53,7 @@ impl ScriptHost {
         let database = running.state.database;
         let first = command.first_key(args).map(|key| slot_in(database, key));
         let route = route::route(view, ListenerKind::Gateway, command, args, (database, first), self.node.now())?;
-        Ok((route != Route::Here).then_some(route))
+        Ok((route != Route::Local).then_some(route))
     }
 
     /// Runs a command whose keys, or some of them, are elsewhere. `Err`: nothing ran, or not all of it.
@@ -122,8 +122,8 @@ impl ScriptHost {
             is_shared: false,
         };
         let planned = match route {
-            Route::Here => return Err(WireError::NotServing),
-            Route::There(to) => Some(Fanout::whole(origin, to, args)),
+            Route::Local => return Err(WireError::NotServing),
+            Route::Remote(to) => Some(Fanout::whole(origin, to, args)),
             Route::Split(merge) => Some(gateway::split(node, view, origin, merge, args)?),
             Route::Everywhere(gather) => gateway::everywhere(node, view, origin, gather, args, None, out)?,
             Route::Together => gateway::fetched(node, view, origin, args, out, &mut running.commit_waits)?,

@@ -4,7 +4,7 @@
 //! called, and again once it is another one.
 
 use super::library::{reply_error, text_of};
-use super::machine::{Interpreter, Machine, ScriptHost, ScriptRules, What};
+use super::machine::{Interpreter, Machine, ScriptHost, ScriptRules, ScriptTarget};
 use super::run::{Ready, count_of_keys};
 use crate::node::Node;
 use dcache_cluster::metadata::libraries::{self, FUNCTIONS_MAX, Function, FunctionFlag, Libraries, Library, is_name};
@@ -109,7 +109,7 @@ impl Machine {
         let keys = count_of_keys(args, "ERR Bad number of keys provided")?;
         let rules = known.functions.get(name).map(rules_of).unwrap_or_default();
         let function = self.function(&metadata.libraries, library, known, name)?;
-        Ok(Ready { what: What::Function(function), rules, name: Some(name.into()), keys, script: None })
+        Ok(Ready { target: ScriptTarget::Function(function), rules, name: Some(name.into()), keys, script: None })
     }
 
     fn function(

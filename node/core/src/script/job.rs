@@ -101,7 +101,7 @@ pub(crate) enum JobState {
     Waiting,
     /// A ticket's turn has come.
     Granted,
-    Made(ScriptReply),
+    Finished(ScriptReply),
     /// Nothing ran.
     Refused(WireError),
     /// Nothing ran: a script has had its slot for too long. The reply's text.

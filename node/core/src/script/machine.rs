@@ -547,7 +547,7 @@ pub struct Machine {
 }
 
 /// What is to run.
-pub(super) enum What {
+pub(super) enum ScriptTarget {
     /// A script that was compiled, and whether it leaves the libraries alone.
     Script(Sum, bool),
     /// A function of a library.
@@ -625,7 +625,7 @@ impl Machine {
     /// Runs a compiled script, or a function, for `running`; its result is a reply in `version`.
     pub(super) fn run(
         &mut self,
-        what: &What,
+        target: &ScriptTarget,
         name: &str,
         running: RunningScript,
         keys: &[&[u8]],
@@ -637,7 +637,7 @@ impl Machine {
         host.version.set(Version::Resp2);
         host.now_ms.set(host.node.unix_ms());
         host.is_ending.set(false);
-        let ended = self.run_in_state(what, name, keys, arguments, version);
+        let ended = self.run_in_state(target, name, keys, arguments, version);
         let commit_waits = host.running.borrow_mut().take().map(|running| running.commit_waits).unwrap_or_default();
         self.tidy();
         match host.abort.borrow_mut().take() {
@@ -648,7 +648,7 @@ impl Machine {
 
     fn run_in_state(
         &mut self,
-        what: &What,
+        target: &ScriptTarget,
         name: &str,
         keys: &[&[u8]],
         arguments: &[&[u8]],
@@ -657,9 +657,9 @@ impl Machine {
         let own = Rc::clone(&self.host);
         let mut out = Vec::new();
         let result = self.state().and_then(|state| {
-            let (run, function, leaves_libraries) = match what {
-                What::Function(function) => (&state.run_function, function, false),
-                What::Script(sum, leaves_libraries) => match state.compiled.get(sum) {
+            let (run, function, leaves_libraries) = match target {
+                ScriptTarget::Function(function) => (&state.run_function, function, false),
+                ScriptTarget::Script(sum, leaves_libraries) => match state.compiled.get(sum) {
                     Some((function, _)) => (&state.run, function, *leaves_libraries),
                     None => return Ok(()),
                 },

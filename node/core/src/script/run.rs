@@ -6,7 +6,7 @@
 use super::ScriptReply;
 use super::cache::{self, Script};
 use super::job::{EncodedRequest, Job, JobState, Work};
-use super::machine::{Abort, Machine, RunningScript, ScriptEnd, ScriptRules, What, first_line};
+use super::machine::{Abort, Machine, RunningScript, ScriptEnd, ScriptRules, ScriptTarget, first_line};
 use super::queue::UNDECLARED;
 use crate::access::Access;
 use crate::command::{self, Command, Gateway, InternalFlags};
@@ -35,7 +35,7 @@ use std::time::Duration;
 pub(crate) const NOSCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
 /// What came of a job's request.
-pub(super) enum Came {
+pub(super) enum ScriptOutcome {
     Replied(Vec<u8>, Vec<CommitWait>),
     Refused(WireError),
     /// It is not for a worker, and has done nothing.
@@ -46,7 +46,7 @@ pub(super) enum Came {
 
 /// What a request has run.
 pub(super) struct Ready {
-    pub what: What,
+    pub target: ScriptTarget,
     pub rules: ScriptRules,
     /// A function's, in errors. A script has its sum there.
     pub name: Option<String>,
@@ -141,17 +141,17 @@ impl Machine {
         }
         scripts.queue.await_workers(&job.slots);
         match self.run_work(&node, &job) {
-            Came::Replied(bytes, commit_waits) => {
+            ScriptOutcome::Replied(bytes, commit_waits) => {
                 self.release(&node, &job);
-                job.reply.settle(JobState::Made(ScriptReply { bytes, commit_waits }));
+                job.reply.settle(JobState::Finished(ScriptReply { bytes, commit_waits }));
             }
-            Came::Proposed(change, reply) => {
+            ScriptOutcome::Proposed(change, reply) => {
                 self.release(&node, &job);
                 scripts.propose(&job, *change, reply, node.now());
                 return true;
             }
             came => {
-                let why = if let Came::Refused(why) = came { why } else { WireError::NotServing };
+                let why = if let ScriptOutcome::Refused(why) = came { why } else { WireError::NotServing };
                 // Said before others have its slots: it may run again, and its client's later requests are to wait for that.
                 job.reply.settle(JobState::Refused(why));
                 self.release(&node, &job);
@@ -177,9 +177,9 @@ impl Machine {
         let came = self.run_work(&node, job);
         self.release(&node, job);
         let state = match came {
-            Came::Replied(bytes, commit_waits) => JobState::Made(ScriptReply { bytes, commit_waits }),
-            Came::Refused(error) => JobState::Refused(error),
-            Came::NotHere | Came::Proposed(..) => {
+            ScriptOutcome::Replied(bytes, commit_waits) => JobState::Finished(ScriptReply { bytes, commit_waits }),
+            ScriptOutcome::Refused(error) => JobState::Refused(error),
+            ScriptOutcome::NotHere | ScriptOutcome::Proposed(..) => {
                 job.restart();
                 return false;
             }
@@ -189,10 +189,10 @@ impl Machine {
     }
 
     /// Runs a job that has its slots.
-    fn run_work(&mut self, node: &Arc<Node>, job: &Arc<Job>) -> Came {
+    fn run_work(&mut self, node: &Arc<Node>, job: &Arc<Job>) -> ScriptOutcome {
         match &job.work {
             Work::Request(request) => self.run_job(node, job, request),
-            Work::Ticket => Came::Refused(WireError::NotServing),
+            Work::Ticket => ScriptOutcome::Refused(WireError::NotServing),
         }
     }
 
@@ -207,17 +207,25 @@ impl Machine {
         }
     }
 
-    fn run_job(&mut self, node: &Arc<Node>, job: &Arc<Job>, request: &EncodedRequest) -> Came {
+    fn run_job(&mut self, node: &Arc<Node>, job: &Arc<Job>, request: &EncodedRequest) -> ScriptOutcome {
         let mut parser = std::mem::replace(&mut self.parser, Parser::new(Limits::default()));
         let came = self.run_parsed(node, job, request, &mut parser);
         self.parser = parser;
         came
     }
 
-    fn run_parsed(&mut self, node: &Arc<Node>, job: &Arc<Job>, request: &EncodedRequest, parser: &mut Parser) -> Came {
+    fn run_parsed(
+        &mut self,
+        node: &Arc<Node>,
+        job: &Arc<Job>,
+        request: &EncodedRequest,
+        parser: &mut Parser,
+    ) -> ScriptOutcome {
         if !matches!(parser.parse(&request.bytes), Ok(Progress::Request { .. })) {
             *parser = Parser::new(Limits::default());
-            return Came::Refused(WireError::Other("ERR Protocol error: a script's request is not whole".into()));
+            return ScriptOutcome::Refused(WireError::Other(
+                "ERR Protocol error: a script's request is not whole".into(),
+            ));
         }
         let args = parser.args(&request.bytes);
         if args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec) {
@@ -234,18 +242,26 @@ impl Machine {
                 self.run_change(node, request, command, args)
             }
             Ok(_) => self.serve(node, request),
-            Err(error) => Came::Refused(error),
+            Err(error) => ScriptOutcome::Refused(error),
         }
     }
 
-    fn count(&self, node: &Node, job: &Job, command: &'static Command, args: Args<'_>, started: Duration, came: &Came) {
+    fn count(
+        &self,
+        node: &Node,
+        job: &Job,
+        command: &'static Command,
+        args: Args<'_>,
+        started: Duration,
+        came: &ScriptOutcome,
+    ) {
         let request = job.request();
         let took = node.now().saturating_sub(started);
         if let Some(script) = &job.script {
             script.note_run(took);
         }
         if request.is_of_peer
-            && let Came::Replied(bytes, _) = came
+            && let ScriptOutcome::Replied(bytes, _) = came
         {
             let outcome = if bytes.starts_with(b"-") { CommandOutcome::Failed } else { CommandOutcome::Replied };
             node.stats().worker(self.host.worker).record(usize::from(command.id), took, outcome, 1);
@@ -262,19 +278,25 @@ impl Machine {
         }
     }
 
-    fn serve(&self, node: &Node, request: &EncodedRequest) -> Came {
+    fn serve(&self, node: &Node, request: &EncodedRequest) -> ScriptOutcome {
         let view = node.view_of_worker(self.host.worker);
         let (mut out, mut commit_waits) = (Vec::new(), Vec::new());
         let (database, resp, user) = (request.database, request.version.number(), request.user());
         let header = DataHeader { user, host: request.host, writer: request.writer, ..DataHeader::new(database, resp) };
         match gateway::serve(node, &view, self.host.worker, header, &request.bytes, &mut out, &mut commit_waits) {
-            DataStatus::Replied => Came::Replied(out, commit_waits),
-            DataStatus::NotOwner => Came::Refused(WireError::NotServing),
+            DataStatus::Replied => ScriptOutcome::Replied(out, commit_waits),
+            DataStatus::NotOwner => ScriptOutcome::Refused(WireError::NotServing),
         }
     }
 
     /// A transaction with scripts in it. Its slots are the job's, so nothing else runs there.
-    fn run_transaction(&mut self, node: &Arc<Node>, job: &Arc<Job>, request: &EncodedRequest, args: Args<'_>) -> Came {
+    fn run_transaction(
+        &mut self,
+        node: &Arc<Node>,
+        job: &Arc<Job>,
+        request: &EncodedRequest,
+        args: Args<'_>,
+    ) -> ScriptOutcome {
         let (watched, requests) = transaction::parts_of(request.database, args);
         let view = node.view();
         let together = LocalTransaction {
@@ -306,20 +328,20 @@ impl Machine {
                 _ => return self.run_beside_scripts(node, &own, queued, out, commit_waits),
             };
             match came {
-                Came::Replied(bytes, held) => {
+                ScriptOutcome::Replied(bytes, held) => {
                     let at = out.len();
                     out.extend_from_slice(&bytes);
                     commit_waits.extend(held.into_iter().map(|wait| CommitWait { start: at, end: out.len(), ..wait }));
                     Ok(())
                 }
-                Came::Refused(error) => Err(error),
+                ScriptOutcome::Refused(error) => Err(error),
                 // A thread runs any script, and none of them changes libraries.
-                Came::NotHere | Came::Proposed(..) => Err(WireError::NotServing),
+                ScriptOutcome::NotHere | ScriptOutcome::Proposed(..) => Err(WireError::NotServing),
             }
         });
         match ran {
-            Ok(()) => Came::Replied(out, commit_waits),
-            Err(error) => Came::Refused(error),
+            Ok(()) => ScriptOutcome::Replied(out, commit_waits),
+            Err(error) => ScriptOutcome::Refused(error),
         }
     }
 
@@ -348,18 +370,18 @@ impl Machine {
         request: &EncodedRequest,
         command: &'static Command,
         args: Args<'_>,
-    ) -> Came {
+    ) -> ScriptOutcome {
         let fails = |text: &str| {
             let mut out = Vec::new();
             Reply::new(&mut out, request.version).error(&text);
-            Came::Replied(out, Vec::new())
+            ScriptOutcome::Replied(out, Vec::new())
         };
         let is_function = command.internal_flags.has(InternalFlags::FUNCTION);
         let ready = match is_function {
             true => self.ready_function(node, args),
             false => self.ready_script(node, job, command, args),
         };
-        let Ready { what, mut rules, name, keys, script } = match ready {
+        let Ready { target, mut rules, name, keys, script } = match ready {
             Ok(ready) => ready,
             Err(text) => return fails(&text),
         };
@@ -377,7 +399,7 @@ impl Machine {
             // Pinned, or not any more, since it was planned?
             let is_so_called = view.database(request.database % DATABASES) == request.database;
             if !is_so_called || !route::is_all_mine(&view, command, args, request.database) {
-                return Came::Refused(WireError::NotServing);
+                return ScriptOutcome::Refused(WireError::NotServing);
             }
             let namespace = view.namespace_of(request.database, command.first_key(args).unwrap_or_default());
             if !rules.is_for_full_nodes && node.engine().is_full(namespace) {
@@ -395,9 +417,9 @@ impl Machine {
         if let Some(name) = &name {
             job.set_function(name);
         }
-        let name = match &what {
-            What::Function(_) => name.as_deref(),
-            What::Script(sum, _) => std::str::from_utf8(sum).ok(),
+        let name = match &target {
+            ScriptTarget::Function(_) => name.as_deref(),
+            ScriptTarget::Script(sum, _) => std::str::from_utf8(sum).ok(),
         };
         let name = name.unwrap_or_default();
         loop {
@@ -410,10 +432,10 @@ impl Machine {
                 first_slot: job.slots.first().copied().filter(|slot| *slot != UNDECLARED),
                 commit_waits: Vec::new(),
             };
-            let (ended, commit_waits) = self.run(&what, name, running, keys, arguments, request.version);
+            let (ended, commit_waits) = self.run(&target, name, running, keys, arguments, request.version);
             let abort = match ended {
-                ScriptEnd::Replied(reply) => return Came::Replied(reply, commit_waits),
-                ScriptEnd::Aborted(Abort::Refused(error)) => return Came::Refused(error),
+                ScriptEnd::Replied(reply) => return ScriptOutcome::Replied(reply, commit_waits),
+                ScriptEnd::Aborted(Abort::Refused(error)) => return ScriptOutcome::Refused(error),
                 ScriptEnd::Aborted(abort) => abort,
             };
             match (&script, &abort) {
@@ -422,7 +444,7 @@ impl Machine {
                 (None, _) => {}
             }
             if self.host.is_worker() {
-                return Came::NotHere;
+                return ScriptOutcome::NotHere;
             }
             // It has done nothing, and begins anew in its own place: whatever came later stays behind it.
             if let Err(why) = self.host.allow_waiting(job) {
@@ -442,8 +464,8 @@ impl Machine {
         if !script.is_kept() {
             node.scripts.cache.lock().add_evaluated(&script);
         }
-        let what = What::Script(script.sum, script.leaves_libraries);
-        Ok(Ready { what, rules, name: None, keys, script: Some(script) })
+        let target = ScriptTarget::Script(script.sum, script.leaves_libraries);
+        Ok(Ready { target, rules, name: None, keys, script: Some(script) })
     }
 }
 

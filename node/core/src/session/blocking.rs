@@ -79,8 +79,8 @@ impl Request<'_> {
         commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Executed, WireError> {
         let node = match route {
-            Route::Here => return self.try_here(command, state, out, commit_waits),
-            Route::There(node) => Some(node),
+            Route::Local => return self.try_here(command, state, out, commit_waits),
+            Route::Remote(node) => Some(node),
             _ => None,
         };
         if let (ListenerKind::Cluster, Some(node), Some(place)) = (self.listener_kind, node, self.place(command, state))

@@ -51,7 +51,7 @@ pub(super) struct InputState {
 
 /// What one request came to.
 #[allow(clippy::large_enum_variant, reason = "it is taken apart at once, and a box would cost each forwarded request")]
-enum Ran {
+enum RequestOutcome {
     Done,
     Forward(Fanout),
     /// Nothing ran yet: it is to be tried again.
@@ -111,7 +111,7 @@ impl Session {
             };
             let (begun, start) = (node.now(), out.len());
             match self.run_memcached(node, &view, &request, begun, out) {
-                Ran::NotServing(why) => {
+                RequestOutcome::NotServing(why) => {
                     let since = *self.paused_since.get_or_insert(begun);
                     if begun.saturating_sub(since) < self.node.failure_timeout().gateway_retry() {
                         break Step::Pause;
@@ -119,12 +119,12 @@ impl Session {
                     out.extend_from_slice(error_line(&why).as_bytes());
                     self.note_error(node, &out[start..]);
                 }
-                Ran::Done => self.note_error(node, &out[start..]),
-                Ran::Close => {
+                RequestOutcome::Done => self.note_error(node, &out[start..]),
+                RequestOutcome::Close => {
                     consumed += length;
                     break Step::Close;
                 }
-                Ran::Forward(fanout) => {
+                RequestOutcome::Forward(fanout) => {
                     stats.forwarded.add(fanout.sub_requests.len() as u64);
                     consumed += length;
                     self.reading.skipped = request.excess;
@@ -162,16 +162,16 @@ impl Session {
         request: &MemcachedRequest<'_>,
         begun: Duration,
         out: &mut Vec<u8>,
-    ) -> Ran {
+    ) -> RequestOutcome {
         if !matches!(self.state.access.limits, AccessChecks::None)
             && let Some(reply) = self.refuse_memcached(node, view, request)
         {
             if reply == login::WRONG_PASSWORD {
                 let origin = self.origin(row_of(b"get", std::iter::empty()), view, begun, false);
-                return Ran::Forward(Fanout::late(origin, reply.into_bytes(), WRONG_PASSWORD_TAKES));
+                return RequestOutcome::Forward(Fanout::late(origin, reply.into_bytes(), WRONG_PASSWORD_TAKES));
             }
             out.extend_from_slice(reply.as_bytes());
-            return Ran::Done;
+            return RequestOutcome::Done;
         }
         let args = &request.args;
         let is_silent = is_silent(args);
@@ -179,7 +179,7 @@ impl Session {
             if !is_silent {
                 out.extend_from_slice(text.as_bytes());
             }
-            Ran::Done
+            RequestOutcome::Done
         };
         let Some((&verb, rest)) = args.split_first() else { return write_line(BAD_FORMAT) };
         let rest = if is_silent { &rest[..rest.len() - 1] } else { rest };
@@ -208,7 +208,7 @@ impl Session {
             (b"me", []) => return write_line(BAD_FORMAT),
             (b"mn", _) => return write_line("MN\r\n"),
             (b"version", _) => return write_line(&format!("VERSION {VERSION}-dcache\r\n")),
-            (b"quit", _) => return Ran::Close,
+            (b"quit", _) => return RequestOutcome::Close,
             _ => return self.administer(node, view, verb, rest, begun, is_silent, out),
         };
         let is_meta = verb.len() == 2;
@@ -242,17 +242,17 @@ impl Session {
             false => Vec::new(),
         };
         if !scripts.enter(self.worker, &slots) {
-            return Ran::NotServing(crate::script::run::busy(node.scripts.busy_text()));
+            return RequestOutcome::NotServing(crate::script::run::busy(node.scripts.busy_text()));
         }
         let start = out.len();
         let planned = Fanout::in_order(node, view, origin, keys, frame, tail, out);
         scripts.leave(self.worker);
         match planned {
-            Ok(Some(fanout)) => return Ran::Forward(fanout),
+            Ok(Some(fanout)) => return RequestOutcome::Forward(fanout),
             Ok(None) => {}
             Err(why @ (WireError::NotServing | WireError::NoLease)) => {
                 out.truncate(start);
-                return Ran::NotServing(why);
+                return RequestOutcome::NotServing(why);
             }
             Err(error) => out.extend_from_slice(error_line(&error).as_bytes()),
         }
@@ -273,7 +273,7 @@ impl Session {
         if node.tracer.is_on() || stages.total() >= node.slow.bounds().took {
             self.show(node, &CompletedRequest { verb: args[0], keys, data: request.data, stages });
         }
-        Ran::Done
+        RequestOutcome::Done
     }
 
     fn origin(&self, command: &'static Command, view: &View, started: Duration, is_silent: bool) -> Origin {

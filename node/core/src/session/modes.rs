@@ -98,7 +98,7 @@ impl Request<'_> {
         let first = self.place(command, state).map(|place| place.slot);
         let among = (state.database, first);
         let routed = match route::route(self.view, self.listener_kind, command, self.args, among, self.started) {
-            Ok(Route::There(node)) if self.listener_kind == ListenerKind::Cluster => match first {
+            Ok(Route::Remote(node)) if self.listener_kind == ListenerKind::Cluster => match first {
                 Some(slot) => Err(WireError::Moved { slot, address: format!("{}:{}", node.host, node.port) }),
                 None => Ok(()),
             },

@@ -37,7 +37,7 @@ impl Request<'_> {
             state.transaction.as_ref().filter(|_| command.internal_flags.has(InternalFlags::EXEC))
         {
             return match transaction::place_of(self.view, self.listener_kind, state.database, transaction) {
-                Ok(transaction::TransactionPlace::There(there)) => OrderedTarget::Node(there.node),
+                Ok(transaction::TransactionPlace::Remote(there)) => OrderedTarget::Node(there.node),
                 _ => OrderedTarget::Several,
             };
         }

@@ -150,7 +150,7 @@ impl Request<'_> {
         let first = self.place(command, state).map(|place| place.slot);
         let among = (state.database, first);
         let route = match route::route(self.view, self.listener_kind, command, self.args, among, self.started) {
-            Ok(route @ Route::There(_)) => match self.replica_read_partition(command, state) {
+            Ok(route @ Route::Remote(_)) => match self.replica_read_partition(command, state) {
                 Some(partition) if self.read_from_replica(command, state, partition, out) => {
                     return Executed::Replied { command, outcome: CommandOutcome::Replied };
                 }
@@ -165,7 +165,7 @@ impl Request<'_> {
                 Some(partition) if matches!(error, WireError::Moved { .. }) => {
                     let slot = partition.slots(self.view.metadata.partitions).first;
                     match self.view.owner(slot) {
-                        Owner::Other(owner) => Route::There(owner),
+                        Owner::Other(owner) => Route::Remote(owner),
                         _ => return self.reject(command, &error, state, out),
                     }
                 }
@@ -186,20 +186,20 @@ impl Request<'_> {
                 replica_wait::wait(self.node, self.view, self.origin(command, state), &state.written, self.args)
                     .map(Some)
             }
-            Route::Here if matches!(command.gateway, Gateway::Script | Gateway::Proposed | Gateway::Broadcast) => {
+            Route::Local if matches!(command.gateway, Gateway::Script | Gateway::Proposed | Gateway::Broadcast) => {
                 Ok(Some(self.script(command, state)))
             }
-            Route::Here => {
+            Route::Local => {
                 if let Some(slot) = first {
                     self.stats.record_partition(self.view.partition_of(slot).index());
                 }
                 self.run_here(command, state, out, commit_waits).map(|()| None)
             }
             // A node of the release before would answer that it is a syntax error.
-            Route::There(_) if self.view.level() < TAGS && command::needs_tags(command, self.args) => {
+            Route::Remote(_) if self.view.level() < TAGS && command::needs_tags(command, self.args) => {
                 tag::check_level(self.view.level()).map(|()| None)
             }
-            Route::There(node) => Ok(Some(Fanout::whole(self.origin(command, state), node, self.args))),
+            Route::Remote(node) => Ok(Some(Fanout::whole(self.origin(command, state), node, self.args))),
             Route::Split(merge) => {
                 gateway::split(self.node, self.view, self.origin(command, state), merge, self.args).map(Some)
             }

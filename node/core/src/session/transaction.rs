@@ -38,7 +38,7 @@ impl Request<'_> {
             }
         };
         let has_script = transaction::has_script(transaction.requests.iter().map(Vec::as_slice));
-        if place == TransactionPlace::Here && !has_script {
+        if place == TransactionPlace::Local && !has_script {
             return self.run_alone(transaction, state, out, commit_waits);
         }
         let caching = state.tracking.as_ref().and_then(|mode| mode.caching);
@@ -67,7 +67,7 @@ impl Request<'_> {
         let together = || together_of(&transaction, &shares);
         let is_whole = shares.iter().all(|share| *share == RequestPlace::Together);
         let (node, fanout) = match &place {
-            TransactionPlace::There(there) => {
+            TransactionPlace::Remote(there) => {
                 let args = transaction::to_args(&there.key, there.database, &transaction.watched, together());
                 let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
                 let origin = Origin {
@@ -78,7 +78,7 @@ impl Request<'_> {
                 };
                 (there.node, Fanout::forward_args(origin, there.node, &args).may_take_long(has_script))
             }
-            TransactionPlace::Here | TransactionPlace::Split => {
+            TransactionPlace::Local | TransactionPlace::Split => {
                 (self.view.me, self.transaction_with_script(command, &transaction, together(), state, is_whole))
             }
         };
@@ -125,7 +125,7 @@ impl Request<'_> {
             state.transaction = Some(transaction);
             return Err(WireError::NotServing);
         };
-        let shares = self.shares(&TransactionPlace::Here, true, state, &transaction);
+        let shares = self.shares(&TransactionPlace::Local, true, state, &transaction);
         let (start, held) = (out.len(), commit_waits.len());
         let ran = {
             let watched = transaction.watched.lock();

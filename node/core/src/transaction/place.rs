@@ -20,15 +20,15 @@ use dcache_protocol::{NodeId, slot_in};
 /// Where the requests with keys run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TransactionPlace {
-    Here,
-    There(There),
+    Local,
+    Remote(RemoteTarget),
     /// On several nodes: one request after the other.
     Split,
 }
 
 /// One other node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct There {
+pub(crate) struct RemoteTarget {
     pub node: NodeId,
     /// One of the keys, and the one database of all of them.
     pub key: Box<[u8]>,
@@ -85,18 +85,18 @@ pub(crate) fn place_of(
             Some((slot, Owner::Other(node))) => {
                 Err(WireError::Moved { slot, address: format!("{}:{}", node.host, node.port) })
             }
-            _ => Ok(TransactionPlace::Here),
+            _ => Ok(TransactionPlace::Local),
         };
     }
     if slots().all(|slot| view.is_mine(slot)) {
-        return Ok(TransactionPlace::Here);
+        return Ok(TransactionPlace::Local);
     }
     if let Some((database, key)) = keys.first()
         && let Owner::Other(owner) = view.owner(slot_in(*database, key))
         && slots().all(|slot| view.owner(slot) == Owner::Other(owner))
         && keys.iter().map(|(of, _)| of).chain(&databases).all(|of| of == database)
     {
-        return Ok(TransactionPlace::There(There { node: owner.id, key: key.clone(), database: *database }));
+        return Ok(TransactionPlace::Remote(RemoteTarget { node: owner.id, key: key.clone(), database: *database }));
     }
     if watched.is_empty() {
         return Ok(TransactionPlace::Split);
@@ -133,7 +133,7 @@ pub(crate) fn shares_of(
             Gateway::Local
                 if command.internal_flags.has(InternalFlags::SELECT)
                     && !is_with_client
-                    && *place == TransactionPlace::Here =>
+                    && *place == TransactionPlace::Local =>
             {
                 RequestPlace::Select
             }

@@ -211,7 +211,7 @@ impl Replacement for Lhd {
 
 /// Hit density as a policy of its own: it teaches the namespace's learner, and goes by what that has learnt.
 #[derive(Debug)]
-pub struct Taught {
+pub struct LhdPolicy {
     shared: Arc<NamespacePolicy>,
     part: StripeReport,
     /// Of the densities in use.
@@ -219,20 +219,20 @@ pub struct Taught {
     lhd: Lhd,
 }
 
-impl Taught {
-    pub fn new(shared: Arc<NamespacePolicy>) -> Taught {
+impl LhdPolicy {
+    pub fn new(shared: Arc<NamespacePolicy>) -> LhdPolicy {
         let part = shared.join();
-        Taught { shared, part, version: 0, lhd: Lhd::default() }
+        LhdPolicy { shared, part, version: 0, lhd: Lhd::default() }
     }
 }
 
-impl Drop for Taught {
+impl Drop for LhdPolicy {
     fn drop(&mut self) {
         self.shared.leave(&mut self.part);
     }
 }
 
-impl Replacement for Taught {
+impl Replacement for LhdPolicy {
     fn use_arena(&mut self, arena: &Arc<Arena>) {
         self.lhd.use_arena(arena);
     }

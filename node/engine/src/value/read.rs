@@ -11,7 +11,7 @@ use std::ops::Range;
 
 /// An element as a walk shows it: a field and its value, a member and its score, or a member alone.
 #[derive(Clone, Copy, Debug)]
-pub enum Met<'a> {
+pub enum ScannedElement<'a> {
     Field(&'a [u8], &'a [u8]),
     Scored(&'a [u8], f64),
     Member(&'a [u8]),
@@ -156,18 +156,18 @@ impl<'a> HashRef<'a> {
     }
 
     /// Goes on with a walk over about `count` fields; the next cursor, 0 at the end.
-    pub fn walk(&self, cursor: u64, count: usize, mut visit: impl FnMut(Met<'_>)) -> u64 {
+    pub fn walk(&self, cursor: u64, count: usize, mut visit: impl FnMut(ScannedElement<'_>)) -> u64 {
         match self.of {
             StoredValue::Large(Large(Collection::Hash(fields), _)) => {
                 walk_table(&fields.table, cursor, count, |field, stored| {
                     let (value, expires_at_ms) = field_parts(stored);
                     if self.lives(expires_at_ms) {
-                        visit(Met::Field(field, value));
+                        visit(ScannedElement::Field(field, value));
                     }
                 })
             }
             _ => {
-                self.each(|field, value| visit(Met::Field(field, value)));
+                self.each(|field, value| visit(ScannedElement::Field(field, value)));
                 0
             }
         }
@@ -311,13 +311,13 @@ impl<'a> SetRef<'a> {
     }
 
     /// Goes on with a walk over about `count` members; the next cursor, 0 at the end.
-    pub fn walk(&self, cursor: u64, count: usize, mut visit: impl FnMut(Met<'_>)) -> u64 {
+    pub fn walk(&self, cursor: u64, count: usize, mut visit: impl FnMut(ScannedElement<'_>)) -> u64 {
         match self.0 {
             StoredValue::Large(Large(Collection::Set(members), _)) => {
-                walk_table(members, cursor, count, |member, _| visit(Met::Member(member)))
+                walk_table(members, cursor, count, |member, _| visit(ScannedElement::Member(member)))
             }
             _ => {
-                self.each(|member| visit(Met::Member(member)));
+                self.each(|member| visit(ScannedElement::Member(member)));
                 0
             }
         }
@@ -430,16 +430,16 @@ impl<'a> SortedSetRef<'a> {
     }
 
     /// Goes on with a walk over about `count` members; the next cursor, 0 at the end.
-    pub fn walk(&self, cursor: u64, count: usize, mut visit: impl FnMut(Met<'_>)) -> u64 {
+    pub fn walk(&self, cursor: u64, count: usize, mut visit: impl FnMut(ScannedElement<'_>)) -> u64 {
         match self.0 {
             StoredValue::Large(Large(Collection::SortedSet(scored), _)) => {
                 walk_table(&scored.scores, cursor, count, |member, stored| {
-                    visit(Met::Scored(member, f64::from_bits(word(stored))));
+                    visit(ScannedElement::Scored(member, f64::from_bits(word(stored))));
                 })
             }
             _ => {
                 self.each(0..self.len(), |member, score| {
-                    visit(Met::Scored(member, score));
+                    visit(ScannedElement::Scored(member, score));
                     true
                 });
                 0

@@ -107,11 +107,11 @@ fn fields_of(value: ValueRef<'_>) -> BTreeMap<Vec<u8>, (Vec<u8>, Option<u64>)> {
     fields
 }
 
-fn walked(walk: impl Fn(u64, &mut dyn FnMut(Met<'_>)) -> u64) -> BTreeSet<Vec<u8>> {
+fn walked(walk: impl Fn(u64, &mut dyn FnMut(ScannedElement<'_>)) -> u64) -> BTreeSet<Vec<u8>> {
     let (mut cursor, mut seen) = (0, BTreeSet::new());
     loop {
         cursor = walk(cursor, &mut |met| {
-            let (Met::Field(key, _) | Met::Member(key) | Met::Scored(key, _)) = met;
+            let (ScannedElement::Field(key, _) | ScannedElement::Member(key) | ScannedElement::Scored(key, _)) = met;
             assert!(seen.insert(key.to_vec()), "nothing changes, so nothing is met twice");
         });
         assert!(cursor < 1 << 48);
@@ -297,7 +297,7 @@ fn a_walk_meets_what_stays() {
         loop {
             let set = pair.value().as_set().expect("a set");
             cursor = set.walk(cursor, 10, |met| {
-                if let Met::Member(member) = met {
+                if let ScannedElement::Member(member) = met {
                     seen.insert(member.to_vec());
                 }
             });

@@ -34,7 +34,7 @@ impl Cluster {
                 Some("take a node out that is gone for good: dcache cluster forget NAME".into()),
             ));
         }
-        let there = self.who_is_there(&metadata).await;
+        let there = self.reachable_nodes(&metadata).await;
         let is_responsive = |voter: &&NodeId| **voter == self.shared.id || there.iter().any(|(node, _)| node == *voter);
         let up = lead.voters.iter().filter(is_responsive).count();
         if up > lead.voters.len() / 2 {
@@ -73,7 +73,7 @@ impl Cluster {
     }
 
     /// Which other nodes answer, and up to which epoch they know the cluster.
-    async fn who_is_there(&self, metadata: &Metadata) -> Vec<(NodeId, Epoch)> {
+    async fn reachable_nodes(&self, metadata: &Metadata) -> Vec<(NodeId, Epoch)> {
         let before = &Call::Metadata { epoch: metadata.epoch };
         let calls = metadata.peers_besides(self.shared.id).map(|(node, _)| async move {
             match self.call(node, before, self.shared.failure_timeout().quick_request()).await {

@@ -23,7 +23,7 @@ use dcache_protocol::misses::NodeMisses;
 use dcache_protocol::peer::{Hello, LinkKind};
 use dcache_protocol::tls::NodeCertificate;
 use dcache_protocol::trace::{TraceFilter, TracedRequests};
-use dcache_protocol::usage::{LargestKeys, SampledKeys, SampledUsage, SlowRequests, StoodOut, UsageBy};
+use dcache_protocol::usage::{LargestKeys, SampledKeys, SampledUsage, SlowLogReason, SlowRequests, UsageBy};
 use dcache_protocol::{Addresses, Epoch, FailureTimeout, Incarnation, NodeId, NodeRecord};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -112,7 +112,7 @@ pub enum Call {
     },
     SampledKeys,
     SlowLog {
-        which: StoodOut,
+        which: SlowLogReason,
         count: usize,
     },
     /// Why reads missed there.

@@ -12,7 +12,7 @@ use dcache_protocol::advice::Advice;
 use dcache_protocol::client_errors::ClientErrors;
 use dcache_protocol::misses::Misses;
 use dcache_protocol::trace::{TraceFilter, TracedRequests, WORD_BYTES_MAX};
-use dcache_protocol::usage::{KeySample, LIMIT_MAX, LargestKeys, SlowRequests, StoodOut, Usage, UsageBy};
+use dcache_protocol::usage::{KeySample, LIMIT_MAX, LargestKeys, SlowLogReason, SlowRequests, Usage, UsageBy};
 use serde::Deserialize;
 
 /// Rows of an answer where no number is given.
@@ -104,7 +104,7 @@ async fn sample(State(cluster): ClusterState) -> ApiResult<KeySample> {
 struct SlowLogQuery {
     limit: Option<usize>,
     #[serde(default)]
-    which: StoodOut,
+    which: SlowLogReason,
 }
 
 async fn slow_log(app: ClusterState, Query(query): Query<SlowLogQuery>) -> ApiResult<SlowRequests> {

@@ -1,7 +1,9 @@
 //! An operation's status in words, for lists, progress lines and results.
 
 use dcache_app::output::clean;
-use dcache_protocol::operation::{Doing, MoveStatus, OperationKind, OperationState, OperationStatus, UpgradeStatus};
+use dcache_protocol::operation::{
+    MoveStatus, OperationKind, OperationState, OperationStatus, UpgradePhase, UpgradeStatus,
+};
 use dcache_protocol::size::{format_duration_ms, format_size};
 
 /// `drain 0b58 of n2`.
@@ -61,17 +63,17 @@ pub fn upgrade_step(status: &OperationStatus, upgrade: &UpgradeStatus) -> Option
     }
     let name = clean(upgrade.current.as_ref()?);
     if to.is_empty() {
-        return Some(match upgrade.doing? {
-            Doing::HandsOver | Doing::Restarts => format!("{name} starts again"),
-            Doing::ComesInSync => format!("the copies of {name} come in sync"),
-            Doing::Done => format!("{name} has started again; the next one follows"),
+        return Some(match upgrade.phase? {
+            UpgradePhase::HandsOver | UpgradePhase::Restarts => format!("{name} starts again"),
+            UpgradePhase::ComesInSync => format!("the copies of {name} come in sync"),
+            UpgradePhase::Done => format!("{name} has started again; the next one follows"),
         });
     }
-    Some(match upgrade.doing? {
-        Doing::HandsOver => format!("{name} hands over what it serves; let it run"),
-        Doing::Restarts => format!("start {name} again with {to}; it has handed over what it serves"),
-        Doing::ComesInSync => format!("{name} runs {to}; its copies come in sync"),
-        Doing::Done => format!("{name} runs {to}; the next one follows"),
+    Some(match upgrade.phase? {
+        UpgradePhase::HandsOver => format!("{name} hands over what it serves; let it run"),
+        UpgradePhase::Restarts => format!("start {name} again with {to}; it has handed over what it serves"),
+        UpgradePhase::ComesInSync => format!("{name} runs {to}; its copies come in sync"),
+        UpgradePhase::Done => format!("{name} runs {to}; the next one follows"),
     })
 }
 

@@ -1,7 +1,7 @@
 //! The scratch node: a whole node inside this one, alone and nearly always empty. A request runs there on values that were fetched, and
 //! answers what it would anywhere.
 
-use super::{DumpedValue, Fetched, FetchedKey, Made, VALUE};
+use super::{ComputedWrites, DumpedValue, Fetched, FetchedKey, VALUE};
 use crate::command::{Command, InternalFlags, sort, written_keys};
 use crate::gateway::serve;
 use crate::node::{Config, Node, ScratchNode};
@@ -26,7 +26,7 @@ const KEYS_MAX: usize = 100_000;
 pub(super) enum ScratchOutcome {
     /// It looks at these keys, too.
     Wants(BTreeSet<Vec<u8>>),
-    Made(Made),
+    Computed(ComputedWrites),
 }
 
 impl ScratchNode {
@@ -106,7 +106,7 @@ impl ScratchNode {
         // What goes is deleted last: a RENAME that is cut short leaves two, not none.
         changes.sort_by_key(|(_, held)| held.is_some());
         let writes = changes.into_iter().map(|(key, held)| write_of(key, held, tags.as_deref())).collect();
-        Ok(ScratchOutcome::Made(Made { reply: Some(reply), writes }))
+        Ok(ScratchOutcome::Computed(ComputedWrites { reply: Some(reply), writes }))
     }
 }
 

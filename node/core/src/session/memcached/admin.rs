@@ -1,7 +1,7 @@
 //! memcached's commands about the server. What there is no like of here is refused in memcached's own words for a server that was
 //! started without it.
 
-use super::{Ran, Session};
+use super::{RequestOutcome, Session};
 use crate::command;
 use crate::gateway::{self, Fanout};
 use crate::memcached::dump::Dump;
@@ -36,7 +36,7 @@ impl Session {
         begun: Duration,
         is_silent: bool,
         out: &mut Vec<u8>,
-    ) -> Ran {
+    ) -> RequestOutcome {
         let stats = &node.memcached;
         let reply: std::borrow::Cow<'_, str> = match (verb, rest) {
             (b"flush_all", [] | [_] | [_, _]) => {
@@ -50,7 +50,7 @@ impl Session {
                 Some(mib) if mib > *MEMORY_MIB.end() => {
                     "MEMLIMIT_ADJUST_FAILED input value is megabytes not bytes\r\n".into()
                 }
-                Some(mib) => return Ran::Forward(self.limit_memory(node, view, mib, begun, is_silent)),
+                Some(mib) => return RequestOutcome::Forward(self.limit_memory(node, view, mib, begun, is_silent)),
             },
             (b"verbosity", []) if !is_silent => "ERROR\r\n".into(),
             (b"verbosity", [level, ..]) if number_of(level).is_none() => BAD_FORMAT.into(),
@@ -106,13 +106,13 @@ impl Session {
                 "CLIENT_ERROR slab reassignment disabled\r\n".into()
             }
             // What a web page has a browser send here.
-            _ if rest.last().is_some_and(|arg| arg.starts_with(b"HTTP/")) => return Ran::Close,
+            _ if rest.last().is_some_and(|arg| arg.starts_with(b"HTTP/")) => return RequestOutcome::Close,
             _ => "ERROR\r\n".into(),
         };
         if !is_silent {
             out.extend_from_slice(reply.as_bytes());
         }
-        Ran::Done
+        RequestOutcome::Done
     }
 
     /// Now, or after a delay in seconds; a large number is a moment.
@@ -124,12 +124,12 @@ impl Session {
         begun: Duration,
         is_silent: bool,
         out: &mut Vec<u8>,
-    ) -> Ran {
+    ) -> RequestOutcome {
         let mut write_line = |text: &str| {
             if !is_silent {
                 out.extend_from_slice(text.as_bytes());
             }
-            Ran::Done
+            RequestOutcome::Done
         };
         let seconds = match delay.map(|delay| parse_integer(delay)) {
             None => 0,
@@ -146,15 +146,15 @@ impl Session {
         let scripts = &node.scripts.queue;
         let all: Vec<u16> = if scripts.is_used() { (0..SLOTS).collect() } else { Vec::new() };
         let Some(_turn) = scripts.enter_within(self.worker, &all) else {
-            return Ran::NotServing(crate::script::run::busy(node.scripts.busy_text()));
+            return RequestOutcome::NotServing(crate::script::run::busy(node.scripts.busy_text()));
         };
         match gateway::flush(node, view, self.origin(row, view, begun, is_silent), &mut Vec::new()) {
-            Err(why @ (WireError::NotServing | WireError::NoLease)) => Ran::NotServing(why),
+            Err(why @ (WireError::NotServing | WireError::NoLease)) => RequestOutcome::NotServing(why),
             Err(error) => write_line(&error_line(&error)),
             Ok(fanout) => {
                 node.memcached.count(MemcachedCounter::FlushCommands);
                 node.delayed_flush.cancel();
-                fanout.map_or_else(|| write_line("OK\r\n"), Ran::Forward)
+                fanout.map_or_else(|| write_line("OK\r\n"), RequestOutcome::Forward)
             }
         }
     }

@@ -8,7 +8,7 @@ use crate::replication::commit_wait::HeldReplies;
 use crate::session::{Session, Step};
 use dcache_protocol::client_errors::ErrorRow;
 use dcache_protocol::peer::ServedTimes;
-use dcache_protocol::usage::{SlowRequest, StageTimes, StoodOut};
+use dcache_protocol::usage::{SlowLogReason, SlowRequest, StageTimes};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ fn waited(node: &Node, command: &str) -> (u64, Duration) {
     (totals.calls, Duration::from_nanos(totals.nanoseconds))
 }
 
-fn slow(node: &Node, which: StoodOut) -> Vec<SlowRequest> {
+fn slow(node: &Node, which: SlowLogReason) -> Vec<SlowRequest> {
     node.slow_requests(which, 10).items
 }
 
@@ -44,10 +44,10 @@ fn a_reply_that_waits_for_copies_is_timed_when_it_may_go() {
     node.on_requests_completed(held.take_requests());
     assert_eq!(waited(&node, "set"), (2, ms(800)));
     assert_eq!(waited(&node, "ping"), (1, ms(0)));
-    let [found] = &slow(&node, StoodOut::Waited)[..] else { panic!("two that were timed together are one") };
+    let [found] = &slow(&node, SlowLogReason::Waited)[..] else { panic!("two that were timed together are one") };
     let stages = StageTimes { replication_us: 400_000, ..StageTimes::default() };
     assert_eq!((&*found.request, found.value, found.stages), (&*format!("SET {key} <1 B>"), 400_000, Some(stages)));
-    assert!(slow(&node, StoodOut::Slow).is_empty(), "nothing ran long");
+    assert!(slow(&node, SlowLogReason::Slow).is_empty(), "nothing ran long");
     assert_eq!(node.stats().stages().replication, ms(800));
     let errors = node.client_errors().items;
     let [ErrorRow { kind, command, count: 2, .. }] = &errors[..] else { panic!("{errors:?}") };
@@ -65,7 +65,7 @@ fn a_request_that_cannot_run_has_waited_since_it_was_there() {
     assert!(gets == 2 && (ms(100)..ms(110)).contains(&time), "{time:?}");
     client.run("GET c");
     assert_eq!(waited(node, "get"), (3, time));
-    let found = slow(node, StoodOut::Waited);
+    let found = slow(node, SlowLogReason::Waited);
     assert_eq!(found.len(), 2, "one for each command: {found:?}");
     assert!(found.iter().all(|found| found.stages.is_some_and(|stages| stages.queue_us == found.value)), "{found:?}");
 }
@@ -88,6 +88,6 @@ fn what_ran_long_at_another_node_is_told_from_what_only_waited() {
     request(Some(ServedTimes { run_us: 20_000, ..ServedTimes::default() }));
     assert_eq!(waited(node, "get"), (2, ms(60)));
     let stages = |which| slow(node, which).iter().filter_map(|found| found.stages).collect::<Vec<_>>();
-    assert_eq!(stages(StoodOut::Waited), [StageTimes { node_us: 30_000, ..StageTimes::default() }]);
-    assert_eq!(stages(StoodOut::Slow), [StageTimes { run_us: 20_000, node_us: 10_000, ..StageTimes::default() }]);
+    assert_eq!(stages(SlowLogReason::Waited), [StageTimes { node_us: 30_000, ..StageTimes::default() }]);
+    assert_eq!(stages(SlowLogReason::Slow), [StageTimes { run_us: 20_000, node_us: 10_000, ..StageTimes::default() }]);
 }

@@ -9,7 +9,7 @@ use crate::cluster::rpc::Call;
 use dcache_cluster::metadata::{Command, Metadata, OperationStep};
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::operation::{
-    Balance, Doing, Operation, OperationKind, OperationState, Plan, PlanRequest, Upgrade, UpgradeStatus,
+    Balance, Operation, OperationKind, OperationState, Plan, PlanRequest, Upgrade, UpgradePhase, UpgradeStatus,
 };
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{NodeId, NodeRecord, NodeState};
@@ -34,19 +34,19 @@ fn is_new(upgrade: &Upgrade, node: &NodeRecord) -> bool {
     }
 }
 
-fn doing(metadata: &Metadata, upgrade: &Upgrade, node: &NodeRecord) -> Doing {
+fn phase(metadata: &Metadata, upgrade: &Upgrade, node: &NodeRecord) -> UpgradePhase {
     let of_node = || metadata.table.iter().filter(|partition| partition.replicas.contains(&node.id));
     let is_in_sync = |partition: &dcache_cluster::failover::Configuration| {
         partition.primary.is_some() && partition.in_sync.iter().any(|member| member.node == node.id)
     };
     if is_new(upgrade, node) && node.state == NodeState::Up {
-        return if of_node().all(is_in_sync) { Doing::Done } else { Doing::ComesInSync };
+        return if of_node().all(is_in_sync) { UpgradePhase::Done } else { UpgradePhase::ComesInSync };
     }
     let serves = |partition: &dcache_cluster::failover::Configuration| {
         partition.primary.is_some_and(|primary| primary.node == node.id) && partition.in_sync.len() > 1
     };
     let hands_over = !is_restart(upgrade) && node.state == NodeState::Up && of_node().any(serves);
-    if hands_over { Doing::HandsOver } else { Doing::Restarts }
+    if hands_over { UpgradePhase::HandsOver } else { UpgradePhase::Restarts }
 }
 
 impl Cluster {
@@ -118,16 +118,16 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
             Some(next) => OperationStep::BeginNodeUpgrade(next),
             None => OperationStep::End { state: OperationState::Done, why: None },
         },
-        Some(node) => match doing(metadata, upgrade, node) {
-            Doing::Done => OperationStep::EndNodeUpgrade(node.id),
-            Doing::HandsOver => {
+        Some(node) => match phase(metadata, upgrade, node) {
+            UpgradePhase::Done => OperationStep::EndNodeUpgrade(node.id),
+            UpgradePhase::HandsOver => {
                 let held = Some(format!("{} hands over what it serves", node.name));
                 if let Err(error) = cluster.failover(&node.name).await {
                     tracing::debug!("the node whose turn it is does not hand over: {}", error.message);
                 }
                 OperationStep::Held(held)
             }
-            Doing::Restarts if is_restart(upgrade) => {
+            UpgradePhase::Restarts if is_restart(upgrade) => {
                 if node.id == cluster.shared.id {
                     cluster.start_again(node.incarnation);
                 } else if node.state == NodeState::Up
@@ -143,10 +143,10 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
                 }
                 OperationStep::Held(Some(format!("{} starts again", node.name)))
             }
-            Doing::Restarts => {
+            UpgradePhase::Restarts => {
                 OperationStep::Held(Some(format!("{} is to be started again with {}", node.name, upgrade.to)))
             }
-            Doing::ComesInSync => OperationStep::Held(Some(format!("the copies of {} come in sync", node.name))),
+            UpgradePhase::ComesInSync => OperationStep::Held(Some(format!("the copies of {} come in sync", node.name))),
         },
     };
     if matches!(&step, OperationStep::Held(held) if *held == operation.held) {
@@ -172,14 +172,14 @@ pub(crate) fn status_of(metadata: &Metadata, operation: &Operation) -> Option<Up
     let upgrade = operation.upgrade.as_ref()?;
     let name = |node: &NodeId| metadata.nodes.get(node).map_or_else(|| node.to_string(), |node| node.name.clone());
     let current = upgrade.current.filter(|_| !operation.state.is_over()).and_then(|node| metadata.nodes.get(&node));
-    let doing = current.map(|node| doing(metadata, upgrade, node));
+    let phase = current.map(|node| phase(metadata, upgrade, node));
     // Who went back to another build has its turn again. What is over was so when it ended.
     let runs_it =
         |id: &NodeId| operation.state.is_over() || metadata.nodes.get(id).is_some_and(|node| is_new(upgrade, node));
     Some(UpgradeStatus {
         to: upgrade.to.clone(),
         current: current.map(|node| node.name.clone()),
-        doing,
+        phase,
         done: upgrade.done.iter().filter(|node| runs_it(node)).map(name).collect(),
     })
 }

@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::cluster::operations::{secure, upgrade};
 use crate::cluster::rpc::{Call, PartitionColumns, Response};
 use dcache_cluster::health::closer::{self, Evidence};
-use dcache_cluster::health::{self, ReplicaHealth, Sight};
+use dcache_cluster::health::{self, ClusterSnapshot, ReplicaHealth};
 use dcache_cluster::metadata::Metadata;
 use dcache_core::monitoring::usage::Question;
 use dcache_node_io::sys::process;
@@ -80,9 +80,15 @@ impl Cluster {
         let (health, findings) = {
             let operation = operation.as_ref();
             let voters_gone = lead.voters.iter().filter(|voter| !metadata.nodes.contains_key(voter)).count();
-            let sight =
-                Sight { nodes: &nodes, quorum: lead.quorum, voters_gone, unowned: &unowned, replicas, operation };
-            health::assess(sight)
+            let snapshot = ClusterSnapshot {
+                nodes: &nodes,
+                quorum: lead.quorum,
+                voters_gone,
+                unowned: &unowned,
+                replicas,
+                operation,
+            };
+            health::assess(snapshot)
         };
         let served: Vec<NodeId> = nodes.iter().filter(|node| node.serves()).map(|node| node.id).collect();
         let slots_unserved = slots_where(&metadata, |node| node.is_none_or(|node| !served.contains(&node.id)));

@@ -13,7 +13,7 @@ use dcache_protocol::misses::{Misses, NodeMisses};
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::trace::{TraceFilter, TracedRequests};
 use dcache_protocol::usage::{
-    KeySample, LIMIT_MAX, LargestKeys, ROWS_MAX, SampledKeys, SlowRequest, SlowRequests, StoodOut, Usage, UsageBy,
+    KeySample, LIMIT_MAX, LargestKeys, ROWS_MAX, SampledKeys, SlowLogReason, SlowRequest, SlowRequests, Usage, UsageBy,
 };
 use dcache_protocol::{NodeRecord, NodeState, PartitionId};
 use futures_util::future::{join, join_all};
@@ -211,7 +211,7 @@ impl Cluster {
     }
 
     /// `GET /v1/slowlog`.
-    pub async fn slow_requests(self: &Arc<Cluster>, which: StoodOut, count: usize) -> SlowRequests {
+    pub async fn slow_requests(self: &Arc<Cluster>, which: SlowLogReason, count: usize) -> SlowRequests {
         let extract = |response| match response {
             Response::SlowLog(requests) => Some(requests),
             _ => None,
