@@ -3,7 +3,7 @@
 //!
 //! What each check is for, and how grave, is in `dcache_protocol::checks`.
 
-pub mod closer;
+pub mod doctor;
 
 use crate::metadata::Metadata;
 use dcache_protocol::checks::finding;

@@ -20,16 +20,17 @@
 //! 40 to 51 of the cursor, so a cursor stays below 2^52, which every client's number type holds. Of a pinned database its owner alone
 //! is asked, with the owner's own cursors.
 
-mod acted;
-mod asked;
+mod apply_barrier;
 pub(crate) mod blocking;
+pub(crate) mod broadcast;
 mod everywhere;
 mod fetched;
 mod flush;
 pub(crate) mod in_order;
-mod marked;
+mod invalidate;
 mod merge;
 pub(crate) mod replica_wait;
+mod retry;
 mod scan;
 pub(crate) mod scripts;
 mod serve;
@@ -37,7 +38,6 @@ mod split;
 #[cfg(test)]
 pub(crate) mod tests;
 mod timed;
-pub(crate) mod told;
 pub(crate) mod watched;
 
 use crate::transaction::steps::PartialReply;
@@ -63,7 +63,6 @@ use crate::sub_request::{ForwardError, SubRequest};
 use crate::transaction::WatchedKeys;
 use crate::view::{View, ViewNode};
 use crate::{memcached, transaction};
-use asked::CompletedFanout;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::peer::{DataHeader, DataStatus, PeerCommand, ServedTimes};
@@ -71,6 +70,7 @@ use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{Epoch, NodeId};
+use retry::CompletedFanout;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -166,15 +166,15 @@ enum FanoutPlan {
     /// Other copies have so much of what the client wrote.
     WaitForReplicas(replica_wait::AwaitedReplicas),
     /// It is done; other nodes are told of it.
-    Broadcast(told::BroadcastReply),
+    Broadcast(broadcast::BroadcastReply),
     /// Marks of invalidated tags go to all nodes.
-    Invalidate(Box<marked::InvalidationRounds>),
+    Invalidate(Box<invalidate::InvalidationRounds>),
     /// What watched keys hold.
     Watched(WatchedKeys),
     /// A script thread of this node answers.
     Script(scripts::Running),
     /// What was agreed on is to be acted on by all nodes.
-    Acted(acted::Spread),
+    ApplyBarrier(apply_barrier::Spread),
     /// Other nodes may know the script's text.
     Search(scripts::ScriptSearch),
     /// Answers of memcached's protocol, one behind the other.
@@ -469,7 +469,7 @@ impl Fanout {
             }
             FanoutPlan::WaitForReplicas(awaited) => Ok(awaited.settle(node, &view, origin, replies, out)),
             FanoutPlan::InOrder(responses) => Ok(completed.settle_in_order(responses, replies, out, commit_waits)),
-            FanoutPlan::Acted(spread) => Ok(completed.settle_spread(spread, &replies, out, commit_waits)),
+            FanoutPlan::ApplyBarrier(spread) => Ok(completed.settle_spread(spread, &replies, out, commit_waits)),
             FanoutPlan::Script(running) => completed.settle_script(running, out, commit_waits),
             FanoutPlan::Search(search) => completed.settle_search(search, replies, out),
             FanoutPlan::Fetched(fetched) => completed.settle_fetched(*fetched, replies, out, commit_waits),

@@ -4,7 +4,7 @@
 //! INVALIDATE at n1 ─► dcache.mark, era 9 ─► every node that is up ─► its own era, 10 at most one of them ─► dcache.mark, era 10
 //! ```
 //!
-//! What an era is and how a mark ends entries is in `dcache_engine::Invalidations`. Who asks whom again is in `gateway/marked.rs`. Why it holds:
+//! What an era is and how a mark ends entries is in `dcache_engine::Invalidations`. Who asks whom again is in `gateway/invalidate.rs`. Why it holds:
 //!
 //! - An entry that was written before has an era below the one that its node answers with, and the mark gets the highest of these.
 //! - Copies are told their primary's era before they confirm an entry, so it is in their answers when that node is lost.

@@ -31,7 +31,6 @@ pub(crate) mod guard;
 mod loading;
 pub mod persistence_hook;
 pub mod queue;
-mod returning;
 pub mod saving;
 mod staging;
 mod stale;
@@ -41,6 +40,7 @@ mod steps;
 mod tests;
 mod throttle;
 mod walk;
+mod warm_restart;
 mod wire;
 pub(crate) mod written;
 
@@ -64,7 +64,6 @@ use freshness::ReplicaFreshness;
 use parking_lot::Mutex;
 use persistence_hook::PersistenceHookSlot;
 use queue::Queues;
-use returning::AwaitedFromDisk;
 use saving::Tap;
 use staging::Stagings;
 use stale::StaleSweep;
@@ -76,6 +75,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use throttle::Throttle;
+use warm_restart::AwaitedFromDisk;
 
 /// How much memory the partitions' logs may take.
 #[derive(Clone, Copy, Debug)]

@@ -6,7 +6,7 @@
 //!
 //! A script may take long, so script threads run them ([`Machine::run_next`]), each with its own Lua state. While a script has a slot,
 //! nothing else runs there: see [`queue`]. Everything else goes on. Only a script that has been short time and again, and whose text bounds
-//! its time ([`straight`]), is run by the worker that has its request, if its slots are free ([`Machine::run_here`]).
+//! its time ([`loop_free`]), is run by the worker that has its request, if its slots are free ([`Machine::run_here`]).
 //!
 //! What a script does it does by the ordinary commands, so copies, events and limits of memory hold as for those. Once it has run longer
 //! than the *busy limit*, whoever waits for its slots is answered `-BUSY`; `SCRIPT KILL` ends one that has written nothing. At the *time
@@ -22,12 +22,12 @@ pub(crate) mod elsewhere;
 pub(crate) mod functions;
 pub(crate) mod job;
 pub(crate) mod library;
+pub(crate) mod loop_free;
 pub(crate) mod lualib;
 pub(crate) mod machine;
 pub(crate) mod queue;
 pub(crate) mod repeats;
 pub(crate) mod run;
-pub(crate) mod straight;
 
 pub use change::Proposal;
 pub use elsewhere::RemoteCall;

@@ -27,12 +27,12 @@ mod order;
 mod plain;
 mod replica_read;
 mod request;
+mod script_order;
 mod span;
 #[cfg(test)]
 mod tests;
 mod tls;
 mod transaction;
-mod turn;
 
 use crate::access::Access;
 use crate::blocking::Blocked;

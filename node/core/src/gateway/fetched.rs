@@ -14,7 +14,7 @@ mod scratch;
 
 use crate::node::ScratchNode;
 
-use super::asked::CompletedFanout;
+use super::retry::CompletedFanout;
 use super::{Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, own_request, wait_for_all};
 use crate::command::{Command, InternalFlags, keys_of, string};
 use crate::node::Node;

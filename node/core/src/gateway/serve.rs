@@ -1,7 +1,7 @@
 //! Requests that other nodes forward, and pieces that stay here: they run if all their keys are ours, and not at all otherwise.
 
 use super::scripts::RunOrder;
-use super::{acted, blocking, own_request, replica_wait, scripts, watched};
+use super::{apply_barrier, blocking, own_request, replica_wait, scripts, watched};
 use crate::access::Access;
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command};
@@ -112,7 +112,7 @@ pub(crate) fn serve(
             let args = parser.args(request);
             match args.get(0).and_then(PeerCommand::of) {
                 Some(PeerCommand::ReplicaAcks) => replica_wait::respond(node, version, args, out),
-                Some(PeerCommand::Acts) => acted::respond(node, version, args, out),
+                Some(PeerCommand::Acts) => apply_barrier::respond(node, version, args, out),
                 Some(PeerCommand::Script) => scripts::respond(node, version, args, out),
                 Some(PeerCommand::Watch) => match watched::respond(node, view, database, args) {
                     Some(number) => {

@@ -3,7 +3,7 @@
 //! What `SCRIPT LOAD` brought stays until `SCRIPT FLUSH`. What only `EVAL` brought goes when there are too many: the longest unused first.
 
 use super::declared::names_its_keys;
-use super::straight::{is_straight, leaves_libraries};
+use super::loop_free::{is_straight, leaves_libraries};
 use data_encoding::HEXLOWER;
 use sha1::{Digest, Sha1};
 use std::collections::BTreeMap;

@@ -3,10 +3,10 @@
 //!
 //! A key that was not declared may be somebody else's at this moment, or another node's. Before the first write that costs nothing:
 //! the script begins anew on a thread. So what counts are the calls from the first write on: each names its keys as `KEYS[…]`, or by
-//! a local name that was given one and nothing since. Told by the text of scripts without loops and functions ([`super::straight`]), whose
+//! a local name that was given one and nothing since. Told by the text of scripts without loops and functions ([`super::loop_free`]), whose
 //! statements run in their order.
 
-use super::straight::{LuaToken, tokens};
+use super::loop_free::{LuaToken, tokens};
 use crate::command::{self, Command, Find};
 
 /// Whether every key of every call behind the first write is declared, as far as the text tells.

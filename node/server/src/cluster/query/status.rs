@@ -4,7 +4,7 @@
 use crate::cluster::Cluster;
 use crate::cluster::operations::{secure, upgrade};
 use crate::cluster::rpc::{Call, PartitionColumns, Response};
-use dcache_cluster::health::closer::{self, Evidence};
+use dcache_cluster::health::doctor::{self, Evidence};
 use dcache_cluster::health::{self, ClusterSnapshot, ReplicaHealth};
 use dcache_cluster::metadata::Metadata;
 use dcache_core::monitoring::usage::Question;
@@ -194,7 +194,7 @@ impl Cluster {
         let missing = status.nodes.iter().filter(|node| node.report.is_none()).map(|node| node.name.clone());
         Checkup {
             cluster: status.name.clone(),
-            findings: closer::diagnose(evidence),
+            findings: doctor::diagnose(evidence),
             checks: CHECKS.len() as u64,
             missing: missing.collect(),
         }

@@ -40,7 +40,7 @@ impl CompletedFanout<'_> {
         let origin = self.retried();
         let sub_requests: Vec<_> =
             others.map(|node| origin.sub_request(node.id, &[PeerCommand::Acts.word(), epoch.as_bytes()])).collect();
-        let plan = FanoutPlan::Acted(spread);
+        let plan = FanoutPlan::ApplyBarrier(spread);
         (!sub_requests.is_empty()).then(|| Fanout { sub_requests, barrier: true, delay, ..Fanout::new(origin, plan) })
     }
 
