@@ -1,5 +1,5 @@
 //! Partitions move between real nodes under clients that know what every key holds. A suite of its own, since its clients take all
-//! that a machine has: `cargo test --release -p dcache --test moves -- --test-threads 1`.
+//! that a machine has: `tests/README.md` has the command, which uses the release binary.
 
 #![allow(clippy::unwrap_used)]
 
