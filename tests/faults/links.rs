@@ -24,10 +24,10 @@ fn nothing_acknowledged_under_strong_is_lost_in_a_storm_of_bad_links() {
     let done = survive_rounds("storm", &lab.home, &mut nodes, |_, _| {
         let (until, mut changes) = (Instant::now() + STORM, Vec::new());
         while Instant::now() < until {
-            let direction = directions[rng.next() as usize % directions.len()];
-            let fault = match rng.next() % 6 {
+            let direction = directions[rng.next_u64() as usize % directions.len()];
+            let fault = match rng.next_u64() % 6 {
                 0 | 1 => Fault::None,
-                2 => Fault::Late { by: ms(rng.next() % 60), up_to: ms(rng.next() % 240) },
+                2 => Fault::Late { by: ms(rng.next_u64() % 60), up_to: ms(rng.next_u64() % 240) },
                 3 => Fault::Stall,
                 4 => Fault::Swallow,
                 _ => Fault::Break,

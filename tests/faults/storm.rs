@@ -56,7 +56,7 @@ impl Site {
 
     fn chance(&self) -> u64 {
         let mut rng = Rng(self.rng.get());
-        let next = rng.next();
+        let next = rng.next_u64();
         self.rng.set(rng.0);
         next
     }

@@ -202,7 +202,7 @@ fn text(mib: usize) -> String {
     let mut text = String::with_capacity(mib << 20);
     let mut rng = Rng(7);
     for block in 0..mib << 4 {
-        let random = rng.next();
+        let random = rng.next_u64();
         (0..256u64).for_each(|line| text.push_str(&format!("{:016x}", random ^ (block as u64) << 8 ^ line)));
     }
     text

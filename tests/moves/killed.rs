@@ -77,7 +77,7 @@ fn kill_while_moving(what: &str, count: usize, replicas: usize, victims: impl Fn
             admin.call(admin.control.plan(&request)).ok()
         });
         let begun = begin_and_go(&admin, &nodes[0], kind, newcomer);
-        let point = rng.next() % (begun.moves_total * 3 / 4);
+        let point = rng.next_u64() % (begun.moves_total * 3 / 4);
         let at = wait_until("enough is moved", || {
             let now = admin.operation(begun.id);
             (now.state.is_over() || now.moves_done >= point && !now.moving.is_empty()).then_some(now)
@@ -88,7 +88,7 @@ fn kill_while_moving(what: &str, count: usize, replicas: usize, victims: impl Fn
             send("KILL", node.process.id());
         }
         let admin = Admin::of(nodes.iter().filter(|node| !chosen.contains(&node.name)));
-        let is_late = rng.next().is_multiple_of(2);
+        let is_late = rng.next_u64().is_multiple_of(2);
         if !chosen.is_empty() {
             wait_until("that is noticed", || is_noticed(&admin, &chosen, is_late.then_some(begun.id)));
         }

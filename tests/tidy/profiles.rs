@@ -16,7 +16,7 @@ const DATA_PATH: [&str; 9] = [
 ];
 
 /// Their dependencies that are only generic code and macros, or that run only at startup or for an operator.
-const OFF_THE_DATA_PATH: &str = "clap clap_complete data-encoding dcache-app dcache-node dirs percent-encoding rcgen \
+const OFF_THE_DATA_PATH: &str = "clap clap_complete data-encoding dcache-app dcache-node dirs idna_adapter percent-encoding rcgen \
     reqwest rustls-platform-verifier serde strsim tempfile thiserror time tracing tracing-appender tracing-subscriber \
     x509-parser";
 

@@ -227,6 +227,11 @@ pub fn lock(name: &str) -> Result<File> {
     Ok(file)
 }
 
+/// Returns the names of the local clusters for shell completion.
+pub fn candidates() -> Vec<CompletionCandidate> {
+    names().into_iter().map(CompletionCandidate::new).collect()
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -242,9 +247,4 @@ mod tests {
         assert_eq!((chosen[0].control, chosen[0].peers), (7401, 7402));
         assert!(choose_ports(&mut BTreeSet::new(), &|_| false).is_err());
     }
-}
-
-/// Returns the names of the local clusters for shell completion.
-pub fn candidates() -> Vec<CompletionCandidate> {
-    names().into_iter().map(CompletionCandidate::new).collect()
 }

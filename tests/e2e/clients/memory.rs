@@ -73,8 +73,8 @@ fn nodes_with_copies_stay_near_their_limit_under_writes_of_any_size() {
     for (length, written) in [(100, 20 * MIB), (2000, 120 * MIB), (20_000, 200 * MIB)] {
         let peaks = peak_during(&nodes, || {
             let set = |rng: &mut Rng| {
-                let value = "v".repeat(length / 2 + rng.next() as usize % length);
-                (vec!["SET".into(), format!("{length}:{}", rng.next()), value], length + 50)
+                let value = "v".repeat(length / 2 + rng.next_u64() as usize % length);
+                (vec!["SET".into(), format!("{length}:{}", rng.next_u64()), value], length + 50)
             };
             fill(&nodes[0].gateway, written, length as u64, set);
         });
@@ -93,9 +93,9 @@ fn memory_of_collections_is_there_for_strings_once_they_are_gone() {
     let mut client = RespClient::connect(&node.gateway);
     for round in 0..3u64 {
         let hash = |rng: &mut Rng| {
-            let key = format!("h:{}", rng.next() % 3000);
+            let key = format!("h:{}", rng.next_u64() % 3000);
             let mut args = vec!["HSET".into(), key];
-            (0..20).for_each(|_| args.extend([format!("{:x}", rng.next()), "v".repeat(40)]));
+            (0..20).for_each(|_| args.extend([format!("{:x}", rng.next_u64()), "v".repeat(40)]));
             (args, 20 * 100)
         };
         fill(&node.gateway, LIMIT_MIB * MIB, round + 1, hash);
@@ -103,7 +103,7 @@ fn memory_of_collections_is_there_for_strings_once_they_are_gone() {
         let gone: Vec<String> = (0..3000).step_by(2).map(|number| format!("h:{number}")).collect();
         let args: Vec<&str> = ["DEL"].into_iter().chain(gone.iter().map(String::as_str)).collect();
         assert!(client.request(&args).starts_with(':'));
-        let set = |rng: &mut Rng| (vec!["SET".into(), format!("{:x}", rng.next()), "s".repeat(2000)], 2050);
+        let set = |rng: &mut Rng| (vec!["SET".into(), format!("{:x}", rng.next_u64()), "s".repeat(2000)], 2050);
         fill(&node.gateway, 2 * LIMIT_MIB * MIB, round + 100, set);
         wait_until("it is near its limit again", || (resident_mib(&node) <= allowed_mib(LIMIT_MIB)).then_some(()));
     }

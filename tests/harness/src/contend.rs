@@ -57,8 +57,8 @@ impl Contended {
                 continue;
             };
             std::thread::sleep(history.pause);
-            let (name, operations) = &self.keys[rng.next() as usize % KEYS];
-            let operation = match rng.next() % 2 {
+            let (name, operations) = &self.keys[rng.next_u64() as usize % KEYS];
+            let operation = match rng.next_u64() % 2 {
                 0 => self.write(connected, name),
                 _ => self.read(connected, name),
             };

@@ -92,7 +92,7 @@ impl History {
     /// A connection to some node; which one changes from call to call.
     pub fn connect(&self, rng: &mut Rng) -> Option<RespClient> {
         let addresses = self.addresses.lock().unwrap();
-        let address = addresses[rng.next() as usize % addresses.len()].clone();
+        let address = addresses[rng.next_u64() as usize % addresses.len()].clone();
         drop(addresses);
         RespClient::try_connect(&address, TIMEOUT)
     }
@@ -153,7 +153,7 @@ impl History {
                 continue;
             };
             std::thread::sleep(self.pause);
-            let key = &self.keys[rng.next() as usize % self.keys.len()];
+            let key = &self.keys[rng.next_u64() as usize % self.keys.len()];
             let (acknowledged, seen) = (key.acknowledged.load(SeqCst), key.seen.load(SeqCst));
             let Ok(reply) = connected.try_request(&["GET", &key.name]) else {
                 client = None;

@@ -100,7 +100,7 @@ impl Load {
     /// So many keys over all, none of which is written yet.
     pub fn new(keys: usize, nodes: &[Node]) -> Load {
         let mut rng = Rng(99);
-        let text = (0..TEXT_BYTES / 8).map(|_| format!("{:08x}", rng.next() as u32)).collect();
+        let text = (0..TEXT_BYTES / 8).map(|_| format!("{:08x}", rng.next_u64() as u32)).collect();
         let kinds: Vec<(ClientKind, &str)> = [ClientKind::Gateway, ClientKind::Cluster]
             .into_iter()
             .flat_map(|client_kind| PREFIXES.map(|prefix| (client_kind, prefix)))
@@ -236,22 +236,22 @@ impl Load {
         }
         let mut rng =
             Rng(version * 7919 + key.name.bytes().fold(1, |sum, byte| sum * 31 % 1_000_003 + u64::from(byte)));
-        rng.next();
-        let length = match rng.next() % 200 {
-            0 => 16_385 + rng.next() as usize % (VALUE_BYTES_MAX - 16_384),
-            1..20 => 501 + rng.next() as usize % 15_884,
-            _ => 50 + rng.next() as usize % 450,
+        rng.next_u64();
+        let length = match rng.next_u64() % 200 {
+            0 => 16_385 + rng.next_u64() as usize % (VALUE_BYTES_MAX - 16_384),
+            1..20 => 501 + rng.next_u64() as usize % 15_884,
+            _ => 50 + rng.next_u64() as usize % 450,
         };
         let head = format!("{}#{version}#", key.name);
-        let begin = rng.next() as usize % (TEXT_BYTES - VALUE_BYTES_MAX);
+        let begin = rng.next_u64() as usize % (TEXT_BYTES - VALUE_BYTES_MAX);
         format!("{head}{}", &self.text[begin..begin + length - head.len()])
     }
 }
 
 impl Client {
     fn do_anything(&mut self, load: &Load) {
-        let key = self.rng.next() as usize % self.keys.len();
-        match self.rng.next() % 100 {
+        let key = self.rng.next_u64() as usize % self.keys.len();
+        match self.rng.next_u64() % 100 {
             0..5 => self.delete(load, key),
             5..50 => self.write(load, key),
             _ => self.read(load, key),
@@ -322,7 +322,7 @@ impl Client {
     }
 
     fn request_via_gateway(&mut self, endpoints: &Endpoints, args: &[&str]) -> std::io::Result<String> {
-        let client_kind = endpoints.gateways[self.rng.next() as usize % endpoints.gateways.len()].clone();
+        let client_kind = endpoints.gateways[self.rng.next_u64() as usize % endpoints.gateways.len()].clone();
         self.request_at(&client_kind, args)
     }
 
@@ -331,7 +331,7 @@ impl Client {
     fn request_via_cluster(&mut self, endpoints: &Endpoints, args: &[&str]) -> std::io::Result<String> {
         let slot = slot_of(args[1].as_bytes()).number();
         for chain in 0..REDIRECTS_MAX {
-            let any = &endpoints.clusters[self.rng.next() as usize % endpoints.clusters.len()];
+            let any = &endpoints.clusters[self.rng.next_u64() as usize % endpoints.clusters.len()];
             let client_kind = self.owners.get(&slot).unwrap_or(any).clone();
             let reply = match self.request_at(&client_kind, args) {
                 Err(_) if endpoints.leaving.contains(&client_kind) => {

@@ -98,7 +98,7 @@ pub struct BoardReading {
 }
 
 impl Board {
-    pub fn new() -> Board {
+    pub fn start() -> Board {
         let drawn = MultiProgress::with_draw_target(ProgressDrawTarget::stderr());
         let bar = |template: &str| {
             let bar = drawn.add(ProgressBar::with_draw_target(Some(1), ProgressDrawTarget::hidden()));

@@ -156,7 +156,7 @@ impl ProgressReporter {
         let form = match form.unwrap_or(ProgressForm::Auto) {
             _ if app.out.quiet => ProgressStyle::Quiet,
             ProgressForm::Json => ProgressStyle::Json,
-            ProgressForm::Auto if app.out.stderr_is_terminal => ProgressStyle::Board(Board::new()),
+            ProgressForm::Auto if app.out.stderr_is_terminal => ProgressStyle::Board(Board::start()),
             ProgressForm::Auto | ProgressForm::Lines => ProgressStyle::Lines,
         };
         let now = Instant::now();

@@ -250,7 +250,7 @@ mod tests {
 
     #[test]
     fn hexadecimal_digits_read_back() {
-        assert_eq!(from_hex(&to_hex(&[0, 0x7f, 0xff])), Some(vec![0, 0x7f, 0xff]));
+        assert_eq!(from_hex(to_hex(&[0, 0x7f, 0xff])), Some(vec![0, 0x7f, 0xff]));
         assert!(from_hex("abc").is_none() && from_hex("zz").is_none());
     }
 }
