@@ -200,7 +200,9 @@ fn values_that_were_written_after_their_invalidation_outlive_restarts() {
         nodes[restarted] = nodes[restarted].again(&home, dcache_harness::binary().as_ref());
         nodes[restarted].wait_until_ready();
         wait_until("it serves most of its share again", || {
-            (status(&home, &nodes[0])["nodes"][restarted]["partitions"].as_u64()? > 250).then_some(())
+            (status(&home, &nodes[0])["nodes"][restarted]["partitions"].as_u64()?
+                > u64::from(dcache_harness::PARTITIONS / 4))
+            .then_some(())
         });
         wait_until_healthy(&home, &nodes[0]);
         let is_there = |client: &mut RespClient, key: &String| client.request(&["EXISTS", key]) == ":1\r\n";
