@@ -1,4 +1,4 @@
-//! What this machine knows about its local clusters: their records on disk and their processes.
+//! The local clusters of this machine: their records on disk and their processes.
 
 pub mod process;
 pub mod record;

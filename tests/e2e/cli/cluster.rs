@@ -102,7 +102,8 @@ fn inits_that_want_the_same_ports_at_once_all_succeed() {
 
 #[test]
 fn whoever_has_the_usual_port_is_named() {
-    let home = Home::new();
+    // Another test's local cluster could hold the port at first and then release it.
+    let home = Home::exclusive();
     // Whether it is this listener or somebody else's: the port is taken.
     let _redis = TcpListener::bind(("127.0.0.1", 6379));
     let output = home.ok(&["cluster", "init", "--local", "1", "--name", "beside", "--detach", "--memory", "64MiB"]);

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 #[test]
 fn an_endless_script_keeps_nobody_waiting_on_other_slots_and_is_killed() {
-    let home = Home::new();
+    let home = Home::exclusive();
     let node = Node::start(&home, "n1", &[]);
     let mut endless = RespClient::connect(&node.gateway);
     let mut other = RespClient::connect(&node.gateway);

@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 #[test]
 fn a_log_that_nobody_can_write_or_read_costs_the_node_nothing() {
-    let home = Home::new();
+    let home = Home::for_failover();
     let mut nodes = cluster(&home);
     // Reads until the node has started, and then no more: `cat` ends, or stops.
     for signal in ["KILL", "STOP"] {
