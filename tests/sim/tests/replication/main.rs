@@ -1,6 +1,6 @@
 //! The replication simulator: the replicas of one partition under seeded faults, checked against invariants.
 //!
-//! `cargo test --workspace` runs a few seeds. The sweeps: `cargo test --profile sim -p dcache-sim --features sweeps`.
+//! `cargo test --workspace` runs a few seeds. The sweeps: `cargo sweeps`.
 
 #![allow(clippy::print_stderr)]
 #![cfg_attr(not(feature = "sweeps"), allow(dead_code, reason = "the sweeps use the other settings and counters"))]

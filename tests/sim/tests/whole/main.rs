@@ -1,7 +1,7 @@
 //! The simulator of whole nodes: the real engine, sessions, replication, heartbeats, control machine and openraft under
 //! seeded faults. `../replication` explores the interleavings of a single partition more densely.
 //!
-//! `cargo test --workspace` runs one seed. The sweeps: `cargo test --profile sim -p dcache-sim --features sweeps`.
+//! `cargo test --workspace` runs one seed. The sweeps: `cargo sweeps`.
 
 #![allow(clippy::print_stderr)]
 #![cfg_attr(not(feature = "sweeps"), allow(dead_code, reason = "the sweeps use the other settings and counters"))]
