@@ -124,16 +124,26 @@ mod mutants {
     use super::*;
     use dcache_cluster::mutant::{Rule, break_rule};
 
-    /// Seeds that showed what few others do: tried first.
-    const REGRESSION_SEEDS: [u64; 4] = [39, 45, 24, 11];
+    /// Returns seeds that caught `rule` before. Trying them first only saves time: a change to the nodes can alter what
+    /// a seed does. `--nocapture` prints the current ones.
+    fn known_seeds(rule: Option<Rule>) -> &'static [u64] {
+        match rule {
+            Some(Rule::LeaseCountsUponItsState) => &[45],
+            Some(Rule::LeaderWaitsForEarlierLeases) => &[4],
+            Some(Rule::GrantsAreConfirmed) => &[5],
+            Some(Rule::VotesCarryConfirmations) => &[7],
+            Some(Rule::ServesUnderLease) => &[58],
+            Some(Rule::WritesAreHeld) => &[24],
+            Some(Rule::ReadsAreHeld) => &[34],
+            Some(Rule::WritesRunOnce) => &[54],
+            _ => &[39, 45, 24, 11],
+        }
+    }
 
-    /// The first of so many seeds that shows it.
-    fn caught(setting: Setting) -> Option<(u64, String)> {
-        let seeds = number("DCACHE_SIM_SEEDS", 150);
-        REGRESSION_SEEDS
-            .into_iter()
-            .chain(1..=seeds)
-            .find_map(|seed| Some((seed, world::run(seed, setting).violation?)))
+    /// Returns the first seed that shows a violation while `rule` is broken, and the violation.
+    fn caught(rule: Option<Rule>, setting: Setting) -> Option<(u64, String)> {
+        let mut seeds = known_seeds(rule).iter().copied().chain(1..=number("DCACHE_SIM_SEEDS", 150));
+        seeds.find_map(|seed| Some((seed, world::run(seed, setting).violation?)))
     }
 
     #[test]
@@ -186,7 +196,7 @@ mod mutants {
                 let only_unseats = *rule == Some(Rule::VotesCarryConfirmations);
                 let keeps_incarnation = rule.is_none();
                 let is_calm = *rule == Some(Rule::UnreplicatedKeysMove);
-                let seen = caught(Setting { keeps_incarnation, only_unseats, is_calm, ..Setting::default() });
+                let seen = caught(*rule, Setting { keeps_incarnation, only_unseats, is_calm, ..Setting::default() });
                 eprintln!("{rule:?}: {seen:?}");
                 seen.is_none()
             };
