@@ -13,14 +13,14 @@
 //! let engine = Engine::new(config);
 //! let (slot, database, namespace, now_ms) = (u16::from(b'k'), 0, NamespaceId::DEFAULT, 1_000);
 //!
-//! let mut guard = engine.lock_with_room(slot, namespace, charge(3, 5), now_ms)?;
+//! let mut guard = engine.reserve_and_lock(slot, namespace, charge(3, 5), now_ms)?;
 //! guard.set(database, b"key", ValueRef::String(b"value"), Some(2_000), namespace, now_ms)?;
 //! drop(guard);
 //!
 //! let mut guard = engine.lock(slot);
 //! assert_eq!(guard.get(database, b"key", namespace, 1_999).and_then(|entry| entry.value().as_string()), Some(&b"value"[..]));
 //! assert!(guard.get(database, b"key", namespace, 2_000).is_none());
-//! # Ok::<(), crate::Refused>(())
+//! # Ok::<(), dcache_engine::Refused>(())
 //! ```
 //!
 //! ```text
@@ -30,7 +30,7 @@
 //!   stripe   segments of entries, one lock each     │ table    per slot: hash ─► where the entry lies
 //!   budget   limit, bounds, who gives               │ policy   who goes
 //!   journal  who decides about a slot, who is told  │ sim      policies judged by traces
-//!   tags     what entries have in common            │ marks    what was invalidated by tag or beginning
+//!   tags     what entries have in common            │ invalidation  by tag or prefix
 //!   prefetch memory for a batch of lookups
 //! ```
 //!
