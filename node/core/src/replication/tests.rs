@@ -487,10 +487,15 @@ fn check(source: &Source, target: &Target, seed: u64) {
     assert_eq!(held.len(), expected.len(), "seed {seed}");
 }
 
+/// Returns `all` if `DCACHE_SWEEPS` is set, as it is in CI, and a quarter of it otherwise.
+fn seeds(all: u64) -> u64 {
+    if std::env::var_os("DCACHE_SWEEPS").is_some() { all } else { all / 4 }
+}
+
 #[test]
 fn a_walk_that_is_part_of_the_log_brings_what_the_source_has() {
     let mut evicted = 0;
-    for seed in 0..60 {
+    for seed in 0..seeds(60) {
         let mut source = Source::new(seed);
         source.live_for(300);
         // What came before the walk is nobody's to tell.
@@ -510,7 +515,7 @@ fn a_walk_that_is_part_of_the_log_brings_what_the_source_has() {
         assert!(target.partition.stagings.lock().is_empty(), "seed {seed}");
         evicted += source.engine.stats()[0].evictions;
     }
-    assert!(evicted > 100, "{evicted}");
+    assert!(evicted > 100 * seeds(60) / 60, "{evicted}");
 }
 
 /// A full sync while the source lives on; with an inventory, of that era, it leaves out what the target has. Returns how often it did.
@@ -560,7 +565,7 @@ fn sync(source: &mut Source, target: &Target, inventory: Option<(Inventory, u64)
 
 #[test]
 fn a_full_sync_and_the_log_from_its_start_bring_what_the_source_has() {
-    for seed in 0..60 {
+    for seed in 0..seeds(60) {
         let mut source = Source::new(seed);
         source.live_for(300);
         let target = Target::new(64 << 20);
@@ -572,7 +577,7 @@ fn a_full_sync_and_the_log_from_its_start_bring_what_the_source_has() {
 #[test]
 fn a_sync_that_leaves_out_what_an_older_copy_has_brings_what_the_source_has() {
     let mut kept = 0;
-    for seed in 0..200 {
+    for seed in 0..seeds(200) {
         let mut source = Source::new(seed);
         source.live_for(300);
         // As from a file.
@@ -609,7 +614,7 @@ fn a_sync_that_leaves_out_what_an_older_copy_has_brings_what_the_source_has() {
         assert_eq!(differs.map(|(expected, held)| (&expected.0, &held.0)), None, "seed {seed}");
         assert_eq!(held.len(), expected.len(), "seed {seed}");
     }
-    assert!(kept > 1000, "{kept}");
+    assert!(kept as u64 > 5 * seeds(200), "{kept}");
 }
 
 #[test]

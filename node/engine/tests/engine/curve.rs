@@ -74,11 +74,12 @@ fn settled(memory_bytes: u64, policy: Policy, life_ms: Option<u64>) -> (f64, Cli
 #[test]
 fn misses_with_other_amounts_of_memory_are_foreseen() {
     let (half, twice) = ((2, 16 << 20), (8, 64 << 20));
-    for (policy, life_ms, others) in [
-        (Policy::Lru, None, vec![half, twice]),
-        (Policy::Auto, None, vec![half]),
-        (Policy::Lru, Some(20_000), vec![half]),
-    ] {
+    let mut cases = vec![(Policy::Auto, None, vec![half])];
+    // Each size takes 4.3 million reads. CI sets the variable.
+    if std::env::var_os("DCACHE_SWEEPS").is_some() {
+        cases.extend([(Policy::Lru, None, vec![half, twice]), (Policy::Lru, Some(20_000), vec![half])]);
+    }
+    for (policy, life_ms, others) in cases {
         let (now, clients) = settled(32 << 20, policy, life_ms);
         for (quarters, memory_bytes) in others {
             let (truth, reported) =
