@@ -165,7 +165,7 @@ mod mutants {
             Rule::InvalidationsOutliveChanges,
         ] {
             break_rule(Some(rule));
-            let seen = caught(Setting { targets_invalidation: true, ..Setting::default() });
+            let seen = caught(Some(rule), Setting { targets_invalidation: true, ..Setting::default() });
             eprintln!("{rule:?}: {seen:?}");
             assert!(seen.is_some_and(|(_, what)| what.contains("after its invalidation")), "not noticed: {rule:?}");
         }
