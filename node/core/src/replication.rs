@@ -102,9 +102,10 @@ impl LogBounds {
 /// Small effects of a partition lie in pieces of memory of so many bytes, which go when the last of them is forgotten.
 const EFFECT_BUFFER_BYTES: usize = 4096;
 
-/// For so long reads of eventual namespaces wait, too, when another copy is about to take over. By then it mostly has; without a majority it
-/// does not, and they go on.
-const PROMOTION_WINDOW: Duration = Duration::from_millis(100);
+/// How long eventual reads wait after a primary stops serving for a switchover. Its successor may accept writes before
+/// this node learns of the promotion, which takes a few hundred milliseconds under load. Without a quorum the switchover
+/// never completes, so reads resume after this time.
+const PROMOTION_WINDOW: Duration = Duration::from_secs(1);
 
 /// Bits of a namespace's kind.
 const REPLICATED: u8 = 1;
