@@ -32,6 +32,11 @@ pub fn binary() -> &'static str {
     &PATH
 }
 
+/// Returns `true` if the binary under test is an unoptimised one that Cargo built with this test.
+pub(crate) fn is_debug_binary() -> bool {
+    cfg!(debug_assertions) && std::env::var_os("DCACHE_TEST_BINARY").is_none()
+}
+
 /// A user's directories, empty at first. They are kept if the test fails.
 pub struct Home {
     dir: TempDir,

@@ -14,6 +14,7 @@
 use super::history::{Over, TIMEOUT};
 use super::resp::RespClient;
 use super::*;
+use crate::home;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Mutex, RwLock};
@@ -142,8 +143,8 @@ impl Load {
     /// Nobody asks its gateway from here on, nor its cluster door without being sent there.
     pub fn leave_node(&self, node: &Node) {
         let mut endpoints = self.endpoints.write().unwrap();
-        endpoints.gateways.retain(|client_kind| *client_kind != node.gateway);
-        endpoints.clusters.retain(|client_kind| *client_kind != node.cluster);
+        endpoints.gateways.retain(|address| *address != node.gateway);
+        endpoints.clusters.retain(|address| *address != node.cluster);
         endpoints.leaving.insert(node.cluster.clone());
     }
 
@@ -322,8 +323,8 @@ impl Client {
     }
 
     fn request_via_gateway(&mut self, endpoints: &Endpoints, args: &[&str]) -> std::io::Result<String> {
-        let client_kind = endpoints.gateways[self.rng.next_u64() as usize % endpoints.gateways.len()].clone();
-        self.request_at(&client_kind, args)
+        let address = endpoints.gateways[self.rng.next_u64() as usize % endpoints.gateways.len()].clone();
+        self.request_at(&address, args)
     }
 
     /// As a cluster-aware client does: to the node that served the slot last, and to where that one sends it. A node that is
@@ -332,20 +333,20 @@ impl Client {
         let slot = slot_of(args[1].as_bytes()).number();
         for chain in 0..REDIRECTS_MAX {
             let any = &endpoints.clusters[self.rng.next_u64() as usize % endpoints.clusters.len()];
-            let client_kind = self.owners.get(&slot).unwrap_or(any).clone();
-            let reply = match self.request_at(&client_kind, args) {
-                Err(_) if endpoints.leaving.contains(&client_kind) => {
-                    self.owners.retain(|_, owner| *owner != client_kind);
+            let address = self.owners.get(&slot).unwrap_or(any).clone();
+            let reply = match self.request_at(&address, args) {
+                Err(_) if endpoints.leaving.contains(&address) => {
+                    self.owners.retain(|_, owner| *owner != address);
                     continue;
                 }
                 reply => reply?,
             };
-            if reply.starts_with("-TRYAGAIN") && cfg!(debug_assertions) {
+            if reply.starts_with("-TRYAGAIN") && home::is_debug_binary() {
                 self.seen.again += 1;
                 continue;
             }
             let Some(moved) = reply.strip_prefix("-MOVED ") else {
-                self.owners.insert(slot, client_kind);
+                self.owners.insert(slot, address);
                 return Ok(reply);
             };
             let (_, owner) = moved.trim_end().split_once(' ').unwrap();
