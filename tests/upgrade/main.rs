@@ -102,14 +102,14 @@ impl Walk<'_> {
     /// that a load balancer takes out.
     fn restart(&mut self, place: usize, binary: &Path) {
         for load in self.loads {
-            load.endpoints.lock().unwrap().retain(|address| *address != self.nodes[place].gateway);
+            load.addresses.lock().unwrap().retain(|address| *address != self.nodes[place].gateway);
         }
         send("TERM", self.nodes[place].process.id());
         assert_eq!(self.nodes[place].process.wait(), 0, "{}", self.nodes[place].log());
         self.nodes[place] = self.nodes[place].again(self.home, binary);
         self.wait_until_whole();
         for load in self.loads {
-            load.endpoints.lock().unwrap().push(self.nodes[place].gateway.clone());
+            load.addresses.lock().unwrap().push(self.nodes[place].gateway.clone());
         }
     }
 
