@@ -136,6 +136,7 @@ mod mutants {
             Some(Rule::WritesAreHeld) => &[24],
             Some(Rule::ReadsAreHeld) => &[34],
             Some(Rule::WritesRunOnce) => &[54],
+            Some(Rule::InvalidationsAreCaughtUp) => &[21],
             _ => &[39, 45, 24, 11],
         }
     }
