@@ -1,0 +1,318 @@
+//! One method for each route of the control API.
+
+use super::{Control, LEARNED_MAX};
+use crate::Error;
+use crate::endpoint::{base_url, short};
+use dcache_protocol::NamespaceSpec;
+use dcache_protocol::advice::Advice;
+use dcache_protocol::checks::Checkup;
+use dcache_protocol::client_errors::ClientErrors;
+use dcache_protocol::control::{
+    ApiError, CallerStatus, ClusterEvent, ClusterStatus, ErrorCode, FailoverResult, InitRequest, InitResult, List,
+    Location, MaintenanceRequest, NamespaceStatus, NodeIdentity, NodeName, NodeReport, PartitionTable, RecoverResult,
+    Reloads,
+};
+use dcache_protocol::encoding::to_base64_url;
+use dcache_protocol::log::{LogFilterChange, LogFilters, LogLines, LogQuery};
+use dcache_protocol::misses::Misses;
+use dcache_protocol::namespace::is_name;
+use dcache_protocol::operation::{OperationId, OperationStatus, Pace, Plan, PlanRequest, StartRequest};
+use dcache_protocol::settings::{Settings, SettingsRequest, SettingsRevision};
+use dcache_protocol::snapshot::SnapshotRequest;
+use dcache_protocol::trace::{TraceFilter, TracedRequests};
+use dcache_protocol::usage::{KeySample, LargestKeys, SlowLogReason, SlowRequests, Usage};
+use reqwest::Method;
+
+impl Control {
+    /// The cluster as the answering node sees it. Remembers every node's control door to fall back on.
+    pub async fn cluster(&self) -> Result<ClusterStatus, Error> {
+        let status: ClusterStatus = self.read("/v1/cluster").await?;
+        let addresses: Vec<String> = status.nodes.iter().map(|node| self.beside(&node.addresses.control)).collect();
+        let mut known = self.known();
+        known.failure_timeout = status.formed.then_some(status.failure_timeout);
+        for address in addresses {
+            if let Ok(url) = base_url(&address)
+                && !known.endpoints.contains(&url)
+                && known.endpoints.len() < known.given + LEARNED_MAX
+            {
+                known.endpoints.push(url);
+            }
+        }
+        drop(known);
+        Ok(status)
+    }
+
+    /// Has the node that answers go on after most of the metadata's voters are gone for good.
+    pub async fn recover(&self) -> Result<RecoverResult, Error> {
+        self.change(Method::POST, "/v1/cluster/recover", None::<&()>).await
+    }
+
+    /// Has other nodes take over what a node serves.
+    pub async fn failover(&self, node: &str) -> Result<FailoverResult, Error> {
+        let path = self.node_path(node)?;
+        self.change(Method::POST, &format!("{path}/failover"), None::<&()>).await
+    }
+
+    /// Lets a drained node hold its share again; nothing moves by that.
+    pub async fn undrain(&self, node: &str) -> Result<NodeName, Error> {
+        let path = self.node_path(node)?;
+        self.change(Method::POST, &format!("{path}/undrain"), None::<&()>).await
+    }
+
+    /// A node is being worked on until then, milliseconds since 1970; 0: no more.
+    pub async fn maintenance(&self, node: &str, until_unix_ms: u64) -> Result<NodeName, Error> {
+        let path = self.node_path(node)?;
+        self.change(Method::PUT, &format!("{path}/maintenance"), Some(&MaintenanceRequest { until_unix_ms })).await
+    }
+
+    /// Takes a node out of the cluster that holds nothing, or one that is down. `loses`: with the only copies it has.
+    pub async fn forget(&self, node: &str, loses: bool) -> Result<NodeName, Error> {
+        let path = self.node_path(node)?;
+        self.change(Method::DELETE, &format!("{path}?loses={loses}"), None::<&()>).await
+    }
+
+    /// What an operation would do now. Changes nothing.
+    pub async fn plan(&self, request: &PlanRequest) -> Result<Plan, Error> {
+        self.change(Method::POST, "/v1/plan", Some(request)).await
+    }
+
+    pub async fn start_operation(&self, request: &StartRequest) -> Result<OperationStatus, Error> {
+        self.change(Method::POST, "/v1/operations", Some(request)).await
+    }
+
+    /// Begins to write all keys into a folder.
+    pub async fn create_snapshot(&self, request: &SnapshotRequest) -> Result<OperationStatus, Error> {
+        self.change(Method::POST, "/v1/snapshots", Some(request)).await
+    }
+
+    /// The newest first.
+    pub async fn operations(&self) -> Result<Vec<OperationStatus>, Error> {
+        Ok(self.read::<List<OperationStatus>>("/v1/operations").await?.items)
+    }
+
+    /// `moves`: with all its moves, as long as it is under way.
+    pub async fn operation(&self, id: OperationId, moves: bool) -> Result<OperationStatus, Error> {
+        self.read(&format!("/v1/operations/{id}?moves={moves}")).await
+    }
+
+    pub async fn pause_operation(&self, id: OperationId) -> Result<OperationStatus, Error> {
+        self.change(Method::POST, &format!("/v1/operations/{id}/pause"), None::<&()>).await
+    }
+
+    pub async fn resume_operation(&self, id: OperationId) -> Result<OperationStatus, Error> {
+        self.change(Method::POST, &format!("/v1/operations/{id}/resume"), None::<&()>).await
+    }
+
+    pub async fn cancel_operation(&self, id: OperationId) -> Result<OperationStatus, Error> {
+        self.change(Method::POST, &format!("/v1/operations/{id}/cancel"), None::<&()>).await
+    }
+
+    pub async fn pace_operation(&self, id: OperationId, pace: &Pace) -> Result<OperationStatus, Error> {
+        self.change(Method::PUT, &format!("/v1/operations/{id}/pace"), Some(pace)).await
+    }
+
+    fn node_path(&self, node: &str) -> Result<String, Error> {
+        if !is_name(node) {
+            return Err(Error::Malformed { endpoint: self.endpoint(), why: format!("{node:?} is no node's name") });
+        }
+        Ok(format!("/v1/nodes/{node}"))
+    }
+
+    /// All that is wrong, after a closer look than the status takes.
+    pub async fn checkup(&self) -> Result<Checkup, Error> {
+        self.read("/v1/doctor").await
+    }
+
+    /// Why reads miss, by namespace.
+    pub async fn misses(&self) -> Result<Misses, Error> {
+        self.read("/v1/misses").await
+    }
+
+    /// Errors that clients were answered, by kind, command and client.
+    pub async fn client_errors(&self, limit: u16) -> Result<ClientErrors, Error> {
+        self.read(&format!("/v1/errors?limit={limit}")).await
+    }
+
+    /// What more memory, less memory or longer times to live would bring.
+    pub async fn advice(&self) -> Result<Advice, Error> {
+        self.read("/v1/advice").await
+    }
+
+    /// The keys that clients asked for most in the last minute.
+    pub async fn hot_keys(&self, limit: u16, namespace: Option<&str>) -> Result<Usage, Error> {
+        self.read(&keys_path("hot", limit, namespace)?).await
+    }
+
+    /// The same of groups of keys, with what they take.
+    pub async fn key_groups(&self, limit: u16, namespace: Option<&str>) -> Result<Usage, Error> {
+        self.read(&keys_path("groups", limit, namespace)?).await
+    }
+
+    pub async fn largest_keys(&self, limit: u16, namespace: Option<&str>) -> Result<LargestKeys, Error> {
+        self.read(&keys_path("largest", limit, namespace)?).await
+    }
+
+    /// Requests of all nodes that stood out.
+    pub async fn slow_requests(&self, which: SlowLogReason, limit: u16) -> Result<SlowRequests, Error> {
+        let which = match which {
+            SlowLogReason::Slow => "slow",
+            SlowLogReason::LargeRequest => "large-request",
+            SlowLogReason::LargeReply => "large-reply",
+            SlowLogReason::Waited => "waited",
+        };
+        self.read(&format!("/v1/slowlog?which={which}&limit={limit}")).await
+    }
+
+    /// Begins a trace, or goes on with it: requests that were answered since it was asked for last. `id` is chosen by the caller.
+    pub async fn traced(&self, id: u64, filter: &TraceFilter) -> Result<TracedRequests, Error> {
+        let TraceFilter { client, key, group, slower_us } = filter;
+        let words = [("client", client), ("key", key), ("group", group)];
+        let words = words.into_iter().filter_map(|(name, word)| Some(format!("&{name}={}", escaped(word.as_ref()?))));
+        self.read(&format!("/v1/trace?id={id}&slowerUs={slower_us}{}", words.collect::<String>())).await
+    }
+
+    /// The newest lines of the logs of one node, or of all.
+    pub async fn log_lines(&self, node: Option<&str>, query: LogQuery) -> Result<LogLines, Error> {
+        let LogQuery { age_ms, level, limit } = query;
+        let age = age_ms.map(|age| format!("&ageMs={age}")).unwrap_or_default();
+        // A name that can be one needs no escapes.
+        let node = node.map(|name| format!("&node={name}")).unwrap_or_default();
+        self.read(&format!("/v1/log?limit={limit}&level={}{age}{node}", level.as_str())).await
+    }
+
+    /// What the nodes' logs take.
+    pub async fn log_filters(&self) -> Result<LogFilters, Error> {
+        self.read("/v1/log-filter").await
+    }
+
+    pub async fn change_log_filter(&self, change: &LogFilterChange) -> Result<LogFilters, Error> {
+        self.change(Method::PUT, "/v1/log-filter", Some(change)).await
+    }
+
+    /// What keys are like, by namespace.
+    pub async fn key_sample(&self) -> Result<KeySample, Error> {
+        self.read("/v1/keys/sample").await
+    }
+
+    /// Who asked most in the last minute.
+    pub async fn client_traffic(&self, limit: u16) -> Result<Usage, Error> {
+        self.read(&format!("/v1/clients/traffic?limit={limit}")).await
+    }
+
+    pub async fn partitions(&self) -> Result<PartitionTable, Error> {
+        self.read("/v1/partitions").await
+    }
+
+    /// Who the answering node is.
+    pub async fn node(&self) -> Result<NodeIdentity, Error> {
+        let node = self.read("/v1/node").await?;
+        self.learn_failure_timeout(&node);
+        Ok(node)
+    }
+
+    /// Who the answering node takes this caller for.
+    pub async fn whoami(&self) -> Result<CallerStatus, Error> {
+        self.read("/v1/whoami").await
+    }
+
+    /// The answering node's own figures.
+    pub async fn report(&self) -> Result<NodeReport, Error> {
+        self.read("/v1/report").await
+    }
+
+    /// What happened to the cluster after an event, oldest first.
+    pub async fn events(&self, after: u64) -> Result<Vec<ClusterEvent>, Error> {
+        Ok(self.read::<List<ClusterEvent>>(&format!("/v1/events?after={after}")).await?.items)
+    }
+
+    pub async fn namespaces(&self) -> Result<Vec<NamespaceStatus>, Error> {
+        Ok(self.read::<List<NamespaceStatus>>("/v1/namespaces").await?.items)
+    }
+
+    pub async fn namespace(&self, name: &str) -> Result<NamespaceStatus, Error> {
+        self.read(&namespace_path(name)?).await
+    }
+
+    /// Creates or replaces a namespace.
+    pub async fn set_namespace(&self, spec: &NamespaceSpec) -> Result<NamespaceStatus, Error> {
+        self.change(Method::PUT, &namespace_path(&spec.name)?, Some(spec)).await
+    }
+
+    /// Answers what the namespace was.
+    pub async fn delete_namespace(&self, name: &str) -> Result<NamespaceStatus, Error> {
+        self.change(Method::DELETE, &namespace_path(name)?, None::<&()>).await
+    }
+
+    /// Has one node look at its certificate files again, or all.
+    pub async fn reload(&self, node: Option<&str>) -> Result<Reloads, Error> {
+        // A name that can be one needs no escapes.
+        let of = node.map(|name| format!("?node={name}")).unwrap_or_default();
+        self.change(Method::POST, &format!("/v1/reload{of}"), None::<&()>).await
+    }
+
+    pub async fn settings(&self) -> Result<Settings, Error> {
+        self.read("/v1/settings").await
+    }
+
+    /// The last changes of settings, the newest last.
+    pub async fn settings_revisions(&self) -> Result<Vec<SettingsRevision>, Error> {
+        self.read::<List<SettingsRevision>>("/v1/settings/revisions").await.map(|list| list.items)
+    }
+
+    /// Answers what all settings are since, or would be.
+    pub async fn change_settings(&self, request: &SettingsRequest) -> Result<Settings, Error> {
+        self.change(Method::PUT, "/v1/settings", Some(request)).await
+    }
+
+    /// Forms a cluster, or plans to (`dry_run`). Asked of the first endpoint that can be reached.
+    pub async fn init(&self, request: &InitRequest) -> Result<InitResult, Error> {
+        self.change(Method::POST, "/v1/cluster/init", Some(request)).await
+    }
+
+    /// Where a key of a numbered database lives.
+    pub async fn locate(&self, database: u16, key: &[u8]) -> Result<Location, Error> {
+        self.read(&format!("/v1/locate?keyBase64={}&database={database}", to_base64_url(key))).await
+    }
+
+    /// Whether the answering node is ready to serve: `GET /readyz`.
+    pub async fn is_ready(&self) -> Result<bool, Error> {
+        let (_, status, _) = self.send(Method::GET, "/readyz", None, true).await?;
+        Ok(status == 200)
+    }
+
+    /// The answering node's figures as the text Prometheus reads: `GET /metrics`.
+    pub async fn metrics(&self) -> Result<String, Error> {
+        let (endpoint, status, body) = self.send(Method::GET, "/metrics", None, true).await?;
+        match (status, String::from_utf8(body)) {
+            (200, Ok(text)) => Ok(text),
+            (status, _) => Err(Error::Malformed { endpoint: short(&endpoint), why: format!("HTTP status {status}") }),
+        }
+    }
+}
+
+/// Any text as a value of a query.
+fn escaped(text: &str) -> String {
+    let byte = |byte: u8| match byte {
+        b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' => char::from(byte).to_string(),
+        other => format!("%{other:02X}"),
+    };
+    text.bytes().map(byte).collect()
+}
+
+fn keys_path(what: &str, limit: u16, namespace: Option<&str>) -> Result<String, Error> {
+    // A name that can be one needs no escapes.
+    let namespace = namespace.map(|name| namespace_path(name).map(|_| format!("&namespace={name}"))).transpose()?;
+    Ok(format!("/v1/keys/{what}?limit={limit}{}", namespace.unwrap_or_default()))
+}
+
+fn namespace_path(name: &str) -> Result<String, Error> {
+    if !dcache_protocol::namespace::is_name(name) || name.bytes().all(|b| b == b'.') {
+        return Err(Error::Api(ApiError {
+            code: ErrorCode::Invalid,
+            message: format!("{name:?} cannot be a namespace's name"),
+            why: Some("a name has 1 to 64 letters, digits, '-', '_' or '.', and not dots alone".into()),
+            hints: Vec::new(),
+        }));
+    }
+    Ok(format!("/v1/namespaces/{name}"))
+}
