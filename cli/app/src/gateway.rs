@@ -10,6 +10,7 @@ use crate::output::show_bytes;
 use dcache_client::{Control, Data, Error as ClientError, Tls, Value};
 use dcache_protocol::NamespaceSpec;
 use dcache_protocol::namespace::{DATABASES, DEFAULT, Match};
+use std::pin::Pin;
 use std::time::{Duration, Instant};
 
 /// Requests sent at once.
@@ -28,8 +29,33 @@ pub struct GatewayClient {
     database: u16,
 }
 
+/// A request to the control API.
+///
+/// The body of an `async fn` is compiled in each crate that polls it. Boxing keeps the HTTP client and the JSON decoders
+/// out of `dcache-bulk`, which is optimised.
+type ControlRequest<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+
 impl GatewayClient {
-    pub async fn open(app: &App, namespace: Option<&str>) -> Result<GatewayClient> {
+    /// Connects to a gateway and logs in. With a namespace, selects its database.
+    pub fn open<'a>(app: &'a App, namespace: Option<&'a str>) -> ControlRequest<'a, Result<GatewayClient>> {
+        Box::pin(GatewayClient::connect_and_log_in(app, namespace))
+    }
+
+    /// Returns the settings for more connections like this one, to the gateways of all reachable nodes.
+    pub fn gateways(&self) -> ControlRequest<'_, Gateways> {
+        Box::pin(self.find_gateways())
+    }
+
+    /// Returns the name of each partition's primary.
+    pub fn primaries(&self) -> ControlRequest<'_, Result<Vec<Option<String>>>> {
+        Box::pin(async {
+            let table = self.control.partitions().await?;
+            let name = |index: &Option<u16>| index.and_then(|index| table.nodes.get(usize::from(index)).cloned());
+            Ok(table.primary.iter().map(name).collect())
+        })
+    }
+
+    async fn connect_and_log_in(app: &App, namespace: Option<&str>) -> Result<GatewayClient> {
         let control = app.control()?;
         let login = app.target()?.logins.find_for_data()?;
         let (mut data, tls) = connect(app, &control).await?;
@@ -58,8 +84,7 @@ impl GatewayClient {
         Ok(())
     }
 
-    /// How further connections like this one are made, to the gateways of all nodes that answer.
-    pub async fn gateways(&self) -> Gateways {
+    async fn find_gateways(&self) -> Gateways {
         let own = self.data.address().to_string();
         let mut addresses = vec![own.clone()];
         match self.control.cluster().await {

@@ -12,7 +12,6 @@ use dcache_app::gateway::glob_of_prefix;
 use dcache_app::output::{Style, TransferProgress, paint};
 use dcache_app::signals::CliSignals;
 use dcache_app::{App, is_describing};
-use dcache_client::Control;
 use dcache_protocol::size::format_size;
 use dcache_rdb::RdbVersion;
 use dcache_rdb::export::{Export, ExportFilter};
@@ -86,10 +85,10 @@ async fn write(app: &App, args: &Args) -> Result<Exit> {
 async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
     let mut gateway = GatewayClient::open(app, args.namespace.as_deref()).await?;
     for _ in 0..TRIES {
-        let before = owners(&gateway.control).await?;
+        let before = gateway.primaries().await?;
         let mut file = NewFile::create(path).map_err(|error| unwritable(path, &error))?;
         let report = fill(app, args, &mut gateway, &mut file).await?;
-        if owners(&gateway.control).await? != before {
+        if gateway.primaries().await? != before {
             app.out.status("partitions went to other nodes meanwhile, so keys may be missing: the file is begun anew");
             continue;
         }
@@ -102,13 +101,6 @@ async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
     Err(CliError::new(Exit::Conflict, format!("{} was not written", path.display()))
         .why("partitions go on moving to other nodes")
         .hint("wait until they are through: dcache op list"))
-}
-
-/// Which node serves each partition.
-async fn owners(control: &Control) -> Result<Vec<Option<String>>> {
-    let table = control.partitions().await?;
-    let name = |index: &Option<u16>| index.and_then(|index| table.nodes.get(usize::from(index)).cloned());
-    Ok(table.primary.iter().map(name).collect())
 }
 
 async fn fill<'a>(app: &App, args: &Args, gateway: &mut GatewayClient, file: &mut NewFile) -> Result<ExportReport<'a>> {
