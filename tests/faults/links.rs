@@ -5,6 +5,7 @@ use crate::proxy::Fault;
 use dcache_harness::history::*;
 use dcache_harness::loss::lose_no_more_than_was_shown;
 use dcache_harness::*;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 /// How long a storm lasts, and how often it changes.
@@ -81,4 +82,28 @@ fn an_eventual_namespace_whose_copies_are_late_loses_no_more_than_was_shown_when
             *victim = lab.start(lab.place(victim), Path::Proxy);
         },
     );
+}
+
+/// The gateways learn of the shutdown while their last requests are still in flight.
+#[test]
+fn graceful_shutdown_answers_requests_in_flight() {
+    let lab = Lab::new(3);
+    let mut nodes = lab.cluster(Path::Proxy, 1);
+    for place in 0..3 {
+        let mut victim = nodes.remove(place);
+        let history = History::new(&format!("s:{place}:"), &nodes);
+        history.run(|| {
+            wait_until("clients write", || (history.written.load(SeqCst) > 200).then_some(()));
+            let inbound = lab.directions().into_iter().filter(|(_, to)| *to == lab.net(&victim).number);
+            inbound.for_each(|direction| lab.proxy.set(direction, Fault::LateRequests(ms(250))));
+            pass(ms(300), "delayed requests");
+            send("TERM", victim.process.id());
+            assert_eq!(victim.process.wait(), 0, "{}", victim.log());
+            lab.proxy.heal();
+        });
+        history.check_end(&nodes[0].gateway);
+        assert_eq!(*history.errors.lock().unwrap(), Vec::<String>::new());
+        nodes.insert(place, lab.start(place, Path::Proxy));
+        nodes.iter().for_each(|node| wait_until_healthy(&lab.home, node));
+    }
 }

@@ -5,6 +5,7 @@
 //! connection carries in one direction is one thread-like task with a queue of bytes that are due later.
 
 use dcache_harness::Rng;
+use dcache_protocol::peer::{Hello, LinkKind};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -22,6 +23,8 @@ pub enum Fault {
     None,
     /// They come late, by so much and at random up to so much more.
     Late { by: Duration, up_to: Duration },
+    /// Delays only the links that carry forwarded requests.
+    LateRequests(Duration),
     /// They wait until that is over, as when packets are lost again and again.
     Stall,
     /// They are taken and never arrive: one half of a connection is dead, and nobody is told. Connections that lost bytes are
@@ -117,7 +120,7 @@ impl Link {
         let (in_progress, mut due) = mpsc::channel::<(Instant, Vec<u8>)>(MAX_IN_FLIGHT);
         let reading = async {
             let faults = self.faults.clone();
-            let mut last = Instant::now();
+            let (mut last, mut is_data_link) = (Instant::now(), None);
             loop {
                 let mut bytes = vec![0; 64 << 10];
                 let length = from.read(&mut bytes).await?;
@@ -125,9 +128,10 @@ impl Link {
                     return io::Result::Ok(());
                 }
                 bytes.truncate(length);
+                let is_data_link = *is_data_link.get_or_insert_with(|| opens_data_link(&bytes));
                 let fault = fault_now(&faults.borrow());
                 // What was sent first arrives first.
-                last = last.max(Instant::now() + self.delay(fault));
+                last = last.max(Instant::now() + self.delay(fault, is_data_link));
                 in_progress.send((last, bytes)).await.map_err(io::Error::other)?;
             }
         };
@@ -155,10 +159,16 @@ impl Link {
         tokio::select! { result = reading => result, result = writing => result, result = breaking => result }
     }
 
-    fn delay(&self, fault: Fault) -> Duration {
+    fn delay(&self, fault: Fault, is_data_link: bool) -> Duration {
         match fault {
             Fault::Late { by, up_to } => by + up_to.mul_f64(self.rng.lock().unwrap().fraction()),
+            Fault::LateRequests(by) if is_data_link => by,
             _ => Duration::ZERO,
         }
     }
+}
+
+/// Returns `true` if `first_bytes` start an unencrypted link for forwarded requests.
+fn opens_data_link(first_bytes: &[u8]) -> bool {
+    first_bytes.first_chunk().is_some_and(|hello| Hello::decode(*hello).is_ok_and(|hello| hello.kind == LinkKind::Data))
 }

@@ -279,6 +279,11 @@ impl View {
         (record.state == NodeState::Up).then_some(record.incarnation)
     }
 
+    /// Returns `true` if the node announced a graceful shutdown and has since been marked down.
+    pub fn has_shut_down(&self, id: NodeId) -> bool {
+        self.metadata.nodes.get(&id).is_some_and(|record| record.is_stopping && record.state == NodeState::Down)
+    }
+
     /// The cluster this node acts in; none: it stands alone.
     pub fn cluster_id(&self) -> Option<NodeId> {
         self.metadata.cluster_id

@@ -41,6 +41,8 @@ pub struct Shared {
     /// Of links to other nodes.
     pub links: Arc<LinkTls>,
     pub replication_links: ReplicationLinks,
+    /// The links over which other nodes forward requests to this one.
+    pub inbound_data_links: LinkCount,
     /// Keys on this node's disk.
     pub store: Arc<Store>,
     pub watchdog: Watchdog,
@@ -312,6 +314,28 @@ pub struct CutCounters {
 impl CutCounters {
     pub fn all(&self) -> u64 {
         [&self.unread, &self.stalled, &self.buffers_full].iter().map(|count| count.load(Ordering::Relaxed)).sum()
+    }
+}
+
+/// A count of open links.
+#[derive(Debug, Default)]
+pub struct LinkCount(Arc<()>);
+
+/// A guard that keeps one link in a [`LinkCount`].
+#[derive(Debug)]
+pub struct OpenLink {
+    _count: Arc<()>,
+}
+
+impl LinkCount {
+    /// Counts a link until the returned guard is dropped.
+    pub fn open(&self) -> OpenLink {
+        OpenLink { _count: self.0.clone() }
+    }
+
+    /// Returns `true` if no link is open.
+    pub fn is_zero(&self) -> bool {
+        Arc::strong_count(&self.0) == 1
     }
 }
 

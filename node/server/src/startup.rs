@@ -43,7 +43,7 @@ use dcache_node_io::state::admin_token::AdminToken;
 use dcache_node_io::state::api_queue::ApiRequests;
 use dcache_node_io::state::replica_links::ReplicationLinks;
 use dcache_node_io::state::watchdog::{Thread, Watchdog};
-use dcache_node_io::state::{AddressBook, Buffers, Connections, CutCounters, Shared, StopPhase};
+use dcache_node_io::state::{AddressBook, Buffers, Connections, CutCounters, LinkCount, Shared, StopPhase};
 use dcache_node_io::state::{host, memory, watchdog};
 use dcache_node_io::sys::{os, process, sockets, threads, timers};
 use dcache_node_io::telemetry::audit;
@@ -201,6 +201,7 @@ fn serve(
         tls: tls.clone(),
         links: Arc::new(links),
         replication_links: ReplicationLinks::default(),
+        inbound_data_links: LinkCount::default(),
         watchdog: Watchdog::new(config.workers, process::monotonic()),
         stop: stopping,
         is_insecure: config.insecure,

@@ -362,6 +362,12 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
             _ = timer.tick() => drop(link.expire(Instant::now())),
         }
     };
+    let has_shut_down = || worker.shared.core.view().has_shut_down(to);
+    let shut_down = || io::Error::new(io::ErrorKind::ConnectionAborted, "the node has shut down");
+    // It waits only for the links that it already had.
+    if has_shut_down() {
+        return Err(shut_down());
+    }
     let (mut has_read, mut sent) = (false, 0);
     let mut retirement = StreamRetirement::default();
     loop {
@@ -399,8 +405,13 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
             }
             () = link.wake.notified() => {}
             () = next_check(link, &mut timer, worker) => {
-                // What it was asked it will not answer, or not as the owner: the askers look for who serves now.
-                if process() != known {
+                if has_shut_down() {
+                    // The node replies until this link closes. Closing earlier would leave the outcome of writes unknown.
+                    if link.is_idle() {
+                        return Err(shut_down());
+                    }
+                } else if process() != known {
+                    // It will not reply, or not as the primary, so the requests are routed again.
                     return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the node was taken for down"));
                 }
                 let has_sent = std::mem::replace(&mut sent, link.written.get()) != sent && !link.unsent.borrow().is_empty();

@@ -10,6 +10,7 @@ use crate::data::reply_queue::Spares;
 use crate::data::tls_acceptor::ClientAcceptor;
 use crate::data::{api_requests, connection, pubsub_link, replication_link, script_threads};
 use crate::net::stream::{Incoming, Stream};
+use crate::state::OpenLink;
 use crate::state::protected_mode;
 use crate::state::watchdog::Thread;
 use crate::state::{Shared, StopPhase};
@@ -161,7 +162,8 @@ impl Drop for WorkerListing {
 /// A socket for a worker to serve.
 pub enum Arrival {
     Client(Incoming, ListenerKind),
-    Peer(Incoming),
+    /// A data link from another node. It counts as open until the guard is dropped.
+    Peer(Incoming, OpenLink),
     Replication(Incoming),
 }
 
@@ -350,7 +352,7 @@ fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>
             Arrival::Client(incoming, listener_kind) => {
                 connection::serve(Stream::new(incoming)?, listener_kind, worker).await
             }
-            Arrival::Peer(incoming) => forward::serve(Stream::new(incoming)?, worker).await,
+            Arrival::Peer(incoming, _open) => forward::serve(Stream::new(incoming)?, worker).await,
             Arrival::Replication(incoming) => replication_link::serve(Stream::new(incoming)?, worker).await,
         }
         io::Result::Ok(())

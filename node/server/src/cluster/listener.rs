@@ -208,7 +208,10 @@ async fn serve(
         }
         // A node that stops takes no more links; the socket closes with the arrival.
         LinkKind::Replication => pool.give(Arrival::Replication(incoming)).map_err(|_| io::Error::other("stopping")),
-        LinkKind::Data => pool.give(Arrival::Peer(incoming)).map_err(|_| io::Error::other("stopping")),
+        LinkKind::Data => {
+            let arrival = Arrival::Peer(incoming, cluster.shared.inbound_data_links.open());
+            pool.give(arrival).map_err(|_| io::Error::other("stopping"))
+        }
     }
 }
 

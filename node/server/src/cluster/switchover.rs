@@ -117,8 +117,10 @@ impl Cluster {
         }
     }
 
-    /// Gateways ask this node for what it served until they hear that it is gone: so long it stays, to say that it serves nothing.
-    /// A follower of a metadata leader that goes hears of the last change from the next leader only.
+    /// Waits until the other nodes have applied `epoch`, which marks this node down, and have closed their data links.
+    ///
+    /// Gateways forward requests here until they apply it, and close a link once every request on it has its reply. If
+    /// this node is the Raft leader, followers would otherwise learn of the change only from the next leader.
     async fn until_others_act_on(self: &Arc<Cluster>, epoch: Epoch) {
         let metadata = self.metadata();
         let others = metadata
@@ -133,8 +135,14 @@ impl Cluster {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
-        // Who has not heard by then hears later.
-        let _ = tokio::time::timeout(PROPAGATION_TIMEOUT, join_all(each)).await;
+        let drained = async {
+            join_all(each).await;
+            while !self.shared.inbound_data_links.is_zero() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        // A node that is slower than this handles the shutdown like a crash.
+        let _ = tokio::time::timeout(PROPAGATION_TIMEOUT, drained).await;
     }
 
     async fn hand_over_with_timeout(self: &Arc<Cluster>, timeout: Duration) -> FailoverResult {
