@@ -112,7 +112,9 @@ impl RespClient {
     fn try_reply(&mut self) -> std::io::Result<Vec<u8>> {
         loop {
             if let Some(length) = dcache_protocol::resp::value::skip_value(&self.buffer).unwrap() {
-                return Ok(self.buffer.drain(..length).collect());
+                let frame = self.buffer[..length].to_vec();
+                self.buffer.drain(..length);
+                return Ok(frame);
             }
             let mut bytes = [0; 64 << 10];
             let length = self.stream.read(&mut bytes)?;
