@@ -364,7 +364,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
     };
     let has_shut_down = || worker.shared.core.view().has_shut_down(to);
     let shut_down = || io::Error::new(io::ErrorKind::ConnectionAborted, "the node has shut down");
-    // It waits only for the links that it already had.
+    // A stopping node waits only for links that were open before it was marked down.
     if has_shut_down() {
         return Err(shut_down());
     }
@@ -411,7 +411,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
                         return Err(shut_down());
                     }
                 } else if process() != known {
-                    // It will not reply, or not as the primary, so the requests are routed again.
+                    // The node will not reply, or not as the primary, so the requests are routed again.
                     return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the node was taken for down"));
                 }
                 let has_sent = std::mem::replace(&mut sent, link.written.get()) != sent && !link.unsent.borrow().is_empty();
