@@ -5,7 +5,6 @@ use crate::proxy::Fault;
 use dcache_harness::history::*;
 use dcache_harness::loss::lose_no_more_than_was_shown;
 use dcache_harness::*;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 /// How long a storm lasts, and how often it changes.
@@ -93,7 +92,6 @@ fn graceful_shutdown_answers_requests_in_flight() {
         let mut victim = nodes.remove(place);
         let history = History::new(&format!("s:{place}:"), &nodes);
         history.run(|| {
-            wait_until("clients write", || (history.written.load(SeqCst) > 200).then_some(()));
             let inbound = lab.directions().into_iter().filter(|(_, to)| *to == lab.net(&victim).number);
             inbound.for_each(|direction| lab.proxy.set(direction, Fault::LateRequests(ms(250))));
             pass(ms(300), "delayed requests");

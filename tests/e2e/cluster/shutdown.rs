@@ -18,10 +18,7 @@ fn a_node_that_is_asked_to_stop_hands_over_and_no_client_of_the_others_notices()
         for (round, turn) in turns.by_ref().take(rounds()).enumerate() {
             let mut victim = nodes.remove(turn);
             let history = History::new(&format!("{prefix}{round}:"), &nodes);
-            let went = history.run(|| {
-                wait_until("they write", || (history.written.load(SeqCst) > 200).then_some(()));
-                stop(&home, &mut victim, &nodes[0])
-            });
+            let went = history.run(|| stop(&home, &mut victim, &nodes[0]));
             if prefix == "e:" {
                 history.converge(&nodes[0].gateway);
             }

@@ -185,7 +185,7 @@ impl History {
         key.seen.fetch_max(value, SeqCst);
     }
 
-    /// Runs clients while `faults` come, then reads every key once more.
+    /// Starts the clients, waits until they are under load, and stops them when `faults` returns.
     pub fn run<T>(&self, faults: impl FnOnce() -> T) -> T {
         std::thread::scope(|scope| {
             for n in 0..WRITERS {
@@ -193,6 +193,9 @@ impl History {
                 scope.spawn(move || self.read(n));
             }
             let over = Over(&self.is_over);
+            // Without this, a quick fault can be over before the clients have sent much.
+            let is_loaded = || self.written.load(SeqCst) > 200 && self.read.load(SeqCst) > 200;
+            wait_until("the clients write and read", || is_loaded().then_some(()));
             let result = faults();
             drop(over);
             result
