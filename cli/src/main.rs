@@ -45,7 +45,7 @@ fn run() -> Exit {
 /// Parses the command line; prints help, the version, or what is wrong with it.
 fn parse() -> Result<(Cli, Output), Exit> {
     let args: Vec<std::ffi::OsString> = std::env::args_os().collect();
-    let (format, colour) = guess(&args);
+    let (format, colour) = guess(&args, std::env::var("DCACHE_OUTPUT").ok().as_deref());
     let early = Output::before_parsing(format, colour);
     let parsed = help::tree().try_get_matches_from(&args).and_then(|matches| {
         let mut cli = Cli::from_arg_matches(&matches)?;
@@ -108,7 +108,7 @@ fn usage_error(text: &str) -> CliError {
 }
 
 /// Output format and colour as far as they can be told from words that may not parse.
-fn guess(args: &[std::ffi::OsString]) -> (Format, Colour) {
+fn guess(args: &[std::ffi::OsString], default_format: Option<&str>) -> (Format, Colour) {
     let args: Vec<&str> = args.iter().filter_map(|arg| arg.to_str()).collect();
     let value_of = |names: &[&str]| {
         args.iter().enumerate().find_map(|(position, arg)| {
@@ -118,8 +118,7 @@ fn guess(args: &[std::ffi::OsString]) -> (Format, Colour) {
             })
         })
     };
-    let variable = std::env::var("DCACHE_OUTPUT").ok();
-    let format = match value_of(&["-o", "--output"]).or(variable.as_deref()) {
+    let format = match value_of(&["-o", "--output"]).or(default_format) {
         Some("json") => Format::Json,
         Some("ndjson") => Format::Ndjson,
         _ => Format::Table,
@@ -138,7 +137,7 @@ mod tests {
 
     #[test]
     fn the_format_is_told_from_words_that_do_not_parse() {
-        let guess = |args: &[&str]| guess(&args.iter().map(Into::into).collect::<Vec<_>>());
+        let guess = |args: &[&str]| guess(&args.iter().map(Into::into).collect::<Vec<_>>(), None);
         assert_eq!(guess(&["dcache", "gte", "-o", "json"]).0, Format::Json);
         assert_eq!(guess(&["dcache", "-ojson"]).0, Format::Json);
         assert_eq!(guess(&["dcache", "--output=ndjson"]).0, Format::Ndjson);
