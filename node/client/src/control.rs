@@ -1,9 +1,9 @@
 //! The HTTP client of the control API: endpoint choice, hedging and deadlines. `calls` has one method for each route.
 //!
-//! Any node will do: the endpoint that answered last is asked first, then the others given, then the control doors learned
-//! from [`Control::cluster`]. A read that is not answered within [`HEDGE_DELAY`] goes to the others as well, and the first answer
-//! counts: a node that hangs takes its connections and says nothing. A change is sent once, to an endpoint that answers;
-//! only one that certainly did not arrive is tried elsewhere. All tries of one call share one deadline, which can
+//! Any node can serve a request. The client tries the endpoint that responded last, then the configured ones, then those
+//! learned from [`Control::cluster`]. A read with no response within [`HEDGE_DELAY`] also goes to the others, because a hung
+//! node still accepts connections; the first response wins. A change is sent once, to a responsive endpoint, and is retried
+//! elsewhere only if it certainly did not arrive. All attempts of one call share one deadline, which can
 //! scale with the cluster's failure timeout ([`Control::scale_timeout`]).
 
 mod calls;

@@ -24,7 +24,7 @@ use dcache_protocol::usage::{KeySample, LargestKeys, SlowLogReason, SlowRequests
 use reqwest::Method;
 
 impl Control {
-    /// The cluster as the answering node sees it. Remembers every node's control door to fall back on.
+    /// Returns the cluster status, and records every node's control API address as a fallback.
     pub async fn cluster(&self) -> Result<ClusterStatus, Error> {
         let status: ClusterStatus = self.read("/v1/cluster").await?;
         let addresses: Vec<String> = status.nodes.iter().map(|node| self.beside(&node.addresses.control)).collect();
@@ -42,36 +42,36 @@ impl Control {
         Ok(status)
     }
 
-    /// Has the node that answers go on after most of the metadata's voters are gone for good.
+    /// Recovers the cluster on the responding node after a permanent loss of quorum.
     pub async fn recover(&self) -> Result<RecoverResult, Error> {
         self.change(Method::POST, "/v1/cluster/recover", None::<&()>).await
     }
 
-    /// Has other nodes take over what a node serves.
+    /// Switches a node's partitions over to their replicas.
     pub async fn failover(&self, node: &str) -> Result<FailoverResult, Error> {
         let path = self.node_path(node)?;
         self.change(Method::POST, &format!("{path}/failover"), None::<&()>).await
     }
 
-    /// Lets a drained node hold its share again; nothing moves by that.
+    /// Makes a drained node eligible for partitions again. No data moves.
     pub async fn undrain(&self, node: &str) -> Result<NodeName, Error> {
         let path = self.node_path(node)?;
         self.change(Method::POST, &format!("{path}/undrain"), None::<&()>).await
     }
 
-    /// A node is being worked on until then, milliseconds since 1970; 0: no more.
+    /// Puts a node in maintenance until the given Unix time in milliseconds. 0 ends maintenance.
     pub async fn maintenance(&self, node: &str, until_unix_ms: u64) -> Result<NodeName, Error> {
         let path = self.node_path(node)?;
         self.change(Method::PUT, &format!("{path}/maintenance"), Some(&MaintenanceRequest { until_unix_ms })).await
     }
 
-    /// Takes a node out of the cluster that holds nothing, or one that is down. `loses`: with the only copies it has.
+    /// Removes a node that is empty or down. `loses` allows dropping data that has no other replica.
     pub async fn forget(&self, node: &str, loses: bool) -> Result<NodeName, Error> {
         let path = self.node_path(node)?;
         self.change(Method::DELETE, &format!("{path}?loses={loses}"), None::<&()>).await
     }
 
-    /// What an operation would do now. Changes nothing.
+    /// Plans an operation without starting it.
     pub async fn plan(&self, request: &PlanRequest) -> Result<Plan, Error> {
         self.change(Method::POST, "/v1/plan", Some(request)).await
     }
@@ -80,17 +80,17 @@ impl Control {
         self.change(Method::POST, "/v1/operations", Some(request)).await
     }
 
-    /// Begins to write all keys into a folder.
+    /// Starts writing a snapshot of all keys to a directory.
     pub async fn create_snapshot(&self, request: &SnapshotRequest) -> Result<OperationStatus, Error> {
         self.change(Method::POST, "/v1/snapshots", Some(request)).await
     }
 
-    /// The newest first.
+    /// Lists operations, newest first.
     pub async fn operations(&self) -> Result<Vec<OperationStatus>, Error> {
         Ok(self.read::<List<OperationStatus>>("/v1/operations").await?.items)
     }
 
-    /// `moves`: with all its moves, as long as it is under way.
+    /// Returns an operation. With `moves`, includes its moves while it is in progress.
     pub async fn operation(&self, id: OperationId, moves: bool) -> Result<OperationStatus, Error> {
         self.read(&format!("/v1/operations/{id}?moves={moves}")).await
     }
@@ -118,32 +118,32 @@ impl Control {
         Ok(format!("/v1/nodes/{node}"))
     }
 
-    /// All that is wrong, after a closer look than the status takes.
+    /// Runs the `doctor` checks, which are more thorough than the status.
     pub async fn checkup(&self) -> Result<Checkup, Error> {
         self.read("/v1/doctor").await
     }
 
-    /// Why reads miss, by namespace.
+    /// Returns the causes of read misses, by namespace.
     pub async fn misses(&self) -> Result<Misses, Error> {
         self.read("/v1/misses").await
     }
 
-    /// Errors that clients were answered, by kind, command and client.
+    /// Returns counts of error replies, by kind, command and client.
     pub async fn client_errors(&self, limit: u16) -> Result<ClientErrors, Error> {
         self.read(&format!("/v1/errors?limit={limit}")).await
     }
 
-    /// What more memory, less memory or longer times to live would bring.
+    /// Returns the predicted effect of more memory, less memory or longer TTLs.
     pub async fn advice(&self) -> Result<Advice, Error> {
         self.read("/v1/advice").await
     }
 
-    /// The keys that clients asked for most in the last minute.
+    /// Returns the most requested keys of the last minute.
     pub async fn hot_keys(&self, limit: u16, namespace: Option<&str>) -> Result<Usage, Error> {
         self.read(&keys_path("hot", limit, namespace)?).await
     }
 
-    /// The same of groups of keys, with what they take.
+    /// Returns the most requested key groups and their memory use.
     pub async fn key_groups(&self, limit: u16, namespace: Option<&str>) -> Result<Usage, Error> {
         self.read(&keys_path("groups", limit, namespace)?).await
     }
@@ -152,7 +152,7 @@ impl Control {
         self.read(&keys_path("largest", limit, namespace)?).await
     }
 
-    /// Requests of all nodes that stood out.
+    /// Returns slow log entries from all nodes.
     pub async fn slow_requests(&self, which: SlowLogReason, limit: u16) -> Result<SlowRequests, Error> {
         let which = match which {
             SlowLogReason::Slow => "slow",
@@ -163,7 +163,7 @@ impl Control {
         self.read(&format!("/v1/slowlog?which={which}&limit={limit}")).await
     }
 
-    /// Begins a trace, or goes on with it: requests that were answered since it was asked for last. `id` is chosen by the caller.
+    /// Starts or resumes the trace `id`, which the caller chooses. Returns the requests completed since the last call.
     pub async fn traced(&self, id: u64, filter: &TraceFilter) -> Result<TracedRequests, Error> {
         let TraceFilter { client, key, group, slower_us } = filter;
         let words = [("client", client), ("key", key), ("group", group)];
@@ -171,16 +171,16 @@ impl Control {
         self.read(&format!("/v1/trace?id={id}&slowerUs={slower_us}{}", words.collect::<String>())).await
     }
 
-    /// The newest lines of the logs of one node, or of all.
+    /// Returns the newest log lines of one node, or of all nodes.
     pub async fn log_lines(&self, node: Option<&str>, query: LogQuery) -> Result<LogLines, Error> {
         let LogQuery { age_ms, level, limit } = query;
         let age = age_ms.map(|age| format!("&ageMs={age}")).unwrap_or_default();
-        // A name that can be one needs no escapes.
+        // A valid name needs no escaping.
         let node = node.map(|name| format!("&node={name}")).unwrap_or_default();
         self.read(&format!("/v1/log?limit={limit}&level={}{age}{node}", level.as_str())).await
     }
 
-    /// What the nodes' logs take.
+    /// Returns each node's log filter.
     pub async fn log_filters(&self) -> Result<LogFilters, Error> {
         self.read("/v1/log-filter").await
     }
@@ -189,12 +189,12 @@ impl Control {
         self.change(Method::PUT, "/v1/log-filter", Some(change)).await
     }
 
-    /// What keys are like, by namespace.
+    /// Returns statistics of sampled keys, by namespace.
     pub async fn key_sample(&self) -> Result<KeySample, Error> {
         self.read("/v1/keys/sample").await
     }
 
-    /// Who asked most in the last minute.
+    /// Returns the clients that sent the most requests in the last minute.
     pub async fn client_traffic(&self, limit: u16) -> Result<Usage, Error> {
         self.read(&format!("/v1/clients/traffic?limit={limit}")).await
     }
@@ -203,24 +203,24 @@ impl Control {
         self.read("/v1/partitions").await
     }
 
-    /// Who the answering node is.
+    /// Returns the responding node's identity.
     pub async fn node(&self) -> Result<NodeIdentity, Error> {
         let node = self.read("/v1/node").await?;
         self.learn_failure_timeout(&node);
         Ok(node)
     }
 
-    /// Who the answering node takes this caller for.
+    /// Returns the caller's identity, as authenticated by the responding node.
     pub async fn whoami(&self) -> Result<CallerStatus, Error> {
         self.read("/v1/whoami").await
     }
 
-    /// The answering node's own figures.
+    /// Returns the responding node's stats.
     pub async fn report(&self) -> Result<NodeReport, Error> {
         self.read("/v1/report").await
     }
 
-    /// What happened to the cluster after an event, oldest first.
+    /// Returns the cluster events that follow event `after`, oldest first.
     pub async fn events(&self, after: u64) -> Result<Vec<ClusterEvent>, Error> {
         Ok(self.read::<List<ClusterEvent>>(&format!("/v1/events?after={after}")).await?.items)
     }
@@ -238,14 +238,14 @@ impl Control {
         self.change(Method::PUT, &namespace_path(&spec.name)?, Some(spec)).await
     }
 
-    /// Answers what the namespace was.
+    /// Deletes a namespace and returns its last status.
     pub async fn delete_namespace(&self, name: &str) -> Result<NamespaceStatus, Error> {
         self.change(Method::DELETE, &namespace_path(name)?, None::<&()>).await
     }
 
-    /// Has one node look at its certificate files again, or all.
+    /// Reloads the certificate files of one node, or of all nodes.
     pub async fn reload(&self, node: Option<&str>) -> Result<Reloads, Error> {
-        // A name that can be one needs no escapes.
+        // A valid name needs no escaping.
         let of = node.map(|name| format!("?node={name}")).unwrap_or_default();
         self.change(Method::POST, &format!("/v1/reload{of}"), None::<&()>).await
     }
@@ -254,33 +254,33 @@ impl Control {
         self.read("/v1/settings").await
     }
 
-    /// The last changes of settings, the newest last.
+    /// Returns recent changes to the settings, oldest first.
     pub async fn settings_revisions(&self) -> Result<Vec<SettingsRevision>, Error> {
         self.read::<List<SettingsRevision>>("/v1/settings/revisions").await.map(|list| list.items)
     }
 
-    /// Answers what all settings are since, or would be.
+    /// Changes settings and returns the result. A dry run only returns it.
     pub async fn change_settings(&self, request: &SettingsRequest) -> Result<Settings, Error> {
         self.change(Method::PUT, "/v1/settings", Some(request)).await
     }
 
-    /// Forms a cluster, or plans to (`dry_run`). Asked of the first endpoint that can be reached.
+    /// Forms a cluster through the first reachable endpoint. With `dry_run`, only plans it.
     pub async fn init(&self, request: &InitRequest) -> Result<InitResult, Error> {
         self.change(Method::POST, "/v1/cluster/init", Some(request)).await
     }
 
-    /// Where a key of a numbered database lives.
+    /// Returns the location of a key in a database.
     pub async fn locate(&self, database: u16, key: &[u8]) -> Result<Location, Error> {
         self.read(&format!("/v1/locate?keyBase64={}&database={database}", to_base64_url(key))).await
     }
 
-    /// Whether the answering node is ready to serve: `GET /readyz`.
+    /// Returns `true` if the responding node is ready: `GET /readyz`.
     pub async fn is_ready(&self) -> Result<bool, Error> {
         let (_, status, _) = self.send(Method::GET, "/readyz", None, true).await?;
         Ok(status == 200)
     }
 
-    /// The answering node's figures as the text Prometheus reads: `GET /metrics`.
+    /// Returns the responding node's metrics in the Prometheus text format: `GET /metrics`.
     pub async fn metrics(&self) -> Result<String, Error> {
         let (endpoint, status, body) = self.send(Method::GET, "/metrics", None, true).await?;
         match (status, String::from_utf8(body)) {
@@ -290,7 +290,7 @@ impl Control {
     }
 }
 
-/// Any text as a value of a query.
+/// Percent-encodes a query value.
 fn escaped(text: &str) -> String {
     let byte = |byte: u8| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' => char::from(byte).to_string(),
@@ -300,7 +300,7 @@ fn escaped(text: &str) -> String {
 }
 
 fn keys_path(what: &str, limit: u16, namespace: Option<&str>) -> Result<String, Error> {
-    // A name that can be one needs no escapes.
+    // A valid name needs no escaping.
     let namespace = namespace.map(|name| namespace_path(name).map(|_| format!("&namespace={name}"))).transpose()?;
     Ok(format!("/v1/keys/{what}?limit={limit}{}", namespace.unwrap_or_default()))
 }

@@ -5,7 +5,7 @@ use dcache_protocol::control::{ApiError, ErrorCode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-/// A door that gives each connection the next of `responses`, and the address it listens on.
+/// Starts a server that sends each connection the next of `responses`. Returns its address.
 async fn mock_listener(responses: Vec<(u16, &'static str)>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -32,7 +32,7 @@ fn control(endpoints: &[String]) -> Control {
 }
 
 #[tokio::test]
-async fn the_next_endpoint_answers_for_one_that_is_gone_and_is_asked_first_from_then_on() {
+async fn unreachable_endpoint_falls_back_to_next() {
     let (gone, alive) = (closed_port().await, mock_listener(vec![(200, EMPTY_LIST), (200, EMPTY_LIST)]).await);
     let control = control(&[gone.clone(), alive.clone()]);
     assert_eq!(control.namespaces().await, Ok(vec![]));
@@ -42,7 +42,7 @@ async fn the_next_endpoint_answers_for_one_that_is_gone_and_is_asked_first_from_
 }
 
 #[tokio::test]
-async fn nobody_there_names_everybody_tried() {
+async fn unreachable_error_lists_every_endpoint() {
     let (a, b) = (closed_port().await, closed_port().await);
     let Err(Error::Unreachable { tried }) = control(&[a.clone(), b.clone()]).node().await else { panic!("reached") };
     assert_eq!(tried.iter().map(|(endpoint, _)| endpoint.clone()).collect::<Vec<_>>(), [a, b]);
@@ -50,7 +50,7 @@ async fn nobody_there_names_everybody_tried() {
 }
 
 #[tokio::test]
-async fn another_version_is_told_apart_from_garbage() {
+async fn version_mismatch_differs_from_malformed_response() {
     let responses = vec![
         (200, r#"{"apiVersion":"dcache/v9","kind":"Node"}"#),
         (200, "<html>"),
@@ -67,7 +67,7 @@ async fn another_version_is_told_apart_from_garbage() {
 }
 
 #[tokio::test]
-async fn a_door_that_says_nothing_is_a_timeout_and_a_change_may_have_happened() {
+async fn timed_out_change_has_unknown_outcome() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let control = Control::new(&[address], Duration::from_millis(100)).unwrap();
@@ -76,7 +76,7 @@ async fn a_door_that_says_nothing_is_a_timeout_and_a_change_may_have_happened() 
     assert!(matches!(change, Err(Error::Timeout { outcome_unknown: true, .. })), "{change:?}");
 }
 
-/// Takes connections and never says a word, as the doors of a stopped process do.
+/// Starts a listener that accepts connections and never replies, like a stopped process.
 async fn silent_listener() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -84,7 +84,7 @@ async fn silent_listener() -> (TcpListener, String) {
 }
 
 #[tokio::test]
-async fn others_answer_for_endpoints_that_hang_and_the_one_that_did_is_asked_first_from_then_on() {
+async fn hedged_read_prefers_responsive_endpoint() {
     let ((_first, first), (_second, second)) = (silent_listener().await, silent_listener().await);
     let alive = mock_listener(vec![(200, EMPTY_LIST), (200, EMPTY_LIST)]).await;
     let control = control(&[first, second, alive.clone()]);
@@ -94,7 +94,7 @@ async fn others_answer_for_endpoints_that_hang_and_the_one_that_did_is_asked_fir
 }
 
 #[tokio::test]
-async fn a_change_goes_to_an_endpoint_that_answers() {
+async fn change_uses_responsive_endpoint() {
     let (_hangs, silent) = silent_listener().await;
     const GONE: &str = r#"{"error":{"code":"NOT_FOUND","message":"no namespace named \"x\""}}"#;
     let alive = mock_listener(vec![(200, "ok"), (404, GONE)]).await;
@@ -103,7 +103,7 @@ async fn a_change_goes_to_an_endpoint_that_answers() {
 }
 
 #[tokio::test]
-async fn a_change_that_finds_nobody_was_not_made() {
+async fn undelivered_change_has_known_outcome() {
     let ((_first, first), (_second, second)) = (silent_listener().await, silent_listener().await);
     let control = Control::new(&[first, second], Duration::from_millis(100)).unwrap();
     let change = control.delete_namespace("x").await;
