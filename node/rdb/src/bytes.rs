@@ -1,20 +1,20 @@
-//! Lengths, numbers and texts, of which all else is made.
+//! The primitive encodings of the RDB format: lengths, integers and strings.
 //!
 //! ```text
-//!   length   00 6 bits │ 01 14 bits │ 0x80 u32 │ 0x81 u64, big endian │ 11 and a form: no length, but a text
-//!   text     length, bytes │ form 0 i8 │ 1 i16 │ 2 i32, little endian │ 3 compressed by LZF: its length, the text's, bytes
+//!   length   00 + 6 bits │ 01 + 14 bits │ 0x80 + u32 │ 0x81 + u64, big endian │ 11 + the type of an encoded string
+//!   string   length, bytes │ type 0: i8 │ 1: i16 │ 2: i32, little endian │ 3: compressed length, length, LZF data
 //! ```
 
 use super::{Interruption, Parsed};
 
-/// The longest text that is read at once: as long as a value may be.
+/// Maximum length of a string that is read in one piece. Equal to the maximum size of a value.
 pub const TEXT_BYTES_MAX: u64 = 512 << 20;
 
-/// Bytes that are not read yet.
+/// A cursor over the input that has not been parsed yet.
 #[derive(Clone, Copy, Debug)]
 pub struct UnreadBytes<'a>(pub &'a [u8]);
 
-/// A length, or a text that is not written as itself.
+/// A decoded length field: either a length, or the type of a specially encoded string.
 enum LengthPrefix {
     Length(u64),
     Form(u8),
@@ -41,7 +41,7 @@ impl<'a> UnreadBytes<'a> {
         self.array().map(|[byte]| byte)
     }
 
-    /// A word of eight bytes, little endian.
+    /// Reads a little-endian `u64`.
     pub fn word(&mut self) -> Parsed<u64> {
         self.array().map(u64::from_le_bytes)
     }
@@ -69,7 +69,7 @@ impl<'a> UnreadBytes<'a> {
         (0..count).try_for_each(|_| self.length().map(|_| ()))
     }
 
-    /// The length of the text that comes next, if it is written as itself. Takes nothing.
+    /// Peeks at the length of the next string. Returns `None` if the string is an integer or is compressed.
     pub fn plain_length(mut self) -> Parsed<Option<u64>> {
         Ok(match self.head()? {
             LengthPrefix::Length(length) => Some(length),
@@ -77,7 +77,7 @@ impl<'a> UnreadBytes<'a> {
         })
     }
 
-    /// Passes over a text that is written as itself.
+    /// Skips a string that is neither an integer nor compressed.
     pub fn skip_text(&mut self) -> Parsed<()> {
         let length = self.length()?;
         self.bytes(length).map(|_| ())
@@ -104,10 +104,12 @@ fn bounded(length: u64) -> Parsed<u64> {
     if length > TEXT_BYTES_MAX { Err(Interruption::Bad("a text has more than 512 MiB")) } else { Ok(length) }
 }
 
-/// Undoes LZF: a byte below 32 is before that many and one more bytes as they are; the others name a place before, and how many bytes
-/// are the same as there.
+/// Decompresses LZF data. Returns `None` if the data is corrupt or does not expand to exactly `length` bytes.
+///
+/// A control byte `n` below 32 is followed by `n + 1` literal bytes. Any other control byte starts a back-reference,
+/// which has a length and an offset into the output.
 fn inflated(packed: &[u8], length: usize) -> Option<Vec<u8>> {
-    // A byte of it makes less than 90 at most.
+    // LZF expands less than 90 times. Reject a larger claim before allocating memory for it.
     if length / 90 > packed.len() {
         return None;
     }
@@ -131,7 +133,7 @@ fn inflated(packed: &[u8], length: usize) -> Option<Vec<u8>> {
         if count + 2 <= back + 1 {
             out.extend_from_within(from..from + count + 2);
         } else {
-            // What is copied is partly written by this very copy.
+            // The source overlaps the destination, so copy one byte at a time.
             (from..from + count + 2).for_each(|from| out.push(out[from]));
         }
     }

@@ -1,8 +1,10 @@
-//! Timers of tasks that look at something from time to time. Those of one thread end together, and what an idle node costs is how
-//! often its threads wake up.
+//! Timer alignment for periodic tasks.
 //!
-//! They end at multiples of 64 ms since the runtime's start. tokio keeps what is further away than that in slots of 64 ms, and wakes up
-//! twice for a timer that ends within one: for the slot, and for the timer.
+//! The CPU cost of an idle node depends on how often its threads wake up, so the deadlines of one thread are aligned to
+//! expire together, at multiples of 64 ms since the runtime started. tokio keeps timers that are more than 64 ms away
+//! in 64 ms slots. An unaligned timer therefore wakes the thread twice: once for its slot and once for its deadline.
+//!
+//! On a thread that has not called [`begin`], deadlines are not aligned.
 
 use std::cell::Cell;
 use std::io;
@@ -11,41 +13,44 @@ use tokio::time::Instant;
 
 const SLOT: Duration = Duration::from_millis(64);
 
-/// How far the moments lie apart at which what has time is done.
+/// Alignment for deadlines that are not urgent: 512 ms.
 const COARSE_INTERVAL: Duration = SLOT.saturating_mul(8);
 
 thread_local! {
     static BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// A runtime of one thread.
+/// A single-threaded tokio runtime that aligns the deadlines of its tasks.
 pub struct Runtime {
     tokio: tokio::runtime::Runtime,
     began: Instant,
 }
 
 impl Runtime {
+    /// Builds the runtime, with I/O and timers enabled.
     pub fn new() -> io::Result<Runtime> {
         let began = Instant::now();
         Ok(Runtime { tokio: tokio::runtime::Builder::new_current_thread().enable_all().build()?, began })
     }
 
+    /// Returns a handle for spawning tasks onto this runtime.
     pub fn handle(&self) -> &tokio::runtime::Handle {
         self.tokio.handle()
     }
 
+    /// Runs `task` to completion on the current thread.
     pub fn block_on<T>(&self, task: impl Future<Output = T>) -> T {
         begin(self.began);
         self.tokio.block_on(task)
     }
 }
 
-/// From now on the timers of this thread are those of a runtime that began then.
+/// Aligns this thread's deadlines to a runtime that started at `began`.
 pub fn begin(began: Instant) {
     BEGAN.set(Some(began));
 }
 
-/// So long after that moment, or up to 64 ms later.
+/// Returns the first aligned deadline at or after `then + time`. It is at most 64 ms late.
 pub fn after(then: Instant, time: Duration) -> Instant {
     let Some(began) = BEGAN.get() else { return then + time };
     let due = then.saturating_duration_since(began) + time;
@@ -53,14 +58,14 @@ pub fn after(then: Instant, time: Duration) -> Instant {
     began + SLOT * u32::try_from(slots).unwrap_or(u32::MAX)
 }
 
-/// Then, or up to 512 ms later, together with all of the thread that has as much time.
+/// Delays the deadline `then` by up to 512 ms, so that the thread's non-urgent timers expire together.
 pub fn unhurried(then: Instant) -> Instant {
     let Some(began) = BEGAN.get() else { return then };
     let times = then.saturating_duration_since(began).as_millis().div_ceil(COARSE_INTERVAL.as_millis());
     began + COARSE_INTERVAL * u32::try_from(times).unwrap_or(u32::MAX)
 }
 
-/// Then, or up to so much earlier where other timers end.
+/// Returns the last aligned deadline at or before `then`, or `then` itself if that would be more than `early` too soon.
 pub fn before(then: Instant, early: Duration) -> Instant {
     let Some(began) = BEGAN.get() else { return then };
     let slots = then.saturating_duration_since(began).as_millis() / SLOT.as_millis();
