@@ -167,14 +167,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_packed_comes_out() {
+    fn lzf_expands_valid_input_and_rejects_corrupt_input() {
         assert_eq!(inflated(b"\x00a\xe0\x04\x00", 14).map(|text| text.len()), Some(14));
         assert_eq!(inflated(b"\xe0\x04\x00", 13), None, "nothing is there to go back to");
         assert_eq!(inflated(b"\x00a\xe0\xff\x00", 1 << 30), None);
     }
 
     #[test]
-    fn lengths_are_read_as_they_were_written() {
+    fn lengths_round_trip() {
         for length in [0, 63, 64, 16383, 16384, u64::from(u32::MAX), 1 << 32, u64::MAX] {
             let mut out = Vec::new();
             put_length(length, &mut out);

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_end_together_and_none_too_early() {
+    fn deadlines_are_aligned_within_their_tolerance() {
         let now = Instant::now();
         begin(now);
         let ends = |since: u64, time: u64| {
