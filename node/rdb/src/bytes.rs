@@ -54,14 +54,14 @@ impl<'a> UnreadBytes<'a> {
             2 if first == 0x80 => LengthPrefix::Length(u64::from(u32::from_be_bytes(self.array()?))),
             2 if first == 0x81 => LengthPrefix::Length(u64::from_be_bytes(self.array()?)),
             3 => LengthPrefix::Form(first & 63),
-            _ => return Err(Interruption::Bad("a length has a form that is not known")),
+            _ => return Err(Interruption::Bad("unknown length encoding")),
         })
     }
 
     pub fn length(&mut self) -> Parsed<u64> {
         match self.head()? {
             LengthPrefix::Length(length) => Ok(length),
-            LengthPrefix::Form(_) => Err(Interruption::Bad("there is a text where a length should be")),
+            LengthPrefix::Form(_) => Err(Interruption::Bad("expected a length, found an encoded string")),
         }
     }
 
@@ -93,15 +93,15 @@ impl<'a> UnreadBytes<'a> {
             LengthPrefix::Form(3) => {
                 let (packed, length) = (bounded(self.length()?)?, bounded(self.length()?)?);
                 let text = inflated(self.bytes(packed)?, length as usize);
-                text.ok_or(Interruption::Bad("a compressed text is damaged"))
+                text.ok_or(Interruption::Bad("corrupt compressed string"))
             }
-            LengthPrefix::Form(_) => Err(Interruption::Bad("a text has a form that is not known")),
+            LengthPrefix::Form(_) => Err(Interruption::Bad("unknown string encoding")),
         }
     }
 }
 
 fn bounded(length: u64) -> Parsed<u64> {
-    if length > TEXT_BYTES_MAX { Err(Interruption::Bad("a text has more than 512 MiB")) } else { Ok(length) }
+    if length > TEXT_BYTES_MAX { Err(Interruption::Bad("string is larger than 512 MiB")) } else { Ok(length) }
 }
 
 /// Decompresses LZF data. Returns `None` if the data is corrupt or does not expand to exactly `length` bytes.
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn lzf_expands_valid_input_and_rejects_corrupt_input() {
         assert_eq!(inflated(b"\x00a\xe0\x04\x00", 14).map(|text| text.len()), Some(14));
-        assert_eq!(inflated(b"\xe0\x04\x00", 13), None, "nothing is there to go back to");
+        assert_eq!(inflated(b"\xe0\x04\x00", 13), None, "back-reference before the start of the output");
         assert_eq!(inflated(b"\x00a\xe0\xff\x00", 1 << 30), None);
     }
 
