@@ -26,26 +26,26 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio::time::sleep_until;
 
-/// Largest answer that is read: the status of a thousand nodes is a tenth of it.
+/// Maximum size of a response body: about ten times the status of a 1000-node cluster.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
-/// Control doors remembered beside those given.
+/// Maximum number of learned endpoints, in addition to the configured ones.
 const LEARNED_MAX: usize = 64;
 
-/// How long the endpoint asked first may take before others are asked as well; a third of a shorter deadline. A healthy node
-/// answers for a cluster in which another one hangs within 0.8 s.
+/// Delay before a read is also sent to other endpoints, capped at a third of the timeout. A healthy node responds
+/// within 0.8 s even if another node in its cluster hangs.
 const HEDGE_DELAY: Duration = Duration::from_secs(1);
 
-/// Endpoints that are asked as well at one time.
+/// Maximum number of endpoints added in each round of hedging.
 const MAX_CONCURRENT_ATTEMPTS: usize = 8;
 
-/// For how long an endpoint that answered is taken to be one that answers.
+/// Time for which an endpoint is considered responsive after its last response.
 const RESPONSIVE_PERIOD: Duration = Duration::from_secs(1);
 
-/// How long one connection may take to come about.
+/// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A handle to the control API of a cluster. Clones share what they learn.
+/// A client of a cluster's control API. Clones share the list of known endpoints.
 #[derive(Clone, Debug)]
 pub struct Control {
     http: reqwest::Client,
@@ -56,14 +56,18 @@ pub struct Control {
     login: Option<Login>,
 }
 
-/// One try of one request, for whoever wants to see it.
+/// One attempt of one request, as passed to the callback of [`Control::watched`].
 #[derive(Clone, Copy, Debug)]
 pub struct Exchange<'a> {
+    /// The HTTP method.
     pub method: &'a str,
+    /// The full request URL.
     pub url: &'a str,
+    /// The request body.
     pub sent: &'a [u8],
-    /// HTTP status and body, or why there is none.
+    /// The HTTP status and body, or the reason that there was no response.
     pub response: Result<(u16, &'a [u8]), &'a str>,
+    /// Duration of the attempt.
     pub took: Duration,
 }
 
@@ -80,12 +84,12 @@ impl std::fmt::Debug for Watcher {
 
 #[derive(Debug)]
 struct KnownEndpoints {
-    /// Base URLs: those given, then those learned.
+    /// Base URLs: the configured endpoints first, then the learned ones.
     endpoints: Vec<String>,
     given: usize,
-    /// Index of the one that answered last.
+    /// Index of the endpoint that responded last.
     last: usize,
-    /// When that was; none: no answer yet.
+    /// Time of the last response, if there has been one.
     responded_at: Option<Instant>,
     /// The cluster's failure timeout, once a response has reported it.
     failure_timeout: Option<FailureTimeout>,
@@ -94,17 +98,17 @@ struct KnownEndpoints {
 /// An endpoint's base URL, the HTTP status and the body.
 type HttpResponse = (String, u16, Vec<u8>);
 
-/// How one try went: the endpoint's base URL, and the HTTP status with the body or why there is none.
+/// The outcome of one attempt: the endpoint's base URL, and either the HTTP status and body or the error.
 type Tried = (String, Result<(u16, Vec<u8>), reqwest::Error>);
 
 impl Control {
-    /// `endpoints` are `host:port` or `http://host:port`, at least one. `timeout` is for a whole call, all tries together.
-    /// Nothing is connected yet.
+    /// Creates a client without connecting. `endpoints` must have at least one `host:port` or `http://host:port`.
+    /// `timeout` covers all attempts of one call.
     pub fn new(endpoints: &[String], timeout: Duration) -> Result<Control, Error> {
         Control::new_by(endpoints, timeout, None)
     }
 
-    /// The same, for endpoints that may be `https://host:port`: those need `tls`.
+    /// Creates a client like [`Control::new`], but also accepts `https://host:port` endpoints, which require `tls`.
     pub fn new_by(endpoints: &[String], timeout: Duration, tls: Option<&Tls>) -> Result<Control, Error> {
         let mut urls = Vec::new();
         for endpoint in endpoints {
@@ -120,7 +124,7 @@ impl Control {
             return Err(Error::Endpoint { endpoint: url.clone(), why: "nothing says whom to trust".into() });
         }
         let failed = |error: &dyn std::error::Error| Error::Malformed { endpoint: urls[0].clone(), why: root(error) };
-        // Without this the machine's authorities would be read, which a plain connection has no use for.
+        // Without TLS, use an empty root store to avoid loading the system's CA certificates.
         let tls = tls.cloned().map_or_else(Tls::unused, Ok).map_err(|error| failed(&error))?;
         let http = reqwest::Client::builder()
             .no_proxy()
@@ -139,17 +143,17 @@ impl Control {
         Ok(Control { http, timeout, scales_timeout: false, known, watcher: None, login: None })
     }
 
-    /// The same, with every try told to `watch`.
+    /// Sets a callback that is invoked for every attempt.
     pub fn watched(self, watch: impl Fn(&Exchange<'_>) + Send + Sync + 'static) -> Control {
         Control { watcher: Some(Watcher(Arc::new(watch))), ..self }
     }
 
-    /// The same, as somebody. All endpoints are told, those too that are learned later.
+    /// Sets the credentials. They are sent to every endpoint, including those learned later.
     pub fn logged_in(self, login: Option<Login>) -> Control {
         Control { login, ..self }
     }
 
-    /// The same with another deadline, sharing what is learned.
+    /// Sets the timeout. The known endpoints remain shared with other clones.
     pub fn with_timeout(self, timeout: Duration) -> Control {
         Control { timeout, ..self }
     }
@@ -165,13 +169,13 @@ impl Control {
         failure_timeout.map_or(self.timeout, |failure_timeout| failure_timeout.scale(self.timeout))
     }
 
-    /// The base URL that answered last; before any answer, the first given.
+    /// Returns the base URL of the endpoint that responded last, or of the first endpoint if none has responded yet.
     pub fn endpoint(&self) -> String {
         let known = self.known();
         known.endpoints[known.last].clone()
     }
 
-    /// The control door of another node, `host:port`, as an endpoint that is spoken to as the one that answered last.
+    /// Converts another node's control API `host:port` into an endpoint with the same scheme as the current one.
     pub fn beside(&self, address: &str) -> String {
         match is_https(&self.endpoint()) {
             true => format!("https://{address}"),
@@ -198,7 +202,7 @@ impl Control {
         decode(endpoint, status, &body)
     }
 
-    /// One request to the first endpoint that takes it.
+    /// Sends a request. A read is hedged across endpoints; a change is delivered at most once.
     async fn send(
         &self,
         method: Method,
@@ -212,7 +216,7 @@ impl Control {
             return self.hedged_get(path, deadline, expired).await;
         }
         if !self.responded_recently() {
-            // Finds an endpoint that answers, without anything being changed.
+            // Find a responsive endpoint first, using a request that has no side effects.
             self.hedged_get("/healthz", deadline, expired.as_mut()).await?;
         }
         self.change_once(method, path, body.unwrap_or_default(), deadline, expired).await
@@ -242,7 +246,8 @@ impl Control {
         }
     }
 
-    /// A read: of the endpoint that answered last, and of the others while it is silent.
+    /// Sends a `GET` to the endpoint that responded last, and to the others if it is slow or fails. Returns the first
+    /// response.
     async fn hedged_get(
         &self,
         path: &str,
@@ -283,7 +288,7 @@ impl Control {
                         distrusted = distrusted.or(why.map(|why| Error::Distrusted { endpoint: short(&endpoint), why }));
                         are_others_left = start_attempt(&mut tries, &mut silent, 1);
                     }
-                    // A try that panicked has no answer either.
+                    // Treat an attempt that panicked as one with no response.
                     Some(Err(_)) => {}
                     None => break,
                 },
@@ -303,7 +308,7 @@ impl Control {
         }
     }
 
-    /// A change: one endpoint after the other, until it may have arrived.
+    /// Sends a change to each endpoint in turn, and stops as soon as the request may have been delivered.
     async fn change_once(
         &self,
         method: Method,
@@ -344,7 +349,7 @@ impl Control {
         Err(Error::Unreachable { tried })
     }
 
-    /// One try of one request, told to whoever watches, also when nobody waits for it any more.
+    /// Makes one attempt and reports it to the watcher, even if the attempt is cancelled.
     async fn exchange(
         &self,
         method: Method,
@@ -384,7 +389,7 @@ impl Control {
         known.endpoints.len() == 1 || known.responded_at.is_some_and(|at| at.elapsed() < RESPONSIVE_PERIOD)
     }
 
-    /// Endpoints in the order to ask: last answered, then as known.
+    /// Returns the endpoints in the order to try: the one that responded last, then the rest in their original order.
     fn order(&self) -> Vec<String> {
         let known = self.known();
         let mut order = known.endpoints.clone();
@@ -401,12 +406,12 @@ impl Control {
     }
 
     fn known(&self) -> MutexGuard<'_, KnownEndpoints> {
-        // A panic elsewhere cannot leave a list of addresses half-made.
+        // Ignore poisoning, because a panic cannot leave the endpoint list inconsistent.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Tells a watcher of one try, at the latest when it is given up.
+/// Reports one attempt to the watcher. An attempt that is cancelled is reported on drop.
 struct ExchangeReport<'a> {
     watch: &'a ExchangeWatcher,
     method: Method,
@@ -434,7 +439,7 @@ impl Drop for ExchangeReport<'_> {
     }
 }
 
-/// Sends and reads the whole answer, at most [`BODY_BYTES_MAX`] of it.
+/// Sends the request and reads the response. Stops reading once the body exceeds [`BODY_BYTES_MAX`].
 async fn exchange(request: reqwest::RequestBuilder) -> Result<(u16, Vec<u8>), reqwest::Error> {
     let mut response = request.send().await?;
     let status = response.status().as_u16();
@@ -442,7 +447,7 @@ async fn exchange(request: reqwest::RequestBuilder) -> Result<(u16, Vec<u8>), re
     while let Some(chunk) = response.chunk().await? {
         body.extend_from_slice(&chunk);
         if body.len() > BODY_BYTES_MAX {
-            // Cut short, it is no JSON any more and is reported as such.
+            // The truncated body fails to parse as JSON, and is reported as malformed.
             break;
         }
     }
@@ -457,7 +462,7 @@ fn decode<T: DeserializeOwned>(endpoint: String, status: u16, body: &[u8]) -> Re
             Err(_) => Error::Malformed { endpoint, why: format!("HTTP status {status} without an error of dcache") },
         });
     }
-    // The version first: a body of another version need not fit our types.
+    // Check the API version first, because another version's body may not deserialize into these types.
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Header {

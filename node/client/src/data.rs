@@ -1,7 +1,7 @@
-//! RESP over one TCP connection to a gateway door: any key, whichever node owns it.
+//! A RESP client that uses one TCP connection to a gateway port, which serves any key regardless of which node owns it.
 //!
-//! Requests are written while replies are read, so a pipeline of any depth cannot lock both sides up. A connection that failed
-//! in the middle of a call is not used again: what would come next on it belongs to the call before.
+//! Replies are read while requests are still being written, so a pipeline of any depth cannot deadlock. A connection
+//! that fails during a call is never reused, because the next bytes on it would belong to that call.
 
 use crate::tls::{DataStream, Distrust, Tls};
 use crate::{Error, root};
@@ -13,29 +13,29 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Bytes asked for at least at each read.
+/// Minimum free buffer space for each read.
 const READ_BYTES: usize = 64 << 10;
 
-/// One connection.
+/// A RESP connection to one node.
 #[derive(Debug)]
 pub struct Data {
     stream: DataStream,
     address: String,
     timeout: Duration,
     limits: Limits,
-    /// Received, not yet parsed.
+    /// Bytes that have been received but not parsed yet.
     received: Vec<u8>,
     is_broken: bool,
 }
 
 impl Data {
-    /// Connects to the first of `addresses` (`host:port`) that takes the connection. `timeout` is for connecting, and then for
+    /// Connects to the first of `addresses` (`host:port`) that accepts. `timeout` applies to connecting, and then to
     /// each call.
     pub async fn connect(addresses: &[String], timeout: Duration) -> Result<Data, Error> {
         Data::connect_by(addresses, timeout, None).await
     }
 
-    /// The same, by TLS if there is one.
+    /// Connects like [`Data::connect`], using TLS if `tls` is set.
     pub async fn connect_by(addresses: &[String], timeout: Duration, tls: Option<&Tls>) -> Result<Data, Error> {
         let begun = Instant::now();
         let mut tried = Vec::new();
@@ -57,17 +57,17 @@ impl Data {
         Err(Error::Unreachable { tried })
     }
 
-    /// The gateway door this is connected to.
+    /// Returns the address of the connected gateway port.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// The connection itself, for what is no request and reply, and what came on it already.
+    /// Returns the underlying stream and any unparsed bytes, for traffic that is not request and reply.
     pub fn into_stream(self) -> (impl AsyncRead + AsyncWrite + Send + Unpin, Vec<u8>) {
         (self.stream, self.received)
     }
 
-    /// One command, its reply. An error reply is [`Value::Error`], not an `Err`.
+    /// Sends one command and returns its reply. An error reply is returned as [`Value::Error`], not as `Err`.
     pub async fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<Value, Error> {
         let mut bytes = Vec::new();
         encode_request(args, &mut bytes);
@@ -75,15 +75,14 @@ impl Data {
         values.pop().ok_or_else(|| self.malformed("no reply".into()))
     }
 
-    /// Many commands at once, their replies in order.
+    /// Sends `requests` as a pipeline and returns their replies in order.
     pub async fn pipeline<A: AsRef<[u8]>>(&mut self, requests: &[Vec<A>]) -> Result<Vec<Value>, Error> {
         let mut bytes = Vec::new();
         requests.iter().for_each(|args| encode_request(args, &mut bytes));
         self.values(&bytes, requests.len()).await
     }
 
-    /// The same for requests that are encoded already, without building replies: `take` is handed the bytes of each one once
-    /// it is whole.
+    /// Sends a pipeline of already encoded requests, and passes the raw bytes of each complete reply to `take`.
     pub async fn pipeline_encoded(
         &mut self,
         bytes: &[u8],
@@ -111,7 +110,8 @@ impl Data {
         Ok(values)
     }
 
-    /// `next` takes one reply from the beginning of what was received, and says how long it was.
+    /// Writes `bytes` and reads `replies` replies. `next` consumes one reply from the start of its input and returns
+    /// the reply's length, or `None` if it is incomplete.
     async fn exchange(
         &mut self,
         bytes: &[u8],
@@ -119,7 +119,7 @@ impl Data {
         next: impl FnMut(&[u8]) -> Result<Option<usize>, ProtocolError>,
     ) -> Result<(), Error> {
         if self.is_broken {
-            // Nothing is sent.
+            // Nothing was sent, so the outcome is known.
             let (endpoint, why) = (self.address.clone(), "an earlier call failed".into());
             return Err(Error::Lost { endpoint, why, outcome_unknown: false });
         }
@@ -143,7 +143,8 @@ impl Data {
         let (mut reader, mut writer) = tokio::io::split(&mut self.stream);
         let (received, address) = (&mut self.received, &self.address);
         let lost = |error: std::io::Error| match Distrust::behind(&error) {
-            // A node looks at a client's certificate after the client takes the handshake for done.
+            // The node verifies the client certificate after the client considers the handshake complete, so a
+            // rejection surfaces here.
             Some(why @ Distrust::Refused(_)) => Error::Distrusted { endpoint: address.clone(), why },
             _ => Error::Lost { endpoint: address.clone(), why: root(&error), outcome_unknown: true },
         };
@@ -183,7 +184,8 @@ impl Data {
         loop {
             tokio::select! {
                 result = &mut read => return result,
-                // A server that refuses says why before it closes; so a failed write waits for what can still be read.
+                // Ignore write errors and keep reading, because a server that rejects a client sends the reason before
+                // it closes.
                 _ = &mut write, if !is_written => is_written = true,
             }
         }
@@ -196,7 +198,7 @@ impl Data {
 
 async fn open(address: &str, tls: Option<&Tls>) -> std::io::Result<DataStream> {
     let stream = TcpStream::connect(address).await?;
-    // Without it small requests wait for an acknowledgement; with an error here the call still works.
+    // Disable Nagle's algorithm, which delays small requests. The connection still works if this fails.
     let _ = stream.set_nodelay(true);
     match tls {
         None => Ok(DataStream::Plain(stream)),
@@ -210,7 +212,7 @@ mod tests {
     use super::*;
     use tokio::net::TcpListener;
 
-    /// A server that answers each read with `reply(total bytes so far)`, until that is `None`.
+    /// Starts a server that responds to each read with `reply(total bytes read)`, and closes when that returns `None`.
     async fn server(reply: fn(usize) -> Option<Vec<u8>>) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();

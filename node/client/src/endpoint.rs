@@ -1,4 +1,4 @@
-//! Control doors as people write them, and as URLs.
+//! Converts between user-supplied control API endpoints and base URLs.
 
 use crate::Error;
 use dcache_protocol::address::parse_host;
@@ -7,7 +7,7 @@ pub fn is_https(url: &str) -> bool {
     url.starts_with("https://")
 }
 
-/// `http://host:port` or `https://host:port` of an endpoint as people write it.
+/// Normalizes a user-supplied endpoint to `http://host:port` or `https://host:port`.
 pub fn base_url(endpoint: &str) -> Result<String, Error> {
     let wrong = |why: &str| Error::Endpoint { endpoint: endpoint.into(), why: why.into() };
     let address = endpoint.trim().trim_end_matches('/');
@@ -16,7 +16,7 @@ pub fn base_url(endpoint: &str) -> Result<String, Error> {
         return Err(wrong("only http and https are spoken"));
     }
     let (host, port) = address.rsplit_once(':').ok_or_else(|| wrong("write host:port, for example 127.0.0.1:7401"))?;
-    // An IPv6 address may lack its brackets, as in contexts that were saved so.
+    // Accept an IPv6 address without brackets, because some saved contexts have that form.
     let host = parse_host(host).map_err(|why| wrong(&why))?;
     if !port.parse::<u16>().is_ok_and(|port| port > 0) {
         return Err(wrong("the port is not in 1 to 65535"));

@@ -1,8 +1,8 @@
-//! Talks to a dcache node: [`Control`] is the HTTP control API, one method per call; [`Data`] is RESP over one connection
-//! to a gateway door.
+//! Clients for a dcache node: [`Control`] for the HTTP control API, and [`Data`] for RESP over one connection to a
+//! gateway port.
 //!
-//! Both are thin: bodies are `dcache_protocol`'s types, and every failure is one [`Error`] that says who was asked and whether
-//! a change may have happened all the same. What a person is told about it is the caller's business.
+//! Both are thin wrappers, and bodies use the types in `dcache_protocol`. Every failure is an [`Error`] that identifies
+//! the endpoint and whether a change may have taken effect anyway. The caller decides how to present it to the user.
 
 mod control;
 mod data;
@@ -21,40 +21,84 @@ pub use tls::{Distrust, Tls, TlsFiles};
 use dcache_protocol::control::ApiError;
 use std::time::Duration;
 
-/// Why a call did not succeed.
+/// An error from a call to a node.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Error {
-    /// An endpoint that cannot be one, or none at all.
+    /// An endpoint is invalid, or none was specified.
     #[error("{endpoint:?} is not an endpoint: {why}")]
-    Endpoint { endpoint: String, why: String },
-    /// Nobody answered; nothing was changed. Each address with its reason.
+    Endpoint {
+        /// The endpoint as it was specified.
+        endpoint: String,
+        /// The reason that it is invalid.
+        why: String,
+    },
+    /// No endpoint could be reached. Nothing was changed.
     #[error("no endpoint answered: {}", list(tried))]
-    Unreachable { tried: Vec<(String, String)> },
-    /// A node was reached, and the two sides do not trust each other; nothing was changed.
+    Unreachable {
+        /// Each address that was tried, with the reason that it failed.
+        tried: Vec<(String, String)>,
+    },
+    /// A node was reached, but the TLS handshake failed. Nothing was changed.
     #[error("{endpoint} cannot be trusted: {why}")]
-    Distrusted { endpoint: String, why: Distrust },
-    /// A file with certificates or a key is of no use.
+    Distrusted {
+        /// The node's address.
+        endpoint: String,
+        /// The reason that the handshake failed.
+        why: Distrust,
+    },
+    /// A certificate or key file cannot be used.
     #[error("cannot use {path}: {why}")]
-    TlsFile { path: String, why: String },
-    /// The deadline passed. `outcome_unknown`: the request may have taken effect.
+    TlsFile {
+        /// The path of the file.
+        path: String,
+        /// The reason that the file cannot be used.
+        why: String,
+    },
+    /// The call timed out.
     #[error("{endpoint} did not answer within {} ms", after.as_millis())]
-    Timeout { endpoint: String, after: Duration, outcome_unknown: bool },
-    /// The connection ended before the answer. `outcome_unknown`: the request may have taken effect.
+    Timeout {
+        /// The node's address.
+        endpoint: String,
+        /// The time that the call waited.
+        after: Duration,
+        /// Whether the request may have taken effect.
+        outcome_unknown: bool,
+    },
+    /// The connection closed before the response arrived.
     #[error("the connection to {endpoint} was lost before its answer: {why}")]
-    Lost { endpoint: String, why: String, outcome_unknown: bool },
-    /// The node understood and refused.
+    Lost {
+        /// The node's address.
+        endpoint: String,
+        /// The reason that the connection closed.
+        why: String,
+        /// Whether the request may have taken effect.
+        outcome_unknown: bool,
+    },
+    /// The node responded with an API error.
     #[error("{}", .0.message)]
     Api(ApiError),
-    /// Whatever answered, it did not speak the protocol.
+    /// The response does not follow the protocol.
     #[error("{endpoint} gave an answer that cannot be understood: {why}")]
-    Malformed { endpoint: String, why: String },
-    /// The node speaks another version of the control API.
+    Malformed {
+        /// The node's address.
+        endpoint: String,
+        /// A description of the problem.
+        why: String,
+    },
+    /// The node uses a different version of the control API.
     #[error("{endpoint} speaks {theirs}, this program {ours}")]
-    Version { endpoint: String, theirs: String, ours: String },
+    Version {
+        /// The node's address.
+        endpoint: String,
+        /// The node's API version.
+        theirs: String,
+        /// This client's API version.
+        ours: String,
+    },
 }
 
 impl Error {
-    /// The same of a request that could change nothing.
+    /// Clears `outcome_unknown`. Use this for a read-only request, which cannot have changed anything.
     pub fn of_read(self) -> Error {
         match self {
             Error::Timeout { endpoint, after, .. } => Error::Timeout { endpoint, after, outcome_unknown: false },
@@ -68,14 +112,14 @@ fn list(tried: &[(String, String)]) -> String {
     tried.iter().map(|(endpoint, why)| format!("{endpoint} ({why})")).collect::<Vec<_>>().join(", ")
 }
 
-/// The innermost reason of an error: what the system said.
+/// Returns the message of the root cause of `error`, in lower case.
 fn root(error: &dyn std::error::Error) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {
         innermost = source;
     }
     let text = innermost.to_string();
-    // "Connection refused (os error 111)": the number helps nobody.
+    // Strip the error number from messages such as "Connection refused (os error 111)".
     let plain = text.split(" (os error").next().unwrap_or_default();
     plain.to_lowercase()
 }

@@ -1,16 +1,19 @@
-//! Who a client says it is, to the control API and to doors of data.
+//! Credentials for the control API and the data ports.
 
 use reqwest::RequestBuilder;
 use std::fmt;
 
-/// A secret with what belongs to it.
+/// The credentials with which a client authenticates.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Login {
+    /// A user name and password.
     Password {
+        /// The user name.
         user: String,
+        /// The password, in plaintext.
         password: String,
     },
-    /// It says itself whose it is.
+    /// An API token, which identifies its user.
     Token(String),
 }
 
@@ -23,7 +26,7 @@ impl Login {
     }
 }
 
-/// Without the secret, which must not get into logs.
+/// Omits the secret, which must not appear in logs.
 impl fmt::Debug for Login {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,4 +1,4 @@
-//! Speaking to nodes by TLS: whom this program trusts, who it is itself, and why a certificate will not do.
+//! Client-side TLS: trusted CAs, the client certificate, and the reasons that a handshake can fail.
 
 use crate::Error;
 use rustls::crypto::aws_lc_rs::default_provider;
@@ -17,20 +17,21 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Files in PEM form.
+/// Paths of the PEM files for a TLS client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// Authorities that nodes' certificates may be of; none: those that this machine trusts.
+    /// The CA certificates used to verify nodes. If `None`, the system's trust store is used.
     pub ca: Option<PathBuf>,
-    /// The certificate by which this program says who it is, and its key.
+    /// The client certificate and its private key, for mutual TLS.
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
-/// How nodes are spoken to by TLS. Clones share what was read.
+/// A TLS client configuration. Clones share the loaded certificates.
 #[derive(Clone, Debug)]
 pub struct Tls(Arc<ClientConfig>);
 
 impl Tls {
+    /// Loads the certificates and the key named in `files`.
     pub fn new(files: &TlsFiles) -> Result<Tls, Error> {
         let failed = |path: Option<&Path>| {
             let path = path.map_or("this machine's authorities".into(), |path| path.display().to_string());
@@ -61,7 +62,7 @@ impl Tls {
         Ok(Tls(Arc::new(config)))
     }
 
-    /// For plain connections: nothing is read, and nobody is trusted.
+    /// Returns a placeholder for unencrypted connections. It reads no files and trusts no CA.
     pub(crate) fn unused() -> Result<Tls, rustls::Error> {
         let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
         let builder = builder.with_safe_default_protocol_versions()?;
@@ -72,7 +73,7 @@ impl Tls {
         (*self.0).clone()
     }
 
-    /// Makes this side's part of a handshake with the node at `address`, whose certificate has to be for the host in it.
+    /// Performs the client handshake with the node at `address`. The node's certificate must be valid for that host.
     pub(crate) async fn connect(&self, address: &str, stream: TcpStream) -> io::Result<DataStream> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_string()).map_err(io::Error::other)?;
@@ -90,17 +91,21 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     }
 }
 
-/// Why two sides that reached each other do not trust each other.
+/// The reason that a TLS handshake failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Distrust {
-    /// No authority that this program trusts signed the node's certificate.
+    /// The node's certificate was not signed by a trusted CA.
     UnknownAuthority,
-    /// The certificate is for these names, and not for the one the node was reached by.
+    /// The node's certificate is not valid for the requested host. Contains the names for which it is valid, if they
+    /// are known.
     OtherName(Vec<String>),
+    /// The node's certificate has expired.
     Expired,
+    /// The node's response is not TLS.
     NotTls,
-    /// The node wants a certificate of this program, or another one.
+    /// The node requires a client certificate, or rejected the one presented. Contains the name of the TLS alert.
     Refused(String),
+    /// Any other TLS error, with its message.
     Other(String),
 }
 
@@ -119,12 +124,12 @@ impl fmt::Display for Distrust {
 }
 
 impl Distrust {
-    /// Looks for it behind an error of a connection.
+    /// Searches the source chain of a connection error for a TLS failure.
     pub(crate) fn behind(error: &(dyn std::error::Error + 'static)) -> Option<Distrust> {
         if let Some(error) = error.downcast_ref::<rustls::Error>() {
             return Some(Distrust::of(error));
         }
-        // An I/O error does not name what it was made of as its source.
+        // `io::Error::source` skips the error that it wraps, so inspect that error directly.
         let inner = error.downcast_ref::<io::Error>().and_then(|error| error.get_ref());
         let inner = inner.and_then(|inner| Distrust::behind(inner));
         inner.or_else(|| Distrust::behind(error.source()?))
@@ -136,7 +141,7 @@ impl Distrust {
                 CertificateError::UnknownIssuer => Distrust::UnknownAuthority,
                 CertificateError::NotValidForName => Distrust::OtherName(Vec::new()),
                 CertificateError::NotValidForNameContext { presented, .. } => {
-                    // As `DnsName("a.internal")` and `IpAddress(10.0.0.1)`.
+                    // The names are formatted as `DnsName("a.internal")` or `IpAddress(10.0.0.1)`.
                     let plain = |name: &String| {
                         let inner = name.split_once('(').map_or(name.as_str(), |(_, rest)| rest.trim_end_matches(')'));
                         inner.trim_matches('"').to_string()
@@ -159,7 +164,7 @@ impl Distrust {
     }
 }
 
-/// A connection to a data door.
+/// A RESP connection, with or without TLS.
 #[derive(Debug)]
 pub(crate) enum DataStream {
     Plain(TcpStream),

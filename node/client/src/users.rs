@@ -1,4 +1,4 @@
-//! The control API about users.
+//! Control API calls for users.
 
 use crate::{Control, Error};
 use dcache_protocol::control::{
@@ -7,38 +7,39 @@ use dcache_protocol::control::{
 use reqwest::Method;
 
 impl Control {
+    /// Lists all users.
     pub async fn users(&self) -> Result<Vec<UserStatus>, Error> {
         Ok(self.read::<List<UserStatus>>("/v1/users").await?.items)
     }
 
-    /// Creates users or changes their rules, all or none.
+    /// Creates users or changes their rules, atomically.
     pub async fn change_users(&self, change: &UserChange) -> Result<Vec<UserStatus>, Error> {
         Ok(self.change::<_, List<UserStatus>>(Method::POST, "/v1/users", Some(change)).await?.items)
     }
 
-    /// Answers what the user was.
+    /// Deletes a user and returns its last status.
     pub async fn delete_user(&self, name: &str) -> Result<UserStatus, Error> {
         self.change(Method::DELETE, &path(name), None::<&()>).await
     }
 
-    /// Whether a user may run a command, which is not run.
+    /// Checks whether a user is allowed to run `command`, without running it.
     pub async fn can(&self, name: &str, command: &[String]) -> Result<UserCheckResult, Error> {
         let question = UserCheckRequest { command: command.to_vec() };
         self.change(Method::POST, &format!("{}/can", path(name)), Some(&question)).await
     }
 
-    /// Lines of an ACL file, with hashes of passwords.
+    /// Returns all users as the lines of an ACL file, including their password hashes.
     pub async fn export_users(&self) -> Result<Vec<String>, Error> {
         Ok(self.read::<UserExport>("/v1/user-export").await?.lines)
     }
 
-    /// What the node that answers has refused to users.
+    /// Returns the ACL denials that the responding node has recorded.
     pub async fn user_log(&self) -> Result<Vec<UserRefusal>, Error> {
         Ok(self.read::<List<UserRefusal>>("/v1/user-log").await?.items)
     }
 }
 
-/// A user's name may have any character but a space.
+/// Returns a user's API path. The name is percent-encoded, because it may contain any character except a space.
 fn path(name: &str) -> String {
     let mut path = String::from("/v1/users/");
     for byte in name.bytes() {

@@ -1,8 +1,9 @@
-//! This node as a member: what it acts on, how a change is agreed, and what it answers to other nodes' calls.
+//! This node's view of the cluster: its current metadata, proposals to change it, and the handlers for peer RPCs.
 //!
-//! A standalone node agrees with itself: commands apply at once and are kept in `node.json`. A member agrees through the
-//! metadata log (`node/raft`). Either way the result reaches the control machine as [`ControlInput::Committed`]. Forming and joining are in
-//! `bootstrap.rs`, collecting figures from all nodes in `query/status.rs`.
+//! A standalone node applies each command immediately and stores the result in `node.json`. A cluster member commits
+//! commands through the metadata log (`node/raft`). In both cases the result reaches the control state machine as
+//! [`ControlInput::Committed`]. See `cluster/bootstrap.rs` for forming and joining a cluster, and
+//! `cluster/query/status.rs` for collecting stats from all nodes.
 
 pub mod bootstrap;
 pub mod certificates;
@@ -44,64 +45,64 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Pause between two tries to reach the leader.
+/// Delay between attempts to reach the leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Shared by the control loop, the peers door and the HTTP API.
+/// Cluster state shared by the control loop, the peer listener and the control API.
 pub struct Cluster {
     pub shared: Arc<Shared>,
     pub peers: Arc<Peers>,
     pub(crate) identity: Mutex<Identity>,
     pub(crate) me: RwLock<NodeRecord>,
     pub(crate) log: RwLock<Option<MetadataLog>>,
-    /// What this node acts on now.
+    /// The metadata that is currently in effect on this node.
     acting: watch::Sender<Arc<Metadata>>,
-    /// What a standalone node applied last, perhaps a moment before it acts on it.
+    /// The metadata that a standalone node applied last. It can be briefly ahead of `acting`.
     applied: Mutex<Option<Arc<Metadata>>>,
     pub(crate) inputs: mpsc::UnboundedSender<ControlInput>,
     beats: mpsc::UnboundedSender<heartbeat::HeartbeatInput>,
-    /// The heartbeat thread's.
+    /// Handle to the heartbeat thread's runtime.
     pub heartbeats: tokio::runtime::Handle,
-    /// One forming or joining at a time.
+    /// Held during `cluster init` and `cluster recover`, so that only one of them runs at a time.
     pub(crate) forming: tokio::sync::Mutex<()>,
-    /// The control thread's.
+    /// Handle to the control thread's runtime.
     pub(crate) runtime: tokio::runtime::Handle,
-    /// Who leads, as others say, for a node whose own log stopped.
+    /// The leader as reported by other nodes. Used while this node's own metadata log is stopped.
     pub(crate) leader_hint: Mutex<Option<NodeId>>,
-    /// As leader: by how much the p99 of clients rose since the operation under way began.
+    /// Increase in client p99 latency since the current operation started, in microseconds. Updated only on the leader.
     pub(crate) p99_rise_us: Mutex<i64>,
-    /// The process is about to end, and asks for no lease any more.
+    /// Set when the process is about to exit and has stopped renewing its lease.
     pub(crate) is_leaving: AtomicBool,
-    /// Others may serve in this node's place what it is to take back.
+    /// Set while other nodes may be serving partitions that should fail back to this node.
     pub(crate) wants_failback: AtomicBool,
-    /// Why the process is to end.
+    /// The reason that the process must exit, once there is one.
     pub(crate) shutdown_reason: watch::Sender<Option<ShutdownReason>>,
     pub(crate) speeds: Mutex<Option<crate::cluster::operations::Speed>>,
     pub(crate) first_sync: FirstSync,
 }
 
-/// Why a process ends without a signal.
+/// A reason, other than a signal, for the process to exit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ShutdownReason {
-    /// The cluster has this node no more.
+    /// The node was removed from the cluster.
     Removed,
-    /// It is to make room for a new one of the same node.
+    /// The node was asked to restart.
     Restart,
-    /// The cluster has agreed on things that this build may not be able to read.
+    /// The cluster's protocol level is higher than this build supports, so the metadata may be unreadable.
     Outdated { level: u16 },
 }
 
-/// Who leads, as this node knows it.
+/// This node's view of the metadata log's leadership.
 #[derive(Clone, Debug, Default)]
 pub struct Lead {
     pub leader: Option<NodeId>,
-    /// Whether metadata can change now, as far as this node can tell.
+    /// Whether the metadata log has a quorum and can commit changes, as far as this node knows.
     pub quorum: bool,
     pub voters: Vec<NodeId>,
 }
 
 impl Cluster {
-    /// `runtime` is the control thread's, `heartbeats` the heartbeat thread's.
+    /// Creates the cluster state. `runtime` belongs to the control thread and `heartbeats` to the heartbeat thread.
     pub fn new(
         shared: Arc<Shared>,
         identity: Identity,
@@ -138,7 +139,8 @@ impl Cluster {
         self.acting.borrow().clone()
     }
 
-    /// Has this process make room for a new one, if it is the one that is meant. What is agreed on may still tell of the one before it.
+    /// Requests a restart if `process` is this process's incarnation. The check is needed because the committed
+    /// metadata may still name the previous process.
     pub(crate) fn start_again(&self, process: Incarnation) {
         if process == self.shared.core.config().incarnation
             && self.shutdown_reason.send_replace(Some(ShutdownReason::Restart)).is_none()
@@ -147,7 +149,8 @@ impl Cluster {
         }
     }
 
-    /// The cluster goes on without this node, which must not come back as if it had been away.
+    /// Records this node's removal in `node.json` and requests a shutdown. A removed node must not rejoin as if it had
+    /// only been down.
     fn note_removed(&self) {
         let mut identity = self.identity.lock();
         identity.state.is_removed = true;
@@ -157,7 +160,8 @@ impl Cluster {
         self.shutdown_reason.send_replace(Some(ShutdownReason::Removed));
     }
 
-    /// For the next start, which may be another build's.
+    /// Saves the cluster's protocol level in `node.json`, so that an older build refuses to start with this data
+    /// directory.
     fn note_level(&self, level: u16) {
         let mut identity = self.identity.lock();
         if identity.state.level >= level {
@@ -173,7 +177,7 @@ impl Cluster {
         self.acting.subscribe()
     }
 
-    /// Called by the control loop when it publishes.
+    /// Puts `metadata` into effect on this node. Called by the control loop each time it publishes metadata.
     pub fn acts_on(&self, metadata: Arc<Metadata>) {
         let has_me = |metadata: &Metadata| metadata.is_formed() && metadata.nodes.contains_key(&self.shared.id);
         if metadata.is_formed() && !has_me(&metadata) && has_me(&self.metadata()) {
@@ -184,7 +188,7 @@ impl Cluster {
         self.acting.send_replace(metadata);
     }
 
-    /// Whether this node was taken into a cluster, formed or being formed.
+    /// Returns `true` if this node belongs to a cluster, including one that is still being formed.
     pub fn is_member(&self) -> bool {
         self.identity.lock().state.cluster.is_some()
     }
@@ -210,14 +214,15 @@ impl Cluster {
         }
     }
 
-    /// Opens the metadata log in the data directory and feeds what it commits to the control loop.
+    /// Opens the metadata log in the data directory and forwards its committed state to the control loop.
     pub async fn open_log(self: &Arc<Cluster>) -> Result<(), ApiError> {
         let log = self.make_log(false).await?;
         self.runtime.spawn(self.clone().follow_log(log));
         Ok(())
     }
 
-    /// Opens the log, maybe after a write to it failed, and takes part in it.
+    /// Opens the metadata log and starts participating in Raft. Set `had_write_failure` when reopening after a failed
+    /// write.
     pub(crate) async fn make_log(self: &Arc<Cluster>, had_write_failure: bool) -> Result<MetadataLog, ApiError> {
         let dir = self.identity.lock().raft_dir();
         let transport = Arc::new(RaftTransport {
@@ -243,7 +248,8 @@ impl Cluster {
         Ok(log)
     }
 
-    /// Until the log is shut down. One that stopped by itself is opened again when its disk allows it.
+    /// Forwards commits and leadership changes to the control loop until the log is shut down. If the log stops on an
+    /// error, it is reopened once the disk is writable again.
     async fn follow_log(self: Arc<Cluster>, mut log: MetadataLog) {
         loop {
             let (mut committed, mut leadership) = (log.committed(), log.leadership());
@@ -275,16 +281,17 @@ impl Cluster {
             self.note_level(metadata.level);
         }
         let leadership = ControlInput::Leadership { leader };
-        // A log that is opened again begins with an earlier state than the one this node acts on.
+        // A reopened log starts from an older state than the one in effect, so ignore older epochs.
         let has_changed = metadata.is_formed() && metadata.epoch >= self.metadata().epoch;
         let committed = has_changed.then(|| ControlInput::Committed(metadata.clone()));
         for input in committed.into_iter().chain([leadership]) {
-            // The control loop ends only with the process.
+            // The send fails only if the process is exiting.
             let _ = self.inputs.send(input);
         }
     }
 
-    /// Has `command` agreed, wherever the leader is. `Ok(Err(..))`: agreed that it changes nothing.
+    /// Proposes `command`, forwarding it to the leader if necessary, and waits for it to commit. Returns `Ok(Err(..))`
+    /// if the command was committed but refused, which leaves the metadata unchanged.
     pub async fn propose(&self, command: Command) -> Result<Result<Epoch, ChangeRefused>, ApiError> {
         self.propose_with_timeout(command, self.shared.failure_timeout().proposal()).await
     }
@@ -314,7 +321,8 @@ impl Cluster {
                     reason = error.to_string();
                     match error {
                         ProposeError::NotLeader { leader } => leader,
-                        // It may have been agreed just before: then it changes nothing now.
+                        // The command may have committed just before the log stopped. If so, proposing it again has no
+                        // effect.
                         ProposeError::Stopped(_) => self.lead().leader,
                         ProposeError::NoQuorum | ProposeError::TimedOut => None,
                     }
@@ -334,7 +342,7 @@ impl Cluster {
         }
     }
 
-    /// Only on the leader: what another node's [`Call::Propose`] gets.
+    /// Handles another node's [`Call::Propose`]. Succeeds only on the leader.
     async fn propose_here(&self, command: Command) -> Response {
         let Some(log) = self.log() else { return Response::NotLeader { leader: None } };
         match log.propose(command, self.shared.failure_timeout().proposal()).await {
@@ -345,7 +353,7 @@ impl Cluster {
         }
     }
 
-    /// Applies a command of a standalone node, durably.
+    /// Applies a command on a standalone node and saves the result to `node.json`.
     fn apply_alone(&self, command: &Command) -> Result<Result<Epoch, ChangeRefused>, ApiError> {
         let mut identity = self.identity.lock();
         let mut applied = self.applied.lock();
@@ -356,13 +364,13 @@ impl Cluster {
             identity.save().map_err(|error| internal(format!("cannot write node.json: {error}")))?;
             let metadata = Arc::new(metadata);
             *applied = Some(metadata.clone());
-            // The control loop has the node act on it, and ends only with the process.
+            // The control loop puts the metadata into effect. The send fails only if the process is exiting.
             let _ = self.inputs.send(ControlInput::Committed(metadata));
         }
         Ok(result)
     }
 
-    /// Asks a node by its id.
+    /// Sends `call` to the node with the given id and waits for its response.
     pub async fn call(&self, node: NodeId, call: &Call, deadline: Duration) -> Result<Response, CallError> {
         let address = self.shared.book.peer_address(node).ok_or(CallError::NoAddress)?;
         let response = self.peers.call_node(node, &address, call, deadline).await;
@@ -372,7 +380,7 @@ impl Cluster {
         response
     }
 
-    /// Answers another node's call.
+    /// Handles an RPC from another node.
     pub async fn handle_call(self: &Arc<Cluster>, call: Call) -> Response {
         match call {
             Call::Raft { rpc } => match self.log() {
@@ -446,7 +454,7 @@ impl Cluster {
         if self.cluster_id() == Some(cluster_id) {
             self.shared.book.meet(node.id, &node.addresses);
             let (responder, receiver) = oneshot::channel();
-            // The heartbeat thread ends only with the process.
+            // The send fails only if the process is exiting.
             let _ = self.beats.send(heartbeat::HeartbeatInput::Heartbeat { cluster_id, node, responder });
             lease = receiver.await.unwrap_or(None);
         }
@@ -458,25 +466,25 @@ impl Cluster {
                 known.retain(|node, _| *node == self.shared.id || *node == leader);
                 known
             }
-            // All may have moved at once. Whoever is to be elected has to find its voters, and this node may be the only one that
-            // all of them were told of.
+            // Without a leader, return all addresses learned first-hand. Every node may have changed address at once, a
+            // candidate must find the voters, and this node may be the only one that all of them have contacted.
             None => self.known_of(self.shared.book.met()),
         };
         Response::Heartbeat { leader, known, lease, clock: Some(self.shared.core.clock_response()) }
     }
 
-    /// Tells the heartbeat thread.
+    /// Sends `input` to the heartbeat thread.
     pub fn beat(&self, input: dcache_cluster::heartbeat::Input) {
-        // It ends only with the process.
+        // The send fails only if the process is exiting.
         let _ = self.beats.send(heartbeat::HeartbeatInput::Machine(input));
     }
 
-    /// The cluster this node was taken into, formed or being formed.
+    /// Returns the id of the cluster that this node belongs to, even if the cluster is still being formed.
     pub fn cluster_id(&self) -> Option<NodeId> {
         self.identity.lock().state.cluster.as_ref().map(|cluster| cluster.cluster_id)
     }
 
-    /// Every address this node knows, its own included.
+    /// Returns the addresses of all known nodes, including this one.
     pub fn known(&self) -> BTreeMap<NodeId, Addresses> {
         self.known_of(self.shared.book.all())
     }
@@ -512,7 +520,7 @@ impl Cluster {
         }
     }
 
-    /// Keeps the addresses known now for the next start.
+    /// Saves the known node addresses in `node.json` for the next start.
     pub fn remember_addresses(&self) {
         let known = self.known();
         let mut identity = self.identity.lock();
@@ -533,15 +541,16 @@ pub fn unavailable(message: String) -> ApiError {
     ApiError { code: ErrorCode::Unavailable, message, why: None, hints: Vec::new() }
 }
 
-/// The metadata log's messages as calls over control links.
+/// Raft transport that sends the metadata log's messages as RPCs over control links.
 struct RaftTransport {
     shared: Arc<Shared>,
     peers: Arc<Peers>,
-    /// Where each was called last: a node that is removed is to hear of that, and is in the address book no more.
+    /// The last address used for each node. A removed node is no longer in the address book, but must still be notified
+    /// of its removal.
     addresses: Arc<Mutex<BTreeMap<NodeId, String>>>,
 }
 
-/// Doors that are remembered; more are of nodes that are long gone.
+/// Maximum number of cached addresses. A cache this large consists mostly of long-removed nodes, so it is cleared.
 const ADDRESSES_MAX: usize = 1000;
 
 impl RaftTransport {

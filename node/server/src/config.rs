@@ -1,7 +1,8 @@
-//! What a node runs with: file, environment and flags become one [`Config`], validated once, before anything is bound.
+//! Node configuration: merges the config file, environment variables and flags into one validated [`Config`].
 //!
-//! The command line hands over raw text ([`StartOptions`]); flags beat the file, which is read by `yaml.rs`. Errors say what to
-//! do. Identity (id, data directory contents) is in `data_dir.rs`; binding the doors is in `startup.rs`.
+//! The command line passes raw text in [`StartOptions`]. Flags override the file, which `config/yaml.rs` parses.
+//! Validation happens once, before any port is bound, and errors say how to fix the problem. See `config/data_dir.rs`
+//! for the node's identity and data directory, and `startup.rs` for binding the listeners.
 
 pub mod data_dir;
 mod otlp;
@@ -30,96 +31,131 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use yaml::{load_yaml, one_or_many};
 
-/// What the command line says, as typed. The environment is already folded in by the argument parser.
+/// Unvalidated options from the command line. The argument parser has already merged in the environment variables.
 #[derive(Clone, Debug, Default)]
 pub struct StartOptions {
+    /// Path of the config file.
     pub file: Option<PathBuf>,
+    /// Node name. Defaults to the host name.
     pub name: Option<String>,
+    /// Availability zone or other failure domain of the node.
     pub zone: Option<String>,
+    /// Listen address of the gateway port.
     pub gateway: Option<String>,
+    /// Listen address of the cluster port.
     pub listen: Option<String>,
+    /// Listen address of the control API port.
     pub control: Option<String>,
+    /// Listen address of the peer port.
     pub peers: Option<String>,
-    /// No door for memcached's clients without it.
+    /// Listen address of the memcached port, which is disabled if this is not set.
     pub memcached: Option<String>,
-    /// Host other nodes and clients are told, when it is not the address listened on.
+    /// Host to advertise to other nodes and to clients, if it differs from the listen address.
     pub announce: Option<String>,
+    /// Memory limit, as a size or as a percentage of the machine's memory.
     pub memory: Option<String>,
+    /// Relative weight of the node in partition placement.
     pub weight: Option<u32>,
+    /// Number of worker threads. Defaults to one per CPU core.
     pub workers: Option<usize>,
+    /// Peer addresses of the cluster to join.
     pub join: Vec<String>,
-    /// Has the token to join with.
+    /// File that contains the join token.
     pub token_file: Option<PathBuf>,
+    /// Path of the data directory.
     pub data_dir: Option<PathBuf>,
+    /// Trust the network: accept remote clients without a password and remote peers without TLS.
     pub insecure: bool,
-    /// Has the password that `default` begins with.
+    /// File that contains the initial password of the `default` user.
     pub password_file: Option<PathBuf>,
+    /// Enable the `DEBUG` command.
     pub debug_commands: bool,
+    /// Name of the log format.
     pub log_format: Option<String>,
+    /// Audit log destination.
     pub audit: Option<String>,
     /// URL of an OpenTelemetry collector.
     pub otlp_endpoint: Option<String>,
-    /// How long writing keys to disk may take at the end.
+    /// Timeout for writing keys to disk at shutdown.
     pub persist_within: Option<String>,
-    /// Where the key for keys on disk is, and those before it.
+    /// Sources of the keys for encryption at rest: the current key, then any previous keys.
     pub persist_key: Vec<String>,
+    /// TLS options for the client-facing listeners.
     pub tls: TlsOptions,
 }
 
 /// Result of `node start --check`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckReport {
-    /// The file that was read, or none.
+    /// The config file that was checked, if any.
     pub file: Option<PathBuf>,
+    /// Problems that would not prevent the node from starting.
     pub warnings: Vec<String>,
 }
 
-/// Everything a node needs to know to start.
+/// The validated configuration of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
+    /// Node name.
     pub name: String,
+    /// Availability zone or other failure domain. Empty if not set.
     pub zone: String,
+    /// Relative weight of the node in partition placement, from 1 to 10000.
     pub weight: u32,
+    /// Memory limit in bytes.
     pub memory_bytes: u64,
-    /// Share of the machine when the memory was not given.
+    /// Whether no memory limit was given, so that `memory_bytes` defaults to a quarter of the machine's memory.
     pub memory_is_default: bool,
+    /// Number of worker threads.
     pub workers: usize,
+    /// Listen address of the gateway port.
     pub gateway: SocketAddr,
+    /// Listen address of the cluster port.
     pub cluster: SocketAddr,
+    /// Listen address of the control API port.
     pub control: SocketAddr,
+    /// Listen address of the peer port.
     pub peers: SocketAddr,
+    /// Listen address of the memcached port, if it is enabled.
     pub memcached: Option<SocketAddr>,
+    /// Host to advertise instead of the listen addresses. An IPv6 address is in brackets.
     pub announce: Option<String>,
-    /// Peers doors of a cluster to join, or where to look for one's own cluster.
+    /// Peer addresses of the cluster to join. An existing member uses them to find its cluster again.
     pub join: Vec<String>,
-    /// Has the token to join with; read only by a node that is in no cluster yet.
+    /// File that contains the join token. It is read only if the node is not in a cluster yet.
     pub token_file: Option<PathBuf>,
+    /// Path of the data directory.
     pub data_dir: PathBuf,
+    /// Whether the network is trusted, so that remote clients need no password and remote peers need no TLS.
     pub insecure: bool,
-    /// The hash of the password that `default` begins with.
+    /// Hash of the initial password of the `default` user.
     pub password: Option<String>,
-    /// DEBUG is allowed.
+    /// Whether the `DEBUG` command is enabled.
     pub debug_commands: bool,
+    /// Log format.
     pub log: LogFormat,
+    /// Audit log destination.
     pub audit: AuditTo,
-    /// Where metrics and spans are sent, if anywhere.
+    /// The OpenTelemetry collector that receives metrics and spans, if any.
     pub otlp: Option<OtlpEndpoint>,
-    /// How long writing keys to disk may take when the node stops.
+    /// Timeout for writing keys to disk at shutdown.
     pub persist_within: Duration,
+    /// Sources of the keys for encryption at rest: the current key, then any previous keys.
     pub persist_keys: Vec<KeySource>,
-    /// None: no door takes encrypted connections.
+    /// TLS settings of the client-facing listeners, or `None` if TLS is disabled on all of them.
     pub tls: Option<TlsSettings>,
+    /// Problems to report at startup that do not prevent the node from running.
     pub warnings: Vec<String>,
 }
 
-/// How long writing keys to disk may take when a node stops, where nothing is said.
+/// Default timeout for writing keys to disk at shutdown.
 const PERSIST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Smallest memory a node runs with.
+/// Smallest memory limit that a node accepts.
 pub const MEMORY_BYTES_MIN: u64 = 1 << 20;
 const WORKERS_MAX: usize = 256;
 
-/// `node.yaml`.
+/// The contents of `node.yaml`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
 struct NodeFile {
@@ -161,7 +197,8 @@ struct NodeFile {
 }
 
 impl Config {
-    /// Merges file and flags and validates the whole. Resolves host names; binds nothing and writes nothing.
+    /// Merges the config file with the flags and validates the result. Resolves host names, but binds no ports and
+    /// writes no files.
     pub fn load(options: &StartOptions) -> Result<Config, ConfigError> {
         let file: NodeFile = match &options.file {
             Some(path) => load_yaml(path)?,
@@ -277,7 +314,7 @@ impl Config {
     }
 }
 
-/// Validates as [`Config::load`] does, reads the certificate, and tells the warnings.
+/// Validates the configuration like [`Config::load`], also loads the TLS certificate, and returns any warnings.
 pub fn check(options: &StartOptions) -> Result<CheckReport, ConfigError> {
     let mut config = Config::load(options)?;
     let tls = config.tls.map(dcache_node_io::net::tls::ListenerTls::open).transpose()?;
@@ -300,7 +337,7 @@ fn check_header(file: &NodeFile, path: Option<&Path>) -> Result<(), ConfigError>
 fn memory(text: Option<&str>, warnings: &mut Vec<String>) -> Result<(u64, bool), ConfigError> {
     let machine = os::memory_bytes();
     let Some(text) = text else {
-        // A machine that does not say gets what a small one would.
+        // Use 1 GiB if the machine's memory size is unknown.
         let bytes = machine.map_or(1 << 30, |all| all / 4).max(MEMORY_BYTES_MIN);
         return Ok((bytes, true));
     };
@@ -342,8 +379,9 @@ fn default_name() -> String {
     if is_name(&name) { name } else { "node".into() }
 }
 
-/// Whether nodes of other machines need a certificate from the start, or are refused. Not where a cluster has plain links over several
-/// nodes: the node would cut itself off.
+/// Returns `true` if the node can reject remote peers that have no certificate. A member of a multi-node cluster
+/// without peer TLS cannot, because it would cut itself off. For a node that is not in a cluster, returns
+/// `is_new_one_guarded`.
 fn refuses_remote_peers(data_dir: &Path, is_new_one_guarded: bool) -> bool {
     match Identity::peek(data_dir) {
         Ok(Some(state)) if state.cluster.is_some() => {
@@ -353,7 +391,7 @@ fn refuses_remote_peers(data_dir: &Path, is_new_one_guarded: bool) -> bool {
     }
 }
 
-/// Resolves an address to listen on. `default` has the host and the port of one that lacks a part.
+/// Resolves a listen address. If `text` omits the host or the port, it is taken from `default`.
 fn resolve_listen_address(flag: &str, text: &str, default: &str, is_guarded: bool) -> Result<SocketAddr, ConfigError> {
     let text = address(flag, text, default)?;
     let address = text
@@ -361,7 +399,8 @@ fn resolve_listen_address(flag: &str, text: &str, default: &str, is_guarded: boo
         .map_err(|e| ConfigError::usage(format!("cannot resolve {text:?} given for --{flag}")).why(e.to_string()))?
         .next()
         .ok_or_else(|| ConfigError::usage(format!("{text:?} given for --{flag} resolves to no address")))?;
-    // Clients and operators of other machines have to log in; nodes need a certificate only once links are encrypted.
+    // Only the peer port needs this check. Remote clients and operators must authenticate, but peers need a certificate
+    // only once peer TLS is enabled.
     if flag == "peers" && !is_loopback(address.ip()) && !is_guarded {
         return Err(ConfigError::usage(format!("refusing to listen on {address} (--{flag}) without encryption"))
             .why("links of its cluster are plain: whoever reaches this address could read and change everything")
@@ -372,10 +411,11 @@ fn resolve_listen_address(flag: &str, text: &str, default: &str, is_guarded: boo
     Ok(address)
 }
 
-/// More than any password with what editors add to it.
+/// Read limit for a password file. Large enough for the longest password plus anything an editor adds, such as a
+/// newline.
 const FILE_BYTES_MAX: u64 = 2 * user::PASSWORD_BYTES_MAX as u64;
 
-/// The hash of the password that is a file's one line.
+/// Reads a password from a one-line file and returns its hash.
 fn password_in(path: &Path) -> Result<String, ConfigError> {
     let path = expand_dir(path.into())?;
     let wrong = |why: String| {
@@ -403,7 +443,7 @@ fn address(flag: &str, text: &str, default: &str) -> Result<String, ConfigError>
     })
 }
 
-/// The host that others are told, in the form in which it stands before a port.
+/// Validates the `--announce` host, and returns it in a form that can be followed by `:port`.
 fn announced(text: &str) -> Result<String, ConfigError> {
     let wrong = |why: String| ConfigError::usage(format!("{text:?} cannot be announced")).why(why);
     if let Some((host, port)) = text.trim().rsplit_once(':')
@@ -448,7 +488,8 @@ mod tests {
         assert_eq!((config.name.as_str(), config.memory_bytes, config.memory_is_default), ("n1", 64 << 20, false));
         assert_eq!(config.gateway.port(), 6379);
 
-        // Alone it lets no other machine in; one that joins by plain links would have to.
+        // A standalone node rejects remote peers, so it may listen on any address. A node that joins without TLS would
+        // have to accept them.
         let open = StartOptions { peers: Some("192.0.2.1:7402".into()), ..options.clone() };
         assert!(Config::load(&open).is_ok());
         let open = StartOptions { join: vec!["192.0.2.2:7402".into()], ..open };

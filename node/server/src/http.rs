@@ -1,6 +1,7 @@
-//! The control API as one router, readable as its index. Bodies are `dcache_protocol::control`; errors become HTTP in `error.rs`.
+//! The HTTP control API: its routes and core handlers.
 //!
-//! Runs on its own thread: a slow scrape must not delay a heartbeat or a client.
+//! Request and response bodies are defined in `dcache_protocol::control`, and `http/error.rs` maps errors to HTTP
+//! responses. The API runs on its own thread, so that a slow scrape cannot delay heartbeats or clients.
 
 mod access;
 mod error;
@@ -43,7 +44,7 @@ use futures_util::future::join_all;
 use serde::Deserialize;
 use std::sync::Arc;
 
-/// Largest request body: a plan that moves 16384 partitions of three copies.
+/// Maximum size of a request body. Large enough for a plan that moves 16384 partitions with three holders each.
 const BODY_BYTES_MAX: usize = 4 << 20;
 
 type ApiResult<T> = Result<axum::Json<Envelope<T>>, Failure>;
@@ -53,7 +54,7 @@ fn routes() -> Routes {
     Routes::default()
         .open("/healthz", healthy)
         .open("/readyz", ready)
-        // What a client needs to find its keys is for all that log in.
+        // Any authenticated user may read what a client needs to locate its keys.
         .get(Role::None, "/v1/whoami", whoami)
         .get(Role::None, "/v1/node", node)
         .get(Role::None, "/v1/locate", locate)
@@ -78,7 +79,7 @@ fn routes() -> Routes {
         .put(Role::Operate, "/v1/nodes/{name}/maintenance", "node.maintenance", node_maintenance)
         .put(Role::Operate, "/v1/namespaces/{name}", "namespace.set", namespace_set)
         .delete(Role::Operate, "/v1/namespaces/{name}", "namespace.delete", namespace_delete)
-        // These can lose keys.
+        // These routes can lose data, so they require the admin role.
         .delete(Role::Admin, "/v1/nodes/{name}", "node.forget", node_forget)
         .post(Role::Admin, access::FORMS_A_CLUSTER, "cluster.init", cluster_init)
         .post(Role::Admin, "/v1/cluster/recover", "cluster.recover", cluster_recover)
@@ -91,7 +92,7 @@ fn routes() -> Routes {
         .merge(settings::routes())
 }
 
-/// What the control API has, for a test that asks for all of it.
+/// Returns every route of the control API, so that tests can exercise all of them.
 pub fn control_routes() -> Vec<HttpRoute> {
     routes().list()
 }
@@ -105,11 +106,11 @@ fn router(cluster: Arc<Cluster>) -> Router {
         .with_state(cluster)
 }
 
-/// Serves the control door until the stop signal.
+/// Serves the control API until the node stops.
 pub async fn serve(listeners: Vec<std::net::TcpListener>, cluster: Arc<Cluster>) {
     let mut stop = cluster.shared.stop.clone();
     let stopped = async move {
-        // The sender lives as long as the process.
+        // This cannot fail, because the sender lives as long as the process.
         let _ = stop.wait_for(|stop| *stop >= dcache_node_io::state::StopPhase::Orderly).await;
     };
     let served = async {
@@ -146,14 +147,14 @@ async fn doctor(State(cluster): ClusterState) -> ApiResult<Checkup> {
 }
 
 async fn cluster_init(State(cluster): ClusterState, Json(request): Json<InitRequest>) -> ApiResult<InitResult> {
-    // In a task of its own: a caller that hangs up must not stop it half-way.
+    // Spawn a task, so that a client disconnect does not cancel the work halfway.
     let forming = tokio::spawn(async move { cluster.init(request).await });
     let result = forming.await.map_err(|error| crate::cluster::internal(error.to_string()))?;
     wrap("InitResult", result?)
 }
 
 async fn cluster_recover(State(cluster): ClusterState) -> ApiResult<RecoverResult> {
-    // In a task of its own, as above.
+    // Spawn a task, so that a client disconnect does not cancel the work halfway.
     let recovering = tokio::spawn(async move { cluster.recover().await });
     let result = recovering.await.map_err(|error| crate::cluster::internal(error.to_string()))?;
     wrap("RecoverResult", result?)
@@ -164,13 +165,13 @@ async fn node(State(cluster): ClusterState) -> ApiResult<NodeIdentity> {
 }
 
 async fn node_failover(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<FailoverResult> {
-    // In a task of its own, as above.
+    // Spawn a task, so that a client disconnect does not cancel the work halfway.
     let failing_over = tokio::spawn(async move { cluster.failover(&name).await });
     let result = failing_over.await.map_err(|error| crate::cluster::internal(error.to_string()))?;
     wrap("FailoverResult", result?)
 }
 
-/// Whether keys may be given up of which the node has the only copy.
+/// Query parameters for removing a node. `loses` allows the removal even if the node holds the only copy of some keys.
 #[derive(Deserialize)]
 struct ForgetQuery {
     #[serde(default)]
@@ -217,7 +218,7 @@ async fn operation_start(
         let message = format!("only an admin can override a safety check, and the role here is {}", operator.role);
         return Err(Failure::new(ErrorCode::Forbidden, message).hint("leave --force out".into()));
     }
-    // In a task of its own, as above.
+    // Spawn a task, so that a client disconnect does not cancel the work halfway.
     let starting = tokio::spawn(async move { cluster.start_operation(request).await });
     let result = starting.await.map_err(|error| crate::cluster::internal(error.to_string()))?;
     wrap("Operation", result?)
@@ -227,7 +228,7 @@ async fn snapshot_create(
     State(cluster): ClusterState,
     Json(request): Json<SnapshotRequest>,
 ) -> ApiResult<OperationStatus> {
-    // In a task of its own, as above.
+    // Spawn a task, so that a client disconnect does not cancel the work halfway.
     let starting = tokio::spawn(async move { cluster.start_snapshot(request).await });
     let result = starting.await.map_err(|error| crate::cluster::internal(error.to_string()))?;
     wrap("Operation", result?)
@@ -235,7 +236,7 @@ async fn snapshot_create(
 
 #[derive(Deserialize)]
 struct OperationQuery {
-    /// Whether all its moves are to be listed.
+    /// Whether to list all of the operation's moves.
     #[serde(default)]
     moves: bool,
 }
@@ -328,13 +329,13 @@ async fn namespace_delete(State(cluster): ClusterState, Path(name): Path<String>
     wrap("Namespace", before)
 }
 
-/// Has a change agreed and waits until this node acts on it.
+/// Commits `command` and waits for this node to apply it.
 async fn commit(cluster: &Arc<Cluster>, command: Command) -> Result<(), Failure> {
     match cluster.propose(command).await? {
         Ok(epoch) => {
             let mut acting = cluster.watch_metadata();
             let caught_up = acting.wait_for(|metadata| metadata.epoch >= epoch);
-            // Past this the change is agreed all the same, and this node will follow.
+            // A timeout is harmless: the change is committed, and this node will apply it later.
             let _ = tokio::time::timeout(cluster.shared.failure_timeout().apply(), caught_up).await;
             Ok(())
         }
@@ -356,7 +357,7 @@ async fn commit(cluster: &Arc<Cluster>, command: Command) -> Result<(), Failure>
 struct LocateQuery {
     key: Option<String>,
     key_base64: Option<String>,
-    /// 0 where none is given.
+    /// The database number. Defaults to 0.
     database: Option<u16>,
 }
 
@@ -375,7 +376,7 @@ async fn locate(State(cluster): ClusterState, Query(query): Query<LocateQuery>) 
     wrap("Location", cluster.locate(database, &key))
 }
 
-/// 200 while every thread of the node turns; restarting it is the only help otherwise.
+/// Liveness probe (`/healthz`). Returns 200 unless a thread has stalled, which only a restart can fix.
 async fn healthy(State(cluster): ClusterState) -> Response {
     match cluster.shared.watchdog.longest_stall(process::monotonic(), cluster.shared.failure_timeout()) {
         None => "ok\n".into_response(),
@@ -386,7 +387,8 @@ async fn healthy(State(cluster): ClusterState) -> Response {
     }
 }
 
-/// 200 once the node serves what it owns and holds its copies: the next one may be restarted.
+/// Readiness probe (`/readyz`). Returns 200 once the node serves its partitions and its replicas are in sync, so that
+/// the next node can be restarted.
 async fn ready(State(cluster): ClusterState) -> Response {
     match cluster.unready() {
         None => "ready\n".into_response(),

@@ -30,22 +30,25 @@ pub use dcache_node_io::sys::xdg;
 pub use http::{HttpRoute, control_routes};
 pub use startup::run;
 
-/// Why a node did not start or run.
+/// An error that prevented a node from starting, or that stopped it.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
+    /// The configuration is invalid, or a port, file or directory that it names cannot be used.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The cluster that it is to join does not let it in.
+    /// The cluster rejected this node's request to join.
     #[error(transparent)]
     Refused(ConfigError),
+    /// The node failed for any other reason.
     #[error("the node failed: {0:#}")]
     Failed(anyhow::Error),
 }
 
-/// How a node ended in order.
+/// The action that the caller must take after a node has stopped gracefully.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExitAction {
+    /// Exit the process.
     Stop,
-    /// It was asked to start again, which the caller has to see to.
+    /// Re-execute the process, because a restart was requested.
     Restart,
 }

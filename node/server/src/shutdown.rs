@@ -13,21 +13,24 @@ use std::time::{Duration, Instant};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-/// How long a node that is asked to stop may hand over what it serves.
+/// Maximum time that a stopping node spends switching its partitions over.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the rest of an orderly stop may take: last replies, logs, threads that end.
+/// Time allowed for the rest of a graceful shutdown: sending final replies, flushing logs and joining threads.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// By which an operator asks a node to stop, and those that mean nothing to a node but would end it if nobody listened: a closed
-/// terminal, a log rotation, a unit that was made for another server.
+/// The node's signal handlers.
+///
+/// SIGTERM and SIGINT stop the node. SIGHUP, SIGUSR1 and SIGUSR2 are also handled, because by default they would kill
+/// the process. They may come from a closed terminal, from log rotation, or from a systemd unit that was written for
+/// another server.
 pub struct StopSignals {
     stop: [Signal; 2],
     hangup: Signal,
     other: [Signal; 2],
-    /// Whoever closes the terminal wants the node to go.
+    /// Whether stderr is a terminal. If so, SIGHUP means that the terminal was closed, and stops the node.
     is_on_terminal: bool,
-    /// Looks at its files at SIGHUP.
+    /// The TLS configuration to reload on SIGHUP.
     tls: Option<Arc<ListenerTls>>,
 }
 
@@ -68,8 +71,8 @@ impl StopSignals {
     }
 }
 
-/// Waits for the first signal, or for what parts the node from its cluster, and stops in order; a second signal ends the process
-/// at once.
+/// Waits for a stop signal or a [`ShutdownReason`], then shuts the node down gracefully. A second signal exits the
+/// process immediately.
 pub async fn wait_and_stop(
     mut signals: StopSignals,
     stop: watch::Sender<StopPhase>,
@@ -81,7 +84,7 @@ pub async fn wait_and_stop(
     let mut parts = cluster.shutdown_reason.subscribe();
     let shutdown_reason = tokio::select! {
         () = signals.recv() => None,
-        // Its sender lives as long as the cluster.
+        // This cannot fail, because the sender lives as long as `cluster`.
         shutdown_reason = parts.wait_for(Option::is_some) => shutdown_reason.ok().and_then(|shutdown_reason| shutdown_reason.clone()),
         never = systemd::report(cluster) => match never {},
         never = cluster.log_readiness(begun) => match never {},
@@ -109,10 +112,10 @@ pub async fn wait_and_stop(
     let (last, is_removed) = (cluster.clone(), matches!(shutdown_reason, Some(ShutdownReason::Removed)));
     let ended = tokio::task::spawn_blocking(move || {
         for thread in threads {
-            // A thread that panicked has said so on stderr.
+            // A thread that panicked has already printed its message to stderr.
             let _ = thread.join();
         }
-        // Nothing changes any more.
+        // The workers have stopped, so the data can no longer change.
         match is_removed {
             true => last.shared.store.drop_all(),
             false => last.shared.store.write_last(&last.metadata(), persist_within),

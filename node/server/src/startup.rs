@@ -1,19 +1,19 @@
 //! Starts a node: binds its ports, opens its data directory and starts its threads.
 //!
 //! ```text
-//! thread        runs
-//! main          signals, the order of start and stop
-//! acceptor      accepts clients on both client doors, hands them to workers
-//! worker-0..n   clients and data links, background work on memory
-//! control       the control loop, the metadata log, control links, the peers door
-//! heartbeat     this node's lease, and those it grants while it leads
+//! thread        responsibility
+//! main          signal handling; sequences startup and shutdown
+//! acceptor      accepts client connections and passes them to the workers
+//! worker-0..n   client connections, data links and background memory maintenance
+//! control       the control loop, the metadata log, control links and the peer listener
+//! heartbeat     renews this node's lease and, on the leader, grants leases
 //! http          the control API
-//! tls           handshakes of encrypted clients, where there are any
-//! link-tls      handshakes of encrypted links
-//! memory        what the process takes beside its entries
-//! audit         the audit log
-//! otlp          metrics and spans for an OpenTelemetry collector, where there is one
-//! disk          keys that are written to disk, and read after a start
+//! tls           TLS handshakes with clients, if TLS is enabled
+//! link-tls      TLS handshakes with peers
+//! memory        monitors the memory that the process uses beyond its entries
+//! audit         writes the audit log
+//! otlp          exports metrics and spans, if a collector is configured
+//! disk          writes keys to disk, and loads them after a restart
 //! ```
 
 mod banner;
@@ -57,13 +57,13 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
 
-/// File descriptors kept for what is not a client: links, files, listeners.
+/// File descriptors reserved for peer connections, files and listeners.
 const FILES_RESERVED: u64 = 256;
 
-/// Most clients a node takes, however many files it may open.
+/// Maximum number of clients, regardless of the open file limit.
 const CLIENTS_MAX: u64 = 100_000;
 
-/// Starts a node and runs it until a signal ends it.
+/// Starts a node and runs it until it shuts down.
 pub fn run(options: StartOptions) -> Result<ExitAction, StartError> {
     let begun = Instant::now();
     let config = Config::load(&options)?;
@@ -91,7 +91,8 @@ pub fn run(options: StartOptions) -> Result<ExitAction, StartError> {
     served.map_err(StartError::Failed)
 }
 
-/// With a token, what a node that is in no cluster yet needs to join one, and its id there. Nothing is written before it has that.
+/// Enrolls this node if it has a join token and is not in a cluster yet. Returns the node id and the enrollment data.
+/// Writes nothing to disk.
 fn newcomer(config: &Config) -> Result<Option<(NodeId, Enrollment)>, StartError> {
     let Some(path) = &config.token_file else { return Ok(None) };
     let node = match Identity::peek(&config.data_dir)? {
@@ -104,7 +105,7 @@ fn newcomer(config: &Config) -> Result<Option<(NodeId, Enrollment)>, StartError>
     Ok(Some((node, enrollment)))
 }
 
-/// The listeners, bound before anything else is done.
+/// The node's listeners. They are bound first, so that a port conflict fails the start early.
 struct Listeners {
     gateway: TcpListener,
     cluster: TcpListener,
@@ -255,7 +256,7 @@ fn serve(
     export.into_iter().for_each(otlp::OtlpExporter::finish);
     if let Some(log) = cluster.log() {
         main_runtime.block_on(async {
-            // What was agreed is on disk; a log that does not stop in time is left to the process's end.
+            // Committed entries are already on disk, so it is safe to exit if the log does not stop in time.
             let _ = tokio::time::timeout(Duration::from_secs(1), log.shutdown()).await;
         });
     }
@@ -333,7 +334,7 @@ fn start_disk(cluster: &Arc<Cluster>) -> std::io::Result<()> {
     threads::spawn_beside("disk", move || persist::run(&cluster.0.shared.store, &cluster)).map(drop)
 }
 
-/// The cluster, for a thread without a runtime.
+/// Blocking access to the cluster, for a thread that has no async runtime.
 struct BlockingCluster(Arc<Cluster>);
 
 impl persist::MetadataAccess for BlockingCluster {
@@ -346,7 +347,8 @@ impl persist::MetadataAccess for BlockingCluster {
     }
 }
 
-/// Starts the thread that makes TLS handshakes and looks at the certificate's files. It ends with the process.
+/// Starts the thread that performs client TLS handshakes and watches the certificate files. The thread runs until the
+/// process exits.
 fn start_tls_acceptor(tls: &Arc<ListenerTls>, shared: &Arc<Shared>) -> anyhow::Result<Arc<ClientAcceptor>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("making the runtime for TLS")?;
@@ -369,7 +371,7 @@ async fn control_thread(
     if cluster.is_member()
         && let Err(error) = cluster.open_log().await
     {
-        // Serving without the log would be serving a table that may be long outdated.
+        // Without the log, the node's partition table could be arbitrarily stale, so it must not serve.
         tracing::error!("{}; this node serves nothing until that is mended", error.message);
     }
     if !join.is_empty() {

@@ -76,6 +76,7 @@ impl Control {
         self.change(Method::POST, "/v1/plan", Some(request)).await
     }
 
+    /// Starts a planned operation.
     pub async fn start_operation(&self, request: &StartRequest) -> Result<OperationStatus, Error> {
         self.change(Method::POST, "/v1/operations", Some(request)).await
     }
@@ -95,18 +96,22 @@ impl Control {
         self.read(&format!("/v1/operations/{id}?moves={moves}")).await
     }
 
+    /// Pauses a running operation.
     pub async fn pause_operation(&self, id: OperationId) -> Result<OperationStatus, Error> {
         self.change(Method::POST, &format!("/v1/operations/{id}/pause"), None::<&()>).await
     }
 
+    /// Resumes a paused operation.
     pub async fn resume_operation(&self, id: OperationId) -> Result<OperationStatus, Error> {
         self.change(Method::POST, &format!("/v1/operations/{id}/resume"), None::<&()>).await
     }
 
+    /// Cancels an operation and rolls back its unfinished moves.
     pub async fn cancel_operation(&self, id: OperationId) -> Result<OperationStatus, Error> {
         self.change(Method::POST, &format!("/v1/operations/{id}/cancel"), None::<&()>).await
     }
 
+    /// Changes the rate and concurrency limits of an operation.
     pub async fn pace_operation(&self, id: OperationId, pace: &Pace) -> Result<OperationStatus, Error> {
         self.change(Method::PUT, &format!("/v1/operations/{id}/pace"), Some(pace)).await
     }
@@ -148,6 +153,7 @@ impl Control {
         self.read(&keys_path("groups", limit, namespace)?).await
     }
 
+    /// Returns the largest keys, optionally in one namespace.
     pub async fn largest_keys(&self, limit: u16, namespace: Option<&str>) -> Result<LargestKeys, Error> {
         self.read(&keys_path("largest", limit, namespace)?).await
     }
@@ -185,6 +191,7 @@ impl Control {
         self.read("/v1/log-filter").await
     }
 
+    /// Temporarily changes, or resets, the log filter of one node or of all nodes.
     pub async fn change_log_filter(&self, change: &LogFilterChange) -> Result<LogFilters, Error> {
         self.change(Method::PUT, "/v1/log-filter", Some(change)).await
     }
@@ -199,6 +206,7 @@ impl Control {
         self.read(&format!("/v1/clients/traffic?limit={limit}")).await
     }
 
+    /// Returns the primary and the stats of each partition.
     pub async fn partitions(&self) -> Result<PartitionTable, Error> {
         self.read("/v1/partitions").await
     }
@@ -225,10 +233,12 @@ impl Control {
         Ok(self.read::<List<ClusterEvent>>(&format!("/v1/events?after={after}")).await?.items)
     }
 
+    /// Returns every namespace with its stats.
     pub async fn namespaces(&self) -> Result<Vec<NamespaceStatus>, Error> {
         Ok(self.read::<List<NamespaceStatus>>("/v1/namespaces").await?.items)
     }
 
+    /// Returns one namespace with its stats.
     pub async fn namespace(&self, name: &str) -> Result<NamespaceStatus, Error> {
         self.read(&namespace_path(name)?).await
     }
@@ -250,6 +260,7 @@ impl Control {
         self.change(Method::POST, &format!("/v1/reload{of}"), None::<&()>).await
     }
 
+    /// Returns the cluster-wide settings.
     pub async fn settings(&self) -> Result<Settings, Error> {
         self.read("/v1/settings").await
     }

@@ -1,8 +1,9 @@
-//! Forming a cluster of standalone nodes, and taking a fresh node into a formed one.
+//! Forms a cluster from standalone nodes, and joins new nodes to an existing cluster.
 //!
-//! Forming: ask every node who it is, check, plan the table, have each node adopt the cluster (open its metadata log), let the
-//! first voters elect a leader, and commit `Form` as the log's first entry. Every step may be repeated: a run that died
-//! half-way is finished by running it again. What is refused is refused before anything was changed.
+//! To form a cluster, the coordinating node identifies and validates every node, plans the partition table, has each
+//! node adopt the cluster (open its metadata log), lets the initial voters elect a leader, and commits `Form` as the
+//! first log entry. Every step is idempotent, so an interrupted run is completed by running it again. Validation
+//! happens before any node is changed.
 
 use crate::cluster::rpc::{Call, PeerIdentity, Response};
 use crate::cluster::{Cluster, internal, unavailable};
@@ -24,14 +25,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long a node waits before it asks the doors it was given again.
+/// Delay before retrying the `--join` addresses.
 const JOIN_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
-/// Nodes a cluster may begin with.
+/// Maximum number of nodes in a new cluster.
 const NODES_MAX: usize = 1000;
 
 impl Cluster {
-    /// `cluster init`, carried out by the node that was asked; it must be in the spec itself.
+    /// Runs `cluster init`, with this node as the coordinator. This node must be listed in the spec.
     pub async fn init(self: &Arc<Cluster>, request: InitRequest) -> Result<InitResult, ApiError> {
         let _one_at_a_time = self.forming.lock().await;
         let InitRequest { spec, dry_run, drop_keys } = request;
@@ -58,7 +59,7 @@ impl Cluster {
         self.elect(&voters, &records).await?;
         let mut namespaces = spec.namespaces.clone();
         let mine = self.identity.lock().state.standalone.clone();
-        // Those of this node as it stood alone; what it has now are nobody's.
+        // Carry over the users from when this node was standalone. Adoption has already cleared the metadata in effect.
         let first = self.identity.lock().state.users.clone();
         let users = mine.as_ref().map(|metadata| metadata.users.clone()).or(first).unwrap_or_default();
         for namespace in mine.into_iter().flat_map(|metadata| metadata.namespaces.into_values()) {
@@ -75,7 +76,7 @@ impl Cluster {
         Ok(InitResult { outcome: InitOutcome::Formed, cluster_id: cluster_id.to_string(), plan })
     }
 
-    /// Every node of the spec, in its order, fit to be taken in.
+    /// Identifies every node in `spec`, in order, and checks that each one can become a member.
     async fn identify_all(&self, spec: &ClusterSpec, drop_keys: bool) -> Result<Vec<PeerIdentity>, ApiError> {
         let calls = join_all(spec.nodes.iter().map(|node| self.identify_at(&node.peers, spec.failure_timeout))).await;
         let silent: Vec<String> = calls.iter().filter_map(|response| response.as_ref().err().cloned()).collect();
@@ -100,7 +101,7 @@ impl Cluster {
         }
     }
 
-    /// A run that died half-way left its cluster id behind; it is used again.
+    /// Returns the cluster id left by an interrupted `cluster init`, or a new random id.
     fn cluster_id_for(&self, nodes: &[PeerIdentity]) -> Result<NodeId, ApiError> {
         let begun: BTreeSet<NodeId> = nodes.iter().filter_map(|node| node.cluster_id).collect();
         match begun.into_iter().next() {
@@ -133,7 +134,8 @@ impl Cluster {
         self.adopt(membership, known.clone(), drop_keys).await
     }
 
-    /// Takes this node into a cluster that is being formed: from here on it serves nothing until the first entry commits.
+    /// Makes this node a member of a cluster and opens its metadata log. The node serves no keys until the first entry
+    /// commits.
     pub async fn adopt(
         self: &Arc<Cluster>,
         membership: KnownMembership,
@@ -179,7 +181,7 @@ impl Cluster {
         for (id, addresses) in known.iter().filter(|(id, _)| **id != self.shared.id) {
             self.shared.book.learn(*id, addresses);
         }
-        // The control loop ends only with the process.
+        // The send fails only if the process is exiting.
         let _ = self.inputs.send(ControlInput::Committed(Arc::new(Metadata { cluster_id: None, ..Metadata::empty() })));
         self.open_log().await
     }
@@ -199,7 +201,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until every node acts on the cluster.
+    /// Waits until every node has applied the entry that forms the cluster.
     async fn await_formed(&self, spec: &ClusterSpec) -> Result<(), ApiError> {
         let until = Instant::now() + spec.failure_timeout.bootstrap();
         loop {
@@ -226,14 +228,16 @@ impl Cluster {
         }
     }
 
-    /// At start with `--join`: asks the given doors until one takes this node in. A member asks on until it hears a leader: when
-    /// all nodes have moved, the first door that answers knows only where the others were.
+    /// Contacts the `--join` addresses until this node is a member and knows a leader.
+    ///
+    /// One response is not enough for an existing member: if every node has changed address, the first node to respond
+    /// knows only the old addresses of the others.
     pub async fn find_cluster(self: &Arc<Cluster>, endpoints: Vec<String>) {
         let mut last_error = String::new();
         loop {
             for address in &endpoints {
                 let calls = match dial::resolve(address).await {
-                    // A name may stand for all nodes, this one included.
+                    // A host name may resolve to every node, including this one.
                     Ok(addresses) => self.try_each(&addresses).await,
                     Err(error) => Err(format!("{address} cannot be looked up: {error}")),
                 };
@@ -251,7 +255,8 @@ impl Cluster {
         }
     }
 
-    /// Asks every address; a member learns from each of them.
+    /// Tries to join through each of `addresses`. An existing member learns node addresses from every one that
+    /// responds.
     async fn try_each(self: &Arc<Cluster>, addresses: &[SocketAddr]) -> Result<(), String> {
         let mut result = Err("only this node itself answers there".into());
         for address in addresses {
@@ -273,7 +278,7 @@ impl Cluster {
         }
         let mine = self.identity.lock().state.cluster.clone();
         if let Some(mine) = mine {
-            // A member that was moved: the door only tells where the others are now.
+            // This node is already a member, so it only needs the current addresses of the other nodes.
             if identity.cluster_id != Some(mine.cluster_id) {
                 return Err(format!("{address} belongs to another cluster than this node"));
             }
@@ -307,7 +312,7 @@ impl Cluster {
         Err("the cluster's leader keeps changing".into())
     }
 
-    /// On the leader: a fresh node becomes a member without slots.
+    /// Handles [`Call::Join`] on the leader. Registers `node` as a member with no partitions.
     pub async fn take_in(self: &Arc<Cluster>, node: NodeRecord) -> Response {
         let lead = self.lead();
         let metadata = self.metadata();
@@ -318,7 +323,7 @@ impl Cluster {
             return Response::NotLeader { leader: lead.leader };
         }
         self.shared.book.learn(node.id, &node.addresses);
-        // It holds nothing before it is added.
+        // The node gets no partitions until an `Add` operation assigns them.
         let node = NodeRecord { share: Share::Joined, ..node };
         match self.propose(Command::Register { node }).await {
             Ok(Ok(_) | Err(ChangeRefused::NoChange)) => Response::Joined {
@@ -333,7 +338,7 @@ impl Cluster {
     }
 }
 
-/// Who answered at a door.
+/// The node that responded at a `--join` address.
 enum Contact {
     Myself,
     Other,
@@ -398,7 +403,7 @@ fn already_formed(metadata: &Metadata, spec: &ClusterSpec) -> Result<Option<Init
     })
 }
 
-/// The fields in which two specs differ, in words.
+/// Describes the fields that differ between two specs.
 fn differences(before: &ClusterSpec, after: &ClusterSpec) -> Vec<String> {
     let mut found = Vec::new();
     if before.name != after.name {

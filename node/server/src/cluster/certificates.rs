@@ -1,5 +1,7 @@
-//! The certificate by which this node proves to others who it is: made, renewed, and handed the key it is made with. What it is made of is in
-//! `tls/authority.rs`, how links use it in `tls/links.rs`.
+//! Manages the certificate that authenticates this node to its peers: issues it, renews it, and receives the cluster
+//! key needed to sign it.
+//!
+//! In `node/io`, `net/tls/authority.rs` builds the certificates and `net/tls/links.rs` uses them for peer connections.
 
 use crate::cluster::rpc::{Call, Response};
 use crate::cluster::{Cluster, internal, unavailable};
@@ -15,11 +17,12 @@ use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often it is looked whether the certificate is to be renewed.
+/// Interval between checks for whether the certificate needs renewal.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Cluster {
-    /// Follows what is agreed on links, and renews the certificate in time, for as long as the node runs.
+    /// Applies the committed peer TLS settings and renews the certificate before it expires. Runs until the process
+    /// exits.
     pub async fn tend_certificate(self: Arc<Cluster>) {
         let mut acting = self.watch_metadata();
         let mut last_error = None;
@@ -30,12 +33,12 @@ impl Cluster {
                 tracing::error!("links to other nodes may fail soon: {why}");
             }
             last_error = failed;
-            // Either way it is looked again; the sender lives as long as the process.
+            // Check again after a metadata change or the timeout. The sender lives as long as the process.
             let _ = tokio::time::timeout(POLL_INTERVAL, acting.changed()).await;
         }
     }
 
-    /// Acts on what is agreed on links, and has a certificate for them if it can.
+    /// Applies the peer TLS settings in `metadata`, and issues a certificate for this node if it needs one.
     pub(crate) fn follow_links(&self, metadata: &Metadata) -> Result<(), String> {
         let links = &self.shared.links;
         if let (Some(cluster), Some(authority)) = (metadata.cluster_id, &metadata.authority) {
@@ -51,7 +54,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Another node hands over the cluster key.
+    /// Handles [`Call::TakeKey`]: decrypts and stores the cluster key that another node sent.
     pub fn take_key(&self, sealed: &SealedKey) -> Response {
         let metadata = self.metadata();
         let (Some(cluster), Some(authority)) = (metadata.cluster_id, &metadata.authority) else {
@@ -71,7 +74,7 @@ impl Cluster {
         }
     }
 
-    /// `GET /v1/certificates`.
+    /// Returns the certificate of each node (`GET /v1/certificates`).
     pub async fn certificates(self: &Arc<Cluster>) -> Vec<CertificateStatus> {
         let metadata = self.metadata();
         let calls = metadata.nodes.values().map(|node| async move {
@@ -84,7 +87,7 @@ impl Cluster {
         sorted(join_all(calls).await)
     }
 
-    /// `POST /v1/certificates/rotate`: every node makes itself a new one now.
+    /// Makes every node issue itself a new certificate immediately (`POST /v1/certificates/rotate`).
     pub async fn rotate_certificates(self: &Arc<Cluster>) -> Result<Vec<CertificateStatus>, ApiError> {
         let metadata = self.metadata();
         if metadata.links() == TlsMode::Off {
@@ -142,7 +145,7 @@ fn sorted(mut all: Vec<CertificateStatus>) -> Vec<CertificateStatus> {
     all
 }
 
-/// By which clients and nodes may call this one.
+/// Returns the host names and IP addresses that clients and peers may use to reach this node.
 pub fn hosts_of(addresses: &Addresses) -> Vec<String> {
     let host = |address: &String| {
         address.rsplit_once(':').map_or(&**address, |(host, _)| host).trim_matches(['[', ']']).to_string()

@@ -1,5 +1,7 @@
-//! The control loop: selects one input, steps the machine in `core`, performs what it says. Its thread and its sockets are its
-//! own, so a busy data plane cannot hold up the metadata log; heartbeats have another thread (`heartbeat.rs`).
+//! The control loop: receives one input at a time, steps the [`ControlMachine`], and performs its outputs.
+//!
+//! The loop has its own thread and sockets, so a busy data plane cannot delay the metadata log. Heartbeats run on a
+//! separate thread (`heartbeat.rs`).
 
 use crate::cluster::Cluster;
 use crate::cluster::event_log::{EventLogger, log_event};
@@ -14,20 +16,21 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
 
-/// How often known addresses are written down when they changed.
+/// Interval at which the known node addresses are saved, if they have changed.
 const SAVE_ADDRESSES_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often figures are sampled for the rates shown.
+/// Sampling interval for the counters from which rates are computed.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often the leader looks for what is to be mended.
+/// Interval between the leader's repair rounds.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Proposals of changes of copies under way at once; each has all that had come by then. Clients may wait for one: while it is
-/// under way, what comes next need not.
+/// Maximum number of replica set proposals in flight. Each proposal batches all changes that are pending when it is
+/// sent. Clients may be waiting on a proposal, and changes that arrive while the limit is reached wait for the next
+/// one.
 const PROPOSALS_MAX: usize = 1;
 
-/// Runs until the process ends.
+/// Runs the control loop until the process exits.
 pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<ControlInput>) {
     let mut control = ControlMachine::new(cluster.metadata());
     let mut outputs = Vec::new();
@@ -94,7 +97,8 @@ fn perform(cluster: &Arc<Cluster>, output: ControlOutput) {
     }
 }
 
-/// Brings what there is to the metadata leader, unless too much is under way: then it goes when something has come back.
+/// Proposes the pending replica set changes. If [`PROPOSALS_MAX`] proposals are already in flight, the changes are sent
+/// when one of them completes.
 fn propose_changes(cluster: &Arc<Cluster>, proposing: &Arc<Semaphore>, proposals: &Arc<Notify>) {
     let replication = cluster.shared.core.replication();
     let Ok(permit) = proposing.clone().try_acquire_owned() else { return };
@@ -120,7 +124,8 @@ fn report(event: ControlEvent) {
     }
 }
 
-/// On the leader: mends what is to be mended, one round at a time.
+/// Runs one round of disk recovery and repair if this node is the leader. Does nothing if the previous round is still
+/// running.
 async fn run_repair(cluster: Arc<Cluster>, repair: Arc<Mutex<(Repair, LostSince)>>) {
     let Ok(mut leading) = repair.try_lock() else { return };
     let (repair, waiting) = &mut *leading;

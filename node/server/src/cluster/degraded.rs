@@ -1,10 +1,13 @@
-//! A member whose metadata log stopped, as when its disk is full or broken: the vote goes, the data stays. It has others tell it
-//! what was agreed, has the leader propose for it, and keeps its lease as before; the leader has another node vote in its place
-//! (`dcache_cluster::repair`).
+//! Degraded mode: keeps a member serving after its metadata log has stopped, for example because its disk is full or
+//! broken.
 //!
-//! What it is told was agreed, so acting on it is as safe as acting on a log; it only knows it a moment later. Its own log on
-//! disk stays as it was when it last answered the leader. From time to time the node tries to write it anew, and goes on from there
-//! when that works: disks that were full at the same time may have cost the cluster its majority.
+//! The node loses its vote but keeps its data and its lease. It polls other nodes for committed metadata and forwards
+//! its proposals to the leader. The leader replaces it with another voter (`dcache_cluster::repair`).
+//!
+//! Polled metadata is already committed, so it is as safe to use as a local log; it only arrives slightly later. The
+//! log on disk stays as it was when the node last responded to the leader. The node periodically tries to rewrite the
+//! log and resumes from that state on success, because several disks that filled up together may have cost the cluster
+//! its quorum.
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{Call, Response};
@@ -15,14 +18,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often it asks; a lease must not run out over it.
+/// Interval between metadata polls. It must be short enough that the lease does not expire between polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often it is tried whether the disk takes the log again.
+/// Interval between attempts to reopen the metadata log.
 const REOPEN_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// Until the disk takes the log again, or the process ends.
+    /// Polls other nodes for metadata until the log can be reopened, and returns the reopened log.
     pub(crate) async fn run_without_log(self: &Arc<Cluster>) -> MetadataLog {
         let (mut turn, mut tried_at) = (0, Instant::now());
         loop {
@@ -63,7 +66,7 @@ impl Cluster {
         }
     }
 
-    /// What a [`Call::Metadata`] gets.
+    /// Handles [`Call::Metadata`]: returns the leader, and the metadata if it is newer than `epoch`.
     pub(crate) fn metadata_after(&self, epoch: Epoch) -> Response {
         let (lead, metadata) = (self.lead(), self.metadata());
         let newer = (metadata.is_formed() && metadata.epoch > epoch).then(|| Box::new((*metadata).clone()));

@@ -1,5 +1,7 @@
-//! The metadata leader asks all nodes what they have on their disks while partitions are lost, and has it agreed which node reads which
-//! (`revival` in `cluster`).
+//! Recovers lost partitions from disk.
+//!
+//! While any partition is lost, the leader asks every node which partitions it has on disk, and proposes which node
+//! should load each one. The decision is made in `dcache_cluster::disk_recovery`.
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{Call, Response};
@@ -13,7 +15,7 @@ use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// On the leader, about once a second.
+/// Runs one round of disk recovery. Called on the leader about once per second.
 pub async fn decide(cluster: &Arc<Cluster>, log: &MetadataLog, waiting: &mut LostSince) {
     let metadata = cluster.metadata();
     if metadata.level < PERSIST || lost(&metadata).next().is_none() {

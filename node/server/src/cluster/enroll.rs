@@ -1,15 +1,17 @@
-//! How a new node gets a certificate of a cluster whose links are encrypted: both sides. Joining itself is in `bootstrap.rs`, and goes by
-//! encrypted links as everything between members.
+//! Enrollment: how a new node obtains a certificate for a cluster whose peer connections are encrypted.
+//!
+//! This module implements both sides. The node then joins over an encrypted connection, like any other traffic between
+//! members (`bootstrap.rs`).
 //!
 //! ```text
-//! newcomer                                    any member
-//! TLS, without a certificate      ─────────►
-//!   wants the token's root        ◄─────────  its certificate, and the root's
-//! the token's secret, its own id  ─────────►  notes the use in the log, which knows the secret's hash
-//!   writes them down              ◄─────────  the root, the cluster key, and where members are
+//! new node                                    any member
+//! TLS, no client certificate      ─────────►
+//! checks the CA against the token ◄─────────  its certificate and the CA certificate
+//! token secret and node id        ─────────►  commits the token's use; the log holds the secret's hash
+//! saves them                      ◄─────────  CA certificate, cluster key and member addresses
 //! ```
 //!
-//! Until then the newcomer has written nothing, so a node that is refused leaves nothing behind.
+//! The new node writes nothing before the last step, so a rejected node leaves no state behind.
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{CONTROL_FRAME_BYTES_MAX, Call, Response, read_frame, write_frame};
@@ -32,28 +34,29 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
 
-/// How long one door may take, the agreement in the log included.
+/// Timeout for enrolling through one address, including the commit to the metadata log.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long a token may take to be known at the node that is asked, once it was made at another one.
+/// Maximum time to wait for a token that was created on another node to reach this one.
 const TOKEN_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a node waits before it asks the doors it was given again.
+/// Delay before retrying the `--join` addresses.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
 
-/// Largest question of a newcomer.
+/// Maximum size of an enrollment request.
 const QUESTION_BYTES_MAX: usize = 4 << 10;
 
 const QUESTION_ID: u64 = 1;
 
 enum Failed {
-    /// Asking again changes nothing.
+    /// A permanent failure. Retrying would not help.
     Refused(ConfigError),
-    /// It may do later.
+    /// A temporary failure. A later attempt may succeed.
     NotYet(String),
 }
 
-/// Asks the given doors until one answers. The error is for whoever started the node: the cluster does not let it in.
+/// Tries `addresses` until one of them enrolls this node. Returns an error for the operator if the cluster rejects the
+/// node.
 pub fn enroll(addresses: &[String], token: &JoinSecret, node: NodeId) -> Result<Enrollment, ConfigError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| ConfigError::failed("cannot ask the cluster").why(error.to_string()))?;
@@ -119,7 +122,7 @@ async fn request(
     }
 }
 
-/// Answers the one question that a node without a certificate may ask.
+/// Handles an enrollment request, which is the only request allowed from a node without a certificate.
 pub async fn respond(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), cluster: &Arc<Cluster>) -> io::Result<()> {
     let (id, body) = read_frame(stream, QUESTION_BYTES_MAX).await?;
     let response = match serde_json::from_slice(&body)? {
@@ -134,7 +137,7 @@ pub async fn respond(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), cluster
 }
 
 impl Cluster {
-    /// `POST /v1/join-tokens`.
+    /// Creates a join token that is valid for `lasts` and can be used `uses` times (`POST /v1/join-tokens`).
     pub async fn create_token(&self, lasts: Duration, uses: u16) -> Result<JoinToken, ApiError> {
         let metadata = self.metadata();
         let Some(authority) = metadata.authority.as_ref().filter(|authority| authority.links == TlsMode::Required)
@@ -158,7 +161,7 @@ impl Cluster {
     async fn let_in(&self, secret: &str, node: NodeId) -> Result<Enrollment, ApiError> {
         let hash = hash_of(secret);
         let is_known = |metadata: &Arc<Metadata>| metadata.tokens.iter().any(|token| token.hash == hash);
-        // Whoever guesses writes nothing to the log.
+        // Check the token before proposing, so that guessed tokens cause no writes to the metadata log.
         if tokio::time::timeout(TOKEN_PROPAGATION_TIMEOUT, self.watch_metadata().wait_for(is_known)).await.is_err() {
             let message = "the cluster knows no such token".into();
             return Err(ApiError { code: ErrorCode::Forbidden, message, why: None, hints: Vec::new() });

@@ -1,22 +1,22 @@
-//! What happened to the cluster, in this node's log: each event once, in the words of `dcache events`.
+//! Writes each cluster event to this node's log once, with the same wording as `dcache events`.
 //!
-//! Events that are counted, as copies that come in sync one after the other, are told when no more of them come. What happened before this
-//! process began is in the logs of its time.
+//! A coalesced event, such as a series of replicas catching up, is logged once its count has stopped growing. Events
+//! from before this process started are skipped, because they are in earlier logs.
 
 use dcache_cluster::events::{COALESCE_WINDOW_MS, EventLog, is_counted};
 use dcache_protocol::NodeId;
 use dcache_protocol::control::{ClusterEvent, Severity};
 use std::collections::BTreeSet;
 
-/// Clocks of nodes differ a little.
+/// Allowance for clock skew between nodes when deciding whether an event predates this process.
 const OLDER_BY_MS: u64 = 5000;
 
 pub struct EventLogger {
     began_unix_ms: u64,
     cluster: Option<NodeId>,
-    /// All up to there are told or not to be.
+    /// Every event up to this sequence number has been logged or skipped.
     settled: u64,
-    /// Those after it that are.
+    /// Sequence numbers above `settled` that have already been logged or skipped.
     logged: BTreeSet<u64>,
 }
 
@@ -25,7 +25,7 @@ impl EventLogger {
         EventLogger { began_unix_ms, cluster: None, settled: 0, logged: BTreeSet::new() }
     }
 
-    /// What is to be told now.
+    /// Returns the events that should be logged now.
     pub fn events<'e>(&mut self, cluster: Option<NodeId>, events: &'e EventLog, unix_ms: u64) -> Vec<&'e ClusterEvent> {
         if self.cluster != cluster {
             *self = EventLogger { cluster, ..EventLogger::new(self.began_unix_ms) };
@@ -51,9 +51,9 @@ impl EventLogger {
 
 pub fn log_event(event: &ClusterEvent) {
     let what = event.message();
-    // Most sentences go on from the node's name.
+    // Most messages read as a sentence whose subject is the node name. The others need a colon after the name.
     let colon = if what.starts_with("its ") || what.starts_with("copies ") { ":" } else { "" };
-    // Whoever filters by node has it as a field, too.
+    // The node name is also a field, so that logs can be filtered by node.
     match (&event.node, event.level) {
         (None, Severity::Info) => tracing::info!("{what}"),
         (None, Severity::Warning) => tracing::warn!("{what}"),

@@ -1,9 +1,10 @@
-//! A node that comes back takes over again what it served before: others took it over when the node failed or stopped, and without
-//! this a round of restarts would end with an idle node. It costs no data, since its copies are in sync by then; writes to a partition
-//! wait for a round trip.
+//! Failback: returns partitions to their preferred primary after a restart or maintenance.
 //!
-//! The order of a partition's copies says who is to serve it, and stays when another one takes over. What `dcache cluster failover`
-//! took from a running node stays where it is until that node starts again.
+//! The first node in a partition's replica list is its preferred primary. Failover does not reorder the list, so
+//! without failback a rolling restart would leave the last node idle. The preferred node must be in sync before it is
+//! promoted; no data moves, and writes pause for one round trip.
+//!
+//! Partitions moved by `dcache cluster failover` stay where they are until their old primary restarts.
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::Call;
@@ -18,23 +19,25 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// How often it is looked whether the node is ready to serve what was its own.
+/// Poll interval while this node has partitions to fail back.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The same where nothing is to be taken back: whatever changes that is a change of the metadata.
+/// Poll interval while there is nothing to fail back. It can be long, because new work always comes with a metadata
+/// change.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Partitions that one node gives back at once; each is without a primary for a moment.
+/// Maximum number of partitions that a node fails back at once. Each one is briefly without a primary.
 const MAX_CONCURRENT: usize = 16;
 
 impl Cluster {
-    /// After each start, and after each maintenance: until all that this node is to serve is served by it.
+    /// Requests failback after startup and after each maintenance window, until this node is the primary of all
+    /// partitions that prefer it. Runs until the process exits.
     pub async fn run_failback(self: Arc<Cluster>) {
         let me = self.shared.core.config().member();
         let mut changes = self.watch_metadata();
         let mut visited = Instant::now();
         loop {
-            // Maintenance may be over before the next look, so every change is looked at.
+            // Inspect every metadata change, because a maintenance window may end before the next poll.
             let interval = if self.wants_failback.load(Ordering::Acquire) { POLL_INTERVAL } else { IDLE_POLL_INTERVAL };
             let is_time = timeout_at(timers::after(visited, interval), changes.changed()).await.is_err();
             if is_time {
@@ -62,16 +65,18 @@ impl Cluster {
                 continue;
             }
             let others = metadata.nodes.keys().filter(|node| served.contains(node));
-            // Who does not answer is asked again.
+            // Ignore failures: the request is repeated at the next poll.
             let call = Call::Failback { to: me };
             join_all(others.map(|node| self.call(*node, &call, self.shared.failure_timeout().quick_request()))).await;
         }
     }
 
-    /// Hands some of what this node serves in another one's place over to it.
+    /// Starts a switchover of up to [`MAX_CONCURRENT`] partitions that this node serves and whose preferred primary is
+    /// `to`.
     pub(crate) fn fail_back(&self, to: Member) {
         let (metadata, me) = (self.metadata(), self.shared.core.config().member());
-        // Writes wait until the change is agreed, which takes an election if the leader goes meanwhile.
+        // Writes pause until the switchover commits. Skip it if the leader is down or stopping, or they would wait for
+        // an election.
         let leader = self.lead().leader.and_then(|leader| metadata.nodes.get(&leader));
         if !leader.is_some_and(|leader| leader.state == NodeState::Up && !leader.is_stopping) {
             return;
@@ -86,7 +91,8 @@ impl Cluster {
     }
 }
 
-/// What others serve in this one's place, and it could serve now.
+/// Returns the partitions that are ready to fail back to `of`: it is their preferred primary and in sync, but does not
+/// serve them.
 fn failback_candidates(metadata: &Metadata, of: Member) -> impl Iterator<Item = &Configuration> {
     metadata.table.iter().filter(move |partition| partition.primary != Some(of) && prefers_primary(partition, of))
 }

@@ -1,5 +1,7 @@
-//! The heartbeat thread: it steps the machine in `core`, on links of its own, so that neither clients nor the control path can
-//! hold a heartbeat up. What an answer means is decided in the machine; here it is carried.
+//! The heartbeat thread: drives the [`Heartbeats`] state machine.
+//!
+//! The thread has its own peer connections, so neither client traffic nor control traffic can delay a heartbeat. The
+//! state machine makes all decisions; this module only does the I/O.
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{Call, Peers, Response};
@@ -14,10 +16,10 @@ use std::sync::atomic::Ordering;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-/// What other threads have for the heartbeat thread.
+/// A message from another thread to the heartbeat thread.
 pub enum HeartbeatInput {
     Machine(Input),
-    /// Another node's heartbeat, and who waits for the answer.
+    /// A heartbeat from another node, with the channel for the response.
     Heartbeat {
         cluster_id: NodeId,
         node: NodeRecord,
@@ -25,7 +27,7 @@ pub enum HeartbeatInput {
     },
 }
 
-/// Runs until the process ends.
+/// Runs the heartbeat loop until the process exits.
 pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<HeartbeatInput>, peers: Arc<Peers>) {
     let mut acting = cluster.watch_metadata();
     let me = cluster.me.read().clone();
@@ -43,7 +45,7 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
                 }
                 Input::Tick { is_fit: cluster.shared.watchdog.may_renew(process::monotonic(), cluster.shared.failure_timeout()) }
             }
-            // Its sender lives as long as `cluster`.
+            // This cannot fail, because the sender lives as long as `cluster`.
             _ = acting.changed() => Input::Committed(acting.borrow_and_update().clone()),
             message = messages.recv() => match message {
                 None => return,
@@ -60,7 +62,7 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
             match output {
                 HeartbeatOutput::Respond { request_id, lease } => {
                     if let Some(responder) = pending.borrow_mut().remove(&request_id) {
-                        // Who asked may be gone; it asks again.
+                        // The requester may have disconnected, in which case it sends another heartbeat.
                         let _ = responder.send(lease);
                     }
                 }
@@ -70,7 +72,8 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
                 HeartbeatOutput::Propose(command) => {
                     let cluster = cluster.clone();
                     tokio::spawn(async move {
-                        // Never through another leader: what this one judged is not for another to say, who granted leases since.
+                        // Never forward this proposal. A new leader may have granted leases that invalidate this node's
+                        // decision.
                         let Some(log) = cluster.log() else { return };
                         if let Err(error) =
                             log.propose(command, cluster.shared.failure_timeout().membership_proposal()).await
@@ -84,7 +87,7 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
     }
 }
 
-/// Follows who leads, which is known on the control thread.
+/// Forwards leadership changes from the control thread to the heartbeat thread.
 pub async fn follow_leadership(cluster: Arc<Cluster>, mut leadership: watch::Receiver<dcache_node_raft::Leadership>) {
     loop {
         let known = leadership.borrow_and_update().clone();
@@ -100,7 +103,7 @@ pub async fn follow_leadership(cluster: Arc<Cluster>, mut leadership: watch::Rec
 async fn send(cluster: Arc<Cluster>, peers: Arc<Peers>, to: NodeId) {
     let Some(cluster_id) = cluster.cluster_id() else { return };
     let Some(address) = cluster.shared.book.peer_address(to) else { return };
-    // The lease counts from before the heartbeat is on its way.
+    // Read the clock before sending, because the lease is measured from this instant.
     let sent = process::monotonic();
     let clock = Some(cluster.shared.core.clock_reading());
     let call = Call::Heartbeat { cluster_id, node: cluster.me.read().clone(), clock };

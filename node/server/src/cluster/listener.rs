@@ -1,17 +1,17 @@
-//! The peers door: takes links of other nodes, and hands those that carry clients' data to workers, and heartbeats to their thread.
+//! The peer listener: accepts connections from other nodes, and passes data and replication links to the workers and
+//! heartbeat links to the heartbeat thread.
 //!
-//! ```text
-//! first byte                     links are off or optional   required
-//! TLS, certificate of a member   taken                       taken
-//! TLS, no certificate            asked for a token           asked for a token
-//! other                          taken                       told why not, and closed
-//! ```
+//! | Connection | Peer TLS off or optional | Peer TLS required |
+//! |---|---|---|
+//! | TLS, with a member's certificate | accepted | accepted |
+//! | TLS, without a certificate | must enroll with a token | must enroll with a token |
+//! | unencrypted | accepted | closed, with an explanation |
 //!
-//! Without `--insecure`, other machines need a certificate from the beginning.
+//! Without `--insecure`, connections from other machines always need a certificate.
 //!
-//! TLS handshakes are made on a thread of their own: many that come at once hold up neither agreement nor links. Connections that have
-//! not said what they are have places, and a new one takes the place of the oldest when there is none left: a member speaks at once, so
-//! those that say nothing do not keep it out.
+//! TLS handshakes run on a dedicated thread, so that a burst of them delays neither Raft nor established links. The
+//! number of connections that have not identified themselves is limited, and a new one evicts the oldest. Members
+//! identify themselves immediately, so idle connections cannot lock them out.
 
 use crate::cluster::Cluster;
 use crate::cluster::enroll;
@@ -37,24 +37,24 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-/// Connections that have not said yet what they are.
+/// Maximum number of connections that have not identified themselves yet.
 const ARRIVING_MAX: usize = 256;
 
-/// Nodes without a certificate that are answered at once.
+/// Limits the number of concurrent enrollments.
 static ENROLLMENT_PERMITS: Semaphore = Semaphore::const_new(64);
 
-/// Largest first question of a node that is refused.
+/// Maximum size of the first request read from a peer that is being rejected.
 const QUESTION_BYTES_MAX: usize = 64 << 10;
 
-/// What a node is told that comes without encryption when links are encrypted.
+/// Error sent to a peer that connects without TLS when the cluster requires it.
 const ENCRYPTED_ONLY: &str = "links between nodes of this cluster are encrypted: join with --token-file, and what `dcache cluster token create` prints";
 
-/// The same when links are plain, and the node was not told to trust the network.
+/// Error sent to a remote peer that connects without TLS when this node was started without `--insecure`.
 const THIS_MACHINE_ONLY: &str = "links between nodes are not encrypted, and this node was started without --insecure, so it talks to \
                                  nodes of its own machine only. Run `dcache cluster secure` there, then join with --token-file, and \
                                  what `dcache cluster token create` prints";
 
-/// Accepts on the peers door until the stop signal.
+/// Accepts connections on the peer port until the node stops.
 pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, pool: WorkerPool) {
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
@@ -100,12 +100,13 @@ pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, pool
     }
 }
 
-/// Connections that have not said yet what they are, the oldest first. A place that is dropped ends its connection.
+/// Connections that have not identified themselves yet, oldest first. Dropping an entry closes its connection.
 #[derive(Default)]
 struct Unidentified(VecDeque<oneshot::Sender<()>>);
 
 impl Unidentified {
-    /// A place for a new connection, which it has until it drops the receiver, or the receiver hears that the place is lost.
+    /// Registers a new connection, evicting the oldest if the queue is full. The returned receiver completes if the
+    /// connection is evicted, and dropping it releases the entry.
     fn take_place(&mut self) -> oneshot::Receiver<()> {
         if self.0.len() >= ARRIVING_MAX {
             self.0.retain(|place| !place.is_closed());
@@ -119,7 +120,7 @@ impl Unidentified {
     }
 }
 
-/// Starts the thread that makes TLS handshakes with other nodes. It ends with the process.
+/// Starts the thread that performs TLS handshakes with peers. The thread runs until the process exits.
 fn handshake_thread() -> io::Result<Handle> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
@@ -127,10 +128,10 @@ fn handshake_thread() -> io::Result<Handle> {
     Ok(handle)
 }
 
-/// A connection that has said what it is.
+/// An incoming connection whose purpose is known.
 enum Greeted {
     Link(LinkKind, Incoming),
-    /// Without a certificate: it has a token.
+    /// A TLS connection without a client certificate, which may only enroll with a join token.
     Enters(Box<TlsStream<TcpStream>>),
 }
 
@@ -142,7 +143,7 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
             let config = links.server().ok_or_else(|| io::Error::other("this node has no certificate yet"))?;
             let stream = stream.into_std()?;
             let mut shaking = JoinSet::new();
-            // Ends with the set when the connection loses its place.
+            // If the connection is evicted, dropping the `JoinSet` aborts the handshake.
             shaking.spawn_on(
                 async move {
                     let shaken = TlsAcceptor::from(config).accept(TcpStream::from_std(stream)?);
@@ -191,7 +192,7 @@ async fn serve(
     let (kind, incoming) = match greeted {
         Greeted::Link(kind, incoming) => (kind, incoming),
         Greeted::Enters(mut encrypted) => {
-            // It asks again later.
+            // If no permit is free, close the connection. The peer retries later.
             let _permit = ENROLLMENT_PERMITS.try_acquire().map_err(io::Error::other)?;
             let entered = async {
                 read_hello(&mut encrypted, &cluster).await?;
@@ -206,7 +207,7 @@ async fn serve(
             let runtime = cluster.heartbeats.clone();
             runtime.spawn(serve_calls(incoming, cluster, stop)).await.map_err(io::Error::other)?
         }
-        // A node that stops takes no more links; the socket closes with the arrival.
+        // A stopping node accepts no more links. Dropping the `Arrival` closes the socket.
         LinkKind::Replication => pool.give(Arrival::Replication(incoming)).map_err(|_| io::Error::other("stopping")),
         LinkKind::Data => {
             let arrival = Arrival::Peer(incoming, cluster.shared.inbound_data_links.open());
@@ -215,7 +216,8 @@ async fn serve(
     }
 }
 
-/// Answers the first question with why there is no other answer. Nodes that carry clients' data ask none, and are members, which know.
+/// Responds to the peer's first request with `why`. Data and replication links get no explanation: they send no such
+/// request, and they come from members, which already know the TLS mode.
 async fn refuse(stream: &mut TcpStream, why: &str) -> io::Result<()> {
     let mut hello = [0; Hello::BYTES];
     stream.read_exact(&mut hello).await?;
@@ -231,7 +233,7 @@ async fn refuse(stream: &mut TcpStream, why: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// What the link is for. Whoever looks for another node is let go.
+/// Reads the peer's [`Hello`] and returns the kind of link. Fails if the link is addressed to another node or cluster.
 async fn read_hello(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), cluster: &Cluster) -> io::Result<LinkKind> {
     let timeout = cluster.shared.failure_timeout().handshake();
     let mut hello = [0; Hello::BYTES];
@@ -271,7 +273,7 @@ async fn serve_calls(
                 let _permit = permit;
                 let response = cluster.handle_call(call).await;
                 let body = serde_json::to_vec(&response).expect("answers have only string keys");
-                // The link may have closed meanwhile; the caller notices by itself.
+                // If the link has closed, the caller detects that on its side.
                 let _ = responses.send((id, body)).await;
             });
         }

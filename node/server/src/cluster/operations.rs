@@ -1,7 +1,8 @@
-//! Operations over the control API, and what drives the one under way: on the metadata leader, after each change of the metadata
-//! and at least every [`POLL_INTERVAL`]. What comes next is decided in `cluster::operation`.
+//! The control API's handlers for operations, and the task that drives the running operation.
 //!
-//! Left out: how plans are made (`cluster::plan`), how partitions move (`cluster::replication`).
+//! The driver runs on the metadata leader, after each metadata change and at least every [`POLL_INTERVAL`].
+//! `dcache_cluster::operation` decides the next step. Planning is in `dcache_cluster::plan`, and partition moves are in
+//! `dcache_cluster::replication`.
 
 pub mod secure;
 pub mod snapshots;
@@ -25,32 +26,32 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// How often an operation under way is looked at when nothing changes.
+/// Poll interval while an operation is running.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often it is looked whether there is one.
+/// Poll interval while no operation is running.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often it is found out what clients feel, and how far moves are.
+/// Sampling interval for client latency during an operation.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Requests of the last ten seconds below which a node's p99 says nothing.
+/// Minimum number of requests in the last ten seconds for a node's p99 latency to be meaningful.
 const REQUESTS_LEAST: u64 = 1000;
 
-/// How long a node that joined is watched before it is added by itself.
+/// Delay before `auto-rebalance` assigns partitions to a newly joined node.
 const JOINED_FOR: Duration = Duration::from_secs(2);
 
-/// Drives the operation under way for as long as the node runs, while it leads.
+/// Drives the running operation whenever this node is the leader or standalone. Runs until the process exits.
 pub async fn drive(cluster: Arc<Cluster>) {
     let mut acting = cluster.watch_metadata();
     let mut operations = Operations::default();
     let (mut felt_at, mut joined_since, mut no_snapshot_before) = (None, None, Duration::ZERO);
-    // Found out beside all else: a node that does not answer must hold nothing up.
+    // Latency is sampled in a separate task, so that an unresponsive node cannot block the driver.
     let (felt, pressure) = watch::channel(Pressure::default());
     let felt = Arc::new(felt);
     loop {
         let metadata = acting.borrow_and_update().clone();
-        // A node that stands alone agrees with itself.
+        // A standalone node applies commands without a leader.
         let is_alone = !cluster.is_member() && !metadata.is_formed();
         let leads = cluster.log().is_some_and(|log| log.leads_with_quorum());
         let is_in_progress = metadata.operation().is_some();
@@ -69,7 +70,7 @@ pub async fn drive(cluster: Arc<Cluster>) {
                         .map_err(|error| error.to_string()),
                     None => cluster.propose(command).await.map_err(|error| error.message),
                 };
-                // Whatever became of it, what is to be done is looked at again from what is agreed then.
+                // A failure needs no handling: the next iteration derives its steps from the committed metadata.
                 match committed {
                     Ok(Ok(_) | Err(ChangeRefused::NoChange)) => {}
                     Ok(Err(refusal)) => tracing::debug!("a step of an operation was refused: {refusal}"),
@@ -98,13 +99,13 @@ pub async fn drive(cluster: Arc<Cluster>) {
             true => POLL_INTERVAL,
             false => IDLE_POLL_INTERVAL,
         };
-        // Either way it is looked again; the sender lives as long as the process.
+        // Check again after a metadata change or the timeout. The sender lives as long as the process.
         let _ = tokio::time::timeout(wait, acting.changed()).await;
     }
 }
 
 impl Cluster {
-    /// What clients feel at the nodes that answer.
+    /// Returns the highest client p99 latency among the nodes that respond.
     async fn feel(self: &Arc<Cluster>) -> Pressure {
         let worst =
             |report: &NodeReport| (report.latency.count >= REQUESTS_LEAST).then_some(report.latency.p99_us as u64);
@@ -118,17 +119,17 @@ impl Cluster {
         join_all(calls).await.into_iter().flatten().collect()
     }
 
-    /// Whose time is over is not being worked on any more.
+    /// Ends maintenance mode on nodes whose maintenance window has expired.
     async fn end_maintenance(self: &Arc<Cluster>, metadata: &Metadata) {
         let now = process::unix_ms();
         let is_over = |until: u64| until > 0 && until <= now;
         for node in metadata.nodes.values().filter(|node| is_over(node.maintenance_until_unix_ms)) {
-            // If that fails, it is looked at again.
+            // A failed proposal is retried on the next iteration.
             let _ = self.propose(Command::SetMaintenance { node: node.id, until_unix_ms: 0 }).await;
         }
     }
 
-    /// With `auto-rebalance`, nodes that joined get their share by themselves.
+    /// Assigns partitions to newly joined nodes if `auto-rebalance` is enabled.
     async fn add_joined(self: &Arc<Cluster>, metadata: &Metadata, since: &mut Option<Instant>) {
         let is_wanted = metadata.rebalances_itself();
         let is_new = |share, state| share == Share::Joined && state == NodeState::Up;
@@ -151,7 +152,7 @@ impl Cluster {
         }
     }
 
-    /// `POST /v1/plan`: what an operation would do, from what the nodes that answer hold now.
+    /// Plans an operation without starting it, using the current load of the nodes that respond (`POST /v1/plan`).
     pub async fn plan(self: &Arc<Cluster>, request: &PlanRequest) -> Result<Plan, ApiError> {
         let metadata = self.metadata();
         if !metadata.is_formed() {
@@ -186,7 +187,7 @@ impl Cluster {
         }
     }
 
-    /// `POST /v1/operations`.
+    /// Validates a plan and starts it as an operation (`POST /v1/operations`).
     pub async fn start_operation(self: &Arc<Cluster>, request: StartRequest) -> Result<OperationStatus, ApiError> {
         let StartRequest { plan, pace, force } = request;
         if !(1..=Pace::MAX_CONCURRENT_MOVES).contains(&pace.moves_at_once) {
@@ -213,16 +214,16 @@ impl Cluster {
         self.begin(start, metadata.last_operation).await
     }
 
-    /// One operation at a time.
+    /// Returns an error if an operation is in progress. Only one can run at a time.
     pub(crate) fn expect_none(&self, metadata: &Metadata) -> Result<(), ApiError> {
         metadata.operation().map_or(Ok(()), |running| Err(runs(running.id, running.kind)))
     }
 
-    /// `before`: the number of the last operation there was.
+    /// Commits the start of an operation and returns its status. `before` is the id of the previous operation.
     pub(crate) async fn begin(self: &Arc<Cluster>, start: Start, before: u64) -> Result<OperationStatus, ApiError> {
         let epoch = self.commit(Command::StartOperation { start }).await?;
         let metadata = self.metadata_at(epoch).await;
-        // The first since: nobody else's can have begun before this one is over, and it ended after this one.
+        // Operations run one at a time, so the first id after `before` belongs to the one that was just started.
         let begun = metadata.operations.values().find(|operation| operation.id.0 > before);
         match begun {
             Some(operation) => Ok(self.status_of(&metadata, operation, false).await),
@@ -230,14 +231,14 @@ impl Cluster {
         }
     }
 
-    /// `GET /v1/operations`.
+    /// Returns the status of recent operations, newest first (`GET /v1/operations`).
     pub async fn operations(self: &Arc<Cluster>) -> Vec<OperationStatus> {
         let metadata = self.metadata();
         let all = metadata.operations.values().rev().map(|operation| self.status_of(&metadata, operation, false));
         join_all(all).await
     }
 
-    /// `GET /v1/operations/{id}`.
+    /// Returns the status of one operation (`GET /v1/operations/{id}`).
     pub async fn operation(self: &Arc<Cluster>, id: &str, with_moves: bool) -> Result<OperationStatus, ApiError> {
         let metadata = self.metadata();
         let operation = id.parse().ok().and_then(|id: OperationId| metadata.operations.get(&id));
@@ -247,7 +248,8 @@ impl Cluster {
         }
     }
 
-    /// `POST /v1/operations/{id}/{verb}` and `PUT /v1/operations/{id}/pace`.
+    /// Pauses, resumes or cancels an operation (`POST /v1/operations/{id}/{verb}`), or changes its pace (`PUT
+    /// /v1/operations/{id}/pace`).
     pub async fn steer_operation(
         self: &Arc<Cluster>,
         id: &str,
@@ -264,7 +266,7 @@ impl Cluster {
         self.operation(id, false).await
     }
 
-    /// `POST /v1/nodes/{name}/undrain`.
+    /// Allows a drained node to hold partitions again (`POST /v1/nodes/{name}/undrain`).
     pub async fn undrain(self: &Arc<Cluster>, name: &str) -> Result<(), ApiError> {
         let node = self.named(name)?;
         let epoch = self.commit(Command::SetShare { node, share: Share::Full }).await?;
@@ -272,7 +274,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// `PUT /v1/nodes/{name}/maintenance`.
+    /// Puts a node in maintenance mode until `until_unix_ms`, or ends maintenance if that is 0 (`PUT
+    /// /v1/nodes/{name}/maintenance`).
     pub async fn maintain(self: &Arc<Cluster>, name: &str, until_unix_ms: u64) -> Result<(), ApiError> {
         let node = self.named(name)?;
         let epoch = self.commit(Command::SetMaintenance { node, until_unix_ms }).await?;
@@ -280,7 +283,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// `DELETE /v1/nodes/{name}`.
+    /// Removes a node from the cluster (`DELETE /v1/nodes/{name}`). `loses` allows the removal even if it loses data.
     pub async fn forget(self: &Arc<Cluster>, name: &str, loses: bool) -> Result<(), ApiError> {
         let node = self.named(name)?;
         let epoch = self.commit(Command::RemoveNode { node, loses }).await?;
@@ -292,7 +295,7 @@ impl Cluster {
         plan::node_named(&self.metadata(), name).map(|node| node.id).map_err(|error| plan_error(&error))
     }
 
-    /// Has a change agreed; that it is so already is no error.
+    /// Commits `command` and returns its epoch. Returns epoch 0, not an error, if the command changes nothing.
     async fn commit(self: &Arc<Cluster>, command: Command) -> Result<Epoch, ApiError> {
         match self.propose(command).await? {
             Ok(epoch) => Ok(epoch),
@@ -301,11 +304,11 @@ impl Cluster {
         }
     }
 
-    /// What this node acts on, once it has heard of that.
+    /// Waits for this node to apply `epoch`, and returns the metadata in effect.
     async fn metadata_at(&self, epoch: Epoch) -> Arc<Metadata> {
         let mut acting = self.watch_metadata();
         let caught_up = acting.wait_for(|metadata| metadata.epoch >= epoch);
-        // Past this it is agreed all the same, and this node will follow.
+        // A timeout is harmless: the change is committed, and this node will apply it later.
         let _ = tokio::time::timeout(self.shared.failure_timeout().apply(), caught_up).await;
         self.metadata()
     }
@@ -375,7 +378,8 @@ impl Cluster {
         }
     }
 
-    /// Bytes a second since it was asked last, over a second or more.
+    /// Returns the operation's throughput in bytes per second, measured between calls that are at least one second
+    /// apart.
     fn speed(&self, id: OperationId, bytes: u64) -> u64 {
         let mut seen = self.speeds.lock();
         let now = Instant::now();
@@ -395,7 +399,8 @@ impl Cluster {
         }
     }
 
-    /// What only the leader knows.
+    /// Returns the increase in client p99 latency during the current operation, in microseconds. Only the leader tracks
+    /// this value.
     async fn rise(self: &Arc<Cluster>) -> i64 {
         match self.lead().leader {
             Some(leader) if leader != self.shared.id => {
@@ -409,7 +414,7 @@ impl Cluster {
     }
 }
 
-/// How fast an operation went when it was asked last.
+/// The most recent throughput sample of an operation.
 #[derive(Debug)]
 pub struct Speed {
     of: OperationId,

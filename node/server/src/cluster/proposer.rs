@@ -1,4 +1,4 @@
-//! Carries what clients ask for and the cluster has to agree on, libraries of functions, to the metadata log and back.
+//! Proposes clients' changes to function libraries to the metadata log, and returns the results to the clients.
 
 use crate::cluster::Cluster;
 use dcache_cluster::metadata::ChangeRefused;
@@ -8,7 +8,7 @@ use dcache_protocol::error::WireError;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Runs until the process ends.
+/// Proposes pending library changes until the process exits.
 pub async fn run(cluster: Arc<Cluster>) {
     let due = Arc::new(Notify::new());
     let core = cluster.shared.core.clone();

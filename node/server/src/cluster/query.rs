@@ -1,4 +1,4 @@
-//! Requests that one node sends to all nodes and merges: status, key usage, logs and reloads.
+//! Queries that one node sends to every node, merging the responses: status, key usage, logs and certificate reloads.
 
 pub mod logs;
 pub mod reload;

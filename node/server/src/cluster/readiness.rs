@@ -1,8 +1,9 @@
-//! Whether this node is ready, for whoever sends it traffic or waits for it before the next node is restarted (`/readyz`).
+//! Readiness (`/readyz`): whether this node can take traffic, and whether a rolling restart may move on to the next
+//! node.
 //!
-//! A node is ready when it serves what it owns, also what it has to read from its disk first, and, after its start, once it holds the
-//! copies it is to hold: from then on another node may be stopped without losing what only that one had. Copies that fall behind later
-//! are a finding of the cluster's status and no reason to take the node out of service.
+//! A node is ready when it serves all of its partitions, including those that it must first load from disk. After
+//! startup its replicas must also be in sync, so that another node can be stopped without losing data. Replicas that
+//! fall behind later appear as a finding in the cluster status, but do not make the node unready.
 
 use crate::cluster::Cluster;
 use dcache_cluster::disk_recovery::Unserved;
@@ -13,18 +14,18 @@ use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-/// How often a node that starts looks whether it is ready.
+/// Interval between readiness checks during startup.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long clients wait for a node that comes back to have its place, and how often it looks.
+/// Maximum time that clients are kept waiting while a restarted node rejoins its cluster.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(3);
 const REJOIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Copies that do not come into sync for this long, while no other one does, are not waited for: whatever holds them up, the node
-/// is of use.
+/// If the number of in-sync replicas does not change for this long, the node stops waiting for the rest. It is useful
+/// without them.
 const REPLICA_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The copies that this process was to hold after its start.
+/// Tracks the initial sync of this node's replicas after startup.
 #[derive(Debug, Default)]
 pub struct FirstSync(Mutex<SyncProgress>);
 
@@ -32,11 +33,11 @@ pub struct FirstSync(Mutex<SyncProgress>);
 struct SyncProgress {
     is_over: bool,
     in_sync: usize,
-    /// When the number in sync last changed.
+    /// Time at which `in_sync` last changed.
     since: Duration,
 }
 
-/// How many copies a process holds in sync, and how many it is to hold.
+/// The number of partitions that this process has in sync, and the number assigned to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ReplicaCount {
     in_sync: usize,
@@ -44,7 +45,7 @@ struct ReplicaCount {
 }
 
 impl FirstSync {
-    /// None: it is over, since all copies were in sync once or nothing advances.
+    /// Returns `held` while the initial sync is in progress, or `None` once it has completed or stalled.
     fn missing(&self, now: Duration, held: ReplicaCount) -> Option<ReplicaCount> {
         let mut progress = self.0.lock();
         if held.in_sync != progress.in_sync {
@@ -56,8 +57,10 @@ impl FirstSync {
 }
 
 impl Cluster {
-    /// Until this process has its place in its cluster. Before that it would tell clients that nobody serves what others took over when it
-    /// was gone; they wait at the doors instead. Not for long: without a majority there is no place to be had.
+    /// Waits until the metadata lists this process as up, for at most [`REJOIN_TIMEOUT`].
+    ///
+    /// Before then, the node would report partitions that failed over in its absence as unserved, so clients wait in
+    /// the listen backlog instead. The wait is bounded because the node cannot rejoin without a quorum.
     pub async fn until_in_place(&self) {
         let (me, until) = (self.shared.core.config().member(), Instant::now() + REJOIN_TIMEOUT);
         let is_in_place = || {
@@ -71,7 +74,7 @@ impl Cluster {
         }
     }
 
-    /// Why this node is not ready; none: it is.
+    /// Returns the reason that this node is not ready, or `None` if it is ready.
     pub fn unready(&self) -> Option<String> {
         let (metadata, lead, now) = (self.metadata(), self.lead(), process::monotonic());
         if let Some((thread, pause)) = self.shared.watchdog.longest_stall(now, self.shared.failure_timeout()) {
@@ -109,7 +112,7 @@ impl Cluster {
         Unserved::of(&self.metadata(), self.shared.core.config().member())
     }
 
-    /// Tells the log when the node has started, and when it is ready.
+    /// Logs when the node has started and when it becomes ready. Never returns.
     pub async fn log_readiness(&self, begun: Instant) -> Infallible {
         let name = self.me.read().name.clone();
         if let Some(why) = self.unready() {

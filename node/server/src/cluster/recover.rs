@@ -1,5 +1,7 @@
-//! Going on after a majority of the metadata's voters is gone for good, as an operator decides: one node that is left votes alone
-//! from then on, and the cluster grows around it again. What only the lost nodes had is lost.
+//! Operator-initiated recovery from the permanent loss of a majority of voters.
+//!
+//! One surviving node becomes the only voter, and the cluster then adds voters again. Anything that only the lost nodes
+//! held is lost.
 
 use crate::cluster::rpc::{Call, Response};
 use crate::cluster::{Cluster, internal, unavailable};
@@ -14,7 +16,7 @@ use std::time::{Duration, Instant};
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Cluster {
-    /// `POST /v1/cluster/recover`, asked of the node that is to go on.
+    /// Makes this node the only voter of a cluster that has lost its quorum (`POST /v1/cluster/recover`).
     pub async fn recover(self: &Arc<Cluster>) -> Result<RecoverResult, ApiError> {
         let _one_at_a_time = self.forming.lock().await;
         let metadata = self.metadata();
@@ -59,7 +61,7 @@ impl Cluster {
             dcache_node_raft::vote_alone(disk, me).map_err(|error| error.to_string())
         });
         let rewritten = rewriting.await.map_err(|error| internal(error.to_string()))?;
-        // Whatever became of it, the node takes part again with what is on disk.
+        // Reopen the log from disk even if the rewrite failed.
         self.open_log().await?;
         rewritten.map_err(|why| internal(format!("the metadata log cannot be rewritten: {why}")))?;
         let until = Instant::now() + self.shared.failure_timeout().recovery();
@@ -72,7 +74,7 @@ impl Cluster {
         Ok(RecoverResult { node: self.me.read().name.clone(), lost })
     }
 
-    /// Which other nodes answer, and up to which epoch they know the cluster.
+    /// Returns the other nodes that respond, each with its metadata epoch or this node's epoch, whichever is newer.
     async fn reachable_nodes(&self, metadata: &Metadata) -> Vec<(NodeId, Epoch)> {
         let before = &Call::Metadata { epoch: metadata.epoch };
         let calls = metadata.peers_besides(self.shared.id).map(|(node, _)| async move {

@@ -1,10 +1,11 @@
-//! Control links: requests and answers between nodes about the cluster itself, as JSON frames.
+//! Control links: RPCs between nodes about the cluster itself, sent as JSON frames.
 //!
-//! One link a peer, opened when needed, with any number of calls under way; every call has a deadline, also while connecting. The
-//! first thing asked on a link is who answers: a call that is meant for one node is never put to another one that has its address
-//! now.
-//! What a call means is in `cluster.rs`, and where calls arrive in `listener.rs`; forwarded client requests have links of their own
-//! (`link.rs`).
+//! There is one link per peer. It is opened on demand and carries many concurrent calls. Every call has a timeout,
+//! which includes the time to connect. The first request on a link identifies the peer, so a call for one node never
+//! reaches a different node that has since taken its address.
+//!
+//! Calls are received in `listener.rs` and handled in `cluster.rs`. Forwarded client requests use separate links
+//! (`data/forward.rs` in `node/io`).
 
 use dcache_cluster::disk_recovery::StoredPartition;
 use dcache_cluster::failover::Member;
@@ -35,29 +36,29 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, oneshot};
 
-/// What one node asks of another.
+/// An RPC request from one node to another.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Call {
-    /// A message of the metadata log, opaque here.
+    /// A Raft message, which is opaque to this module.
     Raft {
         rpc: String,
     },
-    /// The sender is alive and is this.
-    /// It asks for a lease.
+    /// Reports that the sender is alive, with its current record, and requests a lease.
     Heartbeat {
         cluster_id: NodeId,
         node: NodeRecord,
-        /// Nodes of earlier releases say nothing of their clocks.
+        /// The sender's clock reading. Older releases omit it.
         #[serde(default)]
         clock: Option<ClockReading>,
     },
-    /// To be proposed by the leader.
+    /// Asks the leader to propose a command.
     Propose {
         command: Command,
     },
     Identify,
-    /// `cluster init` takes this node in: it starts its metadata log and waits for the first entry.
+    /// Sent by `cluster init` to make the receiver a member. The receiver opens its metadata log and waits for the
+    /// first entry.
     Adopt {
         cluster_id: NodeId,
         cluster_name: String,
@@ -66,44 +67,45 @@ pub enum Call {
         #[serde(default, rename = "failure_timeout_ms", skip_serializing_if = "FailureTimeout::is_default")]
         failure_timeout: FailureTimeout,
     },
-    /// A fresh node asks the leader to take it into a formed cluster.
+    /// Asks the leader to add a new node to an existing cluster.
     Join {
         node: NodeRecord,
     },
     Report,
     Partitions,
-    /// To have others take over what the node serves.
+    /// Asks the receiver to switch its partitions over to their replicas.
     HandOver,
-    /// To look at its certificate files.
+    /// Asks the receiver to reload its TLS certificate files.
     Reload,
-    /// To stop in order and start again, unless it has: that process is meant.
+    /// Asks the receiver to restart gracefully. Ignored if it has already restarted, so that `process` is no longer its
+    /// incarnation.
     Restart {
         process: Incarnation,
     },
-    /// The sender, back and in sync, would serve again what others serve in its place.
+    /// Asks the receiver to fail partitions back to the sender, which is their preferred primary and is in sync again.
     #[serde(rename = "giveBack")]
     Failback {
         to: Member,
     },
-    /// A member without a log of its own asks for what was agreed after this.
+    /// Requests the committed metadata if it is newer than `epoch`. Used mainly by members whose own log has stopped.
     Metadata {
         epoch: Epoch,
     },
-    /// With what the key of the cluster's authority is to be sealed for this node.
+    /// Requests the public key with which the cluster key should be encrypted for the receiver.
     Receiver,
-    /// The sender hands that key over.
+    /// Delivers the cluster key, encrypted for the receiver.
     TakeKey {
         sealed: SealedKey,
     },
-    /// To make itself a new certificate.
+    /// Asks the receiver to issue itself a new certificate.
     Renew,
-    /// A node without a certificate has this secret of a token, and wants what it needs for one.
+    /// Presents a join token's secret. Sent by a node without a certificate, to obtain what it needs to issue one.
     #[serde(rename = "enter")]
     Enroll {
         secret: String,
         node: NodeId,
     },
-    /// What its clients asked for in the last minute.
+    /// Requests the receiver's sampled client traffic for the last minute.
     Usage {
         by: UsageBy,
     },
@@ -115,33 +117,33 @@ pub enum Call {
         which: SlowLogReason,
         count: usize,
     },
-    /// Why reads missed there.
+    /// Requests the causes of the receiver's cache misses.
     Misses,
-    /// Errors that its clients were answered.
+    /// Requests the error replies that the receiver has sent to clients.
     Errors,
-    /// Requests of its clients, as they are answered.
+    /// Requests the client requests that the receiver has captured for trace `id`.
     Trace {
         id: u64,
         filter: TraceFilter,
     },
-    /// The newest lines of its log.
+    /// Requests the receiver's most recent log lines.
     Log(LogQuery),
-    /// What its log takes; and to take something else from now on.
+    /// Requests the receiver's log filter, after applying `change` if it is set.
     LogFilter {
         change: Option<LogFilterChange>,
     },
-    /// By how much the p99 of clients rose since the operation under way began, which the leader knows.
+    /// Asks the leader for the increase in client p99 latency since the current operation started.
     Rise,
-    /// Which partitions it has on its disk.
+    /// Requests the list of partitions that the receiver has on disk.
     Stored,
-    /// Whether it could write a snapshot's files there.
+    /// Checks that the receiver can write snapshot files to `dir`.
     #[serde(rename = "tryFolder")]
     ProbeDir {
         dir: String,
     },
 }
 
-/// What the other node says.
+/// The response to a [`Call`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Response {
@@ -150,9 +152,11 @@ pub enum Response {
     },
     Heartbeat {
         leader: Option<NodeId>,
-        /// Where the one who answers and the leader are.
+        /// The addresses of the responder and the leader. If there is no leader, also those of the other nodes that the
+        /// responder has heard from.
         known: BTreeMap<NodeId, Addresses>,
-        /// The sender has a lease, from the moment it sent the heartbeat, once it acts on this epoch.
+        /// Grants a lease that is measured from when the heartbeat was sent, and is valid once the sender has applied
+        /// this epoch.
         lease: Option<Epoch>,
         #[serde(default)]
         clock: Option<ClockReading>,
@@ -160,11 +164,11 @@ pub enum Response {
     Proposed {
         epoch: Epoch,
     },
-    /// The log agreed that the command changes nothing.
+    /// The command was committed but refused, so the metadata is unchanged.
     Refused {
         refusal: ChangeRefused,
     },
-    /// Ask this node instead.
+    /// The responder is not the leader. Retry on `leader`, if it is known.
     NotLeader {
         leader: Option<NodeId>,
     },
@@ -193,7 +197,7 @@ pub enum Response {
     Reloading {
         has_files: bool,
     },
-    /// Who leads, and what was agreed; none: nothing new.
+    /// The current leader, and the committed metadata if it is newer than the requested epoch.
     Metadata {
         leader: Option<NodeId>,
         metadata: Option<Box<Metadata>>,
@@ -201,16 +205,16 @@ pub enum Response {
     Rise {
         p99_us: i64,
     },
-    /// It can.
+    /// The directory is writable.
     CanWrite,
-    /// Some of it is on its way.
+    /// The failback request was received. Switchovers complete asynchronously.
     #[serde(rename = "givingBack")]
     FailingBack,
-    /// Its public key.
+    /// The responder's public key, for encrypting the cluster key.
     Receiver {
         public: String,
     },
-    /// It has the key, and a certificate made with it.
+    /// The responder has stored the cluster key and has a certificate.
     HoldsKey,
     Renewed {
         certificate: NodeCertificate,
@@ -218,18 +222,18 @@ pub enum Response {
     #[serde(rename = "entered")]
     Enrolled(Box<Enrollment>),
     Stored {
-        /// Of the process that says so.
+        /// The incarnation of the responding process.
         incarnation: Incarnation,
         files: Vec<StoredPartition>,
     },
     Failed(ApiError),
 }
 
-/// One node's partitions, as columns by partition number; partitions of other nodes are 0.
+/// One node's partition stats, as columns indexed by partition number. The values for other nodes' partitions are 0.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PartitionColumns {
-    /// Of the process that says so; 0: it does not say.
+    /// The incarnation of the responding process, or 0 if it was not reported.
     #[serde(default)]
     pub incarnation: Incarnation,
     pub ops: Vec<u64>,
@@ -241,21 +245,21 @@ pub struct PartitionColumns {
     pub ops_a_second: Vec<u64>,
 }
 
-/// Who answers at an address.
+/// A node's description of itself, in response to [`Call::Identify`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PeerIdentity {
     pub node: NodeRecord,
-    /// Cluster it belongs to; none: standalone.
+    /// The cluster that the node belongs to, or `None` if it is standalone.
     pub cluster_id: Option<NodeId>,
     pub cluster_name: String,
-    /// Whether that cluster's first entry was committed as far as it knows.
+    /// Whether the node has applied the entry that forms its cluster.
     pub formed: bool,
     pub items: u64,
     pub known: BTreeMap<NodeId, Addresses>,
 }
 
-/// Why a call has no answer.
+/// The reason that a call received no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     #[error("no address of this node is known")]
@@ -281,21 +285,21 @@ impl CallError {
     }
 }
 
-/// Largest control frame: a snapshot of the metadata with room to spare.
+/// Maximum size of a control frame. Large enough for a metadata snapshot, with a wide margin.
 pub const CONTROL_FRAME_BYTES_MAX: usize = 16 << 20;
 
-/// Memory for the body of a frame before any of it has come.
+/// Maximum buffer allocated for a frame's body before any of it has arrived.
 const BODY_BYTES_FIRST: usize = 4 << 10;
 
-/// How often it is looked whether a link that ends has its last answer.
+/// Poll interval while a closing link waits for its outstanding responses.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Calls waiting on one link; more fail at once.
+/// Maximum number of calls waiting on one link. Further calls fail immediately.
 pub const CALLS_MAX: usize = 1024;
 
 type PendingCalls = Arc<Mutex<Option<HashMap<u64, oneshot::Sender<Result<Response, CallError>>>>>>;
 
-/// The calling side, shared by everything that asks other nodes. Links live on the runtime it was made with.
+/// The RPC client, shared by all tasks that call other nodes. Its links run on the runtime passed to [`Peers::new`].
 pub struct Peers {
     shared: Arc<Shared>,
     runtime: tokio::runtime::Handle,
@@ -303,16 +307,16 @@ pub struct Peers {
     links: Mutex<HashMap<String, ControlLink>>,
 }
 
-/// A call on its way, and who waits for its answer.
+/// A queued call and the channel for its response.
 struct OutgoingCall {
     id: u64,
-    /// Whom it is meant for; none: whoever answers.
+    /// The intended node, or `None` for any node at the address.
     to: Option<NodeId>,
     body: Vec<u8>,
     responder: oneshot::Sender<Result<Response, CallError>>,
 }
 
-/// The id of the question who answers; those of calls follow.
+/// Id of the [`Call::Identify`] request that opens each link. Other calls use higher ids.
 const IDENTIFY_ID: u64 = 0;
 
 #[derive(Clone)]
@@ -326,12 +330,12 @@ impl Peers {
         Peers { shared, runtime, kind, links: Mutex::default() }
     }
 
-    /// Asks whatever node is behind `address`, a peers door.
+    /// Sends `call` to the peer port at `address`, regardless of which node listens there.
     pub async fn call(&self, address: &str, call: &Call, deadline: Duration) -> Result<Response, CallError> {
         self.request(address, None, call, deadline).await
     }
 
-    /// Asks this node, which is behind `address` as far as is known, and no other.
+    /// Sends `call` to `node` at `address`. Fails with [`CallError::WrongNode`] if a different node listens there.
     pub async fn call_node(
         &self,
         node: NodeId,
@@ -361,7 +365,7 @@ impl Peers {
                     Ok(()) => break,
                     Err(mpsc::error::TrySendError::Full(_)) => return Err(unreachable("too many calls are waiting")),
                     Err(mpsc::error::TrySendError::Closed(_)) if is_last => return Err(unreachable("the link broke")),
-                    // It ended just now; there is another one next.
+                    // The link has just closed. The next attempt opens a new one.
                     Err(mpsc::error::TrySendError::Closed(outgoing)) => outgoing,
                 };
             }
@@ -409,7 +413,7 @@ async fn carry(
             Err(why) => {
                 outgoing.close();
                 while let Some(OutgoingCall { responder, .. }) = outgoing.recv().await {
-                    // A caller past its deadline is gone.
+                    // The caller may have timed out already.
                     let _ = responder.send(Err(CallError::Refused { address: address.into(), why: why.clone() }));
                 }
                 return Err(io::Error::other(why));
@@ -421,15 +425,16 @@ async fn carry(
         while let Some(OutgoingCall { id, to, body, responder }) = next_call(&mut outgoing, &opened).await {
             if to.is_some_and(|node| node != there.id) {
                 let outsider = CallError::WrongNode { address: address.into(), name: there.name.clone() };
-                // A caller past its deadline is gone.
+                // The caller may have timed out already.
                 let _ = responder.send(Err(outsider));
-                // Others do mean this node, which may have the address of one that is gone. When it goes itself, the link ends.
+                // Keep the link open, because other calls may be meant for the node that now has this address. The link
+                // closes when that node goes away.
                 continue;
             }
             {
                 let mut pending = pending.lock();
                 let Some(pending) = pending.as_mut() else { return Ok(()) };
-                // Callers that gave up at their deadline leave closed senders behind.
+                // Callers that timed out leave closed senders behind.
                 if pending.len() >= CALLS_MAX {
                     pending.retain(|_, waiting| !waiting.is_closed());
                 }
@@ -440,7 +445,7 @@ async fn carry(
             }
             write_frame(&mut writer, id, &body).await?;
         }
-        // What was asked is answered before the link ends.
+        // Wait for the outstanding responses before closing the link.
         let has_response =
             || pending.lock().as_ref().is_none_or(|pending| pending.values().all(|call| call.is_closed()));
         while !has_response() {
@@ -449,12 +454,13 @@ async fn carry(
         Ok(())
     };
     let result = tokio::select! { result = reading => result, result = writing => result };
-    // Dropping the senders tells every caller.
+    // Dropping the senders fails every pending call.
     pending.lock().take();
     result
 }
 
-/// None: no more calls go out here. A plain link takes none once links are encrypted, but for those that wait in it.
+/// Returns the next call to send, or `None` if the link should close. Once peer TLS is enabled, an unencrypted link
+/// sends the calls that are already queued but accepts no new ones.
 async fn next_call(outgoing: &mut mpsc::Receiver<OutgoingCall>, opened: &OpenLink) -> Option<OutgoingCall> {
     if !opened.is_outdated() {
         tokio::select! {
@@ -466,7 +472,7 @@ async fn next_call(outgoing: &mut mpsc::Receiver<OutgoingCall>, opened: &OpenLin
     outgoing.recv().await
 }
 
-/// Who answers on this link, or why it refuses this node.
+/// Asks the peer to identify itself. Returns its record, or its reason for rejecting this node.
 async fn identify(
     reader: &mut ReadHalf<Stream>,
     writer: &mut WriteHalf<Stream>,
@@ -486,13 +492,13 @@ async fn read_responses(mut reader: ReadHalf<Stream>, pending: PendingCalls) -> 
         let response: Response = serde_json::from_slice(&body)?;
         let waiting = pending.lock().as_mut().and_then(|pending| pending.remove(&id));
         if let Some(waiting) = waiting {
-            // A caller past its deadline is gone; its answer has no use.
+            // The caller may have timed out, in which case the response is dropped.
             let _ = waiting.send(Ok(response));
         }
     }
 }
 
-/// Frame: `u32` length of what follows, `u64` id, JSON.
+/// Writes a frame: the length of the rest as a `u32`, the id as a `u64` (both little-endian), and the JSON body.
 pub async fn write_frame(writer: &mut (impl AsyncWrite + Unpin), id: u64, body: &[u8]) -> io::Result<()> {
     let mut frame = Vec::with_capacity(12 + body.len());
     frame.extend_from_slice(&((8 + body.len()) as u32).to_le_bytes());
@@ -510,7 +516,7 @@ pub async fn read_frame(reader: &mut (impl AsyncRead + Unpin), bytes_max: usize)
     if !(8..=bytes_max).contains(&length) {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("control frame of {length} bytes")));
     }
-    // Most are small. `take` makes the buffer of a larger one grow with what arrives, not with what was announced.
+    // Most frames are small. For a large one, grow the buffer as data arrives instead of trusting the declared length.
     let mut body = Vec::with_capacity((length - 8).min(BODY_BYTES_FIRST));
     reader.take((length - 8) as u64).read_to_end(&mut body).await?;
     if body.len() != length - 8 {

@@ -1,5 +1,7 @@
-//! Planned failover: a node hands over what it serves to copies in sync, some partitions at a time, so that each is without a
-//! primary only for a moment. Unplanned failover needs nobody here: it follows from a lease that ran out.
+//! Switchover: a planned transfer of a node's primary roles to in-sync replicas.
+//!
+//! Partitions are switched in batches, so that each one is without a primary only briefly. Unplanned failover is not
+//! handled here; it is triggered by an expired lease.
 
 use crate::cluster::rpc::{Call, Response};
 use crate::cluster::{Cluster, unavailable};
@@ -12,20 +14,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// How long a node that is down is waited for: it may only be starting again, as when nodes are restarted in a row.
+/// Maximum time to wait for a down node or a lost quorum. The node may just be restarting, as in a rolling restart.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a node that is gone for the others waits until they know.
+/// Maximum time that a stopping node waits for the other nodes to learn that it is down.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Partitions that are being handed over at once: while one is, its writes wait.
+/// Maximum number of partitions that are switched over at once. Writes to a partition pause during its switchover.
 const MAX_CONCURRENT: usize = 64;
 
-/// How often it is looked how far it came.
+/// Interval between progress checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Cluster {
-    /// `POST /v1/nodes/{name}/failover`, asked of any node.
+    /// Switches over the partitions of the node called `name` (`POST /v1/nodes/{name}/failover`). Any node can handle
+    /// the request.
     pub async fn failover(self: &Arc<Cluster>, name: &str) -> Result<FailoverResult, ApiError> {
         let metadata = self.metadata();
         let Some(node) = metadata.nodes.values().find(|node| node.name == name) else {
@@ -47,21 +50,23 @@ impl Cluster {
         }
     }
 
-    /// Hands over all that this node serves and another one can take over without losing a write.
+    /// Switches over every partition that this node serves and that a replica can take without losing writes.
     pub async fn hand_over(self: &Arc<Cluster>) -> FailoverResult {
-        // A node that has only just started would ask for it back.
+        // Otherwise a recently started node would request failback of the same partitions.
         self.wants_failback.store(false, Ordering::Release);
         self.hand_over_with_timeout(self.shared.failure_timeout().switchover()).await
     }
 
-    /// Before the process ends: hands over what it serves, then says that it is gone, so that nobody waits for its copies.
+    /// Prepares for a graceful shutdown: switches this node's partitions over, then marks the node down so that no
+    /// primary waits for its replicas.
     pub async fn leave_orderly(self: &Arc<Cluster>, timeout: Duration) {
         let me = self.shared.core.config().member();
         if !self.metadata().is_formed() || !self.has_quorum_within(RETURN_TIMEOUT).await {
             return;
         }
         let stopping = Command::SetStopping { node: me.node, incarnation: me.incarnation };
-        // A shutdown does not wait longer on a cluster with a raised failure timeout: the quorum may have stopped too.
+        // Use the default timeout even if the cluster has a longer one. The other voters may be stopping too, and
+        // shutdown should not wait for them.
         let propose = |command| self.propose_with_timeout(command, FailureTimeout::DEFAULT.proposal());
         let leaving = async {
             propose(stopping).await.map_err(|error| error.message)?.map_err(|refusal| refusal.to_string())?;
@@ -70,9 +75,10 @@ impl Cluster {
                 "handed over {moved} partitions in {took_ms} ms, {kept} have no other copy to take them over"
             );
             self.until_voters_are_whole().await;
-            // What only this node has would be dropped once nobody serves it, and is to go to its disk.
+            // Partitions that only this node holds would be dropped once it is marked down. Keep them so that they can
+            // be saved to disk.
             self.shared.core.keep_lost();
-            // From here on it neither serves nor asks for a lease.
+            // From here on, the node neither serves requests nor renews its lease.
             self.is_leaving.store(true, Ordering::Release);
             let expire = Command::Expire { node: me.node, incarnation: me.incarnation };
             if let Ok(epoch) = propose(expire).await.map_err(|error| error.message)? {
@@ -98,8 +104,11 @@ impl Cluster {
         true
     }
 
-    /// A node that came back with an empty data directory is another voter than the one before, which is gone for good. Until the
-    /// leader has put it in that one's place, this node's vote may be the one that a majority needs.
+    /// Waits for the leader to replace any voter that is no longer a member, if this node is a voter and a replacement
+    /// is available.
+    ///
+    /// A node that returns with an empty data directory has a new id, and its old id remains a voter until it is
+    /// replaced. Until then, the quorum may depend on this node's vote.
     async fn until_voters_are_whole(&self) {
         if !self.lead().voters.contains(&self.shared.id) {
             return;
@@ -163,7 +172,8 @@ impl Cluster {
             let may_go = |number: &PartitionId| metadata.table[number.index()].in_sync.iter().any(stays);
             let left = served(&metadata);
             let going: Vec<PartitionId> = left.iter().copied().filter(may_go).take(MAX_CONCURRENT).collect();
-            // Of what has no other copy in sync this node has the only one: it stays while another one is being built.
+            // If a partition has no in-sync replica, this node holds its only copy. Keep waiting while a replica may
+            // still catch up.
             let builds = |node: &NodeId| {
                 let known = metadata.nodes.get(node).filter(|node| node.id != me.node);
                 known.is_some_and(|node| match node.state {
@@ -177,7 +187,7 @@ impl Cluster {
             }
             going.iter().for_each(|number| self.shared.core.hand_over(*number));
             self.shared.replication_links.flush(&self.shared.core);
-            // Either way it is looked again.
+            // Check again after a metadata change or the timeout.
             let _ = tokio::time::timeout(POLL_INTERVAL, acting.changed()).await;
         }
         let kept = served(&acting.borrow()).len();

@@ -1,15 +1,14 @@
-//! Tells systemd how this node is, so that a unit can be `Type=notify`: ready, healthy, stopping, and in words what it waits for.
+//! Reports the node's state to systemd, so that its unit can use `Type=notify`.
 //!
-//! Each message is one datagram of `NAME=value` lines to the socket that `NOTIFY_SOCKET` names (sd_notify(3)). Without that variable
-//! nothing is sent.
+//! Each message is one datagram of `NAME=value` lines, sent to the socket named by `NOTIFY_SOCKET` (see sd_notify(3)).
+//! If the variable is not set, nothing is sent. `STATUS` describes what the node is waiting for.
 //!
-//! ```text
-//! started   READY=1 when `/readyz` is green: a script may restart the next node. A node that others keep waiting (no majority,
-//!           no cluster yet) counts as started too after a while: otherwise systemd would end it, and no majority would come.
-//! healthy   WATCHDOG=1 while `/healthz` is green; a node with a thread that hangs is ended and started again.
-//! stopping  STOPPING=1, and how long the hand-over and the last write to disk may take.
-//! restart   RELOADING=1 while the process makes room for its successor, which has its id and says READY=1.
-//! ```
+//! - `READY=1` is sent once `/readyz` succeeds, so a script may then restart the next node. A node that is waiting for
+//!   other nodes (no quorum, or no cluster yet) also reports ready after a while. Otherwise systemd would kill it, and
+//!   a quorum could never form.
+//! - `WATCHDOG=1` is sent while `/healthz` succeeds, so systemd restarts a node that has a hung thread.
+//! - `STOPPING=1` is sent at shutdown, with the time allowed for the switchover and the final write to disk.
+//! - `RELOADING=1` is sent before the process re-executes itself. The new process has the same PID and sends `READY=1`.
 
 use crate::cluster::Cluster;
 use crate::cluster::readiness::POLL_INTERVAL;
@@ -22,16 +21,16 @@ use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often a node that runs says so. `WatchdogSec` of the unit must be several times as long.
+/// Interval between watchdog notifications. The unit's `WatchdogSec` must be several times longer.
 const WATCHDOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long other nodes may keep a start waiting.
+/// Time after which a node that is only waiting for other nodes reports `READY=1` anyway.
 const OTHERS_WAITED_FOR: Duration = Duration::from_secs(30);
 
-/// A start may take this long after each message. Messages end when the main thread hangs.
+/// Extension of the startup timeout that each message requests. The messages stop if the main thread hangs.
 const EXTENDED_BY: Duration = Duration::from_secs(60);
 
-/// Tells what changes until it is dropped.
+/// Reports readiness and liveness to systemd until the future is dropped.
 pub async fn report(cluster: &Arc<Cluster>) -> Infallible {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return std::future::pending().await };
     let begun = Instant::now();
@@ -62,14 +61,14 @@ pub async fn report(cluster: &Arc<Cluster>) -> Infallible {
     }
 }
 
-/// Whether this node does its part, and others have to come before it can be ready.
+/// Returns `true` if this node has finished loading from disk and needs other nodes to become ready.
 fn is_kept_waiting(cluster: &Cluster) -> bool {
     let unserved = cluster.unserved();
     let lacks_cluster = !cluster.metadata().is_formed() || !cluster.shared.core.has_lease(process::monotonic());
     unserved.reading == 0 && (lacks_cluster || unserved.waiting > 0)
 }
 
-/// The node begins to stop, and is to be left alone for that long.
+/// Notifies systemd that the node is stopping and may need up to `timeout` to do so.
 pub fn stopping(timeout: Duration) {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET") {
         let status = "STATUS=stopping: hands over what it serves, then writes keys to disk".to_string();
@@ -77,13 +76,14 @@ pub fn stopping(timeout: Duration) {
     }
 }
 
-/// The process is about to be another one under the same id. To systemd that is a unit that reloads, and is still alive.
+/// Notifies systemd that the process is about to re-execute itself. systemd treats this as a reload, so watchdog
+/// notifications continue for up to `timeout`.
 pub fn restarting(timeout: Duration) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let now = process::monotonic().as_micros();
     send(&socket, &["RELOADING=1".into(), format!("MONOTONIC_USEC={now}"), "STATUS=starting again".into()]);
     let until = Instant::now() + timeout;
-    // It ends with the process.
+    // The thread ends when the process re-executes.
     std::thread::spawn(move || {
         while Instant::now() < until {
             send(&socket, &["WATCHDOG=1".into()]);
@@ -96,7 +96,7 @@ fn extended_by(time: Duration) -> String {
     format!("EXTEND_TIMEOUT_USEC={}", time.as_micros())
 }
 
-/// A message that does not arrive changes nothing for the node: systemd then goes by its own time limits.
+/// Sends a notification. A failure does not affect the node: systemd just applies its own timeouts.
 fn send(socket: &OsStr, lines: &[String]) {
     if let Err(error) = send_to(socket, lines.join("\n").as_bytes()) {
         tracing::debug!("systemd is not told: {}: {error}", socket.display());
@@ -105,7 +105,7 @@ fn send(socket: &OsStr, lines: &[String]) {
 
 fn send_to(socket: &OsStr, message: &[u8]) -> std::io::Result<()> {
     let sender = UnixDatagram::unbound()?;
-    // The main thread never waits for a reader that is slow.
+    // The main thread must never block on a slow reader.
     sender.set_nonblocking(true)?;
     // systemd writes an abstract socket address with a leading '@'.
     if let Some(name) = socket.as_bytes().strip_prefix(b"@") {

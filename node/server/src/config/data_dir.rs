@@ -1,7 +1,8 @@
-//! Who this node is: its data directory, the id made with it, and the lock that keeps a second process out.
+//! The node's identity: its data directory, its id, and the lock that keeps a second process out of the directory.
 //!
-//! `node.json` holds the random [`NodeId`] (never reused: a wiped directory is another node) and what is needed to find the
-//! cluster again. Raft's own files are in `raft/` below it, written by `raft/src/store.rs`.
+//! `node.json` holds the random [`NodeId`] and the information needed to find the cluster again. Ids are never reused,
+//! so a wiped directory becomes a different node. The Raft files are in the `raft/` subdirectory, and are written by
+//! `node/raft`.
 
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::metadata::users::{UserRules, Users, changed};
@@ -17,51 +18,59 @@ use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// An opened, locked data directory.
+/// An open, locked data directory.
 #[derive(Debug)]
 pub struct Identity {
+    /// Path of the data directory.
     pub dir: PathBuf,
+    /// Random id of this process, generated at each start.
     pub incarnation: Incarnation,
-    /// The process that had the directory before, if it said so.
+    /// Incarnation of the previous process that used the directory, if it was recorded.
     pub before: Option<Incarnation>,
+    /// The contents of `node.json`. Call [`Identity::save`] to persist changes.
     pub state: IdentityFile,
     _lock: File,
 }
 
-/// Content of `node.json`.
+/// The contents of `node.json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct IdentityFile {
+    /// Version of the file format.
     pub format: u32,
+    /// The node's permanent id.
     pub id: NodeId,
-    /// Cluster this node was taken into; none: standalone.
+    /// The cluster that this node belongs to, or `None` if it is standalone.
     #[serde(default)]
     pub cluster: Option<KnownMembership>,
-    /// What a standalone node acts on, kept over restarts.
+    /// The metadata of a standalone node, preserved across restarts.
     #[serde(default)]
     pub standalone: Option<Metadata>,
-    /// What a standalone node begins with that has changed nothing yet.
+    /// The initial users of a standalone node. They apply until its first metadata change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub users: Option<Users>,
-    /// Last known addresses of the other nodes: hints for the next start.
+    /// Last known addresses of the other nodes, used as hints at the next start.
     #[serde(default)]
     pub known: BTreeMap<NodeId, Addresses>,
-    /// The cluster has taken this node out: its id is never used again.
+    /// Whether the node was removed from its cluster. If so, its id can never be used again.
     #[serde(default)]
     pub is_removed: bool,
-    /// The highest level its cluster had as far as it knows: an older build may not be able to read what was agreed since.
+    /// The highest protocol level that this node has seen in its cluster. An older build may be unable to read the
+    /// metadata committed at that level.
     #[serde(default = "level_first")]
     pub level: u16,
-    /// The process that opened the directory last.
+    /// Incarnation of the last process that opened the directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<Incarnation>,
 }
 
-/// What a member knows without its log.
+/// The cluster details that a member needs before it opens its metadata log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct KnownMembership {
+    /// Id of the cluster.
     pub cluster_id: NodeId,
+    /// Name of the cluster.
     pub cluster_name: String,
     /// The cluster's failure timeout, which is needed to open the log.
     #[serde(default, rename = "failureTimeoutMs", skip_serializing_if = "FailureTimeout::is_default")]
@@ -71,7 +80,8 @@ pub struct KnownMembership {
 const FORMAT: u32 = 1;
 
 impl Identity {
-    /// What a directory has that a node wrote before, which may run.
+    /// Reads `node.json` without locking the directory, which a running node may be using. Returns `None` if the file
+    /// does not exist.
     pub fn peek(dir: &Path) -> Result<Option<IdentityFile>, ConfigError> {
         let path = dir.join("node.json");
         match fs::read(&path) {
@@ -81,7 +91,8 @@ impl Identity {
         }
     }
 
-    /// Opens the directory, making it at the first start, with this id or a random one. Holds its lock until dropped.
+    /// Opens the data directory and locks it until the `Identity` is dropped. On the first start, creates the directory
+    /// and uses `first`, or a random id, as the node id.
     pub fn open(dir: &Path, first: Option<NodeId>) -> Result<Identity, ConfigError> {
         let failed = |what: &str, error: std::io::Error| {
             ConfigError::failed(format!("cannot {what} {}", dir.display()))
@@ -119,7 +130,8 @@ impl Identity {
         Ok(identity)
     }
 
-    /// At the first start the user `default` gets a password, given by its hash. Later ones leave users as they are.
+    /// Sets the password of the `default` user from its hash, on the first start only. Later starts leave the users
+    /// unchanged.
     pub fn begin_with(&mut self, password: Option<&str>) -> Result<(), ConfigError> {
         let is_first = self.state.users.is_none() && self.state.standalone.is_none() && self.state.cluster.is_none();
         let Some(hash) = password.filter(|_| is_first) else { return Ok(()) };
@@ -129,19 +141,19 @@ impl Identity {
         self.save().map_err(|error| ConfigError::failed("cannot write node.json").why(error.to_string()))
     }
 
-    /// What the node acts on before its log says more.
+    /// Returns the metadata that the node starts with, until its metadata log provides a newer state.
     pub fn first_metadata(&self, me: &NodeRecord, is_joining: bool) -> Metadata {
         let first_users = self.state.users.clone().unwrap_or_default();
         if self.state.cluster.is_some() {
             return Metadata::empty();
         }
         if is_joining {
-            // Whoever forms a cluster of nodes that wait for one logs in as at any new node.
+            // While the node waits for a cluster, an operator running `cluster init` authenticates as on any new node.
             return Metadata { users: first_users, ..Metadata::empty() };
         }
         let fresh = Metadata::standalone(me.clone());
         match &self.state.standalone {
-            // This process serves every partition, whatever the one before it did.
+            // This process serves every partition, regardless of the previous process's partition table.
             Some(before) => Metadata {
                 level: fresh.level,
                 partitions: fresh.partitions,
@@ -153,7 +165,7 @@ impl Identity {
         }
     }
 
-    /// Writes `node.json` so that a crash leaves the old or the new one, never half.
+    /// Writes `node.json` atomically: a crash leaves either the old file or the new one.
     pub fn save(&self) -> std::io::Result<()> {
         let bytes = serde_json::to_vec_pretty(&self.state)?;
         let temporary = self.dir.join("node.json.tmp");
@@ -164,13 +176,14 @@ impl Identity {
         File::open(&self.dir)?.sync_all()
     }
 
+    /// Returns the directory that holds the metadata log.
     pub fn raft_dir(&self) -> PathBuf {
         self.dir.join("raft")
     }
 }
 
-/// Nobody else on this machine may read the node's files: hashes of passwords are in them. Releases before left that to the umask. What else
-/// is in the directory is not the node's, and stays as it is.
+/// Restricts the node's files to their owner, because they contain password hashes. Files written by older releases may
+/// be readable by others, depending on the umask. Unrelated files in the directory are left unchanged.
 fn keep_private(dir: &Path) -> std::io::Result<()> {
     let log = dir.join("raft");
     let mut own: Vec<PathBuf> = ["node.json", "lock"].map(|name| dir.join(name)).into();
@@ -219,7 +232,7 @@ fn read_state(path: &Path, bytes: &[u8]) -> Result<IdentityFile, ConfigError> {
     Ok(state)
 }
 
-/// Takes the directory's lock file, or says who holds it.
+/// Locks the data directory. If it is already locked, the error names the process that holds the lock.
 fn lock(dir: &Path) -> Result<File, ConfigError> {
     let path = dir.join("lock");
     let mut file = File::options().read(true).write(true).create(true).truncate(false).open(&path).map_err(|e| {
@@ -233,7 +246,7 @@ fn lock(dir: &Path) -> Result<File, ConfigError> {
     }
     if locked.is_err() {
         let mut holder = String::new();
-        // An empty answer only makes the message shorter.
+        // If the read fails, the error message just omits the PID.
         let _ = file.read_to_string(&mut holder);
         let holder = holder.trim();
         let by = if holder.is_empty() { "another process".into() } else { format!("process {holder}") };

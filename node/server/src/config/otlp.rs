@@ -1,25 +1,31 @@
-//! Where metrics and spans are sent: the URL of an OpenTelemetry collector, and the headers it asks for.
+//! OTLP export settings: the URL of an OpenTelemetry collector, and the headers that it requires.
 
 use dcache_node_io::error::ConfigError;
 use reqwest::Url;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 
-/// Has headers for the collector, as OpenTelemetry's own programs take them: a secret has no place among flags.
+/// The standard OpenTelemetry variable for collector headers. There is no flag, because headers may contain secrets.
 const HEADERS: &str = "OTEL_EXPORTER_OTLP_HEADERS";
 
-/// The port that collectors have for gRPC.
+/// Default port for OTLP over gRPC.
 const GRPC_PORT: u16 = 4317;
 
 const EXAMPLE: &str = "for example: --otlp-endpoint http://127.0.0.1:4318";
 
+/// A validated OTLP/HTTP endpoint.
 #[derive(Clone, Debug)]
 pub struct OtlpEndpoint {
+    /// URL that receives metrics.
     pub metrics: Url,
+    /// URL that receives spans.
     pub traces: Url,
+    /// Headers sent with every request.
     pub headers: HeaderMap,
 }
 
 impl OtlpEndpoint {
+    /// Parses the collector's base URL and reads the headers from the environment. Adds a warning if the URL uses the
+    /// gRPC port.
     pub fn resolve(text: &str, warnings: &mut Vec<String>) -> Result<OtlpEndpoint, ConfigError> {
         let invalid =
             |why: String| ConfigError::usage(format!("invalid OTLP endpoint {text:?}")).why(why).hint(EXAMPLE);
@@ -28,7 +34,7 @@ impl OtlpEndpoint {
             return Err(invalid("it begins with neither http:// nor https://".into()));
         }
         if !url.username().is_empty() || url.password().is_some() {
-            // The text has a secret, and is not repeated.
+            // Do not echo the URL, because it contains a secret.
             return Err(ConfigError::usage("the OTLP endpoint has a password in it")
                 .why("arguments are seen by all users of the machine")
                 .hint(format!("give it in the environment: {HEADERS}='Authorization=Basic ...'")));
@@ -61,7 +67,7 @@ impl OtlpEndpoint {
     }
 }
 
-/// `name=value,name=value`, with values as in a URL.
+/// Parses `name=value,name=value`, where the values are percent-encoded.
 fn read_headers(text: &str) -> Result<HeaderMap, &'static str> {
     let mut headers = HeaderMap::new();
     for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {

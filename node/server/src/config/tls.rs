@@ -1,6 +1,7 @@
-//! `tls:` of `node.yaml` and the flags `--tls-…`: which files a node proves itself with, and which doors take encrypted connections.
+//! Validates the `tls:` section of `node.yaml` and the `--tls-*` flags: the node's certificate files and each
+//! listener's TLS mode.
 //!
-//! Only what is written is looked at here; the files are read by `tls/files.rs`.
+//! The files themselves are read by `net/tls/files.rs` in `node/io`.
 
 use crate::config::yaml::one_or_many;
 use dcache_node_io::error::ConfigError;
@@ -11,29 +12,38 @@ use dcache_protocol::tls::{ListenerModes, TlsMode};
 use serde::Deserialize;
 use std::path::PathBuf;
 
-/// Most names that all nodes share.
+/// Maximum number of entries in `--tls-names`.
 const NAMES_MAX: usize = 64;
 
-/// As typed; flags and the file have the same settings.
+/// Unvalidated TLS options. The flags and the config file have the same settings.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
 pub struct TlsOptions {
+    /// PEM certificate chain: the server certificate first, then any intermediates.
     pub cert: Option<PathBuf>,
+    /// Private key of the certificate.
     pub key: Option<PathBuf>,
+    /// CA certificates for verifying client certificates.
     pub ca: Option<PathBuf>,
+    /// Host names that clients use for every node. The certificate must include them.
     #[serde(deserialize_with = "one_or_many")]
     pub names: Vec<String>,
+    /// Whether client certificates are `off`, `optional` or `required`.
     #[serde(alias = "clientCertificates")]
     pub client_certificates: Option<String>,
-    /// Of every door that has none of its own.
+    /// Default TLS mode for listeners that do not set their own: `off`, `optional` or `required`.
     pub mode: Option<String>,
+    /// TLS mode of the gateway port.
     pub gateway: Option<String>,
+    /// TLS mode of the cluster port.
     pub listen: Option<String>,
+    /// TLS mode of the control API port.
     pub control: Option<String>,
+    /// TLS mode of the memcached port.
     pub memcached: Option<String>,
 }
 
-/// Flags beat the file. None: no door takes encrypted connections.
+/// Merges and validates the TLS options, with flags overriding the file. Returns `None` if TLS is not configured.
 pub fn resolve(flags: &TlsOptions, file: TlsOptions) -> Result<Option<TlsSettings>, ConfigError> {
     let mode = |name: &str, flag: &Option<String>, in_file: &Option<String>| match flag.as_ref().or(in_file.as_ref()) {
         None => Ok(None),
@@ -82,7 +92,8 @@ pub fn resolve(flags: &TlsOptions, file: TlsOptions) -> Result<Option<TlsSetting
         return Err(ConfigError::usage(format!("{} names are more than {NAMES_MAX}", names.len())));
     }
     let names = names.iter().map(|name| host(name)).collect::<Result<_, _>>()?;
-    // Who has a certificate offers it, and keeps out nobody who did not ask for that.
+    // The default is `optional`: a node with a certificate offers TLS, but rejects unencrypted clients only if
+    // configured to.
     let or_usual = |mode: Option<TlsMode>| mode.unwrap_or(TlsMode::Optional);
     let listeners = ListenerModes {
         gateway: or_usual(gateway),

@@ -1,5 +1,7 @@
-//! Reading a YAML file of ours as people write and save it. What a file marks is followed: a byte-order mark, UTF-16. What is
-//! ambiguous or wrong is refused in the words of whoever wrote it, with the line and a caret.
+//! Reads dcache's YAML files, tolerating the ways in which editors and shells save them.
+//!
+//! Byte-order marks and UTF-16 are supported. Invalid or ambiguous input is rejected with an error that uses the file's
+//! own terms and points at the line with a caret.
 
 use dcache_node_io::error::ConfigError;
 use serde::Deserializer;
@@ -8,10 +10,10 @@ use serde_yaml::Error;
 use std::fmt;
 use std::path::Path;
 
-/// Most bytes a configuration file has.
+/// Maximum size of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Characters that look like others or like nothing, and what is meant where they stand between words.
+/// Invisible and lookalike characters, each with its name and the replacement that the author probably intended.
 const DECEIVING: [(char, &str, &str); 10] = [
     ('\u{a0}', "a no-break space", "a plain space"),
     ('\u{2007}', "a figure space", "a plain space"),
@@ -25,7 +27,8 @@ const DECEIVING: [(char, &str, &str); 10] = [
     ('\u{ff1a}', "a full-width colon", "a plain colon and a space"),
 ];
 
-/// Reads a file: at most 1 MiB, unknown fields and duplicate keys refused, errors with excerpt and caret.
+/// Reads and parses a YAML file of at most 1 MiB. Rejects unknown fields and duplicate keys. Errors include an excerpt
+/// with a caret.
 pub fn load_yaml<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigError> {
     let unreadable = |why: String| ConfigError::usage(format!("cannot read {}", path.display())).why(why);
     let access = |error: std::io::Error| unreadable(error.to_string()).hint("check the path and its permissions");
@@ -38,7 +41,7 @@ pub fn load_yaml<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigError> {
     parse_yaml(&text, &path.display().to_string())
 }
 
-/// The text of UTF-8, and of UTF-16 as Windows' PowerShell writes it with `>`.
+/// Decodes UTF-8, or UTF-16 as written by `>` in Windows PowerShell.
 fn decode(bytes: &[u8]) -> Result<String, String> {
     let units = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = rest.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
@@ -48,7 +51,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
     match bytes {
         [0xff, 0xfe, rest @ ..] => units(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => units(rest, u16::from_be_bytes),
-        // The first character of a file of ours is ASCII.
+        // Detect UTF-16 without a byte-order mark. A valid file starts with an ASCII character.
         [1..=0x7f, 0, ..] => units(bytes, u16::from_le_bytes),
         [0, 1..=0x7f, ..] => units(bytes, u16::from_be_bytes),
         _ => {
@@ -69,12 +72,12 @@ pub(crate) fn parse_yaml<T: DeserializeOwned>(text: &str, file: &str) -> Result<
     let text = plain(text);
     serde_yaml::from_str(&text).map_err(|error| {
         let printed = error.to_string();
-        // The library prints a headline, then `--> <input>:line:column` and the excerpt.
+        // The parser prints a headline, then `--> <input>:line:column` and the excerpt.
         let excerpt = printed.split_once('\n').map_or("", |(_, excerpt)| excerpt);
         let (message, near) = describe_error(error.without_snippet(), &text);
         let mut result = ConfigError::usage(format!("{file}: {message}"));
         if !excerpt.is_empty() {
-            // What stands behind the caret is the message again.
+            // Drop the text after the caret, which repeats the message.
             let pointed = |line: &str| line.rfind('^').map_or(line, |caret| &line[..=caret]).to_string();
             let excerpt: Vec<String> = excerpt.replace("<input>", file).lines().map(pointed).collect();
             result = result.why(format!("\n{}", excerpt.join("\n")));
@@ -86,8 +89,8 @@ pub(crate) fn parse_yaml<T: DeserializeOwned>(text: &str, file: &str) -> Result<
     })
 }
 
-/// The text with what YAML takes otherwise than it is meant: `[::1]:7000` is an address and no list, and the fences of a page
-/// from which a file was copied are none of it. Lines stay where they are.
+/// Fixes input that YAML would misread, without changing line numbers. Quotes addresses such as `[::1]:7000`, which
+/// would parse as a list, and blanks out Markdown code fences copied from documentation.
 fn plain(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len());
     for line in text.split_inclusive('\n') {
@@ -117,7 +120,7 @@ fn plain(text: &str) -> String {
     quoted
 }
 
-/// Bytes of the bracketed IPv6 address, and of the port behind it, that a text begins with.
+/// Returns the length in bytes of the `[IPv6]:port` address at the start of `text`, if there is one.
 fn address_length(text: &str) -> Option<usize> {
     let close = text.find(']')?;
     text[1..close].parse::<std::net::Ipv6Addr>().ok()?;
@@ -126,7 +129,7 @@ fn address_length(text: &str) -> Option<usize> {
     (digits > 0).then_some(close + 2 + digits)
 }
 
-/// What is wrong in the words of the file, and the name that was probably meant.
+/// Describes a parse error in terms of the file. For an unknown field or value, also returns the closest valid name.
 fn describe_error(error: &Error, text: &str) -> (String, Option<String>) {
     let line_of = |line: u64| text.lines().nth(usize::try_from(line).unwrap_or(usize::MAX).saturating_sub(1));
     let line = error.location().map_or(0, |location| location.line());
@@ -158,20 +161,21 @@ fn describe_error(error: &Error, text: &str) -> (String, Option<String>) {
         Error::InvalidScalar { ty, .. } => format!("{} is to be {}", subject(), plain_type(ty)),
         Error::Unexpected { expected, .. } => format!("{} is to be {}", subject(), plain_type(expected)),
         other => {
-            // The place is said by the excerpt.
+            // Strip the location, because the excerpt shows it.
             let text = other.to_string();
             let first = text.lines().next().unwrap_or_default().trim_start_matches("error: ").to_string();
             first.split_once(" at line ").map_or(first.clone(), |(message, _)| message.to_string())
         }
     };
     match deceiving(text) {
-        // Such a character makes YAML stumble somewhere else.
+        // A lookalike character usually causes a parse error somewhere else, so report the character first.
         Some((at, name, meant)) => (format!("line {at} has {name} where {meant} is meant ({message})"), None),
         None => (message, None),
     }
 }
 
-/// The first character of the file that deceives, outside of comments and quotes.
+/// Finds the first lookalike character or indenting tab outside comments and quotes. Returns its line number, its name
+/// and its replacement.
 fn deceiving(text: &str) -> Option<(usize, &'static str, &'static str)> {
     text.lines().enumerate().find_map(|(index, line)| {
         if line.trim_start_matches(' ').starts_with('\t') {
@@ -183,10 +187,10 @@ fn deceiving(text: &str) -> Option<(usize, &'static str, &'static str)> {
     })
 }
 
-/// The line of the same mapping in which a key stands that stands again in a later one.
+/// Returns the line of the earlier occurrence of `key`, which is duplicated on line `again`.
 fn first_line_of(key: &str, again: u64, text: &str) -> Option<usize> {
     let again = usize::try_from(again).ok()?;
-    // As deep as the second one; a dash belongs to the indentation.
+    // Match only keys with the same indentation as the duplicate. A list dash counts as indentation.
     let depth = |line: &str| line.len() - line.trim_start_matches([' ', '-']).len();
     let lines: Vec<&str> = text.lines().collect();
     let second = depth(lines.get(again.checked_sub(1)?)?);
@@ -197,7 +201,7 @@ fn first_line_of(key: &str, again: u64, text: &str) -> Option<usize> {
     lines[..again - 1].iter().rposition(|line| is_it(line)).map(|index| index + 1)
 }
 
-/// What a type is called by people who write files.
+/// Translates a serde type name into a description for error messages.
 fn plain_type(name: &str) -> &str {
     match name {
         "u8" | "u16" | "u32" | "u64" | "usize" | "i64" | "integer" => "a whole number",
@@ -210,7 +214,7 @@ fn plain_type(name: &str) -> &str {
     }
 }
 
-/// Names as they are documented: another spelling of one is taken, not offered.
+/// Returns `names` without alternative spellings, which are accepted but never suggested.
 fn documented<'a>(names: &[&'a str]) -> Vec<&'a str> {
     let plain = |name: &str| name.replace(['-', '_'], "").to_lowercase();
     let mut shown: Vec<&str> = Vec::new();
@@ -232,7 +236,7 @@ fn nearest(given: &str, known: &[&str]) -> Option<String> {
     near.filter(|(d, name)| *d <= 2.max(name.len() / 3)).min().map(|(_, name)| name.into())
 }
 
-/// A list, of which one text is enough: `join: a:7402` or `join: [a:7402, b:7402]`.
+/// Deserializes a list of strings that may also be written as one string: `join: a:7402` or `join: [a:7402, b:7402]`.
 pub(crate) fn one_or_many<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     struct OneOrMany;
 

@@ -1,9 +1,9 @@
-//! Who asks the control API, and whether a route is for that caller.
+//! Authentication and authorization for the control API.
 //!
-//! ```text
-//! no password yet     this machine: everything, without a login    others: a login, or --insecure
-//! `default` has one   everybody logs in: a user with a role, by password or token
-//! ```
+//! - While no password is set, local callers have full access without logging in. Remote callers must log in, unless
+//!   the node runs with `--insecure`.
+//! - Once the `default` user has a password, every caller must log in, with a password or a token, as a user whose role
+//!   allows the route.
 
 use super::error::Failure;
 use super::routes::HttpRoute;
@@ -25,35 +25,35 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// How long a wrong login takes to be answered: guessing is to be slow.
+/// Delay before responding to a failed login, to slow down password guessing.
 const WRONG_LOGIN_TAKES: Duration = Duration::from_millis(100);
 
-/// The route by which nodes become a cluster.
+/// The route that forms a cluster.
 pub const FORMS_A_CLUSTER: &str = "/v1/cluster/init";
 
-/// The other end of a connection. Each of its requests has it as an extension.
+/// The client of an HTTP connection. It is attached to each request as an extension.
 #[derive(Clone)]
 pub struct Caller {
     pub cluster: Arc<Cluster>,
     pub remote: SocketAddr,
     pub is_encrypted: bool,
-    /// Who last logged in by it.
+    /// The user who last logged in on this connection.
     pub known: Arc<Mutex<Option<String>>>,
-    /// It is on another machine.
+    /// Whether the client is on another machine.
     pub is_remote: bool,
 }
 
-/// Whom a request is taken for. Handlers get it as an extension.
+/// The identity and role with which a request runs. Handlers receive it as an extension.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operator {
-    /// None: nobody had to log in.
+    /// The authenticated user. `None` if no login was required or the node's admin token was used.
     pub user: Option<Arc<str>>,
     pub role: Role,
-    /// It showed no password.
+    /// Whether the caller authenticated with a token instead of a password.
     pub is_by_token: bool,
 }
 
-/// What a request shows of its caller.
+/// The credentials in a request's `Authorization` header.
 #[derive(Debug, PartialEq, Eq)]
 enum Credentials {
     Nothing,
@@ -62,29 +62,30 @@ enum Credentials {
         password: Vec<u8>,
     },
     Token(Vec<u8>),
-    /// A header that says nothing this node understands.
+    /// The header is malformed or uses an unsupported scheme.
     Unclear,
 }
 
-/// Why somebody is not logged in.
+/// The reason that a request is not authenticated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum NoLogin {
     NotTried,
     Wrong { user: Option<String>, why: String },
 }
 
-/// What a request is about, where its path does not say it. Handlers get it as an extension.
+/// The audit log target of a request whose path does not name one. Handlers receive it as an extension and fill it in.
 #[derive(Clone, Debug, Default)]
 pub struct AccessSubject(Arc<OnceLock<String>>);
 
 impl AccessSubject {
     pub fn is(&self, what: impl Into<String>) {
-        // The first word counts.
+        // Only the first call sets the value.
         let _ = self.0.set(what.into());
     }
 }
 
-/// Has a request answered if its caller has this role, and tells the audit log of changes and refusals.
+/// Middleware that runs the handler only if the caller has at least the role `needs`. Records changes and denials in
+/// the audit log.
 pub async fn guard(route: HttpRoute, needs: Role, mut request: Request, next: Next) -> Response {
     let Some(caller) = request.extensions().get::<Caller>().cloned() else {
         return Failure::new(ErrorCode::Internal, "the request has no caller".into()).into_response();
@@ -134,14 +135,14 @@ pub async fn guard(route: HttpRoute, needs: Role, mut request: Request, next: Ne
     Failure::from(refusal).into_response()
 }
 
-/// What stands in a path where its route has names in braces.
+/// Returns the values of `route`'s `{...}` parameters in `path`, separated by spaces.
 fn named_in(route: &str, path: &str) -> String {
     let parts = route.split('/').zip(path.split('/'));
     parts.filter(|(part, _)| part.starts_with('{')).map(|(_, name)| name).collect::<Vec<_>>().join(" ")
 }
 
 impl Operator {
-    /// As the audit log has it; none: nobody had to log in.
+    /// Returns the name to record in the audit log, or `None` if no login was required.
     fn name(&self) -> Option<String> {
         let token = || self.is_by_token.then_some("admin.token");
         self.user.as_deref().or_else(token).map(str::to_owned)
@@ -168,7 +169,7 @@ impl Caller {
         AuditEvent { user: operator.name(), role: Some(operator.role), ..self.event(event) }
     }
 
-    /// Each connection is told of once for each user.
+    /// Records a login in the audit log, unless the same user was the last to log in on this connection.
     fn note_login(&self, operator: &Operator) {
         let (mut known, name) = (self.known.lock(), operator.name());
         if name.is_some() && *known != name {
@@ -182,7 +183,8 @@ impl Caller {
         let view = shared.core.view();
         let users = view.users();
         let is_served_anyway = users.have_no_password() && (!self.is_remote || shared.is_insecure);
-        // Until this node knows its cluster's users it answers what changes nothing. One that has no cluster yet may be made part of one.
+        // Until the node has loaded its cluster's users, allow only read access. The exception is `cluster init` on a
+        // node that is not in a cluster yet.
         let is_known = users.are_known() || (is_forming && !self.cluster.is_member());
         let role = if is_known { Role::Admin } else { Role::View };
         match self.log_in(shown(headers)) {
@@ -206,7 +208,7 @@ impl Caller {
                 Err(NoLogin::Wrong { user: None, why: "the header Authorization is neither Basic nor Bearer".into() })
             }
             Credentials::Password { user, password } => {
-                // Whom any password lets in has proved nothing.
+                // A user that accepts any password cannot log in here, because the password would prove nothing.
                 let found = view.users().find(&user).filter(|user| !user.account.rules.is_open);
                 let found = found.filter(|user| user.account.accepts(&password, now));
                 let is_by_token = found.is_some_and(|user| user.account.accepts_token(&password, now));
@@ -226,7 +228,7 @@ impl Caller {
         }
     }
 
-    /// The refusal of a caller whose role is too low.
+    /// Returns the error for an authenticated caller whose role is insufficient.
     fn lacks(&self, needs: Role, operator: &Operator) -> ApiError {
         let view = self.cluster.shared.core.view();
         if !view.users().are_known() {
@@ -241,7 +243,7 @@ impl Caller {
         }
     }
 
-    /// The refusal of a caller who is nobody this cluster knows.
+    /// Returns the error for an unauthenticated caller.
     fn unknown(&self, needs: Role, why: NoLogin) -> ApiError {
         let view = self.cluster.shared.core.view();
         let users = view.users();

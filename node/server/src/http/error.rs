@@ -1,4 +1,4 @@
-//! Our errors → HTTP status and body, in one place.
+//! Maps API errors to HTTP status codes and response bodies.
 
 use axum::body::Bytes;
 use axum::extract::rejection::JsonRejection;
@@ -8,10 +8,10 @@ use axum::response::{IntoResponse, Response};
 use dcache_node_io::data::tls_acceptor::TLS_ONLY;
 use dcache_protocol::control::{ApiError, ErrorBody, ErrorCode};
 
-/// What a caller can log in with, as RFC 9110 wants it said.
+/// The `WWW-Authenticate` challenge that RFC 9110 requires in a 401 response.
 const AUTH_CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"dcache\", charset=\"UTF-8\"");
 
-/// An error on its way out.
+/// An [`ApiError`] that converts into an HTTP response.
 #[derive(Debug)]
 pub struct Failure(ApiError);
 
@@ -24,7 +24,7 @@ impl Failure {
         Failure::new(ErrorCode::Invalid, message)
     }
 
-    /// The same with something to do about it.
+    /// Adds a hint that suggests a next step to the user.
     pub fn hint(mut self, hint: String) -> Failure {
         self.0.hints.push(hint);
         self
@@ -52,7 +52,7 @@ impl IntoResponse for Failure {
         };
         let code = self.0.code;
         let mut response = (status, axum::Json(ErrorBody { error: self.0 })).into_response();
-        // For the audit log.
+        // The access middleware reads the code for the audit log.
         response.extensions_mut().insert(code);
         if status == StatusCode::UNAUTHORIZED {
             response.headers_mut().insert(header::WWW_AUTHENTICATE, AUTH_CHALLENGE);
@@ -61,11 +61,11 @@ impl IntoResponse for Failure {
     }
 }
 
-/// What some editors and shells put before a text's first byte.
+/// The byte-order mark that some editors and shells write at the start of a UTF-8 file.
 const UTF8_BOM: &[u8] = b"\xEF\xBB\xBF";
 const UTF16_BOMS: [&[u8]; 2] = [b"\xFF\xFE", b"\xFE\xFF"];
 
-/// axum's JSON extractor with our error body, for files as people save them.
+/// A wrapper around axum's JSON extractor that returns dcache's error body and accepts a UTF-8 byte-order mark.
 pub struct Json<T>(pub T);
 
 impl<S: Send + Sync, T> FromRequest<S> for Json<T>
@@ -99,7 +99,7 @@ pub async fn no_such_method(method: Method, uri: Uri) -> Failure {
     Failure::invalid(format!("{} does not take {method}", uri.path()))
 }
 
-/// Whatever a plain client asks where only encrypted ones are served.
+/// Rejects every unencrypted request on a listener that requires TLS.
 pub async fn tls_only() -> Failure {
     ApiError {
         code: ErrorCode::Invalid,

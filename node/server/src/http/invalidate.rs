@@ -1,4 +1,4 @@
-//! The control API about invalidations: by names, and by what a changed row of a database says.
+//! Control API routes that invalidate keys, either by key, prefix or tag, or from a database's change events.
 
 use super::error::{Failure, Json};
 use super::routes::Routes;
@@ -10,10 +10,10 @@ use dcache_protocol::control::{ErrorCode, InvalidateRequest, Invalidation};
 use dcache_protocol::sort::ColdSort;
 use serde_json::Value;
 
-/// Names that one request of the node takes.
+/// Maximum number of names in one `INVALIDATE` command. Longer lists are split.
 const NAMES_MAX: usize = 10_000;
 
-/// Templates in a query at most.
+/// Maximum number of templates in a query string.
 const TEMPLATES_MAX: usize = 64;
 
 pub fn routes() -> Routes {
@@ -67,8 +67,10 @@ async fn execute(cluster: &Cluster, database: &str, args: &[&[u8]]) -> Result<()
     Err(Failure::new(code, message.to_owned()))
 }
 
-/// Takes a change event as it comes, or an array of them: a row's values are put into templates, as `tag=product:{after.id}`. An event that
-/// names nothing is answered like any other: an error would stop the stream it comes from.
+/// Invalidates the keys affected by a change event, or by an array of events.
+///
+/// The row's values are substituted into the templates in the query string, such as `tag=product:{after.id}`. An event
+/// that matches no template still succeeds, because an error would stop the stream that sends the events.
 async fn invalidate_change(
     State(cluster): ClusterState,
     Query(query): Query<Vec<(String, String)>>,
@@ -94,7 +96,7 @@ async fn invalidate_change(
     wrap("Invalidation", carry_out(&cluster, &request).await?)
 }
 
-/// What a query says, in the fields of a request.
+/// Parses the query string into an [`InvalidateRequest`] whose names are templates.
 fn templates_of(query: Vec<(String, String)>) -> Result<InvalidateRequest, Failure> {
     let mut templates = InvalidateRequest::default();
     for (name, value) in query {
@@ -118,7 +120,8 @@ fn templates_of(query: Vec<(String, String)>) -> Result<InvalidateRequest, Failu
     }
 }
 
-/// A template with an event's values in it. None: one of them is missing, as `before` is when a row is new.
+/// Substitutes the event's values into `template`. Returns `None` if a value is missing, such as `before` for an
+/// inserted row.
 fn filled(template: &str, event: &Value) -> Option<String> {
     let (mut text, mut rest) = (String::new(), template);
     while let Some((before, after)) = rest.split_once('{') {
@@ -131,7 +134,8 @@ fn filled(template: &str, event: &Value) -> Option<String> {
     Some(text)
 }
 
-/// The text at a path of names, in the event or in what it is wrapped in.
+/// Returns the scalar at the dotted `path` as a string. Looks in the event itself, then inside its `payload` and `data`
+/// envelopes.
 fn value_at(event: &Value, path: &str) -> Option<String> {
     let wraps = [&[][..], &["payload"], &["data"], &["data", "payload"]];
     let names = path.split('.');

@@ -1,4 +1,4 @@
-//! Certificates by which nodes know each other, and tokens with which new ones get theirs, over the control API.
+//! Control API routes for peer certificates, and for the join tokens with which new nodes obtain them.
 
 use super::error::{Failure, Json};
 use super::routes::Routes;
@@ -10,14 +10,14 @@ use dcache_protocol::control::List;
 use dcache_protocol::tls::{CertificateStatus, JoinToken, JoinTokenRequest};
 use std::time::Duration;
 
-/// Longest time that a token may be good for.
+/// Maximum lifetime of a join token.
 const TOKEN_LASTS_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub fn routes() -> Routes {
     Routes::default()
         .get(Role::View, "/v1/certificates", certificate_list)
         .post(Role::Admin, "/v1/certificates/rotate", "certificate.rotate", certificate_rotate)
-        // Whoever has one can get the cluster's key.
+        // Admin only, because anyone with a join token can obtain the cluster key.
         .post(Role::Admin, "/v1/join-tokens", "token.join", token_create)
 }
 
@@ -26,7 +26,7 @@ async fn certificate_list(State(cluster): ClusterState) -> ApiResult<List<Certif
 }
 
 async fn certificate_rotate(State(cluster): ClusterState) -> ApiResult<List<CertificateStatus>> {
-    // In a task of its own: a caller that hangs up must not stop it half-way.
+    // Spawn a task, so that a client disconnect does not cancel the work halfway.
     let rotating = tokio::spawn(async move { cluster.rotate_certificates().await });
     let items = rotating.await.map_err(|error| internal(error.to_string()))??;
     wrap("CertificateList", List { items })

@@ -1,5 +1,6 @@
-//! `/v1/log` and `/v1/log-filter`: what nodes log, and what their logs take. Lines name clients and users, so they are for who may also
-//! change things.
+//! `/v1/log` and `/v1/log-filter`: the nodes' recent log lines and their log filters.
+//!
+//! Log lines contain client addresses and user names, so reading them requires the `Operate` role.
 
 use super::error::{Failure, Json};
 use super::routes::Routes;
@@ -10,7 +11,7 @@ use dcache_protocol::Role;
 use dcache_protocol::log::{FILTER_MS_MAX, LINES_MAX, LogFilterChange, LogFilters, LogLevel, LogLines, LogQuery};
 use serde::Deserialize;
 
-/// Lines of an answer where no number is given.
+/// Default number of lines in a response.
 const LIMIT: usize = 100;
 
 pub fn routes() -> Routes {

@@ -1,6 +1,8 @@
-//! `/metrics` in the Prometheus text format, version 0.0.4 (<https://prometheus.io/docs/instrumenting/exposition_formats/>).
-//! Names are `dcache_<noun>_<unit|total>`; every figure that can be told per namespace is. They are this node's own, but for those of the
-//! cluster that its leader adds (`metrics/whole.rs`).
+//! `/metrics` in the Prometheus text format, version 0.0.4
+//! (<https://prometheus.io/docs/instrumenting/exposition_formats/>).
+//!
+//! Names follow the pattern `dcache_<noun>_<unit|total>`, and metrics are labelled by namespace wherever possible. All
+//! metrics describe this node, except for the cluster-wide ones that the leader adds (`metrics/whole.rs`).
 
 mod table;
 mod whole;
@@ -41,7 +43,7 @@ pub async fn metrics(State(cluster): State<Arc<Cluster>>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], all(&cluster).await.text())
 }
 
-/// What this node tells now.
+/// Collects the current value of every metric on this node.
 pub async fn all(cluster: &Arc<Cluster>) -> Metrics {
     let mut metrics = Metrics::default();
     let report = cluster.report();
@@ -87,7 +89,8 @@ fn node_metrics(metrics: &mut Metrics, cluster: &Cluster, report: &NodeReport) {
         ("dcache_served_for_peers_total", "Requests of other nodes answered.", traffic.served_for_peers),
     ];
     counters.into_iter().for_each(|(name, help, value)| metrics.one(name, Counter, help, value));
-    // A counter `x_total` is of the family `x`, which the gauge has already. Dashboards know this name; without a type both can be told.
+    // Existing dashboards use this name. As a counter it would belong to the metric family `dcache_connections` and
+    // clash with that gauge, so it is untyped.
     metrics.one(
         "dcache_connections_total",
         Untyped,
@@ -100,7 +103,7 @@ fn node_metrics(metrics: &mut Metrics, cluster: &Cluster, report: &NodeReport) {
     metric.add(&[("reason", "buffers_full")], cut.buffers_full.load(Relaxed));
 }
 
-/// By the names that dashboards have for any process.
+/// Adds the standard Prometheus process metrics.
 fn process_metrics(metrics: &mut Metrics) {
     metrics.one(
         "process_cpu_seconds_total",
@@ -152,7 +155,7 @@ fn listener_metrics(metrics: &mut Metrics, cluster: &Cluster) {
     );
 }
 
-/// Only where they are sent to a collector.
+/// Adds the span counters if OTLP export is enabled.
 fn span_metrics(metrics: &mut Metrics, cluster: &Cluster) {
     let Some(counts) = &cluster.shared.spans else { return };
     let help = "Spans of requests by whether the OpenTelemetry collector has them.";
@@ -161,7 +164,7 @@ fn span_metrics(metrics: &mut Metrics, cluster: &Cluster) {
     metric.add(&[("result", "dropped")], counts.dropped.load(Relaxed));
 }
 
-/// Only where keys go to disk.
+/// Adds the disk metrics if persistence is enabled.
 fn disk_metrics(metrics: &mut Metrics, report: &NodeReport) {
     let Some(disk) = &report.disk else { return };
     let stats = [
@@ -176,7 +179,7 @@ fn disk_metrics(metrics: &mut Metrics, report: &NodeReport) {
     stats.into_iter().for_each(|(name, kind, help, value)| metrics.one(name, kind, help, value));
 }
 
-/// Only where `cluster secure` has run.
+/// Adds the peer TLS metrics if `cluster secure` has been run.
 fn link_metrics(metrics: &mut Metrics, cluster: &Cluster) {
     let stats = cluster.shared.links.stats();
     let Some(certificate) = stats.certificate else { return };

@@ -1,13 +1,15 @@
-//! Sends metrics and spans to an OpenTelemetry collector, by OTLP over HTTP, where `otlp-endpoint` says so.
+//! Exports metrics and spans to an OpenTelemetry collector using OTLP over HTTP, if `otlp-endpoint` is set.
 //!
 //! ```text
-//! a request was answered ─► a bounded queue ─► the thread `otlp` ─► POST …/v1/traces, once a second if there are any
-//! the figures of /metrics ─────────────────►                     ─► POST …/v1/metrics, every 15 s
+//! completed request ─► bounded queue ─► `otlp` thread ─► POST …/v1/traces, every second if there are spans
+//! values of /metrics ─────────────────► `otlp` thread ─► POST …/v1/metrics, every 15 s
 //! ```
 //!
-//! No client waits for the collector. While it does not answer, spans wait in the queue, and what finds that full is counted. Metrics need
-//! no queue: the next ones say all that the missing ones did. Left out: which requests have spans (`core/src/monitoring/spans.rs`), and what the
-//! messages look like (`otlp/messages.rs`).
+//! Clients never wait for the collector. While it is unavailable, spans stay in the queue, and those that do not fit
+//! are dropped and counted. Metrics need no queue, because each export supersedes the previous one.
+//!
+//! `monitoring/spans.rs` in `node/core` selects the requests that get spans, and `otlp/messages.rs` builds the
+//! messages.
 
 mod messages;
 mod proto;
@@ -31,28 +33,28 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::watch;
 
-/// Spans that wait to be sent, and how many go at once.
+/// Maximum number of spans waiting to be sent.
 const QUEUED_MAX: usize = 4096;
 const BATCH_MAX: usize = 512;
 
 const SPANS_INTERVAL: Duration = Duration::from_secs(1);
 const METRICS_INTERVAL: Duration = Duration::from_secs(15);
 
-/// How long the collector may take for an answer, and how much of that is read.
+/// Timeout for a request to the collector.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
-/// How long the end of the node waits for what is still to be sent.
+/// Maximum time that shutdown waits for the final export.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Sends until it is told to finish.
+/// Handle to the exporter thread, which runs until [`OtlpExporter::finish`] is called.
 pub struct OtlpExporter {
     end: watch::Sender<bool>,
     ended: Receiver<()>,
 }
 
 impl OtlpExporter {
-    /// Starts the thread that sends, if there is somebody to send to.
+    /// Starts the exporter thread. Returns `None` if no endpoint is configured.
     pub fn start(endpoint: Option<OtlpEndpoint>, cluster: &Arc<Cluster>) -> anyhow::Result<Option<OtlpExporter>> {
         let Some(endpoint) = endpoint else { return Ok(None) };
         let counts = cluster.shared.spans.clone().unwrap_or_default();
@@ -72,21 +74,21 @@ impl OtlpExporter {
         let runtime = runtime.context("making the runtime for OpenTelemetry")?;
         threads::spawn_beside("otlp", move || {
             runtime.block_on(exporter.run(ending));
-            // Nobody waits any more when that took too long.
+            // The receiver is gone if `finish` has timed out.
             let _ = ended_tx.send(());
         })?;
         listen(cluster, queue, counts);
         Ok(Some(OtlpExporter { end, ended }))
     }
 
-    /// Sends what is still there.
+    /// Stops the exporter, and waits up to [`FINISH_TIMEOUT`] for it to send the remaining data.
     pub fn finish(self) {
         self.end.send_replace(true);
         let _ = self.ended.recv_timeout(FINISH_TIMEOUT);
     }
 }
 
-/// Puts spans into the queue.
+/// Registers a callback that queues each span, or counts it as dropped if the queue is full.
 fn listen(cluster: &Cluster, queue: SyncSender<QueuedSpan>, counts: Arc<SpanCounts>) {
     cluster.shared.core.on_span(move |span| {
         let span = QueuedSpan {
@@ -113,7 +115,7 @@ fn client(endpoint: &OtlpEndpoint) -> anyhow::Result<reqwest::Client> {
         .default_headers(endpoint.headers.clone())
         .user_agent(concat!("dcache/", env!("CARGO_PKG_VERSION")));
     if endpoint.traces.scheme() == "http" {
-        // Without this the machine's authorities would be read, which a plain connection has no use for.
+        // Use an empty root store to avoid loading the system's CA certificates, which plain HTTP does not need.
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let tls = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         let tls = tls.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
@@ -126,7 +128,7 @@ struct Exporter {
     http: reqwest::Client,
     cluster: Arc<Cluster>,
     spans: Receiver<QueuedSpan>,
-    /// Out of the queue, and not taken by the collector yet.
+    /// Spans that have left the queue but that the collector has not accepted yet.
     batch: Vec<QueuedSpan>,
     counts: Arc<SpanCounts>,
     traces_to: OtlpDestination,
@@ -142,7 +144,7 @@ impl Exporter {
                 self.send_metrics().await;
             }
             self.send_spans().await;
-            // The sender lives until the node has ended.
+            // Wait for the next interval or for shutdown. The sender lives until the node has stopped.
             let _ = tokio::time::timeout(SPANS_INTERVAL, ending.changed()).await;
         }
         self.send_spans().await;
@@ -151,11 +153,11 @@ impl Exporter {
 
     async fn send_metrics(&mut self) {
         let message = messages::metrics(&self.cluster, &metrics::all(&self.cluster).await);
-        // What was not taken is in the next ones.
+        // Ignore failures, because the next export supersedes this one.
         let _ = self.metrics_to.send(&self.http, message.encode_to_vec()).await;
     }
 
-    /// Sends all spans, unless the collector does not answer.
+    /// Sends the queued spans in batches. Stops at a retryable failure and keeps that batch for the next attempt.
     async fn send_spans(&mut self) {
         loop {
             let available = BATCH_MAX - self.batch.len();
@@ -176,7 +178,7 @@ impl Exporter {
     }
 }
 
-/// Where one kind of data goes, and whether it arrives there.
+/// The URL for one signal (spans or metrics), and whether the last export to it failed.
 struct OtlpDestination {
     what: &'static str,
     url: Url,
@@ -184,7 +186,7 @@ struct OtlpDestination {
 }
 
 enum SendFailure {
-    /// The same may be taken another time.
+    /// A temporary failure. The same request may succeed later.
     Later,
     Refused,
 }
@@ -194,8 +196,8 @@ impl OtlpDestination {
         OtlpDestination { what, url, has_failed: false }
     }
 
-    /// Posts a message. Answers how many spans of it the collector refused. The log has one line when it begins to fail, and one when that
-    /// is over.
+    /// Posts a message and returns the number of spans that the collector rejected. Logs once when exports start
+    /// failing, and once when they recover.
     async fn send(&mut self, http: &reqwest::Client, message: Vec<u8>) -> Result<u64, SendFailure> {
         let (what, url) = (self.what, self.url.as_str());
         let failed = match post(http, &self.url, message).await {
@@ -234,14 +236,14 @@ async fn post(http: &reqwest::Client, url: &Url, message: Vec<u8>) -> Result<u64
             return Ok(0);
         }
     }
-    // That for metrics has the same fields.
+    // The response to a metrics export has the same fields, so one type decodes both.
     let partial = ExportTraceServiceResponse::decode(&response_body[..])
         .ok()
         .and_then(|response_body| response_body.partial_success);
     Ok(partial.map_or(0, |partial| u64::try_from(partial.rejected_spans).unwrap_or(0)))
 }
 
-/// The innermost cause, which says most.
+/// Returns the message of the root cause of `error`, which is the most specific.
 fn root(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {

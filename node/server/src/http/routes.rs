@@ -1,5 +1,7 @@
-//! Routes of the control API with the role that each needs, and what the audit log calls a change. There is no other way to add one, so none can
-//! be open or unseen by oversight.
+//! A router builder that records each route's required role and audit event.
+//!
+//! This is the only way to add a route to the control API, so no route can be left unauthenticated or unaudited by
+//! accident.
 
 use super::access;
 use crate::cluster::Cluster;
@@ -11,15 +13,16 @@ use axum::routing::{MethodRouter, delete, get, post, put};
 use dcache_protocol::Role;
 use std::sync::Arc;
 
-/// One method of one path.
+/// One route of the control API: a method and a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HttpRoute {
+    /// The HTTP method, in upper case.
     pub method: &'static str,
-    /// Parts in braces stand for any text.
+    /// The path pattern. A segment in braces matches any text.
     pub path: &'static str,
-    /// None: anybody is answered, also on other machines.
+    /// The minimum role, or `None` if the route is open to everyone, including remote callers.
     pub needs: Option<Role>,
-    /// What the audit log calls it; none: it changes nothing.
+    /// The name of the audit event that the route records, or `None` if it records none.
     pub event: Option<&'static str>,
 }
 
@@ -32,7 +35,7 @@ pub struct Routes {
 type RouterState = Arc<Cluster>;
 
 impl Routes {
-    /// Anybody may ask.
+    /// Adds a `GET` route that requires no authentication.
     pub fn open<T: 'static>(mut self, path: &'static str, handler: impl Handler<T, RouterState>) -> Routes {
         self.list.push(HttpRoute { method: "GET", path, needs: None, event: None });
         Routes { router: self.router.route(path, get(handler)), ..self }
@@ -42,7 +45,7 @@ impl Routes {
         self.with("GET", needs, path, None, get(handler))
     }
 
-    /// A question that does not fit into a path.
+    /// Adds a `POST` route that records no audit event, typically a query that does not fit in a URL.
     pub fn query<T: 'static>(self, needs: Role, path: &'static str, handler: impl Handler<T, RouterState>) -> Routes {
         self.with("POST", needs, path, None, post(handler))
     }

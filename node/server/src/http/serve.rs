@@ -1,8 +1,10 @@
-//! The control door's connections. Monitors that do not hang up, requests that never end and machines that are gone must not use
-//! up the files that clients need: a connection without a whole request for a while is closed, and when there are too many the
-//! one that was used longest ago makes room.
+//! Accepts and serves connections on the control API port.
 //!
-//! Where the door takes TLS, a connection's first byte tells whether it is encrypted, as at the doors of clients.
+//! Idle monitors, unfinished requests and dead hosts must not use up the file descriptors that clients need. A
+//! connection is closed if it sends no complete request header in time, and the least recently used connection is
+//! evicted when there are too many.
+//!
+//! If TLS is enabled, the first byte of a connection shows whether it is encrypted, as on the client ports.
 
 use super::access::Caller;
 use super::error;
@@ -26,16 +28,16 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-/// How long the head of a request may take, or the next one may be waited for.
+/// Timeout for receiving a request header, including the idle time before it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Open connections at once.
+/// Maximum number of open connections.
 const CONNECTIONS_MAX: usize = 100;
 
-/// Pause after a connection could not be accepted.
+/// Delay after a failed `accept`.
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
-/// Serves until it is dropped.
+/// Serves connections until the future is dropped.
 pub async fn serve(listener: TcpListener, router: Router, cluster: Arc<Cluster>) {
     let mut open: BTreeMap<u64, OpenConnections> = BTreeMap::new();
     let uses = Arc::new(AtomicU64::new(0));
@@ -67,12 +69,13 @@ pub async fn serve(listener: TcpListener, router: Router, cluster: Arc<Cluster>)
 }
 
 struct OpenConnections {
-    /// Grows with each request on any connection; the smallest was used longest ago.
+    /// The value of the shared use counter at this connection's last request. The lowest value marks the least recently
+    /// used connection.
     used: Arc<AtomicU64>,
     task: JoinHandle<()>,
 }
 
-/// When a connection is used.
+/// The counters with which a connection records each use, for LRU eviction.
 struct ConnectionUse {
     used: Arc<AtomicU64>,
     uses: Arc<AtomicU64>,
@@ -113,7 +116,7 @@ async fn carry(stream: TcpStream, router: Router, caller: Caller, uses: Connecti
             counts.accept(false);
             converse(stream, router, caller, uses).await;
         }
-        // It left without a word.
+        // The connection failed before it sent any data.
         (Err(_), _) => {}
     }
 }
@@ -127,6 +130,6 @@ async fn converse(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router, c
     });
     let mut connection = http1::Builder::new();
     connection.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT);
-    // A client that is gone, or that sent no request, is no matter of this node's.
+    // Ignore errors: they only mean that the client disconnected or sent no valid request.
     let _ = connection.serve_connection(TokioIo::new(stream), service).await;
 }

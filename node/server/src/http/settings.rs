@@ -1,4 +1,4 @@
-//! `/v1/settings`: what holds for the whole cluster and can be changed while it runs.
+//! `/v1/settings`: cluster-wide settings that can be changed at runtime.
 
 use super::access::Operator;
 use super::error::{Failure, Json};

@@ -1,4 +1,5 @@
-//! The control API about tokens. Every user may make, see and delete its own; an admin those of others too.
+//! Control API routes for API tokens. Users can create, list and delete their own tokens, and admins can manage any
+//! user's.
 
 use super::access::{AccessSubject, Operator};
 use super::error::{Failure, Json};
@@ -62,7 +63,7 @@ async fn token_make(
         return Err(forbidden(message, "leave the user out to make one for yourself".into()));
     }
     if operator.is_by_token && operator.role != Role::Admin {
-        // Or whoever finds a token could make it last for ever.
+        // A stolen token must not be able to create its own successor.
         let hint = format!("log in with the password: --user {user} --password-file FILE");
         return Err(forbidden("a token makes no further tokens, unless it is an admin's".into(), hint));
     }

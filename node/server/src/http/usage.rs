@@ -1,6 +1,7 @@
-//! `/v1/keys`, `/v1/clients`, `/v1/misses`, `/v1/errors`, `/v1/advice`, `/v1/slowlog` and `/v1/trace`: which keys are asked for and held, by whom, and
-//! what stood out. Names of keys may be those of people, so they are for operators who may also change things; groups, clients and figures
-//! for all who may look.
+//! Usage routes: `/v1/keys`, `/v1/clients`, `/v1/misses`, `/v1/errors`, `/v1/advice`, `/v1/slowlog` and `/v1/trace`.
+//!
+//! Key names may contain personal data, so routes that return them require the `Operate` role. Key groups, clients and
+//! stats require only `View`.
 
 use super::error::Failure;
 use super::routes::Routes;
@@ -15,7 +16,7 @@ use dcache_protocol::trace::{TraceFilter, TracedRequests, WORD_BYTES_MAX};
 use dcache_protocol::usage::{KeySample, LIMIT_MAX, LargestKeys, SlowLogReason, SlowRequests, Usage, UsageBy};
 use serde::Deserialize;
 
-/// Rows of an answer where no number is given.
+/// Default number of rows in a response.
 const LIMIT: usize = 20;
 
 #[derive(Deserialize)]
@@ -46,7 +47,7 @@ impl UsageQuery {
         }
     }
 
-    /// A misspelt namespace has no keys, which would look like an answer.
+    /// Rejects an unknown namespace. Otherwise a typo would produce an empty result that looks valid.
     fn check(&self, State(cluster): &ClusterState) -> Result<(), Failure> {
         let metadata = cluster.metadata();
         match &self.namespace {
@@ -115,7 +116,7 @@ async fn slow_log(app: ClusterState, Query(query): Query<SlowLogQuery>) -> ApiRe
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct TraceQuery {
-    /// Chosen by whoever asks, the same each time.
+    /// The trace id. The caller chooses it and sends the same id with every poll.
     id: u64,
     client: Option<String>,
     key: Option<String>,

@@ -1,5 +1,7 @@
-//! The control API about users. Rules are checked here, since only a node knows the commands they name; passwords that come as text are
-//! hashed before anything else is done.
+//! Control API routes for users.
+//!
+//! ACL rules are validated here, because only a node knows the commands that they name. Plaintext passwords are hashed
+//! before any other processing.
 
 use super::access::AccessSubject;
 use super::error::{Failure, Json};
@@ -26,7 +28,7 @@ pub fn routes() -> Routes {
         .get(Role::View, "/v1/user-log", user_log)
         .post(Role::Admin, "/v1/users", "user.set", user_change)
         .delete(Role::Admin, "/v1/users/{name}", "user.delete", user_delete)
-        // With hashes of passwords.
+        // Admin only, because the export includes password hashes.
         .get(Role::Admin, "/v1/user-export", user_export)
 }
 
@@ -71,7 +73,7 @@ async fn user_change(
 
 async fn apply(cluster: &Arc<Cluster>, change: UserChange) -> Result<(), Failure> {
     let (mut rules, roles) = (change.users, change.roles);
-    // Who is given a role is there, or made by this.
+    // Assigning a role creates the user if it does not exist.
     roles.keys().for_each(|name| _ = rules.entry(name.clone()).or_default());
     for (name, rules) in &mut rules {
         let failed = |why: String| Failure::invalid(format!("user {name}: {why}"));
@@ -81,7 +83,7 @@ async fn apply(cluster: &Arc<Cluster>, change: UserChange) -> Result<(), Failure
         let mut user = find(&cluster.metadata().users, name).map(|known| known.rules.clone()).unwrap_or_default();
         user.apply_all(rules, &check_command).map_err(failed)?;
     }
-    // So that what cannot be is told before it is written anywhere.
+    // Validate the change first, so that an invalid one is rejected before it reaches the metadata log.
     changed(&cluster.metadata().users, &rules, Epoch(1)).map_err(Failure::invalid)?;
     commit(cluster, Command::SetUsers { rules, roles }).await
 }

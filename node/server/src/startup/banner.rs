@@ -1,4 +1,4 @@
-//! The first log lines of a node: its addresses, and warnings about who can reach them.
+//! The startup banner: the node's addresses, and warnings about who can reach them.
 
 use crate::cluster::Cluster;
 use crate::config::Config;
@@ -10,7 +10,7 @@ use dcache_protocol::user::DEFAULT_USER;
 use dcache_protocol::{NodeRecord, VERSION};
 use std::net::SocketAddr;
 
-/// First lines an operator reads, on stderr as all talk.
+/// Logs the startup banner. Like all log output, it goes to stderr.
 pub fn banner(config: &Config, me: &NodeRecord, cluster: &Cluster, memcached: Option<SocketAddr>) {
     let identity = cluster.identify();
     let role = match identity.cluster_id {

@@ -1,20 +1,24 @@
-//! `cluster secure`: links between nodes go over to encryption while the cluster serves. On the metadata leader; each stage is agreed on, so
-//! another leader goes on where this one was.
+//! `cluster secure`: enables mutual TLS between nodes without downtime.
+//!
+//! The metadata leader drives the operation. Each stage is committed, so a new leader resumes where the previous one
+//! stopped.
 //!
 //! ```text
-//! links      what is done                                                  until
-//! off        a root is made; each node gets the cluster key, sealed for    every node has both
-//!            it, and makes itself a certificate
-//! optional   nodes open encrypted links, and others in place of plain      every node says that it has no plain ones
-//!            ones; they take both
-//! required   nodes take encrypted links only
+//! TLS mode   action                                                    complete when
+//! off        the leader creates a CA and sends each node the cluster   every node has the key and
+//!            key, encrypted for that node; each issues its own         a certificate
+//!            certificate
+//! optional   nodes replace their unencrypted links with encrypted      no node reports an
+//!            ones, and accept both kinds                               unencrypted link
+//! required   nodes accept only encrypted links
 //! ```
 //!
-//! Another root is an operation of the same kind, with stages of its own: nodes take certificates of both roots, then make themselves new ones,
-//! then forget the old root. So whoever has a copy of an old key is out.
+//! CA rotation is the same kind of operation with different stages: nodes trust both CAs, then issue themselves new
+//! certificates, then drop the old CA. After that, a leaked copy of the old key is useless.
 //!
-//! A node that is away is waited for: it could not come back. How one link takes the place of another without losing a request is in
-//! `forward.rs`, `replication_link.rs` and `rpc.rs`.
+//! The operation waits for any node that is down, because that node could not rejoin otherwise. For how a link is
+//! replaced without losing requests, see `cluster/rpc.rs`, and `data/forward.rs` and `data/replication_link.rs` in
+//! `node/io`.
 
 use crate::cluster::Cluster;
 use crate::cluster::certificates::not_encrypted;
@@ -34,7 +38,8 @@ use futures_util::future::join_all;
 use std::sync::Arc;
 
 impl Cluster {
-    /// All nodes; none once every link is encrypted, unless another root is wanted.
+    /// Plans `cluster secure`. The plan lists every node, or none if TLS is already required and no CA rotation is
+    /// requested.
     pub(crate) fn plan_secure(&self, metadata: &Metadata, request: &PlanRequest) -> Result<Plan, ApiError> {
         if request.to.as_ref().is_some_and(|to| to != NEW_ROOT || metadata.links() != TlsMode::Required) {
             return Err(not_encrypted());
@@ -77,7 +82,7 @@ fn version_label(node: &NodeRecord) -> String {
     format!("{} runs {}", node.name, node.version)
 }
 
-/// How many stages of switching links over are done, and how many there are; none: the operation is for something else.
+/// Returns the completed and total number of stages of a `Secure` operation, or `None` for any other kind.
 pub(crate) fn stages(metadata: &Metadata, operation: &Operation) -> Option<(u64, u64)> {
     let renewal = metadata.authority.as_ref().and_then(|authority| authority.renewal.as_ref());
     let done = match metadata.links() {
@@ -91,7 +96,7 @@ pub(crate) fn stages(metadata: &Metadata, operation: &Operation) -> Option<(u64,
     (operation.kind == OperationKind::Secure).then_some((done, 2))
 }
 
-/// On the leader: what comes next of switching links over.
+/// Proposes the next step of the running `Secure` operation, if there is one. Called on the leader.
 pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
     let running = metadata.operation().filter(|operation| operation.state == OperationState::Running);
     let running = running.filter(|operation| operation.kind == OperationKind::Secure);
@@ -103,17 +108,18 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
         Err(held) if operation.held.as_ref() == Some(&held) => return,
         Err(held) => step(OperationStep::Held(Some(held))),
     };
-    // What fails is looked at again.
+    // A failed proposal is retried on the next iteration.
     let _ = cluster.propose(command).await;
 }
 
-/// The next stage, if it may begin; none: all is done. An error says what is waited for.
+/// Returns the change that starts the next stage, or `None` if all stages are complete. An error describes what the
+/// operation is waiting for.
 async fn next(cluster: &Arc<Cluster>, metadata: &Metadata, id: NodeId) -> Result<Option<AuthorityChange>, String> {
     let Some(authority) = &metadata.authority else { return make(cluster, id).map(Some) };
     let nodes = || metadata.nodes.keys().copied().collect();
     let Some(key) = cluster.shared.links.key_of(id, authority.newest_key()) else {
         return match (authority.links, &authority.renewal) {
-            // Whoever made it is gone, and nobody relies on it.
+            // The leader that created this CA is gone and nothing depends on the CA yet, so create a new one.
             (TlsMode::Off, _) | (_, Some(Renewal::Next { .. })) => make(cluster, id).map(Some),
             _ => Err(format!("{} leads, and has lost its cluster key", cluster.me.read().name)),
         };
@@ -121,7 +127,7 @@ async fn next(cluster: &Arc<Cluster>, metadata: &Metadata, id: NodeId) -> Result
     if let (TlsMode::Required, Some(Renewal::Wanted)) = (authority.links, &authority.renewal) {
         return make(cluster, id).map(Some);
     }
-    // In later stages too: nodes may have joined since.
+    // Distribute the key at every stage, because nodes may have joined since the previous one.
     hand_over_key(cluster, metadata, &key, id).await?;
     Ok(Some(match (authority.links, &authority.renewal) {
         (TlsMode::Off, _) => AuthorityChange::Links { mode: TlsMode::Optional, nodes: nodes() },
@@ -143,12 +149,12 @@ async fn next(cluster: &Arc<Cluster>, metadata: &Metadata, id: NodeId) -> Result
 fn make(cluster: &Cluster, id: NodeId) -> Result<AuthorityChange, String> {
     let key = ClusterKey::random();
     let (root, sealed_key) = make_root(id, &key)?;
-    // Before anybody hears of the root: else nobody may have its key after a crash.
+    // Save the key before proposing the CA. Otherwise a crash could leave a committed CA whose key no node has.
     cluster.shared.links.take_key(key).map_err(|error| format!("cluster.key cannot be written: {error}"))?;
     Ok(AuthorityChange::Make { root, sealed_key })
 }
 
-/// Every node gets the key, and makes itself a certificate if it needs one.
+/// Sends the cluster key to every node. Each node then issues itself a certificate if it needs one.
 async fn hand_over_key(
     cluster: &Arc<Cluster>,
     metadata: &Metadata,
@@ -179,7 +185,7 @@ async fn hand_over_to(cluster: &Cluster, node: NodeId, key: &ClusterKey, id: Nod
     matches!(cluster.call(node, &Call::TakeKey { sealed }, timeout).await, Ok(Response::HoldsKey))
 }
 
-/// What keeps a node from taking encrypted links only.
+/// Returns the reason that a node is not ready to require TLS, or `None` if it is ready.
 fn is_left(links: &LinkStats, authority: &Authority) -> Option<String> {
     match links {
         links if links.mode != authority.links => Some("has not heard of it".into()),
@@ -188,7 +194,7 @@ fn is_left(links: &LinkStats, authority: &Authority) -> Option<String> {
     }
 }
 
-/// Whether every node answers, and nothing is left to do at any of them.
+/// Succeeds if every node responds and `left` returns `None` for each. Otherwise the error lists the remaining nodes.
 async fn all_reports(
     cluster: &Arc<Cluster>,
     metadata: &Metadata,

@@ -1,5 +1,7 @@
-//! Snapshots of the cluster: how one is asked for, by a person or by the schedule. From then on it is an operation, which all nodes see in the
-//! metadata (`persist/snapshot.rs`, and `cluster::snapshot` for what comes next).
+//! Starts cluster snapshots, on request or on a schedule.
+//!
+//! Once started, a snapshot is an operation in the metadata, where every node sees it. `dcache_cluster::snapshot`
+//! decides its steps, and `persist/snapshot.rs` in `node/io` writes the files.
 
 use crate::cluster::Cluster;
 use crate::cluster::operations::conflict;
@@ -17,14 +19,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// Bytes a second that a node writes, where nothing else is asked for.
+/// Default write rate per node, in bytes per second.
 const RATE: u64 = 64 << 20;
 
-/// When the schedule is tried again after a snapshot could not begin.
+/// Delay before retrying a scheduled snapshot that failed to start.
 const AGAIN_AFTER: Duration = Duration::from_secs(300);
 
 impl Cluster {
-    /// `POST /v1/snapshots`.
+    /// Checks that every running node can write to the target directory, and starts a snapshot (`POST /v1/snapshots`).
     pub async fn start_snapshot(self: &Arc<Cluster>, request: SnapshotRequest) -> Result<OperationStatus, ApiError> {
         let invalid = |why: String| ApiError { code: ErrorCode::Invalid, message: why, why: None, hints: Vec::new() };
         let dir = check_dir(&request.to).map_err(invalid)?.to_owned();
@@ -70,7 +72,8 @@ impl Cluster {
         self.begin_at_any_topology(start, metadata.last_operation).await
     }
 
-    /// Operations are refused when partitions changed hands since they were planned. A snapshot has no plan that this could spoil.
+    /// Starts the operation, retrying if the topology changes in the meantime. The metadata refuses an operation that
+    /// was planned for an older topology, but a snapshot does not depend on the topology.
     async fn begin_at_any_topology(
         self: &Arc<Cluster>,
         start: Start,
@@ -111,7 +114,8 @@ impl Cluster {
         })
     }
 
-    /// On the leader: begins the next one of the schedule when its time has come. `not_before`: after one could not begin.
+    /// Starts the next scheduled snapshot if it is due. Called on the leader. `not_before` delays the retry after a
+    /// failed start.
     pub(crate) async fn snapshot_when_due(self: &Arc<Cluster>, metadata: &Metadata, not_before: &mut Duration) {
         let Some(Schedule { every_ms, to, .. }) = metadata.snapshot_schedule() else { return };
         let now = process::monotonic();

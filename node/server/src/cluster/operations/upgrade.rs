@@ -1,8 +1,11 @@
-//! Upgrades and restarts: nodes get a new process one after the other. Whose turn it is hands over what it serves; then its new process is
-//! waited for, and its copies to be in sync; then comes the next one. On the metadata leader, which comes last: so it changes once.
+//! Rolling upgrades and rolling restarts.
 //!
-//! A restart asks the node to make its new process itself, of the build that lies where its own did. An upgrade waits for whoever runs the
-//! nodes: how a build gets to a machine is not ours.
+//! Nodes restart one at a time. The current node switches its partitions over, and the operation waits for its new
+//! process to start and for its replicas to be in sync before it moves on. The metadata leader drives the operation and
+//! goes last, so leadership changes only once.
+//!
+//! In a restart, the node re-executes the binary at its own path. In an upgrade, the operation waits for an operator or
+//! orchestrator to restart the node, because dcache does not distribute binaries.
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::Call;
@@ -15,7 +18,7 @@ use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{NodeId, NodeRecord, NodeState};
 use std::sync::Arc;
 
-/// Equal plans have equal ids (FNV-1a, folded).
+/// Derives a plan id from `text` (FNV-1a, folded to 32 bits), so that equal plans have equal ids.
 pub(crate) fn plan_id(text: &str) -> String {
     let add = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, add);
@@ -26,7 +29,7 @@ fn is_restart(upgrade: &Upgrade) -> bool {
     upgrade.to.is_empty()
 }
 
-/// Whether its process is the one that is wanted.
+/// Returns `true` if `node` has restarted or, for an upgrade, runs the target version.
 fn is_new(upgrade: &Upgrade, node: &NodeRecord) -> bool {
     match is_restart(upgrade) {
         true => upgrade.before.get(&node.id) != Some(&node.incarnation),
@@ -50,7 +53,7 @@ fn phase(metadata: &Metadata, upgrade: &Upgrade, node: &NodeRecord) -> UpgradePh
 }
 
 impl Cluster {
-    /// The order of the nodes, and what an operator should know before.
+    /// Plans a rolling upgrade or restart: the order of the nodes, and warnings for the operator.
     pub(crate) fn plan_upgrade(&self, metadata: &Metadata, request: &PlanRequest) -> Result<Plan, ApiError> {
         let failed =
             |code, message: String, hint: &str| ApiError { code, message, why: None, hints: vec![hint.into()] };
@@ -107,7 +110,7 @@ impl Cluster {
     }
 }
 
-/// On the leader: what comes next of an upgrade that runs.
+/// Advances the running upgrade or restart, if there is one. Called on the leader.
 pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
     let Some(operation) = metadata.operation().filter(|operation| operation.state == OperationState::Running) else {
         return;
@@ -152,28 +155,28 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
     if matches!(&step, OperationStep::Held(held) if *held == operation.held) {
         return;
     }
-    // What fails is looked at again.
+    // A failed proposal is retried on the next iteration.
     let _ = cluster.propose(Command::StepOperation { operation: operation.id, step }).await;
 }
 
-/// Whose turn comes: in the plan's order, then those that joined since with another build; the leader last of all. Who went
-/// back to another build has its turn again.
+/// Returns the next node to restart: planned nodes in order, then nodes that have since joined with a different
+/// version, and the leader last. A node that has reverted to a different version is selected again.
 fn next(leader: NodeId, metadata: &Metadata, operation: &Operation, upgrade: &Upgrade) -> Option<NodeId> {
     let is_done = |node: &NodeRecord| is_new(upgrade, node) && upgrade.done.contains(&node.id);
     let runs_another = |node: &&NodeRecord| !is_new(upgrade, node) && !operation.nodes.contains(&node.id);
     let planned = operation.nodes.iter().filter_map(|node| metadata.nodes.get(node));
     let waiting = planned.filter(|node| !is_done(node)).chain(metadata.nodes.values().filter(runs_another));
-    // Of equals the first.
+    // `min_by_key` returns the first of equal elements, which preserves the order.
     waiting.min_by_key(|node| node.id == leader).map(|node| node.id)
 }
 
-/// As it is shown.
+/// Returns the progress of an upgrade or restart for display, or `None` for any other operation.
 pub(crate) fn status_of(metadata: &Metadata, operation: &Operation) -> Option<UpgradeStatus> {
     let upgrade = operation.upgrade.as_ref()?;
     let name = |node: &NodeId| metadata.nodes.get(node).map_or_else(|| node.to_string(), |node| node.name.clone());
     let current = upgrade.current.filter(|_| !operation.state.is_over()).and_then(|node| metadata.nodes.get(&node));
     let phase = current.map(|node| phase(metadata, upgrade, node));
-    // Who went back to another build has its turn again. What is over was so when it ended.
+    // A node that has reverted to a different version no longer counts as done, unless the operation has already ended.
     let runs_it =
         |id: &NodeId| operation.state.is_over() || metadata.nodes.get(id).is_some_and(|node| is_new(upgrade, node));
     Some(UpgradeStatus {

@@ -1,4 +1,4 @@
-//! The logs of all nodes, for whoever has no login on their machines: the newest lines, and what the logs take.
+//! Remote access to the nodes' logs, for operators without a shell on the machines: recent lines and the log filter.
 
 use crate::cluster::rpc::{Call, Response};
 use crate::cluster::{Cluster, internal};
@@ -9,7 +9,7 @@ use dcache_protocol::sort::ColdSort;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Changes what this node's log takes, if asked to, and tells it.
+/// Applies `change`, if any, to this node's log filter, and returns the filter in effect.
 pub(crate) fn change_filter(change: Option<LogFilterChange>) -> Response {
     if let Some(change) = change {
         let lasts = Duration::from_millis(change.for_ms);
@@ -26,7 +26,7 @@ pub(crate) fn change_filter(change: Option<LogFilterChange>) -> Response {
 }
 
 impl Cluster {
-    /// `GET /v1/log`.
+    /// Returns the most recent log lines of one node or of all nodes, oldest first (`GET /v1/log`).
     pub async fn log_lines(self: &Arc<Cluster>, node: Option<&str>, query: LogQuery) -> Result<LogLines, ApiError> {
         let extract = |response| match response {
             Response::Log(lines) => Some(lines),
@@ -37,13 +37,13 @@ impl Cluster {
             lines.into_iter().map(move |line| LogLine { node: node.clone(), ..line })
         };
         let mut items: Vec<LogLine> = nodes.into_iter().flat_map(of_node).collect();
-        // Lines of one node stay in their order.
+        // The sort is stable, so each node's lines keep their order.
         items.cold_sort_by_key(|line| line.at_unix_ms);
         items.drain(..items.len().saturating_sub(query.limit));
         Ok(LogLines { items, missing })
     }
 
-    /// `GET` and `PUT /v1/log-filter`.
+    /// Reads or changes the log filter of one node or of all nodes (`GET` and `PUT /v1/log-filter`).
     pub async fn log_filters(
         self: &Arc<Cluster>,
         node: Option<&str>,

@@ -1,5 +1,6 @@
-//! `dcache node reload`: has nodes look at their files again without a signal on their machines. These are certificates and keys for clients;
-//! what came of it is in the node's log.
+//! `dcache node reload`: makes nodes reload their client-facing TLS certificates and keys without being sent a signal.
+//!
+//! Each node writes the outcome to its own log.
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{Call, Response};
@@ -8,13 +9,13 @@ use dcache_protocol::sort::ColdSort;
 use std::sync::Arc;
 
 impl Cluster {
-    /// Whether there are any.
+    /// Schedules a reload of the TLS files. Returns `false` if this node has none.
     pub(crate) fn reload_files(&self) -> bool {
         self.shared.tls.iter().for_each(|tls| tls.schedule_check());
         self.shared.tls.is_some()
     }
 
-    /// `POST /v1/reload`, to one node or to all.
+    /// Requests a reload on one node or on all nodes (`POST /v1/reload`).
     pub async fn reload(self: &Arc<Cluster>, node: Option<&str>) -> Result<Reloads, ApiError> {
         let extract = |response| match response {
             Response::Reloading { has_files } => Some(has_files),

@@ -1,5 +1,6 @@
-//! The whole cluster from one node: asks every node for its figures at once, with one deadline, and puts the answers beside what
-//! the metadata says. A node that does not answer is shown as such, never with old or zero figures.
+//! Cluster-wide status: queries every node's stats concurrently, with a timeout, and combines them with the metadata.
+//!
+//! A node that does not respond is reported as unreachable, never with stale or zero stats.
 
 use crate::cluster::Cluster;
 use crate::cluster::operations::{secure, upgrade};
@@ -26,11 +27,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Keys that a checkup looks at, of the hottest and of the largest.
+/// Number of hottest keys, and of largest keys, that `doctor` inspects.
 const KEYS_INSPECTED: usize = 100;
 
 impl Cluster {
-    /// This node's own figures.
+    /// Returns this node's stats.
     pub fn report(&self) -> NodeReport {
         let mut report = self.shared.core.report(process::resident_bytes(), self.shared.buffers.held());
         report.links = self.shared.links.stats();
@@ -62,7 +63,7 @@ impl Cluster {
         }
     }
 
-    /// `GET /v1/cluster`.
+    /// Returns the status and health of the cluster and its nodes (`GET /v1/cluster`).
     pub async fn status(self: &Arc<Cluster>) -> ClusterStatus {
         let begun = Instant::now();
         let metadata = self.metadata();
@@ -133,14 +134,14 @@ impl Cluster {
             return Ok(self.report());
         }
         match self.call(node.id, &Call::Report, self.status_timeout(node)).await {
-            // Whoever took over that address meanwhile is not the node that was asked for.
+            // Check the id, because a different node may have this address by now.
             Ok(Response::Report(report)) if report.id == node.id => Ok(*report),
             Ok(_) => Err("another node answers at its address".into()),
             Err(error) => Err(error.to_string()),
         }
     }
 
-    /// `GET /v1/partitions`.
+    /// Returns the primary and the stats of each partition (`GET /v1/partitions`).
     pub async fn partition_table(self: &Arc<Cluster>) -> PartitionTable {
         let metadata = self.metadata();
         let records: Vec<&NodeRecord> = metadata.nodes.values().collect();
@@ -150,7 +151,7 @@ impl Cluster {
             }
             match self.call(node.id, &Call::Partitions, self.status_timeout(node)).await {
                 Ok(Response::Partitions(columns)) => Some(columns),
-                // Shown as not served.
+                // The node's partitions are reported as not served.
                 _ => None,
             }
         });
@@ -183,7 +184,7 @@ impl Cluster {
         table
     }
 
-    /// `GET /v1/doctor`: all that the status finds, and a closer look.
+    /// Runs the status checks and the more detailed diagnostics (`GET /v1/doctor`).
     pub async fn checkup(self: &Arc<Cluster>) -> Checkup {
         let question = Question { by: UsageBy::Keys, namespace: None, rows: KEYS_INSPECTED };
         let (hot, largest) = (self.usage(question), self.largest_keys(KEYS_INSPECTED, None));
@@ -200,7 +201,7 @@ impl Cluster {
         }
     }
 
-    /// `GET /v1/namespaces`: every namespace with its figures summed over the nodes that answered.
+    /// Returns every namespace, with its stats summed over the nodes that responded (`GET /v1/namespaces`).
     pub async fn namespaces(self: &Arc<Cluster>) -> Vec<NamespaceStatus> {
         let metadata = self.metadata();
         let calls = metadata.nodes.values().map(|node| async move { (node.name.clone(), self.report_of(node).await) });
@@ -225,7 +226,7 @@ impl Cluster {
         statuses.collect()
     }
 
-    /// `GET /v1/namespaces/{name}`.
+    /// Returns one namespace and its stats (`GET /v1/namespaces/{name}`).
     pub async fn namespace(self: &Arc<Cluster>, name: &str) -> Result<NamespaceStatus, ApiError> {
         let found = self.namespaces().await.into_iter().find(|namespace| namespace.spec.name == name);
         found.ok_or_else(|| ApiError {
@@ -236,7 +237,7 @@ impl Cluster {
         })
     }
 
-    /// `GET /v1/locate`.
+    /// Returns the slot, partition, node and namespace of `key` in database `number` (`GET /v1/locate`).
     pub fn locate(&self, number: u16, key: &[u8]) -> Location {
         let (metadata, view) = (self.metadata(), self.shared.core.view());
         let slot = slot_in(view.database(number), key);
@@ -249,7 +250,8 @@ impl Cluster {
     }
 }
 
-/// Whether the process that says it is this one is another one than the process that was agreed on. 0: it does not say.
+/// Returns `true` if a node reports a different incarnation than the committed one, meaning that it has restarted. A
+/// reported incarnation of 0 means unknown.
 fn is_other_process(reported: Incarnation, committed: Incarnation) -> bool {
     reported != Incarnation::default() && reported != committed
 }

@@ -1,5 +1,6 @@
-//! Which keys the whole cluster is asked for, and which it has: asks every node at once, as `status.rs` does, and has the answers put
-//! together (`dcache_core::monitoring::usage`).
+//! Cluster-wide usage queries: hot keys, large keys, misses, errors and slow requests.
+//!
+//! Like `status.rs`, this module queries all nodes concurrently. `dcache_core::monitoring::usage` merges the responses.
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{Call, Response};
@@ -20,10 +21,10 @@ use futures_util::future::{join, join_all};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The query timeout for a node that the cluster has as down: one that hangs would hold up every answer.
+/// Query timeout for a node that is marked down. It is short so that a hung node does not delay every response.
 const DEADLINE_WHEN_DOWN: Duration = Duration::from_millis(250);
 
-/// Answers by node, and the names of those that gave none.
+/// The responses by node name, and the names of the nodes that did not respond.
 pub(crate) type NodeResponses<T> = (Vec<(String, T)>, Vec<String>);
 
 fn unnamed<T>(responses: Vec<(String, T)>) -> Vec<T> {
@@ -31,7 +32,8 @@ fn unnamed<T>(responses: Vec<(String, T)>) -> Vec<T> {
 }
 
 impl Cluster {
-    /// Answers another node's question about keys, or this one's own. Looking at entries takes time that nobody else is to wait for.
+    /// Handles a usage query from this node or a peer. It runs on a blocking thread, because scanning entries is slow
+    /// and must not delay other tasks.
     pub(crate) async fn handle_usage_call(&self, call: Call) -> Response {
         let core = self.shared.core.clone();
         let task = tokio::task::spawn_blocking(move || match call {
@@ -54,7 +56,7 @@ impl Cluster {
         self.query_nodes(|_| true, call, extract).await
     }
 
-    /// Asks one node, or all.
+    /// Sends `call` to the node named `node`, or to all nodes if it is `None`.
     pub(crate) async fn query_named<T>(
         self: &Arc<Cluster>,
         node: Option<&str>,
@@ -106,7 +108,7 @@ impl Cluster {
         self.call(node.id, call, deadline).await.ok()
     }
 
-    /// `GET /v1/keys/hot`, `/v1/keys/groups`, `/v1/clients/traffic`.
+    /// Returns traffic by key, key group or client (`GET /v1/keys/hot`, `/v1/keys/groups` and `/v1/clients/traffic`).
     pub async fn usage(self: &Arc<Cluster>, question: Question) -> Usage {
         let usage = self.query_all(Call::Usage { by: question.by }, |response| match response {
             Response::Usage(usage) => Some(usage),
@@ -127,7 +129,7 @@ impl Cluster {
             let holder = metadata.table.get(PartitionId(partition).index())?.holder()?;
             metadata.nodes.get(&holder).map(|node| node.name.clone())
         };
-        // Keys are added up by their whole names, and groups by what is shown of these.
+        // Groups are merged by their redacted names. Keys are merged by their full names and redacted afterwards.
         if question.by == UsageBy::Groups {
             self.hide(usage.iter_mut().flat_map(|(_, usage)| &mut usage.rows).map(|row| &mut row.name));
             self.hide(stored.iter_mut().flat_map(|(_, stored)| &mut stored.keys).map(|key| &mut key.name));
@@ -139,7 +141,7 @@ impl Cluster {
         response
     }
 
-    /// Leaves of keys' names what the setting `key-names` lets operators see.
+    /// Redacts key names if the `key-names` setting hides them from operators.
     fn hide<'n>(&self, names: impl Iterator<Item = &'n mut String>) {
         if self.metadata().hides_key_names() {
             names.for_each(|name| *name = groups::hidden(name));
@@ -154,13 +156,13 @@ impl Cluster {
         self.query_all(Call::Misses, extract).await
     }
 
-    /// `GET /v1/misses`.
+    /// Returns the causes of cache misses across the cluster (`GET /v1/misses`).
     pub async fn misses(self: &Arc<Cluster>) -> Misses {
         let (nodes, missing) = self.counted_misses().await;
         misses::merge(unnamed(nodes), missing)
     }
 
-    /// `GET /v1/errors`.
+    /// Returns the error replies that clients have received (`GET /v1/errors`).
     pub async fn client_errors(self: &Arc<Cluster>, most: usize) -> ClientErrors {
         let extract = |response| match response {
             Response::Errors(errors) => Some(errors),
@@ -170,7 +172,7 @@ impl Cluster {
         errors::merge(unnamed(nodes), missing, most)
     }
 
-    /// `GET /v1/trace`.
+    /// Returns the requests captured by trace `id` on all nodes, oldest first (`GET /v1/trace`).
     pub async fn traced(self: &Arc<Cluster>, id: u64, filter: TraceFilter) -> TracedRequests {
         let extract = |response| match response {
             Response::Traced(requests) => Some(requests),
@@ -186,7 +188,7 @@ impl Cluster {
         all
     }
 
-    /// `GET /v1/advice`.
+    /// Returns tuning advice based on the nodes' miss statistics (`GET /v1/advice`).
     pub async fn advice(self: &Arc<Cluster>) -> Advice {
         let (nodes, missing) = self.counted_misses().await;
         let metadata = self.metadata();
@@ -204,13 +206,13 @@ impl Cluster {
         self.query_all(Call::SampledKeys, extract).await
     }
 
-    /// `GET /v1/keys/sample`.
+    /// Returns a summary of the keys sampled on all nodes (`GET /v1/keys/sample`).
     pub async fn key_sample(self: &Arc<Cluster>) -> KeySample {
         let (nodes, missing) = self.sampled_keys().await;
         keys::summary(unnamed(nodes), missing)
     }
 
-    /// `GET /v1/slowlog`.
+    /// Returns the newest `count` slow log entries across all nodes (`GET /v1/slowlog`).
     pub async fn slow_requests(self: &Arc<Cluster>, which: SlowLogReason, count: usize) -> SlowRequests {
         let extract = |response| match response {
             Response::SlowLog(requests) => Some(requests),
@@ -226,13 +228,13 @@ impl Cluster {
         SlowRequests { items, missing }
     }
 
-    /// `GET /v1/keys/largest`.
+    /// Returns the `count` largest keys, optionally in one namespace (`GET /v1/keys/largest`).
     pub async fn largest_keys(self: &Arc<Cluster>, count: usize, namespace: Option<&str>) -> LargestKeys {
         let extract = |response| match response {
             Response::LargestKeys(keys) => Some(keys),
             _ => None,
         };
-        // Those of one namespace are among more of all.
+        // Nodes do not filter by namespace, so fetch the maximum and filter here.
         let of_each = if namespace.is_some() { LIMIT_MAX } else { count };
         let (nodes, missing) = self.query_all(Call::LargestKeys { count: of_each }, extract).await;
         let mut largest = keys::largest(nodes, missing, count, namespace);

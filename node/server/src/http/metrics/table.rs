@@ -1,4 +1,4 @@
-//! Metrics as data: `/metrics` writes them as text, and OpenTelemetry is sent the same.
+//! An in-memory representation of metrics, shared by `/metrics` and the OpenTelemetry exporter.
 
 use std::fmt::{self, Write};
 
@@ -17,16 +17,16 @@ pub enum MetricValue {
     Buckets(HistogramBuckets),
 }
 
-/// One histogram.
+/// The buckets, sum and count of one histogram.
 #[derive(Clone, Debug)]
 pub struct HistogramBuckets {
-    /// Upper bound of each bucket, and how many were at most that.
+    /// The upper bound of each bucket, and the number of observations at or below it.
     pub cumulative: Vec<(f64, u64)>,
     pub sum: f64,
     pub count: u64,
 }
 
-/// One series of a metric.
+/// One time series of a metric.
 #[derive(Clone, Debug)]
 pub struct Point {
     pub labels: Vec<(&'static str, String)>,
@@ -41,15 +41,14 @@ pub struct Metric {
     pub points: Vec<Point>,
 }
 
-/// All metrics of a node, in the order they are shown in.
+/// All metrics of a node, in output order.
 #[derive(Clone, Debug, Default)]
 pub struct Metrics(pub Vec<Metric>);
 
 impl Metrics {
-    /// Begins a metric. Its points are added to what this returns.
+    /// Adds an empty metric and returns it, so that the caller can add points.
     pub fn begin(&mut self, name: &'static str, kind: MetricKind, help: &'static str) -> &mut Metric {
         self.0.push(Metric { name, kind, help, points: Vec::new() });
-        // It was added just now.
         let last = self.0.len() - 1;
         &mut self.0[last]
     }
@@ -59,7 +58,7 @@ impl Metrics {
         self.begin(name, kind, help).add(&[], value);
     }
 
-    /// The Prometheus text format, version 0.0.4.
+    /// Renders the metrics in the Prometheus text format, version 0.0.4.
     pub fn text(&self) -> String {
         let mut text = String::new();
         for metric in &self.0 {
@@ -97,7 +96,7 @@ impl Metric {
     }
 }
 
-/// `bound`: the upper bound of a histogram's bucket.
+/// Writes one sample line. `bound` is the `le` label of a histogram bucket.
 fn line(
     text: &mut String,
     name: &str,

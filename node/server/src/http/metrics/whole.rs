@@ -1,5 +1,7 @@
-//! Figures of the whole cluster, which only its metadata leader tells: so sums over nodes are right, and an alert can ask whether anybody
-//! tells them.
+//! Cluster-wide metrics.
+//!
+//! Only the metadata leader exports them, so sums across nodes are correct, and an alert on their absence detects a
+//! missing leader.
 
 use super::table::{MetricKind, Metrics};
 use dcache_protocol::control::{ClusterStatus, Health, NodeStatus, Severity};

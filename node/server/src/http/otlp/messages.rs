@@ -1,5 +1,7 @@
-//! Metrics and spans as OTLP's messages (<https://opentelemetry.io/docs/specs/otlp/>). Metrics keep the names that `/metrics` has, with the
-//! unit beside them; spans and their attributes have those of OpenTelemetry's conventions for databases.
+//! Converts metrics and spans to OTLP messages (<https://opentelemetry.io/docs/specs/otlp/>).
+//!
+//! Metrics keep their `/metrics` names and also carry a unit. Spans and their attributes follow OpenTelemetry's
+//! semantic conventions for databases.
 
 use super::proto::{
     AnyValue, AttributeValue, Data, ExportMetricsServiceRequest, ExportTraceServiceRequest, Gauge, Histogram,
@@ -14,12 +16,13 @@ use dcache_node_io::sys::process;
 use dcache_protocol::VERSION;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A span's flags: the trace is recorded; it is known whether the parent is another program's; it is.
+/// Span flags. `SAMPLED` marks the trace as recorded, `IS_REMOTE` marks the parent span as belonging to another
+/// process, and `HAS_IS_REMOTE` marks the `IS_REMOTE` bit as valid.
 const SAMPLED: u32 = 0x001;
 const HAS_IS_REMOTE: u32 = 0x100;
 const IS_REMOTE: u32 = 0x200;
 
-/// A request that was answered, as it waits to be sent.
+/// A completed request that is waiting to be exported as a span.
 #[derive(Clone, Debug)]
 pub struct QueuedSpan {
     pub parent: Option<TraceParent>,
@@ -45,7 +48,7 @@ fn text(key: &str, value: impl Into<String>) -> KeyValue {
     attribute(key, AttributeValue::String(value.into()))
 }
 
-/// Which node tells: its name is unique in the cluster.
+/// Returns the resource that identifies this node. The instance id is the node name, which is unique in the cluster.
 fn resource(cluster: &Cluster) -> Resource {
     let identity = cluster.identify();
     let mut attributes = vec![
@@ -73,7 +76,7 @@ pub fn metrics(cluster: &Cluster, metrics: &Metrics) -> ExportMetricsServiceRequ
 }
 
 fn metric(sample: &NodeMetric, now: u64) -> Metric {
-    // Counters are counted since the process began.
+    // Counters accumulate from the start of the process.
     let since = process::started_at() * 1_000_000_000;
     let data = match sample.kind {
         MetricKind::Counter => Data::Sum(Sum {
@@ -97,7 +100,7 @@ fn metric(sample: &NodeMetric, now: u64) -> Metric {
     }
 }
 
-/// Names end with it, as Prometheus wants them; OpenTelemetry has its own words for units.
+/// Returns the OpenTelemetry unit that corresponds to the unit suffix of a Prometheus metric name.
 fn unit(name: &str) -> &'static str {
     let name = name.trim_end_matches("_total");
     match name.rsplit('_').next() {
