@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn replies_come_back_whole_and_in_order() {
+    async fn pipeline_returns_complete_replies_in_order() {
         let mut data = connect(server(|_| Some(b"+OK\r\n:7\r\n$3\r\na\r\n\r\n-ERR no\r\n".to_vec())).await).await;
         let requests = vec![vec!["A"], vec!["B"], vec!["C"], vec!["D"]];
         let values = data.pipeline(&requests).await.unwrap();
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_answers_before_it_reads_does_not_lock_both_sides_up() {
+    async fn large_pipeline_does_not_deadlock() {
         const BIG: usize = 16 << 20;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_says_nothing_is_a_timeout_and_its_connection_is_not_used_again() {
+    async fn timed_out_connection_is_not_reused() {
         let mut data = connect(server(|_| Some(Vec::new())).await).await;
         data.timeout = Duration::from_millis(100);
         assert!(matches!(data.call(&["PING"]).await, Err(Error::Timeout { outcome_unknown: true, .. })));
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_that_ends_is_lost_and_garbage_is_named() {
+    async fn closed_connection_differs_from_malformed_reply() {
         let mut data = connect(server(|_| None).await).await;
         assert!(matches!(data.call(&["GET", "k"]).await, Err(Error::Lost { .. })));
         let mut data = connect(server(|_| Some(b"HTTP/1.1 400 Bad Request\r\n".to_vec())).await).await;
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_address_that_is_there_is_taken() {
+    async fn connect_uses_first_reachable_address() {
         let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
         let alive = server(|_| Some(b"+PONG\r\n".to_vec())).await;
         let mut data = Data::connect(&[gone.clone(), alive.clone()], Duration::from_secs(5)).await.unwrap();

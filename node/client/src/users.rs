@@ -54,7 +54,7 @@ fn path(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn names_keep_to_their_part_of_the_path() {
+    fn user_names_are_percent_encoded_in_paths() {
         assert_eq!(super::path("ana"), "/v1/users/ana");
         assert_eq!(super::path("../a?b"), "/v1/users/%2E%2E%2Fa%3Fb");
     }

@@ -482,7 +482,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_beat_the_file_and_other_addresses_need_a_word() {
+    fn load_applies_flags_and_rejects_unsafe_addresses() {
         let options = StartOptions { name: Some("n1".into()), memory: Some("64MiB".into()), ..StartOptions::default() };
         let config = Config::load(&options).expect("valid");
         assert_eq!((config.name.as_str(), config.memory_bytes, config.memory_is_default), ("n1", 64 << 20, false));
@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_announced_is_a_host_that_others_can_use() {
+    fn announce_must_be_a_usable_host() {
         let load = |host: &str| Config::load(&StartOptions { announce: Some(host.into()), ..StartOptions::default() });
         let announced = |host: &str| load(host).map(|config| config.announce.unwrap_or_default());
         assert_eq!(announced("cache-a1.internal").as_deref(), Ok("cache-a1.internal"));
@@ -520,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_in_ones_home_is_there_and_not_below_a_folder_called_tilde() {
+    fn leading_tilde_expands_to_home_directory() {
         let home = dirs::home_dir().expect("a home");
         assert_eq!(expand_dir("~/x/y".into()), Ok(home.join("x/y")));
         assert_eq!(expand_dir("~".into()), Ok(home));
@@ -531,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn a_door_may_be_a_port_alone() {
+    fn listen_address_may_omit_host() {
         let gateway = |text: &str| {
             let options = StartOptions { gateway: Some(text.into()), insecure: true, ..StartOptions::default() };
             Config::load(&options).map(|config| config.gateway.to_string())

@@ -111,7 +111,7 @@ async fn undelivered_change_has_known_outcome() {
 }
 
 #[test]
-fn endpoints_as_people_write_them() {
+fn endpoints_are_normalized_or_rejected() {
     assert_eq!(base_url("127.0.0.1:7401").unwrap(), "http://127.0.0.1:7401");
     assert_eq!(base_url("http://[::1]:7401/").unwrap(), "http://[::1]:7401");
     assert_eq!(base_url("https://cache-a1:7401").unwrap(), "https://cache-a1:7401");

@@ -535,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn specs_are_checked_before_anything_is_asked() {
+    fn invalid_specs_are_rejected() {
         assert_eq!(check_spec(&spec(&["a:1", "b:1"])), Ok(()));
         assert!(check_spec(&spec(&["a:1", "a:1"])).is_err());
         assert!(check_spec(&spec(&[])).is_err());
@@ -545,13 +545,13 @@ mod tests {
     }
 
     #[test]
-    fn a_different_spec_names_its_fields() {
+    fn differences_lists_changed_fields() {
         let found = differences(&spec(&["a:1"]), &ClusterSpec { partitions: 32, ..spec(&["a:1", "b:1"]) });
         assert_eq!(found, ["partitions: 16 -> 32", "nodes: a:1 -> a:1, b:1"]);
     }
 
     #[test]
-    fn three_vote_and_five_from_thirty_on() {
+    fn voter_count_grows_to_five_at_thirty_nodes() {
         assert_eq!([1, 2, 3, 29, 30].map(voters_of), [1, 2, 3, 3, 5]);
     }
 }

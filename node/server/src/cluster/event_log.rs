@@ -71,7 +71,7 @@ mod tests {
     use dcache_protocol::control::EventKind;
 
     #[test]
-    fn events_are_told_once_and_those_that_are_counted_with_their_sum() {
+    fn events_are_logged_once_with_coalesced_counts() {
         let mut events = EventLog::default();
         let in_sync = |count| NewEvent { count, ..NewEvent::of_node(EventKind::ReplicasInSync, "n1") };
         events.record(1000, NewEvent::of_node(EventKind::NodeJoined, "n1"));

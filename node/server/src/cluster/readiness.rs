@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_sync_is_waited_for_once_and_only_while_it_advances() {
+    fn initial_sync_ends_when_complete_or_stalled() {
         let (at, sync) = (Duration::from_secs, FirstSync::default());
         assert_eq!(sync.missing(at(1), held(0)), Some(held(0)));
         assert_eq!(sync.missing(at(59), held(4)), Some(held(4)));

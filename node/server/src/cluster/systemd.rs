@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_one_datagram_of_lines() {
+    fn notification_is_one_datagram_of_lines() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("notify");
         let socket = UnixDatagram::bind(&path).expect("bound");
@@ -133,7 +133,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_socket_may_have_a_name_and_no_file() {
+    fn abstract_socket_addresses_are_supported() {
         let name = format!("dcache-test-{}", std::process::id());
         let address = os::abstract_address(name.as_bytes()).expect("a name");
         let socket = UnixDatagram::bind_addr(&address).expect("bound");

@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_node_s_own_files_are_kept_from_others() {
+    fn keep_private_restricts_only_node_files() {
         let dir = tempfile::tempdir().expect("a folder");
         let mode = |name: &str| fs::metadata(dir.path().join(name)).expect("it is there").permissions().mode() & 0o777;
         fs::create_dir(dir.path().join("raft")).expect("made");
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn the_id_stays_and_the_incarnation_changes() {
+    fn reopening_keeps_id_and_changes_incarnation() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let first = Identity::open(dir.path(), None).expect("first start");
         let (id, incarnation) = (first.state.id, first.incarnation);
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_refused_and_kept() {
+    fn corrupt_identity_file_is_rejected_and_preserved() {
         let dir = tempfile::tempdir().expect("temporary directory");
         fs::write(dir.path().join("node.json"), "{").expect("write");
         let error = Identity::open(dir.path(), None).expect_err("damaged");

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signals_have_addresses_below_the_endpoint() {
+    fn signal_paths_are_appended_to_endpoint() {
         let mut warnings = Vec::new();
         for (text, metrics) in [
             ("http://127.0.0.1:4318", "http://127.0.0.1:4318/v1/metrics"),
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_endpoint_is_refused() {
+    fn invalid_endpoints_are_rejected() {
         let refused = |text: &str| OtlpEndpoint::resolve(text, &mut Vec::new()).expect_err(text);
         for text in ["", "collector:4318", "127.0.0.1:4318", "grpc://a:4317", "http://", "http://a?b=c"] {
             let error = refused(text);
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_are_as_opentelemetry_has_them() {
+    fn headers_use_opentelemetry_syntax() {
         let headers = read_headers("Authorization=Basic%20YTpi, x-team = cache,").expect("valid");
         assert!(headers["authorization"] == "Basic YTpi" && headers["x-team"] == "cache", "{headers:?}");
         for text in ["a", "a b=c", "a=%4", "a=%0a"] {

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_alone_is_offered_at_every_door_and_flags_beat_the_file() {
+    fn listeners_default_to_optional_and_flags_override_file() {
         let file = "{cert: a.crt, key: a.key, gateway: required, memcached: off, names: cache.internal}";
         let settings = resolve(&TlsOptions::default(), file).expect("valid").expect("is on");
         let listeners = ListenerModes {
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_work_is_refused_with_the_way_out() {
+    fn invalid_options_are_rejected_with_hints() {
         for (wrong, hint) in [
             ("{gateway: required}", "--tls-cert"),
             ("{cert: a.crt, key: a.key, client-certificates: required}", "--tls-ca"),

@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_read_as_programs_save_them() {
+    fn decodes_utf8_and_utf16_with_optional_bom() {
         let text = "name: ä1\njoin: [::1]:7402\n";
         let wide = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
         let (little, big) = (wide(u16::to_le_bytes), wide(u16::to_be_bytes));
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn one_address_is_a_list_of_one_and_brackets_need_no_quotes() {
+    fn lists_accept_scalars_and_unquoted_ipv6_addresses() {
         for (text, expected) in [
             ("join: a:7402", &["a:7402"][..]),
             ("join: a:7402, b:7402", &["a:7402", "b:7402"]),
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_in_the_words_of_the_file() {
+    fn errors_name_the_field_and_line() {
         assert_eq!(refusal("weight: 1\nname:\n").message, "a.yaml: `name` is empty");
         assert_eq!(refusal("name: a\nweight: 1\nname: b\n").message, "a.yaml: `name` is there twice, in lines 1 and 3");
         assert_eq!(refusal("weight: heavy\n").message, "a.yaml: `weight` is to be a whole number");
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn characters_that_look_like_others_are_named() {
+    fn errors_name_lookalike_characters() {
         assert!(refusal("name:\u{a0}a\nweight: 1\n").message.contains("line 1 has a no-break space"));
         assert!(refusal("name: a\n\tweight: 1\n").message.contains("line 2 has a tab"));
         assert_eq!(read("name: \"a\u{a0}b\"  # a\u{a0}comment\n").expect("in quotes it is meant").name, "a\u{a0}b");

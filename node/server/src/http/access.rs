@@ -304,14 +304,14 @@ mod tests {
     }
 
     #[test]
-    fn what_a_request_is_about_stands_in_its_path() {
+    fn path_parameters_become_the_audit_target() {
         assert_eq!(named_in("/v1/users/{name}", "/v1/users/ana"), "ana");
         assert_eq!(named_in("/v1/operations/{id}/{verb}", "/v1/operations/0b57/cancel"), "0b57 cancel");
         assert_eq!(named_in("/v1/tokens", "/v1/tokens"), "");
     }
 
     #[test]
-    fn headers_say_who_asks() {
+    fn parses_basic_and_bearer_credentials() {
         let ana = |password: &str| Credentials::Password { user: "ana".into(), password: password.into() };
         assert_eq!(shown(&HeaderMap::new()), Credentials::Nothing);
         assert_eq!(shown_by("Basic YW5hOmE6Yg=="), ana("a:b"));

@@ -156,7 +156,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn values_are_found_however_the_event_is_wrapped() {
+    fn templates_resolve_inside_any_envelope() {
         let row = json!({"before": null, "after": {"id": 42, "shop": "é {x}", "open": true}});
         let wrapped = [row.clone(), json!({"schema": {}, "payload": row}), json!({"data": {"payload": row}})];
         for event in &wrapped {
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_query_says_what_is_taken_from_events() {
+    fn query_string_parses_into_templates() {
         let query = |text: &str| {
             let pairs = text.split('&').filter_map(|pair| pair.split_once('='));
             templates_of(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())

@@ -340,7 +340,7 @@ mod tests {
     use dcache_protocol::misses::{SampledCurve, SampledMisses, SampledPoint};
 
     #[test]
-    fn a_node_tells_what_it_would_miss_with_other_amounts_of_memory() {
+    fn exports_predicted_miss_ratio_by_memory_size() {
         let point = |quarters, misses: f64| SampledPoint {
             quarters,
             misses: vec![misses; 16],

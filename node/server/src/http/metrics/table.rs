@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_prometheus_text() {
+    fn renders_prometheus_text_format() {
         let mut metrics = Metrics::default();
         let metric = metrics.begin("a_total", MetricKind::Counter, "Help.");
         metric.add(&[], 1u64);
