@@ -118,10 +118,13 @@ impl Control {
             }
         }
         if urls.is_empty() {
-            return Err(Error::Endpoint { endpoint: String::new(), why: "none was given".into() });
+            return Err(Error::Endpoint { endpoint: String::new(), why: "no endpoint was specified".into() });
         }
         if let (None, Some(url)) = (tls, urls.iter().find(|url| is_https(url))) {
-            return Err(Error::Endpoint { endpoint: url.clone(), why: "nothing says whom to trust".into() });
+            return Err(Error::Endpoint {
+                endpoint: url.clone(),
+                why: "an https endpoint requires a TLS configuration".into(),
+            });
         }
         let failed = |error: &dyn std::error::Error| Error::Malformed { endpoint: urls[0].clone(), why: root(error) };
         // Without TLS, use an empty root store to avoid loading the system's CA certificates.
@@ -196,7 +199,7 @@ impl Control {
     ) -> Result<T, Error> {
         let body = body.map(serde_json::to_vec).transpose().map_err(|error| Error::Malformed {
             endpoint: self.endpoint(),
-            why: format!("the request cannot be written as JSON: {error}"),
+            why: format!("cannot serialize the request as JSON: {error}"),
         })?;
         let (endpoint, status, body) = self.send(method, path, body, false).await?;
         decode(endpoint, status, &body)
@@ -434,7 +437,7 @@ impl Drop for ExchangeReport<'_> {
     fn drop(&mut self) {
         if !self.is_reported {
             let is_late = Instant::now() >= self.deadline;
-            self.report(Err(if is_late { "no answer in time" } else { "silent; another endpoint answered" }));
+            self.report(Err(if is_late { "timed out" } else { "cancelled; another endpoint responded first" }));
         }
     }
 }
@@ -459,7 +462,7 @@ fn decode<T: DeserializeOwned>(endpoint: String, status: u16, body: &[u8]) -> Re
     if status >= 400 {
         return Err(match serde_json::from_slice::<ErrorBody>(body) {
             Ok(body) => Error::Api(body.error),
-            Err(_) => Error::Malformed { endpoint, why: format!("HTTP status {status} without an error of dcache") },
+            Err(_) => Error::Malformed { endpoint, why: format!("HTTP status {status} without a dcache error body") },
         });
     }
     // Check the API version first, because another version's body may not deserialize into these types.
@@ -473,7 +476,7 @@ fn decode<T: DeserializeOwned>(endpoint: String, status: u16, body: &[u8]) -> Re
             return Err(Error::Version { endpoint, theirs: header.api_version, ours: API_VERSION.into() });
         }
         Ok(_) => {}
-        Err(_) => return Err(Error::Malformed { endpoint, why: "not an answer of a dcache control door".into() }),
+        Err(_) => return Err(Error::Malformed { endpoint, why: "not a dcache control API response".into() }),
     }
     match serde_json::from_slice::<Envelope<T>>(body) {
         Ok(envelope) => Ok(envelope.body),

@@ -51,7 +51,7 @@ impl Data {
                     Some(why) => return Err(Error::Distrusted { endpoint: address.clone(), why }),
                     None => tried.push((address.clone(), root(&error))),
                 },
-                Err(_) => tried.push((address.clone(), format!("no answer within {} ms", share.as_millis()))),
+                Err(_) => tried.push((address.clone(), format!("timed out after {} ms", share.as_millis()))),
             }
         }
         Err(Error::Unreachable { tried })
@@ -170,7 +170,7 @@ impl Data {
                 }
                 received.reserve(READ_BYTES.max(received.len() / 2));
                 if reader.read_buf(received).await.map_err(lost)? == 0 {
-                    let why = "it was closed by the other side".into();
+                    let why = "closed by the server".into();
                     return Err(Error::Lost { endpoint: address.clone(), why, outcome_unknown: true });
                 }
             }

@@ -13,13 +13,13 @@ pub fn base_url(endpoint: &str) -> Result<String, Error> {
     let address = endpoint.trim().trim_end_matches('/');
     let (scheme, address) = address.split_once("://").unwrap_or(("http", address));
     if !matches!(scheme, "http" | "https") {
-        return Err(wrong("only http and https are spoken"));
+        return Err(wrong("the scheme must be http or https"));
     }
-    let (host, port) = address.rsplit_once(':').ok_or_else(|| wrong("write host:port, for example 127.0.0.1:7401"))?;
+    let (host, port) = address.rsplit_once(':').ok_or_else(|| wrong("expected host:port, such as 127.0.0.1:7401"))?;
     // Accept an IPv6 address without brackets, because some saved contexts have that form.
     let host = parse_host(host).map_err(|why| wrong(&why))?;
     if !port.parse::<u16>().is_ok_and(|port| port > 0) {
-        return Err(wrong("the port is not in 1 to 65535"));
+        return Err(wrong("the port must be from 1 to 65535"));
     }
     Ok(format!("{scheme}://{host}:{port}"))
 }

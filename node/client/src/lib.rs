@@ -25,7 +25,7 @@ use std::time::Duration;
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Error {
     /// An endpoint is invalid, or none was specified.
-    #[error("{endpoint:?} is not an endpoint: {why}")]
+    #[error("invalid endpoint {endpoint:?}: {why}")]
     Endpoint {
         /// The endpoint as it was specified.
         endpoint: String,
@@ -33,13 +33,13 @@ pub enum Error {
         why: String,
     },
     /// No endpoint could be reached. Nothing was changed.
-    #[error("no endpoint answered: {}", list(tried))]
+    #[error("cannot reach any endpoint: {}", list(tried))]
     Unreachable {
         /// Each address that was tried, with the reason that it failed.
         tried: Vec<(String, String)>,
     },
     /// A node was reached, but the TLS handshake failed. Nothing was changed.
-    #[error("{endpoint} cannot be trusted: {why}")]
+    #[error("TLS handshake with {endpoint} failed: {why}")]
     Distrusted {
         /// The node's address.
         endpoint: String,
@@ -55,7 +55,7 @@ pub enum Error {
         why: String,
     },
     /// The call timed out.
-    #[error("{endpoint} did not answer within {} ms", after.as_millis())]
+    #[error("{endpoint} did not respond within {} ms", after.as_millis())]
     Timeout {
         /// The node's address.
         endpoint: String,
@@ -65,7 +65,7 @@ pub enum Error {
         outcome_unknown: bool,
     },
     /// The connection closed before the response arrived.
-    #[error("the connection to {endpoint} was lost before its answer: {why}")]
+    #[error("lost the connection to {endpoint} before it responded: {why}")]
     Lost {
         /// The node's address.
         endpoint: String,
@@ -78,7 +78,7 @@ pub enum Error {
     #[error("{}", .0.message)]
     Api(ApiError),
     /// The response does not follow the protocol.
-    #[error("{endpoint} gave an answer that cannot be understood: {why}")]
+    #[error("invalid response from {endpoint}: {why}")]
     Malformed {
         /// The node's address.
         endpoint: String,
@@ -86,7 +86,7 @@ pub enum Error {
         why: String,
     },
     /// The node uses a different version of the control API.
-    #[error("{endpoint} speaks {theirs}, this program {ours}")]
+    #[error("{endpoint} uses API version {theirs}, but this client uses {ours}")]
     Version {
         /// The node's address.
         endpoint: String,

@@ -34,7 +34,7 @@ impl Tls {
     /// Loads the certificates and the key named in `files`.
     pub fn new(files: &TlsFiles) -> Result<Tls, Error> {
         let failed = |path: Option<&Path>| {
-            let path = path.map_or("this machine's authorities".into(), |path| path.display().to_string());
+            let path = path.map_or("the system's CA certificates".into(), |path| path.display().to_string());
             move |why: String| Error::TlsFile { path, why }
         };
         let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
@@ -56,7 +56,9 @@ impl Tls {
                 let private =
                     PrivateKeyDer::from_pem_file(key).map_err(|error| failed(Some(key))(error.to_string()))?;
                 let fits = builder.with_client_auth_cert(chain, private);
-                fits.map_err(|error| failed(Some(cert))(format!("it cannot be used with {}: {error}", key.display())))?
+                fits.map_err(|error| {
+                    failed(Some(cert))(format!("the certificate cannot be used with key {}: {error}", key.display()))
+                })?
             }
         };
         Ok(Tls(Arc::new(config)))
@@ -85,7 +87,7 @@ impl Tls {
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     match found {
-        Ok(found) if found.is_empty() => Err("it has no certificate in PEM form".into()),
+        Ok(found) if found.is_empty() => Err("the file contains no PEM certificate".into()),
         Ok(found) => Ok(found),
         Err(error) => Err(error.to_string()),
     }
@@ -112,12 +114,16 @@ pub enum Distrust {
 impl fmt::Display for Distrust {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Distrust::UnknownAuthority => f.write_str("its certificate is of an authority that is not trusted here"),
-            Distrust::OtherName(names) if names.is_empty() => f.write_str("its certificate is not for this name"),
-            Distrust::OtherName(names) => write!(f, "its certificate is for {}", names.join(", ")),
-            Distrust::Expired => f.write_str("its certificate has expired"),
-            Distrust::NotTls => f.write_str("it does not speak TLS"),
-            Distrust::Refused(alert) => write!(f, "it refuses this program's certificate, or wants one ({alert})"),
+            Distrust::UnknownAuthority => f.write_str("the server's certificate was not signed by a trusted CA"),
+            Distrust::OtherName(names) if names.is_empty() => {
+                f.write_str("the server's certificate is not valid for this host name")
+            }
+            Distrust::OtherName(names) => write!(f, "the server's certificate is valid only for {}", names.join(", ")),
+            Distrust::Expired => f.write_str("the server's certificate has expired"),
+            Distrust::NotTls => f.write_str("the server does not use TLS"),
+            Distrust::Refused(alert) => {
+                write!(f, "the server requires a client certificate, or rejected the one provided ({alert})")
+            }
             Distrust::Other(why) => f.write_str(why),
         }
     }
@@ -149,7 +155,7 @@ impl Distrust {
                     Distrust::OtherName(presented.iter().map(plain).collect())
                 }
                 CertificateError::Expired | CertificateError::ExpiredContext { .. } => Distrust::Expired,
-                error => Distrust::Other(format!("its certificate cannot be trusted: {error}")),
+                error => Distrust::Other(format!("the server's certificate is invalid: {error}")),
             },
             rustls::Error::InvalidMessage(_) => Distrust::NotTls,
             rustls::Error::AlertReceived(

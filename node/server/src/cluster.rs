@@ -145,7 +145,7 @@ impl Cluster {
         if process == self.shared.core.config().incarnation
             && self.shutdown_reason.send_replace(Some(ShutdownReason::Restart)).is_none()
         {
-            tracing::info!("asked to start again");
+            tracing::info!("restart requested");
         }
     }
 
@@ -155,7 +155,7 @@ impl Cluster {
         let mut identity = self.identity.lock();
         identity.state.is_removed = true;
         if let Err(error) = identity.save() {
-            tracing::warn!("cannot write node.json: {error}; do not start this node again with its data directory");
+            tracing::warn!("cannot write node.json: {error}; do not restart this node with the same data directory");
         }
         self.shutdown_reason.send_replace(Some(ShutdownReason::Removed));
     }
@@ -310,9 +310,9 @@ impl Cluster {
             if left.is_zero() {
                 return Err(ApiError {
                     code: ErrorCode::Unavailable,
-                    message: "the cluster did not agree in time; nothing may be concluded about the change".into(),
+                    message: "timed out waiting for the change to commit; it may or may not have been applied".into(),
                     why: Some(reason),
-                    hints: vec!["see which nodes are up: dcache cluster status".into()],
+                    hints: vec!["check which nodes are up: dcache cluster status".into()],
                 });
             }
             let leader = match log.propose(command.clone(), left).await {
@@ -386,9 +386,11 @@ impl Cluster {
             Call::Raft { rpc } => match self.log() {
                 Some(log) => match String::from_utf8(log.handle(rpc.as_bytes()).await) {
                     Ok(rpc) => Response::Raft { rpc },
-                    Err(error) => Response::Failed(internal(format!("the metadata log answered no text: {error}"))),
+                    Err(error) => {
+                        Response::Failed(internal(format!("the metadata log's response is not valid UTF-8: {error}")))
+                    }
                 },
-                None => Response::Failed(unavailable("this node takes part in no cluster".into())),
+                None => Response::Failed(unavailable("this node is not a member of a cluster".into())),
             },
             Call::Heartbeat { cluster_id, node, clock } => {
                 if let Some(clock) = clock.filter(|_| self.cluster_id() == Some(cluster_id)) {
@@ -434,9 +436,7 @@ impl Cluster {
             },
             Call::TakeKey { sealed } => self.take_key(&sealed),
             Call::Renew => self.renew_certificate(),
-            Call::Enroll { .. } => {
-                Response::Failed(unavailable("only a node without a certificate needs to enter".into()))
-            }
+            Call::Enroll { .. } => Response::Failed(unavailable("only a node without a certificate can enroll".into())),
             Call::ProbeDir { dir } => match self.shared.store.probe_dir(&dir, self.shared.id) {
                 Ok(()) => Response::CanWrite,
                 Err(error) => Response::Failed(error),
@@ -582,7 +582,7 @@ impl Transport for RaftTransport {
             let why = match peers.call_node(to, &address, &Call::Raft { rpc }, deadline).await {
                 Ok(Response::Raft { rpc }) => return Ok(rpc.into_bytes()),
                 Ok(Response::Failed(error)) => error.message,
-                Ok(_) => "not an answer of a metadata log".into(),
+                Ok(_) => "unexpected response to a Raft message".into(),
                 Err(error) => error.to_string(),
             };
             shared.book.missed(to, &address);

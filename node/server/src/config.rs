@@ -209,25 +209,25 @@ impl Config {
         let name = options.name.clone().or(file.name).unwrap_or_else(default_name);
         if !is_name(&name) {
             return Err(ConfigError::usage(format!("invalid node name {name:?}"))
-                .why("a name has 1 to 64 letters, digits, '-', '_' or '.'")
-                .hint("give one: dcache node start --name cache-a1"));
+                .why("a name must have 1 to 64 letters, digits, '-', '_' or '.'")
+                .hint("set a valid name: dcache node start --name cache-a1"));
         }
         let zone = options.zone.clone().or(file.zone).unwrap_or_default();
         if !zone.is_empty() && !is_name(&zone) {
             return Err(ConfigError::usage(format!("invalid zone {zone:?}"))
-                .why("a zone has 1 to 64 letters, digits, '-', '_' or '.'"));
+                .why("a zone must have 1 to 64 letters, digits, '-', '_' or '.'"));
         }
         let weight = options.weight.or(file.weight).unwrap_or(dcache_protocol::NodeRecord::WEIGHT_DEFAULT);
         if !(1..=10_000).contains(&weight) {
-            return Err(ConfigError::usage(format!("weight {weight} is not in 1 to 10000")));
+            return Err(ConfigError::usage(format!("invalid weight {weight}: must be from 1 to 10000")));
         }
         let (memory_bytes, memory_is_default) =
             memory(options.memory.as_deref().or(file.memory.as_deref()), &mut warnings)?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let workers = options.workers.or(file.workers).unwrap_or(cores);
         if !(1..=WORKERS_MAX).contains(&workers) {
-            return Err(ConfigError::usage(format!("{workers} workers is not in 1 to {WORKERS_MAX}"))
-                .hint("leave it out for one worker a core"));
+            return Err(ConfigError::usage(format!("invalid worker count {workers}: must be from 1 to {WORKERS_MAX}"))
+                .hint("omit the option to use one worker per CPU core"));
         }
         let insecure = options.insecure || file.insecure;
         let resolve = |flag: &str, given: Option<&String>, in_file: Option<&String>, default: &str| {
@@ -242,13 +242,16 @@ impl Config {
             join.iter().map(|text| address("join", text, "127.0.0.1:7402")).collect::<Result<_, _>>()?;
         let token_file = options.token_file.clone().or(file.token_file);
         if token_file.is_some() && join.is_empty() {
-            return Err(ConfigError::usage("a token is for joining a cluster")
-                .hint("say where it is: dcache node start --join HOST:PORT --token-file FILE"));
+            return Err(ConfigError::usage("--token-file requires --join")
+                .hint("specify the cluster to join: dcache node start --join HOST:PORT --token-file FILE"));
         }
         let data_dir = match options.data_dir.clone().or(file.data_dir) {
             Some(dir) => expand_dir(dir)?,
             None => xdg::data_dir()
-                .ok_or_else(|| ConfigError::usage("no home for data").hint("give a folder: --data-dir DIR"))?
+                .ok_or_else(|| {
+                    ConfigError::usage("cannot determine the default data directory")
+                        .hint("specify a directory: --data-dir DIR")
+                })?
                 .join("dcache")
                 .join(&name),
         };
@@ -263,9 +266,9 @@ impl Config {
         if announce.is_none()
             && let Some(address) = [gateway, cluster, control, peers].iter().find(|a| a.ip().is_unspecified())
         {
-            return Err(ConfigError::usage(format!("{address} is no address others can be told"))
-                .why("other nodes and clients are sent to the address a node announces")
-                .hint("add the host they should use: dcache node start --announce cache-a1.internal"));
+            return Err(ConfigError::usage(format!("cannot advertise {address}"))
+                .why("other nodes and clients connect to the address that a node advertises")
+                .hint("specify a host that they can reach: dcache node start --announce cache-a1.internal"));
         }
         let password =
             options.password_file.clone().or(file.password_file).map(|path| password_in(&path)).transpose()?;
@@ -276,9 +279,9 @@ impl Config {
         let persist_within = match options.persist_within.as_deref().or(file.persist_within.as_deref()) {
             None => PERSIST_TIMEOUT,
             Some(text) => parse_duration_ms(text).map(Duration::from_millis).map_err(|why| {
-                ConfigError::usage(format!("invalid time {text:?} for writing keys to disk"))
+                ConfigError::usage(format!("invalid duration {text:?} for --persist-timeout"))
                     .why(why)
-                    .hint("for example: --persist-within 30s")
+                    .hint("for example: --persist-timeout 30s")
             })?,
         };
         let persist_key = if options.persist_key.is_empty() { &file.persist_key } else { &options.persist_key };
@@ -326,7 +329,7 @@ fn check_header(file: &NodeFile, path: Option<&Path>) -> Result<(), ConfigError>
     let path = path.unwrap_or(Path::new("node.yaml")).display();
     let expect = |what: &str, given: &Option<String>, wanted: &str| match given {
         Some(given) if !given.eq_ignore_ascii_case(wanted) => {
-            Err(ConfigError::usage(format!("{path}: {what} is {given:?}, this program reads {wanted:?}")))
+            Err(ConfigError::usage(format!("{path}: {what} is {given:?}, expected {wanted:?}")))
         }
         _ => Ok(()),
     };
@@ -344,17 +347,19 @@ fn memory(text: Option<&str>, warnings: &mut Vec<String>) -> Result<(u64, bool),
     let bytes = match text.trim().strip_suffix('%') {
         Some(percent) => {
             let percent: f64 =
-                percent.trim().parse().map_err(|_| ConfigError::usage(format!("invalid memory {text:?}")))?;
+                percent.trim().parse().map_err(|_| ConfigError::usage(format!("invalid memory limit {text:?}")))?;
             let machine = machine.ok_or_else(|| {
-                ConfigError::usage(format!("memory {text:?} needs to know this machine's memory"))
-                    .hint("give bytes instead: --memory 2GiB")
+                ConfigError::usage(format!("cannot use memory limit {text:?}: this machine's memory size is unknown"))
+                    .hint("specify a size instead: --memory 2GiB")
             })?;
             (machine as f64 * percent / 100.0) as u64
         }
-        None => parse_size(text).map_err(|why| ConfigError::usage(format!("invalid memory {text:?}")).why(why))?,
+        None => {
+            parse_size(text).map_err(|why| ConfigError::usage(format!("invalid memory limit {text:?}")).why(why))?
+        }
     };
     if bytes < MEMORY_BYTES_MIN {
-        return Err(ConfigError::usage(format!("memory {text} is too little"))
+        return Err(ConfigError::usage(format!("memory limit {text} is too small"))
             .why(format!("a node needs at least {}", format_size(MEMORY_BYTES_MIN)))
             .hint("for example: --memory 256MiB"));
     }
@@ -362,7 +367,8 @@ fn memory(text: Option<&str>, warnings: &mut Vec<String>) -> Result<(u64, bool),
         && bytes as f64 > machine as f64 * 0.9
     {
         warnings.push(format!(
-            "memory {} is {:.0} % of this machine ({}); leave room for connections (suggest {})",
+            "memory limit {} is {:.0} % of this machine's memory ({}); leave headroom for connections \
+                 (suggested: {})",
             text,
             bytes as f64 * 100.0 / machine as f64,
             format_size(machine),
@@ -403,10 +409,13 @@ fn resolve_listen_address(flag: &str, text: &str, default: &str, is_guarded: boo
     // only once peer TLS is enabled.
     if flag == "peers" && !is_loopback(address.ip()) && !is_guarded {
         return Err(ConfigError::usage(format!("refusing to listen on {address} (--{flag}) without encryption"))
-            .why("links of its cluster are plain: whoever reaches this address could read and change everything")
-            .hint("keep it on this machine: leave the flag out, or use 127.0.0.1")
-            .hint("join a cluster with encrypted links: dcache help security")
-            .hint(format!("on a network you trust: dcache node start --{flag} {text} --insecure")));
+            .why(
+                "the cluster's peer connections are unencrypted, so anyone who can reach this address could \
+                 read and modify all data",
+            )
+            .hint("to listen on this machine only, omit the flag or use 127.0.0.1")
+            .hint("to join a cluster with encrypted peer connections, see: dcache help security")
+            .hint(format!("on a trusted network: dcache node start --{flag} {text} --insecure")));
     }
     Ok(address)
 }
@@ -419,9 +428,9 @@ const FILE_BYTES_MAX: u64 = 2 * user::PASSWORD_BYTES_MAX as u64;
 fn password_in(path: &Path) -> Result<String, ConfigError> {
     let path = expand_dir(path.into())?;
     let wrong = |why: String| {
-        ConfigError::usage(format!("no password in {}", path.display()))
+        ConfigError::usage(format!("cannot read a password from {}", path.display()))
             .why(why)
-            .hint("write it there, in one line, readable by the node: --password-file FILE")
+            .hint("put the password on a single line in a file that the node can read: --password-file FILE")
     };
     let mut bytes = Vec::new();
     let file = std::fs::File::open(&path).map_err(|error| wrong(error.to_string()))?;
@@ -430,7 +439,7 @@ fn password_in(path: &Path) -> Result<String, ConfigError> {
 }
 
 fn key_source(text: &str) -> Result<KeySource, ConfigError> {
-    let wrong = |why| ConfigError::usage(format!("{text:?} does not say where the key for keys on disk is")).why(why);
+    let wrong = |why| ConfigError::usage(format!("invalid encryption key source {text:?}")).why(why);
     text.parse().map_err(|why| wrong(why).hint("for example: --persist-key file:/etc/dcache/disk.key"))
 }
 
@@ -439,32 +448,33 @@ fn address(flag: &str, text: &str, default: &str) -> Result<String, ConfigError>
     parse_address(text, host, port.parse().unwrap_or_default()).map_err(|why| {
         ConfigError::usage(format!("invalid address {text:?} for --{flag}"))
             .why(why)
-            .hint(format!("for example: --{flag} {default}; port 0 takes any free one"))
+            .hint(format!("for example: --{flag} {default}; port 0 selects any free port"))
     })
 }
 
 /// Validates the `--announce` host, and returns it in a form that can be followed by `:port`.
 fn announced(text: &str) -> Result<String, ConfigError> {
-    let wrong = |why: String| ConfigError::usage(format!("{text:?} cannot be announced")).why(why);
+    let wrong = |why: String| ConfigError::usage(format!("cannot advertise {text:?}")).why(why);
     if let Some((host, port)) = text.trim().rsplit_once(':')
         && !port.is_empty()
         && port.bytes().all(|byte| byte.is_ascii_digit())
         && let Ok(host) = parse_host(host)
         && parse_host(text).is_err()
     {
-        return Err(wrong("it is a host without a port: each door has a port of its own".into())
-            .hint(format!("give the host alone: --announce {host}")));
+        return Err(wrong("expected a host without a port, because each listener has its own port".into())
+            .hint(format!("specify only the host: --announce {host}")));
     }
-    let host = parse_host(text)
-        .map_err(|why| wrong(why).hint("give the name or address that clients and other nodes reach this node by"))?;
+    let host = parse_host(text).map_err(|why| {
+        wrong(why).hint("specify the host name or IP address that clients and other nodes use to reach this node")
+    })?;
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
     match address {
         Ok(address) if address.is_unspecified() => {
-            Err(wrong("it is every address of this machine, and none for others".into())
-                .hint("give one that others reach: --announce 10.0.1.11"))
+            Err(wrong("other machines cannot connect to a wildcard address".into())
+                .hint("specify a reachable address: --announce 10.0.1.11"))
         }
         _ if host.contains('%') => {
-            Err(wrong("a zone names an interface of this machine, which others do not know".into()))
+            Err(wrong("an IPv6 zone names a local interface, which has no meaning on other machines".into()))
         }
         _ => Ok(host),
     }
@@ -516,7 +526,7 @@ mod tests {
             let error = load(wrong).expect_err(wrong);
             assert!(error.usage && error.why.is_some(), "{wrong}: {error:?}");
         }
-        assert_eq!(load("cache-a1:7000").expect_err("a port").hints, ["give the host alone: --announce cache-a1"]);
+        assert_eq!(load("cache-a1:7000").expect_err("a port").hints, ["specify only the host: --announce cache-a1"]);
     }
 
     #[test]

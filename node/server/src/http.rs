@@ -122,7 +122,7 @@ pub async fn serve(listeners: Vec<std::net::TcpListener>, cluster: Arc<Cluster>)
     };
     tokio::select! {
         result = served => if let Err(error) = result {
-            tracing::error!("the control door is not open: {error}");
+            tracing::error!("cannot serve the control API: {error}");
         },
         () = stopped => {}
     }
@@ -215,8 +215,8 @@ async fn operation_start(
     Json(request): Json<StartRequest>,
 ) -> ApiResult<OperationStatus> {
     if !request.force.is_empty() && operator.role < Role::Admin {
-        let message = format!("only an admin can override a safety check, and the role here is {}", operator.role);
-        return Err(Failure::new(ErrorCode::Forbidden, message).hint("leave --force out".into()));
+        let message = format!("overriding a safety check requires the admin role, but your role is {}", operator.role);
+        return Err(Failure::new(ErrorCode::Forbidden, message).hint("omit --force".into()));
     }
     // Spawn a task, so that a client disconnect does not cancel the work halfway.
     let starting = tokio::spawn(async move { cluster.start_operation(request).await });
@@ -260,7 +260,7 @@ async fn operation_steer(
         _ => {
             return Err(Failure::new(
                 ErrorCode::NotFound,
-                format!("an operation can pause, resume, cancel; not {verb:?}"),
+                format!("unknown action {verb:?}; expected pause, resume or cancel"),
             ));
         }
     };
@@ -316,7 +316,10 @@ async fn namespace_set(
     Json(spec): Json<NamespaceSpec>,
 ) -> ApiResult<NamespaceStatus> {
     if spec.name != name {
-        return Err(Failure::invalid(format!("the path names {name:?}, the body {:?}", spec.name)));
+        return Err(Failure::invalid(format!(
+            "the namespace is {name:?} in the path, but {:?} in the body",
+            spec.name
+        )));
     }
     spec.check().map_err(Failure::invalid)?;
     commit(&cluster, Command::SetNamespace { spec: Box::new(spec) }).await?;
@@ -345,7 +348,8 @@ async fn commit(cluster: &Arc<Cluster>, command: Command) -> Result<(), Failure>
             Err(Failure::new(ErrorCode::Conflict, refusal.to_string()))
         }
         Err(refusal @ ChangeRefused::StaleSettings { .. }) => {
-            Err(Failure::new(ErrorCode::Conflict, refusal.to_string()).hint("see them: dcache config history".into()))
+            Err(Failure::new(ErrorCode::Conflict, refusal.to_string())
+                .hint("review the recent changes: dcache config history".into()))
         }
         Err(ChangeRefused::Invalid(why)) => Err(Failure::invalid(why)),
         Err(refusal) => Err(Failure::new(ErrorCode::Conflict, refusal.to_string())),
@@ -365,13 +369,13 @@ async fn locate(State(cluster): ClusterState, Query(query): Query<LocateQuery>) 
     let key = match (query.key, query.key_base64) {
         (Some(key), None) => key.into_bytes(),
         (None, Some(text)) => {
-            from_base64(text.as_bytes()).ok_or_else(|| Failure::invalid("keyBase64 is not base64".into()))?
+            from_base64(text.as_bytes()).ok_or_else(|| Failure::invalid("keyBase64 is not valid base64".into()))?
         }
-        _ => return Err(Failure::invalid("give key=TEXT or keyBase64=BASE64, one of them".into())),
+        _ => return Err(Failure::invalid("specify exactly one of key=TEXT and keyBase64=BASE64".into())),
     };
     let database = query.database.unwrap_or(0);
     if database >= DATABASES {
-        return Err(Failure::invalid(format!("database {database} is not in 0 to {}", DATABASES - 1)));
+        return Err(Failure::invalid(format!("invalid database {database}: must be from 0 to {}", DATABASES - 1)));
     }
     wrap("Location", cluster.locate(database, &key))
 }
@@ -381,7 +385,7 @@ async fn healthy(State(cluster): ClusterState) -> Response {
     match cluster.shared.watchdog.longest_stall(process::monotonic(), cluster.shared.failure_timeout()) {
         None => "ok\n".into_response(),
         Some((thread, pause)) => {
-            let why = format!("unhealthy: thread {thread} has not turned for {} s\n", pause.as_secs());
+            let why = format!("unhealthy: thread {thread} has been stalled for {} s\n", pause.as_secs());
             (StatusCode::SERVICE_UNAVAILABLE, why).into_response()
         }
     }

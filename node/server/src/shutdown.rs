@@ -36,7 +36,7 @@ pub struct StopSignals {
 
 impl StopSignals {
     pub fn listen(tls: Option<Arc<ListenerTls>>) -> anyhow::Result<StopSignals> {
-        let listen = |kind, name| signal(kind).with_context(|| format!("listening for {name}"));
+        let listen = |kind, name| signal(kind).with_context(|| format!("cannot install the {name} handler"));
         Ok(StopSignals {
             stop: [listen(SignalKind::terminate(), "SIGTERM")?, listen(SignalKind::interrupt(), "SIGINT")?],
             hangup: listen(SignalKind::hangup(), "SIGHUP")?,
@@ -66,7 +66,7 @@ impl StopSignals {
                 _ = first.recv() => "SIGUSR1",
                 _ = second.recv() => "SIGUSR2",
             };
-            tracing::info!("{ignored} means nothing to a node and is ignored; SIGTERM stops it");
+            tracing::info!("ignoring {ignored}; send SIGTERM to stop the node");
         }
     }
 }
@@ -129,7 +129,7 @@ pub async fn wait_and_stop(
 }
 
 fn force() {
-    tracing::warn!("stopped at once on a second signal");
+    tracing::warn!("received a second signal: exiting immediately");
     telemetry::finish();
     std::process::exit(130);
 }

@@ -78,8 +78,7 @@ pub fn run(options: StartOptions) -> Result<ExitAction, StartError> {
     identity.begin_with(config.password.as_deref())?;
     let links = LinkTls::open(&identity.dir, identity.state.id)?;
     if let Some((_, enrollment)) = newcomer {
-        let failed =
-            |why: String| ConfigError::failed("the certificate for links to other nodes cannot be kept").why(why);
+        let failed = |why: String| ConfigError::failed("cannot save the certificate for peer connections").why(why);
         let addresses = bound.addresses(config.announce.as_deref()).map_err(|error| failed(error.to_string()))?;
         links.enter_with(&enrollment, &certificates::hosts_of(&addresses)).map_err(failed)?;
         identity.state.known = enrollment.known;
@@ -154,7 +153,7 @@ fn serve(
     let me = NodeRecord {
         zone: config.zone.clone(),
         weight: config.weight,
-        addresses: bound.addresses(config.announce.as_deref()).context("reading the bound addresses")?,
+        addresses: bound.addresses(config.announce.as_deref()).context("cannot read the listen addresses")?,
         memory_bytes: config.memory_bytes,
         ..NodeRecord::new(identity.state.id, identity.incarnation, &config.name)
     };
@@ -170,7 +169,7 @@ fn serve(
             memory_bytes: config.memory_bytes,
             clock: Clock { monotonic: process::monotonic, unix_ms: process::unix_ms },
             clients_max,
-            seed: process::random_u64().context("reading random numbers")?,
+            seed: process::random_u64().context("cannot generate a random seed")?,
             fill_secret: |bytes| rand::RngCore::fill_bytes(&mut rand::thread_rng(), bytes),
             process_id: std::process::id(),
         },
@@ -181,7 +180,7 @@ fn serve(
     }
     let owner = identity.state.cluster.as_ref().map_or(me.id, |cluster| cluster.cluster_id);
     let store = Store::open(core.clone(), &config.data_dir, owner, &config.persist_keys)
-        .context("looking at the keys on disk")?;
+        .context("cannot open the persisted data")?;
     persist::recover_standalone(&mut metadata, &me, &store.stored(), identity.before);
     let metadata = Arc::new(metadata);
     core.publish(metadata.clone(), None);
@@ -189,7 +188,7 @@ fn serve(
     for (id, addresses) in identity.state.known.iter().filter(|(id, _)| **id != me.id) {
         book.learn(*id, addresses);
     }
-    let audit = Audit::start(config.audit, &config.data_dir, &config.name).context("starting the audit log")?;
+    let audit = Audit::start(config.audit, &config.data_dir, &config.name).context("cannot start the audit log")?;
     let shared = Arc::new(Shared {
         core,
         store,
@@ -219,13 +218,13 @@ fn serve(
             ..audit::AuditEvent::default()
         });
     }
-    script_threads::start(&shared).context("starting the threads for scripts")?;
+    script_threads::start(&shared).context("cannot start the script threads")?;
     shared.core.set_system_memory(os::memory_bytes().unwrap_or(0));
-    let (pool, workers) = worker::start(&shared, config.workers, clients_max).context("starting the workers")?;
+    let (pool, workers) = worker::start(&shared, config.workers, clients_max).context("cannot start the workers")?;
     let runtime = timers::Runtime::new;
-    let control_runtime = runtime().context("making the control runtime")?;
+    let control_runtime = runtime().context("cannot create the control runtime")?;
     let (inputs, control_inputs) = mpsc::unbounded_channel::<ControlInput>();
-    let heartbeat_runtime = runtime().context("making the heartbeat runtime")?;
+    let heartbeat_runtime = runtime().context("cannot create the heartbeat runtime")?;
     let (beats, heartbeat_messages) = mpsc::unbounded_channel();
     let handles = [&control_runtime, &heartbeat_runtime].map(|runtime| runtime.handle().clone());
     let cluster = Cluster::new(shared.clone(), identity, me.clone(), metadata, inputs, beats, handles);
@@ -242,10 +241,10 @@ fn serve(
     let bound = [(gateway, ListenerKind::Gateway), (cluster_listener, ListenerKind::Cluster)];
     let bound = bound.into_iter().chain(memcached.map(|listener| (listener, ListenerKind::Memcached))).collect();
     let acceptor = start_acceptor(&cluster, bound, pool)?;
-    let export = otlp::OtlpExporter::start(config.otlp, &cluster).context("starting the export to OpenTelemetry")?;
+    let export = otlp::OtlpExporter::start(config.otlp, &cluster).context("cannot start the OpenTelemetry exporter")?;
     start_memory(&shared)?;
     start_disk(&cluster)?;
-    let main_runtime = runtime().context("making the signal runtime")?;
+    let main_runtime = runtime().context("cannot create the signal runtime")?;
     // Listen before the node reports that it is ready: from then on it may receive SIGTERM.
     let signals = main_runtime.block_on(async { StopSignals::listen(tls) })?;
     // Only threads that serve clients are joined. The others end with the process.
@@ -263,12 +262,12 @@ fn serve(
     shared.audit.finish();
     if let Some(ShutdownReason::Outdated { level }) = shutdown_reason {
         anyhow::bail!(
-            "the cluster is at level {level}, and {VERSION} speaks up to level {LEVEL}: start a newer build; \
-             there is no way back once all nodes run the newer release"
+            "the cluster is at protocol level {level}, but {VERSION} supports only up to level {LEVEL}: \
+                 start a newer build; a cluster cannot be downgraded once every node has run a newer release"
         );
     }
     if shutdown_reason == Some(ShutdownReason::Restart) {
-        tracing::info!(node = me.name, "stopped, starting again");
+        tracing::info!(node = me.name, "stopped, restarting");
         return Ok(ExitAction::Restart);
     }
     tracing::info!(node = me.name, "stopped, bye");
@@ -301,7 +300,7 @@ fn start_heartbeat(
 }
 
 fn start_http(cluster: &Arc<Cluster>, listener: TcpListener) -> anyhow::Result<JoinHandle<()>> {
-    let runtime = timers::Runtime::new().context("making the HTTP runtime")?;
+    let runtime = timers::Runtime::new().context("cannot create the HTTP runtime")?;
     let (cluster, listeners) = (cluster.clone(), sockets::with_beside(listener));
     Ok(threads::spawn_beside("http", move || runtime.block_on(http::serve(listeners, cluster)))?)
 }
@@ -314,7 +313,7 @@ fn start_acceptor(
 ) -> anyhow::Result<JoinHandle<()>> {
     let (cluster, shared) = (cluster.clone(), cluster.shared.clone());
     let acceptor = shared.tls.as_ref().map(|tls| start_tls_acceptor(tls, &shared)).transpose()?;
-    let runtime = timers::Runtime::new().context("making the acceptor's runtime")?;
+    let runtime = timers::Runtime::new().context("cannot create the acceptor runtime")?;
     Ok(threads::spawn("acceptor", move || {
         runtime.block_on(async {
             tokio::spawn(watchdog::keep(Thread::Acceptor, shared.clone()));
@@ -351,7 +350,7 @@ impl persist::MetadataAccess for BlockingCluster {
 /// process exits.
 fn start_tls_acceptor(tls: &Arc<ListenerTls>, shared: &Arc<Shared>) -> anyhow::Result<Arc<ClientAcceptor>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.context("making the runtime for TLS")?;
+    let runtime = runtime.context("cannot create the TLS runtime")?;
     let acceptor = Arc::new(ClientAcceptor::new(tls.clone(), runtime.handle().clone()));
     shared.core.set_certificate(tls.certificate());
     let (tls, core) = (tls.clone(), shared.core.clone());
@@ -367,20 +366,20 @@ async fn control_thread(
     join: Vec<String>,
 ) {
     tokio::spawn(watchdog::keep(Thread::Control, cluster.shared.clone()));
-    threads::spawn_task("the peers door", listener::accept(peers, cluster.clone(), pool));
+    threads::spawn_task("the peer listener", listener::accept(peers, cluster.clone(), pool));
     if cluster.is_member()
         && let Err(error) = cluster.open_log().await
     {
         // Without the log, the node's partition table could be arbitrarily stale, so it must not serve.
-        tracing::error!("{}; this node serves nothing until that is mended", error.message);
+        tracing::error!("{}; this node will not serve requests until that is fixed", error.message);
     }
     if !join.is_empty() {
         let cluster = cluster.clone();
-        threads::spawn_task("the search for the cluster", async move { cluster.find_cluster(join).await });
+        threads::spawn_task("the cluster discovery task", async move { cluster.find_cluster(join).await });
     }
-    threads::spawn_task("the driver of operations", operations::drive(cluster.clone()));
-    threads::spawn_task("taking back what others serve", cluster.clone().run_failback());
-    threads::spawn_task("the certificate for links", cluster.clone().tend_certificate());
-    threads::spawn_task("the proposer for clients", proposer::run(cluster.clone()));
+    threads::spawn_task("the operation driver", operations::drive(cluster.clone()));
+    threads::spawn_task("the failback task", cluster.clone().run_failback());
+    threads::spawn_task("the certificate renewal task", cluster.clone().tend_certificate());
+    threads::spawn_task("the function library proposer", proposer::run(cluster.clone()));
     control_loop::run(cluster, inputs).await;
 }

@@ -118,7 +118,7 @@ impl Control {
 
     fn node_path(&self, node: &str) -> Result<String, Error> {
         if !is_name(node) {
-            return Err(Error::Malformed { endpoint: self.endpoint(), why: format!("{node:?} is no node's name") });
+            return Err(Error::Malformed { endpoint: self.endpoint(), why: format!("invalid node name {node:?}") });
         }
         Ok(format!("/v1/nodes/{node}"))
     }
@@ -320,8 +320,10 @@ fn namespace_path(name: &str) -> Result<String, Error> {
     if !dcache_protocol::namespace::is_name(name) || name.bytes().all(|b| b == b'.') {
         return Err(Error::Api(ApiError {
             code: ErrorCode::Invalid,
-            message: format!("{name:?} cannot be a namespace's name"),
-            why: Some("a name has 1 to 64 letters, digits, '-', '_' or '.', and not dots alone".into()),
+            message: format!("invalid namespace name {name:?}"),
+            why: Some(
+                "a name must have 1 to 64 letters, digits, '-', '_' or '.', and cannot consist only of dots".into(),
+            ),
             hints: Vec::new(),
         }));
     }

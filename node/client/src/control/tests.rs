@@ -121,5 +121,5 @@ fn endpoints_are_normalized_or_rejected() {
     }
     assert!(Control::new(&[], Duration::from_secs(1)).is_err());
     let untrusted = Control::new(&["https://host:1".into()], Duration::from_secs(1));
-    assert!(untrusted.is_err(), "nothing says whom to trust");
+    assert!(untrusted.is_err(), "https requires a TLS configuration");
 }

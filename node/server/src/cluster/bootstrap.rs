@@ -83,9 +83,11 @@ impl Cluster {
         if !silent.is_empty() {
             return Err(ApiError {
                 code: ErrorCode::Unavailable,
-                message: format!("{} of {} nodes cannot be reached", silent.len(), spec.nodes.len()),
+                message: format!("{} of {} nodes are unreachable", silent.len(), spec.nodes.len()),
                 why: Some(silent.join("; ")),
-                hints: vec!["start them first: dcache node start; the list gives their peers doors".into()],
+                hints: vec![
+                    "start them with `dcache node start`, and check that the list uses their peer ports".into(),
+                ],
             });
         }
         let nodes: Vec<PeerIdentity> = calls.into_iter().flatten().collect();
@@ -96,7 +98,7 @@ impl Cluster {
     async fn identify_at(&self, address: &str, timeout: FailureTimeout) -> Result<PeerIdentity, String> {
         match self.peers.call(address, &Call::Identify, timeout.handshake()).await {
             Ok(Response::Identity(identity)) => Ok(identity),
-            Ok(_) => Err(format!("{address} does not say who it is")),
+            Ok(_) => Err(format!("{address} did not identify itself")),
             Err(error) => Err(error.to_string()),
         }
     }
@@ -106,7 +108,7 @@ impl Cluster {
         let begun: BTreeSet<NodeId> = nodes.iter().filter_map(|node| node.cluster_id).collect();
         match begun.into_iter().next() {
             Some(id) => Ok(id),
-            None => random_u64().map(NodeId).map_err(|e| internal(format!("no random numbers: {e}"))),
+            None => random_u64().map(NodeId).map_err(|e| internal(format!("cannot generate a cluster id: {e}"))),
         }
     }
 
@@ -127,7 +129,9 @@ impl Cluster {
             match response {
                 Ok(Response::Adopted) => {}
                 Ok(Response::Failed(error)) => return Err(error),
-                Ok(_) => return Err(unavailable("a node gave no answer to being taken in".into())),
+                Ok(_) => {
+                    return Err(unavailable("a node sent an unexpected response when asked to join the cluster".into()));
+                }
                 Err(error) => return Err(error.to_api()),
             }
         }
@@ -191,7 +195,7 @@ impl Cluster {
         if !voters.contains(&self.shared.id) {
             let names: Vec<&str> = records.iter().filter(|n| voters.contains(&n.id)).map(|n| n.name.as_str()).collect();
             return Err(invalid(format!(
-                "ask one of the first nodes of the list, which will vote: {}",
+                "send the request to one of the initial voters, which are the first nodes in the list: {}",
                 names.join(", ")
             )));
         }
@@ -219,9 +223,9 @@ impl Cluster {
             if Instant::now() >= until {
                 return Err(ApiError {
                     code: ErrorCode::Timeout,
-                    message: "the cluster is formed, but not every node acts on it yet".into(),
+                    message: "the cluster is formed, but some nodes have not applied its metadata yet".into(),
                     why: Some(format!("waiting for {}", late.join(", "))),
-                    hints: vec!["see how it goes: dcache cluster status --watch".into()],
+                    hints: vec!["watch the progress: dcache cluster status --watch".into()],
                 });
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -239,13 +243,13 @@ impl Cluster {
                 let calls = match dial::resolve(address).await {
                     // A host name may resolve to every node, including this one.
                     Ok(addresses) => self.try_each(&addresses).await,
-                    Err(error) => Err(format!("{address} cannot be looked up: {error}")),
+                    Err(error) => Err(format!("cannot resolve {address}: {error}")),
                 };
                 match calls {
                     Ok(()) if self.is_member() && self.lead().leader.is_some() => return,
                     Ok(()) => {}
                     Err(error) if error != last_error => {
-                        tracing::info!(door = address, "not in a cluster yet: {error}");
+                        tracing::info!(door = address, "cannot join the cluster yet: {error}");
                         last_error = error;
                     }
                     Err(_) => {}
@@ -258,7 +262,7 @@ impl Cluster {
     /// Tries to join through each of `addresses`. An existing member learns node addresses from every one that
     /// responds.
     async fn try_each(self: &Arc<Cluster>, addresses: &[SocketAddr]) -> Result<(), String> {
-        let mut result = Err("only this node itself answers there".into());
+        let mut result = Err("the address resolves only to this node".into());
         for address in addresses {
             match self.try_join(&address.to_string()).await {
                 Ok(Contact::Myself) => {}
@@ -280,7 +284,7 @@ impl Cluster {
         if let Some(mine) = mine {
             // This node is already a member, so it only needs the current addresses of the other nodes.
             if identity.cluster_id != Some(mine.cluster_id) {
-                return Err(format!("{address} belongs to another cluster than this node"));
+                return Err(format!("{address} belongs to a different cluster"));
             }
             for (id, addresses) in identity.known.iter().filter(|(id, _)| **id != self.shared.id) {
                 self.shared.book.learn(*id, addresses);
@@ -289,7 +293,10 @@ impl Cluster {
             return Ok(Contact::Other);
         }
         if !identity.formed {
-            return Err(format!("{} at {address} is in no cluster yet; run: dcache cluster init", identity.node.name));
+            return Err(format!(
+                "{} at {address} is not in a cluster yet; run: dcache cluster init",
+                identity.node.name
+            ));
         }
         let node = self.me.read().clone();
         let mut target = address.to_string();
@@ -305,7 +312,7 @@ impl Cluster {
                     target = addresses.peers.clone();
                 }
                 Ok(Response::Failed(error)) => return Err(error.message),
-                Ok(_) => return Err("the cluster has no leader now".into()),
+                Ok(_) => return Err("the cluster has no leader".into()),
                 Err(error) => return Err(error.to_string()),
             }
         }
@@ -317,7 +324,7 @@ impl Cluster {
         let lead = self.lead();
         let metadata = self.metadata();
         let (Some(cluster_id), Some(_)) = (metadata.cluster_id, self.log()) else {
-            return Response::Failed(conflict("this node is in no cluster".into()));
+            return Response::Failed(conflict("this node is not in a cluster".into()));
         };
         if lead.leader != Some(self.shared.id) {
             return Response::NotLeader { leader: lead.leader };
@@ -349,17 +356,23 @@ fn check_spec(spec: &ClusterSpec) -> Result<(), ApiError> {
         return Err(invalid(format!("cluster name {:?} must be 1 to 64 letters, digits, '-', '_' or '.'", spec.name)));
     }
     if !spec.partitions.is_power_of_two() || spec.partitions > SLOTS {
-        return Err(invalid(format!("partitions {} must be a power of two from 1 to {SLOTS}", spec.partitions)));
+        return Err(invalid(format!(
+            "invalid partition count {}: must be a power of two from 1 to {SLOTS}",
+            spec.partitions
+        )));
     }
     if spec.replicas > REPLICAS_MAX {
-        return Err(invalid(format!("copies {} must be 0 to {REPLICAS_MAX}", spec.replicas)));
+        return Err(invalid(format!("invalid replica count {}: must be from 0 to {REPLICAS_MAX}", spec.replicas)));
     }
     if !(1000..=7 * 24 * 3_600_000).contains(&spec.rebuild_after_ms) {
-        return Err(invalid(format!("rebuild-after-ms {} must be 1000 to 604800000, 7 days", spec.rebuild_after_ms)));
+        return Err(invalid(format!(
+            "invalid rebuild-after-ms {}: must be from 1000 to 604800000 (7 days)",
+            spec.rebuild_after_ms
+        )));
     }
     if spec.nodes.is_empty() || spec.nodes.len() > NODES_MAX {
         return Err(invalid(format!(
-            "a cluster begins with 1 to {NODES_MAX} nodes; the list has {}",
+            "a new cluster must have 1 to {NODES_MAX} nodes, but the list has {}",
             spec.nodes.len()
         )));
     }
@@ -369,17 +382,17 @@ fn check_spec(spec: &ClusterSpec) -> Result<(), ApiError> {
     let mut addresses = BTreeSet::new();
     for node in &spec.nodes {
         if !addresses.insert(&node.peers) {
-            return Err(invalid(format!("{} stands in the list twice", node.peers)));
+            return Err(invalid(format!("{} is listed twice", node.peers)));
         }
         if node.weight.is_some_and(|weight| !(1..=10_000).contains(&weight)) {
-            return Err(invalid(format!("weight of {} must be 1 to 10000", node.peers)));
+            return Err(invalid(format!("the weight of {} must be from 1 to 10000", node.peers)));
         }
     }
     let mut names = BTreeSet::new();
     for namespace in &spec.namespaces {
         namespace.check().map_err(invalid)?;
         if !names.insert(&namespace.name) {
-            return Err(invalid(format!("namespace {} stands in the list twice", namespace.name)));
+            return Err(invalid(format!("namespace {} is listed twice", namespace.name)));
         }
     }
     Ok(())
@@ -397,9 +410,9 @@ fn already_formed(metadata: &Metadata, spec: &ClusterSpec) -> Result<Option<Init
     }
     Err(ApiError {
         code: ErrorCode::Conflict,
-        message: format!("{} (id {cluster_id}) is already initialised differently", metadata.name),
+        message: format!("cluster {} (id {cluster_id}) is already initialised with different settings", metadata.name),
         why: Some(differences(before, spec).join("; ")),
-        hints: vec!["what was given at its creation cannot be changed by another init".into()],
+        hints: vec!["running init again cannot change the settings that a cluster was created with".into()],
     })
 }
 
@@ -419,7 +432,7 @@ fn differences(before: &ClusterSpec, after: &ClusterSpec) -> Vec<String> {
         let list = |spec: &ClusterSpec| spec.nodes.iter().map(|n| n.peers.clone()).collect::<Vec<_>>().join(", ");
         let (old, new) = (list(before), list(after));
         found.push(if old == new {
-            "nodes: same doors, other settings".into()
+            "nodes: same addresses, different settings".into()
         } else {
             format!("nodes: {old} -> {new}")
         });
@@ -432,7 +445,7 @@ fn differences(before: &ClusterSpec, after: &ClusterSpec) -> Vec<String> {
 
 fn check_nodes(spec: &ClusterSpec, nodes: &[PeerIdentity], me: NodeId, drop_keys: bool) -> Result<(), ApiError> {
     if !nodes.iter().any(|node| node.node.id == me) {
-        return Err(invalid("the node that was asked is not in the list".into()));
+        return Err(invalid("the node that received the request is not in the list".into()));
     }
     let mut ids = BTreeMap::new();
     let mut names = BTreeMap::new();
@@ -444,21 +457,22 @@ fn check_nodes(spec: &ClusterSpec, nodes: &[PeerIdentity], me: NodeId, drop_keys
         }
         if let Some(other) = names.insert(name, &wanted.peers) {
             return Err(conflict(format!(
-                "{other} and {} both call themselves {name}; names must differ",
+                "{other} and {} are both named {name}; node names must be unique",
                 wanted.peers
             )));
         }
         if wanted.name.as_ref().is_some_and(|expected| expected != name) {
-            return Err(conflict(format!("{} calls itself {name}, not {:?}", wanted.peers, wanted.name)));
+            return Err(conflict(format!("{} is named {name}, not {:?}", wanted.peers, wanted.name)));
         }
         if !spec.failure_timeout.is_default() && node.node.level < FAILURE_TIMEOUT {
             return Err(conflict(format!(
-                "failure-timeout needs level {FAILURE_TIMEOUT}, but {name} runs {} at level {}. Upgrade that node first",
+                "failure-timeout requires protocol level {FAILURE_TIMEOUT}, but {name} runs {} at level \
+                     {}. Upgrade that node first",
                 node.node.version, node.node.level
             )));
         }
         if node.node.version != VERSION {
-            return Err(conflict(format!("{name} runs version {}, this node {VERSION}", node.node.version)));
+            return Err(conflict(format!("{name} runs version {}, but this node runs {VERSION}", node.node.version)));
         }
         if node.formed || begun.len() > 1 {
             return Err(conflict(format!("{name} belongs to cluster {}", node.cluster_name)));
@@ -508,8 +522,8 @@ fn holds_keys(name: &str, items: u64) -> ApiError {
     ApiError {
         code: ErrorCode::Conflict,
         message: format!("node {name} already holds {items} keys"),
-        why: Some("a node that is taken into a cluster starts empty".into()),
-        hints: vec!["empty it first (FLUSHALL), or lose them knowingly: dcache cluster init --drop-keys".into()],
+        why: Some("a node must be empty to join a cluster".into()),
+        hints: vec!["run FLUSHALL on the node first, or discard its keys: dcache cluster init --drop-keys".into()],
     }
 }
 

@@ -30,7 +30,7 @@ impl Cluster {
             let metadata = acting.borrow_and_update().clone();
             let failed = self.follow_links(&metadata).err();
             if let Some(why) = failed.as_ref().filter(|_| failed != last_error) {
-                tracing::error!("links to other nodes may fail soon: {why}");
+                tracing::error!("peer connections may fail soon: {why}");
             }
             last_error = failed;
             // Check again after a metadata change or the timeout. The sender lives as long as the process.
@@ -42,7 +42,7 @@ impl Cluster {
     pub(crate) fn follow_links(&self, metadata: &Metadata) -> Result<(), String> {
         let links = &self.shared.links;
         if let (Some(cluster), Some(authority)) = (metadata.cluster_id, &metadata.authority) {
-            links.follow(cluster, authority).map_err(|error| format!("what is agreed cannot be written: {error}"))?;
+            links.follow(cluster, authority).map_err(|error| format!("cannot save the peer TLS settings: {error}"))?;
         }
         let hosts = hosts_of(&self.me.read().addresses);
         if !links.needs_certificate(&hosts) {
@@ -50,7 +50,7 @@ impl Cluster {
         }
         links.renew(&hosts)?;
         self.note_renewed();
-        tracing::info!("this node has a new certificate for links to other nodes");
+        tracing::info!("issued a new certificate for peer connections");
         Ok(())
     }
 
@@ -58,16 +58,16 @@ impl Cluster {
     pub fn take_key(&self, sealed: &SealedKey) -> Response {
         let metadata = self.metadata();
         let (Some(cluster), Some(authority)) = (metadata.cluster_id, &metadata.authority) else {
-            return Response::Failed(unavailable("this node has not heard of the authority yet".into()));
+            return Response::Failed(unavailable("this node has not received the cluster CA yet".into()));
         };
         let links = &self.shared.links;
         let Some(key) = links.open_sealed(sealed, cluster).filter(|key| key.opens(authority.newest_key(), cluster))
         else {
             return Response::Failed(unavailable(
-                "this node knows another authority, or started again meanwhile".into(),
+                "this node has a different cluster CA, or restarted during the key exchange".into(),
             ));
         };
-        let taken = links.take_key(key).map_err(|error| format!("cluster.key cannot be written: {error}"));
+        let taken = links.take_key(key).map_err(|error| format!("cannot write cluster.key: {error}"));
         match taken.and_then(|()| self.follow_links(&metadata)) {
             Ok(()) => Response::HoldsKey,
             Err(why) => Response::Failed(internal(why)),
@@ -104,7 +104,7 @@ impl Cluster {
             let (certificate, error) = match response {
                 Response::Renewed { certificate } => (Some(certificate), None),
                 Response::Failed(error) => (None, Some(error.message)),
-                _ => (None, Some("it gave another answer".into())),
+                _ => (None, Some("unexpected response".into())),
             };
             CertificateStatus { node: node.name.clone(), certificate, error }
         });
@@ -126,7 +126,7 @@ impl Cluster {
         match (renewed, links.stats().certificate) {
             (Ok(()), Some(certificate)) => Response::Renewed { certificate },
             (Err(why), _) => Response::Failed(unavailable(why)),
-            (Ok(()), None) => Response::Failed(internal("there is no certificate".into())),
+            (Ok(()), None) => Response::Failed(internal("this node has no certificate".into())),
         }
     }
 }
@@ -134,9 +134,9 @@ impl Cluster {
 pub(crate) fn not_encrypted() -> ApiError {
     ApiError {
         code: ErrorCode::Conflict,
-        message: "links between nodes are not encrypted, so nodes have no certificates".into(),
+        message: "peer connections are not encrypted, so nodes have no certificates".into(),
         why: None,
-        hints: vec!["encrypt them: dcache cluster secure".into()],
+        hints: vec!["enable encryption: dcache cluster secure".into()],
     }
 }
 

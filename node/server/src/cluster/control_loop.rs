@@ -63,7 +63,7 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
                 let stats = core.replication_stats();
                 if stats.discarded > discarded {
                     let entries = stats.discarded - discarded;
-                    tracing::warn!(entries, "another node took over without these entries: they are discarded");
+                    tracing::warn!(entries, "discarded entries because another node was promoted without them");
                     discarded = stats.discarded;
                 }
                 continue;
@@ -110,7 +110,7 @@ fn propose_changes(cluster: &Arc<Cluster>, proposing: &Arc<Semaphore>, proposals
     let (cluster, proposals) = (cluster.clone(), proposals.clone());
     tokio::spawn(async move {
         if let Err(error) = cluster.propose(command).await {
-            tracing::debug!("a change of copies was not agreed: {}", error.message);
+            tracing::debug!("failed to commit a replica set change: {}", error.message);
         }
         drop(permit);
         proposals.notify_one();
@@ -119,7 +119,7 @@ fn propose_changes(cluster: &Arc<Cluster>, proposing: &Arc<Semaphore>, proposals
 
 fn report(event: ControlEvent) {
     match event {
-        ControlEvent::Leader { name: Some(name) } => tracing::info!(leader = name, "metadata leader"),
+        ControlEvent::Leader { name: Some(name) } => tracing::info!(leader = name, "metadata leader elected"),
         ControlEvent::Leader { name: None } => tracing::warn!("no metadata leader is known"),
     }
 }
@@ -145,9 +145,9 @@ async fn run_repair(cluster: Arc<Cluster>, repair: Arc<Mutex<(Repair, LostSince)
             }
         };
         match (&task, result) {
-            (Task::Propose(_), Ok(())) => tracing::info!("copies of a node that stays away are built on other nodes"),
-            (task, Ok(())) => tracing::info!(?task, "members of the metadata log"),
-            (task, Err(error)) => tracing::debug!(?task, "not done yet: {error}"),
+            (Task::Propose(_), Ok(())) => tracing::info!("rebuilding the replicas of a down node on other nodes"),
+            (task, Ok(())) => tracing::info!(?task, "metadata log membership changed"),
+            (task, Err(error)) => tracing::debug!(?task, "repair task failed: {error}"),
         }
     }
 }

@@ -34,10 +34,10 @@ impl Cluster {
                 match self.make_log(true).await {
                     Ok(log) => {
                         *self.leader_hint.lock() = None;
-                        tracing::info!("the metadata log can be written again: this node takes part in it");
+                        tracing::info!("the metadata log is writable again and has been reopened");
                         return log;
                     }
-                    Err(error) => tracing::debug!("still without a metadata log: {}", error.message),
+                    Err(error) => tracing::debug!("cannot reopen the metadata log yet: {}", error.message),
                 }
             }
             let metadata = self.metadata();

@@ -37,6 +37,6 @@ pub async fn decide(cluster: &Arc<Cluster>, log: &MetadataLog, waiting: &mut Los
     if let Some(command) = waiting.step(process::monotonic(), &metadata, &files)
         && let Err(error) = log.propose(command, cluster.shared.failure_timeout().quick_request()).await
     {
-        tracing::debug!("where lost partitions go on is not agreed yet: {error}");
+        tracing::debug!("disk recovery of lost partitions is not committed yet: {error}");
     }
 }

@@ -59,18 +59,18 @@ enum Failed {
 /// node.
 pub fn enroll(addresses: &[String], token: &JoinSecret, node: NodeId) -> Result<Enrollment, ConfigError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| ConfigError::failed("cannot ask the cluster").why(error.to_string()))?;
+    let runtime = runtime.map_err(|error| ConfigError::failed("cannot contact the cluster").why(error.to_string()))?;
     let config = newcomer(&token.fingerprint).map_err(|error| ConfigError::failed(error.to_string()))?;
     runtime.block_on(async {
         let mut last_error = String::new();
         loop {
             for address in addresses {
                 let call = tokio::time::timeout(RESPONSE_TIMEOUT, request(address, &config, token, node)).await;
-                match call.unwrap_or_else(|_| Err(Failed::NotYet("no answer in time".into()))) {
+                match call.unwrap_or_else(|_| Err(Failed::NotYet("request timed out".into()))) {
                     Ok(enrollment) => return Ok(enrollment),
                     Err(Failed::Refused(error)) => return Err(error),
                     Err(Failed::NotYet(why)) if why != last_error => {
-                        tracing::info!(door = address, "not let into the cluster yet: {why}");
+                        tracing::info!(door = address, "cannot enroll in the cluster yet: {why}");
                         last_error = why;
                     }
                     Err(Failed::NotYet(_)) => {}
@@ -96,11 +96,11 @@ async fn request(
         .and_then(|error| error.downcast_ref::<rustls::Error>())
     {
         Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => Failed::Refused(
-            ConfigError::failed(format!("the token is not for the cluster at {address}"))
-                .why("another authority answers there than the one that the token names")
-                .hint("look at --join; or make a token at a node of that cluster: dcache cluster token create"),
+            ConfigError::failed(format!("the join token does not match the cluster at {address}"))
+                .why("that cluster's CA is not the one named in the token")
+                .hint("check --join, or create a token on a node of that cluster: dcache cluster token create"),
         ),
-        _ => Failed::NotYet(format!("no encrypted link: {error}")),
+        _ => Failed::NotYet(format!("TLS handshake failed: {error}")),
     })?;
     let question = Call::Enroll { secret: token.secret.clone(), node };
     let respond = async {
@@ -112,13 +112,13 @@ async fn request(
     match respond.await.map_err(later)? {
         Response::Enrolled(enrollment) => Ok(*enrollment),
         Response::Failed(error) if error.code == ErrorCode::Forbidden => {
-            let refused = ConfigError::failed(format!("the cluster does not let this node in: {}", error.message));
+            let refused = ConfigError::failed(format!("the cluster rejected this node: {}", error.message));
             Err(Failed::Refused(
-                refused.hint("make another token at a node of the cluster: dcache cluster token create"),
+                refused.hint("create a new token on a node of the cluster: dcache cluster token create"),
             ))
         }
         Response::Failed(error) => Err(Failed::NotYet(error.message)),
-        _ => Err(Failed::NotYet("it gave another answer".into())),
+        _ => Err(Failed::NotYet("unexpected response".into())),
     }
 }
 
@@ -130,7 +130,7 @@ pub async fn respond(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), cluster
             Ok(enrollment) => Response::Enrolled(Box::new(enrollment)),
             Err(error) => Response::Failed(error),
         },
-        _ => return Err(io::Error::other("it has no certificate, and asks for more than one")),
+        _ => return Err(io::Error::other("a peer without a certificate sent a request other than enrollment")),
     };
     write_frame(stream, id, &serde_json::to_vec(&response)?).await?;
     stream.shutdown().await
@@ -144,9 +144,9 @@ impl Cluster {
         else {
             return Err(ApiError {
                 code: ErrorCode::Conflict,
-                message: "not all links between nodes are encrypted, so nodes join without a token".into(),
+                message: "peer connections do not require encryption, so nodes join without a token".into(),
                 why: None,
-                hints: vec!["encrypt them: dcache cluster secure".into()],
+                hints: vec!["enable encryption: dcache cluster secure".into()],
             });
         };
         let token = JoinSecret::new(&authority.root);
@@ -163,7 +163,7 @@ impl Cluster {
         let is_known = |metadata: &Arc<Metadata>| metadata.tokens.iter().any(|token| token.hash == hash);
         // Check the token before proposing, so that guessed tokens cause no writes to the metadata log.
         if tokio::time::timeout(TOKEN_PROPAGATION_TIMEOUT, self.watch_metadata().wait_for(is_known)).await.is_err() {
-            let message = "the cluster knows no such token".into();
+            let message = "unknown join token".into();
             return Err(ApiError { code: ErrorCode::Forbidden, message, why: None, hints: Vec::new() });
         }
         let change = JoinTokenChange::Use { hash, node };
@@ -176,7 +176,7 @@ impl Cluster {
         let authority = metadata.authority.clone().ok_or_else(unavailable)?;
         let cluster = metadata.cluster_id.ok_or_else(unavailable)?;
         let key = self.shared.links.key_of(cluster, &authority.sealed_key).ok_or_else(unavailable)?;
-        tracing::info!(%node, "a new node has the key to make itself a certificate");
+        tracing::info!(%node, "sent the cluster key to a new node so that it can issue its certificate");
         Ok(Enrollment { cluster, authority, key, known: self.known() })
     }
 }

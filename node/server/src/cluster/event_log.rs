@@ -82,7 +82,7 @@ mod tests {
             let new_events = logger.events(Some(NodeId(1)), events, unix_ms);
             new_events.iter().map(|event| (event.kind, event.count)).collect::<Vec<_>>()
         };
-        assert_eq!(logged(&events, 99_500), [(EventKind::NodeDown, 0)], "the first one was before this process");
+        assert_eq!(logged(&events, 99_500), [(EventKind::NodeDown, 0)], "the first event predates this process");
         events.record(99_600, in_sync(4));
         assert_eq!(logged(&events, 100_000), []);
         assert_eq!(logged(&events, 110_000), [(EventKind::ReplicasInSync, 7)]);

@@ -78,7 +78,7 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
                         if let Err(error) =
                             log.propose(command, cluster.shared.failure_timeout().membership_proposal()).await
                         {
-                            tracing::debug!("a membership change was not agreed: {error}");
+                            tracing::debug!("failed to commit a membership change: {error}");
                         }
                     });
                 }

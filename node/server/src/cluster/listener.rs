@@ -47,31 +47,32 @@ static ENROLLMENT_PERMITS: Semaphore = Semaphore::const_new(64);
 const QUESTION_BYTES_MAX: usize = 64 << 10;
 
 /// Error sent to a peer that connects without TLS when the cluster requires it.
-const ENCRYPTED_ONLY: &str = "links between nodes of this cluster are encrypted: join with --token-file, and what `dcache cluster token create` prints";
+const ENCRYPTED_ONLY: &str = "this cluster requires encrypted peer connections: create a token with `dcache cluster token create`, and \
+     join with --token-file";
 
 /// Error sent to a remote peer that connects without TLS when this node was started without `--insecure`.
-const THIS_MACHINE_ONLY: &str = "links between nodes are not encrypted, and this node was started without --insecure, so it talks to \
-                                 nodes of its own machine only. Run `dcache cluster secure` there, then join with --token-file, and \
-                                 what `dcache cluster token create` prints";
+const THIS_MACHINE_ONLY: &str = "peer connections are not encrypted and the target node was started without --insecure, so it accepts only \
+     nodes on the same machine. Run `dcache cluster secure` there, create a token with `dcache cluster token \
+     create`, and join with --token-file";
 
 /// Accepts connections on the peer port until the node stops.
 pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, pool: WorkerPool) {
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => {
-            tracing::error!("cannot accept peers: {error}");
+            tracing::error!("cannot accept peer connections: {error}");
             return;
         }
     };
     let handshakes = match handshake_thread() {
         Ok(handshakes) => handshakes,
         Err(error) => {
-            tracing::error!("cannot accept peers: no thread for their handshakes: {error}");
+            tracing::error!("cannot accept peer connections: failed to start the TLS handshake thread: {error}");
             return;
         }
     };
     let stop = cluster.shared.stop.clone();
-    let mut refusals = sockets::Refusals::of("the peers door");
+    let mut refusals = sockets::Refusals::of("the peer port");
     let mut arriving = Unidentified::default();
     loop {
         match listener.accept().await {
@@ -81,14 +82,14 @@ pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, pool
                 tokio::spawn(async move {
                     let greeted = tokio::select! {
                         greeted = greet(stream, &cluster, &handshakes) => greeted,
-                        _ = lost_place => Err(io::Error::other("it said nothing, and others came")),
+                        _ = lost_place => Err(io::Error::other("evicted by newer connections before it identified itself")),
                     };
                     let served = match greeted {
                         Ok(greeted) => serve(greeted, cluster, pool, stop).await,
                         Err(error) => Err(error),
                     };
                     if let Err(error) = served {
-                        tracing::debug!(peer = %remote, "peers door: {error}");
+                        tracing::debug!(peer = %remote, "peer connection failed: {error}");
                     }
                 });
             }
@@ -151,7 +152,7 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
                 },
                 handshakes,
             );
-            let shaken = shaking.join_next().await.ok_or_else(|| io::Error::other("no handshake"))?;
+            let shaken = shaking.join_next().await.ok_or_else(|| io::Error::other("the TLS handshake did not run"))?;
             let shaken = shaken.unwrap_or_else(|error| Err(io::Error::other(error)));
             let mut encrypted = shaken.inspect_err(|_| links.note_refused())?;
             if encrypted.get_ref().1.peer_certificates().is_none() {
@@ -160,7 +161,9 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
             let there = peer_of(encrypted.get_ref().1);
             if !there.is_some_and(|there| cluster.shared.is_of_cluster(there)) {
                 links.note_refused();
-                return Err(io::Error::other(format!("{there:?} is no member, by its certificate")));
+                return Err(io::Error::other(format!(
+                    "the peer's certificate identifies {there:?}, which is not a member"
+                )));
             }
             let kind = read_hello(&mut encrypted, cluster).await?;
             let (stream, session) = encrypted.into_inner();
@@ -175,7 +178,9 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
             if let Some(why) = why {
                 links.note_refused();
                 let result = tokio::time::timeout(timeout, refuse(&mut stream, why)).await;
-                return Err(io::Error::other(format!("it came unencrypted, and was told so: {result:?}")));
+                return Err(io::Error::other(format!(
+                    "rejected an unencrypted connection (sending the reason returned {result:?})"
+                )));
             }
             (read_hello(&mut stream, cluster).await?, Incoming::plain(stream.into_std()?))
         }
@@ -244,7 +249,7 @@ async fn read_hello(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), cluster:
         tokio::time::timeout(timeout, stream.read_exact(&mut addressee)).await??;
         let Addressee { cluster: meant, node } = Addressee::decode(addressee);
         if node != cluster.shared.id || cluster.cluster_id() != Some(meant) {
-            return Err(io::Error::other("it looks for a node that was here before"));
+            return Err(io::Error::other("the connection is for another node that previously had this address"));
         }
         stream.write_all(&[WELCOME]).await?;
     }
@@ -272,7 +277,7 @@ async fn serve_calls(
             tokio::spawn(async move {
                 let _permit = permit;
                 let response = cluster.handle_call(call).await;
-                let body = serde_json::to_vec(&response).expect("answers have only string keys");
+                let body = serde_json::to_vec(&response).expect("responses have only string keys");
                 // If the link has closed, the caller detects that on its side.
                 let _ = responses.send((id, body)).await;
             });

@@ -73,8 +73,8 @@ pub async fn drive(cluster: Arc<Cluster>) {
                 // A failure needs no handling: the next iteration derives its steps from the committed metadata.
                 match committed {
                     Ok(Ok(_) | Err(ChangeRefused::NoChange)) => {}
-                    Ok(Err(refusal)) => tracing::debug!("a step of an operation was refused: {refusal}"),
-                    Err(error) => tracing::debug!("a step of an operation was not agreed: {error}"),
+                    Ok(Err(refusal)) => tracing::debug!("an operation step was refused: {refusal}"),
+                    Err(error) => tracing::debug!("failed to commit an operation step: {error}"),
                 }
             }
             upgrade::step(&cluster, &metadata).await;
@@ -147,8 +147,8 @@ impl Cluster {
             self.start_operation(StartRequest { plan, pace: Pace::default(), force: Vec::new() }).await
         };
         match begun.await {
-            Ok(status) => tracing::info!(operation = %status.id, "nodes that joined get their share"),
-            Err(error) => tracing::warn!("nodes that joined get no share yet: {}", error.message),
+            Ok(status) => tracing::info!(operation = %status.id, "assigning partitions to newly joined nodes"),
+            Err(error) => tracing::warn!("cannot assign partitions to newly joined nodes yet: {}", error.message),
         }
     }
 
@@ -156,7 +156,7 @@ impl Cluster {
     pub async fn plan(self: &Arc<Cluster>, request: &PlanRequest) -> Result<Plan, ApiError> {
         let metadata = self.metadata();
         if !metadata.is_formed() {
-            return Err(conflict("this node is in no cluster".into(), "form one: dcache cluster init"));
+            return Err(conflict("this node is not in a cluster".into(), "create a cluster: dcache cluster init"));
         }
         if matches!(request.kind, OperationKind::Upgrade | OperationKind::Restart) {
             return self.plan_upgrade(&metadata, request);
@@ -191,7 +191,10 @@ impl Cluster {
     pub async fn start_operation(self: &Arc<Cluster>, request: StartRequest) -> Result<OperationStatus, ApiError> {
         let StartRequest { plan, pace, force } = request;
         if !(1..=Pace::MAX_CONCURRENT_MOVES).contains(&pace.moves_at_once) {
-            return Err(invalid(format!("moves at once: 1 to {}", Pace::MAX_CONCURRENT_MOVES)));
+            return Err(invalid(format!(
+                "the number of concurrent moves must be from 1 to {}",
+                Pace::MAX_CONCURRENT_MOVES
+            )));
         }
         let metadata = self.metadata();
         self.expect_none(&metadata)?;
@@ -200,11 +203,11 @@ impl Cluster {
         if alone > 0 && !force.iter().any(|check| check == "last-replica") {
             return Err(ApiError {
                 code: ErrorCode::Conflict,
-                message: format!("{alone} partitions would drop to one copy"),
-                why: Some("there would be no other node to hold a further one".into()),
+                message: format!("{alone} partitions would be left without a replica"),
+                why: Some("no other node would be available to hold a replica".into()),
                 hints: vec![
                     "add a node first: dcache cluster add".into(),
-                    "to go on anyway: --force=last-replica".into(),
+                    "to continue anyway, pass --force=last-replica".into(),
                 ],
             });
         }
@@ -227,7 +230,7 @@ impl Cluster {
         let begun = metadata.operations.values().find(|operation| operation.id.0 > before);
         match begun {
             Some(operation) => Ok(self.status_of(&metadata, operation, false).await),
-            None => Err(unavailable("the operation began, but this node does not know of it yet".into())),
+            None => Err(unavailable("the operation started, but this node has not applied the change yet".into())),
         }
     }
 
@@ -259,7 +262,10 @@ impl Cluster {
         if let OperationStep::Pace(pace) = &step
             && !(1..=Pace::MAX_CONCURRENT_MOVES).contains(&pace.moves_at_once)
         {
-            return Err(invalid(format!("moves at once: 1 to {}", Pace::MAX_CONCURRENT_MOVES)));
+            return Err(invalid(format!(
+                "the number of concurrent moves must be from 1 to {}",
+                Pace::MAX_CONCURRENT_MOVES
+            )));
         }
         let epoch = self.commit(Command::StepOperation { operation: parsed, step }).await?;
         self.metadata_at(epoch).await;
@@ -434,18 +440,18 @@ pub(crate) fn conflict(message: String, hint: &str) -> ApiError {
 fn no_such_operation(id: &str) -> ApiError {
     ApiError {
         code: ErrorCode::NotFound,
-        message: format!("no operation {id:?}"),
+        message: format!("operation {id:?} not found"),
         why: None,
-        hints: vec!["see the last ones: dcache op list".into()],
+        hints: vec!["list recent operations: dcache op list".into()],
     }
 }
 
 fn runs(id: OperationId, kind: OperationKind) -> ApiError {
     ApiError {
         code: ErrorCode::Conflict,
-        message: format!("{kind} {id} is under way; one operation at a time"),
+        message: format!("{kind} {id} is in progress, and only one operation can run at a time"),
         why: None,
-        hints: vec![format!("watch it: dcache op watch {id}"), format!("stop it: dcache op cancel {id}")],
+        hints: vec![format!("watch it: dcache op watch {id}"), format!("cancel it: dcache op cancel {id}")],
     }
 }
 
@@ -458,13 +464,16 @@ fn refused(refusal: &ChangeRefused) -> ApiError {
     };
     match refusal {
         ChangeRefused::OperationRuns { id, kind } => runs(*id, *kind),
-        ChangeRefused::Stale { .. } => error(ErrorCode::Conflict, &["make a new plan: dcache rebalance --plan"]),
+        ChangeRefused::Stale { .. } => error(ErrorCode::Conflict, &["create a new plan: dcache rebalance --plan"]),
         ChangeRefused::NoSuchOperation(id) => no_such_operation(&id.to_string()),
-        ChangeRefused::NoSuchNode(_) => error(ErrorCode::NotFound, &["see them all: dcache node list"]),
-        ChangeRefused::OperationOver { .. } => error(ErrorCode::Conflict, &["see the last ones: dcache op list"]),
+        ChangeRefused::NoSuchNode(_) => error(ErrorCode::NotFound, &["list the nodes: dcache node list"]),
+        ChangeRefused::OperationOver { .. } => error(ErrorCode::Conflict, &["list recent operations: dcache op list"]),
         ChangeRefused::LastReplicas { .. } => error(
             ErrorCode::Conflict,
-            &["start it again with its data directory", "to give these keys up: --force=last-replica"],
+            &[
+                "restart the node with its data directory",
+                "to accept the loss of these keys, pass --force=last-replica",
+            ],
         ),
         _ => error(ErrorCode::Conflict, &[]),
     }
@@ -472,11 +481,11 @@ fn refused(refusal: &ChangeRefused) -> ApiError {
 
 fn plan_error(error: &PlanError) -> ApiError {
     let (code, hint) = match error {
-        PlanError::NoSuchNode { .. } => (ErrorCode::NotFound, Some("see them all: dcache node list")),
+        PlanError::NoSuchNode { .. } => (ErrorCode::NotFound, Some("list the nodes: dcache node list")),
         PlanError::Stale { .. } => {
-            (ErrorCode::Conflict, Some("make a new plan: dcache rebalance --plan --out plan.yaml"))
+            (ErrorCode::Conflict, Some("create a new plan: dcache rebalance --plan --out plan.yaml"))
         }
-        PlanError::Down(_) => (ErrorCode::Conflict, Some("start it, or leave it out")),
+        PlanError::Down(_) => (ErrorCode::Conflict, Some("start the node, or omit it from the command")),
         PlanError::NoNodeLeft(_) => (ErrorCode::Conflict, Some("add a node first: dcache cluster add NODE")),
         PlanError::Pinned { .. } => (ErrorCode::Conflict, None),
         PlanError::NotPlanned(_) | PlanError::NoSuchPartition(..) | PlanError::Nodes(_) | PlanError::Invalid(_) => {

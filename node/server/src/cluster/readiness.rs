@@ -78,7 +78,7 @@ impl Cluster {
     pub fn unready(&self) -> Option<String> {
         let (metadata, lead, now) = (self.metadata(), self.lead(), process::monotonic());
         if let Some((thread, pause)) = self.shared.watchdog.longest_stall(now, self.shared.failure_timeout()) {
-            return Some(format!("thread {thread} has not turned for {} s", pause.as_secs()));
+            return Some(format!("thread {thread} has been stalled for {} s", pause.as_secs()));
         }
         if metadata.table.iter().any(|partition| partition.holder().is_none()) || metadata.table.is_empty() {
             return Some("no partition table yet".into());
@@ -87,25 +87,23 @@ impl Cluster {
             return Some("no metadata leader".into());
         }
         if metadata.is_formed() && !lead.quorum {
-            return Some("no quorum of the metadata's voters".into());
+            return Some("the metadata log has no quorum".into());
         }
         if metadata.is_formed() && !self.shared.core.has_lease(now) {
-            return Some("no lease: the metadata leader does not answer yet, or takes this node for down".into());
+            return Some("no lease: the metadata leader has not responded yet, or considers this node down".into());
         }
         match self.unserved() {
             Unserved { reading: 0, waiting: 0 } => {}
             Unserved { reading: 0, waiting } => {
-                return Some(format!(
-                    "{waiting} partitions are not served yet: other nodes may have them on their disks"
-                ));
+                return Some(format!("{waiting} partitions are not served yet: other nodes may have them on disk"));
             }
-            Unserved { reading, .. } => return Some(format!("{reading} partitions are being read from disk")),
+            Unserved { reading, .. } => return Some(format!("{reading} partitions are loading from disk")),
         }
         if !metadata.is_formed() {
             return None;
         }
         let ReplicaCount { in_sync, wanted } = self.first_sync.missing(now, self.held(&metadata))?;
-        Some(format!("{in_sync} of {wanted} copies are in sync"))
+        Some(format!("{in_sync} of {wanted} replicas are in sync"))
     }
 
     pub fn unserved(&self) -> Unserved {
@@ -151,11 +149,11 @@ mod tests {
         assert_eq!(sync.missing(at(59), held(4)), Some(held(4)));
         assert_eq!(sync.missing(at(118), held(8)), Some(held(8)));
         assert_eq!(sync.missing(at(119), held(9)), None);
-        assert_eq!(sync.missing(at(120), held(3)), None, "a copy lost later is no reason");
+        assert_eq!(sync.missing(at(120), held(3)), None, "losing a replica later does not affect readiness");
 
         let sync = FirstSync::default();
         assert_eq!(sync.missing(at(10), held(4)), Some(held(4)));
         assert_eq!(sync.missing(at(69), held(4)), Some(held(4)));
-        assert_eq!(sync.missing(at(70), held(4)), None, "nothing advances");
+        assert_eq!(sync.missing(at(70), held(4)), None, "the sync has stalled");
     }
 }

@@ -21,39 +21,48 @@ impl Cluster {
         let _one_at_a_time = self.forming.lock().await;
         let metadata = self.metadata();
         let Some(log) = self.log().filter(|_| metadata.is_formed()) else {
-            return Err(conflict("this node is in no cluster".into(), None));
+            return Err(conflict("this node is not in a cluster".into(), None));
         };
         if let Some(why) = log.leadership().borrow().stopped.clone() {
             return Err(conflict(
                 format!("this node cannot write its metadata log: {why}"),
-                Some("mend its disk first, or ask another node that is left".into()),
+                Some("repair its disk first, or run the recovery on another surviving node".into()),
             ));
         }
         let lead = self.lead();
         if lead.quorum {
             return Err(conflict(
-                "the cluster has a quorum: there is nothing to recover".into(),
-                Some("take a node out that is gone for good: dcache cluster forget NAME".into()),
+                "the cluster has a quorum, so there is nothing to recover".into(),
+                Some("to remove a node that is permanently lost: dcache cluster forget NAME".into()),
             ));
         }
         let there = self.reachable_nodes(&metadata).await;
         let is_responsive = |voter: &&NodeId| **voter == self.shared.id || there.iter().any(|(node, _)| node == *voter);
         let up = lead.voters.iter().filter(is_responsive).count();
         if up > lead.voters.len() / 2 {
-            return Err(unavailable(format!("{up} of {} voters answer and will agree in a moment", lead.voters.len())));
+            return Err(unavailable(format!(
+                "{up} of {} voters are reachable and should form a quorum shortly",
+                lead.voters.len()
+            )));
         }
         if let Some((newer, epoch)) = there.iter().max_by_key(|(_, epoch)| *epoch).filter(|(_, e)| *e > metadata.epoch)
         {
             let known = &metadata.nodes[newer];
             return Err(conflict(
-                format!("{} knows more than this node (epoch {epoch}, here {})", known.name, metadata.epoch),
-                Some(format!("have it go on: dcache cluster recover --endpoint {}", known.addresses.control)),
+                format!("{} has newer metadata (epoch {epoch}) than this node (epoch {})", known.name, metadata.epoch),
+                Some(format!(
+                    "recover from that node instead: dcache cluster recover --endpoint {}",
+                    known.addresses.control
+                )),
             ));
         }
         let is_lost = |voter: &&NodeId| !is_responsive(voter);
         let name = |node: &NodeId| metadata.nodes.get(node).map_or(node.to_string(), |node| node.name.clone());
         let lost: Vec<String> = lead.voters.iter().filter(is_lost).map(name).collect();
-        tracing::warn!(lost = lost.join(", "), "an operator has this node go on alone: most voters are gone for good");
+        tracing::warn!(
+            lost = lost.join(", "),
+            "recovering from quorum loss at an operator's request: this node becomes the only voter"
+        );
         log.shutdown().await;
         let (dir, me) = (self.identity.lock().raft_dir(), self.shared.id);
         let rewriting = tokio::task::spawn_blocking(move || {
@@ -63,11 +72,13 @@ impl Cluster {
         let rewritten = rewriting.await.map_err(|error| internal(error.to_string()))?;
         // Reopen the log from disk even if the rewrite failed.
         self.open_log().await?;
-        rewritten.map_err(|why| internal(format!("the metadata log cannot be rewritten: {why}")))?;
+        rewritten.map_err(|why| internal(format!("cannot rewrite the metadata log: {why}")))?;
         let until = Instant::now() + self.shared.failure_timeout().recovery();
         while !self.lead().quorum {
             if Instant::now() >= until {
-                return Err(unavailable("this node does not lead yet; see: dcache cluster status".into()));
+                return Err(unavailable(
+                    "this node has not become the leader yet; check: dcache cluster status".into(),
+                ));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

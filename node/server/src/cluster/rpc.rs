@@ -262,15 +262,15 @@ pub struct PeerIdentity {
 /// The reason that a call received no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    #[error("no address of this node is known")]
+    #[error("the node's address is unknown")]
     NoAddress,
-    #[error("no connection to {address}: {why}")]
+    #[error("cannot connect to {address}: {why}")]
     Unreachable { address: String, why: String },
-    #[error("no answer from {address} within {deadline:?}")]
+    #[error("no response from {address} within {deadline:?}")]
     TimedOut { address: String, deadline: Duration },
-    #[error("{address} refuses this node: {why}")]
+    #[error("{address} rejected this node: {why}")]
     Refused { address: String, why: String },
-    #[error("{address} is another node's now: {name} answers there")]
+    #[error("{address} now belongs to a different node, {name}")]
     WrongNode { address: String, name: String },
 }
 
@@ -363,8 +363,10 @@ impl Peers {
                 outgoing.id = link.next_id.fetch_add(1, Ordering::Relaxed);
                 outgoing = match link.frames.try_send(outgoing) {
                     Ok(()) => break,
-                    Err(mpsc::error::TrySendError::Full(_)) => return Err(unreachable("too many calls are waiting")),
-                    Err(mpsc::error::TrySendError::Closed(_)) if is_last => return Err(unreachable("the link broke")),
+                    Err(mpsc::error::TrySendError::Full(_)) => return Err(unreachable("too many pending calls")),
+                    Err(mpsc::error::TrySendError::Closed(_)) if is_last => {
+                        return Err(unreachable("connection closed"));
+                    }
                     // The link has just closed. The next attempt opens a new one.
                     Err(mpsc::error::TrySendError::Closed(outgoing)) => outgoing,
                 };
@@ -391,7 +393,7 @@ impl Peers {
         let (shared, address, kind) = (self.shared.clone(), address.to_string(), self.kind);
         self.runtime.spawn(async move {
             if let Err(error) = carry(&shared, &address, kind, outgoing).await {
-                tracing::debug!(peer = address, "control link: {error}");
+                tracing::debug!(peer = address, "control link failed: {error}");
             }
         });
         link
@@ -439,7 +441,7 @@ async fn carry(
                     pending.retain(|_, waiting| !waiting.is_closed());
                 }
                 if pending.len() >= CALLS_MAX {
-                    return Err(io::Error::other("the peer does not answer"));
+                    return Err(io::Error::other("the peer is not responding"));
                 }
                 pending.insert(id, responder);
             }
@@ -482,7 +484,7 @@ async fn identify(
     match serde_json::from_slice(&body)? {
         Response::Identity(identity) => Ok(Ok(identity.node)),
         Response::Failed(error) => Ok(Err(error.message)),
-        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "it does not say who it is")),
+        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "the peer did not identify itself")),
     }
 }
 
@@ -514,7 +516,10 @@ pub async fn read_frame(reader: &mut (impl AsyncRead + Unpin), bytes_max: usize)
     let length = u32::from_le_bytes(length.try_into().unwrap_or_default()) as usize;
     let id = u64::from_le_bytes(id.try_into().unwrap_or_default());
     if !(8..=bytes_max).contains(&length) {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("control frame of {length} bytes")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("invalid control frame length: {length} bytes"),
+        ));
     }
     // Most frames are small. For a large one, grow the buffer as data arrives instead of trusting the declared length.
     let mut body = Vec::with_capacity((length - 8).min(BODY_BYTES_FIRST));

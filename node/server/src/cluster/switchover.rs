@@ -36,7 +36,7 @@ impl Cluster {
                 code: ErrorCode::NotFound,
                 message: format!("no node named {name:?}"),
                 why: None,
-                hints: vec!["see them all: dcache node list".into()],
+                hints: vec!["list the nodes: dcache node list".into()],
             });
         };
         if node.id == self.shared.id {
@@ -45,7 +45,7 @@ impl Cluster {
         match self.call(node.id, &Call::HandOver, self.shared.failure_timeout().switchover() * 2).await {
             Ok(Response::HandedOver(result)) => Ok(result),
             Ok(Response::Failed(error)) => Err(error),
-            Ok(_) => Err(unavailable(format!("{name} gave no answer to the request"))),
+            Ok(_) => Err(unavailable(format!("{name} sent an unexpected response"))),
             Err(error) => Err(error.to_api()),
         }
     }
@@ -71,9 +71,7 @@ impl Cluster {
         let leaving = async {
             propose(stopping).await.map_err(|error| error.message)?.map_err(|refusal| refusal.to_string())?;
             let FailoverResult { moved, kept, took_ms, .. } = self.hand_over_with_timeout(timeout).await;
-            tracing::info!(
-                "handed over {moved} partitions in {took_ms} ms, {kept} have no other copy to take them over"
-            );
+            tracing::info!("switched over {moved} partitions in {took_ms} ms; {kept} have no replica to promote");
             self.until_voters_are_whole().await;
             // Partitions that only this node holds would be dropped once it is marked down. Keep them so that they can
             // be saved to disk.
@@ -88,8 +86,8 @@ impl Cluster {
         };
         match tokio::time::timeout(timeout, leaving).await {
             Ok(Ok(())) => {}
-            Ok(Err(why)) => tracing::warn!("stopping without a hand-over: {why}"),
-            Err(_) => tracing::warn!("stopping with a part handed over: it took longer than {timeout:?}"),
+            Ok(Err(why)) => tracing::warn!("stopping without a switchover: {why}"),
+            Err(_) => tracing::warn!("stopping after a partial switchover: timed out after {timeout:?}"),
         }
     }
 

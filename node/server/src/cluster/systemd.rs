@@ -71,7 +71,7 @@ fn is_kept_waiting(cluster: &Cluster) -> bool {
 /// Notifies systemd that the node is stopping and may need up to `timeout` to do so.
 pub fn stopping(timeout: Duration) {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET") {
-        let status = "STATUS=stopping: hands over what it serves, then writes keys to disk".to_string();
+        let status = "STATUS=stopping: switching partitions over, then writing keys to disk".to_string();
         send(&socket, &["STOPPING=1".into(), extended_by(timeout), status]);
     }
 }
@@ -81,7 +81,7 @@ pub fn stopping(timeout: Duration) {
 pub fn restarting(timeout: Duration) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let now = process::monotonic().as_micros();
-    send(&socket, &["RELOADING=1".into(), format!("MONOTONIC_USEC={now}"), "STATUS=starting again".into()]);
+    send(&socket, &["RELOADING=1".into(), format!("MONOTONIC_USEC={now}"), "STATUS=restarting".into()]);
     let until = Instant::now() + timeout;
     // The thread ends when the process re-executes.
     std::thread::spawn(move || {
@@ -99,7 +99,7 @@ fn extended_by(time: Duration) -> String {
 /// Sends a notification. A failure does not affect the node: systemd just applies its own timeouts.
 fn send(socket: &OsStr, lines: &[String]) {
     if let Err(error) = send_to(socket, lines.join("\n").as_bytes()) {
-        tracing::debug!("systemd is not told: {}: {error}", socket.display());
+        tracing::debug!("cannot notify systemd at {}: {error}", socket.display());
     }
 }
 
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn notification_is_one_datagram_of_lines() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("notify");
         let socket = UnixDatagram::bind(&path).expect("bound");
         send(path.as_os_str(), &["READY=1".into(), extended_by(Duration::from_secs(2))]);
@@ -128,7 +128,7 @@ mod tests {
         let length = socket.recv(&mut bytes).expect("a message");
         assert_eq!(&bytes[..length], b"READY=1\nEXTEND_TIMEOUT_USEC=2000000");
         drop(socket);
-        assert!(send_to(path.as_os_str(), b"READY=1").is_err(), "nobody listens");
+        assert!(send_to(path.as_os_str(), b"READY=1").is_err(), "the socket has no listener");
     }
 
     #[cfg(target_os = "linux")]

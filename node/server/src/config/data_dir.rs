@@ -100,13 +100,13 @@ impl Identity {
                 .hint("check its permissions and free space, or choose another: --data-dir DIR")
         };
         fs::create_dir_all(dir).map_err(|e| failed("create data directory", e))?;
-        keep_private(dir).map_err(|e| failed("keep others out of", e))?;
+        keep_private(dir).map_err(|e| failed("restrict permissions in", e))?;
         let lock = lock(dir)?;
         let path = dir.join("node.json");
         let state = match fs::read(&path) {
             Ok(bytes) => read_state(&path, &bytes)?,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                let random = || random_u64().map(NodeId).map_err(|e| failed("make an id for", e));
+                let random = || random_u64().map(NodeId).map_err(|e| failed("generate a node id for", e));
                 let id = first.map_or_else(random, Ok)?;
                 IdentityFile {
                     format: FORMAT,
@@ -122,7 +122,7 @@ impl Identity {
             }
             Err(error) => return Err(failed("read node.json in", error)),
         };
-        let incarnation = Incarnation(random_u64().map_err(|e| failed("make an incarnation for", e))?);
+        let incarnation = Incarnation(random_u64().map_err(|e| failed("generate an incarnation id for", e))?);
         let before = state.incarnation;
         let state = IdentityFile { incarnation: Some(incarnation), ..state };
         let identity = Identity { dir: dir.to_path_buf(), incarnation, before, state, _lock: lock };
@@ -200,13 +200,13 @@ fn keep_private(dir: &Path) -> std::io::Result<()> {
 
 fn read_state(path: &Path, bytes: &[u8]) -> Result<IdentityFile, ConfigError> {
     let damaged = |why: String| {
-        ConfigError::failed(format!("{} cannot be used", path.display()))
+        ConfigError::failed(format!("cannot use {}", path.display()))
             .why(why)
             .hint("restore the file, or start a new node with an empty directory: --data-dir DIR")
     };
     let state: IdentityFile = serde_json::from_slice(bytes).map_err(|e| damaged(e.to_string()))?;
     if state.format != FORMAT {
-        return Err(damaged(format!("it has format {}, this program reads {FORMAT}", state.format)));
+        return Err(damaged(format!("the file has format {}, but this build reads format {FORMAT}", state.format)));
     }
     if state.is_removed {
         let cluster = state.cluster.as_ref().map(|cluster| cluster.cluster_name.as_str()).unwrap_or_default();
@@ -214,16 +214,16 @@ fn read_state(path: &Path, bytes: &[u8]) -> Result<IdentityFile, ConfigError> {
             "{} belongs to a node that was removed from cluster {cluster:?}",
             path.display()
         ))
-        .why("a node that was taken out never comes back under its old id")
-        .hint("join as a new node: move the data directory away, then dcache node start --join HOST:PORT"));
+        .why("a removed node cannot rejoin with its old id")
+        .hint("to join as a new node, move the data directory away and run: dcache node start --join HOST:PORT"));
     }
     if state.level > LEVEL {
         return Err(ConfigError::failed(format!(
-            "{} is of a cluster at level {}, and {VERSION} speaks up to level {LEVEL}",
+            "{} belongs to a cluster at protocol level {}, but {VERSION} supports only up to level {LEVEL}",
             path.display(),
             state.level
         ))
-        .why("all its nodes ran a newer release, and from then on there is no way back to an older one")
+        .why("once every node has run a newer release, the cluster cannot be downgraded")
         .hint("start the newer build with this data directory"));
     }
     if let Some(metadata) = &state.standalone {
@@ -240,9 +240,9 @@ fn lock(dir: &Path) -> Result<File, ConfigError> {
     })?;
     let locked = file.try_lock();
     if let Err(TryLockError::Error(error)) = &locked {
-        return Err(ConfigError::failed(format!("data directory {} cannot be locked", dir.display()))
+        return Err(ConfigError::failed(format!("cannot lock data directory {}", dir.display()))
             .why(error.to_string())
-            .hint("a file system without locks, as NFS without its lock service, is no place for it: --data-dir DIR"));
+            .hint("use a file system that supports locks (NFS needs its lock service): --data-dir DIR"));
     }
     if locked.is_err() {
         let mut holder = String::new();
@@ -251,9 +251,12 @@ fn lock(dir: &Path) -> Result<File, ConfigError> {
         let holder = holder.trim();
         let by = if holder.is_empty() { "another process".into() } else { format!("process {holder}") };
         return Err(ConfigError::failed(format!("data directory {} is in use", dir.display()))
-            .why(format!("held by {by}"))
-            .hint("talk to that node: dcache stats")
-            .hint("or start another: dcache node start --name n2 --gateway 127.0.0.1:0 --listen 127.0.0.1:0 --control 127.0.0.1:0 --peers 127.0.0.1:0"));
+            .why(format!("locked by {by}"))
+            .hint("query the running node: dcache stats")
+            .hint(
+                "or start another node: dcache node start --name n2 --gateway 127.0.0.1:0 --listen 127.0.0.1:0 \
+                 --control 127.0.0.1:0 --peers 127.0.0.1:0",
+            ));
     }
     file.set_len(0).and_then(|()| write!(file, "{}", std::process::id())).map_err(|e| {
         ConfigError::failed(format!("cannot write {}", path.display())).why(e.to_string()).hint("check free space")
@@ -267,8 +270,8 @@ mod tests {
 
     #[test]
     fn keep_private_restricts_only_node_files() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let mode = |name: &str| fs::metadata(dir.path().join(name)).expect("it is there").permissions().mode() & 0o777;
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let mode = |name: &str| fs::metadata(dir.path().join(name)).expect("file exists").permissions().mode() & 0o777;
         fs::create_dir(dir.path().join("raft")).expect("made");
         for name in ["node.json", "raft/log", "script.sh"] {
             fs::write(dir.path().join(name), "").expect("written");
@@ -286,7 +289,7 @@ mod tests {
         let first = Identity::open(dir.path(), None).expect("first start");
         let (id, incarnation) = (first.state.id, first.incarnation);
         let error = Identity::open(dir.path(), None).expect_err("locked");
-        assert!(error.why.expect("who").contains(&std::process::id().to_string()));
+        assert!(error.why.expect("lock holder").contains(&std::process::id().to_string()));
         drop(first);
         let second = Identity::open(dir.path(), None).expect("second start");
         assert_eq!(second.state.id, id);

@@ -31,27 +31,29 @@ impl OtlpEndpoint {
             |why: String| ConfigError::usage(format!("invalid OTLP endpoint {text:?}")).why(why).hint(EXAMPLE);
         let url = Url::parse(text).map_err(|error| invalid(error.to_string()))?;
         if !matches!(url.scheme(), "http" | "https") {
-            return Err(invalid("it begins with neither http:// nor https://".into()));
+            return Err(invalid("the URL must start with http:// or https://".into()));
         }
         if !url.username().is_empty() || url.password().is_some() {
             // Do not echo the URL, because it contains a secret.
-            return Err(ConfigError::usage("the OTLP endpoint has a password in it")
-                .why("arguments are seen by all users of the machine")
-                .hint(format!("give it in the environment: {HEADERS}='Authorization=Basic ...'")));
+            return Err(ConfigError::usage("the OTLP endpoint must not contain credentials")
+                .why("command-line arguments are visible to all users of the machine")
+                .hint(format!("pass them in the environment: {HEADERS}='Authorization=Basic ...'")));
         }
         if url.query().is_some() || url.fragment().is_some() {
-            return Err(invalid("it has something behind its path".into()));
+            return Err(invalid("the URL must not have a query or a fragment".into()));
         }
         let path = url.path().trim_end_matches('/').to_string();
         if let Some(base) = ["/v1/metrics", "/v1/traces"].iter().find_map(|signal| path.strip_suffix(signal)) {
             let mut base_url = url.clone();
             base_url.set_path(base);
-            return Err(ConfigError::usage(format!("{text:?} is for one kind of data"))
-                .why("metrics go to /v1/metrics and spans to /v1/traces below the endpoint")
-                .hint(format!("leave that out: --otlp-endpoint {}", base_url.as_str().trim_end_matches('/'))));
+            return Err(ConfigError::usage(format!("{text:?} is a signal-specific URL, not a base URL"))
+                .why("/v1/metrics and /v1/traces are appended to the endpoint automatically")
+                .hint(format!("use the base URL: --otlp-endpoint {}", base_url.as_str().trim_end_matches('/'))));
         }
         if url.port() == Some(GRPC_PORT) {
-            warnings.push(format!("collectors take gRPC at port {GRPC_PORT}; OTLP over HTTP is usually at 4318"));
+            warnings.push(format!(
+                "port {GRPC_PORT} is normally used for OTLP over gRPC; OTLP over HTTP usually uses port 4318"
+            ));
         }
         let below = |signal: &str| {
             let mut url = url.clone();
@@ -71,10 +73,10 @@ impl OtlpEndpoint {
 fn read_headers(text: &str) -> Result<HeaderMap, &'static str> {
     let mut headers = HeaderMap::new();
     for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
-        let (name, value) = pair.split_once('=').ok_or("a header has no value; write name=value")?;
-        let name = HeaderName::from_bytes(name.trim().as_bytes()).map_err(|_| "a name is not one of a header")?;
-        let value = decoded(value.trim()).ok_or("a value has a % without two digits behind it")?;
-        let mut value = HeaderValue::from_bytes(&value).map_err(|_| "a value has bytes that no header has")?;
+        let (name, value) = pair.split_once('=').ok_or("a header has no value; expected name=value")?;
+        let name = HeaderName::from_bytes(name.trim().as_bytes()).map_err(|_| "a header name is invalid")?;
+        let value = decoded(value.trim()).ok_or("a header value has a % that is not followed by two hex digits")?;
+        let mut value = HeaderValue::from_bytes(&value).map_err(|_| "a header value contains invalid bytes")?;
         value.set_sensitive(true);
         headers.insert(name, value);
     }
@@ -109,7 +111,7 @@ mod tests {
             assert_eq!(endpoint.traces.as_str(), metrics.replace("metrics", "traces"));
         }
         assert!(warnings.is_empty());
-        OtlpEndpoint::resolve("http://a:4317", &mut warnings).expect("it may be another one's");
+        OtlpEndpoint::resolve("http://a:4317", &mut warnings).expect("the gRPC port is only a warning");
         assert!(warnings[0].contains("gRPC"), "{warnings:?}");
     }
 
@@ -120,7 +122,7 @@ mod tests {
             let error = refused(text);
             assert!(error.usage && error.why.is_some() && error.hints == [EXAMPLE], "{error:?}");
         }
-        assert_eq!(refused("http://a/x/v1/traces").hints, ["leave that out: --otlp-endpoint http://a/x"]);
+        assert_eq!(refused("http://a/x/v1/traces").hints, ["use the base URL: --otlp-endpoint http://a/x"]);
         assert!(!format!("{:?}", refused("http://me:secret@a")).contains("secret"));
     }
 

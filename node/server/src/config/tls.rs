@@ -48,8 +48,7 @@ pub fn resolve(flags: &TlsOptions, file: TlsOptions) -> Result<Option<TlsSetting
     let mode = |name: &str, flag: &Option<String>, in_file: &Option<String>| match flag.as_ref().or(in_file.as_ref()) {
         None => Ok(None),
         Some(text) => TlsMode::parse(text).map(Some).ok_or_else(|| {
-            ConfigError::usage(format!("{text:?} given for --tls-{name} is no mode"))
-                .hint("use off, optional or required")
+            ConfigError::usage(format!("invalid mode {text:?} for --tls-{name}")).hint("use off, optional or required")
         }),
     };
     let path = |flag: &Option<PathBuf>, in_file: Option<PathBuf>| flag.clone().or(in_file).map(expand_dir).transpose();
@@ -70,26 +69,27 @@ pub fn resolve(flags: &TlsOptions, file: TlsOptions) -> Result<Option<TlsSetting
             if wanted.into_iter().flatten().all(|mode| mode == TlsMode::Off) {
                 return Ok(None);
             }
-            return Err(ConfigError::usage("encryption needs a certificate and its key")
-                .why("a door is to take TLS, and the node has nothing to prove itself with")
-                .hint("give both: --tls-cert node.crt --tls-key node.key (dcache help tls)"));
+            return Err(ConfigError::usage("TLS is enabled but no certificate is set")
+                .why("a TLS listener needs a certificate and its private key")
+                .hint("pass --tls-cert node.crt --tls-key node.key (see dcache help tls)"));
         }
         (given, _) => {
             let (has, lacks) = if given.is_some() { ("cert", "key") } else { ("key", "cert") };
-            return Err(ConfigError::usage(format!("--tls-{has} needs --tls-{lacks}"))
-                .why("a certificate is of use only together with its private key"));
+            return Err(ConfigError::usage(format!("--tls-{has} requires --tls-{lacks}"))
+                .why("a certificate and its private key must be set together"));
         }
     };
     if ca.is_none() && client_certificates != TlsMode::Off {
-        return Err(ConfigError::usage(format!(
-            "client certificates are {client_certificates}, and none can be checked"
-        ))
-        .why("a certificate counts when an authority signed it that the node trusts")
-        .hint("give the authority's certificate: --tls-ca clients-ca.crt"));
+        return Err(ConfigError::usage(format!("client certificates are {client_certificates}, but no CA is set"))
+            .why("a client certificate is accepted only if a trusted CA signed it")
+            .hint("specify the CA certificate: --tls-ca clients-ca.crt"));
     }
     let names = if flags.names.is_empty() { file.names } else { flags.names.clone() };
     if names.len() > NAMES_MAX {
-        return Err(ConfigError::usage(format!("{} names are more than {NAMES_MAX}", names.len())));
+        return Err(ConfigError::usage(format!(
+            "--tls-names has {} names, but at most {NAMES_MAX} are allowed",
+            names.len()
+        )));
     }
     let names = names.iter().map(|name| host(name)).collect::<Result<_, _>>()?;
     // The default is `optional`: a node with a certificate offers TLS, but rejects unencrypted clients only if
@@ -105,7 +105,7 @@ pub fn resolve(flags: &TlsOptions, file: TlsOptions) -> Result<Option<TlsSetting
 }
 
 fn host(name: &str) -> Result<String, ConfigError> {
-    parse_host(name).map_err(|why| ConfigError::usage(format!("{name:?} given for --tls-names is no host")).why(why))
+    parse_host(name).map_err(|why| ConfigError::usage(format!("invalid host {name:?} for --tls-names")).why(why))
 }
 
 #[cfg(test)]
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn listeners_default_to_optional_and_flags_override_file() {
         let file = "{cert: a.crt, key: a.key, gateway: required, memcached: off, names: cache.internal}";
-        let settings = resolve(&TlsOptions::default(), file).expect("valid").expect("is on");
+        let settings = resolve(&TlsOptions::default(), file).expect("valid").expect("TLS is enabled");
         let listeners = ListenerModes {
             gateway: TlsMode::Required,
             cluster: TlsMode::Optional,
@@ -129,7 +129,7 @@ mod tests {
         };
         assert_eq!((settings.listeners, settings.names), (listeners, vec!["cache.internal".to_string()]));
         let flags = TlsOptions { mode: Some("off".into()), gateway: Some("optional".into()), ..TlsOptions::default() };
-        let listeners = resolve(&flags, file).expect("valid").expect("is on").listeners;
+        let listeners = resolve(&flags, file).expect("valid").expect("TLS is enabled").listeners;
         assert_eq!(
             (listeners.gateway, listeners.cluster, listeners.memcached),
             (TlsMode::Optional, TlsMode::Off, TlsMode::Off)

@@ -15,16 +15,16 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Invisible and lookalike characters, each with its name and the replacement that the author probably intended.
 const DECEIVING: [(char, &str, &str); 10] = [
-    ('\u{a0}', "a no-break space", "a plain space"),
-    ('\u{2007}', "a figure space", "a plain space"),
-    ('\u{202f}', "a narrow no-break space", "a plain space"),
-    ('\u{3000}', "an ideographic space", "a plain space"),
+    ('\u{a0}', "a no-break space", "a regular space"),
+    ('\u{2007}', "a figure space", "a regular space"),
+    ('\u{202f}', "a narrow no-break space", "a regular space"),
+    ('\u{3000}', "an ideographic space", "a regular space"),
     ('\u{200b}', "a zero-width space", "nothing"),
-    ('\u{feff}', "a byte-order mark inside the text", "nothing"),
+    ('\u{feff}', "a stray byte-order mark", "nothing"),
     ('\u{201c}', "a curly quote", "\""),
     ('\u{201d}', "a curly quote", "\""),
     ('\u{2019}', "a curly apostrophe", "'"),
-    ('\u{ff1a}', "a full-width colon", "a plain colon and a space"),
+    ('\u{ff1a}', "a full-width colon", "an ASCII colon and a space"),
 ];
 
 /// Reads and parses a YAML file of at most 1 MiB. Rejects unknown fields and duplicate keys. Errors include an excerpt
@@ -34,7 +34,9 @@ pub fn load_yaml<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigError> {
     let access = |error: std::io::Error| unreadable(error.to_string()).hint("check the path and its permissions");
     let length = std::fs::metadata(path).map_err(access)?.len();
     if length > FILE_BYTES_MAX {
-        return Err(unreadable(format!("it has {length} bytes; a configuration file has at most {FILE_BYTES_MAX}")));
+        return Err(unreadable(format!(
+            "the file is {length} bytes, but a configuration file is limited to {FILE_BYTES_MAX}"
+        )));
     }
     let bytes = std::fs::read(path).map_err(access)?;
     let text = decode(&bytes).map_err(|why| unreadable(why).hint("save it as UTF-8"))?;
@@ -46,7 +48,10 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
     let units = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = rest.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
         let is_whole = rest.len().is_multiple_of(2);
-        String::from_utf16(&units).ok().filter(|_| is_whole).ok_or_else(|| "it is cut or damaged UTF-16".to_string())
+        String::from_utf16(&units)
+            .ok()
+            .filter(|_| is_whole)
+            .ok_or_else(|| "the file is truncated or invalid UTF-16".to_string())
     };
     match bytes {
         [0xff, 0xfe, rest @ ..] => units(rest, u16::from_le_bytes),
@@ -59,7 +64,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
                 let (good, bad) = bytes.split_at(error.valid_up_to());
                 let line = good.iter().filter(|byte| **byte == b'\n').count() + 1;
                 format!(
-                    "line {line} has the byte 0x{:02X}, which is not UTF-8",
+                    "line {line} contains byte 0x{:02X}, which is not valid UTF-8",
                     bad.first().copied().unwrap_or_default()
                 )
             })?;
@@ -142,8 +147,8 @@ fn describe_error(error: &Error, text: &str) -> (String, Option<String>) {
     let message = match error {
         Error::NullIntoString { .. } => format!("{} is empty", subject()),
         Error::DuplicateMappingKey { key: Some(key), .. } => match first_line_of(key, line, text) {
-            Some(first) => format!("`{key}` is there twice, in lines {first} and {line}"),
-            None => format!("`{key}` is there twice"),
+            Some(first) => format!("duplicate key `{key}` on lines {first} and {line}"),
+            None => format!("duplicate key `{key}`"),
         },
         Error::SerdeUnknownField { field, expected, .. } => {
             let near = nearest(field, expected);
@@ -151,15 +156,15 @@ fn describe_error(error: &Error, text: &str) -> (String, Option<String>) {
         }
         Error::SerdeUnknownVariant { variant, expected, .. } => {
             let near = nearest(variant, expected);
-            return (format!("{} cannot be `{variant}`, it is one of {}", subject(), list(expected)), near);
+            return (format!("{} cannot be `{variant}`, expected one of {}", subject(), list(expected)), near);
         }
         Error::SerdeMissingField { field, .. } => format!("`{field}` is missing"),
         Error::SerdeInvalidType { unexpected, expected, .. }
         | Error::SerdeInvalidValue { unexpected, expected, .. } => {
-            format!("{} is {}, and is to be {}", subject(), unexpected, plain_type(expected))
+            format!("{} is {}, but must be {}", subject(), unexpected, plain_type(expected))
         }
-        Error::InvalidScalar { ty, .. } => format!("{} is to be {}", subject(), plain_type(ty)),
-        Error::Unexpected { expected, .. } => format!("{} is to be {}", subject(), plain_type(expected)),
+        Error::InvalidScalar { ty, .. } => format!("{} must be {}", subject(), plain_type(ty)),
+        Error::Unexpected { expected, .. } => format!("{} must be {}", subject(), plain_type(expected)),
         other => {
             // Strip the location, because the excerpt shows it.
             let text = other.to_string();
@@ -169,7 +174,7 @@ fn describe_error(error: &Error, text: &str) -> (String, Option<String>) {
     };
     match deceiving(text) {
         // A lookalike character usually causes a parse error somewhere else, so report the character first.
-        Some((at, name, meant)) => (format!("line {at} has {name} where {meant} is meant ({message})"), None),
+        Some((at, name, meant)) => (format!("line {at} has {name}; replace it with {meant} ({message})"), None),
         None => (message, None),
     }
 }
@@ -179,7 +184,7 @@ fn describe_error(error: &Error, text: &str) -> (String, Option<String>) {
 fn deceiving(text: &str) -> Option<(usize, &'static str, &'static str)> {
     text.lines().enumerate().find_map(|(index, line)| {
         if line.trim_start_matches(' ').starts_with('\t') {
-            return Some((index + 1, "a tab", "some spaces"));
+            return Some((index + 1, "a tab", "spaces"));
         }
         let code = line.split(['#', '"', '\'']).next().unwrap_or_default();
         let found = code.chars().find_map(|c| DECEIVING.iter().find(|(deceiving, ..)| *deceiving == c))?;
@@ -204,12 +209,12 @@ fn first_line_of(key: &str, again: u64, text: &str) -> Option<usize> {
 /// Translates a serde type name into a description for error messages.
 fn plain_type(name: &str) -> &str {
     match name {
-        "u8" | "u16" | "u32" | "u64" | "usize" | "i64" | "integer" => "a whole number",
+        "u8" | "u16" | "u32" | "u64" | "usize" | "i64" | "integer" => "an integer",
         "bool" | "boolean" | "a boolean" => "true or false",
         "f64" | "float" => "a number",
-        "string scalar" | "a string" | "string" | "scalar" => "a text",
+        "string scalar" | "a string" | "string" | "scalar" => "a string",
         "sequence start" | "a sequence" => "a list",
-        "mapping start" | "a map" => "fields with values, as `name: value`",
+        "mapping start" | "a map" => "a YAML mapping, such as `name: value`",
         other => other,
     }
 }
@@ -244,7 +249,7 @@ pub(crate) fn one_or_many<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
         type Value = Vec<String>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a text or a list of texts")
+            f.write_str("a string or a list of strings")
         }
 
         fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Vec<String>, E> {
@@ -335,9 +340,9 @@ mod tests {
     #[test]
     fn errors_name_the_field_and_line() {
         assert_eq!(refusal("weight: 1\nname:\n").message, "a.yaml: `name` is empty");
-        assert_eq!(refusal("name: a\nweight: 1\nname: b\n").message, "a.yaml: `name` is there twice, in lines 1 and 3");
-        assert_eq!(refusal("weight: heavy\n").message, "a.yaml: `weight` is to be a whole number");
-        assert_eq!(refusal("name: [a]\n").message, "a.yaml: `name` is to be a text");
+        assert_eq!(refusal("name: a\nweight: 1\nname: b\n").message, "a.yaml: duplicate key `name` on lines 1 and 3");
+        assert_eq!(refusal("weight: heavy\n").message, "a.yaml: `weight` must be an integer");
+        assert_eq!(refusal("name: [a]\n").message, "a.yaml: `name` must be a string");
         let unknown = refusal("name: a\nwieght: 1\n");
         assert_eq!(
             unknown.message,
@@ -352,6 +357,6 @@ mod tests {
     fn errors_name_lookalike_characters() {
         assert!(refusal("name:\u{a0}a\nweight: 1\n").message.contains("line 1 has a no-break space"));
         assert!(refusal("name: a\n\tweight: 1\n").message.contains("line 2 has a tab"));
-        assert_eq!(read("name: \"a\u{a0}b\"  # a\u{a0}comment\n").expect("in quotes it is meant").name, "a\u{a0}b");
+        assert_eq!(read("name: \"a\u{a0}b\"  # a\u{a0}comment\n").expect("allowed inside quotes").name, "a\u{a0}b");
     }
 }

@@ -88,7 +88,7 @@ impl AccessSubject {
 /// the audit log.
 pub async fn guard(route: HttpRoute, needs: Role, mut request: Request, next: Next) -> Response {
     let Some(caller) = request.extensions().get::<Caller>().cloned() else {
-        return Failure::new(ErrorCode::Internal, "the request has no caller".into()).into_response();
+        return Failure::new(ErrorCode::Internal, "the request has no caller information".into()).into_response();
     };
     let named = named_in(route.path, request.uri().path());
     let refused = |event: &str, reason| AuditEvent {
@@ -116,7 +116,7 @@ pub async fn guard(route: HttpRoute, needs: Role, mut request: Request, next: Ne
             return response;
         }
         Ok(operator) => {
-            let event = refused("refused", format!("it needs the role {needs}"));
+            let event = refused("refused", format!("requires the {needs} role"));
             let event = AuditEvent { user: operator.name(), role: Some(operator.role), ..event };
             (caller.lacks(needs, &operator), event)
         }
@@ -124,9 +124,9 @@ pub async fn guard(route: HttpRoute, needs: Role, mut request: Request, next: Ne
             let event = match &why {
                 NoLogin::Wrong { user, .. } => {
                     tokio::time::sleep(WRONG_LOGIN_TAKES).await;
-                    AuditEvent { user: user.clone(), ..refused("login.failed", "the login is wrong".into()) }
+                    AuditEvent { user: user.clone(), ..refused("login.failed", "invalid credentials".into()) }
                 }
-                NoLogin::NotTried => refused("refused", "nobody is logged in".into()),
+                NoLogin::NotTried => refused("refused", "not logged in".into()),
             };
             (caller.unknown(needs, why), event)
         }
@@ -204,16 +204,18 @@ impl Caller {
         };
         match shown {
             Credentials::Nothing => Err(NoLogin::NotTried),
-            Credentials::Unclear => {
-                Err(NoLogin::Wrong { user: None, why: "the header Authorization is neither Basic nor Bearer".into() })
-            }
+            Credentials::Unclear => Err(NoLogin::Wrong {
+                user: None,
+                why: "the Authorization header must use the Basic or Bearer scheme".into(),
+            }),
             Credentials::Password { user, password } => {
                 // A user that accepts any password cannot log in here, because the password would prove nothing.
                 let found = view.users().find(&user).filter(|user| !user.account.rules.is_open);
                 let found = found.filter(|user| user.account.accepts(&password, now));
                 let is_by_token = found.is_some_and(|user| user.account.accepts_token(&password, now));
                 found.map(|user| known(user, is_by_token)).ok_or_else(|| {
-                    let why = format!("there is no user {user:?} with this password, or it may not log in");
+                    let why =
+                        format!("the password for {user:?} is wrong, or that user does not exist or cannot log in");
                     NoLogin::Wrong { user: Some(user), why }
                 })
             }
@@ -222,7 +224,7 @@ impl Caller {
             }
             Credentials::Token(text) => {
                 let found = view.users().iter().find(|user| user.account.accepts_token(&text, now));
-                let why = "the token is none of this cluster's, or was deleted, or its time is over";
+                let why = "the token is unknown to this cluster, has been deleted, or has expired";
                 found.map(|user| known(user, true)).ok_or_else(|| NoLogin::Wrong { user: None, why: why.into() })
             }
         }
@@ -237,9 +239,9 @@ impl Caller {
         let name = operator.user.as_deref().unwrap_or_default();
         ApiError {
             code: ErrorCode::Forbidden,
-            message: format!("this needs the role {needs}, and user {name} has the role {}", operator.role),
+            message: format!("this action requires the {needs} role, but user {name} has the {} role", operator.role),
             why: None,
-            hints: vec![format!("an admin can give it: dcache user set {name} --role {needs}")],
+            hints: vec![format!("an admin can grant it: dcache user set {name} --role {needs}")],
         }
     }
 
@@ -248,8 +250,8 @@ impl Caller {
         let view = self.cluster.shared.core.view();
         let users = view.users();
         let what = match needs {
-            Role::None => "this needs a login".to_owned(),
-            _ => format!("this needs a login with the role {needs}"),
+            Role::None => "this action requires a login".to_owned(),
+            _ => format!("this action requires a login with the {needs} role"),
         };
         let (message, why) = match why {
             _ if !users.are_known() => {
@@ -263,13 +265,15 @@ impl Caller {
                     hints: Vec::new(),
                 };
             }
-            NoLogin::NotTried => (format!("{what}, and nobody is logged in"), None),
-            NoLogin::Wrong { why, .. } => (format!("{what}, and the one given is refused"), Some(why)),
+            NoLogin::NotTried => (format!("{what}, but no credentials were provided"), None),
+            NoLogin::Wrong { why, .. } => (format!("{what}, but the credentials were rejected"), Some(why)),
         };
-        let mut hints = vec!["log in: dcache login; or with --user NAME and --password-file FILE".to_owned()];
+        let mut hints = vec!["run `dcache login`, or pass --user NAME and --password-file FILE".to_owned()];
         if !self.is_remote {
             let path = self.cluster.shared.admin_token.path.display();
-            hints.push(format!("when no password is known, as the user who runs the node: --token-file {path}"));
+            hints.push(format!(
+                "if you have no password, run the command as the node's OS user and pass --token-file {path}"
+            ));
         }
         ApiError { code: ErrorCode::Unauthenticated, message, why, hints }
     }

@@ -79,7 +79,7 @@ where
         let whole = Bytes::from_request(Request::from_parts(head.clone(), body), state).await;
         let mut body = whole.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
         if UTF16_BOMS.iter().any(|mark| body.starts_with(mark)) {
-            return Err(Failure::invalid("the body is UTF-16; it must be UTF-8".into()));
+            return Err(Failure::invalid("the request body is UTF-16, but must be UTF-8".into()));
         }
         if body.starts_with(UTF8_BOM) {
             body = body.slice(UTF8_BOM.len()..);
@@ -92,11 +92,11 @@ where
 }
 
 pub async fn no_such_path(uri: Uri) -> Failure {
-    Failure::new(ErrorCode::NotFound, format!("no such path: {}; the API begins at /v1/cluster", uri.path()))
+    Failure::new(ErrorCode::NotFound, format!("no such path: {}; start with /v1/cluster", uri.path()))
 }
 
 pub async fn no_such_method(method: Method, uri: Uri) -> Failure {
-    Failure::invalid(format!("{} does not take {method}", uri.path()))
+    Failure::invalid(format!("{} does not support {method}", uri.path()))
 }
 
 /// Rejects every unencrypted request on a listener that requires TLS.
@@ -104,7 +104,7 @@ pub async fn tls_only() -> Failure {
     ApiError {
         code: ErrorCode::Invalid,
         message: TLS_ONLY.into(),
-        why: Some("the request came unencrypted, and was not looked at".into()),
+        why: Some("the request was not encrypted, so it was not processed".into()),
         hints: vec!["use https:// (dcache: --endpoint https://HOST:PORT --cacert FILE)".into()],
     }
     .into()

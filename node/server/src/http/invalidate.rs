@@ -53,8 +53,7 @@ async fn carry_out(cluster: &Cluster, request: &InvalidateRequest) -> Result<Inv
 
 async fn execute(cluster: &Cluster, database: &str, args: &[&[u8]]) -> Result<(), Failure> {
     let reply = cluster.shared.requests.request(database, args).await;
-    let reply =
-        reply.ok_or_else(|| Failure::new(ErrorCode::Unavailable, "too many invalidations wait already".into()))?;
+    let reply = reply.ok_or_else(|| Failure::new(ErrorCode::Unavailable, "too many pending invalidations".into()))?;
     let Some(error) = reply.strip_prefix(b"-") else { return Ok(()) };
     let text = String::from_utf8_lossy(error).trim_end().to_owned();
     let (code, message) = text.split_once(' ').unwrap_or((&text, &text));
@@ -109,14 +108,18 @@ fn templates_of(query: Vec<(String, String)>) -> Result<InvalidateRequest, Failu
                 let number = value.parse();
                 templates.database = number.map_err(|_| Failure::invalid(format!("no such database: {value}")))?;
             }
-            _ => return Err(Failure::invalid(format!("{name:?} is none of tag, prefix, key, soft and database"))),
+            _ => {
+                return Err(Failure::invalid(format!(
+                    "unknown parameter {name:?}; expected tag, prefix, key, soft or database"
+                )));
+            }
         }
     }
     match templates.tags.len() + templates.prefixes.len() + templates.keys.len() {
-        0 => Err(Failure::invalid("the address says nothing to invalidate".into())
+        0 => Err(Failure::invalid("the URL has no tag, prefix or key to invalidate".into())
             .hint("/v1/invalidate/change?tag=product:{after.id}&tag=product:{before.id}".into())),
         1..=TEMPLATES_MAX => Ok(templates),
-        _ => Err(Failure::invalid(format!("at most {TEMPLATES_MAX} names are taken from an event"))),
+        _ => Err(Failure::invalid(format!("at most {TEMPLATES_MAX} templates are allowed"))),
     }
 }
 
@@ -175,7 +178,7 @@ mod tests {
             let pairs = text.split('&').filter_map(|pair| pair.split_once('='));
             templates_of(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
         };
-        let templates = query("tag=a:{after.id}&tag=b&key=k&prefix=p:&database=3").expect("all known");
+        let templates = query("tag=a:{after.id}&tag=b&key=k&prefix=p:&database=3").expect("valid query");
         let names = [templates.tags, templates.keys, templates.prefixes].concat();
         assert_eq!((names.join(" "), templates.database), ("a:{after.id} b k p:".into(), 3));
         for wrong in ["", "database=1", "tags=a", "tag=a&database=x"] {

@@ -35,7 +35,7 @@ async fn certificate_rotate(State(cluster): ClusterState) -> ApiResult<List<Cert
 async fn token_create(State(cluster): ClusterState, Json(request): Json<JoinTokenRequest>) -> ApiResult<JoinToken> {
     let lasts = Duration::from_millis(request.lasts_ms);
     if lasts.is_zero() || lasts > TOKEN_LASTS_MAX {
-        return Err(Failure::invalid("a token is good for at least a moment, and for a year at most".into()));
+        return Err(Failure::invalid("a join token's lifetime must be greater than zero and at most one year".into()));
     }
     wrap("JoinToken", cluster.create_token(lasts, request.uses).await?)
 }

@@ -36,7 +36,7 @@ struct LinesQuery {
 async fn lines(State(cluster): ClusterState, Query(query): Query<LinesQuery>) -> ApiResult<LogLines> {
     let limit = query.limit.unwrap_or(LIMIT);
     if !(1..=LINES_MAX).contains(&limit) {
-        return Err(Failure::invalid(format!("limit is 1 to {LINES_MAX}, not {limit}")));
+        return Err(Failure::invalid(format!("invalid limit {limit}: must be from 1 to {LINES_MAX}")));
     }
     let (node, query) = (query.node, LogQuery { age_ms: query.age_ms, level: query.level, limit });
     wrap("LogLineList", cluster.log_lines(node.as_deref(), query).await?)
@@ -50,7 +50,7 @@ async fn change(State(cluster): ClusterState, Json(change): Json<LogFilterChange
     if let Some(words) = &change.filter {
         filter::check(words).map_err(Failure::invalid)?;
         if !(1..=FILTER_MS_MAX).contains(&change.for_ms) {
-            return Err(Failure::invalid("a log takes other lines for 1 ms to 24 hours".into()));
+            return Err(Failure::invalid("the duration of a log filter change must be from 1 ms to 24 hours".into()));
         }
     }
     let node = change.node.clone();

@@ -68,25 +68,37 @@ fn node_metrics(metrics: &mut Metrics, cluster: &Cluster, report: &NodeReport) {
     let metric = metrics.begin("dcache_build_info", Gauge, "Version of this node.");
     metric.add(&[("version", dcache_protocol::VERSION), ("node", &report.name)], 1u64);
     let gauges = [
-        ("dcache_uptime_seconds", "Time since the node's start.", report.uptime_ms / 1000),
-        ("dcache_epoch", "Epoch of the metadata this node acts on.", report.epoch.0),
-        ("dcache_memory_used_bytes", "Memory of entries: keys, values, overhead.", report.memory_used_bytes),
-        ("dcache_memory_limit_bytes", "Limit of that memory.", report.memory_limit_bytes),
+        ("dcache_uptime_seconds", "Time since the node started.", report.uptime_ms / 1000),
+        ("dcache_epoch", "Epoch of the metadata in effect on this node.", report.epoch.0),
+        (
+            "dcache_memory_used_bytes",
+            "Memory used by entries, including keys, values and overhead.",
+            report.memory_used_bytes,
+        ),
+        ("dcache_memory_limit_bytes", "Memory limit for entries.", report.memory_limit_bytes),
         ("dcache_resident_bytes", "Resident memory of the process.", report.resident_bytes),
-        ("dcache_buffer_bytes", "Memory of clients' and links' buffers.", report.buffer_bytes),
-        ("dcache_items", "Entries held.", report.items),
-        ("dcache_connections", "Clients connected.", report.connections),
+        ("dcache_buffer_bytes", "Memory used by client and peer connection buffers.", report.buffer_bytes),
+        ("dcache_items", "Number of entries stored.", report.items),
+        ("dcache_connections", "Number of connected clients.", report.connections),
     ];
     gauges.into_iter().for_each(|(name, help, value)| metrics.one(name, Gauge, help, value));
     let counters = [
-        ("dcache_connections_accepted_total", "Clients accepted.", report.connections_total),
-        ("dcache_connections_rejected_total", "Clients refused for their number.", report.connections_rejected),
-        ("dcache_received_bytes_total", "Bytes read from clients.", traffic.bytes_in),
-        ("dcache_sent_bytes_total", "Bytes of replies to clients.", traffic.bytes_out),
-        ("dcache_forwarded_total", "Requests passed on to their owner.", traffic.forwarded),
-        ("dcache_forward_errors_total", "Of these, without an answer of the owner.", traffic.forward_errors),
-        ("dcache_copy_reads_total", "Reads answered by copies of what other nodes serve.", traffic.replica_reads),
-        ("dcache_served_for_peers_total", "Requests of other nodes answered.", traffic.served_for_peers),
+        ("dcache_connections_accepted_total", "Client connections accepted.", report.connections_total),
+        (
+            "dcache_connections_rejected_total",
+            "Client connections rejected because of the connection limit.",
+            report.connections_rejected,
+        ),
+        ("dcache_received_bytes_total", "Bytes received from clients.", traffic.bytes_in),
+        ("dcache_sent_bytes_total", "Bytes sent to clients.", traffic.bytes_out),
+        ("dcache_forwarded_total", "Requests forwarded to the primary.", traffic.forwarded),
+        (
+            "dcache_forward_errors_total",
+            "Forwarded requests that received no reply from the primary.",
+            traffic.forward_errors,
+        ),
+        ("dcache_copy_reads_total", "Reads served by replicas.", traffic.replica_reads),
+        ("dcache_served_for_peers_total", "Requests served on behalf of other nodes.", traffic.served_for_peers),
     ];
     counters.into_iter().for_each(|(name, help, value)| metrics.one(name, Counter, help, value));
     // Existing dashboards use this name. As a counter it would belong to the metric family `dcache_connections` and
@@ -94,11 +106,14 @@ fn node_metrics(metrics: &mut Metrics, cluster: &Cluster, report: &NodeReport) {
     metrics.one(
         "dcache_connections_total",
         Untyped,
-        "The same as dcache_connections_accepted_total.",
+        "Alias of dcache_connections_accepted_total.",
         report.connections_total,
     );
-    let metric =
-        metrics.begin("dcache_clients_closed_total", Counter, "Clients closed for passing a bound, by reason.");
+    let metric = metrics.begin(
+        "dcache_clients_closed_total",
+        Counter,
+        "Client connections closed for exceeding a limit, by reason.",
+    );
     metric.add(&[("reason", "unread_replies")], cut.unread.load(Relaxed) + cut.stalled.load(Relaxed));
     metric.add(&[("reason", "buffers_full")], cut.buffers_full.load(Relaxed));
 }
@@ -108,14 +123,18 @@ fn process_metrics(metrics: &mut Metrics) {
     metrics.one(
         "process_cpu_seconds_total",
         Counter,
-        "Time of processors that the process took.",
+        "Total user and system CPU time in seconds.",
         process::cpu_time().iter().sum::<Duration>().as_secs_f64(),
     );
     let gauges = [
-        ("process_resident_memory_bytes", "Resident memory.", Some(process::resident_bytes())),
-        ("process_open_fds", "Open files and connections.", process::open_files()),
-        ("process_max_fds", "How many there can be.", process::open_files_max()),
-        ("process_start_time_seconds", "When it started, in seconds since 1970.", Some(process::started_at())),
+        ("process_resident_memory_bytes", "Resident memory size in bytes.", Some(process::resident_bytes())),
+        ("process_open_fds", "Number of open file descriptors.", process::open_files()),
+        ("process_max_fds", "Maximum number of open file descriptors.", process::open_files_max()),
+        (
+            "process_start_time_seconds",
+            "Start time of the process, in seconds since the Unix epoch.",
+            Some(process::started_at()),
+        ),
     ];
     for (name, help, value) in gauges {
         value.into_iter().for_each(|value| metrics.one(name, Gauge, help, value));
@@ -127,7 +146,7 @@ fn listener_metrics(metrics: &mut Metrics, cluster: &Cluster) {
     let metric = metrics.begin(
         "dcache_door_connections_total",
         Counter,
-        "Connections accepted, by door and by whether they are encrypted.",
+        "Connections accepted, by listener and by whether they use TLS.",
     );
     for (listener, counts) in shared.connections.all() {
         metric.add(&[("door", listener), ("tls", "no")], counts.plain.load(Relaxed));
@@ -136,8 +155,8 @@ fn listener_metrics(metrics: &mut Metrics, cluster: &Cluster) {
     let Some(tls) = &shared.tls else { return };
     type Getter = fn(&ConnectionCounts) -> &AtomicU64;
     let counters: [(&str, &str, Getter); 2] = [
-        ("dcache_tls_handshakes_failed_total", "TLS handshakes that came to nothing.", |counts| &counts.failed),
-        ("dcache_tls_plain_refused_total", "Plain connections refused where TLS is required.", |counts| {
+        ("dcache_tls_handshakes_failed_total", "TLS handshakes that failed.", |counts| &counts.failed),
+        ("dcache_tls_plain_refused_total", "Unencrypted connections rejected because TLS is required.", |counts| {
             &counts.refused
         }),
     ];
@@ -150,7 +169,7 @@ fn listener_metrics(metrics: &mut Metrics, cluster: &Cluster) {
     metrics.one(
         "dcache_tls_certificate_expiry_timestamp_seconds",
         Gauge,
-        "When the certificate of this node runs out, in seconds since 1970.",
+        "Expiry time of this node's certificate, in seconds since the Unix epoch.",
         u64::try_from(tls.certificate().expires_at).unwrap_or_default(),
     );
 }
@@ -158,7 +177,7 @@ fn listener_metrics(metrics: &mut Metrics, cluster: &Cluster) {
 /// Adds the span counters if OTLP export is enabled.
 fn span_metrics(metrics: &mut Metrics, cluster: &Cluster) {
     let Some(counts) = &cluster.shared.spans else { return };
-    let help = "Spans of requests by whether the OpenTelemetry collector has them.";
+    let help = "Request spans, by whether they were sent to the OpenTelemetry collector or dropped.";
     let metric = metrics.begin("dcache_spans_total", Counter, help);
     metric.add(&[("result", "sent")], counts.sent.load(Relaxed));
     metric.add(&[("result", "dropped")], counts.dropped.load(Relaxed));
@@ -168,13 +187,13 @@ fn span_metrics(metrics: &mut Metrics, cluster: &Cluster) {
 fn disk_metrics(metrics: &mut Metrics, report: &NodeReport) {
     let Some(disk) = &report.disk else { return };
     let stats = [
-        ("dcache_disk_partitions", Gauge, "Partitions that have a file of keys.", disk.partitions),
-        ("dcache_disk_bytes", Gauge, "Bytes of these files.", disk.bytes),
-        ("dcache_disk_oldest_seconds", Gauge, "Age of the oldest of them.", disk.oldest_ms / 1000),
-        ("dcache_disk_partitions_read_total", Counter, "Partitions read from disk.", disk.partitions_read),
-        ("dcache_disk_read_bytes_total", Counter, "Bytes of keys read from disk.", disk.bytes_read),
-        ("dcache_disk_written_bytes_total", Counter, "Bytes of keys written to disk.", disk.bytes_written),
-        ("dcache_disk_errors_total", Counter, "Files of keys that could not be written or read.", disk.errors),
+        ("dcache_disk_partitions", Gauge, "Partitions that have a data file on disk.", disk.partitions),
+        ("dcache_disk_bytes", Gauge, "Total size of the data files.", disk.bytes),
+        ("dcache_disk_oldest_seconds", Gauge, "Age of the oldest data file.", disk.oldest_ms / 1000),
+        ("dcache_disk_partitions_read_total", Counter, "Partitions loaded from disk.", disk.partitions_read),
+        ("dcache_disk_read_bytes_total", Counter, "Bytes of data read from disk.", disk.bytes_read),
+        ("dcache_disk_written_bytes_total", Counter, "Bytes of data written to disk.", disk.bytes_written),
+        ("dcache_disk_errors_total", Counter, "Failed reads and writes of data files.", disk.errors),
     ];
     stats.into_iter().for_each(|(name, kind, help, value)| metrics.one(name, kind, help, value));
 }
@@ -183,44 +202,41 @@ fn disk_metrics(metrics: &mut Metrics, report: &NodeReport) {
 fn link_metrics(metrics: &mut Metrics, cluster: &Cluster) {
     let stats = cluster.shared.links.stats();
     let Some(certificate) = stats.certificate else { return };
-    let metric = metrics.begin(
-        "dcache_links",
-        Gauge,
-        "Open links that this node opened to others, by whether they are encrypted.",
-    );
+    let metric = metrics.begin("dcache_links", Gauge, "Open outbound peer connections, by whether they use TLS.");
     metric.add(&[("tls", "no")], stats.plain);
     metric.add(&[("tls", "yes")], stats.encrypted);
     let metric = metrics.begin(
         "dcache_links_refused_total",
         Counter,
-        "Connections refused at the peers door, as they came without a certificate that counts.",
+        "Connections rejected on the peer port because they had no valid certificate.",
     );
     metric.add(&[], stats.refused);
     metrics.one(
         "dcache_links_certificate_expiry_timestamp_seconds",
         Gauge,
-        "When the certificate for links runs out unless it is renewed, in seconds since 1970.",
+        "Expiry time of this node's peer certificate unless it is renewed, in seconds since the Unix epoch.",
         certificate.expires_unix_ms / 1000,
     );
 }
 
 fn command_metrics(metrics: &mut Metrics, cluster: &Cluster) {
     let called = cluster.shared.core.latencies_by_command();
-    let metric = metrics.begin("dcache_requests_total", Counter, "Requests of clients by command and result.");
+    let metric = metrics.begin("dcache_requests_total", Counter, "Client requests, by command and result.");
     for (command, totals, _) in &called {
         let ok = totals.calls - totals.failed.min(totals.calls);
         for (result, value) in [("ok", ok), ("error", totals.failed), ("rejected", totals.rejected)] {
             metric.add(&[("command", command), ("result", result)], value);
         }
     }
-    let metric = metrics.begin("dcache_errors_total", Counter, "Errors answered, by their first word.");
+    let metric = metrics.begin("dcache_errors_total", Counter, "Error replies, by error prefix.");
     for (kind, count) in cluster.shared.core.errors_by_kind() {
         metric.add(&[("kind", &kind)], count);
     }
     let metric = metrics.begin(
         "dcache_stage_seconds_total",
         Counter,
-        "Of all time that clients waited for replies: for their turn, the run, other nodes, copies.",
+        "Total time that clients waited for replies, by stage: queueing, execution, other nodes and \
+             replication.",
     );
     let stages = cluster.shared.core.stages();
     for (stage, time) in
@@ -231,7 +247,7 @@ fn command_metrics(metrics: &mut Metrics, cluster: &Cluster) {
     let metric = metrics.begin(
         "dcache_request_duration_seconds",
         Histogram,
-        "What clients waited for replies: queue, run, other nodes and copies.",
+        "Request latency, including queueing, execution, other nodes and replication.",
     );
     for (command, totals, latencies) in &called {
         let bounds = LATENCY_BOUNDS.iter().map(Duration::as_secs_f64);
@@ -247,19 +263,21 @@ fn command_metrics(metrics: &mut Metrics, cluster: &Cluster) {
 fn namespace_metrics(metrics: &mut Metrics, report: &NodeReport, misses: &NodeMisses) {
     type Getter = fn(&NamespaceStats) -> u64;
     let stats: [(&str, MetricKind, &str, Getter); 13] = [
-        ("dcache_namespace_items", Gauge, "Entries of the namespace.", |n| n.items),
-        ("dcache_namespace_stored_bytes", Gauge, "Bytes of its keys and values.", |n| n.stored_bytes),
-        ("dcache_namespace_memory_used_bytes", Gauge, "Memory of its entries.", |n| n.memory_used_bytes),
+        ("dcache_namespace_items", Gauge, "Number of entries in the namespace.", |n| n.items),
+        ("dcache_namespace_stored_bytes", Gauge, "Size of the namespace's keys and values.", |n| n.stored_bytes),
+        ("dcache_namespace_memory_used_bytes", Gauge, "Memory used by the namespace's entries.", |n| {
+            n.memory_used_bytes
+        }),
         ("dcache_hits_total", Counter, "Lookups that found their key.", |n| n.hits),
-        ("dcache_misses_total", Counter, "Lookups that did not.", |n| n.misses),
+        ("dcache_misses_total", Counter, "Lookups that did not find their key.", |n| n.misses),
         ("dcache_sets_total", Counter, "Entries written.", |n| n.sets),
-        ("dcache_deletes_total", Counter, "Entries deleted on request.", |n| n.deletes),
-        ("dcache_evictions_total", Counter, "Entries evicted for space.", |n| n.evictions),
-        ("dcache_expirations_total", Counter, "Entries whose time ran out.", |n| n.expirations),
-        ("dcache_invalidations_total", Counter, "Entries ended by a tag or a prefix.", |n| n.invalidations),
-        ("dcache_refused_writes_total", Counter, "Writes refused for lack of space.", |n| n.refused),
-        ("dcache_stale_hits_total", Counter, "Hits whose value was past its time.", |n| n.stale_hits),
-        ("dcache_leases_total", Counter, "Readers that were to make a value anew.", |n| n.leases),
+        ("dcache_deletes_total", Counter, "Entries deleted by clients.", |n| n.deletes),
+        ("dcache_evictions_total", Counter, "Entries evicted to free memory.", |n| n.evictions),
+        ("dcache_expirations_total", Counter, "Entries that expired.", |n| n.expirations),
+        ("dcache_invalidations_total", Counter, "Entries invalidated by tag or prefix.", |n| n.invalidations),
+        ("dcache_refused_writes_total", Counter, "Writes rejected for lack of memory.", |n| n.refused),
+        ("dcache_stale_hits_total", Counter, "Hits that returned a stale value.", |n| n.stale_hits),
+        ("dcache_leases_total", Counter, "Leases granted to clients to recompute a value.", |n| n.leases),
     ];
     for (name, kind, help, value_of) in stats {
         let metric = metrics.begin(name, kind, help);
@@ -267,11 +285,7 @@ fn namespace_metrics(metrics: &mut Metrics, report: &NodeReport, misses: &NodeMi
             metric.add(&[("namespace", &namespace.name)], value_of(namespace));
         }
     }
-    let metric = metrics.begin(
-        "dcache_sampled_misses_total",
-        Counter,
-        "Lookups that did not find their key, by cause; estimated from sampled keys.",
-    );
+    let metric = metrics.begin("dcache_sampled_misses_total", Counter, "Misses by cause, estimated from sampled keys.");
     for namespace in &misses.namespaces {
         for cause in MissCause::ALL {
             let labels = [("namespace", &*namespace.namespace), ("cause", cause.name())];
@@ -281,7 +295,7 @@ fn namespace_metrics(metrics: &mut Metrics, report: &NodeReport, misses: &NodeMi
     let metric = metrics.begin(
         "dcache_miss_ratio_at",
         Gauge,
-        "Lookups that would miss with parts of the present memory: 0.25 to 4; estimated from sampled keys.",
+        "Predicted miss ratio with 0.25 to 4 times the current memory, estimated from sampled keys.",
     );
     for curve in dcache_core::monitoring::usage::curves(misses) {
         for point in &curve.points {
@@ -289,14 +303,17 @@ fn namespace_metrics(metrics: &mut Metrics, report: &NodeReport, misses: &NodeMi
             metric.add(&labels, point.miss_ratio.share);
         }
     }
-    let metric =
-        metrics.begin("dcache_namespace_memory_max_bytes", Gauge, "Its maximum on this node, where it has one.");
+    let metric = metrics.begin(
+        "dcache_namespace_memory_max_bytes",
+        Gauge,
+        "Memory limit of the namespace on this node, if it has one.",
+    );
     for namespace in &report.namespaces {
         if let Some(max) = namespace.memory_max_bytes {
             metric.add(&[("namespace", &namespace.name)], max);
         }
     }
-    let help = "1; eviction is what the operator chose, policy what is in force.";
+    let help = "Always 1. The eviction label is the configured policy, and the policy label is the one in effect.";
     let metric = metrics.begin("dcache_namespace_policy_info", Gauge, help);
     for namespace in &report.namespaces {
         let policy = namespace.chosen.first().map_or(namespace.eviction, |choice| choice.policy);
@@ -309,12 +326,22 @@ fn namespace_metrics(metrics: &mut Metrics, report: &NodeReport, misses: &NodeMi
 fn replication_metrics(metrics: &mut Metrics, stats: &ReplicationStats) {
     type Getter = fn(&LinkLag) -> f64;
     let of_link: [(&str, &str, Getter); 4] = [
-        ("dcache_replication_copies_in_sync", "Copies in sync of partitions served here, by node.", |l| {
-            l.in_sync.into()
+        (
+            "dcache_replication_copies_in_sync",
+            "In-sync replicas of the partitions that this node serves, by replica node.",
+            |l| l.in_sync.into(),
+        ),
+        ("dcache_replication_copies_building", "Replicas of this node's partitions that are still being built.", |l| {
+            l.building.into()
         }),
-        ("dcache_replication_copies_building", "Copies being built of partitions served here.", |l| l.building.into()),
-        ("dcache_replication_lag_entries", "Entries that copies in sync have not acknowledged.", |l| l.entries as f64),
-        ("dcache_replication_lag_seconds", "Age of the oldest of them.", |l| l.lag_ms as f64 / 1000.0),
+        (
+            "dcache_replication_lag_entries",
+            "Replication log entries that in-sync replicas have not acknowledged.",
+            |l| l.entries as f64,
+        ),
+        ("dcache_replication_lag_seconds", "Age of the oldest unacknowledged replication log entry.", |l| {
+            l.lag_ms as f64 / 1000.0
+        }),
     ];
     for (name, help, value_of) in of_link {
         let metric = metrics.begin(name, Gauge, help);
@@ -323,13 +350,38 @@ fn replication_metrics(metrics: &mut Metrics, stats: &ReplicationStats) {
         }
     }
     let others = [
-        ("dcache_replication_log_bytes", Gauge, "Log kept for copies.", stats.log_bytes),
-        ("dcache_replication_taken_over_total", Counter, "Partitions taken over.", stats.taken_over),
-        ("dcache_replication_discarded_total", Counter, "Entries only this node had, discarded.", stats.discarded),
-        ("dcache_replication_compared_total", Counter, "Copies from disk that got only what differed.", stats.compared),
-        ("dcache_replication_copied_total", Counter, "Copies that got everything.", stats.copied),
-        ("dcache_replication_sync_bytes_total", Counter, "Bytes sent to build copies here.", stats.sync_bytes),
-        ("dcache_replication_overflowed_total", Counter, "Messages sent again for lack of room.", stats.overflowed),
+        ("dcache_replication_log_bytes", Gauge, "Size of the replication log.", stats.log_bytes),
+        (
+            "dcache_replication_taken_over_total",
+            Counter,
+            "Partitions for which this node was promoted to primary.",
+            stats.taken_over,
+        ),
+        (
+            "dcache_replication_discarded_total",
+            Counter,
+            "Unreplicated entries discarded after another node was promoted.",
+            stats.discarded,
+        ),
+        (
+            "dcache_replication_compared_total",
+            Counter,
+            "Replicas loaded from disk that needed only a differential sync.",
+            stats.compared,
+        ),
+        ("dcache_replication_copied_total", Counter, "Replicas that needed a full sync.", stats.copied),
+        (
+            "dcache_replication_sync_bytes_total",
+            Counter,
+            "Bytes transferred to sync the replicas on this node.",
+            stats.sync_bytes,
+        ),
+        (
+            "dcache_replication_overflowed_total",
+            Counter,
+            "Replication messages resent because the send queue was full.",
+            stats.overflowed,
+        ),
     ];
     others.into_iter().for_each(|(name, kind, help, value)| metrics.one(name, kind, help, value));
 }

@@ -71,7 +71,7 @@ impl OtlpExporter {
             metrics_to: OtlpDestination::new("metrics", endpoint.metrics),
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.context("making the runtime for OpenTelemetry")?;
+        let runtime = runtime.context("cannot create the OpenTelemetry runtime")?;
         threads::spawn_beside("otlp", move || {
             runtime.block_on(exporter.run(ending));
             // The receiver is gone if `finish` has timed out.
@@ -121,7 +121,7 @@ fn client(endpoint: &OtlpEndpoint) -> anyhow::Result<reqwest::Client> {
         let tls = tls.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
         builder = builder.tls_backend_preconfigured(tls);
     }
-    builder.build().context("making the HTTP client for OpenTelemetry")
+    builder.build().context("cannot create the OpenTelemetry HTTP client")
 }
 
 struct Exporter {
@@ -203,7 +203,7 @@ impl OtlpDestination {
         let failed = match post(http, &self.url, message).await {
             Ok(refused) => {
                 if std::mem::take(&mut self.has_failed) {
-                    tracing::info!(url, "the OpenTelemetry collector takes {what} again");
+                    tracing::info!(url, "the OpenTelemetry collector is accepting {what} again");
                 }
                 return Ok(refused);
             }
@@ -211,7 +211,7 @@ impl OtlpDestination {
         };
         let (why, failure) = failed;
         if !std::mem::replace(&mut self.has_failed, true) {
-            tracing::warn!(url, why, "the OpenTelemetry collector does not take {what}; clients are served as before");
+            tracing::warn!(url, why, "cannot export {what} to the OpenTelemetry collector; clients are not affected");
         }
         Err(failure)
     }
@@ -226,8 +226,10 @@ async fn post(http: &reqwest::Client, url: &Url, message: Vec<u8>) -> Result<u64
         status @ (StatusCode::TOO_MANY_REQUESTS
         | StatusCode::BAD_GATEWAY
         | StatusCode::SERVICE_UNAVAILABLE
-        | StatusCode::GATEWAY_TIMEOUT) => return Err((format!("it answers {status}"), SendFailure::Later)),
-        status => return Err((format!("it answers {status}"), SendFailure::Refused)),
+        | StatusCode::GATEWAY_TIMEOUT) => {
+            return Err((format!("the collector responded with {status}"), SendFailure::Later));
+        }
+        status => return Err((format!("the collector responded with {status}"), SendFailure::Refused)),
     }
     let mut response_body = Vec::new();
     while let Ok(Some(bytes)) = response.chunk().await {

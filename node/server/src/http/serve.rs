@@ -41,7 +41,7 @@ const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(50);
 pub async fn serve(listener: TcpListener, router: Router, cluster: Arc<Cluster>) {
     let mut open: BTreeMap<u64, OpenConnections> = BTreeMap::new();
     let uses = Arc::new(AtomicU64::new(0));
-    let mut refusals = sockets::Refusals::of("the control door");
+    let mut refusals = sockets::Refusals::of("the control API port");
     for number in 0.. {
         let (stream, remote) = loop {
             match listener.accept().await {
@@ -104,7 +104,7 @@ async fn carry(stream: TcpStream, router: Router, caller: Caller, uses: Connecti
             }
             Ok(Err(error)) => {
                 counts.failed.fetch_add(1, Relaxed);
-                tracing::debug!("TLS handshake at the control door: {error}");
+                tracing::debug!("TLS handshake failed on the control API port: {error}");
             }
             Err(_) => drop(counts.failed.fetch_add(1, Relaxed)),
         },

@@ -59,23 +59,24 @@ async fn token_make(
     subject.is(&user);
     let forbidden = |message: String, hint: String| Failure::new(ErrorCode::Forbidden, message).hint(hint);
     if !operator.may_have_tokens_of(&user) {
-        let message = format!("only an admin makes tokens for another user, and the role here is {}", operator.role);
-        return Err(forbidden(message, "leave the user out to make one for yourself".into()));
+        let message =
+            format!("creating a token for another user requires the admin role, but your role is {}", operator.role);
+        return Err(forbidden(message, "omit the user to create a token for yourself".into()));
     }
     if operator.is_by_token && operator.role != Role::Admin {
         // A stolen token must not be able to create its own successor.
         let hint = format!("log in with the password: --user {user} --password-file FILE");
-        return Err(forbidden("a token makes no further tokens, unless it is an admin's".into(), hint));
+        return Err(forbidden("only an admin's token can be used to create other tokens".into(), hint));
     }
     check_name(&request.name).map_err(Failure::invalid)?;
     let life = request.life_ms.unwrap_or(LIFE_MS);
     if !(1..=LIFE_MS_MAX).contains(&life) {
-        return Err(Failure::invalid("a token is good for at most 366 days".into()));
+        return Err(Failure::invalid("a token's lifetime must be greater than zero and at most 366 days".into()));
     }
     let account = find(&cluster.metadata().users, &user);
     let account = account.ok_or_else(|| Failure::new(ErrorCode::NotFound, format!("no user named {user:?}")))?;
     if account.rules.is_open || !account.rules.is_on {
-        let why = if account.rules.is_open { "has no password, and is let in without a token" } else { "is off" };
+        let why = if account.rules.is_open { "has no password, so no token is needed" } else { "is disabled" };
         let hint = if account.rules.is_open {
             format!("dcache user passwd {user}")
         } else {
@@ -109,8 +110,10 @@ async fn token_delete(
     let found = users.find_map(|(name, account)| {
         account.tokens.iter().find(|token| token.id == id).map(|token| status(name, token))
     });
-    let missing =
-        || Failure::new(ErrorCode::NotFound, format!("no token {id:?}")).hint("see them: dcache token list".into());
+    let missing = || {
+        Failure::new(ErrorCode::NotFound, format!("token {id:?} not found"))
+            .hint("list the tokens: dcache token list".into())
+    };
     let status = found.ok_or_else(missing)?;
     commit(&cluster, Command::DeleteToken { id }).await?;
     wrap("Token", status)

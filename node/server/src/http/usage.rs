@@ -43,7 +43,7 @@ impl UsageQuery {
     fn limit(&self) -> Result<usize, Failure> {
         match self.limit.unwrap_or(LIMIT) {
             limit @ 1..=LIMIT_MAX => Ok(limit),
-            limit => Err(Failure::invalid(format!("limit is 1 to {LIMIT_MAX}, not {limit}"))),
+            limit => Err(Failure::invalid(format!("invalid limit {limit}: must be from 1 to {LIMIT_MAX}"))),
         }
     }
 
@@ -54,7 +54,7 @@ impl UsageQuery {
             Some(name) if !metadata.namespaces.values().any(|spec| spec.name == *name) => {
                 let why = format!("no namespace named {name:?}");
                 let failure = Failure::new(dcache_protocol::control::ErrorCode::NotFound, why);
-                Err(failure.hint("see them all: dcache namespace list".into()))
+                Err(failure.hint("list the namespaces: dcache namespace list".into()))
             }
             _ => Ok(()),
         }
@@ -77,7 +77,7 @@ async fn groups(app: ClusterState, Query(query): Query<UsageQuery>) -> ApiResult
 
 async fn clients(app: ClusterState, Query(query): Query<UsageQuery>) -> ApiResult<Usage> {
     if query.namespace.is_some() {
-        return Err(Failure::invalid("clients are not told apart by namespace".into()));
+        return Err(Failure::invalid("clients cannot be filtered by namespace".into()));
     }
     respond(app, query, UsageBy::Clients).await
 }
@@ -88,7 +88,7 @@ async fn misses(State(cluster): ClusterState) -> ApiResult<Misses> {
 
 async fn errors(app: ClusterState, Query(query): Query<UsageQuery>) -> ApiResult<ClientErrors> {
     if query.namespace.is_some() {
-        return Err(Failure::invalid("errors are not told apart by namespace".into()));
+        return Err(Failure::invalid("errors cannot be filtered by namespace".into()));
     }
     wrap("Errors", app.client_errors(query.limit()?).await)
 }
@@ -128,7 +128,7 @@ struct TraceQuery {
 async fn trace(State(cluster): ClusterState, Query(query): Query<TraceQuery>) -> ApiResult<TracedRequests> {
     let TraceQuery { id, client, key, group, slower_us } = query;
     if [&client, &key, &group].into_iter().flatten().any(|word| word.len() > WORD_BYTES_MAX) {
-        return Err(Failure::invalid(format!("a client, key or group has at most {WORD_BYTES_MAX} bytes")));
+        return Err(Failure::invalid(format!("a client, key or group filter must be at most {WORD_BYTES_MAX} bytes")));
     }
     wrap("Trace", cluster.traced(id, TraceFilter { client, key, group, slower_us }).await)
 }

@@ -32,7 +32,7 @@ pub fn banner(config: &Config, me: &NodeRecord, cluster: &Cluster, memcached: Op
         me.addresses.peers,
         config.data_dir.display(),
     );
-    let memcached = memcached.map(|address| format!("\n  memcached {address}   clients of memcached's text protocol"));
+    let memcached = memcached.map(|address| format!("\n  memcached {address}   memcached text protocol clients"));
     let tls =
         config.tls.as_ref().map(|tls| format!("\n  tls       {}   certificate {}", tls.listeners, tls.cert.display()));
     let banner = banner + &memcached.unwrap_or_default() + &tls.unwrap_or_default();
@@ -49,28 +49,33 @@ pub fn banner(config: &Config, me: &NodeRecord, cluster: &Cluster, memcached: Op
         .filter(|address| !address.ip().is_loopback())
         .collect();
     if !config.insecure && !config.peers.ip().is_loopback() && cluster.shared.links.mode() != TlsMode::Required {
-        tracing::info!("nodes of other machines are let in once links are encrypted: dcache cluster secure");
+        tracing::info!(
+            "nodes on other machines cannot connect until peer connections are encrypted: dcache cluster secure"
+        );
     }
     let users = &cluster.metadata().users;
     let needs_login = find(users, DEFAULT_USER).is_some_and(|user| !(user.rules.is_open && user.rules.is_on));
     let is_member = identity.cluster_id.is_some() || !config.join.is_empty();
     match (open.is_empty(), config.insecure) {
-        (true, true) => tracing::info!("started with --insecure, though only this machine is served"),
-        (true, _) if needs_login || is_member => tracing::info!("only this machine is served"),
-        (true, _) => tracing::info!("only this machine is served and no login is needed"),
-        (false, true) if needs_login => tracing::warn!("INSECURE: nodes need no login at {open:?}"),
+        (true, true) => tracing::info!("started with --insecure, but listening on loopback addresses only"),
+        (true, _) if needs_login || is_member => tracing::info!("listening on loopback addresses only"),
+        (true, _) => tracing::info!("listening on loopback addresses only; no login is required"),
+        (false, true) if needs_login => {
+            tracing::warn!("INSECURE: peers are not required to authenticate; listening on {open:?}")
+        }
         (false, true) if is_member => {
             tracing::warn!(
-                "INSECURE: reachable from the network, without a login unless there is a password: {open:?}"
+                "INSECURE: reachable from the network, and no login is required unless the cluster has a \
+                     password: {open:?}"
             );
         }
         (false, true) => {
-            let lacks = if config.tls.is_some() { "a login" } else { "encryption or login" };
+            let lacks = if config.tls.is_some() { "authentication" } else { "encryption or authentication" };
             tracing::warn!("INSECURE: reachable from the network without {lacks}: {open:?}");
         }
-        (false, false) if needs_login => tracing::info!("clients and operators log in"),
+        (false, false) if needs_login => tracing::info!("clients and operators must log in"),
         (false, false) => {
-            tracing::info!("other machines are served once there is a password: dcache user passwd default")
+            tracing::info!("remote clients are rejected until a password is set: dcache user passwd default")
         }
     }
 }

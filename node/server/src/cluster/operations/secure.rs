@@ -49,15 +49,15 @@ impl Cluster {
         if !old.is_empty() {
             return Err(ApiError {
                 code: ErrorCode::Conflict,
-                message: format!("not every node knows encrypted links: {}", old.join(", ")),
+                message: format!("some nodes do not support encrypted peer connections: {}", old.join(", ")),
                 why: None,
-                hints: vec!["have them run a newer build first: dcache cluster upgrade start --to VERSION".into()],
+                hints: vec!["upgrade them first: dcache cluster upgrade start --to VERSION".into()],
             });
         }
         let is_done = metadata.links() == TlsMode::Required && request.to.is_none();
         let nodes: Vec<&NodeRecord> = metadata.nodes.values().filter(|_| !is_done).collect();
         let down = nodes.iter().filter(|node| node.state == NodeState::Down);
-        let warnings = down.map(|node| format!("{} is down: it is waited for", node.name)).collect();
+        let warnings = down.map(|node| format!("{} is down; the operation will wait for it", node.name)).collect();
         let mut names: Vec<String> = nodes.iter().map(|node| node.name.clone()).collect();
         names.cold_sort();
         Ok(Plan {
@@ -121,7 +121,7 @@ async fn next(cluster: &Arc<Cluster>, metadata: &Metadata, id: NodeId) -> Result
         return match (authority.links, &authority.renewal) {
             // The leader that created this CA is gone and nothing depends on the CA yet, so create a new one.
             (TlsMode::Off, _) | (_, Some(Renewal::Next { .. })) => make(cluster, id).map(Some),
-            _ => Err(format!("{} leads, and has lost its cluster key", cluster.me.read().name)),
+            _ => Err(format!("the leader, {}, has lost its cluster key", cluster.me.read().name)),
         };
     };
     if let (TlsMode::Required, Some(Renewal::Wanted)) = (authority.links, &authority.renewal) {
@@ -150,7 +150,7 @@ fn make(cluster: &Cluster, id: NodeId) -> Result<AuthorityChange, String> {
     let key = ClusterKey::random();
     let (root, sealed_key) = make_root(id, &key)?;
     // Save the key before proposing the CA. Otherwise a crash could leave a committed CA whose key no node has.
-    cluster.shared.links.take_key(key).map_err(|error| format!("cluster.key cannot be written: {error}"))?;
+    cluster.shared.links.take_key(key).map_err(|error| format!("cannot write cluster.key: {error}"))?;
     Ok(AuthorityChange::Make { root, sealed_key })
 }
 
@@ -172,7 +172,7 @@ async fn hand_over_key(
     let lacking: Vec<String> = join_all(calls).await.into_iter().flatten().collect();
     match lacking.is_empty() {
         true => cluster.follow_links(metadata),
-        false => Err(format!("no certificate yet: {}", lacking.join(", "))),
+        false => Err(format!("nodes without a certificate: {}", lacking.join(", "))),
     }
 }
 
@@ -188,8 +188,8 @@ async fn hand_over_to(cluster: &Cluster, node: NodeId, key: &ClusterKey, id: Nod
 /// Returns the reason that a node is not ready to require TLS, or `None` if it is ready.
 fn is_left(links: &LinkStats, authority: &Authority) -> Option<String> {
     match links {
-        links if links.mode != authority.links => Some("has not heard of it".into()),
-        links if links.plain > 0 => Some(format!("has {} plain links", links.plain)),
+        links if links.mode != authority.links => Some("has not applied the new TLS mode".into()),
+        links if links.plain > 0 => Some(format!("has {} unencrypted peer connections", links.plain)),
         _ => None,
     }
 }
@@ -202,7 +202,7 @@ async fn all_reports(
 ) -> Result<(), String> {
     let calls = metadata.nodes.values().map(|node| async move { (node, cluster.report_of(node).await) });
     let describe = |(node, report): (&NodeRecord, Result<NodeReport, String>)| {
-        let left = report.map_or_else(|_| Some("does not answer".into()), |report| left(&report.links));
+        let left = report.map_or_else(|_| Some("is not responding".into()), |report| left(&report.links));
         left.map(|left| format!("{} {left}", node.name))
     };
     let left: Vec<String> = join_all(calls).await.into_iter().filter_map(describe).collect();

@@ -35,11 +35,8 @@ impl Cluster {
         let old = metadata.nodes.values().filter(|node| node.level < SNAPSHOTS);
         let old: Vec<String> = old.map(|node| format!("{} runs {}", node.name, node.version)).collect();
         if !old.is_empty() {
-            let message = format!("not every node can write snapshots: {}", old.join(", "));
-            return Err(conflict(
-                message,
-                "have them run a newer build first: dcache cluster upgrade start --to VERSION",
-            ));
+            let message = format!("some nodes do not support snapshots: {}", old.join(", "));
+            return Err(conflict(message, "upgrade them first: dcache cluster upgrade start --to VERSION"));
         }
         let up = metadata.nodes.values().filter(|node| node.state == NodeState::Up);
         let tried = join_all(up.map(|node| self.probe_dir(node, &dir))).await;
@@ -49,7 +46,10 @@ impl Cluster {
         let directory = format!("{dir}/{name}");
         let is_taken = |of: &dcache_protocol::snapshot::Snapshot| of.dir == directory;
         if metadata.operations.values().any(|operation| operation.snapshot.as_ref().is_some_and(is_taken)) {
-            return Err(conflict(format!("{directory} was begun within this second"), "run the same again"));
+            return Err(conflict(
+                format!("snapshot {directory} was already started in this second"),
+                "run the command again",
+            ));
         }
         let bytes = self.partition_table().await.memory_bytes;
         let part = |number: u16| Move {
@@ -107,8 +107,8 @@ impl Cluster {
             },
         };
         tried.map_err(|error| {
-            let hint =
-                "every node writes its part there: make the folder on each of them, for the user that runs dcache";
+            let hint = "every node writes its own partitions: create the directory on each node, writable by the \
+                     user that runs dcache";
             let hints = if error.code == ErrorCode::Limit { Vec::new() } else { vec![hint.into()] };
             ApiError { message: format!("{}: {}", node.name, error.message), hints, ..error }
         })
@@ -128,10 +128,10 @@ impl Cluster {
             return;
         }
         match self.start_snapshot(SnapshotRequest { to, rate_bytes: None }).await {
-            Ok(status) => tracing::info!(operation = %status.id, "a snapshot of the schedule began"),
+            Ok(status) => tracing::info!(operation = %status.id, "scheduled snapshot started"),
             Err(error) => {
                 *not_before = now + AGAIN_AFTER;
-                tracing::error!("the schedule's snapshot cannot be made: {}", error.message);
+                tracing::error!("cannot start the scheduled snapshot: {}", error.message);
             }
         }
     }

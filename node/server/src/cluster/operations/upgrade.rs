@@ -60,8 +60,12 @@ impl Cluster {
         let is_restart = request.kind == OperationKind::Restart;
         let to = if is_restart { Some(String::new()) } else { request.to.clone().filter(|to| !to.is_empty()) };
         let Some(to) = to else {
-            let message = "an upgrade needs the version that nodes are to run".into();
-            return Err(failed(ErrorCode::Invalid, message, "say it: dcache cluster upgrade start --to VERSION"));
+            let message = "an upgrade requires a target version".into();
+            return Err(failed(
+                ErrorCode::Invalid,
+                message,
+                "specify the version: dcache cluster upgrade start --to VERSION",
+            ));
         };
         let leader = self.lead().leader;
         let is_named = |node: &&NodeRecord| request.nodes.is_empty() || request.nodes.contains(&node.name);
@@ -69,7 +73,7 @@ impl Cluster {
             return Err(failed(
                 ErrorCode::NotFound,
                 format!("no node named {name:?}"),
-                "see them all: dcache node list",
+                "list the nodes: dcache node list",
             ));
         }
         let is_wanted = |node: &&NodeRecord| if is_restart { is_named(node) } else { node.version != to };
@@ -77,17 +81,18 @@ impl Cluster {
         nodes.cold_sort_by_key(|node| (leader == Some(node.id), &node.name));
         let mut warnings: Vec<String> = Vec::new();
         for node in nodes.iter().filter(|node| node.state == NodeState::Down) {
-            warnings.push(format!("{} is down: it is waited for when its turn comes", node.name));
+            warnings.push(format!("{} is down; the operation will wait for it when its turn comes", node.name));
         }
         let alone = metadata.table.iter().filter(|partition| partition.in_sync.len() < 2).count();
         if alone > 0 {
             warnings.push(format!(
-                "{alone} partitions have one copy: nobody serves them while their node restarts, and it comes back empty"
+                "{alone} partitions have no in-sync replica: they will be unavailable while their node \
+                     restarts, and will come back empty"
             ));
         }
         for namespace in metadata.namespaces.values().filter(|namespace| namespace.replicas == Some(0)) {
             warnings.push(format!(
-                "namespace {} has no copies: what a node holds of it is lost when it restarts",
+                "namespace {} has no replicas: each node loses its keys in that namespace when it restarts",
                 namespace.name
             ));
         }
@@ -124,9 +129,9 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
         Some(node) => match phase(metadata, upgrade, node) {
             UpgradePhase::Done => OperationStep::EndNodeUpgrade(node.id),
             UpgradePhase::HandsOver => {
-                let held = Some(format!("{} hands over what it serves", node.name));
+                let held = Some(format!("{} is switching its partitions over", node.name));
                 if let Err(error) = cluster.failover(&node.name).await {
-                    tracing::debug!("the node whose turn it is does not hand over: {}", error.message);
+                    tracing::debug!("switchover of the current node failed: {}", error.message);
                 }
                 OperationStep::Held(held)
             }
@@ -142,14 +147,16 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
                         )
                         .await
                 {
-                    tracing::debug!("the node whose turn it is does not hear that it is to start again: {error}");
+                    tracing::debug!("cannot send the restart request to the current node: {error}");
                 }
-                OperationStep::Held(Some(format!("{} starts again", node.name)))
+                OperationStep::Held(Some(format!("{} is restarting", node.name)))
             }
             UpgradePhase::Restarts => {
-                OperationStep::Held(Some(format!("{} is to be started again with {}", node.name, upgrade.to)))
+                OperationStep::Held(Some(format!("{} must be restarted with version {}", node.name, upgrade.to)))
             }
-            UpgradePhase::ComesInSync => OperationStep::Held(Some(format!("the copies of {} come in sync", node.name))),
+            UpgradePhase::ComesInSync => {
+                OperationStep::Held(Some(format!("the replicas on {} are syncing", node.name)))
+            }
         },
     };
     if matches!(&step, OperationStep::Held(held) if *held == operation.held) {

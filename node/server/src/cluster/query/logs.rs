@@ -18,8 +18,8 @@ pub(crate) fn change_filter(change: Option<LogFilterChange>) -> Response {
         }
         let LogFilter { filter, .. } = filter::in_force();
         match change.filter {
-            Some(_) => tracing::info!(filter, "the log takes other lines for {lasts:?}"),
-            None => tracing::info!(filter, "the log is as it was at the start again"),
+            Some(_) => tracing::info!(filter, "log filter changed for {lasts:?}"),
+            None => tracing::info!(filter, "log filter reset to its startup value"),
         }
     }
     Response::LogFilter(filter::in_force())

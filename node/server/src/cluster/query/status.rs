@@ -136,7 +136,7 @@ impl Cluster {
         match self.call(node.id, &Call::Report, self.status_timeout(node)).await {
             // Check the id, because a different node may have this address by now.
             Ok(Response::Report(report)) if report.id == node.id => Ok(*report),
-            Ok(_) => Err("another node answers at its address".into()),
+            Ok(_) => Err("a different node responded at its address".into()),
             Err(error) => Err(error.to_string()),
         }
     }
@@ -233,7 +233,7 @@ impl Cluster {
             code: ErrorCode::NotFound,
             message: format!("no namespace named {name:?}"),
             why: None,
-            hints: vec!["see them all: dcache namespace list".into()],
+            hints: vec!["list the namespaces: dcache namespace list".into()],
         })
     }
 

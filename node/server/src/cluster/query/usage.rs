@@ -70,7 +70,7 @@ impl Cluster {
                 code: ErrorCode::NotFound,
                 message: format!("no node named {name:?}"),
                 why: None,
-                hints: vec!["see them all: dcache node list".into()],
+                hints: vec!["list the nodes: dcache node list".into()],
             });
         }
         Ok(self.query_nodes(is_requested, call, extract).await)

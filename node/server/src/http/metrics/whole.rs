@@ -13,13 +13,13 @@ pub fn cluster_metrics(metrics: &mut Metrics, status: &ClusterStatus) {
         Health::Degraded => 1,
         Health::Critical => 2,
     };
-    let help = "Of the cluster: 0 healthy, 1 degraded, 2 critical. Its leader alone tells it.";
+    let help = "Cluster health: 0 healthy, 1 degraded, 2 critical. Exported only by the leader.";
     metrics.one("dcache_health", MetricKind::Gauge, help, health);
 
     let metric = metrics.begin(
         "dcache_finding",
         MetricKind::Gauge,
-        "What dcache doctor says of the cluster: how often a check finds something. By its leader.",
+        "Number of health findings, by check and severity. Exported only by the leader.",
     );
     let mut findings: BTreeMap<(&str, &str), u64> = BTreeMap::new();
     for finding in &status.findings {
@@ -34,8 +34,11 @@ pub fn cluster_metrics(metrics: &mut Metrics, status: &ClusterStatus) {
         metric.add(&[("check", check), ("level", level)], count);
     }
 
-    let metric =
-        metrics.begin("dcache_nodes", MetricKind::Gauge, "Nodes of the cluster by whether they answer. By its leader.");
+    let metric = metrics.begin(
+        "dcache_nodes",
+        MetricKind::Gauge,
+        "Nodes in the cluster, by state. Exported only by the leader.",
+    );
     let up = status.nodes.iter().filter(|node| NodeStatus::serves(node)).count();
     metric.add(&[("state", "up")], up);
     metric.add(&[("state", "down")], status.nodes.len() - up);
@@ -43,7 +46,7 @@ pub fn cluster_metrics(metrics: &mut Metrics, status: &ClusterStatus) {
     let metric = metrics.begin(
         "dcache_partitions",
         MetricKind::Gauge,
-        "Partitions: all, those served, those with all copies in sync, those on their way. By the leader.",
+        "Partitions by state: all, served, fully in sync, or moving. Exported only by the leader.",
     );
     let states = [
         ("all", status.partitions),
