@@ -1,5 +1,7 @@
-//! Runs `COUNT` requests of a kind through one session of a node, and nothing else: for a profiler that counts instructions, which
-//! hardly vary where times do. `tests/bench/instructions` calls it.
+//! Instruction-count benchmark: runs `COUNT` requests of one kind through a single session.
+//!
+//! The program does nothing else, so that a profiler can count its instructions, which vary far less than timings do.
+//! `tests/bench/instructions` runs it.
 
 use dcache_cluster::metadata::Metadata;
 use dcache_core::{Clock, Config, ListenerKind, Node, Session};
@@ -24,7 +26,7 @@ fn request(args: &[&str]) -> String {
     format!("*{}\r\n{}", args.len(), args.collect::<String>())
 }
 
-/// Requests for all keys in batches, as a client sends them that does not wait for each reply; in no order that memory could foresee.
+/// Builds pipelined batches with one request for each key. The keys are scattered to defeat hardware prefetching.
 fn batches(made: impl Fn(u64) -> String) -> Vec<String> {
     let batch = |first: u64| (first..first + IN_A_BATCH).map(|number| made(number * 7919 % KEYS)).collect();
     (0..KEYS).step_by(IN_A_BATCH as usize).map(batch).collect()

@@ -1,24 +1,26 @@
-//! One request, several nodes: who is asked what, and how their answers become one reply.
+//! Request fan-out: splits a request across nodes and merges their replies into one.
 //!
-//! A plain client at the gateway door sees one standalone node. When a request's keys live elsewhere, a [`Fanout`] says what
-//! to send where; the connection sends the parts, collects the answers and calls [`Fanout::finish`]. What this node owns of
-//! the request has run by then: a piece that stays here is served exactly like a piece that came from a peer.
+//! A client on the gateway port sees a single standalone server. If other nodes own some of a request's keys, a
+//! [`Fanout`] describes what to send to each of them. The connection sends the sub-requests, collects the replies and
+//! calls [`Fanout::finish`]. The local fragment of the request has already run by then, through the same code path as a
+//! request forwarded by a peer.
 //!
 //! ```text
-//! MGET a b c d ─┬─ a c ─► here, at once          ─┐
-//!               ├─ b   ─► part 0 ─► node n2 ───── ├─► in the order of the keys ─► *4 …
-//!               └─ d   ─► part 1 ─► node n3 ───── ┘
+//! MGET a b c d ─┬─ a c ─► local, immediately        ─┐
+//!               ├─ b   ─► sub-request 0 ─► node n2 ──┼─► merged in key order ─► *4 …
+//!               └─ d   ─► sub-request 1 ─► node n3 ──┘
 //! ```
 //!
-//! A slot may change hands between the look at the view and the part's arrival: the receiver then says so and has run
-//! nothing. Such a part is planned anew, at once when this node has a newer view by then and a little later otherwise, until
-//! the retry window is over. So is what never reached a node whose copies another one may take over, and a read of which
-//! nobody knows whether it ran, and a plain `SET` of an eventual namespace. Any other write of which nobody knows that is never
-//! sent again, and the error says so.
+//! A slot can move between planning and the arrival of a sub-request. The receiver then reports that it is not the
+//! owner and runs nothing. The sub-request is planned again until the retry window ends: immediately if this node has a
+//! newer view by then, and after a short delay otherwise. If the partition has replicas, three more cases are retried:
+//! a sub-request whose node was unreachable, a read whose outcome is unknown, and a plain `SET` in an eventual
+//! namespace whose outcome is unknown. Any other write with an unknown outcome is never resent, and the client gets an
+//! error saying that it is unconfirmed.
 //!
-//! Split writes are not atomic over several nodes. `SCAN` walks the nodes in the order of their tags, with the tag in bits
-//! 40 to 51 of the cursor, so a cursor stays below 2^52, which every client's number type holds. Of a pinned database its owner alone
-//! is asked, with the owner's own cursors.
+//! A write that is split across nodes is not atomic. `SCAN` visits the nodes in tag order and stores the tag in bits 40
+//! to 51 of the cursor. Cursors therefore stay below 2^52 and fit every client's number type. A scan of a pinned
+//! database goes only to its owner and uses the owner's own cursors.
 
 mod apply_barrier;
 pub(crate) mod blocking;
@@ -75,120 +77,125 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pause before it is tried again without news about who owns what.
+/// Delay before a retry if this node has no newer view of slot ownership.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The line on a link of what scripts ask. Those below are clients'; with more clients than that, some wait for each other's scripts.
+/// The line (ordering channel on a peer connection) reserved for requests sent by scripts. Clients share the lower line
+/// numbers, so with more clients than lines, one client can be delayed by another's script.
 pub const SCRIPTS: u64 = (1 << 24) - 1;
 
-/// A request's id on a link has its line above this bit, and a number of its own below. Whoever answers hands it back.
+/// Bit position of the line number in a request ID on a peer connection. The lower bits hold a sequence number. The
+/// peer echoes the ID in its reply.
 pub const LINE_SHIFT: u32 = 40;
 
-/// A request under way at other nodes.
+/// A request in progress on other nodes.
 #[derive(Debug)]
 pub struct Fanout {
-    /// What to send where. What is this node's own already ran, but a part that is for this node itself, which did not serve it
-    /// at that moment: answer it with [`ForwardError::NotOwner`], after the delay. Leave them in place: a part that reached the
-    /// wrong node is planned anew from its request.
+    /// The sub-requests to send. The local fragments have already run.
+    ///
+    /// A sub-request addressed to this node is a local fragment that could not be served yet. The caller must complete
+    /// it with [`ForwardError::NotOwner`] after the delay. Do not remove entries: retries are planned from them.
     pub sub_requests: Vec<SubRequest>,
-    /// The caller must not advance the session again before this is finished.
+    /// Whether the caller must finish this fan-out before advancing the session again.
     pub barrier: bool,
-    /// The parts are to be sent so much later.
+    /// Delay before the sub-requests are sent.
     pub delay: Duration,
-    /// What the pieces that ran here wait for.
+    /// Commit waits of the fragments that ran locally.
     commit_waits: Vec<CommitWait>,
     plan: FanoutPlan,
     origin: Origin,
-    /// Until it is finished, the client's later requests know of it.
+    /// Registration that orders the client's later requests after this one until it finishes.
     underway: Option<InProgress>,
-    /// Where the reply goes when it is a part of another one.
+    /// Destination of the reply if it is part of a larger reply.
     kept: Option<PartialReply>,
-    /// How long it took at another node, as far as that says.
+    /// Time spent on the remote node, if that node reported it.
     served: ServedTimes,
-    /// Hears what comes of it.
+    /// The audit record to complete with the outcome.
     audited: Option<Box<AuditedRequest>>,
     /// Set if the client's request has a span.
     traced: Option<Box<TracedRequest>>,
 }
 
-/// What became of a finished fan-out.
+/// The result of [`Fanout::finish`].
 #[derive(Debug)]
 pub enum FanoutOutcome {
-    /// The reply is written; it waits for these, and the request is timed when it may go.
+    /// The reply has been written. It may be sent once the commit waits complete, and the held requests are timed at
+    /// that point.
     Done(Vec<CommitWait>, Vec<HeldRequest>),
-    /// Ownership changed meanwhile: carry this one out in its place.
+    /// Another round is needed, for example because slot ownership changed. Run this fan-out in place of the finished
+    /// one.
     Again(Fanout),
-    /// Nobody has anything yet: the client waits.
+    /// No node has data for the blocking command yet, so the client blocks.
     Wait(Blocked),
-    /// What came of it is not known, and the client's connection ends.
+    /// The outcome is unknown, and the client's connection must be closed.
     HangUp,
 }
 
-/// The client's request that a fan-out answers.
+/// Context of the client request that a fan-out serves.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Origin {
     pub command: &'static Command,
     pub worker: usize,
     pub database: u16,
     pub version: Version,
-    /// Its number.
+    /// The client ID.
     pub client: u64,
-    /// The number of its user, if that may not do everything.
+    /// The number of the client's user, or 0 if the user is unrestricted.
     pub user: u64,
     /// See [`DataHeader::host`].
     pub host: u64,
     /// See [`DataHeader::writer`].
     pub writer: u64,
-    /// The client wants no reply to this one.
+    /// Whether the client has suppressed the reply to this request.
     pub is_silent: bool,
-    /// Monotonic.
+    /// Start time on the monotonic clock.
     pub started: Duration,
-    /// How long the request was there before that.
+    /// Time the request was queued before `started`.
     pub queue: Duration,
-    /// Of the view it was planned under.
+    /// Epoch of the view that the request was planned with.
     pub epoch: Epoch,
-    /// Several nodes were asked, also if now it is one again.
+    /// Whether any earlier attempt was sent to more than one node.
     pub is_shared: bool,
-    /// The client speaks memcached's protocol.
+    /// Whether the client uses the memcached protocol.
     pub is_memcached: bool,
 }
 
 #[derive(Debug)]
 enum FanoutPlan {
-    /// The one part's answer is the reply.
+    /// A single sub-request whose reply is passed through to the client.
     Whole,
-    /// The request's keys in pieces, one a node.
+    /// A multi-key request, split into one fragment per node.
     Split { merge: Merge, fragments: Vec<Fragment> },
-    /// All nodes, each for all it has.
+    /// A request that every node runs on its own keys.
     Everywhere(everywhere::Everywhere),
     /// `SCAN` on one node.
     Cursor(scan::Page),
-    /// Other copies have so much of what the client wrote.
+    /// `WAIT`: polls until enough replicas have the client's writes.
     WaitForReplicas(replica_wait::AwaitedReplicas),
-    /// It is done; other nodes are told of it.
+    /// A request that has run locally and is being broadcast to other nodes.
     Broadcast(broadcast::BroadcastReply),
-    /// Marks of invalidated tags go to all nodes.
+    /// Invalidation records that are being sent to all nodes.
     Invalidate(Box<invalidate::InvalidationRounds>),
-    /// What watched keys hold.
+    /// Fetches the fingerprints of watched keys.
     Watched(WatchedKeys),
-    /// A script thread of this node answers.
+    /// A job for one of this node's script threads.
     Script(scripts::Running),
-    /// What was agreed on is to be acted on by all nodes.
+    /// Waits until all nodes have applied a committed metadata change.
     ApplyBarrier(apply_barrier::Spread),
-    /// Other nodes may know the script's text.
+    /// Asks the other nodes for the source of an unknown script.
     Search(scripts::ScriptSearch),
-    /// Answers of memcached's protocol, one behind the other.
+    /// Memcached replies, concatenated in key order.
     InOrder(in_order::InOrder),
-    /// Values are brought, and what a request makes of them is sent off.
+    /// Fetches the input values, runs the request locally and writes the result back.
     Fetched(Box<fetched::Fetched>),
-    /// Keys are tried for a client that waits for them.
+    /// Tries the keys of a blocking command, one owner at a time.
     Blocking(Box<blocking::BlockingAttempt>),
 }
 
-/// The keys of a split request that one node has.
+/// The keys of a split request that belong to one node.
 #[derive(Debug)]
 struct Fragment {
-    /// Their places among the request's keys, ascending.
+    /// Positions of these keys among the request's keys, in ascending order.
     places: Vec<usize>,
     reply: FragmentReply,
 }
@@ -196,12 +203,12 @@ struct Fragment {
 #[derive(Debug)]
 enum FragmentReply {
     Have(Vec<u8>),
-    /// That of the part with this index.
+    /// The reply will come from the sub-request with this index.
     OfSubRequest(usize),
 }
 
 impl Fragment {
-    /// Its keys' places and its reply, once there is one.
+    /// Returns the key positions and the reply, or `None` if the reply has not arrived.
     fn completed_reply(&self) -> Option<(&[usize], &[u8])> {
         match &self.reply {
             FragmentReply::Have(reply) => Some((&self.places, reply)),
@@ -210,7 +217,7 @@ impl Fragment {
     }
 }
 
-/// Where a piece goes.
+/// The node that runs a fragment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Destination {
     Local,
@@ -218,7 +225,7 @@ enum Destination {
 }
 
 impl Fanout {
-    /// Without parts, and later requests may go on meanwhile.
+    /// Creates a fan-out with no sub-requests and no barrier.
     fn new(origin: Origin, plan: FanoutPlan) -> Fanout {
         let (sub_requests, commit_waits) = (Vec::new(), Vec::new());
         Fanout {
@@ -236,19 +243,19 @@ impl Fanout {
         }
     }
 
-    /// The whole request, for another node.
+    /// Forwards the entire request to the node `to`.
     pub(crate) fn whole(origin: Origin, to: &ViewNode, args: Args<'_>) -> Fanout {
         let sub_requests = vec![origin.encoded_sub_request(to.id, args.encoded())];
         Fanout { sub_requests, ..Fanout::new(origin, FanoutPlan::Whole) }
             .may_take_long(origin.command.gateway == command::Gateway::Script)
     }
 
-    /// The same with words that are no client's.
+    /// Forwards an internally generated request to the node `to`.
     pub(crate) fn forward_args(origin: Origin, to: NodeId, args: &[&[u8]]) -> Fanout {
         Fanout { sub_requests: vec![origin.sub_request(to, args)], ..Fanout::new(origin, FanoutPlan::Whole) }
     }
 
-    /// Whether its parts may take as long as scripts do.
+    /// Extends the timeout of the sub-requests to that of a script if `may` is set.
     pub(crate) fn may_take_long(mut self, may: bool) -> Fanout {
         if may {
             self.sub_requests.iter_mut().for_each(|sub_request| sub_request.extra_timeout = scripts::EXTRA_TIMEOUT);
@@ -256,11 +263,11 @@ impl Fanout {
         self
     }
 
-    /// Has later requests of the client look at what this one is about before they go on.
+    /// Registers this fan-out in `order`, so that the client's later requests can check for conflicts with it.
     pub(crate) fn followed(self, order: &Option<Arc<RequestOrder>>) -> Fanout {
         let is_read = self.origin.command.is_read();
         let place = match (&self.plan, self.sub_requests.first()) {
-            // Messages reach their subscribers when they do.
+            // Pub/sub delivery is asynchronous, so later requests need not be ordered after it.
             (FanoutPlan::Broadcast(_), _) => return self,
             (FanoutPlan::Invalidate(_), _) => OrderedTarget::AllNodes,
             (FanoutPlan::Script(running), _) => match running.job.slots[..] {
@@ -275,27 +282,28 @@ impl Fanout {
         Fanout { underway: order.as_ref().map(|order| order.begin(place, is_read)), ..self }
     }
 
-    /// The client whose request this is, as far as it is to be told apart on a link.
+    /// Returns the line that this client's requests use on a peer connection.
     pub fn client(&self) -> u64 {
         self.origin.client % SCRIPTS
     }
 
-    /// Has its reply kept for the session, which the client is not to be answered before.
+    /// Stores the reply in `kept` for the session instead of sending it to the client, and makes this fan-out a
+    /// barrier.
     pub(crate) fn keeping(self, kept: &PartialReply) -> Fanout {
         Fanout { kept: Some(Arc::clone(kept)), barrier: true, ..self }
     }
 
-    /// Has the audit log told what came of it.
+    /// Attaches an audit record, which is completed with the outcome.
     pub(crate) fn audit(&mut self, request: AuditedRequest) {
         self.audited = Some(Box::new(request));
     }
 
-    /// Has a span told of once it is answered.
+    /// Attaches a trace span, which ends once the request has been answered.
     pub(crate) fn trace(&mut self, request: Box<TracedRequest>) {
         self.traced = Some(request);
     }
 
-    /// Turns the parts' answers, in their order, into the client's reply, appended to `out`.
+    /// Combines `replies`, one per sub-request and in the same order, into the client's reply and appends it to `out`.
     pub fn finish(
         mut self,
         node: &Node,
@@ -369,8 +377,8 @@ impl Fanout {
                 stats.forward_errors.add(errors);
                 out.truncate(start);
                 if origin.database & PINNED != 0 && matches!(error, WireError::NotConfirmed { .. }) {
-                    // Whoever works on a pinned database takes it for one server, and knows what to do when that goes; an error reply
-                    // ends its work.
+                    // Clients of a pinned database treat it as a single server. They can recover from a lost
+                    // connection, but an error reply would abort their work.
                     return FanoutOutcome::HangUp;
                 }
                 match origin.is_memcached {
@@ -391,7 +399,8 @@ impl Fanout {
         done(node, origin, stages, start, out, &mut commit_waits, traced.take())
     }
 
-    /// Who keeps copies here of what other nodes have written for this client is told before the client is answered.
+    /// Invalidates local tracking clients' cached copies of the keys that this request wrote on other nodes. Runs
+    /// before the writer gets its reply.
     #[cold]
     fn invalidate_tracked_keys(&self, node: &Node, replies: &[Result<Vec<u8>, ForwardError>]) {
         for (sub_request, reply) in self.sub_requests.iter().zip(replies) {
@@ -413,7 +422,7 @@ impl Fanout {
         }
     }
 
-    /// The client's request for the sample. Of one in parts the first one's key is known.
+    /// Builds a sample of the request. A split request is attributed to the first key of its first sub-request.
     #[cold]
     fn sampled(&self, node: &Node, weight: u32) -> SampledRequest {
         let mut parser = Parser::new(Limits::default());
@@ -427,7 +436,7 @@ impl Fanout {
         node.sampled(&node.view(), weight, key, self.origin.client, bytes_in)
     }
 
-    /// The same for a client that may wait.
+    /// Like `settle`, but for a blocking command.
     fn settle_blocking(
         self,
         node: &Node,
@@ -445,7 +454,7 @@ impl Fanout {
         trying.settle(node, origin, reply, |error| completed.explain(0, error), out, commit_waits)
     }
 
-    /// Writes the reply, or answers what must be asked again.
+    /// Writes the reply, or returns the fan-out for the next attempt.
     fn settle(
         self,
         node: &Node,
@@ -481,7 +490,7 @@ impl Fanout {
     }
 }
 
-/// The reply to a client's request is written, from `start` on: counts it, unless the client does not want it.
+/// Records statistics for the reply at `out[start..]`, and discards the reply if the client has suppressed it.
 fn done(
     node: &Node,
     origin: Origin,
@@ -519,13 +528,13 @@ fn done(
     )
 }
 
-/// Has a reply wait for all that its pieces do: one of them may wait for this, another for that, but it is one reply.
+/// Widens the commit wait of each fragment to cover the whole reply, which can be sent only when all of them complete.
 fn wait_for_all(reply: Range<usize>, fragments: Vec<CommitWait>, commit_waits: &mut Vec<CommitWait>) {
     commit_waits.extend(fragments.into_iter().map(|wait| CommitWait { start: reply.start, end: reply.end, ..wait }));
 }
 
 impl Origin {
-    /// None: it has left, or is not known.
+    /// Returns the client, or `None` if it has disconnected or is unknown.
     pub(crate) fn client(&self, node: &Node) -> Option<Arc<Client>> {
         node.clients().find(self.client)
     }
@@ -541,12 +550,14 @@ impl Origin {
         SubRequest { user, host, writer, ..SubRequest::new(to, database, resp, request) }
     }
 
-    /// Of all that a node serves: for one that knows as well as this view what that is.
+    /// Builds a sub-request that covers all of a node's slots. The receiver runs it only if its view is at least as new
+    /// as `view`.
     fn slot_sub_request(&self, view: &View, to: NodeId, args: &[&[u8]]) -> SubRequest {
         SubRequest { epoch: view.epoch_named(), ..self.sub_request(to, args) }
     }
 
-    /// Of a piece, wherever it runs: its user is named where more than its keys depends on the user's rights.
+    /// Returns the header for a local or remote fragment. It names the user only if permissions affect more than access
+    /// to the request's keys.
     fn header(&self) -> DataHeader {
         let command::Command { gateway, internal_flags: invalidations, .. } = self.command;
         let is_of_keys = !matches!(gateway, command::Gateway::Script | command::Gateway::Everywhere(_));
@@ -560,7 +571,7 @@ impl Origin {
         }
     }
 
-    /// Runs a piece on this node, which owns its keys.
+    /// Runs a fragment on this node, which owns its keys.
     fn run_here(
         &self,
         node: &Node,
@@ -579,20 +590,20 @@ impl Origin {
 }
 
 impl Fanout {
-    /// A part asked again must not be overtaken by the same client's later requests for the same key.
+    /// Makes a retry a barrier, so that the client's later requests for the same key cannot overtake it.
     fn with_barrier(self, delay: Duration) -> Fanout {
         Fanout { barrier: true, delay, ..self }
     }
 }
 
-/// The arguments of a request this node encoded itself.
+/// Parses a request that this node encoded itself, and returns its arguments.
 fn own_request<'a>(parser: &'a mut Parser, request: &'a [u8]) -> Args<'a> {
     let progress = parser.parse(request);
     assert!(matches!(progress, Ok(Progress::Request { .. })), "a request this node encoded is whole and valid");
     parser.args(request)
 }
 
-/// What an error says, without its code word.
+/// Returns the error message without its leading error code.
 fn brief(error: &WireError) -> String {
     let text = error.to_string();
     text.split_once(' ').map_or(text.clone(), |(_, rest)| rest.into())

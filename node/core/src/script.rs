@@ -1,18 +1,21 @@
-//! Scripts: `EVAL` and its kin. What all threads share of them: jobs, limits, the scripts that are known by their sums.
+//! Lua scripting (`EVAL`, `FCALL` and related commands): the jobs, limits and script cache that all threads share.
 //!
 //! ```text
-//! session, link ─ EVAL ─► Job ─► queue: its slots' turns ─► a script thread's Machine ─► Answer ─► wakes the connection
+//! session or link ─ EVAL ─► Job ─► per-slot queues ─► a script thread's Machine ─► reply ─► wakes the connection
 //! ```
 //!
-//! A script may take long, so script threads run them ([`Machine::run_next`]), each with its own Lua state. While a script has a slot,
-//! nothing else runs there: see [`queue`]. Everything else goes on. Only a script that has been short time and again, and whose text bounds
-//! its time ([`loop_free`]), is run by the worker that has its request, if its slots are free ([`Machine::run_here`]).
+//! Scripts can run for a long time, so they run on dedicated script threads ([`Machine::run_next`]), each with its own
+//! Lua state. While a script holds a slot, nothing else runs on that slot (see [`queue`]); other slots are unaffected.
+//! As a fast path, the worker that received a script runs it directly ([`Machine::run_here`]) if its slots are free, it
+//! has repeatedly finished quickly, and its source bounds its running time ([`loop_free`]).
 //!
-//! What a script does it does by the ordinary commands, so copies, events and limits of memory hold as for those. Once it has run longer
-//! than the *busy limit*, whoever waits for its slots is answered `-BUSY`; `SCRIPT KILL` ends one that has written nothing. At the *time
-//! limit* any script ends. Core reads no clock by itself: [`Scripts::sweep`] is told the time, every few milliseconds.
+//! Scripts act through ordinary commands, so replication, events and memory limits apply as usual. Once a script
+//! exceeds the *busy limit*, requests that wait for its slots get `-BUSY`. `SCRIPT KILL` aborts a script that has not
+//! written anything, and any script is aborted at the *time limit*. This crate never reads a clock itself: the caller
+//! passes the time to [`Scripts::sweep`] every few milliseconds.
 //!
-//! Not here: Lua ([`machine`]), its libraries, and what other nodes know (`gateway/scripts.rs`).
+//! The Lua runtime is in [`machine`] and its libraries are in [`lualib`]. `gateway/scripts.rs` finds scripts that only
+//! other nodes have cached.
 
 pub(crate) mod cache;
 pub(crate) mod change;
@@ -45,20 +48,23 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// Threads that a node keeps for scripts; most of them sleep for ever. So many scripts may run long at once.
+/// Number of script threads per node, which limits how many long scripts can run concurrently. Most of the threads are
+/// usually asleep.
 pub const THREADS_MAX: usize = 16;
 
-/// A script that runs this long counts as long: another thread goes on with what waits, and it may be killed.
+/// Running time after which a script counts as long-running. Another thread then takes over the queue, and the script
+/// can be killed.
 const LONG: Duration = Duration::from_millis(20);
 
-/// To wake a client's thread costs about as much as a short script: so many answers, of so long a time, are told together.
+/// Limits on the size and age of a batch of client wake-ups. They are batched because waking a client's thread costs
+/// about as much as a short script.
 const WAKES_GATHERED_MAX: usize = 256;
 const WAKES_GATHERED_FOR: Duration = Duration::from_micros(500);
 
-/// How long another node's request waits for a slot that a script has, before that node is told to ask again.
+/// Maximum time that a forwarded request waits for a slot held by a script before its sender is asked to retry.
 const PEER_WAITS: Duration = Duration::from_secs(1);
 
-/// The usual busy limit, and the usual time limit.
+/// Default busy limit. `TIME_MAX_MS` is the default time limit.
 const BUSY_MS: u64 = 5000;
 const TIME_MAX_MS: u64 = 30_000;
 
@@ -66,36 +72,37 @@ pub(crate) const BUSY: &str = "BUSY Redis is busy running a script. You can only
 pub(crate) const BUSY_WITH_FUNCTION: &str =
     "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
 
-/// What is said to those whom a long script keeps waiting.
+/// Returns the `BUSY` error for requests that are blocked by `job`.
 fn busy_with(job: &Job) -> &'static str {
     if job.function().is_some() { BUSY_WITH_FUNCTION } else { BUSY }
 }
 
+/// The scripting state that all workers and script threads of a node share.
 #[derive(Debug)]
 pub struct Scripts {
     pub(crate) queue: ScriptQueue,
     pub(crate) cache: Mutex<Cache>,
-    /// The cache's.
+    /// The cache's flush counter, readable without locking the cache.
     flushes: Arc<AtomicU64>,
-    /// What each thread runs, and behind those each worker.
+    /// The job running on each script thread, followed by the job running on each worker.
     running: Box<[Mutex<Option<Arc<Job>>>]>,
     completed: Box<[Mutex<CompletedJobs>]>,
-    /// What scripts ask of other nodes, and nobody has sent yet.
+    /// Requests from scripts to other nodes that have not been sent yet.
     calls: Mutex<Vec<Arc<RemoteCall>>>,
     wake: WakeCell,
     proposals: change::PendingProposals,
     pub(crate) repeats: repeats::Repeats,
     busy_ms: AtomicU64,
     time_max_ms: AtomicU64,
-    /// Bytes of all Lua states.
+    /// Memory used by each Lua state, in bytes.
     pub(crate) memory_bytes: Box<[AtomicU64]>,
 }
 
-/// Jobs of one thread that are answered, whose clients are woken together.
+/// One thread's finished jobs, whose clients are woken in a batch.
 #[derive(Debug, Default)]
 struct CompletedJobs {
     jobs: Vec<Arc<Job>>,
-    /// Since when the first of them waits.
+    /// Time at which the first job was added.
     since: Duration,
 }
 
@@ -108,19 +115,20 @@ impl std::fmt::Debug for WakeCell {
     }
 }
 
-/// What came of asking for scripts to be killed.
+/// The outcome of `SCRIPT KILL` or `FUNCTION KILL`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Killed {
     Yes,
-    /// All that run have written.
+    /// Every long-running script has already written.
     Unkillable,
-    /// Those that could be are of the other kind. The reply's text.
+    /// The killable scripts need the other kill command (`SCRIPT` or `FUNCTION`). Holds the error message.
     Other(&'static str),
     NoneRuns,
 }
 
 impl Scripts {
-    /// `workers` counts the script threads, too, which are the last ones there and the first ones here.
+    /// Creates the state. `workers` includes the script threads. They come last in the node's worker numbering, but
+    /// first in this type's arrays.
     pub(crate) fn new(workers: usize, threads: usize) -> Scripts {
         let cache = Cache::default();
         Scripts {
@@ -143,18 +151,19 @@ impl Scripts {
         self.calls.lock().extend(calls);
     }
 
-    /// What scripts ask of other nodes: to be sent now, each by itself.
+    /// Takes the pending requests from scripts to other nodes. The caller must send each one now, independently of the
+    /// others.
     pub fn take_calls(&self) -> Vec<Arc<RemoteCall>> {
         std::mem::take(&mut *self.calls.lock())
     }
 
-    /// How a sleeping script thread is woken.
+    /// Sets the callback that wakes a sleeping script thread.
     pub fn on_work(&self, wake: Wake) {
-        // Said once, when the threads start.
+        // Called once, when the threads start.
         let _ = self.wake.0.set(wake);
     }
 
-    /// Gives a job its turn in time. `wake` is called when it is answered.
+    /// Queues a job. `wake` is called when the job has settled.
     pub fn submit(&self, job: &Arc<Job>, wake: Wake) {
         job.set_wake(wake);
         if self.queue.is_used()
@@ -192,7 +201,7 @@ impl Scripts {
         }
     }
 
-    /// How long what runs has run at most, in milliseconds and rounded up; 0: nothing runs.
+    /// Returns the longest running time of any current job in milliseconds, rounded up, or 0 if no job is running.
     pub(crate) fn longest_run_ms(&self, now: Duration) -> u64 {
         if !self.queue.is_used() {
             return 0;
@@ -209,7 +218,7 @@ impl Scripts {
         self.running.iter().filter_map(|place| place.lock().clone()).collect()
     }
 
-    /// The client of a thread's job is woken, soon.
+    /// Adds a finished job to its thread's wake-up batch, and wakes the batch if it is full or old enough.
     pub(crate) fn note_completed(&self, thread: usize, job: Arc<Job>, now: Duration) {
         let Some(completed) = self.completed.get(thread) else { return job.wake() };
         let is_due = {
@@ -231,30 +240,31 @@ impl Scripts {
         jobs.iter().for_each(|job| job.wake());
     }
 
-    /// Wakes those whose thread is in the middle of something else that takes long. Every worker looks, since one may be, too.
+    /// Wakes the clients of finished jobs, in case their thread has moved on to a long job. Every worker calls this,
+    /// because any one worker may be busy too.
     pub(crate) fn wake_forgotten(&self) {
         if self.queue.is_used() {
             (0..THREADS_MAX).for_each(|thread| self.wake_completed(thread));
         }
     }
 
-    /// What is said of a slot that is a script's which has run longer than the busy limit.
+    /// Returns the `BUSY` error if `slot` is held by a script that has exceeded the busy limit.
     fn overdue(&self, slot: u16) -> Option<&'static str> {
         let busy = |job: &Arc<Job>| (job.is_overdue() && job.has_slot(slot)).then(|| busy_with(job));
         self.running.iter().find_map(|place| place.lock().as_ref().and_then(busy))
     }
 
-    /// What is said to those who would have to wait for all scripts.
+    /// Returns the `BUSY` error for a request that would have to wait for all scripts.
     pub(crate) fn busy_text(&self) -> &'static str {
         self.running().iter().find(|job| job.is_script()).map_or(BUSY, |job| busy_with(job))
     }
 
-    /// Whether there are scripts, or were a moment ago, or a change that they asked for is waited for.
+    /// Returns whether scripts are active or were recently, or whether a committed proposal is waiting to be applied.
     pub(crate) fn needs_upkeep(&self) -> bool {
         self.queue.is_used() || self.proposals.are_awaited()
     }
 
-    /// Looks at what runs and what waits.
+    /// Enforces the busy and time limits on running jobs, and fails queued jobs that cannot wait any longer.
     pub(crate) fn sweep(&self, now: Duration) {
         if !self.queue.is_used() {
             return;
@@ -278,7 +288,7 @@ impl Scripts {
                 None if job.is_of_peer() => JobState::Refused(WireError::NotServing),
                 None => continue,
             };
-            // One that begins at this moment is answered by who runs it.
+            // If the job has just started, the thread that runs it will reply.
             if job.withdraw() {
                 self.finish(&job);
                 job.reply.settle(state);
@@ -287,7 +297,7 @@ impl Scripts {
         }
     }
 
-    /// `SCRIPT KILL`, or `FUNCTION KILL`: ends the scripts that have run for a while and have written nothing.
+    /// Handles `SCRIPT KILL` or `FUNCTION KILL`: aborts long-running scripts that have not written anything.
     pub(crate) fn kill(&self, functions: bool, now: Duration) -> Killed {
         let is_long = |job: &Arc<Job>| job.is_script() && now.saturating_sub(job.began()) >= LONG;
         let long: Vec<Arc<Job>> = self.running().into_iter().filter(is_long).collect();
@@ -306,12 +316,14 @@ impl Scripts {
         killed
     }
 
-    /// The function that has run longest, if any runs.
+    /// Returns the longest-running function call, if any.
     pub(crate) fn running_function(&self) -> Option<Arc<Job>> {
         let functions = self.running().into_iter().filter(|job| job.function().is_some());
         functions.min_by_key(|job| job.began())
     }
 
+    /// Returns the running time after which a script causes `BUSY` errors, or `Duration::MAX` if that limit is
+    /// disabled.
     pub fn busy_limit(&self) -> Duration {
         match self.busy_ms.load(Relaxed) {
             0 => Duration::MAX,
@@ -319,6 +331,7 @@ impl Scripts {
         }
     }
 
+    /// Returns the running time after which a script is aborted.
     pub fn time_limit(&self) -> Duration {
         Duration::from_millis(self.time_max_ms.load(Relaxed))
     }
@@ -344,10 +357,12 @@ impl Scripts {
     }
 }
 
-/// A reply that a script thread made, and what it waits for.
+/// A reply produced by a script thread.
 #[derive(Debug, Default)]
 pub struct ScriptReply {
+    /// The encoded reply.
     pub bytes: Vec<u8>,
+    /// The commits that must complete before the reply is sent.
     pub commit_waits: Vec<CommitWait>,
 }
 

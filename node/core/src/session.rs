@@ -1,20 +1,22 @@
-//! One client: bytes in, bytes out.
+//! A client session: turns request bytes into reply bytes.
 //!
-//! [`Session::advance`] takes what the connection has read, runs every whole request in it in order, and encodes the replies
-//! straight behind one another into the caller's buffer. It never waits: what another node must answer is handed out as a
-//! [`Fanout`], and the connection goes on with the next request while it is under way, keeping the replies in order.
+//! [`Session::advance`] runs every complete request in the connection's input, in order, and appends the replies to the
+//! caller's buffer. It never blocks. A request for another node is returned as a [`Fanout`]; the connection continues
+//! with the next request while the fan-out is in progress, and keeps the replies in order.
 //!
 //! ```text
-//! bytes ─► batch: parse, resolve (row, arity) ─► route ─► here:  run, reply encoded in place
-//!                                                  └───► there: Step::Forward(fanout) … Fanout::finish(replies)
+//! bytes ─► batch: parse, resolve (command, arity) ─► route ─┬─► local:  run, reply encoded in place
+//!                                                           └─► remote: Step::Forward(fanout) … Fanout::finish(replies)
 //! ```
 //!
-//! Requests are read ahead ([`crate::session::batch`]) and then run one by one. The view is loaded and the wall clock read once for
-//! all of them. The monotonic clock is read once a [`Span`]: up to 16 successive requests of one command with one key share
-//! what they took evenly, since a look at the clock costs as much as a good part of such a request; any other request is
-//! timed by itself. The end of one span is the start of the next, and what reading ahead took counts for the first, unless that
-//! was done before ([`Session::read_early`]). A request that was
-//! there and could not run has waited since then, with all behind it; a reply that waits for copies is timed once it may go.
+//! Requests are parsed ahead ([`crate::session::batch`]) and then run one at a time. The view and the wall clock are
+//! read once per batch. The monotonic clock is read once per [`Span`], because a clock read costs a large fraction of a
+//! simple request. Up to 16 consecutive single-key requests with the same command share one span and split its time
+//! evenly; any other request is timed on its own.
+//!
+//! Each span starts where the previous one ended. Parsing time counts towards the first span, unless the input was
+//! parsed earlier ([`Session::read_early`]). If a request cannot run, it and all input behind it accumulate queue time.
+//! A reply that waits for replicas is timed when it is released.
 
 mod access;
 mod admin;
@@ -55,10 +57,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// Once this many reply bytes wait, [`Session::advance`] stops so that they can be written.
+/// Amount of buffered output at which [`Session::advance`] stops so that the caller can write it.
 pub const OUTPUT_BYTES_MAX: usize = 64 << 10;
 
-/// One connected client. Dropping it takes the client off the node's list.
+/// A connected client. Dropping the session unregisters the client from the node.
 #[derive(Debug)]
 pub struct Session {
     node: Arc<Node>,
@@ -67,64 +69,70 @@ pub struct Session {
     batch: Batch,
     state: ClientState,
     client: Arc<Client>,
-    /// Since when the next request finds its slot served by nobody.
+    /// Time at which the next request first found its slot unserved.
     paused_since: Option<Duration>,
     stalled: Option<Stalled>,
     reading: memcached::InputState,
-    /// Until when it sleeps (DEBUG SLEEP).
+    /// End of the current `DEBUG SLEEP`.
     sleeps_until: Option<Duration>,
-    /// The node itself asks, and may do everything.
+    /// Whether the session belongs to the node itself, which has all permissions.
     is_own: bool,
 }
 
-/// Requests that are there and cannot run yet.
+/// Input that has arrived but cannot run yet.
 #[derive(Clone, Copy, Debug)]
 struct Stalled {
     since: Duration,
     bytes: usize,
 }
 
-/// What one [`Session::advance`] did.
+/// The result of one call to [`Session::advance`].
 #[derive(Debug)]
 pub struct Advance {
-    /// Bytes of the input that are done with.
+    /// Number of input bytes consumed.
     pub consumed: usize,
+    /// The next action for the caller.
     pub step: Step,
-    /// What replies written by it wait for, in order; where they are is counted from the buffer's beginning.
+    /// Commit waits of the replies written by this call, in order. Their offsets are relative to the start of the
+    /// output buffer.
     pub commit_waits: Vec<CommitWait>,
-    /// The requests behind these replies, to be timed when the replies may go.
+    /// The requests whose replies wait for commits. They are timed when the replies are released.
     pub held: Vec<HeldRequest>,
 }
 
-/// What the session wants next.
+/// The action that the session needs from its caller.
 #[derive(Debug)]
 pub enum Step {
-    /// Every whole request ran; at least `wanted` more bytes complete the next one.
-    NeedInput { wanted: usize },
-    /// [`OUTPUT_BYTES_MAX`] reply bytes wait: write what you can and call again.
+    /// All complete requests have run, and more input is needed.
+    NeedInput {
+        /// Minimum number of additional bytes needed to complete the next request.
+        wanted: usize,
+    },
+    /// The output has reached [`OUTPUT_BYTES_MAX`]. Write as much as possible and call again.
     OutputFull,
-    /// The last request is other nodes' to answer; its reply comes after all replies so far and before all later ones.
+    /// The last request must be forwarded. Its reply belongs after all replies so far and before all later ones.
     Forward(Fanout),
-    /// There is nothing for the last request yet: its reply takes its place as one that is forwarded does, and no further request
-    /// of the client runs before.
+    /// The last request is blocked waiting for data. Its reply is ordered like a forwarded one, and no later request
+    /// may run until it completes.
     Wait(Blocked),
-    /// The next request's slot is changing hands, or this node has no lease at this moment: call again with the same input after [`PAUSE`].
+    /// The next request cannot run yet, for example because its slot is moving or this node has no lease. Call again
+    /// with the same input after [`PAUSE`].
     Pause,
-    /// The next request waits for scripts, or for answers to earlier ones: call again with the same input when the client is woken, or
-    /// when one of them is answered.
+    /// The next request is waiting for a script or for an earlier request. Call again with the same input when the
+    /// client is woken or an earlier request completes.
     BlockedByScript,
-    /// Write what is there, then close.
+    /// Write the pending output, then close the connection.
     Close,
-    /// Write what is there, then a file of all keys, then close.
+    /// Write the pending output, send a dump file of all keys, then close the connection.
     SendFile,
 }
 
-/// How long to wait after [`Step::Pause`].
+/// Delay before the next call after [`Step::Pause`].
 pub const PAUSE: Duration = Duration::from_millis(3);
 
 impl Session {
-    /// Registers a client. `worker` is the thread that will call [`Session::advance`]; `wake` is called when another client
-    /// kills this one.
+    /// Registers a client. `worker` is the thread that will call [`Session::advance`]. `wake` is called when the client
+    /// needs attention, for example because another client has killed it.
     pub fn new(
         node: &Arc<Node>,
         listener_kind: ListenerKind,
@@ -155,7 +163,7 @@ impl Session {
         }
     }
 
-    /// One for requests of the node itself, as a client of the gateway door that may do everything.
+    /// Creates a session for the node's own requests, which acts as a gateway client with all permissions.
     pub fn of_node(node: &Arc<Node>, worker: usize, wake: Wake) -> Session {
         let mut session =
             Session::new(node, ListenerKind::Gateway, worker, "control:0".into(), "control:0".into(), wake);
@@ -163,8 +171,8 @@ impl Session {
         session
     }
 
-    /// Reads the requests of the next [`Session::advance`], which must be given the same input. If that is a single one on a key, answers
-    /// what [`dcache_engine::Engine::prefetch`] takes for it.
+    /// Parses the input for the next [`Session::advance`], which must be given the same input. If it holds a single
+    /// request with a key, returns the slot and hash to pass to [`dcache_engine::Engine::prefetch`].
     #[inline]
     pub fn read_early(&mut self, node: &Node, input: &[u8]) -> Option<(u16, u64)> {
         if self.listener_kind == ListenerKind::Memcached {
@@ -173,8 +181,8 @@ impl Session {
         self.batch.read_early(node, self.state.database, input)
     }
 
-    /// Runs at most what `input` holds; consumes whole requests; stops at a forward. `input` begins at the first byte not
-    /// consumed yet.
+    /// Runs the complete requests in `input` until one cannot be answered immediately. `input` must start at the first
+    /// unconsumed byte.
     pub fn advance(&mut self, node: &Node, input: &[u8], out: &mut Vec<u8>) -> Advance {
         if self.listener_kind == ListenerKind::Memcached {
             return self.advance_memcached(node, input, out);
@@ -201,7 +209,7 @@ impl Session {
         let common = Common { node, view: &view, stats, sampler, bounds };
         let step = loop {
             if stalled.is_some_and(|stalled| consumed >= stalled.bytes) {
-                // What comes now was not there yet.
+                // The remaining input arrived after the stall, so it has no queue time.
                 span.end();
                 (stalled, span.queue) = (None, Duration::ZERO);
             }
@@ -258,7 +266,7 @@ impl Session {
                 defers_events: false,
             };
             if self.state.has_open_requests() && request.is_out_of_order(&self.state) {
-                // What it waits for may be behind it where it has a place already.
+                // Give up the ticket, because the earlier request may be queued behind it.
                 self.state.ticket = None;
                 consumed -= ahead.bytes();
                 self.batch.put_back();
@@ -282,7 +290,7 @@ impl Session {
             let reply_at = out.len();
             let executed = request.execute(&mut self.state, out, &mut commit_waits);
             if !matches!(executed, Executed::NotServing(_)) {
-                // Also when it goes elsewhere: what another request waits for later is none of this one's patience.
+                // Reset on forwarding too, so that a later request gets its own full timeout.
                 self.paused_since = None;
             }
             match executed {
@@ -358,14 +366,14 @@ impl Session {
         Advance { consumed, step, commit_waits, held }
     }
 
-    /// Whether [`Session::write_pushes`] has something to say.
+    /// Returns whether [`Session::write_pushes`] has anything to write.
     #[inline]
     pub fn has_pushes(&self, node: &Node) -> bool {
         self.client.pushes.is_waiting()
             || self.state.topology_pushes.is_some_and(|sent| sent != node.topology_pushes().count())
     }
 
-    /// Appends what the client asked to be told as it happens. `out` ends with a whole reply.
+    /// Appends the client's pending push messages. `out` must end at a reply boundary.
     pub fn write_pushes(&mut self, node: &Node, out: &mut Vec<u8>) {
         let written = out.len();
         if let Some(sent) = self.state.topology_pushes {
@@ -377,22 +385,24 @@ impl Session {
         node.stats().worker(self.worker).bytes_out.add((out.len() - written) as u64);
     }
 
-    /// Whether another client killed this one: close without waiting for input.
+    /// Returns whether another client has killed this one. If so, close the connection without waiting for input.
     pub fn is_killed(&self) -> bool {
         self.client.is_killed()
     }
 
-    /// Whether it runs nothing more: close once the client has read what it was answered.
+    /// Returns whether the session will run no more requests. If so, close the connection once the client has read its
+    /// replies.
     pub fn is_ending(&self) -> bool {
         self.client.is_ending()
     }
 
-    /// The next request will not run soon: what it waited for goes on without it.
+    /// Releases the session's ticket in the script queue. Call this if the next request will not run soon, so that
+    /// other jobs can proceed.
     pub fn let_go(&mut self) {
         self.state.ticket = None;
     }
 
-    /// The client's id, as `CLIENT ID` answers.
+    /// Returns the client's ID, as reported by `CLIENT ID`.
     pub fn id(&self) -> u64 {
         self.client.id
     }

@@ -1,4 +1,4 @@
-//! What the tests of this crate share.
+//! The crate's shared test fixture, and its tests of leases and stale-while-revalidate.
 
 pub(crate) mod fixture;
 mod grace;

@@ -1,10 +1,14 @@
-//! A change that was agreed on is answered when every node acts on it, so that whoever makes it finds it everywhere: a library of functions
-//! at the node of any key.
+//! Apply barrier: delays the reply to a committed metadata change until every node has applied it.
+//!
+//! The client can then rely on the change everywhere. For example, a function library that it has just loaded is
+//! available on the owner of any key.
 //!
 //! ```text
-//! asked     dcache.acts, the epoch
-//! answered  1: this node acts on it; 0: not yet, and it is asked again. A node that does not know the question is not waited for.
+//! request  dcache.acts EPOCH
+//! reply    1: applied; 0: not yet, so the node is polled again
 //! ```
+//!
+//! A node that does not recognize the command is not waited for.
 
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError};
 use crate::node::Node;
@@ -15,11 +19,11 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use std::time::Duration;
 
-/// Pauses before nodes are asked again; they grow from the first to the last.
+/// Initial polling delay. It doubles up to `AGAIN_AFTER_MAX`.
 const AGAIN_AFTER: Duration = Duration::from_millis(1);
 const AGAIN_AFTER_MAX: Duration = Duration::from_millis(50);
 
-/// A reply that waits for other nodes to act on what it says.
+/// A reply that is held until the other nodes have applied the change.
 #[derive(Debug)]
 pub(super) struct Spread {
     reply: Vec<u8>,
@@ -28,7 +32,7 @@ pub(super) struct Spread {
 }
 
 impl CompletedFanout<'_> {
-    /// This node acts on the change.
+    /// Starts polling the other nodes, once this node has applied the change. Returns `None` if no other node is up.
     pub(super) fn spread(&self, reply: Vec<u8>) -> Option<Fanout> {
         let until = self.node.now() + self.node.failure_timeout().apply();
         self.query_all(Spread { reply, until, again_after: AGAIN_AFTER }, Duration::ZERO)
@@ -63,7 +67,7 @@ impl CompletedFanout<'_> {
     }
 }
 
-/// The answer to [`PeerCommand::Acts`].
+/// Handles [`PeerCommand::Acts`].
 pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
     let epoch = args.get(1).and_then(dcache_keyspace::key::parse_cursor).ok_or(WireError::Syntax)?;
     Reply::new(out, version).integer(i64::from(node.epoch_in_force().0 >= epoch));

@@ -1,14 +1,18 @@
-//! A client that waits for keys of other nodes: they are tried one after the other, in the order of the client's keys, and each that
-//! has nothing keeps the client's place. What becomes of places is in [`crate::blocking`].
+//! Blocking commands on keys that other nodes own.
+//!
+//! The keys are tried in the order that the client gave. Each owner that has no data registers the client as a waiter;
+//! [`crate::blocking`] manages those registrations.
 //!
 //! ```text
-//! BLPOP a b c 0 ─► n2: a, else keep my place ─ nothing ─► here: b, the same ─ nothing ─► n3: c ─ nothing ─► the client waits
-//!    a node says that it is the client's turn, slots have other owners, or one could not be asked ─► all of it again
+//! BLPOP a b c 0 ─► n2: pop a, or register ─ empty ─► local: b ─ empty ─► n3: c ─ empty ─► the client blocks
 //! ```
 //!
-//! A request never stays on a link: each is answered at once. So what is taken is always for a client that was there a round trip
-//! before. Over several nodes the keys are not looked at in one moment: the first in the client's order that has something when it is
-//! asked wins.
+//! The sequence restarts if an owner signals that it is the client's turn, if slots move, or if an owner was
+//! unreachable.
+//!
+//! Owners always reply immediately, so a request never blocks on a peer connection. An element is therefore only popped
+//! for a client that was still connected one round trip earlier. Keys on different nodes are not checked atomically:
+//! the first key that has data when its owner is asked wins.
 
 use super::merge::{malformed, read_length};
 use super::{Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, SubRequest, wait_for_all};
@@ -33,36 +37,37 @@ use dcache_protocol::{NodeId, slot_in};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// What a node begins its answer with that has nothing. Behind it: for how many milliseconds the client wants to wait, -1 for ever;
-/// on a further line, if there is any, what to ask from now on.
+/// Prefix of the reply from a node that has no data. It is followed by the client's timeout in milliseconds, or -1 for
+/// no timeout. An optional second line holds the rewritten request to use for later attempts.
 const NOTHING: &[u8] = b"+dcache.waits ";
 
-/// Pieces in the order of the keys; with more of them, each node is asked once for all its keys.
+/// Maximum number of fragments that preserve key order. Beyond it, each remaining key joins an existing fragment of its
+/// owner, if there is one.
 const FRAGMENTS_MAX: usize = 64;
 
-/// When somebody could not be asked for a client that waits.
+/// Retry delay for a blocked client if one of the owners was unavailable.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// A request whose nodes are being asked.
+/// One pass over the owners of a blocking command's keys.
 #[derive(Debug)]
 pub(super) struct BlockingAttempt {
-    /// None for a client that must not wait.
+    /// `None` if the client must not block.
     blocked: Option<Blocked>,
     request: Vec<u8>,
-    /// Not answered yet; the first is the one under way.
+    /// Fragments that have no reply yet. The first one is in progress.
     fragments: VecDeque<WaitingFragment>,
-    /// XREAD and XREADGROUP: what streams had; all of it makes one reply.
+    /// Non-empty `XREAD` or `XREADGROUP` replies, which are merged into one.
     found: Vec<Vec<u8>>,
 }
 
 #[derive(Debug)]
 struct WaitingFragment {
-    /// None: here.
+    /// `None` for this node.
     owner: Option<NodeId>,
     request: Vec<u8>,
 }
 
-/// What comes next.
+/// The next step of a blocking command.
 #[derive(Debug)]
 pub(crate) enum NextAttempt {
     Forward(Fanout),
@@ -70,7 +75,7 @@ pub(crate) enum NextAttempt {
     Done,
 }
 
-/// Plans a client's request whose keys, or some of them, are elsewhere, and runs what is here until somebody else is to be asked.
+/// Plans a blocking command that has remote keys, and runs local fragments until it reaches a remote one.
 pub(crate) fn begin(
     node: &Node,
     view: &View,
@@ -93,10 +98,10 @@ pub(crate) fn begin(
     Ok(next)
 }
 
-/// Asks again for a client that waits.
+/// Retries the command of a blocked client.
 pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
     let origin = Origin { started: node.now(), queue: Duration::ZERO, ..blocked.origin };
-    // As part of the worker's batches, which a transaction waits for.
+    // Holding the worker's view counts as a batch, so transactions wait for this to finish.
     let view = node.view_of_worker(origin.worker);
     let request = blocked.request();
     let planned = with_request(&request, |command, args| {
@@ -140,14 +145,14 @@ fn finished(node: &Node, origin: Origin, mut out: Vec<u8>, mut commit_waits: Vec
     }
 }
 
-/// The client waits, and somebody is to be asked again soon.
+/// Parks the client and schedules a retry after `RETRY_AFTER`.
 fn later(node: &Node, mut blocked: Blocked) -> Blocked {
     blocked.retry_at = Some(node.now() + RETRY_AFTER);
     blocked.park();
     blocked
 }
 
-/// A request in pieces by whose keys are in it, in the order of the keys.
+/// Splits a request into fragments by key owner, preserving key order.
 fn fragments_of(
     view: &View,
     database: u16,
@@ -183,12 +188,13 @@ fn fragments_of(
     Ok(groups.into_iter().map(fragment).collect())
 }
 
-/// Whether a request reads streams: each key has an ID, and all that have something make one reply.
+/// Returns whether the command reads streams. Each of its keys has an ID, and all non-empty results are merged into one
+/// reply.
 fn reads_streams(command: &Command) -> bool {
     command.keys.iter().any(|spec| spec.find == Find::Streams)
 }
 
-/// A request for streams, with the IDs of a piece of it that says `$` no more.
+/// Returns a stream read request with its IDs replaced by those in `fragment`, where the owner has resolved `$`.
 fn with_ids_of(request: &[u8], fragment: &[u8]) -> Vec<u8> {
     let ids = with_request(fragment, |command, args| {
         let keys: Vec<usize> = key_indexes(command, args).collect();
@@ -212,7 +218,7 @@ fn with_ids_of(request: &[u8], fragment: &[u8]) -> Vec<u8> {
     rewritten.unwrap_or_else(|| request.to_vec())
 }
 
-/// Appends one reply of several to XREAD, each with some streams.
+/// Merges several `XREAD` replies into one and appends it to `out`.
 fn join_streams(found: &[Vec<u8>], version: Version, out: &mut Vec<u8>) -> Result<(), WireError> {
     let kind = if version == Version::Resp3 { b'%' } else { b'*' };
     let counted: Option<Vec<(usize, usize)>> = found.iter().map(|reply| read_length(reply, kind)).collect();
@@ -228,7 +234,7 @@ fn join_streams(found: &[Vec<u8>], version: Version, out: &mut Vec<u8>) -> Resul
     Ok(())
 }
 
-/// The same request of some of its keys alone.
+/// Returns the request's arguments, restricted to the keys at `indexes`.
 fn fragment_args(command: &'static Command, args: Args<'_>, indexes: &[usize]) -> Vec<Vec<u8>> {
     let counted = command.keys.iter().find(|spec| spec.find == Find::Count).map(|spec| usize::from(spec.first));
     let keys: Vec<usize> = key_indexes(command, args).collect();
@@ -244,7 +250,8 @@ fn fragment_args(command: &'static Command, args: Args<'_>, indexes: &[usize]) -
 }
 
 impl BlockingAttempt {
-    /// `commit_waits` are those of this request alone: what its pieces here wait for goes with it to other nodes.
+    /// Runs fragments until one finds data, one must be forwarded, or none remain. `commit_waits` must belong to this
+    /// request alone, because it moves into the fan-out.
     fn resume(
         mut self,
         node: &Node,
@@ -289,7 +296,7 @@ impl BlockingAttempt {
             });
             match ran.unwrap_or(Err(WireError::Syntax)) {
                 Ok(()) => {}
-                // What streams before this one gave is not taken back.
+                // Entries already read from earlier streams cannot be put back, so ignore the error.
                 Err(_) if !self.found.is_empty() => {
                     out.truncate(start);
                     self.fragments.pop_front();
@@ -318,22 +325,22 @@ impl BlockingAttempt {
 
     fn requester(&self, node: &Node) -> Requester {
         let config = node.config();
-        // With something to answer, the client does not wait.
+        // The client does not block if there is already data to return.
         let waits = self.blocked.as_ref().filter(|_| self.found.is_empty());
         Requester { node: config.id, incarnation: config.incarnation, token: waits.map_or(0, Blocked::token) }
     }
 
-    /// Whether an answer has something. Streams without BLOCK say by a null that they have not.
+    /// Returns whether `reply` carries a result. A stream read without `BLOCK` signals an empty result with a null.
     fn has_found(&self, origin: Origin, reply: &[u8]) -> bool {
         let is_null = || [&b"*-1"[..], b"_"].iter().any(|null| reply.starts_with(null));
         !(reply.starts_with(NOTHING) || reads_streams(origin.command) && is_null())
     }
 
-    /// Somebody has nothing.
+    /// Records that the current fragment's owner has no data.
     fn note_nothing(&mut self, node: &Node, at: Option<NodeId>, reply: &[u8]) {
         self.fragments.pop_front();
         if !reply.starts_with(NOTHING) {
-            // It does not want to wait.
+            // The request has no `BLOCK` option.
             return self.blocked = None;
         }
         let Some(blocked) = self.blocked.as_mut().filter(|_| self.found.is_empty()) else { return };
@@ -346,12 +353,12 @@ impl BlockingAttempt {
         }
         if !blocked.has_waited {
             let ms = parse_integer(&line[..end]).and_then(|ms| u64::try_from(ms).ok());
-            // From when that is heard: not before its time is over there.
+            // Measure from the arrival of the reply, so that the timeout never expires earlier here than on the owner.
             blocked.until = ms.and_then(|ms| node.now().checked_add(Duration::from_millis(ms)));
         }
     }
 
-    /// All were asked, and none has anything.
+    /// Blocks the client, or replies with a null if it must not block. Called when no owner has data.
     fn nothing(self, origin: Origin, out: &mut Vec<u8>) -> NextAttempt {
         match self.blocked {
             None => {
@@ -366,7 +373,8 @@ impl BlockingAttempt {
         }
     }
 
-    /// A node could not be asked, and certainly has run nothing.
+    /// Schedules a retry after an owner was unavailable and nothing was consumed. Fails with `why` if the client has
+    /// not blocked yet and the retry window has ended.
     fn not_now(self, node: &Node, origin: Origin, why: WireError) -> Result<NextAttempt, WireError> {
         match self.blocked {
             Some(blocked) if blocked.has_waited => Ok(NextAttempt::Wait(later(node, blocked))),
@@ -374,7 +382,7 @@ impl BlockingAttempt {
                 if node.now().saturating_sub(origin.started) >= node.failure_timeout().gateway_retry() {
                     return Err(why);
                 }
-                // Planned anew in a moment: a fan-out of nothing, which is settled then.
+                // An empty fan-out acts as a timer: the request is planned again when it completes.
                 let trying =
                     BlockingAttempt { blocked, request: self.request, fragments: VecDeque::new(), found: Vec::new() };
                 let plan = FanoutPlan::Blocking(Box::new(trying));
@@ -383,7 +391,8 @@ impl BlockingAttempt {
         }
     }
 
-    /// Goes on with the answer of the piece under way. `explain` says what a failure means to a client.
+    /// Resumes with the reply to the current fragment. `explain` converts a forwarding failure into an error for the
+    /// client.
     pub fn settle(
         mut self,
         node: &Node,
@@ -396,7 +405,7 @@ impl BlockingAttempt {
         let view = node.view_of_worker(origin.worker);
         let owner = self.fragments.front().and_then(|fragment| fragment.owner);
         match reply {
-            // It was to be planned anew.
+            // The retry delay has elapsed, so plan the request again.
             None => {
                 let request = std::mem::take(&mut self.request);
                 let fragments =
@@ -419,8 +428,8 @@ impl BlockingAttempt {
             }
             Some(Err(error @ (ForwardError::LinkLost | ForwardError::TimedOut))) if origin.command.is_write() => {
                 let Some(blocked) = &self.blocked else { return Err(explain(error)) };
-                // As when a server goes while its client waits. Whoever waits in a loop takes an error reply for a mistake of its own,
-                // and a lost connection for what this is.
+                // Close the connection, as if the server had gone down while the client was blocked. Consumers that
+                // block in a loop treat an error reply as their own bug, but they reconnect after a lost connection.
                 blocked.hang_up();
                 return Ok(NextAttempt::Done);
             }
@@ -430,7 +439,7 @@ impl BlockingAttempt {
     }
 }
 
-/// The request of a piece, as another node takes it.
+/// Wraps a fragment's request in a [`PeerCommand::Block`].
 fn peer_request(requester: Requester, request: &[u8]) -> Vec<u8> {
     let numbers = [requester.node.to_string(), requester.incarnation.to_string(), requester.token.to_string()];
     let mut bytes = Vec::with_capacity(request.len() + 128);
@@ -444,7 +453,7 @@ fn peer_request(requester: Requester, request: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Another node's request that is a [`PeerCommand::Block`].
+/// Handles a [`PeerCommand::Block`] from another node.
 #[allow(clippy::too_many_arguments)]
 pub(super) fn handle_block(
     node: &Node,
@@ -474,7 +483,7 @@ pub(super) fn handle_block(
     try_or_wait(node, view, worker, database, version, requester, (command, args), out, commit_waits)
 }
 
-/// Runs a request here; when there is nothing, its client's place is kept.
+/// Runs a blocking command locally. If there is no data, registers the client as a waiter.
 #[allow(clippy::too_many_arguments)]
 fn try_or_wait(
     node: &Node,
@@ -500,7 +509,7 @@ fn try_or_wait(
         let waits_for = state.waits_for.take().filter(|_| ran.is_ok());
         if waits_for.is_none() && !matches!(ran, Err(WireError::NotServing | WireError::NoLease)) {
             node.blocking.withdraw(requester.node, requester.token);
-            // After an error, too: what it did not take is the next one's.
+            // Wake waiters even after an error: an element that this client did not take goes to the next one.
             node.after_write(view, worker, command, args);
         }
         ran.map(|()| (waits_for, !state.promised.is_empty()))
@@ -509,7 +518,8 @@ fn try_or_wait(
     out.truncate(start);
     if may_wait {
         node.blocking.register(requester, database, &waits_for, is_early, node.now())?;
-        // What came between its look and its place nobody has told it. Of a stream, only another look tells what is new.
+        // A write between the attempt and the registration did not notify this waiter. For a stream, only running the
+        // command again reveals new entries.
         if waits_for.kind == Kind::Stream {
             let mut again = |command, args: Args<'_>| run(command, args, out, commit_waits);
             let found = match &waits_for.request {
@@ -525,7 +535,7 @@ fn try_or_wait(
             node.serve_waiters(view, worker, keys);
         }
     }
-    // Rounded up: nobody's time is over before it is.
+    // Round up, so that the timeout never expires early.
     let ms = waits_for.until.map(|until| until.saturating_sub(node.now()).as_nanos().div_ceil(1_000_000));
     match ms {
         None => out.extend_from_slice(&[NOTHING, b"-1\r\n"].concat()),

@@ -1,4 +1,5 @@
-//! A request that was done here and of which other nodes hear before it is answered: `SUBSCRIBE`, `PUBLISH`, `CLIENT TRACKING`.
+//! Requests that run locally and are broadcast to other nodes before the reply is sent: `SUBSCRIBE`, `PUBLISH` and
+//! `CLIENT TRACKING`.
 
 use super::{Fanout, FanoutPlan, ForwardError, Origin};
 use crate::handlers::info::joined;
@@ -10,7 +11,7 @@ use dcache_protocol::resp::value::{Value, parse_value};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A reply that waits for other nodes.
+/// A reply that is held until the other nodes have responded.
 #[derive(Debug)]
 pub(super) struct BroadcastReply {
     reply: Vec<u8>,
@@ -18,14 +19,14 @@ pub(super) struct BroadcastReply {
 }
 
 impl Fanout {
-    /// A reply that the client is to wait for.
+    /// Creates a fan-out that only delays `reply` by `delay`.
     pub(crate) fn late(origin: Origin, reply: Vec<u8>, delay: Duration) -> Fanout {
         let plan = FanoutPlan::Broadcast(BroadcastReply { reply, policy: ReplyPolicy::Awaited });
         Fanout { barrier: true, delay, ..Fanout::new(origin, plan) }
     }
 
     pub(crate) fn notify(origin: Origin, broadcast: Broadcast, reply: Vec<u8>) -> Fanout {
-        // Some figures are about the client's database.
+        // Some statistics depend on the client's selected database.
         let database = if broadcast.policy == ReplyPolicy::Stats { origin.database } else { 0 };
         let sub_request = |(to, request)| super::SubRequest::new(to, database, Version::Resp2.number(), request);
         let sub_requests = broadcast.requests.into_iter().map(sub_request);
@@ -38,12 +39,12 @@ impl Fanout {
 fn elements_of(reply: &[u8]) -> Option<Vec<Value>> {
     match parse_value(reply, &Limits::default()) {
         Ok(Some((Value::Array(elements), _))) => Some(elements),
-        // A node of an older release does not know the question.
+        // A node running an older release does not recognize the request.
         _ => None,
     }
 }
 
-/// A text in either version of the protocol.
+/// Decodes a RESP2 bulk string or a RESP3 verbatim string.
 fn text_of(reply: &[u8]) -> Option<String> {
     let text = reply.strip_prefix(b"$").or_else(|| reply.strip_prefix(b"="))?;
     let text = std::str::from_utf8(text).ok()?.split_once("\r\n")?.1;
@@ -98,7 +99,7 @@ impl BroadcastReply {
                         let texts: Vec<String> = std::iter::once(own).chain(others).collect();
                         Reply::new(out, origin.version).verbatim("txt", &joined::join(&texts));
                     }
-                    // It was done, and there are no figures.
+                    // The local reply is an acknowledgement with no statistics to merge.
                     None => out.extend_from_slice(&self.reply),
                 }
             }

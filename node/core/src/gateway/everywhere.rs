@@ -1,8 +1,8 @@
-//! Requests that every node answers for its own keys: `DBSIZE`, `KEYS`, `FLUSHALL` and the like. Left out: scans (`scan.rs`).
+//! Requests that every node runs on its own keys, such as `DBSIZE`, `KEYS` and `FLUSHALL`. `SCAN` is in `scan.rs`.
 //!
-//! Together the answers are about each slot once only if the nodes agree on who serves what. While slots change hands, a node may not
-//! have heard yet that it serves more than before. So the gateway names the epoch that it plans by; a node that acts by an earlier one
-//! runs nothing, and all are asked again.
+//! The replies cover each slot exactly once only if the nodes agree on slot ownership. During a move, a node may not
+//! know yet that it has gained slots. The gateway therefore sends the epoch that it planned with. A node on an earlier
+//! epoch runs nothing, and the request is retried on all nodes.
 
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, merge, own_request, scan};
 use crate::command::Gather;
@@ -16,23 +16,23 @@ use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::resp::value::encode_request;
 use std::time::Duration;
 
-/// How long all are asked anew because slots changed hands meanwhile. In a cluster where they do all the time, an answer may leave out
-/// or count twice what did so at that moment.
+/// Time limit for retrying on all nodes because the epoch changed during the request. If slots move constantly, the
+/// result may miss or double-count those that were moving.
 const STABLE_EPOCH_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// A request while all nodes are asked.
+/// State of a request that is in progress on all nodes.
 #[derive(Debug)]
 pub(super) struct Everywhere {
     gather: Gather,
     request: Vec<u8>,
     first: Option<FirstReply>,
-    /// Answers that are there already.
+    /// Replies that are already available.
     here: Vec<Vec<u8>>,
-    /// Why some keys are left out.
+    /// The reason why some keys are not covered, if any.
     unreached: Option<String>,
 }
 
-/// Plans a request that every node answers for its own keys. None: it is answered already, in `out`.
+/// Plans a request that every node runs on its own keys. Returns `None` if the reply is already in `out`.
 pub(crate) fn everywhere(
     node: &Node,
     view: &View,
@@ -48,7 +48,8 @@ pub(crate) fn everywhere(
     begin(node, view, origin, gather, &args.iter().collect::<Vec<_>>(), first, out)
 }
 
-/// The same for `flush_all` of memcached's clients, who are told `OK`. What they write behind it must not overtake it.
+/// Plans memcached's `flush_all`, which replies `OK`. The fan-out is a barrier, so that later writes cannot overtake
+/// the flush.
 pub(crate) fn flush(node: &Node, view: &View, origin: Origin, out: &mut Vec<u8>) -> Result<Option<Fanout>, WireError> {
     let fanout = begin(node, view, origin, Gather::Ok, &[b"FLUSHDB"], None, out)?;
     Ok(fanout.map(|fanout| Fanout { barrier: true, ..fanout }))
@@ -74,7 +75,7 @@ fn begin(
     Ok(Some(fanout))
 }
 
-/// `run_here` runs this node's own share; None: it does not serve it at this moment.
+/// Builds the fan-out. `run_here` runs the local part, and returns `None` if this node cannot serve it yet.
 fn plan(
     view: &View,
     origin: Origin,
@@ -114,7 +115,7 @@ fn plan(
     Ok(Fanout { sub_requests, commit_waits, ..Fanout::new(origin, plan) })
 }
 
-/// Whether the answers are to be about all slots, each once.
+/// Returns whether the replies must cover every slot exactly once.
 fn is_of_slots(origin: &Origin, gather: Gather) -> bool {
     match gather {
         Gather::Sum | Gather::Concat => true,
@@ -163,7 +164,8 @@ impl CompletedFanout<'_> {
         }
     }
 
-    /// Whether a node that did not answer may, or another one for its slots. To flush twice before the client hears of it is to flush.
+    /// Returns whether a retry could succeed, on the same node or on a promoted replica. Repeating a flush is harmless
+    /// as long as the client has not had its reply.
     fn may_retry_all(&self, error: ForwardError, is_of_slots: bool) -> bool {
         let may_fail_over = is_of_slots && self.view.has_replicas();
         self.has_time() && (error == ForwardError::NotOwner || error != ForwardError::Overloaded && may_fail_over)
@@ -173,7 +175,7 @@ impl CompletedFanout<'_> {
         commit_waits.clear();
         let origin = self.retried();
         let run_here = |argv: &[&[u8]], commit_waits: &mut Vec<CommitWait>| {
-            // As part of the worker's batches, which a transaction waits for.
+            // Holding the worker's view counts as a batch, so transactions wait for this to finish.
             let _turn = self.node.view_of_worker(origin.worker);
             let mut parser = Parser::new(Limits::default());
             let args = own_request(&mut parser, &all.request);

@@ -1,14 +1,18 @@
-//! Requests on keys of several nodes that write one of them at most, and RENAME: SINTERSTORE, BITOP, SORT with patterns, COPY and the like.
+//! Cross-node requests that are computed on the gateway, such as `SINTERSTORE`, `BITOP`, `SORT` with patterns and
+//! `COPY`.
+//!
+//! Each of these writes at most one key, except for `RENAME`. The gateway fetches the values, runs the request on a
+//! scratch node and writes the result back:
 //!
 //! ```text
 //! SINTERSTORE d a b ─┬─ DUMP a ─► n1 ─┐                                   ┌─► RESTORE d ─► n2 ─► :2
-//!                    ├─ DUMP b ─► n3 ─┼─► the scratch node, where the ───────┘
-//!                    └─ DUMP d ─► n2 ─┘    request runs as it is
+//!                    ├─ DUMP b ─► n3 ─┼─► the scratch node runs the ──────┘
+//!                    └─ DUMP d ─► n2 ─┘    unmodified request
 //! ```
 //!
-//! `SET … TAGSOF` fetches only tags, and then runs at the owner of its key. Nothing of this happens at one
-//! moment: what others write to the keys meanwhile may be missed, or overwritten where it is the key that this writes. Left out: which
-//! requests these are (`route.rs`).
+//! `SET … TAGSOF` fetches only tags and then runs on the owner of its key. None of this is atomic: a concurrent write
+//! to a source key may be missed, and one to the destination key may be overwritten. `route.rs` decides which requests
+//! take this path.
 
 mod scratch;
 
@@ -29,27 +33,27 @@ use scratch::ScratchOutcome;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A request under way.
+/// State of a cross-node request in progress.
 #[derive(Debug)]
 pub(super) struct Fetched {
-    /// The client's.
+    /// The client's encoded request.
     request: Vec<u8>,
     keys: Vec<FetchedKey>,
-    /// The keys that follow from patterns are among them.
+    /// Whether `keys` includes the keys that the request's patterns refer to.
     is_complete: bool,
     computed: Option<ComputedWrites>,
 }
 
-/// What came of it.
+/// The computed reply and the writes that apply the result.
 #[derive(Debug)]
 struct ComputedWrites {
-    /// None: that of the one write.
+    /// `None` if the client gets the reply to the only write.
     reply: Option<Vec<u8>>,
-    /// The words of requests that are still to run, each with its key second; the last one is on its way.
+    /// Arguments of the remaining writes, which run last to first. The key is the second argument of each.
     writes: Vec<Vec<Vec<u8>>>,
 }
 
-/// A key, what is asked about it, and the replies once they are there.
+/// A key, the commands that fetch it, and their replies once they have arrived.
 #[derive(Debug)]
 struct FetchedKey {
     key: Vec<u8>,
@@ -57,16 +61,16 @@ struct FetchedKey {
     replies: Vec<Vec<u8>>,
 }
 
-/// Requests without their key.
+/// A list of commands, each without its key argument.
 type Questions = &'static [&'static [&'static [u8]]];
 
 const VALUE: Questions = &[&[b"DUMP"], &[b"PEXPIRETIME"]];
 const TAGS: Questions = &[&[b"TAG", b"DUMP"]];
-/// The tags come first, so that an invalidation between the questions is newer than their era.
+/// Fetches the tags first, so that an invalidation between the two reads is newer than the tags' invalidation time.
 const TAGS_AND_VALUE: Questions = &[TAGS[0], VALUE[0], VALUE[1]];
 
 impl ComputedWrites {
-    /// Takes the reply to the last of the writes. An error ends them all.
+    /// Records the reply to the last entry in `writes`. An error cancels the remaining writes.
     fn on_reply(&mut self, reply: Vec<u8>) {
         self.writes.pop();
         if self.reply.is_none() || reply.starts_with(b"-") {
@@ -80,7 +84,7 @@ impl FetchedKey {
         FetchedKey { key: key.to_vec(), questions, replies: Vec::new() }
     }
 
-    /// What a request needs of each of its keys.
+    /// Returns the request's keys, each with the commands needed to fetch it.
     fn all_of(view: &View, command: &'static Command, args: Args<'_>) -> Vec<FetchedKey> {
         if command.internal_flags.has(InternalFlags::TAGS_OF_PARTS) {
             return keys_of(command, args).skip(1).map(|key| FetchedKey::new(key, TAGS)).collect();
@@ -115,7 +119,7 @@ fn bulk_of(reply: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// `SET … TAGSOF n key…` with the tags of these keys in their place.
+/// Rewrites `SET … TAGSOF n key…`, replacing the keys with their fetched tags.
 fn with_tag_dumps(args: Args<'_>, sub_requests: &[FetchedKey]) -> ComputedWrites {
     let keys = string::parts_of_set(args);
     let others = args.iter().take(keys.start - 2).chain(args.iter().skip(keys.end)).map(<[u8]>::to_vec);
@@ -124,10 +128,10 @@ fn with_tag_dumps(args: Args<'_>, sub_requests: &[FetchedKey]) -> ComputedWrites
     ComputedWrites { reply: None, writes: vec![others.chain(dumps).collect()] }
 }
 
-/// What a key holds, as `DUMP` tells it, and when it expires: -1 never. None: it is not there.
+/// A key's `DUMP` payload and its expiry in Unix milliseconds (-1 for none), or `None` if the key does not exist.
 type DumpedValue = Option<(Vec<u8>, i64)>;
 
-/// Plans a request; None: it is answered already, in `out`.
+/// Plans a cross-node request. Returns `None` if the reply is already in `out`.
 pub(crate) fn fetched(
     node: &Node,
     view: &View,
@@ -151,7 +155,8 @@ pub(crate) fn fetched(
 }
 
 impl Fetched {
-    /// Asks for what is not here yet. `commit_waits` are those of this request alone, and go with it to other nodes.
+    /// Fetches the keys that have no replies yet. `commit_waits` must belong to this request alone, because it moves
+    /// into the fan-out.
     fn bring(
         mut self,
         node: &Node,
@@ -245,7 +250,7 @@ impl CompletedFanout<'_> {
         }
     }
 
-    /// Sends off what was written, one key after the other, and replies once that is done.
+    /// Sends the computed writes one at a time, then writes the client's reply.
     fn write(
         &self,
         mut made: ComputedWrites,
@@ -263,7 +268,7 @@ impl CompletedFanout<'_> {
                         made.on_reply(reply);
                         continue;
                     }
-                    // It is to serve it in a moment, and is asked again then.
+                    // This node is about to serve the slot, so retry after a delay.
                     Err(WireError::NotServing | WireError::NoLease) => {
                         delay = RETRY_INTERVAL;
                         self.view.me
@@ -282,7 +287,8 @@ impl CompletedFanout<'_> {
         Ok(None)
     }
 
-    /// Nothing was written, since a slot changes hands: everything is asked again in a moment.
+    /// Restarts the request after a short delay. Called if a fetch fails before anything has been written, typically
+    /// because a slot is moving.
     fn restart(
         &self,
         request: &[u8],
@@ -299,7 +305,8 @@ impl CompletedFanout<'_> {
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, request);
         match self::fetched(self.node, self.view, self.retried(), args, out, commit_waits) {
-            // This node does not serve its share yet: somebody is asked all the same, after a while.
+            // This node is not serving its partitions yet. Address the sub-requests to it anyway, which causes another
+            // retry after the delay.
             Err(WireError::NotServing | WireError::NoLease) => {
                 let (keys, origin) = (FetchedKey::all_of(self.view, self.origin.command, args), self.retried());
                 let requests = keys.iter().flat_map(FetchedKey::requests);

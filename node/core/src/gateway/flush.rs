@@ -1,4 +1,4 @@
-//! All nodes carry out a delayed `flush_all` of memcached's clients (`node/delayed_flush.rs`).
+//! Runs memcached's delayed `flush_all` on all nodes. The timer is in `node/delayed_flush.rs`.
 
 use super::serve;
 use crate::node::Node;
@@ -7,7 +7,7 @@ use dcache_protocol::SLOTS;
 use dcache_protocol::peer::{DataHeader, DataStatus};
 
 impl Node {
-    /// Carries out a delayed `flush_all` that is due; tries again at the next call when scripts run.
+    /// Runs a delayed `flush_all` if one is due. If scripts are running, the flush is left for the next call.
     pub(crate) fn flush_when_due(&self, worker: usize) {
         if !self.delayed_flush.is_due(self.now()) {
             return;

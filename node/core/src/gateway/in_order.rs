@@ -1,4 +1,4 @@
-//! One memcached command: its keys' answers one behind the other, wherever the keys are, and its last line.
+//! Fan-out for memcached commands: concatenates the per-key replies in key order and appends the final line.
 
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, own_request};
 use crate::memcached;
@@ -10,7 +10,7 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Limits, Parser};
 use dcache_protocol::slot_of;
 
-/// Answers in the order of the keys.
+/// Per-key replies in key order, and the line that ends the response.
 #[derive(Debug)]
 pub(crate) struct InOrder {
     fragments: Vec<OrderedReply>,
@@ -20,13 +20,13 @@ pub(crate) struct InOrder {
 #[derive(Debug)]
 enum OrderedReply {
     Have(Vec<u8>),
-    /// That of the part with this index.
+    /// The reply will come from the sub-request with this index.
     OfSubRequest(usize),
 }
 
 impl Fanout {
-    /// Runs what is this node's of one request a key, and plans the others. `frame` has the words of each; the key is the second. When
-    /// nothing is left to ask or to wait for, the answers are in `out`.
+    /// Issues one request per key, running the local ones immediately. `frame` is the argument template, whose second
+    /// element is replaced by each key. Returns `None` if the complete response is already in `out`.
     pub(crate) fn in_order<'a>(
         node: &Node,
         view: &View,
@@ -38,7 +38,7 @@ impl Fanout {
     ) -> Result<Option<Fanout>, WireError> {
         let mut fanout = Fanout::new(origin, FanoutPlan::Whole);
         let mut fragments: Vec<OrderedReply> = Vec::new();
-        // Nothing runs of what cannot run as a whole.
+        // Check every key first, so that nothing runs if any slot is unavailable.
         for key in keys {
             match view.owner(slot_of(key)) {
                 Owner::Me | Owner::Other(_) => {}
@@ -48,7 +48,7 @@ impl Fanout {
         }
         for key in keys {
             frame[1] = key;
-            // Answers that are there already become one: a client may ask for a million keys.
+            // Coalesce adjacent local replies, because a client may request a million keys.
             match (fanout.place(node, view, &frame)?, fragments.last_mut()) {
                 (OrderedReply::Have(more), Some(OrderedReply::Have(bytes))) => bytes.extend_from_slice(&more),
                 (fragment, _) => fragments.push(fragment),
@@ -97,7 +97,7 @@ impl OrderedReply {
 }
 
 impl CompletedFanout<'_> {
-    /// An error is one line in place of the whole answer.
+    /// Assembles the response or plans a retry. A forwarding failure replaces the whole response with one error line.
     pub(super) fn settle_in_order(
         &self,
         responses: InOrder,
@@ -127,7 +127,7 @@ impl CompletedFanout<'_> {
                 OrderedReply::OfSubRequest(index) => index,
             };
             match replies.get_mut(index).and_then(Option::take).unwrap_or(Err(ForwardError::Unreachable)) {
-                // What waited for other copies in vain is said in Redis's words.
+                // A failed commit wait is reported as a RESP error, which must be translated.
                 Ok(reply) if reply.starts_with(b"-") => {
                     let text = String::from_utf8_lossy(&reply[1..]).trim_end().to_string();
                     responses.push(OrderedReply::Have(memcached::error_line(&WireError::Other(text)).into_bytes()));
@@ -139,7 +139,7 @@ impl CompletedFanout<'_> {
                     let _turn = self.node.view_of_worker(self.origin.worker);
                     let slot = slot_of(args[1]).number();
                     let Some(_within) = self.node.scripts.queue.enter_within(self.origin.worker, &[slot]) else {
-                        // Scripts are before it here, if it is here.
+                        // A script holds or is queued for the slot on this node, so retry later.
                         again.sub_requests.push(self.in_a_moment(index));
                         responses.push(OrderedReply::OfSubRequest(again.sub_requests.len() - 1));
                         continue;

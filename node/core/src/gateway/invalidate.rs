@@ -1,5 +1,8 @@
-//! `INVALIDATE`, as the node does it that was asked: marks go to every node, and again with a higher era where one was ahead, until all that
-//! are up have them. What the rounds are for is in [`crate::invalidation`].
+//! The coordinator side of `INVALIDATE`.
+//!
+//! The coordinator sends the invalidation records to every live node until all have confirmed them. If a node's
+//! invalidation clock is ahead, it sends them again with the later time. [`crate::invalidation`] explains why the
+//! rounds are needed.
 
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, own_request, split};
 use crate::command::{self, Merge};
@@ -18,39 +21,40 @@ use dcache_protocol::resp::value::encode_request;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// After how long without an answer a node is told by way of another one. A cut link is silent, and takes seconds to be given up.
+/// Time to wait for a reply before relaying through another node. A severed link is silent and takes seconds to time
+/// out.
 const DETOUR_AFTER: Duration = Duration::from_millis(250);
 
-/// Pauses before nodes are asked again; they grow from the first to the last.
+/// Initial retry delay. It doubles up to `AGAIN_AFTER_MAX`.
 const AGAIN_AFTER: Duration = Duration::from_millis(1);
 const AGAIN_AFTER_MAX: Duration = Duration::from_millis(50);
 
-/// Marks on their way to all nodes.
+/// State of an invalidation that is being sent to all nodes.
 #[derive(Debug)]
 pub(super) struct InvalidationRounds {
     targets: Vec<InvalidationTarget>,
-    /// To be known on all nodes once it is done.
+    /// The deduplication ID, which is sent to all nodes once the invalidation is complete.
     id: Option<Box<[u8]>>,
-    /// It is done, and the others are told the id.
+    /// Whether the invalidation is complete and only the ID remains to be sent.
     is_done: bool,
     logical_time: u64,
-    /// Every node has said its era: it is only to be confirmed that the marks are there.
+    /// Whether this is the final round. Every node has reported its clock and only needs to confirm the records.
     is_last: bool,
-    /// The highest era of an answer.
+    /// The highest invalidation time in any reply.
     highest: u64,
-    /// Which processes were up when this round began.
+    /// Fingerprint of the set of processes that were up when this round began.
     members: u64,
     confirmed: BTreeSet<NodeId>,
-    /// Whom each part is about, in their order.
+    /// The target node of each sub-request, in order.
     queried: Vec<NodeId>,
-    /// Nodes that this one does not reach, and which other one tells them.
+    /// The relay for each node that this one cannot reach directly.
     via: BTreeMap<NodeId, NodeId>,
     until: Duration,
     again_after: Duration,
 }
 
 impl InvalidationRounds {
-    /// Begins a round with a higher era.
+    /// Starts a new round with a later invalidation time.
     fn next_round(&mut self, node: &Node, is_last: bool) -> Result<(), WireError> {
         let invalidations = node.engine().invalidations();
         let logical_time = if is_last { self.highest } else { invalidations.clock() + 1 };
@@ -63,13 +67,14 @@ impl InvalidationRounds {
 }
 
 impl Fanout {
-    /// After how long parts without an answer count as timed out, if that is sooner than their links would say.
+    /// Returns a timeout for the sub-requests that is shorter than the link's own, if this fan-out needs one.
     pub fn early_timeout(&self) -> Option<Duration> {
-        // Only the first question: a node that is merely slow must be able to answer a later one.
+        // Only the first attempt times out early, so that a slow node can still answer a retry.
         (matches!(self.plan, FanoutPlan::Invalidate(_)) && !self.barrier).then_some(DETOUR_AFTER)
     }
 
-    /// Has every node take marks. None: this node is the only one, and it is done.
+    /// Starts an invalidation on all nodes. Returns `None` if it is already complete, because no other node is up or
+    /// its ID has been seen before.
     pub(crate) fn invalidate(
         node: &Node,
         view: &View,
@@ -111,13 +116,13 @@ impl Fanout {
         if let Some(id) = rounds.id.as_ref().filter(|_| !others) {
             node.note_done(id);
         }
-        // What is invalidated behind it may go along.
+        // No barrier, so that pipelined invalidations can run concurrently.
         Ok(rounds.send_round(view, origin, Duration::ZERO).map(|fanout| Fanout { barrier: false, ..fanout }))
     }
 }
 
 impl InvalidationRounds {
-    /// Those that have not confirmed this round. None: there is nobody to ask.
+    /// Sends this round to the live nodes that have not confirmed it. Returns `None` if there are none.
     fn send_round(mut self, view: &View, origin: Origin, delay: Duration) -> Option<Fanout> {
         let numbers = [self.logical_time.to_string(), u8::from(self.is_last).to_string()];
         let mut targets = to_args(&self.targets);
@@ -187,7 +192,7 @@ impl CompletedFanout<'_> {
             }
         }
         for id in unreached {
-            // Whoever answered may reach it.
+            // A node that has confirmed may be able to reach this one.
             let reached = rounds.confirmed.iter().find(|other| **other != id);
             rounds.via.extend(reached.map(|via| (id, *via)));
         }
@@ -237,7 +242,7 @@ impl CompletedFanout<'_> {
         match rounds.send_round(self.view, self.retried(), delay) {
             Some(fanout) => Ok(Some(fanout)),
             None if !self.node.has_lease(self.node.now()) => Err(WireError::Other(lost())),
-            // All others are gone.
+            // No other node is up any more.
             None => {
                 Reply::new(out, self.origin.version).ok();
                 Ok(None)

@@ -1,7 +1,7 @@
-//! Several nodes' replies become one: encoded replies in, one encoded reply out. Elements are moved, never decoded.
+//! Merges the encoded replies of several nodes into one encoded reply. Elements are copied without being decoded.
 //!
-//! The first error among the replies is the reply. What other nodes send is trusted to be theirs but not to be well formed:
-//! anything else than what was asked for is an error, not a panic.
+//! If any reply is an error, the first error is returned. Peers are trusted, but their replies may be malformed: an
+//! unexpected reply causes an error, never a panic.
 
 use crate::command::{Gather, Merge};
 use crate::node::Node;
@@ -9,7 +9,8 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::skip_value;
 
-/// Makes one reply of the replies to a split request's pieces, each with its keys' places in the client's request.
+/// Merges the replies to a split request. Each fragment is paired with the positions of its keys in the client's
+/// request.
 pub(super) fn merged(
     merge: Merge,
     fragments: &[(&[usize], &[u8])],
@@ -46,7 +47,7 @@ pub(super) fn merged(
     }
 }
 
-/// Makes one reply of all nodes' replies.
+/// Merges the replies of all nodes as specified by `gather`.
 pub(super) fn gathered(
     node: &Node,
     gather: Gather,
@@ -128,13 +129,13 @@ fn write_sum<'a>(
     Ok(())
 }
 
-/// What follows an array's header, when it announces `count` elements.
+/// Returns the bytes after the array header, or `None` unless the array has `count` elements.
 fn elements_of(reply: &[u8], count: usize) -> Option<&[u8]> {
     let (length, header) = read_length(reply, b'*')?;
     (length == count).then(|| &reply[header..])
 }
 
-/// The number of a first line such as `*3` or `:7`, and the line's length with its end.
+/// Parses a header line such as `*3` or `:7`. Returns its number and its length, including the CRLF.
 pub(super) fn read_length(reply: &[u8], kind: u8) -> Option<(usize, usize)> {
     let end = reply.iter().position(|&b| b == b'\r')?;
     let (&first, digits) = reply[..end].split_first()?;
@@ -146,7 +147,7 @@ fn is_null(reply: &[u8]) -> bool {
     reply.starts_with(b"_") || reply.starts_with(b"$-1")
 }
 
-/// Only another build of dcache on the other side could cause this.
+/// Returns the error for a malformed peer reply, which only a different build of dcache could send.
 pub(super) fn malformed() -> WireError {
     WireError::Other(
         "ERR another node answered in a form this one does not understand; are both of one version?".into(),

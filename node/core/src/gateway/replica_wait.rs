@@ -1,13 +1,14 @@
-//! `WAIT`: until other copies have what this client wrote, wherever that is served.
+//! `WAIT`: blocks until enough replicas have this client's writes, on whichever nodes they ran.
 //!
-//! A session knows the partitions it wrote to. Each one's primary is asked where its log ends, which is at or after the client's
-//! last write there, and how many other copies have acknowledged that; then it is asked again until enough have, or the time is
-//! over. The answer is the least number over all partitions, so it says of every write how many further copies it has at least.
-//! (<https://redis.io/docs/latest/commands/wait/>; in Redis, too, it changes nothing about what a failover keeps.)
+//! The session records the partitions that it has written to. Each partition's primary reports the end of its log,
+//! which is at or after the client's last write, and the number of replicas that have acknowledged that position. The
+//! primaries are polled until enough replicas have, or until the timeout. The reply is the minimum over all partitions,
+//! so every write is on at least that many replicas. As in Redis (<https://redis.io/docs/latest/commands/wait/>),
+//! `WAIT` does not change which writes survive a failover.
 //!
 //! ```text
-//!  asked     dcache.copies, then for each partition: number, term, seq;  term 0: where the log ends now
-//!  answered  for each: term, seq, copies
+//! request  dcache.copies, then for each partition: number, term, seq (term 0 means the current end of the log)
+//! reply    for each partition: term, seq, replicas
 //! ```
 
 use super::{Fanout, FanoutPlan, ForwardError, Origin};
@@ -24,25 +25,25 @@ use dcache_protocol::{NodeId, PartitionId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long it waits without a timeout, and at most.
+/// Maximum wait, which also applies if the timeout is 0.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
-/// Pauses before it is asked again; they grow from the first to the last.
+/// Initial polling delay. It doubles up to `AGAIN_AFTER_MAX`.
 const AGAIN_AFTER: Duration = Duration::from_millis(2);
 const AGAIN_AFTER_MAX: Duration = Duration::from_millis(50);
 
-/// Where the logs of some partitions ended, and how many copies had acknowledged that when it was asked last.
+/// State of a `WAIT`: the log position awaited in each partition, and its acknowledgement count at the last poll.
 #[derive(Clone, Debug)]
 pub(super) struct AwaitedReplicas {
     least: u64,
     until: Duration,
     again_after: Duration,
     partitions: BTreeMap<PartitionId, Reached>,
-    /// What each part of the fan-out asks about.
+    /// The partitions covered by each sub-request.
     queried: Vec<Vec<PartitionId>>,
 }
 
-/// Plans a `WAIT numreplicas timeout`.
+/// Plans `WAIT numreplicas timeout`.
 pub(crate) fn wait(
     node: &Node,
     view: &View,
@@ -70,7 +71,7 @@ pub(crate) fn wait(
 }
 
 impl AwaitedReplicas {
-    /// Asks other nodes about what they serve.
+    /// Builds a fan-out that polls the primaries of the remote partitions.
     fn into_fanout(mut self, view: &View, origin: Origin, delay: Duration) -> Fanout {
         let mut by_owner: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
         for number in self.partitions.keys() {
@@ -92,7 +93,7 @@ impl AwaitedReplicas {
         Fanout { sub_requests, barrier: true, delay, ..Fanout::new(origin, FanoutPlan::WaitForReplicas(self)) }
     }
 
-    /// Answers, or asks again.
+    /// Writes the reply, or returns the fan-out for the next poll.
     pub(super) fn settle(
         mut self,
         node: &Node,
@@ -114,7 +115,7 @@ impl AwaitedReplicas {
             }
         }
         let least = match self.partitions.is_empty() {
-            // Nothing was written: every copy there is has it.
+            // The client has written nothing, so every in-sync replica counts.
             true => view.metadata.table.iter().map(|config| config.in_sync.len().saturating_sub(1) as u64).min(),
             false => self.partitions.values().map(|reached| reached.replicas).min(),
         };
@@ -130,7 +131,7 @@ impl AwaitedReplicas {
     }
 }
 
-/// Answers another node's question.
+/// Handles [`PeerCommand::ReplicaAcks`].
 pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
     let argv: Option<Vec<u64>> = args.iter().skip(1).map(|arg| std::str::from_utf8(arg).ok()?.parse().ok()).collect();
     let argv = argv.filter(|argv| argv.len().is_multiple_of(3)).ok_or(WireError::Syntax)?;
@@ -144,7 +145,7 @@ pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut V
     Ok(())
 }
 
-/// The numbers of an array of them; none: it is none.
+/// Parses an array of integers. Returns `None` for any other reply.
 fn numbers_of(reply: &[u8]) -> Option<Vec<u64>> {
     let mut lines = std::str::from_utf8(reply).ok()?.split("\r\n");
     let count: usize = lines.next()?.strip_prefix('*')?.parse().ok()?;

@@ -1,5 +1,7 @@
-//! What comes of the answers of other nodes: a part that did not run is planned anew, one that may have run is asked again if it may
-//! run twice, and anything else is explained. Left out: how pieces become one reply (`merge.rs`).
+//! Retry policy for sub-requests.
+//!
+//! A sub-request that did not run is planned again. One that may have run is resent only if it is safe to repeat. Any
+//! other failure becomes an error for the client. `merge.rs` combines the successful replies.
 
 use super::serve::serve;
 use super::split::Split;
@@ -23,7 +25,7 @@ use dcache_protocol::slot_in;
 use scripts::RunOrder;
 use std::time::Duration;
 
-/// A fan-out whose answers are being looked at.
+/// Context for processing the replies to a fan-out.
 pub(super) struct CompletedFanout<'a> {
     pub(super) node: &'a Node,
     pub(super) view: &'a View,
@@ -39,7 +41,7 @@ impl CompletedFanout<'_> {
         commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
         match replies.into_iter().next().unwrap_or(Err(ForwardError::Unreachable)) {
-            // The other node does not act yet on what was agreed on before the client asked.
+            // The other node has not yet applied a function library that was committed before this request.
             Ok(reply) if self.knows_function(&reply) => self.retry_whole(out, commit_waits),
             Ok(reply) => {
                 if scripts::is_unknown(&reply)
@@ -68,7 +70,7 @@ impl CompletedFanout<'_> {
                 Ok(Some(Fanout::whole(origin, to, args).may_take_long(takes_long).with_barrier(self.delay())))
             }
             _ => {
-                // As part of the worker's batches, which a transaction waits for.
+                // Holding the worker's view counts as a batch, so transactions wait for this to finish.
                 let _turn = self.node.view_of_worker(worker);
                 let header = DataHeader { database, ..self.origin.header() };
                 let has_entered = match scripts::turn_of(self.node, self.view, worker, header, request) {
@@ -93,7 +95,7 @@ impl CompletedFanout<'_> {
         Fanout { sub_requests, barrier: true, delay: RETRY_INTERVAL, ..Fanout::new(self.retried(), FanoutPlan::Whole) }
     }
 
-    /// The same part for this node itself, which is to serve it and does not at this moment.
+    /// Readdresses a sub-request to this node, which owns its slot but cannot serve it yet. This causes another retry.
     pub(super) fn in_a_moment(&self, sub_request: usize) -> SubRequest {
         SubRequest { to: self.view.me, ..self.sub_requests[sub_request].clone() }
     }
@@ -132,7 +134,7 @@ impl CompletedFanout<'_> {
                     let _turn = self.node.view_of_worker(worker);
                     let slots = route::slots_of(command, args, database);
                     let Some(_within) = self.node.scripts.queue.enter_within(worker, &slots) else {
-                        // Scripts are before it here, if it is here.
+                        // A script holds or is queued for one of the slots on this node, so retry later.
                         again.sub_requests.push(self.in_a_moment(index));
                         let response = FragmentReply::OfSubRequest(again.sub_requests.len() - 1);
                         again.fragments.push(Fragment { places: fragment.places, reply: response });
@@ -156,7 +158,7 @@ impl CompletedFanout<'_> {
         Ok(Some(again.into_fanout(merge).with_barrier(delay)))
     }
 
-    /// The request of the one part, as a script's.
+    /// Returns the only sub-request in the form that a script job takes.
     fn script_request(&self) -> EncodedRequest {
         EncodedRequest {
             bytes: self.sub_requests.first().map(|sub_request| sub_request.request.clone()).unwrap_or_default(),
@@ -174,7 +176,7 @@ impl CompletedFanout<'_> {
         }
     }
 
-    /// Whether a part without an answer can be planned anew.
+    /// Returns whether a sub-request that failed with `error` can be retried.
     fn may_retry(&self, sub_request: usize, error: ForwardError) -> bool {
         let Some(sub_request) =
             self.sub_requests.get(sub_request).filter(|sub_request| !sub_request.request.is_empty())
@@ -195,13 +197,14 @@ impl CompletedFanout<'_> {
         }
     }
 
-    /// Whether the client can wait for another try.
+    /// Returns whether the retry window is still open.
     pub(super) fn has_time(&self) -> bool {
         self.node.now().saturating_sub(self.origin.started) < self.node.failure_timeout().gateway_retry()
     }
 
-    /// Whether a write says the same and is answered the same when it runs again, in namespaces that are only eventual: there
-    /// an older value may come back for a moment anyway while a partition changes hands.
+    /// Returns whether a write is safe to repeat: its effect and reply must be the same each time, and all its keys
+    /// must be in eventual namespaces. Those namespaces already allow an older value to reappear briefly during a
+    /// change of primary.
     fn may_run_twice(&self, sub_request: &SubRequest) -> bool {
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, &sub_request.request);
@@ -210,7 +213,7 @@ impl CompletedFanout<'_> {
         self.origin.command.is_absolute(args) && command::keys_of(self.origin.command, args).all(is_eventual)
     }
 
-    /// Whether another node may take over what a part is about.
+    /// Returns whether the sub-request's partition has a replica that could be promoted.
     fn is_replicated(&self, sub_request: &SubRequest) -> bool {
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, &sub_request.request);
@@ -218,13 +221,13 @@ impl CompletedFanout<'_> {
         first.is_some_and(|slot| self.view.metadata.of_slot(slot).is_replicated())
     }
 
-    /// News about who owns what are acted on at once.
+    /// Returns the retry delay, which is zero if the view has changed since the last attempt.
     fn delay(&self) -> Duration {
         if self.view.epoch() == self.origin.epoch { RETRY_INTERVAL } else { Duration::ZERO }
     }
 
     pub(super) fn retried(&self) -> Origin {
-        // It may be pinned by now, or not any more.
+        // The database may have been pinned or unpinned since the last attempt.
         let database = self.view.database(self.origin.database % DATABASES);
         Origin { database, epoch: self.view.epoch(), is_shared: self.is_shared(), ..self.origin }
     }

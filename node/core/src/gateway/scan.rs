@@ -1,6 +1,7 @@
-//! `SCAN` of the whole cluster: one node after the other, in the order of their tags; the cursor says on which node to go on, and where.
+//! Cluster-wide `SCAN`: visits the nodes in tag order. The cursor encodes the current node and the position within it.
 //!
-//! A page that a node cannot fill goes on at the next one, so that a few keys come in one reply, whoever has them.
+//! If a node runs out of keys before the page is full, the scan continues on the next node. A small keyspace is
+//! therefore returned in one reply, however it is distributed.
 
 use super::merge::{malformed, read_length};
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL};
@@ -12,28 +13,28 @@ use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::{encode_request, skip_value};
 
-/// Bits of a gateway cursor that are the node's own cursor.
+/// Number of low bits in a gateway cursor that hold the node's own cursor.
 pub(super) const CURSOR_BITS: u32 = 40;
 
-/// What Redis looks at without COUNT.
+/// Redis's default for `COUNT`.
 const COUNT: i64 = 10;
 
-/// A page while nodes are asked for it.
+/// A page of results that is being collected.
 #[derive(Debug)]
 pub(super) struct Page {
-    /// The client's, with the cursor it gave.
+    /// The client's request, with its original cursor.
     request: Vec<u8>,
     wanted: usize,
-    /// Where the node that is asked was to go on.
+    /// The gateway cursor at which the current node was queried.
     cursor: u64,
-    /// Of the node that is asked.
+    /// Tag of the node being queried.
     tag: u16,
     found: usize,
     /// Encoded keys.
     keys: Vec<u8>,
 }
 
-/// Plans a client's `SCAN`; None: it is answered already, in `out`.
+/// Plans a `SCAN`. Returns `None` if the reply is already in `out`.
 pub(super) fn scan(
     node: &Node,
     view: &View,
@@ -53,7 +54,7 @@ pub(super) fn scan(
 }
 
 impl Page {
-    /// Asks from a cursor on, until the page is full, or no node is left, or another one is to answer first.
+    /// Scans from `cursor` until the page is complete or a remote node must be queried.
     fn resume(
         mut self,
         node: &Node,
@@ -68,7 +69,7 @@ impl Page {
         let owners = view.owners_by_tag();
         loop {
             let (tag, own_cursor) = (cursor >> CURSOR_BITS, cursor & ((1 << CURSOR_BITS) - 1));
-            // A node that has left the cluster took its tag along: what it had is with the others, so go on with the next.
+            // If the tag's node has left the cluster, its keys have moved to other nodes. Continue with the next tag.
             let Some(owner) = owners.iter().find(|owner| u64::from(owner.tag) >= tag) else {
                 self.write(0, origin.version, out);
                 return Ok(None);
@@ -103,12 +104,13 @@ impl Page {
         }
     }
 
-    /// Whether another node is to be asked for this page: one is through, and has not filled it.
+    /// Returns whether the page continues on the next node, because the current one is exhausted and the page is not
+    /// full.
     fn continues_at(&self, next: u64) -> bool {
         next != 0 && next.trailing_zeros() >= CURSOR_BITS && self.found < self.wanted
     }
 
-    /// Takes a node's page; where the scan goes on after it, 0 at the end. None: it is an error.
+    /// Adds a node's page and returns the next cursor, which is 0 at the end. Returns `None` if the reply is an error.
     fn add(&mut self, reply: &[u8], owners: &[&ViewNode]) -> Result<Option<u64>, WireError> {
         if reply.first() == Some(&b'-') {
             return Ok(None);
@@ -141,7 +143,7 @@ impl Page {
 }
 
 impl CompletedFanout<'_> {
-    /// A node has answered, or not.
+    /// Continues the scan with a remote node's reply or failure.
     pub(super) fn settle_page(
         &self,
         mut page: Page,
@@ -175,12 +177,12 @@ fn unreached(owners: &[&ViewNode], owner: &ViewNode) -> WireError {
     WireError::ClusterDown { reason: format!("node {} is down: its keys cannot be scanned; {advice}", owner.name) }
 }
 
-/// Where a scan goes on after a node is through; 0 at the end.
+/// Returns the cursor at the start of the node after `tag`, or 0 if there is none.
 fn next_cursor(owners: &[&ViewNode], tag: u16) -> u64 {
     owners.iter().find(|owner| owner.tag > tag).map_or(0, |owner| u64::from(owner.tag) << CURSOR_BITS)
 }
 
-/// Cursor and encoded keys of a `SCAN` reply.
+/// Splits a `SCAN` reply into its cursor and its encoded keys.
 fn split_page(page: &[u8]) -> Option<(u64, &[u8])> {
     let rest = page.strip_prefix(b"*2\r\n")?;
     let length = skip_value(rest).ok()??;

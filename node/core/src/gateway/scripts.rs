@@ -1,8 +1,8 @@
-//! Scripts as a gateway sees them: a request that is answered later by a thread of this node, and scripts that only other nodes know.
+//! Gateway support for scripts: waits for local script jobs, and fetches scripts that only other nodes have cached.
 //!
 //! ```text
-//! EVAL, its keys here  ─► a job for the script threads ─► its reply has the request's place among the client's
-//! EVALSHA, not known   ─► all other nodes are asked for the text; whoever has it, it is run as EVAL; else NOSCRIPT
+//! EVAL with local keys  ─► a job for the script threads ─► the reply keeps its position in the client's pipeline
+//! EVALSHA, not cached   ─► all other nodes are asked for the source ─► found: run as EVAL; otherwise NOSCRIPT
 //! ```
 
 use super::{
@@ -31,13 +31,13 @@ use dcache_protocol::slot_in;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A script on a thread of this node.
+/// A job on one of this node's script threads.
 #[derive(Debug)]
 pub(crate) struct Running {
     pub job: Arc<Job>,
 }
 
-/// The text of a script is asked for.
+/// A lookup of a script's source on the other nodes.
 #[derive(Debug)]
 pub(crate) struct ScriptSearch {
     sum: Sum,
@@ -49,12 +49,13 @@ impl Fanout {
         Fanout { barrier, ..Fanout::new(origin, FanoutPlan::Script(Running { job })) }
     }
 
-    /// Whether nothing but its parts is missing for [`Fanout::finish`].
+    /// Returns whether [`Fanout::finish`] can be called as soon as the sub-requests complete, because no script job is
+    /// pending.
     pub fn is_ready(&self) -> bool {
         self.job().is_none_or(|job| job.reply.is_settled())
     }
 
-    /// What a script thread is to do before this is answered. Give it to [`crate::script::Scripts::submit`].
+    /// Returns the script job that must run before the reply, if any. Pass it to [`crate::script::Scripts::submit`].
     pub fn job(&self) -> Option<&Arc<Job>> {
         match &self.plan {
             FanoutPlan::Script(running) => Some(&running.job),
@@ -63,7 +64,7 @@ impl Fanout {
     }
 }
 
-/// How much longer a forwarded script may take than other requests. One that runs longer yet is not confirmed.
+/// Additional timeout for a forwarded script. If the script runs longer, its outcome is reported as unconfirmed.
 pub(super) const EXTRA_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl CompletedFanout<'_> {
@@ -81,7 +82,7 @@ impl CompletedFanout<'_> {
                 {
                     return Ok(Some(fanout));
                 }
-                // What changes what was agreed on says `CONFIG SET`, too.
+                // `CONFIG SET` can also change the cluster metadata, so it needs the apply barrier too.
                 let needs_consensus =
                     self.origin.command.gateway == Gateway::Proposed || self.origin.command.name == "config|set";
                 let is_spread = needs_consensus && !made.bytes.starts_with(b"-");
@@ -109,7 +110,8 @@ impl CompletedFanout<'_> {
         }
     }
 
-    /// Whether a function that another node does not find is known here.
+    /// Returns whether `reply` is a "function not found" error for a function that this node knows, and the retry
+    /// window is still open.
     pub(super) fn knows_function(&self, reply: &[u8]) -> bool {
         let is_not_found = || reply.strip_prefix(b"-").is_some_and(|reply| reply.starts_with(NOT_FOUND.as_bytes()));
         if !self.origin.command.internal_flags.has(InternalFlags::FUNCTION)
@@ -145,7 +147,7 @@ impl CompletedFanout<'_> {
         }
     }
 
-    /// Asks all other nodes for the text of a script that the one which was to run it does not know.
+    /// Asks all other nodes for the source of a script after a `NOSCRIPT` reply.
     fn search(&self, job: &Job) -> Option<Fanout> {
         self.search_for(job.request().clone())
     }
@@ -161,7 +163,7 @@ impl CompletedFanout<'_> {
         let origin = self.retried();
         let sub_requests: Vec<_> =
             others.map(|other| origin.sub_request(other.id, &[PeerCommand::Script.word(), &sum])).collect();
-        // One that ran elsewhere may be known here.
+        // If the request ran on another node, the script may be in the local cache.
         let is_here = self.node.scripts.cache.lock().has(&sum);
         let plan = FanoutPlan::Search(ScriptSearch { sum, request });
         (!sub_requests.is_empty() || is_here).then(|| Fanout {
@@ -198,12 +200,12 @@ impl CompletedFanout<'_> {
     }
 }
 
-/// Whether a reply says that the script is not known.
+/// Returns whether `reply` is a `NOSCRIPT` error.
 pub(super) fn is_unknown(reply: &[u8]) -> bool {
     reply.strip_prefix(b"-").is_some_and(|reply| reply.starts_with(NOSCRIPT.as_bytes()))
 }
 
-/// The answer to [`PeerCommand::Script`].
+/// Handles [`PeerCommand::Script`].
 pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
     let script = args.get(1).and_then(cache::parse_sum).and_then(|sum| node.scripts.cache.lock().find(&sum));
     let mut reply = Reply::new(out, version);
@@ -214,16 +216,16 @@ pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut V
     Ok(())
 }
 
-/// When another node's request runs.
+/// The scheduling decision for a forwarded request.
 pub(crate) enum RunOrder {
-    /// Now. Whether the worker said so, and has to say when it is through.
+    /// Run it now. If the flag is set, the worker has entered the script queue and must call `leave` afterwards.
     Now(bool),
-    /// On a script thread.
+    /// Run it on a script thread.
     Later(Arc<Job>),
     NotOwner,
 }
 
-/// When a request that another node sent, or a piece of one, may run on a worker.
+/// Decides whether a forwarded request or a fragment can run on the worker now, or must be queued for a script thread.
 pub(crate) fn turn_of(node: &Node, view: &View, worker: usize, header: DataHeader, bytes: &[u8]) -> RunOrder {
     if !node.scripts.queue.has_held_slots() && !may_be_script(bytes) {
         return RunOrder::Now(false);
@@ -235,7 +237,7 @@ pub(crate) fn turn_of(node: &Node, view: &View, worker: usize, header: DataHeade
     let args = parser.args(bytes);
     let permissions = view.users.numbered(header.user).cloned();
     if header.user != 0 && permissions.is_none() {
-        // This node has not heard of its user yet.
+        // This node has not learned of the user yet.
         return RunOrder::NotOwner;
     }
     let request = || EncodedRequest {
@@ -290,23 +292,24 @@ pub(crate) fn is_mine(view: &View, slot: u16) -> bool {
     dcache_protocol::Slot::new(slot).is_some_and(|slot| view.is_mine(slot))
 }
 
-/// Whether what stands behind the first length is a script's name, or a transaction's.
+/// Returns whether the encoded request's command name could be that of a script, function or forwarded transaction.
 fn may_be_script(bytes: &[u8]) -> bool {
     let arg = bytes.splitn(3, |byte| *byte == b'\n').nth(2).unwrap_or_default();
     let is = |name: &[u8]| arg.len() >= name.len() && arg[..name.len()].eq_ignore_ascii_case(name);
     is(b"ev") || is(b"fc") || is(PeerCommand::Exec.word())
 }
 
-/// What came of a job for another node's request.
+/// The outcome of a job that ran a forwarded request.
 #[derive(Debug)]
 pub enum Settled {
+    /// The status, reply and commit waits to return to the peer.
     Replied(DataStatus, Vec<u8>, Vec<CommitWait>),
-    /// This job is to be run in its place.
+    /// This job must be run in place of the original.
     Again(Arc<Job>),
 }
 
 impl Node {
-    /// What came of a job that [`Node::serve_peer`] answered, once that is settled.
+    /// Returns the outcome of a job from [`Node::serve_peer`]. Call it only after the job has settled.
     pub fn settled(&self, job: &Job) -> Settled {
         let fails = |error: WireError| {
             let mut out = Vec::new();

@@ -1,4 +1,4 @@
-//! Requests that other nodes forward, and pieces that stay here: they run if all their keys are ours, and not at all otherwise.
+//! Execution of forwarded requests and local fragments. A request runs only if this node owns all of its keys.
 
 use super::scripts::RunOrder;
 use super::{apply_barrier, blocking, own_request, replica_wait, scripts, watched};
@@ -21,20 +21,23 @@ use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::resp::reply::Reply;
 use std::sync::Arc;
 
-/// Hashing a longer first argument, as the text of a script, takes more than a prefetch saves.
+/// Maximum key length for prefetching. Hashing a longer first argument, such as a script's source, costs more than the
+/// prefetch saves.
 const PREFETCHED_KEY_BYTES_MAX: usize = 256;
 
-/// What became of another node's request.
+/// The result of [`Node::serve_peer`].
 #[derive(Debug)]
 pub enum Served {
+    /// The request was handled immediately, with this status.
     Now(DataStatus),
-    /// To be given to [`script::Scripts::submit`]; [`Node::settled`] tells what came of it.
+    /// The request was deferred. Pass the job to [`script::Scripts::submit`], then get its outcome from
+    /// [`Node::settled`].
     Later(Arc<script::Job>),
 }
 
 impl Node {
-    /// Prefetches for forwarded requests that are about to be served. The first argument is taken for the key: where it is none, only
-    /// the prefetch is in vain.
+    /// Prefetches the keys of forwarded requests that are about to run. The first argument is assumed to be the key; a
+    /// wrong guess only wastes the prefetch.
     pub fn prefetch_for_peer<'a>(&self, worker: usize, requests: impl Iterator<Item = (u16, &'a [u8])>) {
         let mut parser = self.spare_parser(worker).lock();
         let places = requests.filter_map(|(database, request)| {
@@ -49,8 +52,8 @@ impl Node {
         self.engine().prefetch(&places.collect::<Vec<_>>());
     }
 
-    /// Runs one request that another node forwarded, and appends its RESP reply to `out`; nothing when this node does not own
-    /// its keys, or when it is answered later.
+    /// Runs a forwarded request and appends its RESP reply to `out`. Appends nothing if this node does not own the keys
+    /// or the request is deferred.
     pub fn serve_peer(
         &self,
         worker: usize,
@@ -77,8 +80,8 @@ impl Node {
     }
 }
 
-/// Runs one forwarded request, or a piece that stays here, and appends its reply and what that waits for. Nothing runs unless
-/// all its keys are ours.
+/// Runs a forwarded request or a local fragment, and appends its reply and commit waits. Runs nothing unless this node
+/// owns all of the keys.
 pub(crate) fn serve(
     node: &Node,
     view: &View,
@@ -90,7 +93,7 @@ pub(crate) fn serve(
 ) -> DataStatus {
     let (database, version) = (header.database, header.version());
     if view.database(database % DATABASES) != database {
-        // Pinned, or not any more, as one of the two nodes has not heard yet.
+        // The database has been pinned or unpinned, and one of the two nodes has not learned of it yet.
         return DataStatus::NotOwner;
     }
     if view.epoch().0 < header.epoch {
@@ -101,7 +104,7 @@ pub(crate) fn serve(
     if header.user != 0 {
         match view.users.numbered(header.user) {
             Some(permissions) => state.access = Access::checked(Some(permissions)),
-            // This node has not heard of its user yet.
+            // This node has not learned of the user yet.
             None => return DataStatus::NotOwner,
         }
     }
@@ -176,7 +179,8 @@ pub(crate) fn serve(
     DataStatus::Replied
 }
 
-/// Runs a whole transaction of another node's client: all of it, or nothing when not all its keys are ours or another one runs.
+/// Runs a forwarded transaction. Runs none of it if this node does not own all of the keys or another transaction is
+/// running.
 fn serve_transaction(
     node: &Node,
     view: &View,
@@ -187,7 +191,7 @@ fn serve_transaction(
     commit_waits: &mut Vec<CommitWait>,
 ) -> Result<(), WireError> {
     let Some(_alone) = node.alone(worker) else { return Err(WireError::NotServing) };
-    // The worker's own parser is for what runs within.
+    // The worker's spare parser is needed by the commands inside the transaction.
     let mut parser = Parser::new(Limits::default());
     let args = own_request(&mut parser, request);
     let (watched, requests) = transaction::parts_of(state.database, args);
@@ -203,7 +207,7 @@ fn serve_transaction(
     };
     together.run(out, commit_waits, &mut |queued, out, commit_waits| {
         let ran = run_served(node, view, worker, queued.command, queued.args, state, out, commit_waits);
-        // Nobody waits in a transaction.
+        // Blocking commands do not block in a transaction.
         state.waits_for = None;
         ran
     })?;
@@ -211,7 +215,7 @@ fn serve_transaction(
     Ok(())
 }
 
-/// Runs one request of a client that is not here, or not heard now.
+/// Runs one command outside its client's session, using `state` in place of the session's state.
 #[allow(clippy::too_many_arguments)]
 pub(crate) fn run_served(
     node: &Node,

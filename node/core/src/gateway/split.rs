@@ -1,4 +1,4 @@
-//! Plans of requests whose keys several nodes have: split by their owners. Left out: requests for every node (`everywhere.rs`).
+//! Splits a multi-key request by key owner. Requests that go to every node are in `everywhere.rs`.
 
 use super::{Destination, Fanout, FanoutPlan, Fragment, FragmentReply, Origin, SubRequest, brief};
 use crate::command::{self, Merge};
@@ -10,7 +10,7 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::slot_in;
 
-/// Plans a request whose keys live on several nodes; this node's share runs at once.
+/// Plans a request whose keys are on several nodes, and runs the local fragment immediately.
 pub(crate) fn split(
     node: &Node,
     view: &View,
@@ -28,10 +28,10 @@ pub(crate) fn split(
     Ok(split.into_fanout(merge))
 }
 
-/// A split request while it is being planned.
+/// Builder for the fan-out of a split request.
 pub(super) struct Split {
     pub(super) origin: Origin,
-    /// Some of it was asked already.
+    /// Whether this is a retry, so that some fragments have already been sent.
     pub(super) is_again: bool,
     pub(super) sub_requests: Vec<SubRequest>,
     pub(super) fragments: Vec<Fragment>,
@@ -39,9 +39,12 @@ pub(super) struct Split {
 }
 
 impl Split {
-    /// Adds a request's keys, each in the piece of its owner. `places` are the keys' places in the client's request. Refused
-    /// as a whole, before anything runs, when nobody serves one of them. Whether some are this node's, which does not serve them
-    /// at this moment: then they are parts for itself, unless nothing was asked yet.
+    /// Groups the keys of `args` into one fragment per owner. `places` holds the keys' positions in the client's
+    /// request.
+    ///
+    /// Fails before running anything if one of the slots is not served. Returns `true` if this node owns some keys but
+    /// cannot serve them yet; they become a sub-request addressed to this node. On the first attempt, that case is an
+    /// error instead.
     pub(super) fn add(
         &mut self,
         node: &Node,

@@ -1,5 +1,6 @@
-//! Several nodes in one process: requests that come in at one of them and are answered by others. In files of their own: databases that
-//! are pinned, and what goes wrong on the way.
+//! Gateway tests on an in-process cluster: requests arrive at one node and run on others.
+//!
+//! The submodules cover pinned databases, failures, and all-node requests during slot moves.
 
 mod everywhere;
 mod lost;
@@ -26,7 +27,7 @@ fn value_of(reply: &str) -> Value {
     value
 }
 
-/// Keys and cursor of a `SCAN` reply.
+/// Returns the cursor and keys of a `SCAN` reply.
 fn page_of(reply: &str) -> (u64, Vec<String>) {
     let Value::Array(sub_requests) = value_of(reply) else { panic!("{reply}") };
     let text = |value: &Value| String::from_utf8(value.as_bytes().expect("a string").to_vec()).expect("text");
@@ -40,7 +41,7 @@ fn gateway(cluster: &Cluster) -> Caller<'_> {
     cluster.client(0, ListenerKind::Gateway)
 }
 
-/// Takes a node down for all others, as the metadata does.
+/// Publishes metadata that marks node `number` as down.
 fn take_down(cluster: &Cluster, number: usize) {
     let mut metadata = fixture::metadata(cluster.nodes.len());
     metadata.nodes.get_mut(&id(number)).expect("a member").state = NodeState::Down;
@@ -48,7 +49,7 @@ fn take_down(cluster: &Cluster, number: usize) {
     cluster.publish(&metadata);
 }
 
-/// Sends a request whose fan-out the test finishes itself.
+/// Sends a request and returns its unfinished fan-out.
 fn open(client: &mut Caller<'_>, args: &[&str]) -> Fanout {
     let mut request = Vec::new();
     encode_request(args, &mut request);
@@ -59,7 +60,7 @@ fn open(client: &mut Caller<'_>, args: &[&str]) -> Fanout {
     }
 }
 
-/// The metadata in which node 1's partitions went to `to`, and node 1 has none left.
+/// Returns metadata in which all of node 1's partitions have moved to node `to`.
 fn moved(to: usize) -> dcache_cluster::metadata::Metadata {
     let mut metadata = fixture::metadata(3);
     metadata.epoch = Epoch(metadata.epoch.0 + 1);
@@ -276,7 +277,7 @@ fn strange_cursors_end_or_are_refused() {
     }
     let beyond = (u64::from(TAG_MAX) + 1) << CURSOR_BITS;
     assert_eq!(page_of(&client.call(&["SCAN", &beyond.to_string()])), (0, vec![]));
-    // The tag of a node that is no more: the next one's keys follow.
+    // A cursor with the tag of a removed node continues on the next node.
     let tags: Vec<u16> = client.node.view().owners_by_tag().iter().map(|node| node.tag).collect();
     let gone = (1..TAG_MAX).find(|tag| !tags.contains(tag) && *tag < tags[2]).expect("tags are sparse");
     let cursor = (u64::from(gone) << CURSOR_BITS) + 12345;
@@ -328,7 +329,7 @@ fn what_writes_one_key_runs_on_values_of_several_nodes() {
         assert_eq!(client.request(&format!("ZMPOP 2 {a} {b} MAX")), format!("*2|${}|{b}|*1|*2|$1|x|$1|1|", b.len()));
         client.run(&format!("DEL {c}"));
         client.run(&format!("SADD {a} 1"));
-        // What takes from one key and gives to another is refused.
+        // Commands that write several keys atomically are rejected.
         for request in [format!("LMOVE {c} {a} LEFT LEFT"), format!("SMOVE {a} {b} 1"), format!("MSETNX {a} 1 {b} 1")] {
             assert!(client.request(&request).starts_with("-CROSSSLOT "), "{request}");
         }
@@ -352,7 +353,7 @@ fn sort_looks_at_keys_of_all_nodes() {
         assert_eq!(client.request("LRANGE stored 0 -1"), "*3|$2|20|$2|10|$2|30|");
         assert_eq!(client.request("SORT none BY weight_*"), "*0|");
         assert_eq!(client.request("SORT list GET constant LIMIT 0 1"), "*1|$-1|");
-        // The beginning of these keys is the sorted key, which says nothing of their slots.
+        // These keys share a prefix with the sorted key, but that does not put them in its slot.
         assert_eq!(client.request("MSET list-1 one list-2 two list-3 three"), "+OK|");
         assert_eq!(client.request("SORT list GET list-*"), "*3|$3|one|$3|two|$5|three|");
         assert!(client.request("SORT weight_1 BY weight_*").starts_with("-WRONGTYPE "));

@@ -1,4 +1,4 @@
-//! How long a client waited for what other nodes answered, and for which of them: from its request to its reply.
+//! Latency accounting for fan-outs: breaks the time from request to reply into stages, for the slow log and tracing.
 
 use super::{Fanout, FanoutPlan, Origin, own_request};
 use crate::clients::traced::TracedRequest;
@@ -15,7 +15,8 @@ use dcache_protocol::resp::value::encode_request;
 use std::time::Duration;
 
 impl Fanout {
-    /// Another node says how long it took for its part. Of several parts the longest counts: the others ran meanwhile.
+    /// Records the time that a remote node reported for its sub-request. Only the longest is kept, because sub-requests
+    /// run concurrently.
     pub fn served_in(&mut self, times: ServedTimes) {
         let all =
             |times: ServedTimes| u64::from(times.queue_us) + u64::from(times.run_us) + u64::from(times.replication_us);
@@ -24,7 +25,7 @@ impl Fanout {
         }
     }
 
-    /// Where the time went until now.
+    /// Returns the time spent so far, by stage.
     pub(super) fn stages(&self, node: &Node) -> Stages {
         let took = node.now().saturating_sub(self.origin.started);
         let stages = match &self.plan {
@@ -35,7 +36,8 @@ impl Fanout {
         Stages { queue: stages.queue + self.origin.queue, ..stages }
     }
 
-    /// The client's request as it is traced: in whole, or the command with the keys that other nodes have.
+    /// Returns the encoded request for tracing: the whole request if it was forwarded unchanged, and otherwise the
+    /// command name with any remote keys of a split.
     #[cold]
     pub(super) fn args(&self) -> Vec<u8> {
         let first = self.sub_requests.first().map(|sub_request| sub_request.request.clone()).unwrap_or_default();
@@ -56,9 +58,9 @@ impl Fanout {
         request
     }
 
-    /// The client's request, if it took long and went to another node as it was.
+    /// Returns the client's request if it was forwarded unchanged and reached the slow log threshold.
     pub(super) fn slow(&self, node: &Node, stages: &Stages) -> Option<Vec<u8>> {
-        // A transaction travels in a form of this program's own, which is nobody's request.
+        // A transaction is forwarded in an internal encoding that the client never sent.
         let is_clients =
             matches!(self.plan, FanoutPlan::Whole) && !std::ptr::eq(self.origin.command, &*transaction::ROW);
         let is_slow = is_clients && stages.total() >= node.slow.bounds().took;
@@ -67,12 +69,13 @@ impl Fanout {
 }
 
 impl Origin {
-    /// Keeps it in this node's slow log, with all the time it took there and back.
+    /// Records the request in this node's slow log, including the round trip to the owner.
     #[cold]
     pub(crate) fn note_slow(&self, node: &Node, request: &[u8], stages: Stages, is_traced: bool) {
         node.note_spike(self.command, stages.total());
         let Some(client) = self.client(node) else { return };
-        // An earlier release does not say what ran long there: nothing of it is taken for a mere wait.
+        // Older releases do not report their execution time, so count all of the time as execution rather than as
+        // waiting.
         let reports_times = node.view().level() >= SERVED_TIMES;
         let stages = if reports_times { stages } else { Stages::run(stages.total()) };
         let mut parser = Parser::new(Limits::default());
@@ -83,7 +86,7 @@ impl Origin {
         }
     }
 
-    /// The span of a request that has waited for keys.
+    /// Takes the span of a blocking command that has been waiting for keys.
     pub(super) fn waited(&self, node: &Node) -> Option<Box<TracedRequest>> {
         let may_have = node.spans.is_on() && self.command.flags.has(Flags::BLOCKING);
         if may_have { self.client(node)?.traced.lock().take() } else { None }
@@ -96,7 +99,8 @@ impl Origin {
         node.trace(&client, self.command, own_request(&mut parser, request), stages);
     }
 
-    /// The request whose reply waits from now on. What its words were is not known any more.
+    /// Builds the record for a reply that now waits for commits. Only the command name is kept, because the arguments
+    /// are no longer available.
     pub(super) fn held(&self, node: &Node, stages: Stages, replies: std::ops::Range<usize>) -> HeldRequest {
         let mut request = Vec::new();
         encode_request(&[self.command.name.as_bytes()], &mut request);
@@ -115,7 +119,7 @@ impl Origin {
     }
 }
 
-/// What it took beyond what is known was spent here.
+/// Attributes the part of `took` that `stages` does not account for to the run stage.
 pub(super) fn completed(stages: Stages, took: Duration) -> Stages {
     Stages { run: stages.run + took.saturating_sub(stages.total()), ..stages }
 }

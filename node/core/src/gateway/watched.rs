@@ -1,4 +1,4 @@
-//! `WATCH` of keys that other nodes have: what they hold is asked before the client is answered.
+//! `WATCH` on remote keys: fetches a fingerprint of each key from its owner before replying to the client.
 
 use super::{Fanout, FanoutPlan, ForwardError, Origin};
 use crate::node::Node;
@@ -45,7 +45,7 @@ impl WatchedKeys {
     }
 }
 
-/// The answer to [`PeerCommand::Watch`]; none when the key is not this node's.
+/// Handles [`PeerCommand::Watch`]. Returns `None` if this node does not own the key.
 pub(super) fn respond(node: &Node, view: &View, database: u16, args: Args<'_>) -> Option<String> {
     let key = args.get(1).filter(|key| view.is_mine(slot_in(database, key)))?;
     node.keyspace.changes.watch(&node.keyspace);

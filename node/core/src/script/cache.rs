@@ -1,6 +1,7 @@
-//! The scripts a node knows by the sums of their texts.
+//! The node's script cache, keyed by the SHA-1 digest of the source.
 //!
-//! What `SCRIPT LOAD` brought stays until `SCRIPT FLUSH`. What only `EVAL` brought goes when there are too many: the longest unused first.
+//! Scripts added by `SCRIPT LOAD` stay until `SCRIPT FLUSH`. Scripts added only by `EVAL` are evicted in LRU order when
+//! the cache is full.
 
 use super::declared::names_its_keys;
 use super::loop_free::{is_straight, leaves_libraries};
@@ -11,66 +12,67 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// As many as Redis keeps of what was not loaded.
+/// Maximum number of scripts cached by `EVAL` alone. Redis has the same limit.
 const EVALUATED_MAX: usize = 500;
 
-/// Uses of others until another use of one counts: who is used all the time is not moved each time.
+/// Minimum distance from the front of the LRU list at which a hit moves a script. This avoids reordering the list on
+/// every use of a hot script.
 const USE_REFRESH_DISTANCE: u64 = EVALUATED_MAX as u64 / 10;
 
-/// All texts together.
+/// Maximum total size of the cached scripts.
 const BYTES_MAX: usize = 64 << 20;
 
-/// The longest text of a script.
+/// Maximum length of a script's source.
 pub(crate) const SCRIPT_BYTES_MAX: usize = 512 << 10;
 
-/// Lowercase hexadecimal.
+/// A SHA-1 digest in lowercase hexadecimal.
 pub(crate) type Sum = [u8; 40];
 
 #[derive(Debug)]
 pub(crate) struct Script {
     pub sum: Sum,
     pub text: Box<[u8]>,
-    /// It uses keys that it does not declare, as far as is known.
+    /// Whether the script has been seen to use undeclared keys.
     pub is_undeclared: AtomicBool,
-    /// The cache has had it.
+    /// Whether the script has ever been offered to the cache.
     is_kept: AtomicBool,
-    /// No statement of it runs twice, and none waits.
+    /// Whether static analysis shows that the script neither repeats a statement nor waits for a slot.
     is_straight: bool,
-    /// It cannot have put anything into the libraries.
+    /// Whether the script is known not to modify the shared Lua libraries.
     pub leaves_libraries: bool,
-    /// How often it was short, less [`LONG_COUNTS`] each time it was not.
+    /// Number of short runs, reduced by [`LONG_COUNTS`] for each long run.
     short_runs: AtomicU32,
 }
 
-/// What a script may take for a worker to run it.
+/// Maximum duration of a run that counts as short.
 const SHORT: Duration = Duration::from_millis(1);
 
-/// So often a script has to have been short before a worker runs it.
+/// Number of short runs required before a script may run on a worker.
 const SHORT_RUNS: u32 = 16;
 
-/// No more are counted.
+/// Upper limit of the short-run counter.
 const SHORT_RUNS_MAX: u32 = 256;
 
-/// A thread may lose the processor in the middle of a script, so one long run is not the end of it.
+/// Penalty for a long run. It does not reset the counter, because the thread may merely have been preempted.
 const LONG_COUNTS: u32 = 32;
 
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
     scripts: BTreeMap<Sum, CachedScript>,
-    /// When each that may go was used.
+    /// The evictable scripts, ordered by last use.
     by_use: BTreeMap<u64, Sum>,
     uses: u64,
     bytes: usize,
-    /// Of what stays.
+    /// Total size of the scripts added by `SCRIPT LOAD`.
     loaded_bytes: usize,
-    /// How often everything was forgotten. Read without the cache's lock.
+    /// Number of times the cache has been flushed. Read without the cache's lock.
     flushes: Arc<AtomicU64>,
 }
 
 #[derive(Debug)]
 struct CachedScript {
     script: Arc<Script>,
-    /// None: it stays.
+    /// Position in the LRU order, or `None` if the script is never evicted.
     used: Option<u64>,
 }
 
@@ -80,14 +82,14 @@ pub(crate) fn sum_of(text: &[u8]) -> Sum {
     sum
 }
 
-/// A sum as a client wrote it, in any case.
+/// Parses a digest sent by a client, ignoring case.
 pub(crate) fn parse_sum(text: &[u8]) -> Option<Sum> {
     let sum: Sum = text.try_into().ok()?;
     Some(sum.map(|byte| byte.to_ascii_lowercase()))
 }
 
 impl Cache {
-    /// What `EVALSHA` finds.
+    /// Looks up a script by digest and marks it as recently used.
     pub fn find(&mut self, sum: &Sum) -> Option<Arc<Script>> {
         let known = self.scripts.get_mut(sum)?;
         if let Some(used) = &mut known.used
@@ -105,7 +107,7 @@ impl Cache {
         self.scripts.contains_key(sum)
     }
 
-    /// Keeps a text; `stays`: it was loaded. None: it does not fit.
+    /// Caches a script. If `stays` is set, the script is never evicted. Returns `None` if it does not fit.
     pub fn add(&mut self, sum: Sum, text: &[u8], stays: bool) -> Option<Arc<Script>> {
         if let Some(script) = self.find(&sum) {
             if stays
@@ -120,7 +122,7 @@ impl Cache {
         self.add_new(Script::new(sum, text), stays)
     }
 
-    /// Keeps one that was evaluated, if it fits.
+    /// Caches a script from `EVAL`, if it fits.
     pub fn add_evaluated(&mut self, script: &Arc<Script>) {
         if self.find(&script.sum).is_none() {
             self.add_new(Arc::clone(script), false);
@@ -199,16 +201,17 @@ impl Script {
         self.is_kept.load(Relaxed)
     }
 
-    /// Whether a worker may run it: it keeps nobody waiting longer than a command does, as far as is known.
+    /// Returns whether the script may run on a worker, because it is expected to take no longer than an ordinary
+    /// command.
     pub fn is_short(&self) -> bool {
         self.is_straight && self.short_runs.load(Relaxed) >= SHORT_RUNS && !self.is_undeclared()
     }
 
-    /// It took so long.
+    /// Records the duration of one run.
     pub fn note_run(&self, took: Duration) {
         let runs = self.short_runs.load(Relaxed);
         match took <= SHORT {
-            // Threads share it, so it is not written when there is nothing to say.
+            // Threads share the counter, so avoid writing to it once it is saturated.
             true if runs >= SHORT_RUNS_MAX => {}
             true => self.short_runs.store(runs + 1, Relaxed),
             false => self.short_runs.store(runs.saturating_sub(LONG_COUNTS), Relaxed),

@@ -1,8 +1,10 @@
-//! Changes that clients make and the cluster agrees on: `FUNCTION LOAD` and its kin are tried on a script thread, agreed on outside, and
-//! answered when this node acts on what was agreed. So is what `CONFIG SET` changes.
+//! Client commands that change the cluster metadata, such as `FUNCTION LOAD`, `ACL SETUSER` and `CONFIG SET`.
+//!
+//! A script thread validates the command and turns it into a proposal, which the caller commits to the metadata log.
+//! The client gets its reply once this node has applied the change.
 //!
 //! ```text
-//! FUNCTION LOAD ─► a script thread loads it, for errors ─► Proposal ─► the metadata log ─► Node::publish ─► the reply
+//! FUNCTION LOAD ─► trial load on a script thread ─► Proposal ─► the metadata log ─► Node::publish ─► the reply
 //! ```
 
 use super::functions::{LOAD_TIMEOUT, head_of};
@@ -31,40 +33,41 @@ use std::time::Duration;
 
 const NOT_TEXT: &str = "the code of a library has to be UTF-8";
 
-/// Changes that may be under way.
+/// Maximum number of proposals in progress.
 const PROPOSALS_MAX: usize = 64;
 
-/// Something to be agreed on, and who waits for it.
+/// A proposed metadata change and the job that waits for it.
 #[derive(Debug)]
 pub struct Proposal {
+    /// The change to commit.
     pub change: Change,
     job: Arc<Job>,
-    /// To be said once it is agreed.
+    /// The reply to send once the change has been committed and applied.
     reply: Vec<u8>,
     version: Version,
     at: Duration,
     epoch: Epoch,
 }
 
-/// What is to be agreed on, and what was and is not acted on yet.
+/// Proposals that have not been submitted yet, and committed proposals that have not been applied yet.
 #[derive(Debug, Default)]
 pub(super) struct PendingProposals {
     proposals: Mutex<Vec<Proposal>>,
     awaited: Mutex<Vec<Proposal>>,
-    /// Whether any are awaited.
+    /// Whether `awaited` is non-empty.
     is_awaited: AtomicBool,
     open: AtomicUsize,
     wake: WakeCell,
 }
 
 impl Scripts {
-    /// Told when there are proposals.
+    /// Sets the callback that is invoked when a proposal is queued.
     pub fn on_proposal(&self, wake: Wake) {
-        // Said once, when the node starts.
+        // Called once, when the node starts.
         let _ = self.proposals.wake.0.set(wake);
     }
 
-    /// What is to be agreed on. Each is to be given to [`Node::on_committed`] or [`Scripts::refused`].
+    /// Takes the queued proposals. Each must be passed to either [`Node::on_committed`] or [`Scripts::refused`].
     pub fn take_proposals(&self) -> Vec<Proposal> {
         std::mem::take(&mut *self.proposals.proposals.lock())
     }
@@ -83,7 +86,7 @@ impl Scripts {
         }
     }
 
-    /// Has the cluster agree on a change without anybody who waits for it.
+    /// Proposes a change that no client waits for.
     pub(crate) fn propose_detached(&self, change: Change, now: Duration) {
         let request = EncodedRequest {
             bytes: Vec::new(),
@@ -103,9 +106,10 @@ impl Scripts {
         self.propose(&job, change, Vec::new(), now);
     }
 
-    /// It was not agreed on.
+    /// Replies to the client of a proposal that was not committed.
     pub fn refused(&self, proposal: Proposal, error: &WireError) {
-        // Clients of the cluster door say it to several nodes at once: another one was before, and what was asked for is so.
+        // Cluster clients send the command to several nodes at once. Another node has already deleted the library, so
+        // report success.
         if proposal.job.request().is_one_slot
             && matches!(proposal.change, Change::DeleteLibrary { .. })
             && matches!(error, WireError::Other(text) if text.ends_with("Library not found"))
@@ -123,7 +127,8 @@ impl Scripts {
         proposal.job.wake();
     }
 
-    /// What is acted on at that epoch, or has been waited for too long by now, is answered.
+    /// Replies to the committed proposals that are applied as of `epoch`, and to those that have waited longer than the
+    /// timeout.
     pub(crate) fn acts_on(&self, epoch: Epoch, now: Duration, timeout: FailureTimeout) {
         if !self.proposals.is_awaited.load(Relaxed) {
             return;
@@ -140,14 +145,15 @@ impl Scripts {
 }
 
 impl PendingProposals {
-    /// Whether something is agreed on, and this node does not act on it yet.
+    /// Returns whether a committed proposal has not been applied on this node yet.
     pub(super) fn are_awaited(&self) -> bool {
         self.is_awaited.load(Relaxed)
     }
 }
 
 impl Node {
-    /// It was agreed on with that epoch; answered once this node acts on it.
+    /// Records that `proposal` was committed at `epoch`. The client gets its reply once this node has applied that
+    /// epoch.
     pub fn on_committed(&self, proposal: Proposal, epoch: Epoch) {
         let now = self.now();
         {
@@ -155,13 +161,13 @@ impl Node {
             awaited.push(Proposal { epoch, at: now, ..proposal });
             self.scripts.proposals.is_awaited.store(true, Relaxed);
         }
-        // It may be so already.
+        // The epoch may have been applied already.
         self.scripts.acts_on(self.epoch_in_force(), now, self.failure_timeout());
     }
 }
 
 impl Machine {
-    /// A request that changes libraries: what is to be agreed on, or an error.
+    /// Validates a command that changes the metadata. Returns the change to propose, or an immediate reply.
     pub(super) fn run_change(
         &mut self,
         node: &Node,
@@ -209,7 +215,8 @@ impl Machine {
         }
     }
 
-    /// Nothing is to be changed where another node was told the same.
+    /// Validates `FUNCTION LOAD`. Returns the library's name and the change, which is `None` if the client has already
+    /// loaded the same library through another node.
     fn change_to_load(
         &mut self,
         node: &Node,
@@ -235,12 +242,12 @@ impl Machine {
         }
         let is_known = |name: &str| !replaces && known.libraries.contains_key(name);
         let (name, library) = self.library(code, is_known)?;
-        // Other nodes may be told the same at this moment.
+        // Other nodes may be receiving the same command concurrently.
         let replaces = replaces || repeats.is_some();
         Ok((name.clone(), Some(Change::SetLibrary { name, library: Arc::new(library), replaces })))
     }
 
-    /// A library that is offered, with what it registers.
+    /// Loads a submitted library on trial, and returns its name and the library with the functions that it registers.
     fn library(&mut self, code: &[u8], is_known: impl Fn(&str) -> bool) -> Result<(String, Library), String> {
         if code.len() > LIBRARY_BYTES_MAX {
             return Err(format!("the library is longer than {LIBRARY_BYTES_MAX} bytes"));
@@ -251,7 +258,7 @@ impl Machine {
             return Err(exists(&name));
         }
         let registered = self.load(code, LOAD_TIMEOUT);
-        // It may have taken much memory.
+        // Loading may have allocated a lot of memory.
         self.tidy();
         let functions = registered?.into_iter().map(|(name, (function, _))| (name, function)).collect();
         Ok((name, Library { code: code.into(), functions }))
@@ -293,7 +300,7 @@ impl Machine {
     }
 }
 
-/// The name of a library that a client brings to this node, if another node was told of it before.
+/// Returns the library's name if this load repeats one that the client sent to another node.
 fn is_repeated(repeats: &Repeats, code: &[u8], known: &Libraries) -> Result<Option<String>, String> {
     let code = std::str::from_utf8(code).map_err(|_| NOT_TEXT)?;
     let (name, _) = head_of(code)?;

@@ -1,20 +1,20 @@
-//! Replies to Lua values and back, by Redis's rules.
+//! Conversion between RESP replies and Lua values, following Redis's rules.
 
 use super::library::reply_error;
 use dcache_protocol::resp::parse::parse_integer;
 use dcache_protocol::resp::reply::{Reply, Version};
 use mlua::{Lua, Result, Table, Value};
 
-/// Deepest nesting of tables that is answered.
+/// Maximum nesting depth of tables in a script's reply.
 const DEPTH_MAX: usize = 1000;
 
-/// The largest reply of a script.
+/// Maximum size of a script's reply.
 const REPLY_BYTES_MAX: usize = 512 << 20;
 
-/// Items of one array that are kept while it is written.
+/// Number of leading array items that are buffered while the array's length is counted.
 const ITEMS_KEPT: usize = 32;
 
-/// `{err = text}`, as a value.
+/// Creates the table `{err = text}`.
 pub(super) fn error_table(lua: &Lua, text: &[u8], is_counted: bool) -> Result<Value> {
     let table = lua.create_table()?;
     table.raw_set("err", lua.create_string(text)?)?;
@@ -24,8 +24,8 @@ pub(super) fn error_table(lua: &Lua, text: &[u8], is_counted: bool) -> Result<Va
     Ok(Value::Table(table))
 }
 
-/// The value of a command's whole reply. The state's memory has no bound of its own meanwhile ([`super::machine::Unbounded`]): what does
-/// not fit is found out here, before much more is made.
+/// Converts a command's complete reply to a Lua value. The state's memory limit is lifted during the conversion
+/// ([`super::machine::Unbounded`]), so this function checks memory use itself.
 pub(super) fn to_lua(lua: &Lua, reply: &[u8], version: Version) -> Result<Value> {
     if reply.len() > super::machine::STATE_BYTES_MAX {
         return Err(reply_error(super::machine::NO_MEMORY));
@@ -34,7 +34,7 @@ pub(super) fn to_lua(lua: &Lua, reply: &[u8], version: Version) -> Result<Value>
     value_of(lua, &mut rest, version)
 }
 
-/// Elements made between two looks whether the state is full.
+/// Number of elements converted between checks of the memory limit.
 const CHECK_INTERVAL: usize = 1024;
 
 fn check(lua: &Lua, index: usize) -> Result<()> {
@@ -119,12 +119,13 @@ fn value_of(lua: &Lua, rest: &mut &[u8], version: Version) -> Result<Value> {
     }
 }
 
-/// Appends a script's result as a reply. `own` is the version the script chose, which decides how booleans are answered.
+/// Appends a script's result as a reply. `own` is the RESP version that the script selected, which determines how
+/// booleans are encoded.
 pub(super) fn to_reply(value: &Value, own: Version, reply: &mut Reply<'_>) -> Result<()> {
     write(value, own, reply, 0)
 }
 
-/// Text that stands in a line of its own.
+/// Replaces CR and LF with spaces, so that the text fits in a simple string or error.
 fn in_line(bytes: &[u8]) -> Vec<u8> {
     bytes.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }).collect()
 }
@@ -136,7 +137,7 @@ pub(super) fn write_error(text: &[u8], reply: &mut Reply<'_>) {
     reply.raw(&line);
 }
 
-/// As C casts on the usual processors: what does not fit is the smallest integer.
+/// Converts like a C cast on x86-64: an out-of-range value becomes `i64::MIN`.
 fn truncated(number: f64) -> i64 {
     const TOO_MUCH: f64 = 9_223_372_036_854_775_808.0;
     if (-TOO_MUCH..TOO_MUCH).contains(&number) { number as i64 } else { i64::MIN }
@@ -210,7 +211,8 @@ fn write_table(table: &Table, own: Version, reply: &mut Reply<'_>, depth: usize)
         write_verbatim(&format.as_bytes(), &text.as_bytes(), reply);
         return Ok(());
     }
-    // Of a long one only the beginning is kept while it is counted: it may be in itself, as often as there is depth for.
+    // Buffer only the first items while counting. A table can contain itself, and every level of recursion would hold
+    // its own buffer.
     let mut first = Vec::new();
     let mut count = 0;
     loop {

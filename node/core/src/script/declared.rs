@@ -1,15 +1,16 @@
-//! Whether the text of a script says where it writes, so that it never stops half-way to wait for a key: only such a script may run on a
-//! worker, which does not wait.
+//! Static check that a script never has to wait for a key halfway through. Only such scripts may run on a worker, which
+//! cannot block.
 //!
-//! A key that was not declared may be somebody else's at this moment, or another node's. Before the first write that costs nothing:
-//! the script begins anew on a thread. So what counts are the calls from the first write on: each names its keys as `KEYS[…]`, or by
-//! a local name that was given one and nothing since. Told by the text of scripts without loops and functions ([`super::loop_free`]), whose
-//! statements run in their order.
+//! An undeclared key may be held by another script or owned by another node. Before the first write that is harmless,
+//! because the script can restart on a script thread. The check therefore covers the calls after the first write. Each
+//! must pass its keys as `KEYS[…]`, or as a local variable that was initialized from `KEYS[…]` and not reassigned. The
+//! check is valid only for scripts without loops or functions ([`super::loop_free`]), whose statements run in source
+//! order.
 
 use super::loop_free::{LuaToken, tokens};
 use crate::command::{self, Command, Find};
 
-/// Whether every key of every call behind the first write is declared, as far as the text tells.
+/// Returns whether the source shows that every call after the first write uses only declared keys.
 pub(super) fn names_its_keys(text: &[u8]) -> bool {
     let tokens: Vec<LuaToken<'_>> = tokens(text).collect();
     let (mut names, mut has_written, mut is_local, mut at) = (Vec::new(), false, false, 0);
@@ -35,7 +36,7 @@ pub(super) fn names_its_keys(text: &[u8]) -> bool {
                 if behind.first() == Some(&LuaToken::Sign(b'=')) && behind.get(1) != Some(&LuaToken::Sign(b'=')) =>
             {
                 let is_declared = std::mem::take(&mut is_local);
-                // Whatever is assigned to is something else from here on.
+                // An assigned variable no longer refers to a declared key.
                 if !is_declared {
                     let is_one_of_many = at > 0 && tokens[at - 1] == LuaToken::Sign(b',');
                     names.retain(|known| !is_one_of_many && known != name);
@@ -48,7 +49,8 @@ pub(super) fn names_its_keys(text: &[u8]) -> bool {
     true
 }
 
-/// The arguments of a call, each as its tokens; none: this is no plain call.
+/// Returns the tokens of each argument of a call, or `None` if `tokens` does not start with a parenthesized argument
+/// list.
 fn arguments<'t, 'a>(tokens: &'t [LuaToken<'a>]) -> Option<Vec<&'t [LuaToken<'a>]>> {
     let inner = tokens.strip_prefix(&[LuaToken::Sign(b'(')])?;
     let (mut depth, mut start, mut args) = (0, 0, Vec::new());
@@ -70,7 +72,8 @@ fn arguments<'t, 'a>(tokens: &'t [LuaToken<'a>]) -> Option<Vec<&'t [LuaToken<'a>
     None
 }
 
-/// The command that a quote names; the inner none: there is no such command, so nothing runs. The outer one: it is no quote alone.
+/// Looks up the command named by a string literal. Returns `None` if `word` is not a single literal, and `Some(None)`
+/// for an unknown command, which cannot run.
 fn command_of(word: &[LuaToken<'_>]) -> Option<Option<&'static Command>> {
     match word {
         [LuaToken::Quote(name)] => Some(command::lookup(name)),
@@ -80,7 +83,7 @@ fn command_of(word: &[LuaToken<'_>]) -> Option<Option<&'static Command>> {
 
 fn has_declared_keys(command: Option<&'static Command>, args: &[&[LuaToken<'_>]], names: &[&[u8]]) -> bool {
     let Some(command) = command else { return true };
-    // How many words an `unpack` stands for is not known.
+    // `unpack` expands to an unknown number of arguments.
     let is_counted = !args.iter().any(|word| word.contains(&LuaToken::Word(b"unpack")));
     command.keys.iter().all(|spec| {
         let first = usize::from(spec.first);
@@ -103,7 +106,7 @@ fn is_declared(word: &[LuaToken<'_>], names: &[&[u8]]) -> bool {
     }
 }
 
-/// The names that `local a, b = KEYS[1], KEYS[2]` gives to keys, if it is one.
+/// Returns the variables that a statement such as `local a, b = KEYS[1], KEYS[2]` binds to declared keys.
 fn named<'a>(tokens: &[LuaToken<'a>]) -> Vec<&'a [u8]> {
     let Some(end) = tokens.iter().position(|token| *token == LuaToken::Sign(b'=')) else { return Vec::new() };
     let (names, mut values) = (&tokens[..end], &tokens[end + 1..]);

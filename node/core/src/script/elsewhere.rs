@@ -1,12 +1,14 @@
-//! What a script asks of other nodes: it runs at the node of the keys it declares, and behind a gateway it may use any others.
+//! Remote calls from scripts. A script runs on the owner of its declared keys, but through a gateway it may use any
+//! other key.
 //!
 //! ```text
-//! redis.call('LPUSH', 'queue:mail', …) ─► planned as a client's request ([`crate::gateway`]) ─► one [`RemoteCall`] for each node asked
-//!   the script's thread rests until they are answered ─► the reply
+//! redis.call('LPUSH', 'queue:mail', …) ─► planned like a client's request ([`crate::gateway`]) ─► one [`RemoteCall`] per node
+//!   the script is suspended until all have replied ─► the reply
 //! ```
 //!
-//! The script has the slots of its own node to itself, and no others: what it does elsewhere is done at once and seen at once. A script
-//! that rests lets other scripts' calls go before it, so no circle of scripts waits for each other.
+//! A script has exclusive access only to slots on its own node. Its remote calls take effect and become visible
+//! immediately. While a script is suspended, calls from other scripts may run on its slots, which prevents deadlocks
+//! between scripts.
 
 use super::job::{AbortReason, Job};
 use super::machine::{RunningScript, ScriptHost};
@@ -23,26 +25,28 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Before a request is asked again that somebody keeps waiting elsewhere.
+/// Delay before retrying a remote call that did not run because its slot was busy or moving.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 type RemoteReply = Result<Vec<u8>, ForwardError>;
 
-/// One request of a script for one other node, in the hands of whoever sends to other nodes.
+/// A request from a script to another node. The I/O layer sends it and stores the reply.
 #[derive(Debug)]
 pub struct RemoteCall {
+    /// The request to send.
     pub sub_request: SubRequest,
     reply: Mutex<Option<RemoteReply>>,
 }
 
 impl RemoteCall {
+    /// Stores the reply, which the suspended script polls for.
     pub fn settle(&self, reply: RemoteReply) {
         *self.reply.lock() = Some(reply);
     }
 }
 
 impl ScriptHost {
-    /// Where a command of a script runs if not on this node alone.
+    /// Returns the route of a script's command, or `None` if it runs entirely on this node.
     pub(super) fn route_elsewhere<'v>(
         &self,
         view: &'v View,
@@ -56,7 +60,7 @@ impl ScriptHost {
         Ok((route != Route::Local).then_some(route))
     }
 
-    /// Runs a command whose keys, or some of them, are elsewhere. `Err`: nothing ran, or not all of it.
+    /// Runs a command that has remote keys. An error means that the command did not run, or ran only in part.
     pub(super) fn run_elsewhere(
         &self,
         command: &'static Command,
@@ -70,7 +74,7 @@ impl ScriptHost {
             let (view, start) = (self.node.view(), reply.len());
             let request = match self.route_elsewhere(&view, command, args, running)? {
                 Some(route) => self.call_remote(&view, route, command, args, running, reply),
-                // The keys have come here meanwhile.
+                // The keys have moved to this node in the meantime.
                 None => match self.reach(Some(&view), command, args, running) {
                     Ok(()) => return self.run(command, args, running, reply),
                     Err(_) => Err(WireError::NotServing),
@@ -83,7 +87,7 @@ impl ScriptHost {
             if !has_not_run && command.is_write() {
                 job.set_written(true);
             }
-            // One that has written would lose what it did.
+            // A script that has written keeps retrying, because it cannot be restarted.
             let may_wait = job.has_written()
                 || self.node.now().saturating_sub(began) < self.node.failure_timeout().gateway_retry();
             if !has_not_run || !may_wait || job.end() != AbortReason::Not {
@@ -94,7 +98,7 @@ impl ScriptHost {
         }
     }
 
-    /// Asks other nodes, and waits for them.
+    /// Forwards the command to other nodes and waits for their replies.
     fn call_remote(
         &self,
         view: &View,
@@ -134,7 +138,7 @@ impl ScriptHost {
             let replies = self.carry(&running.job, &fanout)?;
             match fanout.finish(node, replies, out) {
                 FanoutOutcome::Done(commit_waits, held) => {
-                    // The script waits for copies, not the request.
+                    // The commit waits delay the script's reply, not this call.
                     node.on_requests_completed(held);
                     running.commit_waits.extend(commit_waits);
                     return Ok(());
@@ -147,7 +151,7 @@ impl ScriptHost {
         }
     }
 
-    /// Has the parts of a request answered.
+    /// Sends the sub-requests of `fanout` and suspends the script until all have completed.
     fn carry(&self, job: &Arc<Job>, fanout: &Fanout) -> Result<Vec<RemoteReply>, WireError> {
         let me = self.node.config().id;
         self.suspend(job, |host| {
@@ -167,7 +171,7 @@ impl ScriptHost {
             let mut replies = Vec::with_capacity(calls.len());
             for call in calls {
                 let Some(call) = call else {
-                    // It is planned anew: this node may serve it by now.
+                    // Force a retry, because this node may be serving the slot by now.
                     replies.push(Err(ForwardError::NotOwner));
                     continue;
                 };
@@ -185,13 +189,13 @@ impl ScriptHost {
         })
     }
 
-    /// Meanwhile what other scripts ask of this one's slots goes before it.
+    /// Runs `wait` with the script suspended, which lets calls from other scripts run on its slots.
     pub(super) fn suspend<T>(&self, job: &Arc<Job>, wait: impl FnOnce(&ScriptHost) -> T) -> T {
         self.wake_completed();
         job.set_suspended(true);
         let done = wait(self);
         job.set_suspended(false);
-        // Whoever went before it is through.
+        // Wait for any calls that entered the script's slots during the suspension.
         self.node.scripts.queue.await_workers(&job.all_slots());
         done
     }

@@ -1,7 +1,8 @@
-//! Libraries of functions in a Lua state: their first line, what they register while they load, and their functions to be called.
+//! Function libraries in a Lua state: parsing the `#!` header, registering functions at load time, and looking them up
+//! for calls.
 //!
-//! What libraries there are is agreed on ([`dcache_cluster::metadata::libraries`]); each state loads one when a function of it is
-//! called, and again once it is another one.
+//! The libraries are stored in the cluster metadata ([`dcache_cluster::metadata::libraries`]). Each Lua state loads a
+//! library when one of its functions is first called, and reloads it after it changes.
 
 use super::library::{reply_error, text_of};
 use super::machine::{Interpreter, Machine, ScriptHost, ScriptRules, ScriptTarget};
@@ -15,28 +16,30 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a library that is offered may take to load.
+/// Time limit for loading a newly submitted library.
 pub(super) const LOAD_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The same of one that was agreed on; the machine may be slower now than it was then.
+/// Time limit for loading a committed library. It is longer because the machine may be slower than when the library was
+/// accepted.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a library registered, by name.
+/// The functions that a library has registered, by name.
 pub(super) type RegisteredFunctions = BTreeMap<String, (Function, mlua::Function)>;
 
-/// A library that is being loaded.
+/// State of a library load in progress.
 pub(super) struct Loading {
     pub until: Duration,
     pub registered: RegisteredFunctions,
 }
 
-/// A library as one state has it.
+/// A library that has been loaded into one Lua state.
 pub(super) struct LoadedLibrary {
     library: Arc<Library>,
     functions: BTreeMap<String, mlua::Function>,
 }
 
-/// The name in a library's first line, and the code behind it, which begins with the end of that line.
+/// Parses a library's `#!` header. Returns the library name and the remaining code, which starts with the header's
+/// newline.
 pub(super) fn head_of(text: &str) -> std::result::Result<(String, &str), String> {
     const INVALID: &str = "Invalid library metadata";
     if !text.starts_with("#!") {
@@ -44,7 +47,7 @@ pub(super) fn head_of(text: &str) -> std::result::Result<(String, &str), String>
     }
     let end = text.find('\n').ok_or(INVALID)?;
     let (line, code) = text.split_at(end);
-    // Words may be quoted, as those of a request on a line.
+    // Header fields use the same quoting rules as inline commands.
     let (line, mut parser) = (format!("{line}\r\n"), Parser::new(Limits::default()));
     if !matches!(parser.parse(line.as_bytes()), Ok(Progress::Request { .. })) {
         return Err(INVALID.into());
@@ -74,7 +77,7 @@ pub(super) fn head_of(text: &str) -> std::result::Result<(String, &str), String>
     Ok((name, code))
 }
 
-/// What a function with these flags may do.
+/// Returns the rules that follow from a function's flags.
 fn rules_of(function: &Function) -> ScriptRules {
     let has = |flag| function.flags.contains(&flag);
     ScriptRules {
@@ -89,7 +92,7 @@ fn rules_of(function: &Function) -> ScriptRules {
 pub(crate) const NOT_FOUND: &str = "ERR Function not found";
 
 impl Machine {
-    /// Runs a library's code, which registers functions and can do nothing else. Nothing of it is kept here.
+    /// Runs a library's code, which can only register functions, and returns them without caching them.
     pub(super) fn load(&mut self, code: &str, timeout: Duration) -> std::result::Result<RegisteredFunctions, String> {
         let (_, code) = head_of(code)?;
         let host = Rc::clone(&self.host);
@@ -101,7 +104,7 @@ impl Machine {
         if registered.is_empty() { Err("No functions registered".into()) } else { Ok(registered) }
     }
 
-    /// A function that a client calls, with what it may do. The error is the reply's text.
+    /// Resolves the function that `FCALL` names, along with its rules. The error is the message for the client.
     pub(super) fn ready_function(&mut self, node: &Node, args: Args<'_>) -> std::result::Result<Ready, String> {
         let name = std::str::from_utf8(args.get(1).unwrap_or_default()).map_err(|_| NOT_FOUND)?;
         let metadata = node.view_of_worker(self.host.worker).metadata.clone();
@@ -159,7 +162,7 @@ impl Interpreter {
     }
 }
 
-/// The table `redis` that libraries see while they load.
+/// Creates the restricted `redis` table that a library sees while it loads.
 pub(super) fn loading_table(lua: &Lua, host: &Rc<ScriptHost>, redis: &Table) -> Result<Table> {
     let table = lua.create_table()?;
     for pair in redis.pairs::<mlua::LuaString, Value>() {
@@ -204,7 +207,7 @@ fn register(host: &ScriptHost, args: &MultiValue) -> Result<()> {
     Ok(())
 }
 
-/// The arguments in one table.
+/// Parses the named-argument form of `redis.register_function`, which takes one table.
 fn named(value: &Value) -> Result<(Vec<u8>, Function, mlua::Function)> {
     let fails = |text: &str| Err(reply_error(&format!("ERR {text}")));
     let Value::Table(table) = value else {

@@ -1,4 +1,4 @@
-//! One job: what is to run when the slots' turn comes, and what came of it.
+//! Jobs: units of work that wait in the slot queues, and their results.
 
 use super::cache::Script;
 use super::{ScriptReply, Scripts};
@@ -17,68 +17,71 @@ use std::sync::atomic::{
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// What a job does.
+/// The work that a job performs.
 #[derive(Debug)]
 pub(crate) enum Work {
-    /// A request runs on the script thread: a script, a transaction with scripts, or what another node sent.
+    /// A request to run on a script thread: a script, a transaction that contains scripts, or a forwarded request.
     Request(EncodedRequest),
-    /// Nothing: whoever has the ticket runs something.
+    /// A reservation only. The holder of the [`Ticket`] runs the request itself.
     Ticket,
 }
 
-/// A request as it was encoded, and for whom it runs.
+/// An encoded request and the client context that it runs in.
 #[derive(Clone, Debug)]
 pub(crate) struct EncodedRequest {
     pub bytes: Vec<u8>,
     pub database: u16,
     pub version: Version,
-    /// Another node sent it.
+    /// Whether another node forwarded the request.
     pub is_of_peer: bool,
-    /// At the cluster door all keys of a script are of one slot.
+    /// Whether all of the script's keys must be in one slot, as on the cluster port.
     pub is_one_slot: bool,
     pub client: u64,
-    /// A hash of the client's address; 0: it is not known.
+    /// A hash of the client's address, or 0 if unknown.
     pub host: u64,
     /// See [`dcache_protocol::peer::DataHeader::writer`].
     pub writer: u64,
     pub no_touch: bool,
-    /// What its calls are checked against; none: they may do everything.
+    /// The permissions that the script's calls are checked against, or `None` if unrestricted.
     pub permissions: Option<Arc<Permissions>>,
-    /// The client is to hear when what the script read becomes stale.
+    /// Whether the keys that the script reads are tracked for client-side caching.
     pub tracks: bool,
-    /// Which client it is, for the slow log.
+    /// The client's address, for the slow log.
     pub remote: Option<Arc<str>>,
 }
 
 impl EncodedRequest {
-    /// The number of the user whose rights limit it, for other nodes; 0: nothing does.
+    /// Returns the user number to send to other nodes, or 0 if the request is unrestricted.
     pub fn user(&self) -> u64 {
         self.permissions.as_ref().map_or(0, |permissions| permissions.account.number)
     }
 }
 
+/// A request or ticket that needs exclusive access to a set of slots.
 pub struct Job {
     pub(crate) work: Work,
-    /// What runs, if it is one script; perhaps not in the cache yet.
+    /// The script to run, if the job is a single script. It may not be cached yet.
     pub(super) script: Option<Arc<Script>>,
-    /// Ascending, each once. [`super::queue::UNDECLARED`] is among them where the job may wait for others.
+    /// The job's slots, sorted and deduplicated. Includes [`super::queue::UNDECLARED`] if the job may wait for
+    /// additional slots.
     pub(crate) slots: Vec<u16>,
-    /// Slots of keys that the script did not declare.
+    /// Slots acquired at run time for undeclared keys.
     pub(crate) acquired: Mutex<Vec<u16>>,
-    /// At how many of its slots others stand before it.
+    /// Number of the job's slots in which another job is ahead of it.
     pub(super) missing: AtomicUsize,
     pub(crate) submitted: Duration,
+    /// The job's result.
     pub reply: JobReply,
     wake: Mutex<Option<Wake>>,
     phase: AtomicU8,
-    /// Nanoseconds of the monotonic clock.
+    /// Start time in nanoseconds on the monotonic clock.
     began: AtomicU64,
     is_overdue: AtomicBool,
-    /// The script waits between two of its calls.
+    /// Whether the script is waiting between two of its calls.
     is_suspended: AtomicBool,
     has_written: AtomicBool,
     end: AtomicU8,
-    /// The function that runs, if it is one.
+    /// The function's name, if the job is a function call.
     function: OnceLock<Box<str>>,
 }
 
@@ -86,7 +89,7 @@ const WAITING: u8 = 0;
 const RUNNING: u8 = 1;
 const WITHDRAWN: u8 = 2;
 
-/// Why a script is to end before it is through.
+/// The reason for aborting a script early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AbortReason {
     Not,
@@ -94,20 +97,21 @@ pub(crate) enum AbortReason {
     TimeLimit,
 }
 
-/// What came of a job.
+/// The result of a job.
 #[derive(Debug, Default)]
 pub(crate) enum JobState {
     #[default]
     Waiting,
-    /// A ticket's turn has come.
+    /// The ticket now holds its slots.
     Granted,
     Finished(ScriptReply),
-    /// Nothing ran.
+    /// The job was rejected without running.
     Refused(WireError),
-    /// Nothing ran: a script has had its slot for too long. The reply's text.
+    /// The job did not run because a script holding one of its slots exceeded the busy limit. Holds the error message.
     Busy(&'static str),
 }
 
+/// A cell that receives a job's result and can be polled from another thread.
 #[derive(Debug, Default)]
 pub struct JobReply {
     is_settled: AtomicBool,
@@ -115,6 +119,7 @@ pub struct JobReply {
 }
 
 impl JobReply {
+    /// Returns whether the result has been set.
     #[inline]
     pub fn is_settled(&self) -> bool {
         self.is_settled.load(Acquire)
@@ -129,7 +134,7 @@ impl JobReply {
         std::mem::take(&mut *self.state.lock())
     }
 
-    /// What is said to whoever has a ticket that is refused.
+    /// Returns the error message for a refused ticket, or `None` if the ticket was granted.
     fn refusal(&self) -> Option<&'static str> {
         match *self.state.lock() {
             JobState::Granted => None,
@@ -172,12 +177,12 @@ impl Job {
         })
     }
 
-    /// Whether it only has something agreed on, and runs no script.
+    /// Returns whether the job only proposes a metadata change and runs no script.
     pub(super) fn is_proposal(&self) -> bool {
         with_request(&self.request().bytes, |command, _| command.gateway == Gateway::Proposed).unwrap_or(false)
     }
 
-    /// A thread has taken it.
+    /// Returns whether a thread has started the job.
     pub(super) fn has_started(&self) -> bool {
         self.phase.load(Relaxed) == RUNNING
     }
@@ -193,7 +198,7 @@ impl Job {
         }
     }
 
-    /// Of a ticket: nothing.
+    /// Returns the job's request, or an empty placeholder for a ticket.
     pub(crate) fn request(&self) -> &EncodedRequest {
         static NOTHING: EncodedRequest = EncodedRequest {
             bytes: Vec::new(),
@@ -234,17 +239,17 @@ impl Job {
         }
     }
 
-    /// From now on it cannot be withdrawn. False: it was.
+    /// Marks the job as running, after which it cannot be withdrawn. Returns `false` if it has already been withdrawn.
     pub(super) fn start(&self) -> bool {
         self.phase.compare_exchange(WAITING, RUNNING, AcqRel, Acquire).is_ok()
     }
 
-    /// It has done nothing, and may begin once more.
+    /// Puts a job that has had no effect back into the waiting state, so that it can start again.
     pub(super) fn restart(&self) {
         self.phase.store(WAITING, Release);
     }
 
-    /// It will not run. False: it runs already.
+    /// Cancels a waiting job. Returns `false` if it has already started.
     pub(super) fn withdraw(&self) -> bool {
         self.phase.compare_exchange(WAITING, WITHDRAWN, AcqRel, Acquire).is_ok()
     }
@@ -253,7 +258,7 @@ impl Job {
         self.began.store(u64::try_from(now.as_nanos()).unwrap_or(u64::MAX), Relaxed);
     }
 
-    /// Until `now`, from when it was submitted.
+    /// Returns the queueing and running time from submission until `now`.
     pub(crate) fn stages(&self, now: Duration) -> Stages {
         let took = now.saturating_sub(self.submitted);
         let queue = self.began().saturating_sub(self.submitted).min(took);
@@ -264,7 +269,8 @@ impl Job {
         Duration::from_nanos(self.began.load(Relaxed))
     }
 
-    /// Sequentially consistent, as the workers' lines: either the script sees a worker on its slots, or that one sees that it goes on.
+    /// Sets the suspended flag. The store is sequentially consistent, like the workers' slot announcements, so either
+    /// the script sees a worker on its slots or the worker sees that the script has resumed.
     pub(super) fn set_suspended(&self, is_suspended: bool) {
         self.is_suspended.store(is_suspended, SeqCst);
     }
@@ -289,7 +295,7 @@ impl Job {
         self.slots.iter().chain(self.acquired.lock().iter()).copied().collect()
     }
 
-    /// What it was before.
+    /// Sets whether the script has written, and returns the previous value.
     pub(super) fn set_written(&self, has: bool) -> bool {
         self.has_written.swap(has, Relaxed)
     }
@@ -298,7 +304,7 @@ impl Job {
         self.has_written.load(Relaxed)
     }
 
-    /// In a transaction the first of several.
+    /// Records the function's name. If a transaction calls several functions, the first name is kept.
     pub(super) fn set_function(&self, name: &str) {
         let _ = self.function.set(name.into());
     }
@@ -313,7 +319,7 @@ impl Job {
             AbortReason::Killed => 1,
             AbortReason::TimeLimit => 2,
         };
-        // The first reason counts.
+        // The first reason wins.
         let _ = self.end.compare_exchange(0, number, Relaxed, Relaxed);
     }
 
@@ -326,7 +332,8 @@ impl Job {
     }
 }
 
-/// A place in the queues for a request that a client's own worker runs. Dropped: whoever stands behind moves on.
+/// A reservation in the slot queues for a request that runs on the client's own worker. Dropping it lets the jobs
+/// behind it proceed.
 pub(crate) struct Ticket {
     scripts: Arc<Scripts>,
     job: Arc<Job>,
@@ -338,17 +345,17 @@ impl std::fmt::Debug for Ticket {
     }
 }
 
-/// How it stands with a ticket.
+/// The state of a [`Ticket`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TicketState {
     Waiting,
     Granted,
-    /// A script has had a slot for too long. The reply's text.
+    /// A script holding one of the slots exceeded the busy limit. Holds the error message.
     Busy(&'static str),
 }
 
 impl Ticket {
-    /// `wake` is called when its turn has come.
+    /// Queues a ticket for `slots`. `wake` is called when it is granted or refused.
     pub fn new(scripts: &Arc<Scripts>, slots: Vec<u16>, now: Duration, wake: Wake) -> Ticket {
         let job = Job::new(Work::Ticket, slots, now);
         scripts.submit(&job, wake);

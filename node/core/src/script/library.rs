@@ -1,6 +1,7 @@
-//! The table `redis` that scripts see.
+//! The `redis` table that is exposed to scripts.
 //!
-//! Errors are raised as [`Raised`], which the prelude turns into what Lua code sees: a table with `err`, or a text with its place.
+//! Its functions raise errors as [`Raised`]. The prelude converts these into the values that Lua code sees: a table
+//! with an `err` field, or a string with a source position.
 
 use super::cache::sum_of;
 use super::convert;
@@ -10,18 +11,18 @@ use dcache_protocol::resp::reply::{Version, write_double};
 use mlua::{Error, Lua, MultiValue, Result, Table, Value};
 use std::rc::Rc;
 
-/// What one call writes into the node's log; Redis's has no longer lines either.
+/// Maximum length of a `redis.log` message. Redis has the same limit.
 const LOG_BYTES_MAX: usize = 1024;
 
-/// What a library makes of values in one call.
+/// Maximum size of the output of one library call.
 pub(super) const MADE_BYTES_MAX: usize = 64 << 20;
 
-/// What a library function raises.
+/// An error raised by a library function.
 #[derive(Clone, Debug)]
 pub(super) enum Raised {
-    /// A table: `{err = text}`. `is_counted`: a command's, which has been counted already.
+    /// The table `{err = text}`. `is_counted` is set for a command's error, which the error statistics already include.
     Reply { text: Vec<u8>, is_counted: bool },
-    /// A text.
+    /// A plain string.
     Text(Vec<u8>),
 }
 
@@ -34,12 +35,12 @@ impl std::fmt::Display for Raised {
 
 impl std::error::Error for Raised {}
 
-/// `{err = "ERR text"}`, raised.
+/// Returns an error that Lua sees as the table `{err = text}`.
 pub(super) fn reply_error(text: &str) -> Error {
     Error::external(Raised::Reply { text: text.into(), is_counted: false })
 }
 
-/// As `luaL_error`: a text behind the place of whoever called the library.
+/// Returns a string error prefixed with the caller's source position, like `luaL_error`.
 pub(super) fn error_at(lua: &Lua, text: &str) -> Error {
     let place = lua.inspect_stack(1, |debug| {
         let line = debug.current_line()?;
@@ -48,17 +49,17 @@ pub(super) fn error_at(lua: &Lua, text: &str) -> Error {
     Error::external(Raised::Text((place.flatten().unwrap_or_default() + text).into_bytes()))
 }
 
-/// A text as it is.
+/// Returns a string error without a source position.
 pub(super) fn raised(text: &str) -> Error {
     Error::external(Raised::Text(text.into()))
 }
 
-/// As `luaL_argerror`.
+/// Returns a "bad argument" error, like `luaL_argerror`.
 pub(super) fn argument_error(lua: &Lua, index: usize, function: &str, text: &str) -> Error {
     error_at(lua, &format!("bad argument #{index} to '{function}' ({text})"))
 }
 
-/// The value that an error of a library is for Lua code.
+/// Converts a library error into the value that Lua code sees.
 pub(super) fn revealed(lua: &Lua, error: &Error) -> Result<Value> {
     match raised_of(error) {
         Some(Raised::Reply { text, is_counted }) => {
@@ -88,7 +89,7 @@ fn raised_of(error: &Error) -> Option<&Raised> {
     }
 }
 
-/// Appends the arguments of a call as a request; false: one is neither text nor number.
+/// Encodes the arguments of a call as a RESP request. Returns `false` if one is neither a string nor a number.
 fn encode(args: &MultiValue, out: &mut Vec<u8>) -> bool {
     out.push(b'*');
     push_integer(args.len() as i64, out);
@@ -123,7 +124,8 @@ fn encode(args: &MultiValue, out: &mut Vec<u8>) -> bool {
 const NOT_TEXT: &str = "ERR Lua redis lib command arguments must be strings or integers";
 const NO_ARGUMENT: &str = "ERR Please specify at least one argument for this redis lib call";
 
-/// `redis.call`, and `redis.pcall`, which answers errors of a command instead of raising them.
+/// Implements `redis.call` and, if `is_protected` is set, `redis.pcall`, which returns command errors instead of
+/// raising them.
 fn call(lua: &Lua, host: &ScriptHost, args: &MultiValue, is_protected: bool) -> Result<Value> {
     let fails = |text: &str| match is_protected {
         false => Err(reply_error(text)),
@@ -179,7 +181,7 @@ pub(super) fn text_of(value: &Value) -> Option<Vec<u8>> {
     }
 }
 
-/// `{ok = text}` or `{err = text}`.
+/// Builds `{ok = text}` or `{err = text}` for `redis.status_reply` and `redis.error_reply`.
 fn single(lua: &Lua, args: &MultiValue, field: &str) -> Result<Value> {
     let table = lua.create_table()?;
     match (args.len(), args.front()) {
@@ -193,7 +195,7 @@ fn single(lua: &Lua, args: &MultiValue, field: &str) -> Result<Value> {
     Ok(Value::Table(table))
 }
 
-/// An error's text with a code before it.
+/// Strips a leading `-` from an error message, and prefixes `ERR` if it has no error code.
 fn coded(text: Vec<u8>) -> Vec<u8> {
     match text.strip_prefix(b"-") {
         _ if text.is_empty() => b"ERR ".to_vec(),
@@ -204,19 +206,19 @@ fn coded(text: Vec<u8>) -> Vec<u8> {
     }
 }
 
-/// Makes the table `os`, in which nothing is but a clock, as Valkey's.
+/// Creates the `os` table, which contains only `clock`, as in Valkey.
 pub(super) fn os(lua: &Lua, host: &Rc<ScriptHost>) -> Result<Table> {
     let (os, host) = (lua.create_table()?, Rc::clone(host));
     os.raw_set("clock", lua.create_function(move |_, _: MultiValue| Ok(host.node.uptime().as_secs_f64()))?)?;
     Ok(os)
 }
 
-/// Makes the table `redis`.
+/// Creates the `redis` table.
 pub(super) fn redis(lua: &Lua, host: &Rc<ScriptHost>) -> Result<Table> {
     let redis = lua.create_table()?;
     let set = |name: &str, run: fn(&Lua, &ScriptHost, &MultiValue) -> Result<Value>| {
         let host = Rc::clone(host);
-        // These answer nothing, which is not the same as nil.
+        // These functions return no value, which differs from returning nil.
         if matches!(name, "log" | "setresp" | "set_repl" | "debug") {
             let silent = move |lua: &Lua, args: MultiValue| run(lua, &host, &args).map(|_| ());
             return redis.raw_set(name, lua.create_function(silent)?);

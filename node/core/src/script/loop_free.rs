@@ -1,11 +1,11 @@
-//! Whether a script's time is bounded by its text: such a script may run on a worker.
+//! Static check that a script's source bounds its running time, so that it may run on a worker.
 //!
-//! Told by the words of the text alone. Without loops, functions of its own and what takes long in Lua's libraries, each statement runs
-//! once, so the script takes about as long as the commands it calls. A name that is put together while it runs is not seen; what
-//! else keeps a script off the workers is how long it has taken ([`super::cache::Script::is_short`]).
+//! The check looks only at tokens. In a script without loops, function definitions or expensive library calls, each
+//! statement runs at most once, so the script takes about as long as the commands that it calls. Names built at run
+//! time are not detected; measured running times are a second safeguard ([`super::cache::Script::is_short`]).
 
-/// Words that no such script has: what runs statements again, what makes code of text, what may look at a text many times over, and
-/// what changes how garbage is collected.
+/// Names that disqualify a script because they can repeat statements, compile code, scan a string many times or change
+/// garbage collection.
 const LONG: [&str; 21] = [
     "while",
     "for",
@@ -30,18 +30,18 @@ const LONG: [&str; 21] = [
     "collectgarbage",
 ];
 
-/// Whether nothing in a text of Lua may run long.
+/// Returns whether the Lua source contains nothing that can run for long.
 pub(super) fn is_straight(text: &[u8]) -> bool {
     has_none_of(text, &LONG)
 }
 
-/// Whether what a text of Lua does cannot put anything into the libraries that all scripts share: `table` alone has functions that do,
-/// and a straight text has no other way to it than its name.
+/// Returns whether the Lua source is unable to modify the libraries that all scripts share. Only the `table` library
+/// has functions that can, and a loop-free script can reach it only by name.
 pub(super) fn leaves_libraries(text: &[u8]) -> bool {
     is_straight(text) && has_none_of(text, &["table"])
 }
 
-/// Whether these stand nowhere in a text, neither as words nor as whole quotes.
+/// Returns whether none of `words` occurs in the source, either as a name or as a complete string literal.
 fn has_none_of(text: &[u8], words: &[&str]) -> bool {
     tokens(text).all(|token| match token {
         LuaToken::Word(word) | LuaToken::Quote(word) => words.iter().all(|one| one.as_bytes() != word),
@@ -49,18 +49,18 @@ fn has_none_of(text: &[u8], words: &[&str]) -> bool {
     })
 }
 
-/// A piece of a text of Lua.
+/// A token of Lua source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LuaToken<'a> {
-    /// A name, a word of the language or a number.
+    /// An identifier, keyword or number.
     Word(&'a [u8]),
-    /// What stands between quotes or long brackets. Escapes stay as they are.
+    /// The contents of a quoted or long-bracket string, with escapes unprocessed.
     Quote(&'a [u8]),
-    /// Any other sign that is no space.
+    /// Any other non-whitespace byte.
     Sign(u8),
 }
 
-/// The pieces of a text, without its comments.
+/// Returns the tokens of the source, skipping comments.
 pub(super) fn tokens(text: &[u8]) -> impl Iterator<Item = LuaToken<'_>> {
     let mut rest = text;
     std::iter::from_fn(move || {
@@ -99,12 +99,12 @@ fn is_of_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
-/// What stands behind the first such byte.
+/// Returns the text after the first byte that matches `is_it`.
 fn after(text: &[u8], is_it: impl Fn(u8) -> bool) -> &[u8] {
     text.iter().position(|byte| is_it(*byte)).map_or(&[], |at| &text[at + 1..])
 }
 
-/// What a quote holds, and what stands behind it. Escapes stay as they are.
+/// Returns the contents of a quoted string, with escapes unprocessed, and the text after it.
 fn quoted(text: &[u8], quote: u8) -> (&[u8], &[u8]) {
     let mut at = 0;
     while let Some(&byte) = text.get(at) {
@@ -117,7 +117,7 @@ fn quoted(text: &[u8], quote: u8) -> (&[u8], &[u8]) {
     (text, &[])
 }
 
-/// What stands between `[[` or `[==[` and its end, and behind it.
+/// Returns the contents of a long bracket such as `[[…]]` or `[==[…]==]`, and the text after it.
 fn long_bracket(text: &[u8]) -> Option<(&[u8], &[u8])> {
     let inner = text.strip_prefix(b"[")?;
     let level = inner.iter().position(|byte| *byte != b'=')?;
@@ -151,7 +151,7 @@ mod tests {
             "local before = 'for' .. 'ever' return [[ for ]]",
             "local t = redis.call('TIME') return math.max(t[1] * 1000, t[2])",
         ] {
-            // A text that is one such word alone may be a name.
+            // A string that equals a forbidden word could be used as a table index.
             assert_eq!(is_straight(text.as_bytes()), !text.contains("'for'"), "{text}");
         }
         for text in [
@@ -171,7 +171,7 @@ mod tests {
         ] {
             assert!(!is_straight(text.as_bytes()), "{text}");
         }
-        // However it ends.
+        // Truncated input must not cause a panic.
         for text in ["'", "[[", "--", "--[[", "[==", "'\\", "["] {
             is_straight(text.as_bytes());
         }

@@ -1,11 +1,12 @@
-//! One script thread's Lua state, and what scripts reach through it.
+//! A thread's Lua state, and the interface through which scripts reach the node.
 //!
-//! [`ScriptHost`] is what library functions see: the node, and the script that runs now. A command that a script calls runs as if this thread
-//! were a worker: under its own view, guarded like any other.
+//! [`ScriptHost`] gives library functions access to the node and the running script. A command called by a script runs
+//! as it would on a worker, with the thread's own view and the usual guards.
 //!
-//! A hook looks every few thousand instructions whether the script is to end. From then on it fires at each line, so that no `pcall`
-//! keeps the script alive. A function of Lua's libraries is one instruction, however long it takes: those that may take long are
-//! replaced by ones that look, too ([`strings`], the prelude). Memory of the state is bounded; a state that is left nearly full is thrown away.
+//! A hook checks every few thousand instructions whether the script must be aborted. From then on it fires on every
+//! line, so that `pcall` cannot keep the script alive. A Lua library function counts as one instruction however long it
+//! runs, so the expensive ones are replaced by versions that also check ([`strings`] and the prelude). The state's
+//! memory is limited, and a state that retains too much after a script is discarded.
 
 mod caller;
 
@@ -41,93 +42,94 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// Memory of one Lua state.
+/// Memory limit of one Lua state.
 pub(super) const STATE_BYTES_MAX: usize = 256 << 20;
 
-/// A state that keeps more than this is made anew.
+/// A state that still uses more memory than this after garbage collection is discarded.
 const STATE_BYTES_KEPT: usize = 64 << 20;
 
-/// Instructions between two looks whether the script is to end.
+/// Number of Lua instructions between checks for an aborted script.
 const HOOK_INTERVAL: u32 = 10_000;
 
-/// Compiled scripts that one state keeps.
+/// Maximum number of compiled scripts cached in one state.
 const COMPILED_MAX: usize = 1000;
 
-/// Larger buffers are not kept.
+/// Maximum capacity of a buffer that is kept for reuse.
 const BUFFER_BYTES_KEPT: usize = 64 << 10;
 
-/// Between two collections of garbage the state of a short script may grow to so many percent of what is alive in it, and that of a
-/// longer one to Lua's usual ones: short ones leave little.
+/// GC pause for short scripts: the heap may grow to this percentage of its live size between collections. It is high
+/// because short scripts leave little garbage. Longer scripts use Lua's default, `GC_PAUSE`.
 const GC_PAUSE_SHORT: i32 = 1000;
 const GC_PAUSE: i32 = 200;
 
-/// Lua's own.
+/// Lua's default.
 const GC_STEP_MULTIPLIER: i32 = 200;
 
-/// Between two looks whether a slot is free at last.
+/// Polling interval while a script waits for a slot or a remote reply.
 pub(super) const SLOT_POLL_INTERVAL: Duration = Duration::from_micros(50);
 
-/// What a script may do.
+/// The restrictions on a script, from its shebang or function flags.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ScriptRules {
-    /// It has no first line that says what it may do.
+    /// Whether the script has no shebang line.
     pub is_plain: bool,
     pub is_read_only: bool,
     pub allows_cross_slot: bool,
     pub is_not_for_clusters: bool,
-    /// It may begin where no memory is left for writes.
+    /// Whether the script may start when the node is out of memory for writes.
     pub is_for_full_nodes: bool,
 }
 
-/// The script that runs now.
+/// State of the script that is currently running.
 pub(super) struct RunningScript {
     pub job: Arc<Job>,
     pub state: ClientState,
     pub rules: ScriptRules,
-    /// At the cluster door all keys are of one slot.
+    /// Whether the script came in on the cluster port, where all keys must be in one slot.
     pub is_one_slot: bool,
     pub first_slot: Option<u16>,
     pub commit_waits: Vec<CommitWait>,
 }
 
-/// Why a script that has done nothing is to run again, or not here.
+/// The reason for abandoning a script that has not written yet, so that it can be run again or elsewhere.
 #[derive(Debug)]
 pub(super) enum Abort {
-    /// It has to wait for keys that it did not declare.
+    /// The script must wait for a key that it did not declare.
     Undeclared,
-    /// It takes too long for a worker.
+    /// The script takes too long to run on a worker.
     TooLong,
     Refused(WireError),
 }
 
-/// What a thread brings along, since core neither waits nor logs.
+/// Callbacks that the thread provides, because this crate neither sleeps nor logs.
 #[derive(Clone, Copy, Debug)]
 pub struct Outside {
+    /// Blocks the current thread for the given duration.
     pub pause: fn(Duration),
-    /// A level from 0, debug, to 3, warning.
+    /// Logs a message at a level from 0 (debug) to 3 (warning).
     pub log: fn(u8, &[u8]),
 }
 
 pub(super) struct ScriptHost {
     pub node: Arc<Node>,
-    /// Its number among workers and script threads.
+    /// This thread's index in the node's numbering: workers first, then script threads.
     pub worker: usize,
-    /// Its number among script threads, and behind those workers.
+    /// This thread's index in the scripting numbering: script threads first, then workers.
     pub thread: usize,
     outside: Outside,
     pub running: RefCell<Option<RunningScript>>,
-    /// The library that loads now.
+    /// The library that is being loaded, if any.
     pub loading: RefCell<Option<Loading>>,
     pub abort: RefCell<Option<Abort>>,
     is_ending: Cell<bool>,
-    /// The script takes longer than a worker's do, and garbage is collected as for those.
+    /// Whether a long script on this worker has switched the collector to `GC_PAUSE`.
     is_gc_changed: Cell<bool>,
-    /// Unix milliseconds at which the script began: for what it calls no time passes.
+    /// The script's start time in Unix milliseconds. All of its commands see this time.
     now_ms: Cell<u64>,
     version: Cell<Version>,
     parser: RefCell<Parser>,
     buffers: RefCell<Vec<Vec<u8>>>,
-    /// Keys that were changed and that clients wait for.
+    /// Keys that the script has changed and that clients are blocked on.
     pub ready: RefCell<Vec<WaitedKey>>,
 }
 
@@ -144,7 +146,7 @@ impl ScriptHost {
         }
     }
 
-    /// The job's client is woken, soon.
+    /// Schedules a batched wake-up of the job's client.
     pub fn note_completed(&self, job: Arc<Job>) {
         self.node.scripts.note_completed(self.thread, job, self.node.now());
     }
@@ -169,7 +171,8 @@ impl ScriptHost {
         (self.outside.log)(level, text);
     }
 
-    /// Runs one command of the script. `Some`: why it did not run, as an error's text. `Err`: the script is to end.
+    /// Runs one command for the script. Returns `Ok(Some(message))` if the command was refused, and `Err` if the script
+    /// must be aborted.
     pub fn call(&self, lua: &Lua, request: &[u8], reply: &mut Vec<u8>) -> Result<Option<String>> {
         let mut parser = self.parser.borrow_mut();
         if !matches!(parser.parse(request), Ok(Progress::Request { .. })) {
@@ -185,7 +188,7 @@ impl ScriptHost {
         if let Some(why) = self.refusal(command, running).or_else(|| self.denial(command, args, running)) {
             return Ok(Some(why));
         }
-        // Alone, a node need not look whose the keys are.
+        // A node that owns every slot can skip the ownership checks.
         let view = (!self.node.view_of_worker(self.worker).owns_everything()).then(|| self.node.view());
         let is_remote = match &view {
             Some(view) if !running.is_one_slot => match self.route_elsewhere(view, command, args, running) {
@@ -201,12 +204,12 @@ impl ScriptHost {
         if let Err(why) = self.reach(view.as_deref(), command, args, running) {
             return match why {
                 Reach::Refused(text) => Ok(Some(text)),
-                // It was this node's when the script began.
+                // The slot has moved away since the script started.
                 Reach::Abort(Abort::Refused(_)) if running.job.has_written() => Ok(Some(A_PART_RAN.into())),
                 Reach::Abort(abort) => Err(self.end(lua, abort)),
             };
         }
-        // As Redis has it for scripts that say nothing of themselves: what was begun goes on to its end.
+        // A script without a shebang can hit the memory limit only before its first write, as in Redis.
         if running.rules.is_plain
             && !running.job.has_written()
             && !is_remote
@@ -232,7 +235,7 @@ impl ScriptHost {
         if self.node.keyspace.events.are_requests_watched() {
             self.node.show_script_request(running.state.database, args);
         }
-        // With a higher bound the script is what is slow.
+        // With a higher threshold, only the script as a whole is checked for the slow log.
         let begun = self.node.slow.bounds().are_exact().then(|| self.node.now());
         let result = match command.name {
             "publish" => {
@@ -287,7 +290,7 @@ impl ScriptHost {
         None
     }
 
-    /// Sees to it that the script has the slots of a command's keys, as far as they are this node's. Without a view all are.
+    /// Ensures that the script holds the slots of the command's local keys. If `view` is `None`, all keys are local.
     pub(super) fn reach(
         &self,
         view: Option<&View>,
@@ -322,7 +325,7 @@ impl ScriptHost {
         Ok(())
     }
 
-    /// Has the slot of a key that the script did not declare.
+    /// Acquires the slot of an undeclared key.
     fn acquire(&self, slot: u16, running: &RunningScript) -> std::result::Result<(), Reach> {
         let (queue, job) = (&self.node.scripts.queue, &running.job);
         let may_wait = job.has_slot(UNDECLARED);
@@ -331,7 +334,8 @@ impl ScriptHost {
                 return Err(Reach::Abort(Abort::Undeclared));
             }
             if !may_wait {
-                // Where a worker waits, nothing goes on that it may wait for. Its scripts name their keys.
+                // A worker must not block, because the job it waits for may need that worker. Scripts that run on
+                // workers declare their keys.
                 if self.is_worker() {
                     return Err(Reach::Refused(NOT_DECLARED.into()));
                 }
@@ -343,7 +347,7 @@ impl ScriptHost {
         Ok(())
     }
 
-    /// Waits until a job may use a slot that it has a place for. `Err`: it is to end.
+    /// Waits until the job may use a slot that it is queued for. Fails if the script is aborted.
     fn wait_for(&self, job: &Arc<Job>, slot: u16) -> std::result::Result<(), &'static str> {
         self.suspend(job, |host| {
             while !host.node.scripts.queue.may_use(job, slot) {
@@ -356,7 +360,7 @@ impl ScriptHost {
         })
     }
 
-    /// From now on the job may wait for keys that it did not declare. `Err`: it is to end.
+    /// Acquires the right to wait for undeclared keys. Fails if the script is aborted first.
     pub(super) fn allow_waiting(&self, job: &Arc<Job>) -> std::result::Result<(), &'static str> {
         match self.node.scripts.queue.acquire(job, UNDECLARED, true) {
             true => Ok(()),
@@ -398,7 +402,7 @@ impl ScriptHost {
         result
     }
 
-    /// Has the script end, whatever it catches.
+    /// Aborts the script in a way that `pcall` cannot catch.
     fn end(&self, lua: &Lua, abort: Abort) -> Error {
         *self.abort.borrow_mut() = Some(abort);
         self.is_ending.set(true);
@@ -414,12 +418,12 @@ impl ScriptHost {
         self.thread >= THREADS_MAX
     }
 
-    /// The same for a library function that may take long.
+    /// Fails if the script must be aborted. Long-running library functions call this periodically.
     pub fn check(&self, lua: &Lua) -> Result<()> {
         self.hook(lua).map(drop)
     }
 
-    /// Called every few thousand instructions: an error ends the script.
+    /// The instruction hook, called every few thousand instructions. An error aborts the script.
     fn hook(&self, lua: &Lua) -> Result<VmState> {
         if self.is_worker()
             && let Some(running) = self.running.borrow().as_ref()
@@ -427,12 +431,12 @@ impl ScriptHost {
             if !running.job.has_written() {
                 return Err(self.end(lua, Abort::TooLong));
             }
-            // Whoever looks after that may be this worker.
+            // Check the time limit here, because this worker may be the one that would run the sweep.
             if self.node.now().saturating_sub(running.job.began()) >= self.node.scripts.time_limit() {
                 running.job.end_by(AbortReason::TimeLimit);
             }
         }
-        // This script takes longer than most.
+        // This script is slower than most, so do not delay the batched wake-ups any longer.
         self.wake_completed();
         if self.is_worker() && !self.is_gc_changed.replace(true) {
             collect_at(lua, GC_PAUSE);
@@ -460,7 +464,7 @@ fn stopped(job: &Job) -> &'static str {
     }
 }
 
-/// Why a command cannot run.
+/// The reason why a command cannot access its keys.
 pub(super) enum Reach {
     Refused(String),
     Abort(Abort),
@@ -483,7 +487,7 @@ const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 
 fn install(lua: &Lua, triggers: HookTriggers) {
     let hooked = lua.set_global_hook(triggers, |lua, debug| match lua.app_data_ref::<Rc<ScriptHost>>() {
-        // The prelude itself is short, and has to say how the script ended.
+        // Never interrupt the prelude: it is short, and it must report how the script ended.
         _ if debug.source().source.as_deref() == Some("=dcache") => Ok(VmState::Continue),
         Some(host) => {
             let host = Rc::clone(&host);
@@ -494,7 +498,7 @@ fn install(lua: &Lua, triggers: HookTriggers) {
     debug_assert!(hooked.is_ok());
 }
 
-/// Has garbage be collected once the state has grown to so many percent, and from now on.
+/// Sets the GC pause, as a percentage of the live size, and restarts the collector.
 fn collect_at(lua: &Lua, pause: i32) {
     let usual = GcIncParams::default().pause(pause).step_multiplier(GC_STEP_MULTIPLIER);
     lua.gc_set_mode(GcMode::Incremental(usual));
@@ -505,11 +509,11 @@ fn tighten(lua: &Lua) {
     install(lua, HookTriggers::new().every_line().every_nth_instruction(1));
 }
 
-/// Whether a text is a script. The error is a reply's text.
+/// Checks that `text` compiles as a script. The error is the message for the client.
 pub(crate) fn check(text: &[u8]) -> std::result::Result<(), String> {
     let (_, code) = first_line(text)?;
     let lua = Lua::new_with(StdLib::NONE, LuaOptions::new()).map_err(|error| format!("ERR {error}"))?;
-    // As in the prelude: the collector is to leave the name alone while the code is read.
+    // Keep the chunk name alive so that it is not collected during parsing. The prelude does the same.
     let _name = lua.create_string("@user_script").map_err(|error| format!("ERR {error}"))?;
     let chunk = lua.load(code).set_name("@user_script").set_mode(mlua::chunk::ChunkMode::Text);
     chunk.into_function().map(drop).map_err(compile_error)
@@ -523,7 +527,7 @@ fn compile_error(error: Error) -> String {
     format!("ERR Error compiling script (new function): {why}")
 }
 
-/// One Lua state with everything that scripts find in it.
+/// A Lua state with the environment that scripts run in.
 pub(super) struct Interpreter {
     pub lua: Lua,
     environment: Table,
@@ -531,43 +535,43 @@ pub(super) struct Interpreter {
     pub library_environment: Table,
     pub load: Function,
     run_function: Function,
-    /// Those of which a function was called.
+    /// The function libraries that have been loaded into this state.
     pub libraries: BTreeMap<String, LoadedLibrary>,
     compiled: BTreeMap<Sum, (Function, ScriptRules)>,
     flushes: u64,
 }
 
-/// A thread's own: takes jobs and runs them.
+/// A per-thread executor that takes jobs and runs them.
 pub struct Machine {
     pub(super) host: Rc<ScriptHost>,
     pub(super) thread: usize,
     state: Option<Interpreter>,
-    /// Of the jobs' requests.
+    /// Parser for the jobs' requests.
     pub(super) parser: Parser,
 }
 
-/// What is to run.
+/// The Lua code to run.
 pub(super) enum ScriptTarget {
-    /// A script that was compiled, and whether it leaves the libraries alone.
+    /// A compiled script, and whether it is known not to modify the shared libraries.
     Script(Sum, bool),
-    /// A function of a library.
+    /// A library function.
     Function(Function),
 }
 
-/// How a script ended.
+/// The outcome of running a script.
 pub(super) enum ScriptEnd {
-    /// With this result, or error, as a reply.
+    /// The script finished. Holds its encoded result or error.
     Replied(Vec<u8>),
     Aborted(Abort),
 }
 
 impl Machine {
-    /// The `thread`-th script thread's.
+    /// Creates the machine for script thread number `thread`.
     pub fn new(node: &Arc<Node>, thread: usize, outside: Outside) -> Machine {
         Machine::make(node, thread, node.config().workers.max(1) + thread, outside)
     }
 
-    /// For scripts that a worker runs.
+    /// Creates the machine that `worker` uses to run short scripts.
     pub fn of_worker(node: &Arc<Node>, worker: usize, outside: Outside) -> Machine {
         Machine::make(node, THREADS_MAX + worker, worker, outside)
     }
@@ -604,7 +608,8 @@ impl Machine {
         Ok(self.state.insert(state))
     }
 
-    /// The compiled script, and what it may do. The error is the reply's text.
+    /// Compiles a script unless it is already cached in this state, and returns its rules. The error is the message for
+    /// the client.
     pub(super) fn compile(&mut self, sum: &Sum, text: &[u8]) -> std::result::Result<ScriptRules, String> {
         let flushes = self.host.node.scripts.flushes.load(Relaxed);
         let state = self.state().map_err(|error| format!("ERR Error creating the script's state: {error}"))?;
@@ -622,7 +627,7 @@ impl Machine {
         Ok(rules)
     }
 
-    /// Runs a compiled script, or a function, for `running`; its result is a reply in `version`.
+    /// Runs a compiled script or a function, and encodes its result in RESP `version`.
     pub(super) fn run(
         &mut self,
         target: &ScriptTarget,
@@ -688,7 +693,7 @@ impl Machine {
         if let Err(error) = result {
             out.clear();
             let text = match own.running.borrow().as_ref() {
-                // It was stopped while it was being told how it ended.
+                // The script was aborted while its result was being processed.
                 Some(running) if running.job.end() != AbortReason::Not => stopped(&running.job).to_owned(),
                 _ => format!("ERR Error running script {name}, {error}"),
             };
@@ -697,7 +702,7 @@ impl Machine {
         out
     }
 
-    /// Nothing is to end any more.
+    /// Clears the abort state and restores the normal hook.
     pub(super) fn calm(&self) {
         if self.host.is_ending.replace(false)
             && let Some(state) = &self.state
@@ -706,12 +711,12 @@ impl Machine {
         }
     }
 
-    /// Makes the state fit for the next script.
+    /// Prepares the state for the next script.
     pub(super) fn tidy(&mut self) {
         self.calm();
         let Some(state) = &self.state else { return };
         json::reset(&state.lua);
-        // It begins to collect at once, so not where no script can have changed it.
+        // Restarting the collector triggers a collection, so skip it if no script can have changed the GC settings.
         if self.host.is_gc_changed.replace(false) || !self.host.is_worker() {
             collect_at(&state.lua, self.host.gc_pause());
         }
@@ -785,13 +790,15 @@ impl Interpreter {
     }
 }
 
-/// As long as it is kept the state's memory has no bound. Whoever makes a value from outside knows how large it is, and under a bound
-/// mlua makes each in a protected call of its own, which costs more than the value.
+/// Guard that lifts the state's memory limit until it is dropped.
+///
+/// The caller knows the size of the values that it creates and checks it itself. Under a limit, mlua creates each value
+/// in its own protected call, which costs more than the value does.
 pub(super) struct Unbounded<'a>(&'a Lua);
 
 impl Unbounded<'_> {
     pub fn new(lua: &Lua) -> Unbounded<'_> {
-        // It fails only for states with an allocator of somebody else's.
+        // This fails only for states that use an external allocator.
         let _ = lua.set_memory_limit(0);
         Unbounded(lua)
     }
@@ -803,17 +810,17 @@ impl Drop for Unbounded<'_> {
     }
 }
 
-/// What a value takes beside its text, about.
+/// Approximate memory overhead of a Lua string, in bytes.
 const VALUE_BYTES: usize = 64;
 
 pub(super) const NO_MEMORY: &str = "ERR not enough memory for the script";
 
-/// Whether a state has more than it may.
+/// Returns whether the state exceeds its memory limit.
 pub(super) fn is_full(lua: &Lua) -> bool {
     lua.used_memory() > STATE_BYTES_MAX
 }
 
-/// Writes what a script raised, as Redis says it.
+/// Writes the error that a script raised, in Redis's format.
 fn write_failure(value: &Value, name: &str, reply: &mut Reply<'_>) -> Result<()> {
     let Value::Table(table) = value else {
         let text = match value {
@@ -844,7 +851,7 @@ fn write_failure(value: &Value, name: &str, reply: &mut Reply<'_>) -> Result<()>
     Ok(())
 }
 
-/// What the first line says a script may do, and its code.
+/// Parses the script's shebang line, if any. Returns the script's rules and its code.
 pub(super) fn first_line(text: &[u8]) -> std::result::Result<(ScriptRules, &[u8]), String> {
     if !text.starts_with(b"#!") {
         return Ok((

@@ -1,23 +1,27 @@
-//! Whose turn it is on a slot: scripts, and whatever meets a slot that a script has.
+//! Per-slot queues that give scripts exclusive access to their slots.
 //!
 //! ```text
 //! slot 7    ─► [ script A, running ] [ script B ] [ ticket of a client's GET ]     first come, first served
 //! slot 9000 ─► [ script A, running ] [ script C ]
 //! ```
 //!
-//! A job stands in the queue of each of its slots and runs when it is at the head of all of them. All its places are taken at one
-//! moment, so any two jobs stand in the same order wherever they meet, and no circle of jobs can wait for each other.
+//! A job is queued on each of its slots and runs when it is at the head of all of them. It joins all of its queues
+//! atomically, so any two jobs have the same order in every queue that they share, and they cannot deadlock.
 //!
-//! A worker that runs a request says so in its own [`WorkerSlot`] and then looks whether the slot has jobs; a script's job is counted
-//! at the slot before it looks at the lines. One of the two sees the other. A request that finds jobs takes a ticket, a job that
-//! does nothing: when it is its turn the client's connection is woken and runs the request as it would have.
-//! Until a script comes, and again when none has come for a while, workers look at one flag a request and no more. The first script
-//! then waits until each worker has begun a new batch: what it began before it saw the flag is over.
+//! Before running a request, a worker announces the slot in its [`WorkerSlot`] and then checks whether the slot has
+//! jobs. A job increments the slot's count and then checks the announcements. At least one of the two therefore sees
+//! the other. A request that finds jobs takes a ticket, which is a job that does nothing. When the ticket is granted,
+//! the client's connection is woken and runs the request normally.
 //!
-//! A key that a script did not declare is not in its job's slots. A free slot is taken on the spot. For any other the script begins anew,
-//! now with the one place in the queue [`UNDECLARED`], which has it wait, and then only for jobs that have all they need: it goes before
-//! those that still wait, which may wait for it elsewhere. So never two wait for each other. One that has written cannot begin anew and
-//! waits as it is; a script that waits *rests* meanwhile: it lets others' calls go before it, so that no circle of them lasts.
+//! Until the first script arrives, and again after an idle period, workers only check one flag per request. The first
+//! script then waits until every worker has finished any batch that it started before seeing the flag.
+//!
+//! The slot of an undeclared key is not among a job's slots. If that slot is free, the script takes it immediately.
+//! Otherwise the script restarts at the head of the [`UNDECLARED`] queue, which allows it to wait. It waits only for
+//! jobs that already hold all of their slots, and overtakes jobs that are still waiting, because those may be waiting
+//! for it on another slot. Two jobs therefore never wait for each other. A script that has written cannot restart, so
+//! it waits where it is. A waiting script is *suspended*: calls from other scripts may run on its slots, which breaks
+//! any cycle.
 
 use super::Job;
 use parking_lot::Mutex;
@@ -26,24 +30,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// Beside the slots: the queue of jobs that may wait for slots they did not declare.
+/// Pseudo-slot whose queue holds the jobs that may wait for undeclared slots.
 pub(crate) const UNDECLARED: u16 = dcache_protocol::SLOTS;
 
-/// Looks at a line before whoever looks does something else meanwhile.
+/// Number of times to poll a worker's announcement before giving up or yielding.
 const SPIN_LIMIT: u32 = 64;
 
-/// How long no job may have come before workers say no more what they run.
+/// Time without jobs after which workers stop announcing their slots.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
 
-/// What a line says beside a slot and nothing.
+/// Announcement value for a request on several slots.
 const MANY: u32 = u32::MAX;
 
-/// One worker's: the slot of what it runs, plus one.
+/// A worker's announcement: the slot that it is using plus one, 0 for none, or `MANY`.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct WorkerSlot(AtomicU32);
 
-/// As long as it is kept a worker says that it is on several slots.
+/// Guard that announces a worker as using several slots, and restores the previous announcement on drop.
 pub(crate) struct ManySlotsGuard<'a>(Option<(&'a WorkerSlot, u32)>);
 
 impl Drop for ManySlotsGuard<'_> {
@@ -58,14 +62,15 @@ impl Drop for ManySlotsGuard<'_> {
 pub(crate) struct ScriptQueue {
     is_used: AtomicBool,
     has_held_slots: AtomicBool,
-    /// How often that became true, and the last time that all workers have heard of.
+    /// Number of times `has_held_slots` has been set. `acknowledged_wakes` is the latest value that all workers have
+    /// seen.
     wakes: AtomicU64,
     acknowledged_wakes: AtomicU64,
-    /// By slot: jobs in its queue.
+    /// Number of jobs queued on each slot.
     counts: Box<[AtomicU32]>,
     lines: Box<[WorkerSlot]>,
     places: Mutex<Places>,
-    /// Threads that are to run jobs at once, beside those that are stuck with a long one.
+    /// Target number of threads running jobs concurrently, not counting those occupied by long jobs.
     threads: usize,
     stuck: AtomicUsize,
 }
@@ -74,9 +79,9 @@ pub(crate) struct ScriptQueue {
 struct Places {
     queues: BTreeMap<u16, VecDeque<Arc<Job>>>,
     ready: VecDeque<Arc<Job>>,
-    /// Threads awake.
+    /// Number of script threads that are awake.
     awake: usize,
-    /// Jobs that ever came; how many there were when the queue was first seen at rest with them, and when that was.
+    /// Total number of jobs submitted. `idle_since` holds this count and the time when the queue was first seen idle.
     came: u64,
     idle_since: Option<(u64, Duration)>,
 }
@@ -96,31 +101,33 @@ impl ScriptQueue {
         }
     }
 
-    /// Whether a job was ever there.
+    /// Returns whether a job has ever been submitted.
     #[inline]
     pub fn is_used(&self) -> bool {
         self.is_used.load(Ordering::Relaxed)
     }
 
-    /// Whether one was there lately that may hold slots, as scripts do: then workers say what they are about to run, which costs each
-    /// request a little. Changes of users and libraries hold none.
+    /// Returns whether a job that can hold slots was submitted recently. If so, workers must announce their slots,
+    /// which adds a small cost to every request. Changes to users and libraries hold no slots.
     #[inline]
     pub fn has_held_slots(&self) -> bool {
         self.has_held_slots.load(Ordering::Relaxed)
     }
 
-    /// Workers that may not have heard yet that they are to say what they run; a number for [`ScriptQueue::workers_acknowledged`].
+    /// Returns a token for [`ScriptQueue::workers_acknowledged`] if some workers may not have started announcing their
+    /// slots yet.
     pub fn unheard(&self) -> Option<u64> {
         let wakes = self.wakes.load(Ordering::SeqCst);
         (self.acknowledged_wakes.load(Ordering::SeqCst) < wakes).then_some(wakes)
     }
 
-    /// Every worker has begun a new batch since.
+    /// Records that every worker has finished the batch that it was running when the token `wakes` was issued.
     pub fn workers_acknowledged(&self, wakes: u64) {
         self.acknowledged_wakes.fetch_max(wakes, Ordering::SeqCst);
     }
 
-    /// Called now and then while nothing runs. When no job has come for a while, workers need not say any more what they run.
+    /// Turns off slot announcements once no job has arrived for `IDLE_AFTER`. Called periodically while no job is
+    /// running.
     pub fn on_idle(&self, now: Duration) {
         if !self.has_held_slots() {
             return;
@@ -137,7 +144,8 @@ impl ScriptQueue {
         }
     }
 
-    /// Says what the worker is about to run. False: a slot has jobs, and nothing was said.
+    /// Announces that `worker` is about to use `slots`. Returns `false`, and clears the announcement, if one of the
+    /// slots has jobs.
     pub fn enter(&self, worker: usize, slots: &[u16]) -> bool {
         let Some(line) = self.lines.get(worker) else { return true };
         let (announced, is_one) = match slots {
@@ -154,7 +162,7 @@ impl ScriptQueue {
         is_entered
     }
 
-    /// The same in the middle of what a worker runs, perhaps of something else. None: a slot has jobs.
+    /// Like `enter`, but may be nested inside another announcement. Returns `None` if one of the slots has jobs.
     pub fn enter_within(&self, worker: usize, slots: &[u16]) -> Option<ManySlotsGuard<'_>> {
         let Some(line) = self.lines.get(worker).filter(|_| self.is_used()) else { return Some(ManySlotsGuard(None)) };
         let before = line.0.load(Ordering::SeqCst);
@@ -166,7 +174,7 @@ impl ScriptQueue {
         slots.iter().all(|slot| self.counts[usize::from(*slot)].load(Ordering::SeqCst) == 0).then_some(within)
     }
 
-    /// The same for what a script asks: scripts that rest let it go before them.
+    /// Like `enter`, but for a call from a script, which may enter a slot held by a suspended script.
     pub fn enter_beside(&self, worker: usize, slots: &[u16]) -> bool {
         let Some(line) = self.lines.get(worker) else { return true };
         line.0.store(if let [slot] = slots { u32::from(*slot) + 1 } else { MANY }, Ordering::SeqCst);
@@ -187,7 +195,9 @@ impl ScriptQueue {
         }
     }
 
-    /// Takes a job's places. True: a thread that sleeps is to be woken, and counts as awake. A ticket whose turn it is at once is granted.
+    /// Queues a job on its slots. A ticket whose slots are free is granted immediately.
+    ///
+    /// Returns `true` if the caller must wake a script thread, which is then already counted as awake.
     pub fn submit(&self, job: &Arc<Job>) -> bool {
         self.is_used.store(true, Ordering::SeqCst);
         let mut places = self.places.lock();
@@ -210,8 +220,8 @@ impl ScriptQueue {
         self.wants_thread(&mut places)
     }
 
-    /// Takes a job's places for whoever asks to run it at once. False: somebody is there, or workers do not say yet what they run, and
-    /// nothing is taken.
+    /// Takes the job's slots so that the caller can run it immediately. Returns `false`, and takes nothing, if a slot
+    /// is busy or the workers are not announcing their slots yet.
     pub fn take_free(&self, job: &Arc<Job>) -> bool {
         let mut places = self.places.lock();
         if !self.has_held_slots() || self.unheard().is_some() {
@@ -235,7 +245,7 @@ impl ScriptQueue {
         wants
     }
 
-    /// The next job to run. None: the thread that asks is to sleep, and no longer counts as awake.
+    /// Returns the next runnable job. On `None`, the calling thread no longer counts as awake and must sleep.
     pub fn take(&self) -> Option<Arc<Job>> {
         let mut places = self.places.lock();
         let job = places.ready.pop_front();
@@ -243,7 +253,8 @@ impl ScriptQueue {
         job
     }
 
-    /// A job is over, or is not wanted any more: whoever stands behind it moves on. True as with [`ScriptQueue::submit`].
+    /// Removes a finished or cancelled job, so that the jobs behind it advance. Returns `true` if the caller must wake
+    /// a script thread.
     pub fn finish(&self, job: &Arc<Job>) -> bool {
         let mut places = self.places.lock();
         let acquired = std::mem::take(&mut *job.acquired.lock());
@@ -272,8 +283,8 @@ impl ScriptQueue {
         }
     }
 
-    /// A running job goes on to a slot that it did not declare. False: the slot has other jobs; if the job may wait it has a place
-    /// among them now, and asks again with [`ScriptQueue::may_use`].
+    /// Acquires an undeclared slot for a running job. Returns `false` if the slot has other jobs. In that case, if
+    /// `may_wait` is set, the job has been queued and must poll [`ScriptQueue::may_use`].
     pub fn acquire(&self, job: &Arc<Job>, slot: u16, may_wait: bool) -> bool {
         let mut places = self.places.lock();
         let queue = places.queues.entry(slot).or_default();
@@ -282,9 +293,10 @@ impl ScriptQueue {
             let waits = |other: &Arc<Job>| !other.has_started() && other.missing.load(Ordering::Relaxed) > 0;
             let at = queue.iter().position(waits).unwrap_or(queue.len());
             match at {
-                // Whoever was at the head has it again later.
+                // The displaced head must wait for this slot again.
                 0 => queue.iter().take(1).for_each(|first| _ = first.missing.fetch_add(1, Ordering::Relaxed)),
-                // It is not counted again when it gets to the head: it runs already.
+                // The job is already running, so keep `missing` above zero to stop it from becoming ready again at the
+                // head.
                 _ => _ = job.missing.fetch_add(2, Ordering::Relaxed),
             }
             queue.insert(at, Arc::clone(job));
@@ -294,21 +306,22 @@ impl ScriptQueue {
         is_free
     }
 
-    /// Whether a job may use a slot that it has a place for: it is the first there, or the first one rests.
+    /// Returns whether a job may use a slot that it is queued for: it is at the head, or the head is suspended.
     pub fn may_use(&self, job: &Arc<Job>, slot: u16) -> bool {
         let places = self.places.lock();
         let first = places.queues.get(&slot).and_then(VecDeque::front);
         first.is_some_and(|first| Arc::ptr_eq(first, job) || first.is_suspended())
     }
 
-    /// Returns once no worker is in the middle of a request for one of these slots. They have jobs, so none begins one.
+    /// Waits until no worker is running a request on any of `slots`. The slots must have jobs, so that no new request
+    /// can start.
     pub fn await_workers(&self, slots: &[u16]) {
         while !self.has_no_workers(slots) {
             std::thread::yield_now();
         }
     }
 
-    /// The same, but not for long. False: one is.
+    /// Like `await_workers`, but spins only briefly. Returns `false` if a worker is still using one of the slots.
     pub fn has_no_workers(&self, slots: &[u16]) -> bool {
         self.lines.iter().all(|line| {
             let is_inside = || {
@@ -327,7 +340,8 @@ impl ScriptQueue {
         })
     }
 
-    /// Jobs that wait behind one of these, and so long as the second is given: since before that.
+    /// Returns the waiting jobs that are queued behind one of the jobs in `behind`, or were submitted before
+    /// `since_before`.
     pub fn waiting(&self, behind: &[Arc<Job>], since_before: Option<Duration>) -> Vec<Arc<Job>> {
         let places = self.places.lock();
         let mut found: Vec<Arc<Job>> = Vec::new();
@@ -345,7 +359,7 @@ impl ScriptQueue {
         found
     }
 
-    /// How many threads are stuck with jobs that take long. True as with [`ScriptQueue::submit`].
+    /// Sets the number of threads occupied by long jobs. Returns `true` if the caller must wake a script thread.
     pub fn set_stuck(&self, stuck: usize) -> bool {
         self.stuck.store(stuck, Ordering::Relaxed);
         self.wants_thread(&mut self.places.lock())

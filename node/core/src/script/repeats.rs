@@ -1,18 +1,19 @@
-//! Changes of libraries that a cluster client says to every node: they count once.
+//! Deduplication of library changes that a cluster client sends to every node.
 //!
-//! In a Redis cluster each node has libraries of its own, so clients send `FUNCTION LOAD` to all of them. Here there is one set of
-//! libraries. So each node remembers what clients of the cluster door have told it: who loads at a second node what a first has just got
-//! is answered as if that were new there, too; a second time at the same node it is there already, as in Redis. Deleting is alike.
+//! In Redis Cluster each node has its own libraries, so clients send `FUNCTION LOAD` to all nodes. dcache has one set
+//! of libraries for the whole cluster. Each node therefore remembers which libraries were loaded through its own
+//! cluster port. Loading a library that another node has just received succeeds as if it were new. Loading it twice on
+//! the same node fails, as in Redis. Deletion works the same way.
 
 use dcache_cluster::metadata::libraries::{Libraries, Library};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long a library that went may be deleted here once more.
+/// Time for which deleting a library still succeeds here after it was deleted through another node.
 const GONE_FOR: Duration = Duration::from_secs(10);
 
-/// Names that are remembered of each kind.
+/// Maximum number of names remembered per set.
 const NAMES_MAX: usize = 4096;
 
 #[derive(Debug, Default)]
@@ -20,16 +21,17 @@ pub(crate) struct Repeats(Mutex<LibraryNames>);
 
 #[derive(Debug, Default)]
 struct LibraryNames {
-    /// Clients of this node's cluster door brought these.
+    /// Libraries loaded through this node's cluster port.
     brought: BTreeSet<String>,
-    /// And had these deleted, which are not gone yet.
+    /// Libraries deleted through this node's cluster port whose deletion has not been applied yet.
     deleted: BTreeSet<String>,
-    /// These went by another node's doing, and when.
+    /// Libraries deleted through another node, with the time of deletion.
     gone: BTreeMap<String, Duration>,
 }
 
 impl Repeats {
-    /// A client brings a library here. Whether it is the one that is known already, by another node's doing.
+    /// Records that a client loads a library on this node. Returns whether this repeats an identical load through
+    /// another node.
     pub fn bring(&self, name: &str, code: &str, known: Option<&Library>) -> bool {
         let mut names = self.0.lock();
         names.gone.remove(name);
@@ -37,23 +39,24 @@ impl Repeats {
         is_first && known.is_some_and(|known| *known.code == *code)
     }
 
-    /// A client deletes libraries here that are known.
+    /// Records that a client deletes these existing libraries on this node.
     pub fn delete<'a>(&self, libraries: impl Iterator<Item = &'a String>) {
         self.0.lock().deleted.extend(libraries.cloned());
     }
 
-    /// A client deletes all.
+    /// Records that a client flushes all libraries on this node.
     pub fn flush(&self, known: &Libraries) {
         self.delete(known.keys());
         self.0.lock().gone.clear();
     }
 
-    /// Whether a library went a moment ago by another node's doing, and this is the first time that it is deleted here.
+    /// Returns whether the library was recently deleted through another node and this is the first request to delete it
+    /// here.
     pub fn has_gone(&self, name: &str, now: Duration) -> bool {
         self.0.lock().gone.remove(name).is_some_and(|at| now.saturating_sub(at) < GONE_FOR)
     }
 
-    /// These libraries are there from now on, and those no more.
+    /// Updates the records after the cluster's libraries change from `before` to `after`.
     pub fn follow(&self, before: &Libraries, after: &Libraries, now: Duration) {
         let mut names = self.0.lock();
         names.gone.retain(|name, at| now.saturating_sub(*at) < GONE_FOR && !after.contains_key(name));

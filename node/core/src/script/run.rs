@@ -1,7 +1,7 @@
-//! A script thread's turn: one job after the other.
+//! Job execution on script threads.
 //!
-//! A job is one request as it was encoded: a script, a whole transaction that has scripts in it, or what another node sent for a slot
-//! that a script had.
+//! A job is one encoded request: a script, a transaction that contains scripts, or a forwarded request for a slot that
+//! a script was holding.
 
 use super::ScriptReply;
 use super::cache::{self, Script};
@@ -34,28 +34,28 @@ use std::time::Duration;
 
 pub(crate) const NOSCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
-/// What came of a job's request.
+/// The outcome of running a job's request.
 pub(super) enum ScriptOutcome {
     Replied(Vec<u8>, Vec<CommitWait>),
     Refused(WireError),
-    /// It is not for a worker, and has done nothing.
+    /// The script cannot run on a worker and has had no effect.
     NotHere,
-    /// To be agreed on, and what is said then.
+    /// A metadata change to propose, and the reply to send once it has been applied.
     Proposed(Box<dcache_cluster::metadata::Command>, Vec<u8>),
 }
 
-/// What a request has run.
+/// A script or function that has been resolved and is ready to run.
 pub(super) struct Ready {
     pub target: ScriptTarget,
     pub rules: ScriptRules,
-    /// A function's, in errors. A script has its sum there.
+    /// The function's name, for error messages. `None` for a script, which is identified by its digest.
     pub name: Option<String>,
-    /// How many keys there are.
+    /// Number of key arguments.
     pub keys: usize,
     pub script: Option<Arc<Script>>,
 }
 
-/// The job for a request, with the slots of its keys.
+/// Creates the job for a request, with the slots of its keys.
 pub(crate) fn job_of(node: &Node, request: EncodedRequest, command: &'static Command, args: Args<'_>) -> Arc<Job> {
     let database = request.database;
     let mut slots: Vec<u16> = match args.get(0).and_then(PeerCommand::of) {
@@ -63,14 +63,14 @@ pub(crate) fn job_of(node: &Node, request: EncodedRequest, command: &'static Com
         _ => route::slots_of(command, args, database),
     };
     let script = script_of(node, command, args);
-    // In a pinned database it has all it can use.
+    // A pinned database has only one slot, so the script never needs another.
     if database & PINNED == 0 && script.as_ref().is_some_and(|script| script.is_undeclared()) {
         slots.push(UNDECLARED);
     }
     Job::of_script(Work::Request(request), slots, script, node.now())
 }
 
-/// The slots of all keys of a transaction that was sent as a whole.
+/// Returns the slots of all keys in a forwarded transaction.
 pub(crate) fn transaction_slots(view: &View, database: u16, args: Args<'_>, has_script: bool) -> Vec<u16> {
     let (watched, requests) = transaction::parts_of(database, args);
     let watched: Vec<u16> = watched.map(|(of, key, _)| slot_in(of, key).number()).collect();
@@ -80,8 +80,8 @@ pub(crate) fn transaction_slots(view: &View, database: u16, args: Args<'_>, has_
     }
 }
 
-/// The same where scripts are among the requests. Once the first request has run, none of them can begin anew to wait for a key that it did
-/// not declare, so the job may wait from the start.
+/// Returns the slots for a transaction that contains scripts. They include `UNDECLARED` from the start, because once
+/// the first command has run, no script can restart in order to wait for an undeclared key.
 pub(crate) fn slots_with_scripts<'a>(
     view: &View,
     database: u16,
@@ -91,7 +91,7 @@ pub(crate) fn slots_with_scripts<'a>(
     watched.into_iter().chain(transaction::slots_of(view, database, requests)).chain([UNDECLARED]).collect()
 }
 
-/// The script that a request runs, whether it is known already or comes with its text.
+/// Returns the script that a request runs, either from the cache or from the source in the request.
 fn script_of(node: &Node, command: &Command, args: Args<'_>) -> Option<Arc<Script>> {
     let named = args.get(1)?;
     match command.name {
@@ -105,7 +105,7 @@ fn script_of(node: &Node, command: &Command, args: Args<'_>) -> Option<Arc<Scrip
     }
 }
 
-/// Whether a request runs a script or a function that says that it writes nothing.
+/// Returns whether a request runs a script or function that has the `no-writes` flag.
 pub(crate) fn is_read_only(node: &Node, view: &View, command: &Command, args: Args<'_>) -> bool {
     match command.name {
         "fcall" => {
@@ -121,7 +121,7 @@ pub(crate) fn is_read_only(node: &Node, view: &View, command: &Command, args: Ar
 }
 
 impl Machine {
-    /// Runs the next job. False: there is none, and the thread is to sleep until it is woken.
+    /// Runs the next job. Returns `false` if there is none, in which case the thread must sleep until it is woken.
     pub fn run_next(&mut self) -> bool {
         let node = Arc::clone(&self.host.node);
         let scripts = &node.scripts;
@@ -132,10 +132,10 @@ impl Machine {
         if !job.start() {
             return true;
         }
-        // It counts as running from here on: if it has to wait long, another thread goes on with what else there is.
+        // Count the job as running from here, so that another thread takes over the queue if the waits below take long.
         scripts.begin(self.thread, &job, node.now());
         if let Some(wakes) = scripts.queue.unheard() {
-            // What workers began before they knew of scripts is over then.
+            // Wait for each worker to finish any batch that started before scripts became active.
             (0..node.config().workers).for_each(|worker| drop(node.view_of_worker(worker)));
             scripts.queue.workers_acknowledged(wakes);
         }
@@ -152,7 +152,8 @@ impl Machine {
             }
             came => {
                 let why = if let ScriptOutcome::Refused(why) = came { why } else { WireError::NotServing };
-                // Said before others have its slots: it may run again, and its client's later requests are to wait for that.
+                // Settle before releasing the slots: the job may be retried, and the client's later requests must wait
+                // for that.
                 job.reply.settle(JobState::Refused(why));
                 self.release(&node, &job);
             }
@@ -161,8 +162,8 @@ impl Machine {
         true
     }
 
-    /// Runs a job on its client's worker, between two batches of requests, if it is a script that is known to be short and nothing is
-    /// before it. False: it is a thread's.
+    /// Runs a job on its client's worker between two batches, if it is a known short script and its slots are free.
+    /// Returns `false` if it must run on a script thread instead.
     pub fn run_here(&mut self, job: &Arc<Job>) -> bool {
         let node = Arc::clone(&self.host.node);
         let scripts = &node.scripts;
@@ -188,7 +189,7 @@ impl Machine {
         true
     }
 
-    /// Runs a job that has its slots.
+    /// Runs a job that holds its slots.
     fn run_work(&mut self, node: &Arc<Node>, job: &Arc<Job>) -> ScriptOutcome {
         match &job.work {
             Work::Request(request) => self.run_job(node, job, request),
@@ -196,7 +197,7 @@ impl Machine {
         }
     }
 
-    /// A job has run: others have its slots, and whoever waits for its keys is served.
+    /// Releases a finished job's slots and serves the clients that are blocked on keys that it changed.
     fn release(&self, node: &Node, job: &Arc<Job>) {
         node.scripts.end(self.thread);
         node.scripts.finish(job);
@@ -269,7 +270,7 @@ impl Machine {
         if took >= node.slow.bounds().took {
             let stages = Stages::run(took);
             node.note_spike(command, took);
-            // Other nodes' clients are named there.
+            // The client of a forwarded script is identified in the slow log of its own node.
             let client = request.remote.as_ref().and_then(|_| node.clients().find(request.client));
             match client {
                 Some(client) => node.note_slow(&client, command, args, stages),
@@ -289,7 +290,7 @@ impl Machine {
         }
     }
 
-    /// A transaction with scripts in it. Its slots are the job's, so nothing else runs there.
+    /// Runs a transaction that contains scripts. The job holds all of its slots, so nothing else runs on them.
     fn run_transaction(
         &mut self,
         node: &Arc<Node>,
@@ -320,7 +321,8 @@ impl Machine {
             };
             let came = match queued.command.gateway {
                 Gateway::Script => self.run_script(node, job, &own, queued.command, queued.args),
-                // For those behind it; the client's own session selects it, too.
+                // The later commands already carry the new database, and the client's session applies the `SELECT`
+                // itself.
                 _ if queued.command.internal_flags.has(InternalFlags::SELECT) => {
                     Reply::new(out, request.version).ok();
                     return Ok(());
@@ -335,7 +337,7 @@ impl Machine {
                     Ok(())
                 }
                 ScriptOutcome::Refused(error) => Err(error),
-                // A thread runs any script, and none of them changes libraries.
+                // Not expected: a script thread can run any script, and scripts never change libraries.
                 ScriptOutcome::NotHere | ScriptOutcome::Proposed(..) => Err(WireError::NotServing),
             }
         });
@@ -345,7 +347,7 @@ impl Machine {
         }
     }
 
-    /// A request that stands beside scripts in a transaction.
+    /// Runs an ordinary command in a transaction that contains scripts.
     fn run_beside_scripts(
         &self,
         node: &Node,
@@ -396,7 +398,7 @@ impl Machine {
         }
         {
             let view = node.view_of_worker(self.host.worker);
-            // Pinned, or not any more, since it was planned?
+            // The database may have been pinned or unpinned since the request was planned.
             let is_so_called = view.database(request.database % DATABASES) == request.database;
             if !is_so_called || !route::is_all_mine(&view, command, args, request.database) {
                 return ScriptOutcome::Refused(WireError::NotServing);
@@ -446,14 +448,14 @@ impl Machine {
             if self.host.is_worker() {
                 return ScriptOutcome::NotHere;
             }
-            // It has done nothing, and begins anew in its own place: whatever came later stays behind it.
+            // The script has had no effect. It restarts without leaving its queues, so later jobs stay behind it.
             if let Err(why) = self.host.allow_waiting(job) {
                 return fails(why);
             }
         }
     }
 
-    /// A script that is new is known from now on if it compiles, and if there is room for it.
+    /// Resolves and compiles the script of an `EVAL` or `EVALSHA`. A new script is cached if it compiles and fits.
     fn ready_script(&mut self, node: &Node, job: &Job, command: &Command, args: Args<'_>) -> Result<Ready, String> {
         let keys = count_of_keys(args, "ERR value is not an integer or out of range")?;
         let Some(script) = job.script.clone().or_else(|| script_of(node, command, args)) else {
@@ -477,12 +479,12 @@ pub(super) fn count_of_keys(args: Args<'_>, otherwise: &'static str) -> Result<u
     usize::try_from(count).map_err(|_| "ERR Number of keys can't be negative")
 }
 
-/// The reply to a job that did not run since its slots are a long script's.
+/// Returns the error for a job that did not run because a long script holds its slots.
 pub(crate) fn busy(text: &'static str) -> WireError {
     WireError::Other(text.into())
 }
 
-/// For what runs as part of a script's request, or beside it.
+/// Returns the client state for commands that a script calls or that share its transaction.
 fn state_of(request: &EncodedRequest, database: u16) -> ClientState {
     let mut state = ClientState::of_peer(database, request.version);
     (state.id, state.host, state.no_touch) = (request.client, request.host, request.no_touch);

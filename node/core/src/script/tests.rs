@@ -1,4 +1,4 @@
-//! Scripts on one node and over several: values, errors, limits, and what they keep waiting.
+//! Tests of scripts on one node and in a cluster: value conversion, errors, limits and slot locking.
 
 mod functions;
 mod here;
@@ -94,7 +94,7 @@ fn errors_tell_where_they_come_from() {
     let write = "return redis.call('set', KEYS[1], 1)";
     let refused = client.call(&["EVAL_RO", write, "1", "k"]);
     assert!(refused.starts_with("-ERR Write commands are not allowed from read-only scripts."), "{refused}");
-    // Others hear of a message as of a write.
+    // `PUBLISH` counts as a write because other clients observe it.
     let refused = client.call(&["EVAL_RO", "return redis.call('publish', 'c', 'm')", "0"]);
     assert!(refused.starts_with("-ERR Write commands are not allowed from read-only scripts."), "{refused}");
 }
@@ -133,7 +133,7 @@ fn a_table_that_is_in_itself_is_written_as_deep_as_replies_go() {
         assert_eq!(reply.matches("*40|").count(), 1001);
         assert_eq!(reply.matches(":40|").count(), 1000);
     };
-    // With the stack that script threads have.
+    // Use the same stack size as a script thread.
     let thread = std::thread::Builder::new().stack_size(8 << 20).spawn(run).expect("a thread");
     thread.join().expect("it passes");
 }
@@ -211,7 +211,7 @@ fn transactions_may_have_scripts() {
     assert_eq!(client.request("EXEC"), "*3|+OK|:6|$1|6|");
 }
 
-/// One request of a session, whose script nobody has run yet.
+/// Feeds one request to the session without running its script. Returns the unconsumed input, the step and the output.
 fn begin(client: &mut Caller<'_>, args: &[&str]) -> (Vec<u8>, Step, Vec<u8>) {
     let mut request = Vec::new();
     encode_request(args, &mut request);
@@ -245,7 +245,7 @@ fn what_meets_a_scripts_slot_waits_its_turn_and_is_told_busy_in_the_end() {
     two.session.advance(&node, &rest, &mut out);
     assert_eq!(out, b"$11\r\nby a script\r\n");
 
-    // A script that begins and does not end, as far as others can tell.
+    // Simulate a script that starts and never finishes.
     drop(fanout);
     one.session.advance(&node, &behind, &mut Vec::new());
     let (_, step, _) = begin(&mut one, &["EVAL", "return 1", "1", "k"]);
@@ -280,7 +280,7 @@ fn an_endless_script_ends_at_the_time_limit_whatever_it_catches() {
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
     let job = fanout.job().expect("a job").clone();
     node.scripts().submit(&job, Arc::new(|| {}));
-    // It is said before it begins, since this thread is the script's.
+    // Request the abort in advance, because the script will occupy this thread.
     job.end_by(super::job::AbortReason::TimeLimit);
     let mut machine = Machine::new(&node, 0, Outside { pause: |_| (), log: |_, _| () });
     while machine.run_next() {}
@@ -299,7 +299,7 @@ fn behind_a_gateway_a_script_may_use_keys_of_other_nodes() {
     let schedule = key_of(1, 3, 0);
     let queues: Vec<String> = (0..9).map(|n| key_of(n % 3, 3, n)).collect();
     let script = "local q = redis.call('ZPOPMIN', KEYS[1])[1] return redis.call('LPUSH', q, 'job')";
-    // Often enough for a worker to run it, if it were for one.
+    // Repeat often enough for the script to qualify for a worker if it were eligible.
     for round in 1..=4 {
         for queue in &queues {
             client.run(&format!("ZADD {schedule} 1 {queue}"));
@@ -336,7 +336,7 @@ fn memory_is_asked_for_where_a_script_writes() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.run("CONFIG SET maxmemory-policy noeviction");
     let value = "x".repeat(60_000);
-    // The first node alone is full then.
+    // Fill only the first node.
     let mut numbers = 0..;
     while !client.call(&["SET", &format!("{{{here}}}{:?}", numbers.next()), &value]).starts_with("-OOM") {}
     let script = "return redis.call('SET', ARGV[1], 1)";
@@ -439,7 +439,7 @@ fn a_search_that_would_take_years_is_ended() {
         node.scripts().submit(job, Arc::new(|| {}));
         let outside = Outside { pause: |_| (), log: |_, _| pass(Duration::from_secs(60)) };
         let mut machine = Machine::new(node, 0, outside);
-        // Another thread looks after the time, as it does on a node.
+        // A separate thread enforces the time limit, as on a real node.
         std::thread::scope(|scope| {
             let scripts = node.scripts();
             let sweeper = scope.spawn(move || {

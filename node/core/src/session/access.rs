@@ -1,9 +1,9 @@
-//! Who a client is, and whether its requests may run.
+//! Authentication state and permission checks for a session.
 //!
 //! ```text
-//! connected ─► the user of its certificate, or `default`, where that needs no password; else nobody, until AUTH or HELLO
-//! users change ─► looked up anew before the next batch: new rights, or the connection ends
-//! request ─► may do everything? one branch : Rights::check, after the arity and before routing
+//! connect      ─► the certificate's user, or `default` if it needs no password; otherwise unauthenticated until AUTH or HELLO
+//! users change ─► the user is looked up again before the next batch: new permissions apply, or the connection closes
+//! request      ─► unrestricted user: a single branch; otherwise Permissions::check, after the arity check and before routing
 //! ```
 
 use super::Session;
@@ -22,13 +22,13 @@ use dcache_protocol::resp::parse::Args;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// How long a wrong password takes to be answered: guessing is to be slow.
+/// Delay before replying to a wrong password, to slow down guessing.
 pub(super) const WRONG_PASSWORD_TAKES: Duration = Duration::from_millis(100);
 
 const NO_LOGIN: &str = "NOAUTH Authentication required.";
 
 impl Session {
-    /// Before a batch.
+    /// Refreshes the client's permissions if the users have changed. Called before each batch.
     #[inline]
     pub(super) fn look_up(&mut self, view: &View) {
         if !self.state.access.is_of(&view.users) && !self.is_own {
@@ -44,13 +44,14 @@ impl Session {
 }
 
 impl Request<'_> {
-    /// For which database it is: a queued SELECT changes that for what is queued behind it.
+    /// Returns the view and the database that the request applies to. A `SELECT` queued in a transaction applies to the
+    /// commands queued after it.
     fn among(&self, state: &ClientState) -> (&View, u16) {
         let selected = state.transaction.as_ref().and_then(|transaction| transaction.selected);
         (self.view, selected.unwrap_or(state.database))
     }
 
-    /// Tells the audit log of a request that changes something for others, or tried to.
+    /// Records an auditable request and its outcome in the audit log.
     #[cold]
     pub(super) fn audit(&self, command: &Command, state: &ClientState, executed: &mut Executed) {
         let user = state.access.user().map(|user| &*user.name).unwrap_or_default();
@@ -59,21 +60,21 @@ impl Request<'_> {
             Executed::Replied { outcome, .. } | Executed::Traced { outcome, .. } => match outcome {
                 CommandOutcome::Replied => audited().end(false),
                 CommandOutcome::Failed => audited().end(true),
-                // It did not run.
+                // The request did not run.
                 CommandOutcome::Rejected => {}
             },
             Executed::Forwarded(fanout) => fanout.audit(audited()),
-            // It did not run, or runs later.
+            // The request did not run, or will run later.
             _ => {}
         }
     }
 
-    /// Whether the client may not run this request, without a word about it.
+    /// Returns whether the client lacks permission for this request, without logging or replying.
     pub(super) fn is_refused(&self, state: &ClientState) -> bool {
         self.ahead.command.is_some_and(|command| refusal(state, self.among(state), command, self.args).is_some())
     }
 
-    /// Answers a request that the client may not run.
+    /// Writes an error and returns the outcome if the client may not run the request. Returns `None` if it is allowed.
     pub(super) fn refuse_without_right(
         &self,
         command: &'static Command,
@@ -92,7 +93,7 @@ impl Request<'_> {
         state: &mut ClientState,
         out: &mut Vec<u8>,
     ) -> Executed {
-        // One of a transaction was allowed when it was queued, and its client is told of as running EXEC.
+        // A command in a transaction was allowed when it was queued, and the client's current command stays `EXEC`.
         let is_of_exec = state.unfinished_exec.is_some();
         if let Some(client) = state.client.as_ref().filter(|_| !is_of_exec) {
             client.command.store(u32::from(command.id) + 1, Relaxed);
@@ -143,7 +144,7 @@ fn refusal(
     }
 }
 
-/// Whether a request that was queued for EXEC may not run any more.
+/// Returns whether the client has lost permission for a request that it queued in a transaction.
 pub(crate) fn is_queued_refused(state: &ClientState, among: (&View, u16), request: &[u8]) -> bool {
     let is_limited = !matches!(state.access.limits, AccessChecks::None);
     is_limited

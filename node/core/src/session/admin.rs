@@ -1,4 +1,4 @@
-//! What operators do with requests: they pause them, put the node to sleep, look on (MONITOR), and read of the large ones.
+//! Administrative hooks on the request path: `CLIENT PAUSE`, `DEBUG SLEEP`, `MONITOR` and logging of large requests.
 
 use super::request::Request;
 use crate::clients::Client;
@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 impl Request<'_> {
-    /// Whether it is to wait since clients are paused.
+    /// Returns whether `CLIENT PAUSE` applies to this request.
     #[cold]
     pub(super) fn is_paused(&self, state: &ClientState) -> bool {
         let Some(command) = self.ahead.command else { return false };
@@ -30,12 +30,14 @@ impl Request<'_> {
             })
     }
 
-    /// Whether a request may change what others see: a script may, unless it says that it does not.
+    /// Returns whether a request may have effects that other clients can see. A script is assumed to, unless it is
+    /// flagged `no-writes`.
     fn changes_something(&self, command: &'static Command, args: Args<'_>) -> bool {
         command.is_passed_on() || command.may_write() && !script::run::is_read_only(self.node, self.view, command, args)
     }
 
-    /// DEBUG SLEEP: the client waits, and this node's others with it.
+    /// Implements `DEBUG SLEEP`, which pauses this client and all others on the node. Returns `true` until the sleep is
+    /// over.
     #[cold]
     pub(super) fn is_asleep(&self, until: &mut Option<Duration>) -> bool {
         let is_sleep = self.ahead.command.is_some_and(|command| command.name == "debug|sleep");
@@ -58,7 +60,7 @@ impl Request<'_> {
         }
     }
 
-    /// Shows it to clients that look on.
+    /// Sends the request to `MONITOR` clients.
     #[cold]
     pub(super) fn show(&self, state: &ClientState) {
         let is_shown = |command: &&Command| {
@@ -74,7 +76,7 @@ impl Request<'_> {
         }
     }
 
-    /// Keeps a request that is large, or has a large reply.
+    /// Logs a request if it or its reply exceeds the size threshold.
     #[cold]
     pub(super) fn note_large(&self, client: &Client, request_bytes: usize, reply_bytes: usize) {
         let name = client.names.lock().name.clone();

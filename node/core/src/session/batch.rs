@@ -1,79 +1,79 @@
-//! A batch: the requests that stand whole in a client's input, read before the first of them runs.
+//! Request batching: parses the complete requests in a client's input before running the first of them.
 //!
 //! ```text
-//! input ─► parse ─► resolve, slot and hash of the first key      one request after the other, up to REQUESTS_MAX
-//!       ─► prefetch buckets ─► prefetch entries                  memory is waited for once, not once a request
-//!       ─► run, in order, each with what was found here          the session
+//! input ─► parse ─► resolve, slot and hash of the first key      one request at a time, up to REQUESTS_MAX
+//!       ─► prefetch buckets ─► prefetch entries                  memory latency is paid once per batch
+//!       ─► run in order, using the results found here            done by the session
 //! ```
 //!
-//! Reading ahead decides nothing: who owns a slot, and in which database a request runs, is looked at when its turn comes.
-//! A session that stops in the middle (a full output, a forward) goes on with the rest of the batch when it is called again:
-//! the input then begins at the first request that has not run, and that is all a batch knows about it.
-//!
-//! What runs, and what it answers, is the session's.
+//! Parsing ahead makes no routing decisions. Slot ownership and the selected database are checked when each request
+//! runs. If the session stops partway, because the output is full or a request was forwarded, the next call resumes the
+//! batch. The input must then start at the first request that has not run; the batch keeps no other reference to it.
 
 use crate::command::{self, Command};
 use crate::node::Node;
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::resp::parse::{Args, ArgsLocation, Limits, Parser, Progress, ProtocolError};
 
-/// Most requests read ahead: enough to hide the memory's latency, few enough that what was prefetched is still there.
+/// Maximum number of requests per batch: enough to hide memory latency, but few enough that prefetched data stays in
+/// the CPU cache.
 const REQUESTS_MAX: usize = 64;
 
-/// An idle client's session has room for this many.
+/// Request capacity that an idle session keeps allocated.
 const REQUESTS_KEPT: usize = 16;
 
-/// No further request is read ahead once those read have this many arguments together.
+/// Total number of arguments at which a batch stops parsing further requests.
 const ARGS_MAX: usize = 1024;
 
-/// The requests read from one client's input that have not run yet.
+/// The parsed requests of one client that have not run yet.
 #[derive(Debug)]
 pub(crate) struct Batch {
     parser: Parser,
     requests: Vec<Ahead>,
-    /// Slot and hash of their first keys.
+    /// Slot and hash of each request's first key.
     keys: Vec<(u16, u64)>,
-    /// Those before this one have run.
+    /// Index of the next request to run.
     next: usize,
-    /// Bytes behind the last request that ask nothing.
+    /// Bytes of empty input, such as blank lines, after the last request.
     skipped: usize,
-    /// That of the request read last, if its name alone says which it is.
+    /// The command of the last parsed request, if its name alone identifies it.
     recent: Option<&'static Command>,
-    /// What comes behind the requests is broken, and the connection ends once they have run.
+    /// A protocol error that follows the parsed requests. The connection closes once they have run.
     error: Option<ProtocolError>,
 }
 
-/// One request read ahead.
+/// A request that has been parsed ahead.
 #[derive(Debug)]
 pub(crate) struct Ahead {
-    /// Bytes before it that ask nothing.
+    /// Bytes of empty input before the request.
     skipped: usize,
-    /// Its own bytes.
+    /// Length of the request in bytes.
     length: usize,
     kept: ArgsLocation,
-    /// None: it fits no row of the command table, and whoever runs it says why.
+    /// `None` if the request matches no entry in the command table. The error is reported when it runs.
     pub command: Option<&'static Command>,
     pub place: Option<KeyPlace>,
 }
 
 impl Ahead {
-    /// A request that was not read from a client's input just now.
+    /// Creates an entry for a request that does not come from the client's current input.
     pub fn apart(command: &'static Command, place: Option<KeyPlace>) -> Ahead {
         Ahead { skipped: 0, length: 0, kept: ArgsLocation::default(), command: Some(command), place }
     }
 
-    /// Bytes of the input that are done with once it has run.
+    /// Returns the number of input bytes that running this request consumes.
     pub fn bytes(&self) -> usize {
         self.skipped + self.length
     }
 }
 
-/// What a batch has to offer next.
+/// The result of [`Batch::next`].
 #[derive(Debug)]
 pub(crate) enum NextInBatch {
-    /// [`Batch::request`] has it.
+    /// A request is available from [`Batch::request`].
     Request,
-    /// `consumed` bytes ask nothing; at least `wanted` more complete the next request.
+    /// No complete request remains. `consumed` bytes of empty input were skipped, and at least `wanted` more bytes are
+    /// needed.
     Incomplete {
         consumed: usize,
         wanted: usize,
@@ -94,12 +94,12 @@ impl Batch {
         }
     }
 
-    /// The request that [`Batch::next`] answered last did not run, and is the next one again.
+    /// Puts back the current request, which did not run, so that [`Batch::next`] yields it again.
     pub fn put_back(&mut self) {
         self.next -= 1;
     }
 
-    /// The next request to run. `input` begins at the first byte of the client's that is not consumed.
+    /// Advances to the next request. `input` must start at the client's first unconsumed byte.
     #[inline]
     pub fn next(&mut self, node: &Node, database: u16, input: &[u8]) -> NextInBatch {
         if self.next == self.requests.len() && input.is_empty() && self.is_small() {
@@ -117,8 +117,8 @@ impl Batch {
         NextInBatch::Request
     }
 
-    /// Reads `input` now, unless requests of earlier input are left. Answers slot and hash of the key if it has just one, for which
-    /// nothing was prefetched.
+    /// Parses `input` now, unless earlier requests are pending. If it holds exactly one request, returns the slot and
+    /// hash of its key, which has not been prefetched.
     #[inline]
     pub fn read_early(&mut self, node: &Node, database: u16, input: &[u8]) -> Option<(u16, u64)> {
         if self.next < self.requests.len() {
@@ -128,13 +128,13 @@ impl Batch {
         self.keys.first().copied().filter(|_| self.requests.len() == 1)
     }
 
-    /// Nothing is left of it but memory that an idle client's session may keep.
+    /// Returns whether the batch has no pending error and holds no more memory than an idle session may keep.
     #[inline]
     fn is_small(&self) -> bool {
         self.requests.capacity() <= REQUESTS_KEPT && self.parser.keeps_little() && self.error.is_none()
     }
 
-    /// Goes on to the next request if it was read already and is such a one.
+    /// Advances to the next request if it has already been parsed and satisfies `is_such`.
     #[inline]
     pub fn next_if(&mut self, is_such: impl Fn(&Ahead) -> bool) -> bool {
         let is_continuation = self.requests.get(self.next).is_some_and(is_such);
@@ -142,14 +142,15 @@ impl Batch {
         is_continuation
     }
 
-    /// The request that [`Batch::next`] answered and its arguments, from the input it was given.
+    /// Returns the current request and its arguments. `input` must be the slice that was passed to [`Batch::next`].
     #[inline]
     pub fn request<'a>(&'a self, input: &'a [u8]) -> (&'a Ahead, Args<'a>) {
         let ahead = &self.requests[self.next - 1];
         (ahead, self.parser.args_of(ahead.kept, input.get(ahead.skipped..).unwrap_or_default()))
     }
 
-    /// Reads requests until there are enough or no more. How many bytes are wanted, when there is not one.
+    /// Parses requests until the batch is full or the input ends. Returns the number of additional bytes needed if no
+    /// request is complete.
     fn read(&mut self, node: &Node, database: u16, input: &[u8]) -> Option<usize> {
         self.requests.clear();
         self.keys.clear();
@@ -163,7 +164,8 @@ impl Batch {
         let mut wanted = 0;
         let mut start = 0;
         while self.error.is_none() && self.requests.len() < REQUESTS_MAX {
-            // The first request is read however long it is: its arguments that came before count as kept too.
+            // The limit never applies to the first request, whose arguments from earlier input already count towards
+            // it.
             if !self.requests.is_empty() && self.parser.args_kept() >= ARGS_MAX {
                 break;
             }

@@ -1,4 +1,5 @@
-//! Requests that may wait: they run as any, and when there was nothing, their client waits for what they say.
+//! Blocking commands in a session. They run like any other command, and if they find no data, the client blocks on the
+//! keys that they report.
 
 use super::{Executed, Request};
 use crate::blocking::{Blocked, WaitRequest, keys_of};
@@ -15,14 +16,14 @@ use dcache_engine::Kind;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::value::encode_request;
 
-/// Whether a request of this command may have its client wait for keys.
+/// Returns whether `command` can block its client on keys.
 pub(super) fn may_wait(command: &Command) -> bool {
     command.flags.has(Flags::BLOCKING)
         && matches!(command.gateway, Gateway::Single | Gateway::SameSlot | Gateway::InTurn)
 }
 
 impl Request<'_> {
-    /// Runs it where `route` says.
+    /// Runs a blocking command on the nodes that `route` selects.
     #[cold]
     pub(super) fn run_or_wait(
         &self,
@@ -48,7 +49,7 @@ impl Request<'_> {
         }
     }
 
-    /// LMPOP or ZMPOP on keys of several nodes: what BLMPOP and BZMPOP do, for a client that does not wait.
+    /// Runs `LMPOP` or `ZMPOP` on keys of several nodes, as a `BLMPOP` or `BZMPOP` that never blocks.
     #[cold]
     pub(super) fn pop_in_turn(
         &self,
@@ -85,7 +86,7 @@ impl Request<'_> {
         };
         if let (ListenerKind::Cluster, Some(node), Some(place)) = (self.listener_kind, node, self.place(command, state))
         {
-            // What was handed over a moment ago: nobody waits there for a client of this door.
+            // The slot has just moved. Blocking commands from the cluster port are redirected, never forwarded.
             return Err(WireError::Moved { slot: place.slot, address: format!("{}:{}", node.host, node.port) });
         }
         let origin = self.origin(command, state);
@@ -134,16 +135,17 @@ impl Request<'_> {
         out.truncate(start);
         commit_waits.truncate(held);
         let keys = waits_for.keys.iter().map(|key| (state.database, key.clone())).collect();
-        // A stream that has something need not have anything new for those that wait for it.
+        // A non-empty stream may have nothing new for its existing waiters, so check only this client.
         let from = if waits_for.kind == Kind::Stream { blocked.token() } else { 0 };
         blocked.wait_here(*waits_for)?;
         blocked.park();
-        // What came between its look and its place.
+        // Catch writes that happened between the attempt and the registration.
         self.node.serve_waiters_from(self.view, self.worker, keys, from);
         Ok(Executed::Waits(blocked))
     }
 
-    /// A client that is about to wait; none for one that is not of this node.
+    /// Creates the waiter for a client that is about to block. Returns `None` if the client is not connected to this
+    /// node.
     fn blocked(&self, command: &'static Command, state: &ClientState) -> Result<Option<Blocked>, WireError> {
         let Some(client) = &state.client else { return Ok(None) };
         let request = self.args.encoded();

@@ -1,4 +1,4 @@
-//! A session does the steps that are left of an EXEC ([`crate::transaction::steps`]).
+//! Runs the remaining steps of an `EXEC` ([`crate::transaction::steps`]) in a session.
 
 use super::Session;
 use super::request::{Executed, Request};
@@ -16,7 +16,7 @@ use dcache_protocol::resp::reply::Reply;
 use std::time::Duration;
 
 impl Session {
-    /// Does the next step of an EXEC that is not through.
+    /// Runs the next step of an unfinished `EXEC`.
     #[cold]
     pub(super) fn resume_exec(
         &mut self,
@@ -57,7 +57,8 @@ impl Session {
         executed
     }
 
-    /// Runs one request of a transaction by itself, on all nodes but the one that has answered first.
+    /// Runs one of a transaction's requests on its own. For an all-node command, `first` is the reply of a node that
+    /// has already run it and is skipped.
     fn run_queued(
         &mut self,
         node: &Node,
@@ -70,7 +71,7 @@ impl Session {
         let stats = node.stats().worker(self.worker);
         let (listener_kind, worker, database) = (self.listener_kind, self.worker, self.state.database);
         let state = &mut self.state;
-        // It is one of a transaction.
+        // Commands in a transaction never block.
         state.may_wait = false;
         let ran = transaction::with_request(queued, |command, args| {
             let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), database, key));

@@ -1,9 +1,10 @@
-//! memcached's text protocol: lines in, lines out. What commands do to a key is in [`crate::memcached`].
+//! Sessions that use the memcached text protocol. The per-key operations are in [`crate::memcached`].
 //!
 //! ```text
-//! line ─► words ─► one request a key ─► here or at its owner ─► answers behind one another, and the last line
-//!   read.rs                                                      admin.rs: commands about the server
+//! line ─► arguments ─► one request per key ─► run locally or on the owner ─► concatenated replies and the final line
 //! ```
+//!
+//! `read.rs` parses the input, and `admin.rs` handles the server commands.
 
 mod admin;
 mod login;
@@ -33,28 +34,28 @@ use shown::CompletedRequest;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// How long a list of keys is written before other clients have their turn.
+/// Maximum time spent on a key dump before yielding to other clients.
 const DUMP_STEP: Duration = Duration::from_millis(1);
 
 const TOO_LARGE: &str = "SERVER_ERROR object too large for cache\r\n";
 
-/// How far a client's input is understood.
+/// Parser state that persists between reads.
 #[derive(Debug, Default)]
 pub(super) struct InputState {
-    /// Bytes that are passed over: a value that is too long.
+    /// Number of bytes still to discard, such as the rest of an oversized value.
     skipped: usize,
-    /// Bytes of an unfinished line that were looked at.
+    /// Number of bytes of an incomplete line that have already been scanned.
     searched: usize,
-    /// A list of keys that is being written.
+    /// The key dump in progress, if any.
     dump: Option<Dump>,
 }
 
-/// What one request came to.
+/// The outcome of one request.
 #[allow(clippy::large_enum_variant, reason = "it is taken apart at once, and a box would cost each forwarded request")]
 enum RequestOutcome {
     Done,
     Forward(Fanout),
-    /// Nothing ran yet: it is to be tried again.
+    /// Nothing ran, and the request must be retried.
     NotServing(WireError),
     Close,
 }
@@ -142,7 +143,7 @@ impl Session {
         Advance { consumed, step, commit_waits: Vec::new(), held: Vec::new() }
     }
 
-    /// Whether there is more to come when other clients have had their turn.
+    /// Continues the key dump. Returns `true` if it yielded to other clients before finishing.
     fn resume_dump(&mut self, node: &Node, view: &View, out: &mut Vec<u8>) -> bool {
         let begun = node.now();
         let Some(dump) = &mut self.reading.dump else { return false };
@@ -187,19 +188,19 @@ impl Session {
             node.memcached.count(MemcachedCounter::TooLarge);
         }
         let (keys, before): (&[&[u8]], &[&[u8]]) = match (verb, rest) {
-            // What cannot be kept takes the value before it along, as one that finds no room does.
+            // An oversized value deletes the old one, as does a value that fails for lack of memory.
             (b"set" | b"ms", [_, ..]) if request.excess > 0 => (&rest[..1], &[b"q"]),
             (b"get" | b"gets", keys @ [_, ..]) => (keys, &[]),
             (b"gat" | b"gats", [expiry, keys @ ..]) if !keys.is_empty() => (keys, std::slice::from_ref(expiry)),
             _ if request.excess > 0 => return write_line(TOO_LARGE),
-            // A further word is passed over, as memcached does.
+            // One extra argument is ignored, as in memcached.
             (b"set" | b"add" | b"replace" | b"append" | b"prepend", [_, _, _, _] | [_, _, _, _, _]) => {
                 (&rest[..1], &rest[1..3])
             }
             (b"cas", [_, _, _, _, _] | [_, _, _, _, _, _]) => (&rest[..1], &rest[1..5]),
             (b"cas", _) if request.data.is_some() => return write_line(BAD_FORMAT),
             (b"incr" | b"decr" | b"touch", [_, _] | [_, _, _]) => (&rest[..1], &rest[1..2]),
-            // Old clients say 0 behind the key.
+            // Old clients send 0 after the key.
             (b"delete", [_] | [_, b"0"]) => (&rest[..1], &[]),
             (b"delete", [_, _] | [_, _, _]) => {
                 return write_line("CLIENT_ERROR bad command line format.  Usage: delete <key> [noreply]\r\n");
@@ -296,7 +297,7 @@ impl Session {
     }
 }
 
-/// A key in base64, with or without its padding.
+/// Decodes a base64 key, with or without padding.
 fn decode_base64(text: &[u8]) -> Option<Vec<u8>> {
     let text = text.strip_suffix(b"==").or_else(|| text.strip_suffix(b"=")).unwrap_or(text);
     // memcached accepts neither the URL-safe alphabet nor excess padding.

@@ -1,5 +1,5 @@
-//! Clients that are subscribed, track what they read, are in a transaction, or named a parent for a span: what is looked at before their
-//! requests run.
+//! Checks that run before the requests of a client in a special mode: subscribed, tracking keys, in a transaction, or
+//! traced.
 
 use super::request::{Executed, Request};
 use crate::clients::Client;
@@ -18,7 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Request<'_> {
-    /// For a client that is subscribed or tracks. The request does not run if this answers anything.
+    /// Applies the client's special modes. Returns `Some` if the request has been handled and must not be run by the
+    /// caller.
     #[cold]
     pub(super) fn before_special(
         &self,
@@ -55,7 +56,7 @@ impl Request<'_> {
         None
     }
 
-    /// Runs a request that has a parent.
+    /// Runs a request under a new span with the given parent.
     fn run_traced(
         &self,
         parent: Box<TraceParent>,
@@ -71,7 +72,7 @@ impl Request<'_> {
             Executed::Replied { command, outcome } => {
                 request.on_reply(out.get(start..).unwrap_or_default());
                 if outcome == CommandOutcome::Failed {
-                    // As for any request: the error stands where the reply would.
+                    // The error replaces the reply, so the commit waits must cover it.
                     commit_waits[held..].iter_mut().for_each(|wait| (wait.start, wait.end) = (start, out.len()));
                 }
                 Executed::Traced { command, outcome, request }
@@ -85,7 +86,7 @@ impl Request<'_> {
                 Executed::Waits(blocked)
             }
             executed @ (Executed::NotServing(_) | Executed::BlockedByScript) => {
-                // It runs later.
+                // The request will be retried, so restore its trace parent.
                 (state.parent, state.is_special) = (Some(parent), true);
                 executed
             }
@@ -93,7 +94,7 @@ impl Request<'_> {
         }
     }
 
-    /// Keeps a request for EXEC, if it could run as things are.
+    /// Queues a request for `EXEC`, or rejects it if it could not run now.
     fn queue(&self, command: &'static Command, state: &mut ClientState, out: &mut Vec<u8>) -> Executed {
         let first = self.place(command, state).map(|place| place.slot);
         let among = (state.database, first);
@@ -104,7 +105,7 @@ impl Request<'_> {
             },
             routed => routed.map(|_| ()),
         };
-        // Of another node's memory that one knows, and says so to EXEC.
+        // Only the owner knows whether it is out of memory. A remote owner reports that at `EXEC`.
         let is_mine = first.is_none_or(|slot| self.view.is_mine(slot));
         let is_full = is_mine && self.node.is_out_of_memory_for(self.view, command, self.args, state.database);
         let Some(transaction) = &mut state.transaction else { return Executed::Refused };
@@ -126,8 +127,10 @@ impl Request<'_> {
         Executed::Queued
     }
 
-    /// Remembers what a client that tracks is about to read. What `CLIENT CACHING` said holds, as in Redis, until a request that is
-    /// no CLIENT, or to the end of the transaction that begins with it.
+    /// Records the keys that a tracking client is about to read, and expires its `CLIENT CACHING` setting.
+    ///
+    /// The setting covers the next command other than `CLIENT`, or the whole transaction if that command is `MULTI`, as
+    /// in Redis.
     #[inline]
     fn track(&self, command: &'static Command, state: &mut ClientState, client: &Arc<Client>) {
         self.remember(command, state, client);
@@ -142,9 +145,9 @@ impl Request<'_> {
         }
     }
 
-    /// Remembers which keys a client reads here, if it tracks them.
+    /// Records the keys that the request reads, if the client is tracking them.
     pub(super) fn remember(&self, command: &'static Command, state: &ClientState, client: &Arc<Client>) {
-        // A script that runs here says itself what it reads; what one reads elsewhere is among the keys it names.
+        // A local script reports its own reads. For a remote script, assume that it reads its declared keys.
         let runs_elsewhere = || keys_of(command, self.args).any(|key| !self.view.is_mine(slot_in(state.database, key)));
         let may_read = match command.gateway {
             Gateway::Script => runs_elsewhere(),

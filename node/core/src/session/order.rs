@@ -1,15 +1,17 @@
-//! The order in which a client's requests take effect: that in which they came, as on one server, wherever their keys are.
+//! Request ordering: a client's requests take effect in the order sent, as on a single server, wherever their keys are.
 //!
-//! A session goes on while other nodes, or threads for scripts, still answer. What goes to one node gets there in order and runs there
-//! in order, so it need not wait; what others could tell apart does:
+//! A session continues while earlier requests are in progress on other nodes or on script threads. Requests for the
+//! same node arrive and run in order, so they need not wait for each other. A request waits only if other clients could
+//! observe a reordering:
 //!
 //! ```text
-//! SET a ─► n2   SET b ─► n2   GET c ─► n2     at once
-//! GET a ─► n2   GET b ─► n3   GET c ─► here   at once, and not at one moment, as an MGET of these keys
-//! SET a ─► n2 │ SET b ─► n3 │ GET c ─► here   each waits until the one before it is answered
+//! SET a ─► n2   SET b ─► n2   GET c ─► n2      concurrent
+//! GET a ─► n2   GET b ─► n3   GET c ─► local   concurrent but not atomic, like an MGET of these keys
+//! SET a ─► n2 │ SET b ─► n3 │ GET c ─► local   each waits for the reply to the previous one
 //! ```
 //!
-//! Invalidations go to all nodes, each behind those before it. So a pipeline that changes keys of several nodes takes a round trip for each change of node, and any other one none.
+//! Invalidations go to all nodes, each ordered after the previous ones. A pipeline that writes to several nodes
+//! therefore costs one round trip for each switch between nodes. Other pipelines cost nothing extra.
 
 use super::request::Request;
 use crate::clients::order::{OrderedTarget, RequestOrder};
@@ -22,7 +24,7 @@ use dcache_protocol::Slot;
 use std::sync::Arc;
 
 impl Request<'_> {
-    /// Whether the request has to wait until earlier ones of its client are answered.
+    /// Returns whether the request must wait for the client's earlier requests to complete.
     #[cold]
     pub(super) fn is_out_of_order(&self, state: &ClientState) -> bool {
         let Some(command) = self.ahead.command else { return false };
@@ -63,7 +65,7 @@ impl Request<'_> {
     }
 }
 
-/// Whether a command is about its client's connection alone: nobody else can tell when it ran.
+/// Returns whether a command affects only its own connection, so that no other client can observe when it ran.
 fn is_of_connection(command: &Command) -> bool {
     let is_plain = command.gateway == Gateway::Local && !command.flags.has(Flags::ADMIN);
     is_plain && command.docs.group == "connection" || command.internal_flags.has(InternalFlags::TRANSACTION)

@@ -1,6 +1,8 @@
-//! Plain requests: a command on one key that this node serves, of a client that may run it and does nothing special. They are most
-//! of what clients send, and come in rows of one command; what is the same for a whole row is looked at once. Every other request takes
-//! the general way (`request.rs`), and so does the rest of a row as soon as something is not as usual.
+//! Fast path for plain requests: single-key commands on a local slot, from an authorized client in no special mode.
+//!
+//! Most requests are plain, and they tend to arrive in runs of the same command, so the common checks are done once per
+//! run. All other requests take the general path (`request.rs`), as does the rest of a run once anything unusual
+//! happens.
 
 use super::request::{Executed, Request};
 use super::span::Span;
@@ -20,7 +22,7 @@ use dcache_protocol::resp::reply::Reply;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// What all requests of a batch run with.
+/// Context shared by all requests in a batch.
 #[derive(Clone, Copy)]
 pub(super) struct Common<'a> {
     pub node: &'a Node,
@@ -31,7 +33,8 @@ pub(super) struct Common<'a> {
 }
 
 impl Command {
-    /// Whether its requests can be plain: its one key is the first argument, and nobody but the owner of that has to do with it.
+    /// Returns whether the command qualifies for the fast path: its only key is the first argument, and it involves
+    /// only that key's owner.
     fn is_plain(&self) -> bool {
         let has_key = matches!(self.keys, [spec] if spec.is_first_argument());
         let is_special = self.flags.has(Flags::BLOCKING)
@@ -42,7 +45,8 @@ impl Command {
 }
 
 impl Session {
-    /// Runs the request at hand and those behind it, as long as they are plain. False: the one now at hand is not.
+    /// Runs the current request and those after it for as long as they are plain. Returns `false` if the request that
+    /// is then current must take the general path.
     #[inline]
     pub(super) fn run_plain(
         &mut self,
@@ -71,7 +75,7 @@ impl Session {
         if !is_usual || !is_next(first) {
             return false;
         }
-        // A copy of its own, since the commands borrow all of the client's state.
+        // Clone the permissions, because commands borrow the whole client state.
         let permissions = state.access.permissions();
         if matches!(state.access.limits, AccessChecks::Login) {
             return false;
@@ -133,11 +137,11 @@ impl Session {
                 Err(error) => {
                     out.truncate(reply_at);
                     let Executed::Replied { outcome, .. } = request().reply_error(command, error, state, out) else {
-                        // Nothing ran. The general way knows how long it may be tried again, and has it until then.
+                        // Nothing ran. The general path handles retries and their timeout.
                         commit_waits.truncate(held);
                         return false;
                     };
-                    // The error stands where the reply would.
+                    // The error replaces the reply, so the commit waits must cover it.
                     commit_waits[held..].iter_mut().for_each(|wait| (wait.start, wait.end) = (reply_at, out.len()));
                     outcome
                 }

@@ -1,4 +1,4 @@
-//! Reads of eventual namespaces that the copy here may answer.
+//! Serves reads in eventual namespaces from the local replica.
 
 use super::request::Request;
 use crate::command::{self, Command};
@@ -6,8 +6,9 @@ use crate::handlers::ClientState;
 use dcache_protocol::{PartitionId, slot_in};
 
 impl Request<'_> {
-    /// The partition whose copy here may answer, if it is new enough: of a read of eventual namespaces that allow for it, or whose
-    /// client does.
+    /// Returns the partition whose local replica may serve this request, subject to a freshness check. The request must
+    /// be a read of one partition in eventual namespaces, and either the namespaces or the client must allow replica
+    /// reads.
     pub(super) fn replica_read_partition(&self, command: &'static Command, state: &ClientState) -> Option<PartitionId> {
         let replication = self.node.replication();
         let may_be = state.reads_replicas || replication.allows_replica_reads();
@@ -21,7 +22,8 @@ impl Request<'_> {
         (self.view.is_replicated(partition) && command::keys_of(command, self.args).all(may_be)).then_some(partition)
     }
 
-    /// Answers from the copy here, unless that is too old.
+    /// Serves the read from the local replica. Returns `false`, and writes nothing, if the replica is too stale or the
+    /// read fails.
     pub(super) fn read_from_replica(
         &self,
         command: &'static Command,
@@ -33,7 +35,7 @@ impl Request<'_> {
         let max_lag = command::keys_of(command, self.args).map(bound).min().unwrap_or_default();
         let is_fresh = || self.node.is_fresh(partition, max_lag, self.started);
         let start = out.len();
-        // And still is when it was read: it may have been emptied meanwhile.
+        // Check freshness again afterwards, because the replica may have been cleared during the read.
         if is_fresh() && self.invocation(command, state).run_unguarded(state, out).is_ok() && is_fresh() {
             self.stats.replica_reads.add(1);
             return true;

@@ -1,5 +1,6 @@
-//! One request of a client: where it goes, and what is made of its outcome. Left out: what precedes that for special clients
-//! (`modes.rs`), transactions (`transaction.rs`), and requests that wait for keys (`blocking.rs`).
+//! The general request path: routes one request, runs or forwards it, and handles the outcome.
+//!
+//! Special client modes are in `modes.rs`, transactions in `transaction.rs`, and blocking commands in `blocking.rs`.
 
 use super::access::WRONG_PASSWORD_TAKES;
 use super::blocking;
@@ -29,7 +30,7 @@ use dcache_protocol::{Slot, slot_in};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// One request of a client, about to run.
+/// A client's request that is about to run.
 #[derive(Clone, Copy)]
 pub(super) struct Request<'a> {
     pub(super) node: &'a Node,
@@ -40,10 +41,10 @@ pub(super) struct Request<'a> {
     pub(super) args: Args<'a>,
     pub(super) ahead: &'a Ahead,
     pub(super) started: Duration,
-    /// How long it was there before that.
+    /// Time the request was queued before `started`.
     pub(super) queue: Duration,
     pub(super) now_ms: u64,
-    /// What it does to keys is told with what comes behind it.
+    /// Whether keyspace events are deferred, to be published with those of the following commands.
     pub(super) defers_events: bool,
 }
 
@@ -52,27 +53,27 @@ pub(super) enum Executed {
         command: &'static Command,
         outcome: CommandOutcome,
     },
-    /// As `Replied`, and it has a span.
+    /// Like `Replied`, for a request that has a trace span.
     Traced {
         command: &'static Command,
         outcome: CommandOutcome,
         request: Box<TracedRequest>,
     },
-    /// Kept for EXEC, which counts it when it runs.
+    /// The request was queued for `EXEC`, which counts it when it runs.
     Queued,
-    /// It fits no row of the command table.
+    /// The request matches no entry in the command table.
     Refused,
     Forwarded(Fanout),
-    /// There was nothing.
+    /// The command found no data, and the client blocks.
     Waits(Blocked),
-    /// Nothing ran: its slot is changing hands, or this node has no lease.
+    /// Nothing ran, because the slot is moving or this node has no lease.
     NotServing(WireError),
-    /// Nothing ran: scripts are before it. The client is woken.
+    /// Nothing ran, because a script is ahead in the slot's queue. The client will be woken.
     BlockedByScript,
 }
 
 impl Request<'_> {
-    /// Runs the request; what the client does not want to read is taken back.
+    /// Runs the request, and discards the reply if the client has suppressed it.
     #[inline]
     pub(super) fn execute(
         &self,
@@ -80,14 +81,15 @@ impl Request<'_> {
         out: &mut Vec<u8>,
         commit_waits: &mut Vec<CommitWait>,
     ) -> Executed {
-        // A ticket may have outlasted the scripts that it waited for.
+        // A ticket can outlive the scripts that it was waiting for.
         if self.node.scripts.queue.has_held_slots() || state.ticket.is_some() {
             return self.execute_in_turn(state, out, commit_waits);
         }
         self.execute_now(state, out, commit_waits)
     }
 
-    /// Not called for, it would be left out of line, which costs each request 15 instructions.
+    /// Runs the request without checking the script queue. Inlining is forced because a call costs 15 instructions per
+    /// request.
     #[inline(always)]
     pub(super) fn execute_now(
         &self,
@@ -106,7 +108,7 @@ impl Request<'_> {
             return executed;
         }
         if matches!(executed, Executed::Replied { outcome: CommandOutcome::Failed, .. }) {
-            // The error stands where the reply would.
+            // The error replaces the reply, so the commit waits must cover it.
             commit_waits[held..].iter_mut().for_each(|wait| (wait.start, wait.end) = (start, out.len()));
         }
         if self.is_silent(state) && !matches!(executed, Executed::Forwarded(_)) {
@@ -117,7 +119,7 @@ impl Request<'_> {
         executed
     }
 
-    /// Whether the client wants no reply. What becomes of subscriptions is news, which come all the same.
+    /// Returns whether the reply is suppressed. Subscription confirmations are push messages and are always sent.
     fn is_silent(&self, state: &ClientState) -> bool {
         state.replies.is_silent() && !self.ahead.command.is_some_and(|command| command.name.ends_with("subscribe"))
     }
@@ -161,7 +163,8 @@ impl Request<'_> {
                 Some(partition) if self.read_from_replica(command, state, partition, out) => {
                     return Executed::Replied { command, outcome: CommandOutcome::Replied };
                 }
-                // On the cluster door, too: the client asked this node on purpose.
+                // Forward instead of redirecting on the cluster port, because the client chose this replica
+                // deliberately.
                 Some(partition) if matches!(error, WireError::Moved { .. }) => {
                     let slot = partition.slots(self.view.metadata.partitions).first;
                     match self.view.owner(slot) {
@@ -195,7 +198,7 @@ impl Request<'_> {
                 }
                 self.run_here(command, state, out, commit_waits).map(|()| None)
             }
-            // A node of the release before would answer that it is a syntax error.
+            // A node on the previous release would reply with a syntax error.
             Route::Remote(_) if self.view.level() < TAGS && command::needs_tags(command, self.args) => {
                 tag::check_level(self.view.level()).map(|()| None)
             }
@@ -222,7 +225,7 @@ impl Request<'_> {
         }
     }
 
-    /// It ran and came to an error.
+    /// Handles an error from running the command: writes it as the reply, unless the request must be retried.
     #[cold]
     pub(super) fn reply_error(
         &self,
@@ -243,7 +246,7 @@ impl Request<'_> {
         Executed::Replied { command, outcome: CommandOutcome::Failed }
     }
 
-    /// What `WAIT` is about from now on. `among`: the database, and the first key's slot.
+    /// Records the partitions that the command writes to, for `WAIT`. `among` is the database and the first key's slot.
     #[inline]
     pub(super) fn note_written(
         &self,
@@ -257,7 +260,7 @@ impl Request<'_> {
         }
     }
 
-    /// Runs here what other nodes hear of before it is answered.
+    /// Runs a command locally, and returns a fan-out if other nodes must be contacted before the reply.
     fn run_and_broadcast(
         &self,
         command: &'static Command,
@@ -274,7 +277,7 @@ impl Request<'_> {
             && let Some(slot) = self.place(command, state).map(|place| place.slot)
             && let Owner::Other(node) = self.view.owner(slot)
         {
-            // What was handed over a moment ago is not passed on: it is about this connection.
+            // The slot has just moved. Redirect instead of forwarding, because the command applies to this connection.
             return Err(WireError::Moved { slot, address: format!("{}:{}", node.host, node.port) });
         }
         let start = out.len();
@@ -299,7 +302,7 @@ impl Request<'_> {
         Ok(Some(Fanout::notify(self.origin(command, state), *broadcast, reply)))
     }
 
-    /// Asks all other nodes the same, if the client is to be answered for the whole cluster.
+    /// Returns a broadcast of this request to all other live nodes, if the client should get cluster-wide statistics.
     fn request_cluster_stats(&self) -> Option<Box<Broadcast>> {
         if self.listener_kind != ListenerKind::Gateway || self.view.level() < CLUSTER_WIDE_INFO {
             return None;
@@ -322,7 +325,7 @@ impl Request<'_> {
         Executed::Replied { command, outcome: CommandOutcome::Rejected }
     }
 
-    /// The request has waited long enough for whoever is to serve it: says why, and it will not run.
+    /// Fails a request whose slot stayed unavailable until the timeout. The request does not run.
     pub(super) fn give_up(&self, why: &WireError, state: &mut ClientState, out: &mut Vec<u8>) {
         let start = out.len();
         if let Some(command) = self.ahead.command {
@@ -371,9 +374,9 @@ impl Request<'_> {
         }
     }
 
-    /// It fits no row of the command table.
+    /// Rejects a request that matches no entry in the command table.
     fn refuse(&self, state: &mut ClientState, out: &mut Vec<u8>) -> Executed {
-        // To Redis what follows DEBUG is an argument: who may not run it is told that first.
+        // Redis treats the `DEBUG` subcommand as an argument, so a permission error takes precedence.
         let name = self.args.get(0).unwrap_or_default();
         if let Some(debug) = command::lookup(name).filter(|row| row.name == "debug")
             && let Some(executed) = self.refuse_without_right(debug, state, out)
@@ -393,12 +396,13 @@ impl Request<'_> {
             };
             self.fail(&error, state, out);
         }
-        // What a browser sends when a web page points it at this port; Redis hangs up too.
+        // A browser sends these if a web page points it at this port. Redis also closes the connection.
         state.closing |= [&b"post"[..], b"host:"].iter().any(|http| name.eq_ignore_ascii_case(http));
         Executed::Refused
     }
 
-    /// Of the first key. The client may have selected another database since the request was read.
+    /// Returns the location of the first key. It is recomputed if the client has selected another database since
+    /// parsing.
     #[inline]
     pub(super) fn place(&self, command: &'static Command, state: &ClientState) -> Option<KeyPlace> {
         let place = self.ahead.place?;

@@ -1,6 +1,6 @@
-//! When a client's request runs beside scripts: whether its slots are free, and what a script's own request becomes.
+//! Orders a client's requests with respect to scripts, and turns script requests into jobs.
 //!
-//! Until the node runs its first script nothing here is asked.
+//! Slots are checked only while scripts are active on the node.
 
 use super::{ClientState, Executed, Request};
 use crate::clients::listener_kind::ListenerKind;
@@ -18,16 +18,16 @@ use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::slot_in;
 use std::sync::Arc;
 
-/// What a request needs to be free.
+/// The slots that must be free of scripts for a request to run.
 enum Needs {
     Nothing,
-    /// One slot, as nearly all do.
+    /// A single slot, which is by far the most common case.
     Slot(u16),
     Slots(Vec<u16>),
 }
 
 impl Request<'_> {
-    /// As `execute_now`, in its turn among scripts.
+    /// Like `execute_now`, but first waits for any scripts on the request's slots.
     #[cold]
     pub(super) fn execute_in_turn(
         &self,
@@ -70,7 +70,7 @@ impl Request<'_> {
         let Some(client) = state.client.clone() else { return self.execute_now(state, out, commit_waits) };
         let wake = Arc::new(move || client.wake());
         state.ticket = Some(Ticket::new(&self.node.scripts, slots.to_vec(), self.node.now(), wake));
-        // It may have been granted, or refused, at once.
+        // The ticket may have been granted or refused immediately.
         match state.ticket.as_ref().map(Ticket::state) {
             Some(TicketState::Granted | TicketState::Busy(_)) => self.execute_in_turn(state, out, commit_waits),
             _ => Executed::BlockedByScript,
@@ -112,7 +112,7 @@ impl Request<'_> {
         }
     }
 
-    /// A script whose keys are here: a thread for scripts runs it.
+    /// Creates the job for a script whose keys are local.
     pub(super) fn script(&self, command: &'static Command, state: &ClientState) -> Fanout {
         let job = job_of(self.node, self.script_request(self.args.encoded(), state), command, self.args);
         let has_keys = command.first_key(self.args).is_some();
@@ -136,7 +136,8 @@ impl Request<'_> {
         }
     }
 
-    /// The requests of a transaction with scripts in it that run together, whose keys are all here. `is_whole`: they are all there are.
+    /// Creates the job for a local transaction that contains scripts. `together` holds the requests that run
+    /// atomically, and `is_whole` is set if there are no others.
     pub(super) fn transaction_with_script<'r>(
         &self,
         command: &'static Command,
@@ -156,7 +157,7 @@ impl Request<'_> {
     }
 }
 
-/// What EXEC needs. With scripts among its requests it is given to a script thread as a whole.
+/// Returns the slots that `EXEC` needs. A transaction with scripts needs none here, because it becomes a script job.
 fn slots_of(view: &View, database: u16, transaction: &Transaction) -> Needs {
     if transaction::has_script(transaction.requests.iter().map(Vec::as_slice)) {
         return Needs::Nothing;

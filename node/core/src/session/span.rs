@@ -1,4 +1,5 @@
-//! How long requests took: up to 16 successive ones of one command share two looks at the clock. What took long goes to the slow log.
+//! Request timing. Up to 16 consecutive requests with the same command share one pair of clock reads, and slow requests
+//! go to the slow log.
 
 use crate::clients::Client;
 use crate::clients::traced::TracedRequest;
@@ -14,48 +15,48 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Most requests that are timed together.
+/// Maximum number of requests that are timed together.
 pub(super) const SPAN_REQUESTS_MAX: u32 = 16;
 
-/// A request that took longer than its like, or has a span.
+/// A request that reached the slow log threshold or has a trace span.
 pub(super) struct SlowSuspect {
     command: &'static Command,
     stages: Stages,
-    /// Where it stands in the input.
+    /// The request's byte range in the input.
     at: Range<usize>,
     traced: Option<Box<TracedRequest>>,
 }
 
-/// Requests that were timed together and whose replies wait for copies.
+/// Requests that were timed together and whose replies wait for replicas.
 pub(super) struct HeldSpan {
     command: &'static Command,
     count: u32,
     stages: Stages,
     since: Duration,
-    /// Where the last of them stands in the input.
+    /// The last request's byte range in the input.
     at: Range<usize>,
-    /// What they wait for, among all holds.
+    /// Indexes of these requests' entries in the batch's commit waits.
     commit_waits: Range<usize>,
     traced: Option<Box<TracedRequest>>,
 }
 
-/// Successive requests that are timed together: all of one command with one key. Any other request is a span of its own.
+/// A run of single-key requests with the same command that are timed together. Any other request is timed on its own.
 pub(super) struct Span<'a> {
     node: &'a Node,
     stats: &'a WorkerStats,
-    /// The last look at the clock, and entry time then.
+    /// Time of the last clock read. `now_ms` is the same instant on the clock used for expiry.
     pub(super) since: Duration,
     now_ms: u64,
-    /// What ran since then, and how often.
+    /// The command that has run `count` times since the last clock read.
     command: Option<&'static Command>,
     count: u32,
-    /// Where the last request stands.
+    /// The last request's byte range in the input.
     at: Range<usize>,
     slow_from: Duration,
     count_max: u32,
-    /// How long requests were there before they could run.
+    /// Time that the current requests were queued before they could run.
     pub(super) queue: Duration,
-    /// Holds so far, and how many of them are of requests that are counted.
+    /// Number of commit waits so far. The first `commit_waits_counted` belong to requests that have been recorded.
     commit_waits: usize,
     commit_waits_counted: usize,
     pub(super) slow: Vec<SlowSuspect>,
@@ -84,19 +85,19 @@ impl<'a> Span<'a> {
         }
     }
 
-    /// Entry time at the last look at the clock.
+    /// Returns the time of the last clock read, in milliseconds on the clock used for expiry.
     pub(super) fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// A request of `next` is about to run.
+    /// Ends the current span if `next` is a different command. Call before running a request.
     pub(super) fn before(&mut self, next: Option<&'static Command>) {
         if self.command.map(|command| command.id) != next.map(|next| next.id) {
             self.end();
         }
     }
 
-    /// A request of this command has run. `commit_waits`: how many there are now.
+    /// Adds a request that has just run. `commit_waits` is the total number of commit waits so far.
     #[inline]
     pub(super) fn after(
         &mut self,
@@ -121,7 +122,7 @@ impl<'a> Span<'a> {
         }
     }
 
-    /// A request has run that is timed by itself, as it has a span.
+    /// Records a request that has a trace span. It is timed on its own.
     #[cold]
     pub(super) fn after_traced(
         &mut self,
@@ -137,13 +138,13 @@ impl<'a> Span<'a> {
         self.count_waiting(command, took, outcome, 1, at, Some(request));
     }
 
-    /// Something else happened that is nobody's time.
+    /// Ends the current span and restarts the timer, for work that is not attributed to any command.
     pub(super) fn skip(&mut self) {
         self.end();
         self.lap();
     }
 
-    /// Counts what ran.
+    /// Records the requests in the current span.
     pub(super) fn end(&mut self) {
         if self.count > 0 {
             let took = self.lap() / self.count;
@@ -158,7 +159,7 @@ impl<'a> Span<'a> {
         self.count = 0;
     }
 
-    /// Counts `count` requests of one command that ran for `took` each.
+    /// Records `count` requests of one command that each ran for `took`.
     #[inline]
     fn count_one(
         &mut self,
@@ -177,7 +178,7 @@ impl<'a> Span<'a> {
         }
     }
 
-    /// The same for those that have waited, whose replies wait, or that have a span.
+    /// Like `count_one`, for requests that were queued, wait for commits or have a trace span.
     #[cold]
     fn count_waiting(
         &mut self,
@@ -202,7 +203,7 @@ impl<'a> Span<'a> {
         }
     }
 
-    /// Time since the last look.
+    /// Reads the clock and returns the time since the previous read.
     fn lap(&mut self) -> Duration {
         let now = self.node.now();
         let took = now.saturating_sub(self.since);
@@ -211,7 +212,7 @@ impl<'a> Span<'a> {
     }
 }
 
-/// Keeps a request that took long, and tells of its span.
+/// Records a request in the slow log and the tracer, and ends its trace span if it has one.
 #[cold]
 pub(super) fn note_slow(node: &Node, client: &Client, slow: SlowSuspect, input: &[u8]) {
     let SlowSuspect { command, stages, at, traced } = slow;
@@ -225,7 +226,7 @@ pub(super) fn note_slow(node: &Node, client: &Client, slow: SlowSuspect, input: 
         node.trace(client, command, parser.args(request), stages);
     }
     match &traced {
-        // What a transaction runs is noted by itself.
+        // The commands in a transaction are logged individually.
         _ if command.internal_flags.has(InternalFlags::EXEC) => {}
         Some(_) => _ = node.log_slow(client, command, parser.args(request), Measurement::Took(stages)),
         None => node.note_slow(client, command, parser.args(request), stages),
@@ -234,7 +235,7 @@ pub(super) fn note_slow(node: &Node, client: &Client, slow: SlowSuspect, input: 
 }
 
 impl HeldSpan {
-    /// For when the replies may go, which is when nothing of the input is left.
+    /// Converts the span into an owned record, because the input is gone by the time the replies are released.
     pub(super) fn keep(
         self,
         worker: usize,

@@ -1,4 +1,4 @@
-//! What one client's bytes are answered, however they are cut.
+//! Tests of a session's input and output: framing, pipelining, protocol errors and statistics.
 
 mod held;
 mod hidden;

@@ -1,4 +1,4 @@
-//! A session learns that its client came by TLS, and logs it in by its certificate.
+//! TLS support for sessions: marks a connection as encrypted and authenticates the client by its certificate.
 
 use super::Session;
 use crate::clients::tls::ByTls;
@@ -6,9 +6,10 @@ use crate::node::Node;
 use dcache_protocol::tls::Certificate;
 
 impl Session {
-    /// The connection is encrypted. Called once, before the client's first request.
+    /// Marks the connection as encrypted, and logs in the user that the client certificate names, if any. Call once,
+    /// before the first request.
     pub fn came_by_tls(&mut self, common_name: Option<String>) {
-        // Nobody else sets it.
+        // This is the only place that sets the value.
         let _ = self.client.tls.set(ByTls { common_name });
         if let Some(user) = self.client.certified_user(&self.node.view().users) {
             self.state.log_in(&user);
@@ -17,7 +18,7 @@ impl Session {
 }
 
 impl Node {
-    /// New clients by TLS see this certificate from now on.
+    /// Records the certificate that is now presented to new TLS clients.
     pub fn set_certificate(&self, certificate: Certificate) {
         *self.certificate.lock() = Some(certificate);
     }

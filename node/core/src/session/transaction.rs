@@ -1,5 +1,8 @@
-//! EXEC in a session: requests with keys run together, here, on a script thread, or at another node; what does not belong there runs behind
-//! them, and the client gets one reply. Left out: which requests are which (`transaction/place.rs`), and the steps behind (`exec_steps.rs`).
+//! `EXEC` in a session.
+//!
+//! The requests with keys run atomically: in the session, on a script thread or on another node. Requests that cannot
+//! run there are run afterwards, and the client gets one combined reply. `transaction/place.rs` classifies the
+//! requests, and `exec_steps.rs` runs the later steps.
 
 use super::access::is_queued_refused;
 use super::request::Request;
@@ -16,7 +19,7 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::slot_in;
 
 impl Request<'_> {
-    /// EXEC: runs what was queued, if nothing that is watched has changed.
+    /// Handles `EXEC`: runs the queued requests unless a watched key has changed.
     #[cold]
     pub(super) fn run_transaction(
         &self,
@@ -102,7 +105,7 @@ impl Request<'_> {
             transaction::shares_of(self.view, self.listener_kind, place, is_with_client, state.database, requests);
         let mut database = state.database;
         for (share, request) in shares.iter_mut().zip(requests) {
-            // It is refused where it stands.
+            // Run it separately, so that its permission error appears at its position in the reply.
             if is_queued_refused(state, (self.view, database), request) {
                 *share = RequestPlace::Apart;
             }
@@ -112,7 +115,7 @@ impl Request<'_> {
         shares
     }
 
-    /// Runs a transaction in the client's own session, while no other worker runs anything.
+    /// Runs a transaction in the client's own session, excluding all other workers.
     fn run_alone(
         &self,
         transaction: Box<Transaction>,
@@ -121,7 +124,7 @@ impl Request<'_> {
         commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
         let Some(_alone) = self.node.alone(self.worker) else {
-            // Another transaction runs: this one is looked at again in a moment.
+            // Another transaction is running, so retry shortly.
             state.transaction = Some(transaction);
             return Err(WireError::NotServing);
         };
@@ -153,7 +156,7 @@ impl Request<'_> {
                     Gateway::Broadcast | Gateway::Stats => request.invocation(command, state).run_unguarded(state, out),
                     _ => request.run_here(command, state, out, commit_waits),
                 };
-                // Nobody waits in a transaction.
+                // Blocking commands do not block in a transaction.
                 state.waits_for = None;
                 ran
             })
@@ -180,7 +183,7 @@ impl Request<'_> {
     }
 }
 
-/// The requests that run together.
+/// Returns the requests that run atomically.
 fn together_of<'a>(transaction: &'a Transaction, shares: &'a [RequestPlace]) -> impl Iterator<Item = &'a [u8]> {
     let requests = transaction.requests.iter().zip(shares);
     requests.filter(|(_, share)| **share != RequestPlace::Apart).map(|(request, _)| request.as_slice())

@@ -1,5 +1,4 @@
-//! What the tests of this crate stand on: a clock they turn, metadata of a few nodes, and clusters of nodes in one process
-//! whose forwarded requests are carried by function calls.
+//! Test fixture: a manual clock, metadata builders, and in-process clusters that forward requests by function call.
 
 use crate::Settled;
 use crate::blocking::{Blocked, Waited};
@@ -25,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Where the wall clock of every test begins.
+/// Initial wall clock time of every test, in Unix milliseconds.
 pub const UNIX_MS: u64 = 1_700_000_000_000;
 
 pub const PARTITIONS: u16 = 16;
@@ -35,12 +34,12 @@ thread_local! {
     static WALL_AHEAD_MS: Cell<i64> = const { Cell::new(0) };
 }
 
-/// Turns this test's clocks on.
+/// Advances this test's monotonic and wall clocks.
 pub fn pass(time: Duration) {
     ELAPSED.set(ELAPSED.get() + time);
 }
 
-/// Sets this test's wall clock, and no other one, so far ahead of what it began as.
+/// Offsets this test's wall clock by `ms`, leaving its monotonic clock unchanged.
 pub fn set_clock_ahead(ms: i64) {
     WALL_AHEAD_MS.set(ms);
 }
@@ -73,21 +72,21 @@ pub fn member(number: usize) -> Member {
     Member { node: id(number), incarnation: record(number).incarnation }
 }
 
-/// A partition that one node holds alone.
+/// Returns a partition with node `number` as its primary and no replicas.
 pub fn held_by(number: usize) -> Configuration {
     let member = member(number);
     let config = Configuration::new(vec![member.node]);
     Configuration { generation: 1, term: 1, version: 1, primary: Some(member), in_sync: vec![member], ..config }
 }
 
-/// A partition with a further copy, in sync, whose primary has not served yet.
+/// Returns a partition with one in-sync replica, whose primary has not started serving yet.
 pub fn copied(primary: usize, other: usize) -> Configuration {
     let config = Configuration::new(vec![id(primary), id(other)]);
     let in_sync = vec![member(primary), member(other)];
     Configuration { generation: 2, term: 2, version: 2, primary: Some(member(primary)), in_sync, ..config }
 }
 
-/// A formed cluster in which `nodes` nodes own the partitions in contiguous, nearly equal blocks.
+/// Returns the metadata of a cluster whose `nodes` nodes own contiguous, nearly equal blocks of partitions.
 pub fn metadata(nodes: usize) -> Metadata {
     let held = |partition: usize| held_by(partition * nodes / usize::from(PARTITIONS));
     Metadata {
@@ -115,7 +114,7 @@ pub fn config(number: usize) -> Config {
     }
 }
 
-/// Other bytes each time, for a test that is the same each time.
+/// Fills `bytes` with values that differ between calls but are the same in every test run.
 fn fill_secret(bytes: &mut [u8]) {
     thread_local!(static FILLED: Cell<u8> = const { Cell::new(0) });
     bytes.iter_mut().for_each(|byte| *byte = FILLED.replace(FILLED.get().wrapping_add(101)));
@@ -125,7 +124,7 @@ pub fn node(number: usize, metadata: &Metadata) -> Arc<Node> {
     Arc::new(Node::new(config(number), Arc::new(metadata.clone())))
 }
 
-/// A key whose slot node `number` of `nodes` owns; another one for each `salt`.
+/// Returns a key owned by node `number` in a cluster of `nodes`. Each `salt` gives a different key.
 pub fn key_of(number: usize, nodes: usize, salt: usize) -> String {
     let metadata = metadata(nodes);
     let owned = |key: &String| metadata.holder_of(slot_of(key.as_bytes())).is_some_and(|node| node.id == id(number));
@@ -133,13 +132,13 @@ pub fn key_of(number: usize, nodes: usize, salt: usize) -> String {
 }
 
 thread_local! {
-    /// Those of the test's last cluster.
+    /// The nodes of the test's most recently created cluster.
     static NODES: RefCell<Vec<Arc<Node>>> = const { RefCell::new(Vec::new()) };
-    /// One for each node of this test.
+    /// One script machine per node.
     static MACHINES: RefCell<Vec<(Arc<Node>, Machine)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Has the nodes of this test answer what scripts ask of them.
+/// Delivers the scripts' pending remote calls to their target nodes.
 fn carry_calls() {
     let nodes = NODES.with_borrow(Clone::clone);
     for call in nodes.iter().flat_map(|node| node.scripts().take_calls()) {
@@ -158,7 +157,7 @@ fn carry_calls() {
     }
 }
 
-/// Has a job run at once.
+/// Submits a job and runs the node's script queue until it is empty.
 fn run_job(node: &Arc<Node>, job: &Arc<Job>) {
     node.scripts().submit(job, Arc::new(|| {}));
     MACHINES.with_borrow_mut(|machines| {
@@ -171,7 +170,7 @@ fn run_job(node: &Arc<Node>, job: &Arc<Job>) {
     });
 }
 
-/// Has all nodes agree on what one of them proposes.
+/// Commits the pending proposals of `node` and publishes the result to all nodes.
 fn commit(nodes: &[Arc<Node>], node: &Arc<Node>) {
     for proposal in node.scripts().take_proposals() {
         let mut metadata = (*node.view().metadata).clone();
@@ -187,18 +186,18 @@ fn commit(nodes: &[Arc<Node>], node: &Arc<Node>) {
     }
 }
 
-/// A lease of a node whose others are not there to tell it their marks.
+/// Gives the node a lease and skips its catch-up on invalidation records, because no peers exist to send them.
 pub fn lease(node: &Node) {
     node.renew_lease(node.monotonic() + Duration::from_secs(600));
     node.finish_catch_up();
 }
 
-/// Nodes that reach each other by function calls.
+/// An in-process cluster whose nodes communicate by function call.
 pub struct Cluster {
     pub nodes: Vec<Arc<Node>>,
-    /// Nodes that do not answer, and how.
+    /// Unreachable nodes, each with the error that requests to it return.
     pub broken: RefCell<BTreeMap<NodeId, ForwardError>>,
-    /// Parts carried so far.
+    /// Number of sub-requests sent so far.
     pub carried: Cell<usize>,
 }
 
@@ -214,7 +213,7 @@ impl Cluster {
         self.nodes.iter().for_each(|node| node.publish(Arc::new(metadata.clone()), None));
     }
 
-    /// A client of one node.
+    /// Connects a new client to node `number`.
     pub fn client(&self, number: usize, listener_kind: ListenerKind) -> Caller<'_> {
         self.client_of_host("192.0.2.1", number, listener_kind)
     }
@@ -223,7 +222,7 @@ impl Cluster {
         Caller::new(self, host, number, listener_kind)
     }
 
-    /// Has one part answered by the node it is for.
+    /// Delivers a sub-request to its target node and returns the reply.
     pub fn carry(&self, part: &SubRequest) -> Result<Vec<u8>, ForwardError> {
         self.carried.set(self.carried.get() + 1);
         if let Some(error) = self.broken.borrow().get(&part.to) {
@@ -256,12 +255,12 @@ impl Cluster {
         }
     }
 
-    /// Has all nodes agree on what clients did not wait for.
+    /// Commits the pending proposals of all nodes, such as those that no client waits for.
     pub fn commit(&self) {
         self.nodes.iter().for_each(|node| commit(&self.nodes, node));
     }
 
-    /// Has nodes tell each other all there is to tell.
+    /// Runs maintenance, then delivers interest messages between the nodes until none remain.
     pub fn exchange_interests(&self) {
         self.nodes.iter().for_each(|node| node.maintain(0, 1));
         loop {
@@ -279,7 +278,7 @@ impl Cluster {
         }
     }
 
-    /// Carries a fan-out to its end; what is left of it when its client waits.
+    /// Drives a fan-out to completion. Returns the waiter if the client ends up blocked.
     pub fn finish(&self, node: &Arc<Node>, mut fanout: Fanout, out: &mut Vec<u8>) -> Option<Blocked> {
         for attempt in 0.. {
             pass(fanout.delay);
@@ -309,14 +308,14 @@ impl Cluster {
     }
 }
 
-/// A client with its session.
+/// A test client and its session.
 pub struct Caller<'a> {
     pub cluster: &'a Cluster,
     pub node: Arc<Node>,
     pub session: Session,
     pub closed: bool,
     pub woken: Arc<AtomicUsize>,
-    /// It waits for keys.
+    /// Set while the client is blocked on keys.
     pub blocked: Option<Blocked>,
     waiting: Vec<u8>,
 }
@@ -335,7 +334,7 @@ impl<'a> Caller<'a> {
         Caller { cluster, node, session, closed: false, woken, blocked: None, waiting: Vec::new() }
     }
 
-    /// Sends bytes; answers all replies to them.
+    /// Sends raw bytes and returns all resulting replies.
     pub fn send(&mut self, bytes: &[u8]) -> Vec<u8> {
         let mut replies = Vec::new();
         self.waiting.extend_from_slice(bytes);
@@ -363,7 +362,8 @@ impl<'a> Caller<'a> {
         replies
     }
 
-    /// What a client that waits is answered, and what it said behind that; empty while it waits. `|` for the ends of lines.
+    /// Polls a blocked client. Returns its reply and those of any requests behind it, with `|` for each CRLF, or an
+    /// empty string if it is still blocked.
     pub fn received(&mut self) -> String {
         let Some(mut blocked) = self.blocked.take() else { return String::new() };
         let mut out = Vec::new();
@@ -387,7 +387,7 @@ impl<'a> Caller<'a> {
         String::from_utf8(out).expect("replies of these tests are text").replace("\r\n", "|")
     }
 
-    /// What came unasked since the last time, with `|` for the ends of lines.
+    /// Returns the push messages since the last call, with `|` for each CRLF.
     pub fn pushes(&mut self) -> String {
         let mut out = Vec::new();
         while self.session.has_pushes(&self.node) {
@@ -397,25 +397,25 @@ impl<'a> Caller<'a> {
         String::from_utf8(out).expect("news of these tests are text").replace("\r\n", "|")
     }
 
-    /// Sends a line; answers its reply with `|` for the ends of lines.
+    /// Sends an inline command and returns its reply, with `|` for each CRLF.
     pub fn request(&mut self, line: &str) -> String {
         self.run(line).replace("\r\n", "|")
     }
 
-    /// Sends lines of memcached's protocol, `|` for their ends; answers the same way.
+    /// Sends memcached commands and returns the replies. `|` stands for CRLF in both.
     pub fn memcached(&mut self, lines: &str) -> String {
         let reply = self.send(lines.replace('|', "\r\n").as_bytes());
         String::from_utf8(reply).expect("replies of these tests are text").replace("\r\n", "|")
     }
 
-    /// Sends one request; answers its reply as text.
+    /// Sends one RESP request and returns its reply as text.
     pub fn call(&mut self, args: &[&str]) -> String {
         let mut request = Vec::new();
         encode_request(args, &mut request);
         String::from_utf8(self.send(&request)).expect("replies of these tests are text")
     }
 
-    /// Sends a line as an inline command; answers its reply as text.
+    /// Sends an inline command and returns its reply as text.
     pub fn run(&mut self, line: &str) -> String {
         String::from_utf8(self.send(format!("{line}\r\n").as_bytes())).expect("replies of these tests are text")
     }

@@ -1,4 +1,4 @@
-//! What clients hear of keys whose time is over, in a namespace that keeps them for a while.
+//! Tests of expired keys in a namespace with a stale-while-revalidate window.
 
 use super::fixture::{self, Cluster, pass};
 use crate::clients::listener_kind::ListenerKind;
@@ -6,7 +6,8 @@ use crate::command::transcript::play;
 use dcache_protocol::{Match, NamespaceSpec};
 use std::time::Duration;
 
-/// Keys that begin with `p:` stay for a minute, and who makes one anew has five seconds.
+/// Returns a cluster in which keys with the prefix `p:` have a one-minute stale-while-revalidate window and a
+/// five-second refresh lease.
 fn cluster(count: usize) -> Cluster {
     let cluster = Cluster::new(count);
     let mut metadata = fixture::metadata(count);

@@ -1,11 +1,12 @@
-//! LEASE GET and SET with a token, at one node and through a gateway, and clients that wait for what another one makes.
+//! Tests of `LEASE GET` and `SET … LEASE`, locally and through a gateway, including clients that wait for another
+//! client's fill.
 
 use super::fixture::{Caller, Cluster, key_of, pass};
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::transcript::play;
 use std::time::Duration;
 
-/// The token in an answer; 0: another client has it.
+/// Returns the lease token in a reply, which is 0 if another client holds the lease.
 fn token_of(reply: &str) -> u64 {
     let token = reply.split('|').rev().nth(2).and_then(|integer| integer.strip_prefix(':'));
     token.and_then(|token| token.parse().ok()).unwrap_or_else(|| panic!("no token in {reply}"))

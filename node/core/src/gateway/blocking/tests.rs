@@ -1,11 +1,11 @@
-//! Clients that wait at one node for keys of others: turns, order, lost messages, and slots that go elsewhere.
+//! Tests of blocking commands on remote keys: fairness, key order, lost messages and slot moves.
 
 use super::*;
 use crate::tests::fixture::{self, Caller, Cluster, held_by, id, key_of};
 use dcache_protocol::{Epoch, NodeState};
 use std::sync::Arc;
 
-/// A client of a node that waits for what it said.
+/// Returns a client of node `number` that is blocked on the command `line`.
 fn waiting<'a>(cluster: &'a Cluster, number: usize, line: &str) -> Caller<'a> {
     let mut client = cluster.client(number, ListenerKind::Gateway);
     assert_eq!(client.request(line), "", "{line}");
@@ -17,7 +17,7 @@ fn popped(key: &str, item: &str) -> String {
     format!("*2|${}|{key}|${}|{item}|", key.len(), item.len())
 }
 
-/// What belonged to one node is another's now.
+/// Moves all partitions of node `from` to node `to`.
 fn hand_over(cluster: &Cluster, from: usize, to: usize) {
     let mut metadata = fixture::metadata(cluster.nodes.len());
     for partition in metadata.table.iter_mut().filter(|partition| partition.holder() == Some(id(from))) {
@@ -27,7 +27,7 @@ fn hand_over(cluster: &Cluster, from: usize, to: usize) {
     cluster.publish(&metadata);
 }
 
-/// No node knows of anybody who waits.
+/// Runs maintenance, then returns whether every node is free of waiters.
 fn has_no_waiters(cluster: &Cluster) -> bool {
     cluster.exchange_interests();
     fixture::pass(Duration::from_secs(2));
@@ -94,7 +94,7 @@ fn clients_wait_for_keys_of_a_pinned_database_as_on_one_server() {
     let cluster = Cluster::new(3);
     cluster.publish(&crate::gateway::tests::pinned::pinning());
     cluster.exchange_interests();
-    // Of three nodes, if the database were not pinned.
+    // These keys would be on three different nodes if the database were not pinned.
     let [a, b, c] = [0, 1, 2].map(|number| key_of(number, 3, 0));
     for at in 0..3 {
         let mut client = cluster.client(at, ListenerKind::Gateway);
@@ -155,7 +155,7 @@ fn who_comes_later_takes_nothing_of_those_on_their_way() {
         let expected = expected.map(|expected| expected.replace('K', &format!("${}|{key}", key.len())));
         let mut first = waiting(&cluster, 0, &line);
         pusher.run(&push.replace('K', &key));
-        // The first is told, and has not come yet.
+        // The first waiter has been notified but has not retried yet.
         let mut here = waiting(&cluster, 1, &line);
         let mut elsewhere = waiting(&cluster, 2, &line);
         cluster.exchange_interests();
@@ -262,14 +262,14 @@ fn keys_of_several_nodes_are_tried_in_their_order() {
             for key in &keys {
                 let mut client = waiting(&cluster, at, &line);
                 pusher.run(&format!("RPUSH {key} a"));
-                // Twice: the node may have to be told first that the one before is gone.
+                // Two rounds: the owner may first need to learn that the previous waiter has disconnected.
                 cluster.exchange_interests();
                 cluster.exchange_interests();
                 assert_eq!(client.received(), expected(key), "{line} at {at}");
             }
             pusher.run(&format!("RPUSH {} a", keys[3]));
             pusher.run(&format!("RPUSH {} a", keys[1]));
-            // That the client before is gone.
+            // Report that the previous client has disconnected.
             cluster.exchange_interests();
             let mut client = cluster.client(at, ListenerKind::Gateway);
             assert_eq!(
@@ -327,7 +327,7 @@ fn a_lost_message_is_made_good() {
     let key = key_of(1, 2, 0);
     let line = format!("BLPOP {key} 0");
     let mut client = waiting(&cluster, 0, &line);
-    // That it is its turn does not arrive.
+    // The wake-up notification is lost.
     cluster.broken.borrow_mut().insert(id(0), ForwardError::LinkLost);
     cluster.client(1, ListenerKind::Gateway).run(&format!("RPUSH {key} a"));
     cluster.exchange_interests();
@@ -336,7 +336,7 @@ fn a_lost_message_is_made_good() {
     fixture::pass(Duration::from_millis(300));
     cluster.exchange_interests();
     assert_eq!(client.received(), popped(&key, "a"), "that something was lost is said");
-    // Its place is lost.
+    // The waiter's registration is lost.
     client.run(&line);
     fixture::pass(Duration::from_millis(1000));
     let lost = cluster.nodes[0].blocking.listing(id(1), cluster.nodes[0].now()).expect("it waits there");
@@ -348,7 +348,7 @@ fn a_lost_message_is_made_good() {
     fixture::pass(Duration::from_millis(1000));
     cluster.exchange_interests();
     assert_eq!(client.received(), popped(&key, "b"), "its node says who waits, and is told who is not known");
-    // That it is gone is lost.
+    // The disconnect notification is lost.
     client.run(&line);
     cluster.nodes[0].blocking.take_gone(id(1));
     drop(client);
@@ -376,14 +376,14 @@ fn a_client_waits_on_where_its_slot_goes() {
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
     pusher.run(&format!("RPUSH {key} a b c"));
     let mut received = Vec::new();
-    // Each in its turn, which is told when the one before has come.
+    // Each waiter is notified only after the previous one has retried.
     for _ in 0..3 {
         cluster.exchange_interests();
         received.extend(clients.iter_mut().map(Caller::received).filter(|received| !received.is_empty()));
     }
     received.sort();
     assert_eq!(received, ["a", "b", "c"].map(|item| popped(&key, item)));
-    // Something came there before anybody said that the slot had moved.
+    // An element arrives on the new owner before the waiter learns that the slot has moved.
     let mut client = waiting(&cluster, 0, &line);
     hand_over(&cluster, 1, 1);
     cluster.client(1, ListenerKind::Gateway).run(&format!("RPUSH {key} d"));
@@ -410,7 +410,7 @@ fn a_client_waits_on_while_nobody_serves_its_key() {
     cluster.client(2, ListenerKind::Gateway).run(&format!("RPUSH {key} a"));
     fixture::pass(RETRY_AFTER);
     assert_eq!(client.received(), popped(&key, "a"));
-    // A node that does not answer: it is asked again later.
+    // An unreachable owner is retried later.
     let key = key_of(2, 3, 0);
     client.run(&format!("BLPOP {key} 0"));
     cluster.broken.borrow_mut().insert(id(2), ForwardError::Unreachable);
@@ -486,7 +486,7 @@ fn what_a_group_was_given_is_answered_though_another_stream_has_to_wait() {
     let line = format!("XREADGROUP GROUP g c STREAMS {there} {here} > >\r\n");
     let step = client.session.advance(&client.node, line.as_bytes(), &mut Vec::new()).step;
     let crate::Step::Forward(fanout) = step else { panic!("{step:?}") };
-    // By the time the other node has answered, a script has the slot here.
+    // A script takes the local slot before the other node's reply arrives.
     let node = client.node.clone();
     let slot = dcache_protocol::slot_of(here.as_bytes()).number();
     let _ticket = crate::script::job::Ticket::new(&node.scripts, vec![slot], node.now(), Arc::new(|| {}));

@@ -1,5 +1,6 @@
-//! The scratch node: a whole node inside this one, alone and nearly always empty. A request runs there on values that were fetched, and
-//! answers what it would anywhere.
+//! The scratch node: a standalone node embedded in this one, which is empty between requests.
+//!
+//! A cross-node request runs on it with the fetched values, and so produces the same reply as on any single node.
 
 use super::{ComputedWrites, DumpedValue, Fetched, FetchedKey, VALUE};
 use crate::command::{Command, InternalFlags, sort, written_keys};
@@ -15,16 +16,16 @@ use dcache_protocol::{Eviction, NodeRecord, NodeState};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 
-/// Of a node's memory that the scratch node may take besides, and bounds of that.
+/// The scratch node may use an additional 1/8 of the node's memory limit, clamped to `MEMORY_BYTES`.
 const MEMORY_SHARE: u64 = 8;
 const MEMORY_BYTES: std::ops::RangeInclusive<u64> = (16 << 20)..=(256 << 20);
 
-/// Keys that one request may look at beside those it names.
+/// Maximum number of keys that a request may read through patterns.
 const KEYS_MAX: usize = 100_000;
 
-/// What the scratch node makes of a request.
+/// The result of running a request on the scratch node.
 pub(super) enum ScratchOutcome {
-    /// It looks at these keys, too.
+    /// The request also reads these keys, which must be fetched first.
     Wants(BTreeSet<Vec<u8>>),
     Computed(ComputedWrites),
 }
@@ -37,7 +38,7 @@ impl ScratchNode {
         let record = view.metadata.nodes.values().next().expect("somebody owns the keys");
         let me = NodeRecord { id: config.id, incarnation: config.incarnation, state: NodeState::Up, ..record.clone() };
         let mut metadata = Metadata::standalone(me);
-        // What does not fit is refused.
+        // Reject values that do not fit, because evicting an input would change the result.
         metadata.namespaces.values_mut().for_each(|namespace| namespace.eviction = Eviction::None);
         ScratchNode(Mutex::new(Box::new(Node::new(config, metadata.into()))))
     }
@@ -65,7 +66,7 @@ impl ScratchNode {
             let elements =
                 match parse_value(&scratch.request(&[b"SORT_RO", &args[1], b"BY", b"nosort"]), &Limits::default()) {
                     Ok(Some((Value::Array(elements), _))) => elements,
-                    // Of another type: it says so itself.
+                    // The key has the wrong type. The request itself will report that.
                     _ => Vec::new(),
                 };
             let elements: Vec<Vec<u8>> = elements
@@ -86,7 +87,7 @@ impl ScratchNode {
             }
         }
         let reply = scratch.request_as(request, version);
-        // A dump without a colon has an era and no tags.
+        // A tag dump without a colon holds only an invalidation time and no tags.
         let tags = fetched.keys.iter().find_map(FetchedKey::tag_dump).filter(|dump| dump.contains(&b':'));
         let mut changes = Vec::new();
         if command.is_write() && !reply.starts_with(b"-") {
@@ -96,21 +97,22 @@ impl ScratchNode {
                 let mut after = FetchedKey::new(key, VALUE);
                 after.replies = after.requests().map(|argv| scratch.request(&argv)).collect();
                 let after = after.held();
-                // A value that is replaced by an equal one still gets the other's tags.
+                // The destination must get the source's tags even if its value is unchanged.
                 let is_retagged = tags.is_some() && after.is_some() && reply != b":0\r\n";
                 if is_retagged || known.and_then(FetchedKey::held) != after {
                     changes.push((key.to_vec(), after));
                 }
             }
         }
-        // What goes is deleted last: a RENAME that is cut short leaves two, not none.
+        // Writes run last to first, so deletions run last. An interrupted `RENAME` then leaves both keys instead of
+        // neither.
         changes.sort_by_key(|(_, held)| held.is_some());
         let writes = changes.into_iter().map(|(key, held)| write_of(key, held, tags.as_deref())).collect();
         Ok(ScratchOutcome::Computed(ComputedWrites { reply: Some(reply), writes }))
     }
 }
 
-/// The request that makes a key hold this.
+/// Returns the `RESTORE` or `DEL` request that sets `key` to `held`.
 fn write_of(key: Vec<u8>, held: DumpedValue, tag_dump: Option<&[u8]>) -> Vec<Vec<u8>> {
     let Some((payload, expires_at)) = held else { return vec!["DEL".into(), key] };
     let expires_at = expires_at.max(0).to_string();
@@ -119,7 +121,7 @@ fn write_of(key: Vec<u8>, held: DumpedValue, tag_dump: Option<&[u8]>) -> Vec<Vec
     args
 }
 
-/// The scratch node in use. Dropped: it is empty again.
+/// Guard for the scratch node that empties it on drop.
 struct Cleared<'a>(&'a Node);
 
 impl Cleared<'_> {

@@ -1,4 +1,4 @@
-//! Requests for all nodes while slots change hands.
+//! Tests of all-node requests while slots are moving.
 
 use super::*;
 
@@ -8,7 +8,7 @@ fn nodes_that_have_not_heard_what_they_serve_are_asked_again() {
         let cluster = Cluster::new(3);
         let mut client = gateway(&cluster);
         (0..30).for_each(|n| assert_eq!(client.call(&["SET", &format!("k{n}"), "v"]), "+OK\r\n"));
-        // Only the gateway has heard.
+        // Only the gateway has the new metadata.
         let metadata = moved(2);
         cluster.nodes[0].publish(Arc::new(metadata.clone()), None);
         let fanout = open(&mut client, request);
@@ -51,7 +51,7 @@ fn what_a_node_has_yet_to_read_is_not_left_out_in_silence() {
     let mut client = gateway(&cluster);
     let mut metadata = fixture::metadata(3);
     metadata.epoch = Epoch(metadata.epoch.0 + 1);
-    // Its earlier process served them.
+    // The node has restarted and is not serving the partitions of its previous process yet.
     for partition in metadata.table.iter_mut().filter(|partition| partition.holder() == Some(id(1))) {
         partition.primary = None;
     }

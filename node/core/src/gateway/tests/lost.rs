@@ -1,4 +1,4 @@
-//! Nodes that are down, slots that have moved or are on their way, answers that are none, and what a request waits for.
+//! Tests of gateway failures and retries: down nodes, moving slots and malformed replies.
 
 use super::*;
 
@@ -165,7 +165,7 @@ fn a_request_that_did_not_run_is_asked_again_for_as_long_as_a_failover_takes() {
     assert_eq!(text(&out), "-TRYAGAIN Hash slot is changing hands: node n3 did not run the request\r\n");
 }
 
-/// What node 1 had is node 0's, which does not serve it yet: it has no lease at this moment.
+/// Moves node 1's partitions to node 0, which cannot serve them yet because it has no lease.
 fn promised_to_me(cluster: &Cluster) {
     let mut metadata = moved(0);
     let all = NamespaceSpec { consistency: Consistency::Strong, ..NamespaceSpec::default_namespace() };
@@ -216,7 +216,7 @@ fn memcached_clients_wait_for_that_too() {
         (format!("get {theirs} {mine}\r\n"), "END\r\n"),
     ];
     for (line, reply) in lines {
-        // Whether it is planned before or after it is this node's.
+        // Plan the request both before and after the slot moves to this node.
         for is_before in [true, false] {
             let cluster = Cluster::new(3);
             let mut client = cluster.client(0, ListenerKind::Memcached);
@@ -226,7 +226,7 @@ fn memcached_clients_wait_for_that_too() {
             let mut out = Vec::new();
             let fanout = match client.session.advance(&client.node, line.as_bytes(), &mut out).step {
                 Step::Forward(fanout) => Some(fanout),
-                // Nothing of it ran: it is given again.
+                // Nothing ran, so the same input is sent again below.
                 Step::Pause if !is_before => None,
                 other => panic!("{line:?}: {other:?} {}", String::from_utf8_lossy(&out)),
             };
@@ -252,7 +252,7 @@ fn memcached_clients_wait_for_that_too() {
     }
 }
 
-/// The metadata in which every partition has a second copy on the next node.
+/// Returns metadata in which every partition has a replica on the next node.
 fn replicated() -> dcache_cluster::metadata::Metadata {
     let mut metadata = fixture::metadata(3);
     metadata.epoch = Epoch(metadata.epoch.0 + 1);
@@ -279,7 +279,7 @@ fn what_another_node_may_take_over_is_waited_for_unless_a_write_may_have_run_and
         cluster.publish(&metadata);
         let client = gateway(&cluster);
         let key = key_of(1, 3, 0);
-        // Of the same slot.
+        // The hash tag puts this key in the same slot as `key`.
         let strong = format!("s:{{{key}}}");
         let retries = |args: &str, error: ForwardError| {
             let args: Vec<&str> = args.split(' ').collect();

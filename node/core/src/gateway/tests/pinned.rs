@@ -1,8 +1,8 @@
-//! Databases that live on one partition, behind every gateway.
+//! Tests of pinned databases, which live on one partition and are reachable through every gateway.
 
 use super::*;
 
-/// Databases 3 and 9 are pinned.
+/// Returns metadata in which databases 3 and 9 are pinned.
 pub(crate) fn pinning() -> dcache_cluster::metadata::Metadata {
     let mut metadata = fixture::metadata(3);
     for number in [3, 9] {
@@ -30,7 +30,7 @@ fn a_pinned_database_is_as_one_server_behind_every_gateway() {
     for database in ["3", "9"] {
         for number in 0..3 {
             let mut client = cluster.client(number, ListenerKind::Gateway);
-            // In one batch with what follows: read ahead under the other database.
+            // Pipeline `SET` behind `SELECT`, so that it is parsed ahead while the previous database is still selected.
             let select = format!("*2\r\n$6\r\nSELECT\r\n$1\r\n{database}\r\n");
             let set = format!("*3\r\n$3\r\nSET\r\n${}\r\n{a}\r\n$1\r\n1\r\n", a.len());
             assert_eq!(client.send(format!("{select}{set}").as_bytes()), b"+OK\r\n+OK\r\n");
@@ -68,7 +68,7 @@ fn a_transaction_that_selects_a_pinned_database_reaches_it_wherever_it_is() {
     for database in ["3", "9"] {
         for number in 0..3 {
             let mut client = cluster.client(number, ListenerKind::Gateway);
-            // Before SELECT all is this node's.
+            // In database 0, this key is local to the client's node.
             let key = key_of(number, 3, 0);
             client.call(&["MULTI"]);
             client.call(&["SET", &key, "here"]);
@@ -103,7 +103,7 @@ fn what_is_not_known_of_a_pinned_database_ends_the_connection() {
     assert!(client.call(&["SADD", &key, "a"]).starts_with("-TIMEOUT the write is not confirmed"));
 }
 
-/// The node that has a pinned database's keys.
+/// Returns the index of the node that holds a pinned database's keys.
 fn holder(cluster: &Cluster, database: &str) -> usize {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.call(&["SELECT", database]);

@@ -1,4 +1,4 @@
-//! The library `bit`: operations on 32 bits, as LuaBitOp has them.
+//! The `bit` library: 32-bit operations compatible with LuaBitOp.
 
 use crate::script::library::argument_error;
 use mlua::{Lua, MultiValue, Result, Table, Value};
@@ -17,9 +17,9 @@ fn number(lua: &Lua, args: &MultiValue, index: usize, function: &str) -> Result<
     Err(argument_error(lua, index + 1, function, &format!("number expected, got {got}")))
 }
 
-/// Modulo 2^32, rounded to the nearest.
+/// Returns an argument rounded to the nearest integer, modulo 2^32.
 fn bits(lua: &Lua, args: &MultiValue, index: usize, function: &str) -> Result<u32> {
-    // Adding it leaves the integer in the low bits of the sum's mantissa.
+    // Adding 2^52 + 2^51 leaves the integer in the low bits of the mantissa.
     let sum = number(lua, args, index, function)? + 6_755_399_441_055_744.0;
     Ok(sum.to_bits() as u32)
 }

@@ -1,6 +1,6 @@
-//! Numbers as C's `printf` writes them with `%.*g`, which Lua and cjson use.
+//! Number formatting compatible with C's `%.*g`, which Lua and cjson use.
 
-/// `%.{precision}g`.
+/// Formats `number` like `%.{precision}g`.
 pub(in crate::script) fn general(number: f64, precision: usize) -> String {
     if number.is_nan() {
         return if number.is_sign_negative() { "-nan" } else { "nan" }.into();

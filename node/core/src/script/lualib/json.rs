@@ -1,7 +1,8 @@
-//! The library `cjson`: JSON as lua-cjson 2.1 reads and writes it.
+//! The `cjson` library, compatible with lua-cjson 2.1.
 //!
-//! An empty table is an object, null is a light userdata, numbers are written with 14 digits, and a table with whole positive keys
-//! is an array if not too sparse. Settings last until the script ends, since the next one may run in another state.
+//! An empty table encodes as an object, null is a light userdata, and numbers are written with 14 significant digits. A
+//! table with positive integer keys is an array unless it is too sparse. Settings are reset after each script, because
+//! the next one may run in a different Lua state.
 
 use super::format::general;
 use crate::script::library::{MADE_BYTES_MAX, argument_error, error_at};
@@ -16,7 +17,7 @@ struct JsonSettings {
     sparse_safe: i64,
     encode_depth: i64,
     decode_depth: i64,
-    /// 0: an error, 1: written as they are, 2: null.
+    /// Encoding of NaN and infinity: 0 raises an error, 1 writes them literally, 2 writes `null`.
     encode_invalid: u8,
     decode_invalid: u8,
     keep_buffer: bool,
@@ -39,13 +40,13 @@ impl Default for JsonSettings {
     }
 }
 
-/// Nothing deeper is followed, whatever the settings say: it is the thread's own stack that would run out.
+/// Hard nesting limit that overrides the settings, to avoid overflowing the thread's stack.
 const DEPTH_MAX: i64 = 4000;
 
-/// The settings of the library that scripts find.
+/// The settings of the global `cjson` table.
 pub(in crate::script) struct SharedJsonSettings(Rc<Cell<JsonSettings>>);
 
-/// Has the next script find the usual settings.
+/// Restores the default settings for the next script.
 pub(in crate::script) fn reset(lua: &Lua) {
     if let Some(shared) = lua.app_data_ref::<SharedJsonSettings>() {
         shared.0.set(JsonSettings::default());
@@ -180,7 +181,8 @@ fn integer(
     Ok(())
 }
 
-/// `true`, `false`, or one of the words; nothing when it is not given.
+/// Parses an option given as a boolean or as one of `words`, and returns its index. Returns `None` if the argument is
+/// absent.
 fn word(lua: &Lua, args: &MultiValue, index: usize, function: &str, words: &[&str]) -> Result<Option<usize>> {
     match args.get(index) {
         None | Some(Value::Nil) => Ok(None),
@@ -241,7 +243,8 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    /// A table may be in others as often as they like, so what comes of little can be much.
+    /// Checks the output size limit. A table can be referenced many times, so a small value can produce a huge
+    /// encoding.
     fn has_capacity(&self, more: usize, out: &[u8]) -> Result<()> {
         match out.len() + more <= MADE_BYTES_MAX {
             true => Ok(()),
@@ -314,7 +317,7 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    /// The highest index of a table that is an array.
+    /// Returns the table's highest index if it encodes as an array, or `None` if it encodes as an object.
     fn array_length(&self, table: &Table) -> Result<Option<i64>> {
         let (mut most, mut items) = (0i64, 0i64);
         for pair in table.pairs::<Value, Value>() {
@@ -426,7 +429,7 @@ impl Decoder<'_> {
         error_at(self.lua, &text)
     }
 
-    /// The byte at an offset; 0 at the end, which ends texts in C.
+    /// Returns the byte at `offset` from the current position, or 0 past the end, like a C string's terminator.
     fn byte(&self, offset: usize) -> u8 {
         self.text.get(self.at + offset).copied().unwrap_or(0)
     }
@@ -614,7 +617,7 @@ impl Decoder<'_> {
     }
 }
 
-/// Whether what begins a number is none in JSON: hexadecimal, leading zeros, infinity.
+/// Returns whether `text` starts with a number that JSON forbids, such as hexadecimal, leading zeros or infinity.
 fn is_invalid_number(text: &[u8]) -> bool {
     let text = match text {
         [b'+', ..] => return true,
@@ -628,7 +631,7 @@ fn is_invalid_number(text: &[u8]) -> bool {
     }
 }
 
-/// As C's `strtod`: the number that text begins with, and its length.
+/// Parses a leading number like C's `strtod`, and returns it with its length in bytes.
 fn parse_number(text: &[u8]) -> Option<(f64, usize)> {
     let sign = usize::from(matches!(text.first(), Some(b'-' | b'+')));
     let signed = |number: f64| if text.first() == Some(&b'-') { -number } else { number };

@@ -1,14 +1,14 @@
-//! The library `cmsgpack`: MessagePack as lua-cmsgpack 0.4 reads and writes it.
+//! The `cmsgpack` library, compatible with lua-cmsgpack 0.4.
 //!
-//! Whole numbers are packed in the fewest bytes, others as a float where that keeps them; a table whose keys are 1 to its count is an
-//! array; what is nested deeper than 16 is nil.
+//! Integers use the shortest encoding, and other numbers use a 32-bit float if that is lossless. A table whose keys are
+//! 1 to n is an array. Tables nested more than 16 levels deep are encoded as nil.
 
 use crate::script::library::{MADE_BYTES_MAX, argument_error, error_at, raised};
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
 const NESTING_MAX: usize = 16;
 
-/// Nothing deeper is unpacked: it is the thread's own stack that would run out.
+/// Maximum nesting depth when unpacking, to avoid overflowing the thread's stack.
 const DECODE_DEPTH_MAX: usize = 1000;
 
 pub(in crate::script) fn library(lua: &Lua) -> Result<Table> {
@@ -74,7 +74,7 @@ fn integer_of(lua: &Lua, args: &MultiValue, index: usize, function: &str, usual:
     }
 }
 
-/// A table may be in itself, so what comes of little can be much.
+/// Checks the output size limit. A table can contain itself, so a small value can produce a huge encoding.
 fn is_within(lua: &Lua, more: usize, out: &[u8]) -> Result<()> {
     match out.len() + more <= MADE_BYTES_MAX {
         true => Ok(()),
@@ -91,7 +91,8 @@ fn encode(lua: &Lua, value: &Value, level: usize, out: &mut Vec<u8>) -> Result<(
         Value::Boolean(is) => out.push(if *is { 0xc3 } else { 0xc2 }),
         Value::Integer(number) => integer(*number, out),
         Value::Number(number) => {
-            // As C casts: what does not fit is the smallest integer, and then differs.
+            // Match the C library: an out-of-range cast gives `i64::MIN`, which differs from the number, so it is
+            // packed as a float.
             let whole = *number as i64;
             let fits = (-9.223_372_036_854_776e18..9.223_372_036_854_776e18).contains(number);
             match fits && whole as f64 == *number {
@@ -123,7 +124,7 @@ fn encode_table(lua: &Lua, table: &Table, level: usize, out: &mut Vec<u8>) -> Re
     Ok(())
 }
 
-/// Whether the keys of a table of so many are 1 to their count. An empty table is an array, too.
+/// Returns whether the table's keys are exactly 1 to `count`. An empty table is an array.
 fn is_array(table: &Table, count: usize) -> Result<bool> {
     for pair in table.pairs::<Value, Value>() {
         let is_index = match pair?.0 {
@@ -198,7 +199,8 @@ fn float(number: f64, out: &mut Vec<u8>) {
     }
 }
 
-/// `is_full`: all values, and nothing before them; else as many as `limit` says behind where the next begins, -1 at the end.
+/// Decodes values starting at `offset`. If `is_full` is set, returns all of them. Otherwise returns the next offset (-1
+/// at the end of the input), followed by up to `limit` values.
 fn unpack(lua: &Lua, text: &[u8], limit: i64, offset: i64, is_full: bool) -> Result<MultiValue> {
     let is_within = usize::try_from(offset).is_ok_and(|offset| offset <= text.len());
     if offset < 0 || limit < 0 {
@@ -213,7 +215,7 @@ fn unpack(lua: &Lua, text: &[u8], limit: i64, offset: i64, is_full: bool) -> Res
     let mut reader = MsgpackReader { lua, text, at: offset as usize };
     let mut values = MultiValue::new();
     while reader.at < text.len() && values.len() < most {
-        // Lua's stack has no room for more results.
+        // More results would overflow the Lua stack.
         if values.len() >= 7000 {
             return Err(error_at(lua, "too many values in MessagePack input"));
         }
@@ -267,7 +269,7 @@ impl MsgpackReader<'_> {
             0xcc => number(f64::from(self.take::<1>()?[0])),
             0xcd => number(f64::from(u16::from_be_bytes(self.take()?))),
             0xce => number(f64::from(u32::from_be_bytes(self.take()?))),
-            // As C casts on its way to Lua.
+            // The C library casts to a signed integer on the way to Lua.
             0xcf => number(i64::from_be_bytes(self.take()?) as f64),
             0xd0 => number(f64::from(self.take::<1>()?[0] as i8)),
             0xd1 => number(f64::from(i16::from_be_bytes(self.take()?))),

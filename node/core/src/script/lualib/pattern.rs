@@ -1,23 +1,24 @@
-//! Lua's patterns, matched by code that looks now and then whether the script is to end.
+//! An interruptible implementation of Lua's pattern matching.
 //!
-//! Lua's own matcher runs within one instruction, in which no hook fires, and a pattern such as `.-.-.-.-b` may take it years. This one
-//! counts its steps. What it accepts, finds and complains of is Lua 5.1's (`lstrlib.c`); a zero ends a pattern there, too. Left out: the
-//! functions that scripts call (`strings.rs`).
+//! Lua's own matcher runs inside a single VM instruction, where no hook fires, and a pattern such as `.-.-.-.-b` can
+//! take it years. This matcher counts its steps and periodically checks whether the script has been aborted. Its
+//! syntax, results and errors are those of Lua 5.1 (`lstrlib.c`), where a NUL byte also terminates the pattern. The
+//! functions that scripts call are in `strings.rs`.
 
-/// Parts of a pattern that are open at once: each takes a frame of the stack.
+/// Maximum recursion depth of the matcher. Each level uses a stack frame.
 const DEPTH_MAX: u32 = 2000;
 
 const CAPTURES_MAX: usize = 32;
 
-/// Steps between two looks whether the script is to end.
+/// Number of steps between checks for an aborted script.
 const CHECK_INTERVAL_STEPS: u32 = 1 << 14;
 
-/// Why nothing was matched or could be.
+/// An error during matching.
 #[derive(Debug)]
 pub(in crate::script) enum PatternError {
-    /// What Lua says of the pattern.
+    /// The pattern is invalid. Holds Lua's error message.
     Pattern(&'static str),
-    /// The script is to end.
+    /// The script was aborted.
     Ended(mlua::Error),
 }
 
@@ -26,7 +27,7 @@ type MatchEnd = Result<Option<usize>, PatternError>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CaptureLength {
     Open,
-    /// `()`: where it is, and not what is there.
+    /// A position capture, `()`, which records an offset instead of text.
     Position,
     Bytes(usize),
 }
@@ -37,15 +38,15 @@ struct MatchSpan {
     length: CaptureLength,
 }
 
-/// What a capture holds.
+/// The value of a capture.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::script) enum Capture<'a> {
     Text(&'a [u8]),
-    /// From 1 on.
+    /// A 1-based position.
     Position(usize),
 }
 
-/// One pattern on one text.
+/// State for matching one pattern against one string.
 pub(in crate::script) struct Matcher<'a> {
     text: &'a [u8],
     pattern: &'a [u8],
@@ -55,23 +56,23 @@ pub(in crate::script) struct Matcher<'a> {
     check: &'a dyn Fn() -> mlua::Result<()>,
 }
 
-/// A pattern ends at its first zero.
+/// Returns the pattern up to its first NUL byte.
 pub(in crate::script) fn whole(pattern: &[u8]) -> &[u8] {
     pattern.split(|byte| *byte == 0).next().unwrap_or_default()
 }
 
-/// Whether a pattern stands for itself.
+/// Returns whether the pattern has no special characters.
 pub(in crate::script) fn is_plain(pattern: &[u8]) -> bool {
     !pattern.iter().any(|byte| b"^$*+?.([%-".contains(byte))
 }
 
 impl<'a> Matcher<'a> {
-    /// `check` is asked now and then, and its error ends the match.
+    /// Creates a matcher. `check` is called periodically, and an error from it aborts the match.
     pub fn new(text: &'a [u8], pattern: &'a [u8], check: &'a dyn Fn() -> mlua::Result<()>) -> Matcher<'a> {
         Matcher { text, pattern, captures: Vec::new(), depth: 0, steps: 0, check }
     }
 
-    /// Where a match that begins at `start` ends.
+    /// Matches the pattern at offset `start` and returns the end of the match, if there is one.
     pub fn match_at(&mut self, start: usize) -> MatchEnd {
         self.captures.clear();
         self.depth = 0;
@@ -82,7 +83,7 @@ impl<'a> Matcher<'a> {
         self.captures.len()
     }
 
-    /// The capture at `index`; the first one is the whole match where the pattern has none.
+    /// Returns the capture at `index`. If the pattern has no captures, index 0 is the whole match.
     pub fn capture(&self, index: usize, whole: std::ops::Range<usize>) -> Result<Capture<'a>, PatternError> {
         match self.captures.get(index) {
             None if index == 0 => Ok(Capture::Text(&self.text[whole])),
@@ -108,12 +109,12 @@ impl<'a> Matcher<'a> {
         Ok(())
     }
 
-    /// The pattern's byte; 0 behind its end.
+    /// Returns the pattern byte at `p`, or 0 past the end.
     fn at(&self, p: usize) -> u8 {
         self.pattern.get(p).copied().unwrap_or(0)
     }
 
-    /// Matches the pattern from `p` on at `s`.
+    /// Matches the pattern from offset `p` against the text from offset `s`.
     fn run(&mut self, s: usize, p: usize) -> MatchEnd {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
@@ -176,7 +177,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// As many as there are, and then fewer, until the rest matches.
+    /// Greedy repetition: takes as many bytes as possible, then backtracks until the rest of the pattern matches.
     fn most(&mut self, s: usize, p: usize, end: usize) -> MatchEnd {
         let mut count = 0;
         while self.is_single(s + count, p, end) {
@@ -194,7 +195,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// None, and then more, until the rest matches.
+    /// Lazy repetition: takes one more byte at a time until the rest of the pattern matches.
     fn least(&mut self, mut s: usize, p: usize, end: usize) -> MatchEnd {
         loop {
             match self.run(s, end + 1)? {
@@ -229,7 +230,7 @@ impl<'a> Matcher<'a> {
         Ok(found)
     }
 
-    /// `%1`: what a capture holds, once more.
+    /// Matches a back-reference such as `%1`.
     fn again(&mut self, s: usize, digit: u8) -> MatchEnd {
         let index = usize::from(digit).checked_sub(usize::from(b'1'));
         let Some(MatchSpan { start, length }) = index.and_then(|index| self.captures.get(index)).copied() else {
@@ -237,16 +238,16 @@ impl<'a> Matcher<'a> {
         };
         let bytes = match length {
             CaptureLength::Open => return Err(PatternError::Pattern("invalid capture index")),
-            // As long as nothing can be: Lua compares its length, which is -2.
+            // A position capture never matches, because Lua compares against its sentinel length of -2.
             CaptureLength::Position => return Ok(None),
             CaptureLength::Bytes(bytes) => bytes,
         };
-        // A comparison of many bytes is as many steps.
+        // Count a long comparison as one step per 16 bytes.
         self.steps = self.steps.saturating_add(u32::try_from(bytes / 16).unwrap_or(u32::MAX));
         Ok(self.text[s..].starts_with(&self.text[start..start + bytes]).then_some(s + bytes))
     }
 
-    /// `%bxy`: from an x to its y.
+    /// Matches `%bxy`: a balanced span from `x` to its matching `y`.
     fn balanced(&mut self, s: usize, p: usize) -> MatchEnd {
         if p + 1 >= self.pattern.len() {
             return Err(PatternError::Pattern("unbalanced pattern"));
@@ -272,7 +273,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// Where the single class that begins at `p` ends.
+    /// Returns the end of the character class that starts at `p`.
     fn class_end(&self, p: usize) -> Result<usize, PatternError> {
         match self.at(p) {
             b'%' if p + 1 >= self.pattern.len() => Err(PatternError::Pattern("malformed pattern (ends with '%')")),
@@ -283,7 +284,7 @@ impl<'a> Matcher<'a> {
                     if at >= self.pattern.len() {
                         return Err(PatternError::Pattern("malformed pattern (missing ']')"));
                     }
-                    // An escaped sign, as `%]`, ends nothing.
+                    // An escaped character, such as `%]`, does not close the set.
                     at += if self.at(at) == b'%' && at + 1 < self.pattern.len() { 2 } else { 1 };
                     if self.at(at) == b']' {
                         return Ok(at + 1);
@@ -294,7 +295,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Whether the byte at `s` is of the class from `p` to `end`.
+    /// Returns whether the text byte at `s` matches the character class at `p..end`.
     #[inline]
     fn is_single(&self, s: usize, p: usize, end: usize) -> bool {
         let Some(&byte) = self.text.get(s) else { return false };
@@ -306,7 +307,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Whether a byte is in the set from `[` at `p` to `]` at `last`.
+    /// Returns whether `byte` is in the set whose `[` is at `p` and whose `]` is at `last`.
     fn is_in_set(&self, byte: u8, p: usize, last: usize) -> bool {
         let is_negated = self.at(p + 1) == b'^';
         let mut at = if is_negated { p + 2 } else { p + 1 };

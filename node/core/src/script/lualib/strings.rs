@@ -1,5 +1,7 @@
-//! `string.find`, `match`, `gmatch`, `gsub` and `rep` of scripts. They answer as Lua 5.1's, and can be ended in the middle of their work.
-//! How a pattern is matched is in `pattern.rs`.
+//! Interruptible replacements for `string.find`, `match`, `gmatch`, `gsub` and `rep`.
+//!
+//! They return the same results as in Lua 5.1, but a script can be aborted while they run. The matcher is in
+//! `pattern.rs`.
 
 use super::pattern::{Capture, Matcher, PatternError, is_plain, whole};
 use crate::script::library::{argument_error, error_at};
@@ -9,7 +11,7 @@ use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// Replaces the functions of `string`.
+/// Installs the replacements in the `string` table.
 pub(in crate::script) fn install(lua: &Lua, host: &Rc<ScriptHost>) -> Result<()> {
     let string: Table = lua.globals().get("string")?;
     let set = |name: &str, run: fn(&Lua, &Rc<ScriptHost>, &MultiValue) -> Result<MultiValue>| {
@@ -37,13 +39,13 @@ fn text_of(lua: &Lua, args: &MultiValue, index: usize, function: &str) -> Result
     }
 }
 
-/// A whole number, or none where nothing is given.
+/// Returns an integer argument, or `None` if it is absent or nil.
 fn integer_of(lua: &Lua, args: &MultiValue, index: usize, function: &str) -> Result<Option<i64>> {
     match args.get(index) {
         None | Some(Value::Nil) => Ok(None),
         Some(Value::Integer(number)) => Ok(Some(*number)),
         Some(value) => match lua.coerce_number(value.clone())? {
-            // Beyond its range the nearest there is.
+            // Out-of-range values saturate.
             Some(number) => Ok(Some(number as i64)),
             None => {
                 let text = format!("number expected, got {}", value.type_name());
@@ -67,7 +69,7 @@ fn value_of(lua: &Lua, capture: Capture<'_>) -> Result<Value> {
     })
 }
 
-/// All captures of a match; the whole match where there are none and `or_whole`.
+/// Returns all captures of a match. If there are none and `or_whole` is set, returns the whole match.
 fn captures(lua: &Lua, matcher: &Matcher<'_>, at: std::ops::Range<usize>, or_whole: bool) -> Result<Vec<Value>> {
     let count = matcher.captures().max(usize::from(or_whole));
     let value = |index| value_of(lua, matcher.capture(index, at.clone()).map_err(|failure| explained(lua, failure))?);
@@ -79,7 +81,7 @@ fn find(lua: &Lua, host: &Rc<ScriptHost>, args: &MultiValue, is_find: bool) -> R
     let (text, pattern) = (text_of(lua, args, 0, name)?, text_of(lua, args, 1, name)?);
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
     let start = match integer_of(lua, args, 2, name)?.unwrap_or(1) {
-        // From the end on.
+        // A negative index counts from the end.
         from @ ..0 => text.len().saturating_sub(usize::try_from(from.unsigned_abs()).unwrap_or(usize::MAX)),
         from => usize::try_from(from - 1).unwrap_or(0).min(text.len()),
     };
@@ -189,7 +191,7 @@ fn replace(lua: &Lua, host: &Rc<ScriptHost>, args: &MultiValue) -> Result<MultiV
     Ok(MultiValue::from_vec(vec![Value::String(lua.create_string(out)?), Value::Number(count as f64)]))
 }
 
-/// Appends a replacement, in which `%1` stands for the first capture and `%0` for the whole match.
+/// Appends a replacement string, expanding `%1` to `%9` to captures and `%0` to the whole match.
 fn fill(
     lua: &Lua,
     matcher: &Matcher<'_>,

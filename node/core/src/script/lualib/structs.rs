@@ -1,13 +1,14 @@
-//! The library `struct`: values in and out of bytes by a format, as Lua's struct 0.2 does it.
+//! The `struct` library: packs and unpacks binary data by a format string, compatible with Lua's struct 0.2.
 //!
-//! Byte order and sizes are those of the usual 64-bit machine: little-endian, `int` of 4 bytes, `long` and `size_t` of 8.
+//! The defaults are those of a typical 64-bit machine: little-endian, with a 4-byte `int` and an 8-byte `long` and
+//! `size_t`.
 
 use crate::script::library::{MADE_BYTES_MAX, argument_error, error_at};
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
 const INTEGER_BYTES_MAX: usize = 32;
 
-/// More results than this have no room on Lua's stack.
+/// Maximum number of results. More would overflow the Lua stack.
 const RESULTS_MAX: usize = 7000;
 
 pub(in crate::script) fn library(lua: &Lua) -> Result<Table> {
@@ -18,11 +19,11 @@ pub(in crate::script) fn library(lua: &Lua) -> Result<Table> {
     Ok(table)
 }
 
-/// A format while it is read.
+/// A parser for a format string.
 struct FormatReader<'a> {
     lua: &'a Lua,
     text: &'a [u8],
-    /// Whose it is, for errors.
+    /// Name of the calling function, for error messages.
     function: &'static str,
     at: usize,
     is_little: bool,
@@ -34,7 +35,7 @@ impl<'a> FormatReader<'a> {
         FormatReader { lua, text, function, at: 0, is_little: true, align: 1 }
     }
 
-    /// The next option and its size. What only says how to go on is done.
+    /// Returns the next option and its size in bytes. Control options have size 0 and must be passed to `control`.
     fn next(&mut self) -> Result<Option<(u8, usize)>> {
         let Some(&option) = self.text.get(self.at) else { return Ok(None) };
         self.at += 1;
@@ -70,7 +71,7 @@ impl<'a> FormatReader<'a> {
         Ok(number.unwrap_or(usual))
     }
 
-    /// How many bytes go before a value of this size behind `length` others.
+    /// Returns the padding needed to align a value of `size` bytes at offset `length`.
     fn padding(&self, length: usize, option: u8, size: usize) -> usize {
         if size == 0 || option == b'c' {
             return 0;
@@ -79,7 +80,7 @@ impl<'a> FormatReader<'a> {
         if size > 1 { size.wrapping_sub(length & (size - 1)) & (size - 1) } else { 0 }
     }
 
-    /// What is not a value.
+    /// Applies a control option, which sets byte order or alignment instead of describing a value.
     fn control(&mut self, option: u8) -> Result<()> {
         match option {
             b' ' => {}
@@ -101,7 +102,8 @@ impl<'a> FormatReader<'a> {
     }
 }
 
-/// What stands at a place, and what it is called in an error: behind the arguments PACK has a nil of its own.
+/// Returns the argument at `index` and its type name for errors. A missing value in `pack` is reported as nil, because
+/// the C library pushes a nil after the arguments.
 fn at<'a>(args: &'a MultiValue, index: usize, function: &str) -> (Option<&'a Value>, &'static str) {
     let value = args.get(index);
     let missing = if function == "pack" && index > 0 { "nil" } else { "no value" };
@@ -138,7 +140,7 @@ fn pack(lua: &Lua, args: MultiValue) -> Result<mlua::LuaString> {
             b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
                 let number = number_of(lua, &args, index, "pack")?;
                 index += 1;
-                // As C casts: what does not fit is the smallest integer.
+                // Out-of-range values convert as a C cast does on x86-64.
                 const TOO_MUCH: f64 = 9_223_372_036_854_775_808.0;
                 let bits = match number {
                     number if (TOO_MUCH..2.0 * TOO_MUCH).contains(&number) => number as u64,
@@ -192,7 +194,7 @@ fn unpack(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
         None | Some(Value::Nil) => 1.0,
         Some(_) => number_of(lua, &args, 2, "unpack")?,
     };
-    // What is no number is none of these, either.
+    // This also rejects NaN.
     if !(1.0..).contains(&begin) {
         return Err(argument_error(lua, 3, "unpack", "offset must be 1 or greater"));
     }

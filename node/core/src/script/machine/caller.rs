@@ -1,4 +1,4 @@
-//! Whether a script may do what it asks for: it has the rights of whoever runs it.
+//! ACL checks for scripts. A script has the permissions of the user who runs it.
 
 use super::{RunningScript, ScriptHost};
 use crate::access::acl_log::DenialContext;
@@ -8,7 +8,7 @@ use crate::command::{self, Command};
 use dcache_protocol::resp::parse::{Args, Progress};
 
 impl ScriptHost {
-    /// Why whoever runs the script may not do this.
+    /// Returns the error message if the script's user may not run this command.
     pub(super) fn denial(&self, command: &'static Command, args: Args<'_>, running: &RunningScript) -> Option<String> {
         let request = running.job.request();
         let permissions = request.permissions.as_ref()?;
@@ -22,7 +22,7 @@ impl ScriptHost {
         Some(format!("ERR ACL failure in script: {}", denied_text(denied, permissions, command)))
     }
 
-    /// Whether the script could call a command; none: it is none.
+    /// Returns whether the script's user may run `request`, or `None` if it is not a valid command.
     pub fn may_call(&self, request: &[u8]) -> Option<bool> {
         let mut parser = self.parser.borrow_mut();
         let Ok(Progress::Request { .. }) = parser.parse(request) else { return None };

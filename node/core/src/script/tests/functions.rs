@@ -1,4 +1,4 @@
-//! Libraries of functions on one node and over several: what is told of them, errors, limits.
+//! Tests of function libraries on one node and in a cluster: listing, errors and limits.
 
 use super::begin;
 use crate::clients::listener_kind::ListenerKind;
@@ -65,7 +65,7 @@ fn what_a_cluster_client_says_to_every_node_counts_once() {
             assert_eq!(client.request("FUNCTION DELETE one"), "-ERR Library not found|");
         }
     }
-    // Dumped, flushed and restored everywhere.
+    // Dump the library, then flush and restore it through every node.
     clients.iter_mut().for_each(|client| drop(load(client, &one)));
     let dump = clients[0].send(b"*2\r\n$8\r\nFUNCTION\r\n$4\r\nDUMP\r\n");
     let dump = &dump[dump.iter().position(|byte| *byte == b'\n').expect("a bulk") + 1..dump.len() - 2];
@@ -122,7 +122,7 @@ fn a_library_that_is_replaced_is_another_one_at_once() {
     let new = library("one", "f").replace("return 'one'", "return 'new'");
     assert_eq!(first.call(&["FUNCTION", "LOAD", "REPLACE", &new]), "$3\r\none\r\n");
     assert_eq!((first.request("FCALL f 0"), other.request("FCALL f 0")), ("$3|new|".into(), "$3|new|".into()));
-    // The same again changes nothing, and is no error.
+    // Replacing a library with identical code succeeds.
     assert_eq!(other.call(&["FUNCTION", "LOAD", "REPLACE", &new]), "$3\r\none\r\n");
 }
 
@@ -253,7 +253,7 @@ fn transactions_call_functions_and_change_libraries() {
     assert!(client.request("FUNCTION STATS").ends_with("|functions_count|:5|"));
 }
 
-/// The job of a request that nobody has run yet.
+/// Submits a request's job without running it.
 fn job_of(client: &mut Caller<'_>, args: &[&str]) -> Arc<Job> {
     let (_, step, _) = begin(client, args);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };

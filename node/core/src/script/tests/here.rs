@@ -1,4 +1,4 @@
-//! Scripts that a worker runs: which ones, when, and what becomes of one that turns out not to be for it.
+//! Tests of scripts that run on a worker: eligibility, ordering and fallback to a script thread.
 
 use super::{begin, eval};
 use crate::clients::listener_kind::ListenerKind;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 const OUTSIDE: Outside = Outside { pause: |_| panic!("a worker does not wait"), log: |_, _| () };
 
-/// The job that the script is, nowhere yet.
+/// Returns the job for a script request without submitting it.
 fn job_of(cluster: &Cluster, args: &[&str]) -> Arc<Job> {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let (_, step, _) = begin(&mut client, args);
@@ -21,7 +21,7 @@ fn job_of(cluster: &Cluster, args: &[&str]) -> Arc<Job> {
     Arc::clone(fanout.job().expect("a script"))
 }
 
-/// What a worker makes of a job; none: it leaves it to a thread.
+/// Tries to run a job on a worker. Returns the reply, or `None` if the job needs a script thread.
 fn run_here(cluster: &Cluster, job: &Arc<Job>) -> Option<String> {
     let mut machine = Machine::of_worker(&cluster.nodes[0], 0, OUTSIDE);
     let has_run = machine.run_here(job);
@@ -32,7 +32,7 @@ fn run_here(cluster: &Cluster, job: &Arc<Job>) -> Option<String> {
     })
 }
 
-/// As a thread does it, with time that passes at each line it logs.
+/// Runs a job as a script thread would. Each line that the script logs advances the clock by 5 seconds.
 fn run_on_a_thread(cluster: &Cluster, job: &Arc<Job>) -> String {
     cluster.nodes[0].scripts().submit(job, Arc::new(|| {}));
     let outside = Outside { pause: |_| (), log: |_, _| pass(Duration::from_secs(5)) };
@@ -44,7 +44,7 @@ fn run_on_a_thread(cluster: &Cluster, job: &Arc<Job>) -> String {
     }
 }
 
-/// Runs it on threads as often as it takes for a worker to believe that it is short.
+/// Runs a script on a script thread until it counts as short.
 fn make_known(cluster: &Cluster, script: &str, key: &str) {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     (0..16).for_each(|_| drop(eval(&mut client, script, &[key])));
@@ -81,7 +81,7 @@ fn a_worker_does_not_go_before_others_and_is_not_met_halfway() {
     let job = job_of(&cluster, &["EVAL", script, "1", "k"]);
     assert_eq!(run_here(&cluster, &job), None, "somebody's turn is before it");
     drop(ticket);
-    // Another worker is in the middle of a request for the slot.
+    // Another worker is running a request on the slot.
     assert!(node.scripts.queue.enter(1, &[slot]));
     assert_eq!(run_here(&cluster, &job), None);
     node.scripts.queue.leave(1);
@@ -94,7 +94,7 @@ fn a_worker_does_not_go_before_others_and_is_not_met_halfway() {
 #[test]
 fn what_takes_long_after_all_goes_to_a_thread_if_it_has_done_nothing() {
     let cluster = Cluster::new(1);
-    // So many statements that the state is looked after in the middle of them; none of them runs twice.
+    // Enough straight-line statements for the instruction hook to fire.
     let long = "a = a + 1 ".repeat(30_000);
     let reading = format!("local a = 0 if ARGV[1] then {long} end return redis.call('incr', KEYS[1]) + a");
     make_known(&cluster, &reading, "k");

@@ -1,5 +1,4 @@
-//! Whose turn it is when several things meet: flushes, forwarded pieces, keys that were not declared, and slots that go to other nodes
-//! while a script waits or runs.
+//! Tests of ordering between scripts and flushes, retried fragments, undeclared keys and slot moves.
 
 use super::{begin, eval};
 use crate::clients::listener_kind::ListenerKind;
@@ -23,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-/// The same with a slot's partition at another node.
+/// Returns `metadata` with the partition of `slot` moved to node `to`.
 fn moved(metadata: &Metadata, slot: Slot, to: usize) -> Metadata {
     let number = usize::from(slot.number() / (dcache_protocol::SLOTS / PARTITIONS));
     let table = (0..usize::from(PARTITIONS)).map(|index| match index == number {
@@ -72,7 +71,7 @@ fn a_script_without_keys_follows_its_pinned_database() {
     second.call(&["SELECT", "3"]);
     let (_, step, _) = begin(&mut second, &["FCALL", "add", "0"]);
     let Step::Forward(function) = step else { panic!("{step:?}") };
-    // A job is made; before it runs the database goes to another node.
+    // The database moves to another node after the jobs are created but before they run.
     cluster.publish(&after);
     for fanout in [script, function] {
         let mut out = Vec::new();
@@ -81,7 +80,7 @@ fn a_script_without_keys_follows_its_pinned_database() {
     }
     assert_eq!(cluster.nodes[owner].engine().count(inside), 0, "nothing is written where nobody looks");
     assert_eq!(cluster.nodes[next].engine().count(inside), 2);
-    // A node that is asked for it by one that does not know yet says so.
+    // The old owner rejects a request from a node that has not learned of the move.
     let request = |database| {
         let header = DataHeader::new(database, 2);
         let request = encoded(&["EVAL", "return redis.call('incr', 'k')", "0"]);
@@ -101,7 +100,7 @@ fn a_script_without_keys_follows_its_pinned_database() {
     };
     assert_eq!(request(inside), DataStatus::NotOwner);
     assert_eq!(request(3), DataStatus::NotOwner, "as it was called before it was pinned");
-    // In a transaction, from a node that has it not.
+    // Run the script in a transaction, from a node that does not own the database.
     client.call(&["MULTI"]);
     client.call(&["EVAL", "return redis.call('incr', 'k')", "0"]);
     client.call(&["DBSIZE"]);
@@ -143,7 +142,7 @@ fn who_goes_on_to_a_further_slot_is_before_those_that_wait_for_it() {
         assert!(queue.take().is_some_and(|taken| Arc::ptr_eq(&taken, job) && taken.start()));
     }
     queue.submit(&three);
-    // The third waits for the second at 9: it must not be before it at 7.
+    // The third job waits for the second on slot 9, so it must not be ahead of it on slot 7.
     assert!(!queue.acquire(&two, 7, true) && !queue.may_use(&two, 7));
     queue.finish(&one);
     assert!(queue.may_use(&two, 7));
@@ -151,7 +150,7 @@ fn who_goes_on_to_a_further_slot_is_before_those_that_wait_for_it() {
     queue.finish(&two);
     assert!(queue.take().is_some_and(|taken| Arc::ptr_eq(&taken, &three) && taken.start()));
     queue.finish(&three);
-    // The same where the slot's first has not begun.
+    // Repeat with a slot whose head job has not started.
     let (two, three) = (job_with(&[9, UNDECLARED]), job_with(&[7, 9]));
     queue.submit(&two);
     assert!(queue.take().is_some_and(|taken| taken.start()));
@@ -193,7 +192,7 @@ fn clients_are_woken_whatever_their_script_s_thread_does_next() {
     let woken = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&woken);
     let wake = Arc::new(move || _ = counter.fetch_add(1, Relaxed));
-    // A ticket that waits has its wake from elsewhere; a job that is answered is enough here.
+    // The ticket only marks the queue as used. The wake-up under test comes from a completed job.
     drop(Ticket::new(&node.scripts, vec![7], node.now(), Arc::new(|| {})));
     let job = job_with(&[7]);
     job.set_wake(wake);
@@ -204,7 +203,7 @@ fn clients_are_woken_whatever_their_script_s_thread_does_next() {
 }
 
 thread_local! {
-    /// What is published when a script logs something.
+    /// Metadata to publish, and the nodes to publish it to, when a script next logs.
     static NEXT: RefCell<Option<(Vec<Arc<Node>>, Metadata)>> = const { RefCell::new(None) };
 }
 
@@ -241,7 +240,7 @@ fn a_slot_that_goes_while_a_script_runs_is_not_the_script_s_mistake() {
 }
 
 thread_local! {
-    /// Goes when a script waits.
+    /// A ticket that is dropped when a script first waits.
     static IN_THE_WAY: RefCell<Option<Ticket>> = const { RefCell::new(None) };
 }
 
@@ -260,7 +259,7 @@ fn a_script_that_begins_anew_keeps_its_place() {
     assert!(matches!(step, Step::BlockedByScript), "{step:?}");
     let mut machine = Machine::new(&node, 0, Outside { pause: |_| IN_THE_WAY.set(None), log: |_, _| () });
     while machine.run_next() {}
-    // The client is woken for its second request, and looks at that at once.
+    // The client is woken and runs its second request immediately.
     let mut out = Vec::new();
     client.session.advance(&node, &rest, &mut out);
     assert_eq!(String::from_utf8_lossy(&out), "$1\r\n1\r\n");

@@ -1,5 +1,5 @@
-//! memcached's commands about the server. What there is no like of here is refused in memcached's own words for a server that was
-//! started without it.
+//! Server commands of the memcached protocol. A feature that dcache lacks is refused with the error that memcached
+//! gives when that feature is disabled.
 
 use super::{RequestOutcome, Session};
 use crate::command;
@@ -19,10 +19,10 @@ use dcache_protocol::resp::reply::Version;
 use dcache_protocol::resp::value::encode_request;
 use std::time::Duration;
 
-/// Classes that memcached has at most; here there is one, with the number 1.
+/// Maximum number of slab classes in memcached. dcache reports a single class, number 1.
 const CLASSES_MAX: u64 = 64;
 
-/// Smallest and largest memory, in MiB, that `cache_memlimit` takes.
+/// Range of memory limits that `cache_memlimit` accepts, in MiB.
 const MEMORY_MIB: std::ops::RangeInclusive<u64> = 8..=1_000_000_000;
 
 impl Session {
@@ -97,7 +97,7 @@ impl Session {
                     }
                 }
             }
-            // What has expired goes by itself within moments, so there is nothing to start.
+            // Expired keys are already removed promptly in the background, so there is no crawler to start.
             (b"lru_crawler", [b"crawl", _] | [b"enable"]) => "OK\r\n".into(),
             (b"lru_crawler", [b"disable"]) => "ERROR failed to stop lru crawler thread\r\n".into(),
             (b"slabs", [b"automove", b"0", ..]) => "OK\r\n".into(),
@@ -105,7 +105,7 @@ impl Session {
             (b"slabs", [b"automove", _, ..] | [b"reassign", _, _]) => {
                 "CLIENT_ERROR slab reassignment disabled\r\n".into()
             }
-            // What a web page has a browser send here.
+            // Close on an HTTP request, which a web page could make a browser send to this port.
             _ if rest.last().is_some_and(|arg| arg.starts_with(b"HTTP/")) => return RequestOutcome::Close,
             _ => "ERROR\r\n".into(),
         };
@@ -115,7 +115,7 @@ impl Session {
         RequestOutcome::Done
     }
 
-    /// Now, or after a delay in seconds; a large number is a moment.
+    /// Handles `flush_all`, immediately or after a delay in seconds. A large delay is a Unix timestamp.
     fn flush_all(
         &self,
         node: &Node,
@@ -159,7 +159,7 @@ impl Session {
         }
     }
 
-    /// `cache_memlimit`: what `CONFIG SET maxmemory` does, which the cluster agrees on.
+    /// Handles `cache_memlimit` as `CONFIG SET maxmemory`, which is committed to the cluster metadata.
     fn limit_memory(&self, node: &Node, view: &View, mib: u64, begun: Duration, is_silent: bool) -> Fanout {
         let mut bytes = Vec::new();
         encode_request(&["CONFIG", "SET", "maxmemory", &format!("{mib}mb")], &mut bytes);

@@ -1,7 +1,7 @@
-//! Who a memcached client is, and what it may do.
+//! Authentication and permission checks for memcached clients.
 //!
-//! It logs in as with memcached's own text login: the value of its first `set` is `user password`, whatever the key. What a line may do is
-//! what the command of Redis may that does the same.
+//! Authentication works as in memcached's text protocol: the value of the first `set` is `user password`, and its key
+//! is ignored. Each command needs the same permissions as the equivalent Redis command.
 
 use super::Session;
 use super::read::MemcachedRequest;
@@ -19,11 +19,12 @@ const NO_LOGIN: &str =
     "CLIENT_ERROR unauthenticated: log in with set, whose value is the user, a space and the password\r\n";
 pub(super) const WRONG_PASSWORD: &str = "CLIENT_ERROR authentication failure\r\n";
 
-/// What is flushed by this protocol is flushed by every node, and later too: no user stands behind it then.
+/// Error for `flush_all` from a namespace-restricted user. The flush runs on every node, possibly after a delay, with
+/// no user to restrict it.
 const FLUSHES_ALL: &str = "CLIENT_ERROR this user may use some namespaces only, and flush_all drops every key\r\n";
 
 impl Session {
-    /// What is answered instead of running a request; none: it may run.
+    /// Returns the reply to send instead of running the request, or `None` if the request may run. Also handles login.
     pub(super) fn refuse_memcached(
         &mut self,
         node: &Node,
@@ -71,7 +72,7 @@ impl Session {
     }
 }
 
-/// Requests of Redis that do what a line does, as far as rights go.
+/// Returns the Redis requests that need the same permissions as a memcached command.
 fn requests_like(verb: &[u8], rest: &[&[u8]]) -> Vec<Vec<u8>> {
     let encoded = |args: &[&[u8]]| {
         let mut request = Vec::new();

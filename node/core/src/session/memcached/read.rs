@@ -1,52 +1,54 @@
-//! What a memcached client's bytes begin with: a whole request, or what is missing of one.
+//! Request framing for the memcached text protocol: finds the next complete request, or reports how many bytes are
+//! missing.
 //!
-//! A line has at most [`LINE_BYTES_MAX`] bytes; one that asks for values as many keys as clients bring in practice, and more. A value
-//! that is longer than any may be is passed over without being kept.
+//! A line is limited to [`LINE_BYTES_MAX`] bytes, except for retrieval commands, whose limit is well above the number
+//! of keys that clients send in practice. An oversized value is discarded without being buffered.
 
 use crate::memcached::{BAD_FORMAT, VALUE_BYTES_MAX, number_of};
 
-/// Longest line of a request that asks for no values.
+/// Maximum line length for commands other than retrievals.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// So many bytes without a line's end, and who sends them is no client, unless it asks for many values.
+/// Maximum length of an unterminated line, other than a retrieval. Beyond it, the peer is assumed not to be a memcached
+/// client and is disconnected.
 const UNFINISHED_BYTES_MAX: usize = 2 << 10;
 
-/// Longest line that asks for values.
+/// Maximum line length for `get`, `gets`, `gat` and `gats`.
 const RETRIEVAL_BYTES_MAX: usize = 64 << 20;
 
-/// Most words of a line, as of a request in Redis's protocol.
+/// Maximum number of arguments on a line, the same as for a RESP request.
 const ARGS_MAX: usize = 1 << 20;
 
-/// Longest value that memcached's lengths can say.
+/// Largest value length that memcached's protocol can express.
 const LENGTH_MAX: usize = i32::MAX as usize - 2;
 
-/// What requests of memcached's binary protocol begin with, and no line of text.
+/// Magic byte of a binary protocol request. No text command starts with it.
 const BINARY: u8 = 0x80;
 
-/// Bytes of their headers.
+/// Length of a binary protocol header.
 const BINARY_HEADER: usize = 24;
 
 const BINARY_REFUSAL: &[u8] = b"Unknown command: this server speaks memcached's text protocol";
 
-/// A request that stands whole in the input.
+/// A complete request, borrowed from the input.
 pub(super) struct MemcachedRequest<'a> {
     pub args: Vec<&'a [u8]>,
     pub data: Option<&'a [u8]>,
-    /// So many bytes behind it are a value that is too large for any server; 0: it is none.
+    /// Number of bytes to discard after the line because the value is too large, or 0.
     pub excess: usize,
 }
 
-/// What the input begins with.
+/// The result of parsing the start of the input.
 pub(super) enum NextInInput<'a> {
     Request(MemcachedRequest<'a>, usize),
-    /// So many bytes are passed over, and this is said.
+    /// Send this error and discard this many bytes.
     Refused(&'static str, usize),
-    /// This is the last that is said.
+    /// Send these bytes and close the connection.
     Closed(Vec<u8>),
     Wanted(usize),
 }
 
-/// `searched` bytes of the input are known to have no line's end.
+/// Parses the next request. The first `searched` bytes of `input` are known to contain no newline.
 pub(super) fn next<'a>(input: &'a [u8], searched: &mut usize) -> NextInInput<'a> {
     if input.first() == Some(&BINARY) {
         return match input.len().checked_sub(BINARY_HEADER) {
@@ -93,7 +95,7 @@ pub(super) fn next<'a>(input: &'a [u8], searched: &mut usize) -> NextInInput<'a>
         return NextInInput::Wanted(whole - input.len());
     }
     if &input[at + length..whole] != b"\r\n" {
-        // What comes up to the next line's end is not what was announced.
+        // The data does not have the declared length, so discard it up to the next newline.
         let skipped =
             input[at + length..].iter().position(|byte| *byte == b'\n').map_or(length + 2, |end| length + end + 1);
         return NextInInput::Refused("CLIENT_ERROR bad data chunk\r\n", at + skipped);
@@ -106,8 +108,8 @@ fn is_retrieval_command(input: &[u8]) -> bool {
     [&b"get "[..], b"gets ", b"gat ", b"gats "].iter().any(|verb| line.starts_with(verb))
 }
 
-/// Whether the client wants no reply: the last word is `noreply`, behind as many as a command has at least. Commands that ask for
-/// something have a reply at any rate.
+/// Returns whether the request ends in a `noreply` option. An argument in the key position does not count, and
+/// retrieval commands always reply.
 pub(super) fn is_silent(args: &[&[u8]]) -> bool {
     let before = match args.first().copied().unwrap_or_default() {
         b"set" | b"add" | b"replace" | b"append" | b"prepend" | b"cas" | b"incr" | b"decr" | b"touch" | b"delete" => 2,
@@ -117,14 +119,14 @@ pub(super) fn is_silent(args: &[&[u8]]) -> bool {
     args.len() > before && args.last() == Some(&&b"noreply"[..])
 }
 
-/// The response to a request in the binary protocol, in that protocol: its client reports the status instead of waiting.
+/// Builds a binary protocol error response, so that a binary client reports a failure instead of hanging.
 fn binary_refusal(request: &[u8]) -> Vec<u8> {
     const RESPONSE: u8 = 0x81;
     const UNKNOWN_COMMAND: u8 = 0x81;
     let mut response = vec![0; BINARY_HEADER];
     (response[0], response[1], response[7]) = (RESPONSE, request[1], UNKNOWN_COMMAND);
     response[8..12].copy_from_slice(&(BINARY_REFUSAL.len() as u32).to_be_bytes());
-    // The client's own mark of the request.
+    // Echo the request's opaque field.
     response[12..16].copy_from_slice(&request[12..16]);
     response.extend_from_slice(BINARY_REFUSAL);
     response

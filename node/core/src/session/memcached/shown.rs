@@ -1,5 +1,4 @@
-//! Requests of memcached's clients where operators look: in traces, the slow log, and the table of errors. They are shown as the commands
-//! of Redis that do the same.
+//! Reports memcached requests in traces, the slow log and the error table, as the equivalent Redis commands.
 
 use super::Session;
 use crate::command::find;
@@ -8,7 +7,7 @@ use crate::node::Node;
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_protocol::resp::value::encode_request;
 
-/// A request that was answered here.
+/// A request that completed on this node.
 pub(super) struct CompletedRequest<'r> {
     pub verb: &'r [u8],
     pub keys: &'r [&'r [u8]],
@@ -40,7 +39,7 @@ impl Session {
         node.note_slow(&self.client, command, args, completed.stages);
     }
 
-    /// Counts what was answered if it is an error.
+    /// Records `reply` in the error statistics if it is an error.
     pub(super) fn note_error(&self, node: &Node, reply: &[u8]) {
         let is_error = matches!(reply.first(), Some(b'C' | b'E' | b'S'))
             && [&b"CLIENT_ERROR "[..], b"SERVER_ERROR ", b"ERROR\r"].iter().any(|word| reply.starts_with(word));

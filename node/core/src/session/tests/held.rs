@@ -1,4 +1,4 @@
-//! Replies that wait for copies: what takes their place when that is never confirmed stands where they stood.
+//! Tests of replies that wait for replicas. If a write is never confirmed, an error must replace exactly its reply.
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::gateway::FanoutOutcome;
@@ -11,7 +11,8 @@ use dcache_protocol::namespace::{Consistency, NamespaceSpec};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The first of two nodes with the other's copies of all it has, which never say anything; all is strong.
+/// Returns a node that is the primary of every partition, with strong consistency. Its replica never acknowledges
+/// anything.
 pub(super) fn primary() -> (Arc<Node>, Metadata) {
     let mut metadata = fixture::metadata(2);
     metadata.table.iter_mut().for_each(|partition| *partition = fixture::copied(0, 1));
@@ -28,7 +29,7 @@ fn serving(mut metadata: Metadata) -> (Arc<Node>, Metadata) {
     (node, metadata)
 }
 
-/// What the lines are answered when no copy ever confirms anything, `|` for the ends of lines.
+/// Runs `lines` with no replica acknowledgements and returns the replies, with `|` for each CRLF.
 fn unconfirmed(node: &Arc<Node>, lines: &[&str]) -> String {
     let mut session =
         Session::new(node, ListenerKind::Cluster, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
@@ -42,7 +43,7 @@ fn unconfirmed(node: &Arc<Node>, lines: &[&str]) -> String {
     String::from_utf8(held.bytes).expect("text").replace("\r\n", "|")
 }
 
-/// The beginnings of replies.
+/// Returns the first word of each reply line.
 fn words(replies: &str) -> Vec<&str> {
     replies.split('|').filter_map(|reply| reply.split(' ').next()).filter(|word| !word.is_empty()).collect()
 }
@@ -54,7 +55,7 @@ fn a_request_that_fails_after_it_changed_something_has_one_reply() {
     let other = format!("{{{key}}}2");
     assert_eq!(words(&unconfirmed(&node, &[&format!("SET {key} v PX 10"), "PING"])), ["-TIMEOUT", "+PONG"]);
     pass(Duration::from_millis(20));
-    // The key's time has come, which is told to copies; then there is nothing to rename.
+    // `RENAME` expires the key, which is replicated, and then fails because the key is missing.
     let lines = ["PING", &format!("RENAME {key} {other}"), "ECHO x"];
     assert_eq!(words(&unconfirmed(&node, &lines)), ["+PONG", "-TIMEOUT", "$1", "x"]);
 }
@@ -69,7 +70,7 @@ fn an_error_that_tells_what_is_not_confirmed_waits_as_any_reply_does() {
 
 #[test]
 fn each_reply_waits_for_what_it_says_however_many_nodes_are_asked() {
-    // What is the first node's has copies, and what is the other's has none.
+    // Only the first node's partitions have replicas.
     let mut metadata = fixture::metadata(2);
     let mine = metadata.table.iter_mut().filter(|partition| partition.holder() == Some(id(0)));
     mine.for_each(|partition| *partition = fixture::copied(0, 1));

@@ -1,4 +1,6 @@
-//! Tagged values are hidden while a node has no lease. A strong read must not tell that as a miss, whenever the lease ends or comes back.
+//! Tests of strong reads while tagged values are hidden because the node has no lease.
+//!
+//! A strong read must never report a hidden value as a miss, no matter when the lease expires or is renewed.
 
 use super::held::primary;
 use crate::command;
@@ -9,7 +11,8 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Limits, Parser};
 use std::time::Duration;
 
-/// Whether tagged values were shown when a `GET` ran, or why it has no answer. `meanwhile` happens between its beginning and its read.
+/// Simulates a `GET` and returns whether tagged values were visible, or the error that it got. `meanwhile` runs between
+/// the start of the request and its read.
 fn read(node: &Node, meanwhile: impl FnOnce()) -> Result<bool, WireError> {
     let (input, mut parser) = (b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", Parser::new(Limits::default()));
     parser.parse(input).expect("a request");

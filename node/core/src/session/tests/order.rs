@@ -1,4 +1,4 @@
-//! In which order the requests of one client take effect when several nodes answer them.
+//! Tests of the order in which one client's requests take effect across nodes.
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::gateway::{Fanout, FanoutOutcome};
@@ -6,7 +6,7 @@ use crate::session::Step;
 use crate::sub_request::ForwardError;
 use crate::tests::fixture::{Caller, Cluster, key_of};
 
-/// Has a session read these lines as far as it goes; the requests that are under way then, and how many bytes are left.
+/// Feeds `lines` to the session until it stops. Returns the fan-outs in progress and the unconsumed input.
 fn in_progress(client: &mut Caller<'_>, lines: &[String]) -> (Vec<Fanout>, String) {
     let mut input = lines.join("\r\n") + "\r\n";
     let mut fanouts = Vec::new();
@@ -68,7 +68,7 @@ fn what_is_asked_again_is_not_overtaken() {
     let key = key_of(1, 2, 0);
     let (mut fanouts, _) = in_progress(&mut client, &[format!("SET {key} 1")]);
     let (node, fanout) = (client.node.clone(), fanouts.remove(0));
-    // Its slot is changing hands, and a moment later it is not any more.
+    // Simulate a slot that is briefly unavailable during a move.
     let FanoutOutcome::Again(again) = fanout.finish(&node, vec![Err(ForwardError::NotOwner)], &mut Vec::new()) else {
         panic!("nothing ran")
     };

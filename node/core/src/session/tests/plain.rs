@@ -1,4 +1,4 @@
-//! Rows of requests, which run together where they are plain.
+//! Tests of the fast path for runs of plain requests.
 
 use super::*;
 

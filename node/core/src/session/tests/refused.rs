@@ -1,4 +1,4 @@
-//! What is left of a request that was answered by an error instead of running: nothing.
+//! Tests that a rejected request leaves no state behind.
 
 use super::held::primary;
 use crate::clients::listener_kind::ListenerKind;
@@ -8,7 +8,7 @@ use crate::tests::fixture::{self, Cluster, key_of, pass};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What lines are answered once the session has waited as long as it does, `|` for the ends of lines.
+/// Runs `lines`, advancing the clock through any pauses, and returns the replies. `|` stands for CRLF in both.
 fn replies(node: &Node, session: &mut Session, lines: &str) -> String {
     let (input, mut out, mut consumed) = (lines.replace('|', "\r\n"), Vec::new(), 0);
     loop {

@@ -1,4 +1,4 @@
-//! Latency is what the client waits: for its turn, for another node, for copies.
+//! Tests that latency includes all the time that a client waits: in the queue, for another node and for replicas.
 
 use super::fixture::{Cluster, key_of, pass};
 use super::held::primary;
@@ -16,7 +16,7 @@ fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// Requests of a command, and all the time that their clients waited.
+/// Returns the number of calls to `command` and their total latency.
 fn waited(node: &Node, command: &str) -> (u64, Duration) {
     let found = node.latencies_by_command().into_iter().find(|(name, ..)| *name == command);
     let (_, totals, latencies) = found.expect("it was called");
