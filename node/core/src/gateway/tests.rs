@@ -71,7 +71,7 @@ fn moved(to: usize) -> dcache_cluster::metadata::Metadata {
 }
 
 #[test]
-fn any_node_answers_for_any_key() {
+fn any_node_serves_any_key() {
     let cluster = Cluster::new(3);
     for n in 0..300 {
         let (key, value) = (format!("k{n}"), format!("v{n}"));
@@ -88,7 +88,7 @@ fn any_node_answers_for_any_key() {
 }
 
 #[test]
-fn a_request_of_this_node_s_keys_asks_nobody() {
+fn local_keys_are_not_forwarded() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     let keys: Vec<String> = (0..4).map(|salt| key_of(0, 3, salt)).collect();
@@ -99,7 +99,7 @@ fn a_request_of_this_node_s_keys_asks_nobody() {
 }
 
 #[test]
-fn keys_of_several_nodes_come_back_in_their_order() {
+fn split_replies_preserve_key_order() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     let keys: Vec<String> = (0..12).map(|n| key_of(n * 2 % 3, 3, n)).collect();
@@ -127,7 +127,7 @@ fn keys_of_several_nodes_come_back_in_their_order() {
 }
 
 #[test]
-fn counts_of_several_nodes_are_added() {
+fn split_counts_are_summed() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     let keys: Vec<String> = (0..9).map(|n| key_of(n % 3, 3, n)).collect();
@@ -148,7 +148,7 @@ fn counts_of_several_nodes_are_added() {
 }
 
 #[test]
-fn a_lame_mset_sets_nothing() {
+fn mset_with_missing_value_sets_nothing() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     let [a, b, c] = [0, 1, 2].map(|n| key_of(n, 3, 0));
@@ -159,7 +159,7 @@ fn a_lame_mset_sets_nothing() {
 }
 
 #[test]
-fn what_cannot_be_split_runs_where_all_keys_are_or_is_refused() {
+fn unsplittable_commands_need_keys_on_one_node() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     let cross = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
@@ -176,7 +176,7 @@ fn what_cannot_be_split_runs_where_all_keys_are_or_is_refused() {
 }
 
 #[test]
-fn numbered_databases_reach_their_owners() {
+fn selected_database_is_forwarded_to_owner() {
     let cluster = Cluster::new(2);
     let mut client = gateway(&cluster);
     let key = key_of(1, 2, 0);
@@ -196,7 +196,7 @@ fn numbered_databases_reach_their_owners() {
 }
 
 #[test]
-fn the_whole_cluster_s_keys_are_counted_listed_and_flushed() {
+fn dbsize_keys_and_flush_cover_whole_cluster() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     assert_eq!(client.call(&["RANDOMKEY"]), "$-1\r\n");
@@ -222,7 +222,7 @@ fn the_whole_cluster_s_keys_are_counted_listed_and_flushed() {
 }
 
 #[test]
-fn a_scan_walks_every_node_and_its_cursors_fit_every_client() {
+fn scan_covers_all_nodes_with_52_bit_cursors() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     let keys: BTreeSet<String> = (0..200).map(|n| format!("k{n}")).collect();
@@ -248,7 +248,7 @@ fn a_scan_walks_every_node_and_its_cursors_fit_every_client() {
 }
 
 #[test]
-fn a_few_keys_of_all_nodes_come_in_one_page() {
+fn scan_fills_one_page_from_several_nodes() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     let keys: BTreeSet<String> = (0..3).map(|node| key_of(node, 3, 0)).collect();
@@ -268,7 +268,7 @@ fn a_few_keys_of_all_nodes_come_in_one_page() {
 }
 
 #[test]
-fn strange_cursors_end_or_are_refused() {
+fn unusual_cursors_end_scan_or_are_rejected() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     client.call(&["SET", "k", "v"]);
@@ -286,7 +286,7 @@ fn strange_cursors_end_or_are_refused() {
 }
 
 #[test]
-fn what_writes_one_key_runs_on_values_of_several_nodes() {
+fn single_destination_commands_work_across_nodes() {
     let cluster = Cluster::new(3);
     let [a, b, c, d, e] = [(0, 0), (1, 0), (2, 0), (0, 1), (1, 1)].map(|(node, salt)| key_of(node, 3, salt));
     for at in 0..3 {
@@ -337,7 +337,7 @@ fn what_writes_one_key_runs_on_values_of_several_nodes() {
 }
 
 #[test]
-fn sort_looks_at_keys_of_all_nodes() {
+fn sort_patterns_read_keys_on_all_nodes() {
     let cluster = Cluster::new(3);
     for at in 0..3 {
         let mut client = cluster.client(at, ListenerKind::Gateway);
@@ -361,7 +361,7 @@ fn sort_looks_at_keys_of_all_nodes() {
 }
 
 #[test]
-fn a_slow_request_is_in_the_log_wherever_it_ran() {
+fn gateway_slow_log_includes_forwarded_requests() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     client.run("CONFIG SET slowlog-log-slower-than 0");

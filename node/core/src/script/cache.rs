@@ -224,14 +224,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sums_are_those_of_redis() {
+    fn digests_match_redis() {
         assert_eq!(&sum_of(b"return 1"), b"e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
         assert_eq!(parse_sum(b"E0E1F9FABFC9D4800C877A703B823AC0578FF8DB"), Some(sum_of(b"return 1")));
         assert_eq!(parse_sum(b"e0"), None);
     }
 
     #[test]
-    fn what_was_only_evaluated_goes_first_and_loaded_scripts_stay() {
+    fn evaluated_scripts_are_evicted_but_loaded_ones_stay() {
         let mut cache = Cache::default();
         let loaded = sum_of(b"return 'loaded'");
         cache.add(loaded, b"return 'loaded'", true);
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_bounded_together() {
+    fn total_script_size_is_bounded() {
         let mut cache = Cache::default();
         for n in 0..40u8 {
             let text = vec![n; 2 << 20];

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_behind_a_write_are_to_be_declared() {
+    fn keys_after_first_write_must_be_declared() {
         for text in [
             "return redis.call('INCR', KEYS[1])",
             "redis.call('SET', KEYS[1], ARGV[1]) return redis.call('DEL', KEYS[2], KEYS[3])",

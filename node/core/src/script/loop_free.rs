@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_may_change_the_libraries_is_seen() {
+    fn possible_library_changes_are_detected() {
         assert!(leaves_libraries(b"return redis.call('GET', KEYS[1]) -- of the table"));
         for text in
             ["table.insert(redis, 1)", "local t = _G['ta' .. 'ble']", "loadstring('ta' .. 'ble.insert(redis, 1)')()"]
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_run_long_is_seen_wherever_it_stands() {
+    fn long_running_constructs_are_detected_anywhere() {
         for text in [
             "return 1",
             "-- for a while\nreturn redis.call('GET', KEYS[1])",

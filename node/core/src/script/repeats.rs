@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn each_node_is_told_each_thing_once() {
+    fn change_is_accepted_once_per_node() {
         let (first, second) = (Repeats::default(), Repeats::default());
         let (one, other) = (library("1"), library("2"));
         assert!(!first.bring("l", "1", None), "it is new");

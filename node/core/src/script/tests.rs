@@ -19,7 +19,7 @@ fn eval(client: &mut Caller<'_>, script: &str, args: &[&str]) -> String {
 }
 
 #[test]
-fn values_go_in_and_out_as_redis_has_them() {
+fn value_conversion_matches_redis() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     for (script, reply) in [
@@ -55,7 +55,7 @@ fn values_go_in_and_out_as_redis_has_them() {
 }
 
 #[test]
-fn errors_tell_where_they_come_from() {
+fn errors_include_source_position() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let place = |script: &str| {
@@ -100,7 +100,7 @@ fn errors_tell_where_they_come_from() {
 }
 
 #[test]
-fn what_a_library_makes_of_little_has_a_bound() {
+fn library_output_size_is_bounded() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let nested = "local t = string.rep('x', 2^20) for i = 1, 12 do t = {t, t} end ";
@@ -124,7 +124,7 @@ fn what_a_library_makes_of_little_has_a_bound() {
 }
 
 #[test]
-fn a_table_that_is_in_itself_is_written_as_deep_as_replies_go() {
+fn recursive_table_is_written_to_depth_limit() {
     let run = || {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -139,7 +139,7 @@ fn a_table_that_is_in_itself_is_written_as_deep_as_replies_go() {
 }
 
 #[test]
-fn a_script_runs_when_those_that_were_loaded_leave_no_room() {
+fn eval_runs_when_script_cache_is_full() {
     let cluster = Cluster::new(1);
     {
         let mut cache = cluster.nodes[0].scripts.cache.lock();
@@ -156,7 +156,7 @@ fn a_script_runs_when_those_that_were_loaded_leave_no_room() {
 }
 
 #[test]
-fn nothing_of_one_script_is_left_for_the_next() {
+fn script_state_does_not_leak_to_next_script() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     eval(&mut client, "table.insert(redis, 1) cjson.encode_max_depth(1) collectgarbage('stop') return 1", &[]);
@@ -167,7 +167,7 @@ fn nothing_of_one_script_is_left_for_the_next() {
 }
 
 #[test]
-fn a_sum_is_known_to_every_node() {
+fn evalsha_finds_script_cached_on_another_node() {
     let cluster = Cluster::new(3);
     let mut first = cluster.client(0, ListenerKind::Gateway);
     let mut other = cluster.client(1, ListenerKind::Gateway);
@@ -184,7 +184,7 @@ fn a_sum_is_known_to_every_node() {
 }
 
 #[test]
-fn keys_of_several_slots_run_where_one_node_has_all() {
+fn cross_slot_scripts_need_keys_on_one_node() {
     let alone = Cluster::new(1);
     let script = "redis.call('set', KEYS[1], 1) return redis.call('get', 'x' .. KEYS[2])";
     assert_eq!(eval(&mut alone.client(0, ListenerKind::Gateway), script, &["a", "b"]), "$-1|");
@@ -201,7 +201,7 @@ fn keys_of_several_slots_run_where_one_node_has_all() {
 }
 
 #[test]
-fn transactions_may_have_scripts() {
+fn transactions_can_contain_scripts() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.run("MULTI");
@@ -221,7 +221,7 @@ fn begin(client: &mut Caller<'_>, args: &[&str]) -> (Vec<u8>, Step, Vec<u8>) {
 }
 
 #[test]
-fn what_meets_a_scripts_slot_waits_its_turn_and_is_told_busy_in_the_end() {
+fn request_on_script_slot_waits_then_gets_busy() {
     let cluster = Cluster::new(1);
     let node = Arc::clone(&cluster.nodes[0]);
     let (mut one, mut two) = (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
@@ -271,7 +271,7 @@ fn what_meets_a_scripts_slot_waits_its_turn_and_is_told_busy_in_the_end() {
 }
 
 #[test]
-fn an_endless_script_ends_at_the_time_limit_whatever_it_catches() {
+fn time_limit_aborts_script_despite_pcall() {
     let cluster = Cluster::new(1);
     let node = Arc::clone(&cluster.nodes[0]);
     let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -293,7 +293,7 @@ fn an_endless_script_ends_at_the_time_limit_whatever_it_catches() {
 }
 
 #[test]
-fn behind_a_gateway_a_script_may_use_keys_of_other_nodes() {
+fn gateway_script_can_use_remote_keys() {
     let cluster = Cluster::new(3);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let schedule = key_of(1, 3, 0);
@@ -330,7 +330,7 @@ fn behind_a_gateway_a_script_may_use_keys_of_other_nodes() {
 }
 
 #[test]
-fn memory_is_asked_for_where_a_script_writes() {
+fn memory_limit_is_checked_on_written_node() {
     let cluster = Cluster::new(2);
     let (here, there) = (key_of(0, 2, 0), key_of(1, 2, 0));
     let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -356,7 +356,7 @@ fn memory_is_asked_for_where_a_script_writes() {
 }
 
 #[test]
-fn patterns_match_as_lua_has_them() {
+fn pattern_matching_follows_lua() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     for (expression, value) in [
@@ -421,7 +421,7 @@ fn patterns_match_as_lua_has_them() {
 }
 
 #[test]
-fn a_search_that_would_take_years_is_ended() {
+fn catastrophic_pattern_is_aborted() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     for call in [

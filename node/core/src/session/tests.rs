@@ -19,7 +19,7 @@ fn request(args: &[&str]) -> Vec<u8> {
 }
 
 #[test]
-fn replies_do_not_depend_on_where_the_bytes_were_cut() {
+fn replies_are_independent_of_input_fragmentation() {
     let pipeline: Vec<u8> = [
         request(&["SET", "k", "v1"]),
         b"GET k\r\n".to_vec(),
@@ -47,7 +47,7 @@ fn replies_do_not_depend_on_where_the_bytes_were_cut() {
 }
 
 #[test]
-fn only_whole_requests_are_consumed() {
+fn only_complete_requests_are_consumed() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let bytes = [request(&["PING"]), request(&["ECHO", "hello"])].concat();
@@ -62,7 +62,7 @@ fn only_whole_requests_are_consumed() {
 }
 
 #[test]
-fn a_full_output_stops_the_session_until_it_is_written() {
+fn full_output_stops_session_until_written() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let value = "x".repeat(40_000);
@@ -86,7 +86,7 @@ fn a_full_output_stops_the_session_until_it_is_written() {
 }
 
 #[test]
-fn what_was_read_ahead_runs_in_the_state_of_its_turn() {
+fn pipelined_requests_see_earlier_state_changes() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let lines =
@@ -98,7 +98,7 @@ fn what_was_read_ahead_runs_in_the_state_of_its_turn() {
 }
 
 #[test]
-fn long_pipelines_are_answered_whole_and_counted_each() {
+fn long_pipeline_is_fully_answered_and_counted() {
     let cluster = Cluster::new(3);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let (here, there) = (fixture::key_of(0, 3, 0), fixture::key_of(1, 3, 0));
@@ -133,7 +133,7 @@ fn long_pipelines_are_answered_whole_and_counted_each() {
 }
 
 #[test]
-fn requests_of_one_command_share_their_time_and_others_do_not() {
+fn only_same_command_requests_share_timing() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let stats = node.stats().worker(0);
@@ -158,7 +158,7 @@ fn requests_of_one_command_share_their_time_and_others_do_not() {
 }
 
 #[test]
-fn broken_protocol_is_answered_once_and_closed() {
+fn protocol_error_replies_once_and_closes() {
     let cluster = Cluster::new(1);
     for (bytes, reply) in [
         (&b"PING\r\n*x\r\nPING\r\n"[..], "+PONG\r\n-ERR Protocol error: invalid multibulk length\r\n"),
@@ -173,7 +173,7 @@ fn broken_protocol_is_answered_once_and_closed() {
 }
 
 #[test]
-fn what_fits_no_row_is_refused_in_redis_s_words() {
+fn unknown_command_and_arity_errors_match_redis() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.run("nosuch"), "-ERR unknown command 'nosuch', with args beginning with: \r\n");
@@ -195,7 +195,7 @@ fn what_fits_no_row_is_refused_in_redis_s_words() {
 }
 
 #[test]
-fn a_browser_is_hung_up_on() {
+fn http_request_closes_connection() {
     let cluster = Cluster::new(1);
     for line in ["POST / HTTP/1.1", "host: 127.0.0.1:6379"] {
         let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -207,7 +207,7 @@ fn a_browser_is_hung_up_on() {
 }
 
 #[test]
-fn replies_can_be_switched_off() {
+fn client_reply_suppresses_replies() {
     let cluster = Cluster::new(3);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.run("CLIENT REPLY SKIP"), "");
@@ -231,7 +231,7 @@ fn replies_can_be_switched_off() {
 }
 
 #[test]
-fn quit_answers_and_closes() {
+fn quit_replies_and_closes() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.run("QUIT\r\nPING"), "+OK\r\n");
@@ -239,7 +239,7 @@ fn quit_answers_and_closes() {
 }
 
 #[test]
-fn a_dropped_session_is_off_the_list() {
+fn dropping_session_unregisters_client() {
     let cluster = Cluster::new(1);
     let client = cluster.client(0, ListenerKind::Gateway);
     let node = Arc::clone(&client.node);
@@ -249,7 +249,7 @@ fn a_dropped_session_is_off_the_list() {
 }
 
 #[test]
-fn what_passes_is_counted() {
+fn traffic_and_commands_are_counted() {
     let cluster = Cluster::new(3);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let here = fixture::key_of(0, 3, 0);
@@ -283,7 +283,7 @@ fn what_passes_is_counted() {
 }
 
 #[test]
-fn what_takes_long_and_fails_is_in_the_slow_log_and_no_secret_is() {
+fn slow_log_includes_failures_but_no_secrets() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.run("CONFIG SET slowlog-log-slower-than 0");

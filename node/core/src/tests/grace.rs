@@ -25,7 +25,7 @@ fn cluster(count: usize) -> Cluster {
 }
 
 #[test]
-fn one_client_misses_and_the_others_read_the_old_value() {
+fn one_client_misses_while_others_read_stale_value() {
     let cluster = cluster(2);
     let [mut one, mut other] = [0, 1].map(|node| cluster.client(node, ListenerKind::Gateway));
     play(
@@ -51,7 +51,7 @@ fn one_client_misses_and_the_others_read_the_old_value() {
 }
 
 #[test]
-fn for_all_that_does_not_read_values_the_key_is_gone() {
+fn stale_key_is_absent_except_for_value_reads() {
     let cluster = cluster(1);
     play(
         &mut cluster.client(0, ListenerKind::Gateway),
@@ -97,7 +97,7 @@ fn for_all_that_does_not_read_values_the_key_is_gone() {
 }
 
 #[test]
-fn transactions_and_scripts_read_as_others_do() {
+fn transactions_and_scripts_read_stale_values() {
     let cluster = cluster(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     play(&mut client, "SET p:k old PX 1000 => +OK\n ~ 1000\n GET p:k => $-1\n MULTI => +OK\n GET p:k => +QUEUED");
@@ -107,7 +107,7 @@ fn transactions_and_scripts_read_as_others_do() {
 }
 
 #[test]
-fn clients_that_keep_copies_ask_again_once_a_value_is_old() {
+fn tracking_clients_are_invalidated_when_value_goes_stale() {
     let cluster = cluster(1);
     let [mut reader, mut refresher, mut subscriber] = [(); 3].map(|()| cluster.client(0, ListenerKind::Gateway));
     refresher.run("CONFIG SET notify-keyspace-events Ex");
@@ -134,7 +134,7 @@ fn clients_that_keep_copies_ask_again_once_a_value_is_old() {
 }
 
 #[test]
-fn memcached_s_clients_are_told_whose_turn_it_is() {
+fn memcached_flags_report_stale_value_and_lease() {
     let cluster = cluster(1);
     let mut client = cluster.client(0, ListenerKind::Memcached);
     let mut play = |script: &[(&str, &str)]| {

@@ -17,7 +17,7 @@ fn pair(cluster: &Cluster) -> [Caller<'_>; 2] {
 }
 
 #[test]
-fn one_client_has_the_lease_of_a_missing_key() {
+fn only_one_client_gets_lease_for_missing_key() {
     let cluster = Cluster::new(2);
     for owner in [0, 1] {
         let key = key_of(owner, 2, 0);
@@ -36,7 +36,7 @@ fn one_client_has_the_lease_of_a_missing_key() {
 }
 
 #[test]
-fn what_was_read_before_a_deletion_is_not_written_after_it() {
+fn write_or_deletion_revokes_lease() {
     let cluster = Cluster::new(2);
     let [mut one, mut other] = pair(&cluster);
     for change in ["DEL k", "SET k newer", "FLUSHALL", "HSET k f v", "EXPIRE k 100"] {
@@ -50,7 +50,7 @@ fn what_was_read_before_a_deletion_is_not_written_after_it() {
 }
 
 #[test]
-fn a_lease_that_is_over_holds_until_another_client_has_the_next() {
+fn expired_lease_is_valid_until_next_is_granted() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let first = token_of(&client.request("LEASE GET k"));
@@ -66,7 +66,7 @@ fn a_lease_that_is_over_holds_until_another_client_has_the_next() {
 }
 
 #[test]
-fn who_waits_hears_of_the_new_value() {
+fn waiting_client_receives_new_value() {
     let cluster = Cluster::new(2);
     cluster.exchange_interests();
     for owner in [0, 1] {
@@ -93,7 +93,7 @@ fn who_waits_hears_of_the_new_value() {
 }
 
 #[test]
-fn wrong_requests_say_what_is_wrong() {
+fn invalid_lease_requests_return_specific_errors() {
     let cluster = Cluster::new(1);
     play(
         &mut cluster.client(0, ListenerKind::Gateway),

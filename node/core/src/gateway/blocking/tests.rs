@@ -36,7 +36,7 @@ fn has_no_waiters(cluster: &Cluster) -> bool {
 }
 
 #[test]
-fn a_client_waits_at_any_node_for_keys_of_any() {
+fn client_blocks_on_keys_of_any_node() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
     for at in 0..3 {
@@ -66,7 +66,7 @@ fn a_client_waits_at_any_node_for_keys_of_any() {
 }
 
 #[test]
-fn streams_of_other_nodes_are_waited_for_from_what_is_there_now() {
+fn remote_stream_read_waits_for_new_entries() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
     let key = key_of(1, 3, 0);
@@ -90,7 +90,7 @@ fn streams_of_other_nodes_are_waited_for_from_what_is_there_now() {
 }
 
 #[test]
-fn clients_wait_for_keys_of_a_pinned_database_as_on_one_server() {
+fn blocking_on_pinned_database_matches_single_server() {
     let cluster = Cluster::new(3);
     cluster.publish(&crate::gateway::tests::pinned::pinning());
     cluster.exchange_interests();
@@ -116,7 +116,7 @@ fn clients_wait_for_keys_of_a_pinned_database_as_on_one_server() {
 }
 
 #[test]
-fn who_came_first_has_the_first_turn_wherever_it_waits() {
+fn waiters_are_served_in_arrival_order_across_nodes() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
     let key = key_of(1, 3, 0);
@@ -137,7 +137,7 @@ fn who_came_first_has_the_first_turn_wherever_it_waits() {
 }
 
 #[test]
-fn who_comes_later_takes_nothing_of_those_on_their_way() {
+fn later_clients_cannot_take_reserved_elements() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
     let key = key_of(1, 3, 0);
@@ -169,7 +169,7 @@ fn who_comes_later_takes_nothing_of_those_on_their_way() {
 }
 
 #[test]
-fn what_the_first_cannot_take_is_the_next_one_s() {
+fn element_goes_to_next_waiter_after_error() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
     let key = key_of(1, 3, 0);
@@ -187,7 +187,7 @@ fn what_the_first_cannot_take_is_the_next_one_s() {
 }
 
 #[test]
-fn readers_of_a_stream_without_news_are_left_alone() {
+fn stream_readers_are_not_woken_without_new_entries() {
     let cluster = Cluster::new(2);
     cluster.exchange_interests();
     let key = key_of(1, 2, 0);
@@ -203,7 +203,7 @@ fn readers_of_a_stream_without_news_are_left_alone() {
 }
 
 #[test]
-fn nothing_is_taken_for_a_client_that_is_gone() {
+fn nothing_is_popped_for_disconnected_client() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
     let key = key_of(1, 3, 0);
@@ -227,7 +227,7 @@ fn nothing_is_taken_for_a_client_that_is_gone() {
 }
 
 #[test]
-fn one_that_is_told_and_does_not_come_keeps_nobody_waiting() {
+fn unresponsive_waiter_does_not_block_others() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
     let key = key_of(1, 3, 0);
@@ -247,7 +247,7 @@ fn one_that_is_told_and_does_not_come_keeps_nobody_waiting() {
 }
 
 #[test]
-fn keys_of_several_nodes_are_tried_in_their_order() {
+fn keys_on_several_nodes_are_tried_in_order() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
     let keys: Vec<String> = [2, 0, 1, 2].iter().zip(0..).map(|(node, salt)| key_of(*node, 3, salt)).collect();
@@ -297,7 +297,7 @@ fn keys_of_several_nodes_are_tried_in_their_order() {
 }
 
 #[test]
-fn waiting_elsewhere_ends_as_it_does_here() {
+fn remote_wait_ends_like_local_wait() {
     let cluster = Cluster::new(2);
     cluster.exchange_interests();
     let key = key_of(1, 2, 0);
@@ -321,7 +321,7 @@ fn waiting_elsewhere_ends_as_it_does_here() {
 }
 
 #[test]
-fn a_lost_message_is_made_good() {
+fn blocking_recovers_from_lost_messages() {
     let cluster = Cluster::new(2);
     cluster.exchange_interests();
     let key = key_of(1, 2, 0);
@@ -360,7 +360,7 @@ fn a_lost_message_is_made_good() {
 }
 
 #[test]
-fn a_client_waits_on_where_its_slot_goes() {
+fn blocked_client_follows_slot_move() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
     let key = key_of(1, 3, 0);
@@ -392,7 +392,7 @@ fn a_client_waits_on_where_its_slot_goes() {
 }
 
 #[test]
-fn a_client_waits_on_while_nobody_serves_its_key() {
+fn client_stays_blocked_while_slot_is_unserved() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
     let key = key_of(1, 3, 0);
@@ -424,7 +424,7 @@ fn a_client_waits_on_while_nobody_serves_its_key() {
 }
 
 #[test]
-fn a_client_whose_answer_is_lost_is_hung_up_on() {
+fn lost_reply_closes_client_connection() {
     let cluster = Cluster::new(2);
     cluster.exchange_interests();
     let key = key_of(1, 2, 0);
@@ -437,7 +437,7 @@ fn a_client_whose_answer_is_lost_is_hung_up_on() {
 }
 
 #[test]
-fn what_nodes_say_of_waiters_is_no_client_s_to_say() {
+fn block_peer_command_rejects_clients_and_malformed_requests() {
     let cluster = Cluster::new(2);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert!(client.request("dcache.block 1 2 3 BLPOP k 0").starts_with("-ERR unknown command"));
@@ -461,7 +461,7 @@ fn what_nodes_say_of_waiters_is_no_client_s_to_say() {
 }
 
 #[test]
-fn a_request_is_cut_into_pieces_of_the_same_kind() {
+fn fragments_keep_command_and_options() {
     for (line, indexes, fragment) in [
         ("BLPOP a b c 1.5", vec![2], "BLPOP b 1.5"),
         ("BZPOPMAX a b c 0", vec![1, 3], "BZPOPMAX a c 0"),
@@ -475,7 +475,7 @@ fn a_request_is_cut_into_pieces_of_the_same_kind() {
 }
 
 #[test]
-fn what_a_group_was_given_is_answered_though_another_stream_has_to_wait() {
+fn xreadgroup_returns_partial_result_when_slot_is_busy() {
     let cluster = Cluster::new(2);
     let (here, there) = (key_of(0, 2, 0), key_of(1, 2, 0));
     let mut client = cluster.client(0, ListenerKind::Gateway);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn nodes_that_have_not_heard_what_they_serve_are_asked_again() {
+fn nodes_with_stale_epoch_are_retried() {
     for request in [&["DBSIZE"][..], &["KEYS", "*"], &["SCAN", "0", "COUNT", "1000"], &["FLUSHALL"]] {
         let cluster = Cluster::new(3);
         let mut client = gateway(&cluster);
@@ -32,7 +32,7 @@ fn nodes_that_have_not_heard_what_they_serve_are_asked_again() {
 }
 
 #[test]
-fn an_answer_of_nodes_that_agreed_on_something_else_meanwhile_is_asked_for_again() {
+fn epoch_change_during_request_triggers_retry() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     let fanout = open(&mut client, &["DBSIZE"]);
@@ -46,7 +46,7 @@ fn an_answer_of_nodes_that_agreed_on_something_else_meanwhile_is_asked_for_again
 }
 
 #[test]
-fn what_a_node_has_yet_to_read_is_not_left_out_in_silence() {
+fn unserved_slots_are_reported_not_silently_skipped() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     let mut metadata = fixture::metadata(3);
@@ -63,7 +63,7 @@ fn what_a_node_has_yet_to_read_is_not_left_out_in_silence() {
 }
 
 #[test]
-fn memcached_s_clients_hear_that_all_is_flushed_when_it_is() {
+fn memcached_flush_succeeds_only_when_all_nodes_flush() {
     let cluster = Cluster::new(3);
     let mut client = cluster.client(0, ListenerKind::Memcached);
     cluster.nodes[0].publish(Arc::new(moved(2)), None);

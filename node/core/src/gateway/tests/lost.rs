@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn errors_of_the_owner_are_the_reply() {
+fn owner_errors_are_passed_to_client() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     let [here, there] = [0, 2].map(|n| key_of(n, 3, 0));
@@ -18,7 +18,7 @@ fn errors_of_the_owner_are_the_reply() {
 }
 
 #[test]
-fn a_node_that_is_down_is_named_at_once() {
+fn down_owner_fails_fast_and_is_named() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     let [mine, lost, served] = [0, 1, 2].map(|n| key_of(n, 3, 0));
@@ -37,7 +37,7 @@ fn a_node_that_is_down_is_named_at_once() {
 }
 
 #[test]
-fn what_needs_every_node_says_which_is_missing() {
+fn cluster_wide_commands_name_the_down_node() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     for n in 0..30 {
@@ -82,7 +82,7 @@ fn what_needs_every_node_says_which_is_missing() {
 }
 
 #[test]
-fn every_failure_to_answer_says_what_is_known() {
+fn forwarding_errors_state_whether_request_ran() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     let [mine, there, other] = [0, 1, 2].map(|n| key_of(n, 3, 0));
@@ -114,7 +114,7 @@ fn every_failure_to_answer_says_what_is_known() {
 }
 
 #[test]
-fn a_request_that_found_its_slot_moved_follows_it_once() {
+fn request_follows_moved_slot() {
     for to in [0, 2] {
         let cluster = Cluster::new(3);
         let mut client = gateway(&cluster);
@@ -140,7 +140,7 @@ fn a_request_that_found_its_slot_moved_follows_it_once() {
 }
 
 #[test]
-fn a_request_that_did_not_run_is_asked_again_for_as_long_as_a_failover_takes() {
+fn rejected_request_is_retried_until_window_ends() {
     let cluster = Cluster::new(3);
     let client = gateway(&cluster);
     let key = key_of(1, 3, 0);
@@ -177,7 +177,7 @@ fn promised_to_me(cluster: &Cluster) {
 }
 
 #[test]
-fn a_request_that_comes_back_to_a_node_that_does_not_serve_its_slot_yet_waits_for_that() {
+fn retry_waits_until_local_node_serves_slot() {
     let (mine, theirs) = (key_of(1, 3, 0), key_of(2, 3, 0));
     let lines = [
         (vec!["SET", &mine, "v"], "+OK\r\n"),
@@ -208,7 +208,7 @@ fn a_request_that_comes_back_to_a_node_that_does_not_serve_its_slot_yet_waits_fo
 }
 
 #[test]
-fn memcached_clients_wait_for_that_too() {
+fn memcached_retry_waits_until_local_node_serves_slot() {
     let (mine, theirs) = (key_of(1, 3, 0), key_of(2, 3, 0));
     let lines = [
         (format!("set {mine} 0 0 1\r\nv\r\n"), "STORED\r\n"),
@@ -264,7 +264,7 @@ fn replicated() -> dcache_cluster::metadata::Metadata {
 }
 
 #[test]
-fn what_another_node_may_take_over_is_waited_for_unless_a_write_may_have_run_and_must_not_twice() {
+fn failover_retries_only_idempotent_requests() {
     for replicas in [false, true] {
         let cluster = Cluster::new(3);
         let mut metadata = if replicas { replicated() } else { fixture::metadata(3) };
@@ -314,7 +314,7 @@ fn what_another_node_may_take_over_is_waited_for_unless_a_write_may_have_run_and
 }
 
 #[test]
-fn a_split_request_asks_again_only_for_what_moved() {
+fn split_request_retries_only_moved_keys() {
     for to in [0, 2] {
         let cluster = Cluster::new(3);
         let mut client = gateway(&cluster);
@@ -342,7 +342,7 @@ fn a_split_request_asks_again_only_for_what_moved() {
 }
 
 #[test]
-fn a_peer_s_request_runs_only_if_all_its_keys_are_here() {
+fn peer_request_runs_only_if_all_keys_are_local() {
     let cluster = Cluster::new(2);
     let node = &cluster.nodes[0];
     let [mine, other] = [0, 1].map(|n| key_of(n, 2, 0));
@@ -366,7 +366,7 @@ fn a_peer_s_request_runs_only_if_all_its_keys_are_here() {
 }
 
 #[test]
-fn a_malformed_frame_is_an_error_and_the_next_one_is_served() {
+fn malformed_frame_does_not_affect_next_request() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let serve = |request: &[u8]| {
@@ -389,7 +389,7 @@ fn a_malformed_frame_is_an_error_and_the_next_one_is_served() {
 }
 
 #[test]
-fn an_answer_in_another_form_is_an_error_not_a_panic() {
+fn malformed_peer_reply_returns_error() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     let [mine, there] = [0, 1].map(|n| key_of(n, 3, 0));
@@ -423,7 +423,7 @@ fn an_answer_in_another_form_is_an_error_not_a_panic() {
 }
 
 #[test]
-fn a_slot_nobody_has_yet_is_said_to_be_so() {
+fn unassigned_slot_returns_clusterdown() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     node.publish(Arc::new(dcache_cluster::metadata::Metadata::empty()), None);

@@ -21,7 +21,7 @@ pub(crate) fn pinning() -> dcache_cluster::metadata::Metadata {
 }
 
 #[test]
-fn a_pinned_database_is_as_one_server_behind_every_gateway() {
+fn pinned_database_acts_as_single_server() {
     let cluster = Cluster::new(3);
     cluster.publish(&pinning());
     let keys: Vec<String> = (0..3).map(|number| key_of(number, 3, 0)).collect();
@@ -62,7 +62,7 @@ fn a_pinned_database_is_as_one_server_behind_every_gateway() {
 }
 
 #[test]
-fn a_transaction_that_selects_a_pinned_database_reaches_it_wherever_it_is() {
+fn transaction_can_select_remote_pinned_database() {
     let cluster = Cluster::new(3);
     cluster.publish(&pinning());
     for database in ["3", "9"] {
@@ -86,7 +86,7 @@ fn a_transaction_that_selects_a_pinned_database_reaches_it_wherever_it_is() {
 }
 
 #[test]
-fn what_is_not_known_of_a_pinned_database_ends_the_connection() {
+fn unconfirmed_write_to_pinned_database_closes_connection() {
     let cluster = Cluster::new(3);
     cluster.publish(&pinning());
     let owner = holder(&cluster, "3");
@@ -116,7 +116,7 @@ fn holder(cluster: &Cluster, database: &str) -> usize {
 }
 
 #[test]
-fn what_a_database_held_before_it_was_pinned_or_while_it_was_goes() {
+fn pinning_or_unpinning_discards_existing_keys() {
     let cluster = Cluster::new(3);
     let held =
         || cluster.nodes.iter().map(|node| node.engine().count(3) + node.engine().count(3 | PINNED)).sum::<u64>();
@@ -150,7 +150,7 @@ fn what_a_database_held_before_it_was_pinned_or_while_it_was_goes() {
 }
 
 #[test]
-fn of_a_pinned_database_as_a_whole_its_owner_alone_is_asked() {
+fn pinned_database_wide_commands_reach_only_owner() {
     let cluster = Cluster::new(3);
     cluster.publish(&pinning());
     let owner = holder(&cluster, "3");

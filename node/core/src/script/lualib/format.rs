@@ -29,7 +29,7 @@ mod tests {
     use super::general;
 
     #[test]
-    fn numbers_are_written_as_c_does() {
+    fn number_formatting_matches_c() {
         let cases = [
             (0.0, "0"),
             (-0.0, "-0"),

@@ -27,7 +27,7 @@ fn library(name: &str, function: &str) -> String {
 }
 
 #[test]
-fn what_one_node_loads_all_call() {
+fn loaded_library_is_callable_on_all_nodes() {
     let cluster = Cluster::new(3);
     let (mut first, mut other) = (cluster.client(0, ListenerKind::Gateway), cluster.client(1, ListenerKind::Gateway));
     assert_eq!(load(&mut first, LIBRARY), "$3|lib|");
@@ -45,7 +45,7 @@ fn what_one_node_loads_all_call() {
 }
 
 #[test]
-fn what_a_cluster_client_says_to_every_node_counts_once() {
+fn library_change_sent_to_every_node_applies_once() {
     let cluster = Cluster::new(3);
     let mut clients: Vec<Caller<'_>> = (0..3).map(|node| cluster.client(node, ListenerKind::Cluster)).collect();
     let one = library("one", "f");
@@ -88,7 +88,7 @@ fn what_a_cluster_client_says_to_every_node_counts_once() {
 }
 
 #[test]
-fn a_node_that_acts_on_a_library_later_than_the_client_s_is_asked_again() {
+fn fcall_retries_node_that_lacks_new_library() {
     let cluster = Cluster::new(2);
     let behind = cluster.nodes[1].view().metadata.clone();
     let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -112,7 +112,7 @@ fn a_node_that_acts_on_a_library_later_than_the_client_s_is_asked_again() {
 }
 
 #[test]
-fn a_library_that_is_replaced_is_another_one_at_once() {
+fn replaced_library_takes_effect_immediately() {
     let cluster = Cluster::new(2);
     let (mut first, mut other) = (cluster.client(0, ListenerKind::Gateway), cluster.client(1, ListenerKind::Gateway));
     load(&mut first, &library("one", "f"));
@@ -127,7 +127,7 @@ fn a_library_that_is_replaced_is_another_one_at_once() {
 }
 
 #[test]
-fn functions_fail_as_those_of_redis() {
+fn function_errors_match_redis() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     load(&mut client, LIBRARY);
@@ -155,7 +155,7 @@ fn functions_fail_as_those_of_redis() {
 }
 
 #[test]
-fn code_that_is_no_library_is_refused_before_anything_is_agreed_on() {
+fn invalid_library_is_rejected_before_proposal() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let failed = "Error registering functions: ERR ";
@@ -193,7 +193,7 @@ fn code_that_is_no_library_is_refused_before_anything_is_agreed_on() {
 }
 
 #[test]
-fn what_is_told_of_libraries_and_dumped_is_all_of_them() {
+fn list_stats_and_dump_cover_all_libraries() {
     let cluster = Cluster::new(2);
     let (mut first, mut other) = (cluster.client(0, ListenerKind::Gateway), cluster.client(1, ListenerKind::Gateway));
     load(&mut first, &library("b", "g"));
@@ -268,7 +268,7 @@ fn run_all(client: &Caller<'_>) {
 }
 
 #[test]
-fn a_function_that_runs_long_is_told_of_and_killed_as_one() {
+fn long_function_is_reported_and_killed_as_function() {
     let cluster = Cluster::new(1);
     let node = Arc::clone(&cluster.nodes[0]);
     let (mut one, mut two) = (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
@@ -293,7 +293,7 @@ fn a_function_that_runs_long_is_told_of_and_killed_as_one() {
 }
 
 #[test]
-fn a_function_that_is_killed_says_so() {
+fn killed_function_reports_function_kill() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     load(&mut client, "#!lua name=a\nredis.register_function('endless', function() while true do end end)");
@@ -305,7 +305,7 @@ fn a_function_that_is_killed_says_so() {
 }
 
 #[test]
-fn what_was_agreed_on_and_is_not_heard_of_is_answered_in_the_end() {
+fn committed_but_unapplied_change_replies_after_timeout() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let job = job_of(&mut client, &["FUNCTION", "LOAD", LIBRARY]);

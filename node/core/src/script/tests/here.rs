@@ -51,7 +51,7 @@ fn make_known(cluster: &Cluster, script: &str, key: &str) {
 }
 
 #[test]
-fn a_worker_runs_what_was_short_and_has_no_loops() {
+fn worker_runs_only_short_loop_free_scripts() {
     let cluster = Cluster::new(1);
     let script = "return redis.call('incr', KEYS[1])";
     let job = job_of(&cluster, &["EVAL", script, "1", "k"]);
@@ -71,7 +71,7 @@ fn a_worker_runs_what_was_short_and_has_no_loops() {
 }
 
 #[test]
-fn a_worker_does_not_go_before_others_and_is_not_met_halfway() {
+fn worker_declines_script_on_busy_slot() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let script = "return redis.call('incr', KEYS[1])";
@@ -92,7 +92,7 @@ fn a_worker_does_not_go_before_others_and_is_not_met_halfway() {
 }
 
 #[test]
-fn what_takes_long_after_all_goes_to_a_thread_if_it_has_done_nothing() {
+fn slow_script_moves_to_thread_before_first_write() {
     let cluster = Cluster::new(1);
     // Enough straight-line statements for the instruction hook to fire.
     let long = "a = a + 1 ".repeat(30_000);
@@ -110,7 +110,7 @@ fn what_takes_long_after_all_goes_to_a_thread_if_it_has_done_nothing() {
 }
 
 #[test]
-fn a_worker_waits_for_no_key_that_was_not_declared() {
+fn worker_never_waits_for_undeclared_key() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let script = "redis.call('incr', KEYS[1]) if ARGV[1] then return redis.call('incr', ARGV[1]) end return 1";
@@ -128,7 +128,7 @@ fn a_worker_waits_for_no_key_that_was_not_declared() {
 }
 
 #[test]
-fn no_time_passes_for_what_a_script_calls() {
+fn clock_is_frozen_during_script() {
     let cluster = Cluster::new(1);
     let script = "redis.call('set', KEYS[1], 'v', 'px', 1000) redis.log(redis.LOG_WARNING, 'slow') return redis.call('get', KEYS[1])";
     let job = job_of(&cluster, &["EVAL", script, "1", "k"]);
@@ -141,7 +141,7 @@ thread_local! {
 }
 
 #[test]
-fn nothing_that_a_script_uses_expires_while_it_runs() {
+fn keys_do_not_expire_during_script() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.run("RPUSH l first");

@@ -49,7 +49,7 @@ fn job_with(slots: &[u16]) -> Arc<Job> {
 }
 
 #[test]
-fn a_script_without_keys_follows_its_pinned_database() {
+fn keyless_script_follows_pinned_database() {
     let cluster = Cluster::new(3);
     let before = pinning();
     cluster.publish(&before);
@@ -108,7 +108,7 @@ fn a_script_without_keys_follows_its_pinned_database() {
 }
 
 #[test]
-fn a_flush_waits_for_scripts_wherever_it_comes_from() {
+fn flush_from_any_source_waits_for_scripts() {
     let cluster = Cluster::new(1);
     let node = Arc::clone(&cluster.nodes[0]);
     let (mut one, mut two) = (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
@@ -134,7 +134,7 @@ fn a_flush_waits_for_scripts_wherever_it_comes_from() {
 }
 
 #[test]
-fn who_goes_on_to_a_further_slot_is_before_those_that_wait_for_it() {
+fn running_job_acquires_slot_ahead_of_waiting_jobs() {
     let queue = ScriptQueue::new(1, 4);
     let (one, two, three) = (job_with(&[7]), job_with(&[9, UNDECLARED]), job_with(&[7, 9]));
     for job in [&one, &two] {
@@ -162,7 +162,7 @@ fn who_goes_on_to_a_further_slot_is_before_those_that_wait_for_it() {
 }
 
 #[test]
-fn a_piece_that_is_asked_again_here_waits_for_scripts() {
+fn locally_retried_fragment_waits_for_scripts() {
     let cluster = Cluster::new(3);
     let node = Arc::clone(&cluster.nodes[0]);
     let (here, there) = (key_of(0, 3, 0), key_of(1, 3, 0));
@@ -186,7 +186,7 @@ fn a_piece_that_is_asked_again_here_waits_for_scripts() {
 }
 
 #[test]
-fn clients_are_woken_whatever_their_script_s_thread_does_next() {
+fn maintenance_wakes_clients_of_finished_scripts() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let woken = Arc::new(AtomicUsize::new(0));
@@ -214,7 +214,7 @@ fn publish_next(_: u8, _: &[u8]) {
 }
 
 #[test]
-fn a_slot_that_goes_while_a_script_runs_is_not_the_script_s_mistake() {
+fn slot_move_during_script_retries_or_returns_tryagain() {
     for (script, reply) in [
         ("redis.log(3, 'goes') return redis.call('append', KEYS[1], 'v')", ":1\r\n"),
         (
@@ -245,7 +245,7 @@ thread_local! {
 }
 
 #[test]
-fn a_script_that_begins_anew_keeps_its_place() {
+fn restarted_script_keeps_queue_position() {
     let cluster = Cluster::new(1);
     let node = Arc::clone(&cluster.nodes[0]);
     let other = Ticket::new(&node.scripts, vec![slot_of(b"other").number()], node.now(), Arc::new(|| {}));
@@ -267,7 +267,7 @@ fn a_script_that_begins_anew_keeps_its_place() {
 }
 
 #[test]
-fn a_script_that_did_not_run_says_so_before_others_have_its_slot() {
+fn refused_script_settles_before_releasing_slot() {
     let cluster = Cluster::new(2);
     let node = Arc::clone(&cluster.nodes[0]);
     let key = key_of(0, 2, 0);

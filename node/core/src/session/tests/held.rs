@@ -49,7 +49,7 @@ fn words(replies: &str) -> Vec<&str> {
 }
 
 #[test]
-fn a_request_that_fails_after_it_changed_something_has_one_reply() {
+fn failed_request_with_side_effect_gets_one_reply() {
     let (node, _) = primary();
     let key = key_of(0, 2, 0);
     let other = format!("{{{key}}}2");
@@ -61,7 +61,7 @@ fn a_request_that_fails_after_it_changed_something_has_one_reply() {
 }
 
 #[test]
-fn an_error_that_tells_what_is_not_confirmed_waits_as_any_reply_does() {
+fn error_revealing_unconfirmed_write_is_held() {
     let (node, _) = primary();
     let key = key_of(0, 2, 1);
     let lines = [&format!("SET {key} v"), "PING", &format!("LPUSH {key} item"), "ECHO x"];
@@ -69,7 +69,7 @@ fn an_error_that_tells_what_is_not_confirmed_waits_as_any_reply_does() {
 }
 
 #[test]
-fn each_reply_waits_for_what_it_says_however_many_nodes_are_asked() {
+fn cross_node_reply_waits_only_for_own_commits() {
     // Only the first node's partitions have replicas.
     let mut metadata = fixture::metadata(2);
     let mine = metadata.table.iter_mut().filter(|partition| partition.holder() == Some(id(0)));
@@ -104,7 +104,7 @@ fn each_reply_waits_for_what_it_says_however_many_nodes_are_asked() {
 }
 
 #[test]
-fn a_transaction_waits_for_all_that_its_requests_say() {
+fn transaction_waits_for_commits_of_all_commands() {
     let mut metadata = fixture::metadata(2);
     let mine = metadata.table.iter_mut().filter(|partition| partition.holder() == Some(id(0)));
     mine.for_each(|partition| *partition = fixture::copied(0, 1));
@@ -123,7 +123,7 @@ fn a_transaction_waits_for_all_that_its_requests_say() {
 }
 
 #[test]
-fn wait_is_about_transactions_too() {
+fn wait_covers_writes_in_transactions() {
     let (node, _) = primary();
     let key = key_of(0, 2, 0);
     let mut session =

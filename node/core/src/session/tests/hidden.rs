@@ -26,7 +26,7 @@ fn read(node: &Node, meanwhile: impl FnOnce()) -> Result<bool, WireError> {
 }
 
 #[test]
-fn a_lease_that_comes_back_within_a_batch_shows_tagged_values() {
+fn lease_renewed_within_batch_shows_tagged_values() {
     let (node, _) = primary();
     pass(Duration::from_secs(3600));
     node.check_lease(node.now());
@@ -36,7 +36,7 @@ fn a_lease_that_comes_back_within_a_batch_shows_tagged_values() {
 }
 
 #[test]
-fn a_read_during_which_another_worker_hides_tagged_values_is_run_again() {
+fn read_is_retried_if_values_become_hidden() {
     let (node, _) = primary();
     let hide = || {
         pass(Duration::from_secs(3600));
@@ -46,7 +46,7 @@ fn a_read_during_which_another_worker_hides_tagged_values_is_run_again() {
 }
 
 #[test]
-fn a_worker_that_is_late_does_not_show_what_another_has_hidden() {
+fn stale_lease_check_does_not_unhide_values() {
     let (node, _) = primary();
     let before = node.now();
     pass(Duration::from_secs(3600));

@@ -22,7 +22,7 @@ fn in_progress(client: &mut Caller<'_>, lines: &[String]) -> (Vec<Fanout>, Strin
 }
 
 #[test]
-fn who_could_tell_the_order_is_not_given_another_one() {
+fn requests_overlap_only_if_reordering_is_unobservable() {
     let cluster = Cluster::new(3);
     let (here, one, two) = (key_of(0, 3, 0), key_of(1, 3, 0), key_of(2, 3, 0));
     let one_more = key_of(1, 3, 1);
@@ -62,7 +62,7 @@ fn who_could_tell_the_order_is_not_given_another_one() {
 }
 
 #[test]
-fn what_is_asked_again_is_not_overtaken() {
+fn retried_request_is_not_overtaken() {
     let cluster = Cluster::new(2);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let key = key_of(1, 2, 0);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_row_of_requests_is_answered_and_counted_as_each_of_them_alone() {
+fn pipelined_requests_match_individual_replies_and_counts() {
     let rows: &[&[&str]] = &[
         &["SET", "k", "1"],
         &["SET", "l", "2"],
@@ -51,7 +51,7 @@ fn a_row_of_requests_is_answered_and_counted_as_each_of_them_alone() {
 }
 
 #[test]
-fn each_request_of_a_row_is_held_against_the_rights_of_its_user() {
+fn every_pipelined_request_is_checked_against_acl() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.request("ACL SETUSER ana on nopass +get +set ~app:* %R~ro:* %W~wo:* (+incr ~n:*)\r\nAUTH ana x");

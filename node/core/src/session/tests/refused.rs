@@ -23,7 +23,7 @@ fn replies(node: &Node, session: &mut Session, lines: &str) -> String {
 }
 
 #[test]
-fn exec_ends_its_transaction_whatever_it_is_answered() {
+fn rejected_exec_still_ends_transaction() {
     for listener_kind in [ListenerKind::Cluster, ListenerKind::Gateway] {
         let (node, _) = primary();
         let key = key_of(0, 2, 0);
@@ -39,7 +39,7 @@ fn exec_ends_its_transaction_whatever_it_is_answered() {
 }
 
 #[test]
-fn replies_that_nobody_wants_are_not_sent_for_refusals_either() {
+fn client_reply_skip_suppresses_rejections() {
     let (node, _) = primary();
     let key = key_of(0, 2, 0);
     let mut session =
@@ -49,7 +49,7 @@ fn replies_that_nobody_wants_are_not_sent_for_refusals_either() {
 }
 
 #[test]
-fn a_request_that_subscribers_may_not_send_has_the_transaction_fail() {
+fn exec_is_rejected_in_subscriber_mode() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.run("MULTI");
@@ -61,7 +61,7 @@ fn a_request_that_subscribers_may_not_send_has_the_transaction_fail() {
 }
 
 #[test]
-fn a_transaction_that_has_only_read_begins_anew_when_it_cannot_write() {
+fn transaction_restarts_if_first_write_cannot_run() {
     let mut metadata = fixture::metadata(2);
     metadata.table.iter_mut().for_each(|partition| *partition = fixture::copied(0, 1));
     let node = fixture::node(0, &metadata);

@@ -29,7 +29,7 @@ fn slow(node: &Node, which: SlowLogReason) -> Vec<SlowRequest> {
 }
 
 #[test]
-fn a_reply_that_waits_for_copies_is_timed_when_it_may_go() {
+fn held_reply_is_timed_when_released() {
     let (node, _) = primary();
     let key = key_of(0, 2, 0);
     let mut session =
@@ -55,7 +55,7 @@ fn a_reply_that_waits_for_copies_is_timed_when_it_may_go() {
 }
 
 #[test]
-fn a_request_that_cannot_run_has_waited_since_it_was_there() {
+fn paused_request_latency_includes_queue_time() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let (mut client, mut other) = (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
@@ -71,7 +71,7 @@ fn a_request_that_cannot_run_has_waited_since_it_was_there() {
 }
 
 #[test]
-fn what_ran_long_at_another_node_is_told_from_what_only_waited() {
+fn slow_log_separates_remote_execution_from_waiting() {
     let cluster = Cluster::new(2);
     let node = &cluster.nodes[0];
     let key = key_of(1, 2, 0);
