@@ -67,6 +67,6 @@ fn main() {
     match kind.as_str() {
         "get" => run(&node, &mut session, count, &batches(|key| request(&["GET", &format!("key:{key:012}")]))),
         "set" => run(&node, &mut session, count, &sets),
-        other => panic!("{other} is no kind of request: get, set"),
+        other => panic!("unknown request kind {other}: expected get or set"),
     }
 }

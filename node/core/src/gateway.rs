@@ -599,7 +599,7 @@ impl Fanout {
 /// Parses a request that this node encoded itself, and returns its arguments.
 fn own_request<'a>(parser: &'a mut Parser, request: &'a [u8]) -> Args<'a> {
     let progress = parser.parse(request);
-    assert!(matches!(progress, Ok(Progress::Request { .. })), "a request this node encoded is whole and valid");
+    assert!(matches!(progress, Ok(Progress::Request { .. })), "a request encoded by this node is complete and valid");
     parser.args(request)
 }
 

@@ -465,7 +465,7 @@ pub(super) fn handle_block(
     out: &mut Vec<u8>,
     commit_waits: &mut Vec<CommitWait>,
 ) -> Result<(), WireError> {
-    let malformed = || WireError::Other("ERR malformed request of a node".into());
+    let malformed = || WireError::Other("ERR malformed peer request".into());
     let text = |index: usize| std::str::from_utf8(args.get(index).unwrap_or_default()).unwrap_or_default();
     let requester = Requester {
         node: text(1).parse().map_err(|_| malformed())?,

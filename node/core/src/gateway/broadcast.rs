@@ -111,7 +111,9 @@ impl BroadcastReply {
             ReplyPolicy::Needed
                 if replies.iter().any(|reply| reply.as_ref().map_or(true, |reply| reply.starts_with(b"-"))) =>
             {
-                return Err(WireError::TryAgain { reason: "not all nodes of the cluster were told in time".into() });
+                return Err(WireError::TryAgain {
+                    reason: "not all nodes in the cluster could be notified in time".into(),
+                });
             }
             ReplyPolicy::Ignored | ReplyPolicy::Awaited | ReplyPolicy::Needed => out.extend_from_slice(&self.reply),
         }

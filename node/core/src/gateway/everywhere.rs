@@ -89,10 +89,11 @@ fn plan(
     let lacking = owners.iter().find(|owner| !view.is_reachable(owner) || is_of_slots && owner.is_waited_for);
     let unreached = match (gather, lacking) {
         (Gather::Sum | Gather::Concat, Some(owner)) => {
-            return Err(WireError::ClusterDown { reason: format!("{}: its keys cannot be told", why(owner)) });
+            return Err(WireError::ClusterDown { reason: format!("{}: its keys are unavailable", why(owner)) });
         }
         (Gather::Any, _) => None,
-        (_, lacking) => lacking.map(|owner| format!("{}: done on all other nodes, but not for its keys", why(owner))),
+        (_, lacking) => lacking
+            .map(|owner| format!("{}: its keys were skipped, but the command ran on all other nodes", why(owner))),
     };
     let (completed, mut here, mut commit_waits) = match &first {
         Some(first) => (Some(first.from), vec![first.reply.clone()], first.commit_waits.clone()),

@@ -152,7 +152,7 @@ impl InvalidationRounds {
 }
 
 fn lost() -> String {
-    "CLUSTERDOWN this node lost touch with the cluster meanwhile; say it again at another node".into()
+    "CLUSTERDOWN this node lost contact with the cluster during the invalidation; retry on another node".into()
 }
 
 impl CompletedFanout<'_> {
@@ -222,8 +222,10 @@ impl CompletedFanout<'_> {
         }
         if now >= rounds.until {
             let names = missing.join(", ");
-            let by = if names.is_empty() { "all nodes: some just came or went".to_owned() } else { names };
-            return Err(WireError::Other(format!("TIMEOUT the invalidation is not confirmed by {by}; say it again")));
+            let by = if names.is_empty() { "all nodes, because cluster membership changed".to_owned() } else { names };
+            return Err(WireError::Other(format!(
+                "TIMEOUT the invalidation was not confirmed by {by}; retry the command"
+            )));
         }
         let delay = rounds.again_after;
         rounds.again_after = (delay * 2).min(AGAIN_AFTER_MAX);

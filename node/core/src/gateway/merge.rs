@@ -149,7 +149,5 @@ fn is_null(reply: &[u8]) -> bool {
 
 /// Returns the error for a malformed peer reply, which only a different build of dcache could send.
 pub(super) fn malformed() -> WireError {
-    WireError::Other(
-        "ERR another node answered in a form this one does not understand; are both of one version?".into(),
-    )
+    WireError::Other("ERR malformed reply from another node; check that both nodes run the same version".into())
 }

@@ -242,13 +242,13 @@ impl CompletedFanout<'_> {
             Some(node) => node.name.clone(),
             None => id.map_or_else(String::new, |id| id.to_string()),
         };
-        let others = if self.is_shared() { "; other nodes may have run their share" } else { "" };
+        let others = if self.is_shared() { "; the command may have run on other nodes" } else { "" };
         match error {
             ForwardError::NotOwner => WireError::TryAgain {
                 reason: format!("Hash slot is changing hands: node {name} did not run the request{others}"),
             },
             ForwardError::Overloaded => WireError::TryAgain {
-                reason: format!("too many requests wait for node {name}: it did not run this one{others}"),
+                reason: format!("too many requests are queued for node {name}: it did not run this one{others}"),
             },
             ForwardError::Unreachable => WireError::ClusterDown {
                 reason: format!(
@@ -256,16 +256,18 @@ impl CompletedFanout<'_> {
                 ),
             },
             ForwardError::LinkLost if self.origin.command.may_write() => WireError::NotConfirmed {
-                reason: format!("the link to node {name} broke before its answer came{others}"),
+                reason: format!("the connection to node {name} was lost before it replied{others}"),
             },
             ForwardError::TimedOut if self.origin.command.may_write() => {
-                WireError::NotConfirmed { reason: format!("node {name} did not answer in time{others}") }
+                WireError::NotConfirmed { reason: format!("node {name} did not reply in time{others}") }
             }
             ForwardError::LinkLost => WireError::ClusterDown {
-                reason: format!("Hash slot not served: the link to node {name} broke, outcome unknown{others}"),
+                reason: format!(
+                    "Hash slot not served: the connection to node {name} was lost, outcome unknown{others}"
+                ),
             },
             ForwardError::TimedOut => WireError::ClusterDown {
-                reason: format!("Hash slot not served: node {name} did not answer in time, outcome unknown{others}"),
+                reason: format!("Hash slot not served: node {name} did not reply in time, outcome unknown{others}"),
             },
         }
     }

@@ -171,8 +171,8 @@ impl CompletedFanout<'_> {
 
 fn unreached(owners: &[&ViewNode], owner: &ViewNode) -> WireError {
     let advice = match next_cursor(owners, owner.tag) {
-        0 => "all other nodes are scanned".to_string(),
-        next => format!("go on at cursor {next} to leave them out"),
+        0 => "all other nodes have been scanned".to_string(),
+        next => format!("resume scanning at cursor {next} to skip them"),
     };
     WireError::ClusterDown { reason: format!("node {} is down: its keys cannot be scanned; {advice}", owner.name) }
 }

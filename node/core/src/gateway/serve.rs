@@ -159,7 +159,7 @@ pub(crate) fn serve(
         unusable => {
             *parser = Parser::new(Limits::default());
             Err(WireError::Other(match unusable {
-                Ok(_) => "ERR Protocol error: a forwarded frame holds exactly one request".into(),
+                Ok(_) => "ERR Protocol error: a forwarded frame must contain exactly one request".into(),
                 Err(error) => format!("ERR {error}"),
             }))
         }
@@ -229,7 +229,7 @@ pub(crate) fn run_served(
 ) -> Result<(), WireError> {
     use command::Gateway::{Broadcast, Local, Proposed, WaitForReplicas};
     if matches!(command.gateway, Local | WaitForReplicas | Broadcast | Proposed) {
-        let text = format!("ERR '{}' is answered by the node it is sent to and is never forwarded", command.name);
+        let text = format!("ERR '{}' runs on the node that receives it and cannot be forwarded", command.name);
         return Err(WireError::Other(text));
     }
     let database = state.database;

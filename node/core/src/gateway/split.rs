@@ -84,7 +84,7 @@ impl Split {
                         }
                         Err(error) if is_first && !self.origin.is_shared => return Err(error),
                         Err(error) => {
-                            let reason = format!("{}; other nodes may have run their share", brief(&error));
+                            let reason = format!("{}; the command may have run on other nodes", brief(&error));
                             return Err(WireError::TryAgain { reason });
                         }
                     }

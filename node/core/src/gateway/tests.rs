@@ -22,7 +22,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 fn value_of(reply: &str) -> Value {
-    let (value, length) = parse_value(reply.as_bytes(), &Limits::default()).expect("a reply").expect("a whole reply");
+    let (value, length) =
+        parse_value(reply.as_bytes(), &Limits::default()).expect("a reply").expect("a complete reply");
     assert_eq!(length, reply.len());
     value
 }
@@ -107,7 +108,7 @@ fn split_replies_preserve_key_order() {
     let mut request = vec!["MSET"];
     request.extend(pairs.iter().flat_map(|(key, value)| [key.as_str(), value.as_str()]));
     assert_eq!(client.call(&request), "+OK\r\n");
-    assert_eq!(cluster.carried.get(), 2, "one part a node, however many keys");
+    assert_eq!(cluster.carried.get(), 2, "one sub-request per remote node");
 
     let mut wanted: Vec<&str> = keys.iter().rev().map(String::as_str).collect();
     wanted.insert(5, "nosuch");
@@ -136,11 +137,7 @@ fn split_counts_are_summed() {
     }
     let with = |name: &'static str| std::iter::once(name).chain(keys.iter().map(String::as_str)).collect::<Vec<&str>>();
     assert_eq!(client.call(&with("EXISTS")), ":6\r\n");
-    assert_eq!(
-        client.call(&["EXISTS", &keys[0], &keys[0], &keys[1]]),
-        ":3\r\n",
-        "a key counts as often as it is named"
-    );
+    assert_eq!(client.call(&["EXISTS", &keys[0], &keys[0], &keys[1]]), ":3\r\n", "a repeated key is counted each time");
     assert_eq!(client.call(&with("TOUCH")), ":6\r\n");
     assert_eq!(client.call(&["UNLINK", &keys[0], &keys[1]]), ":2\r\n");
     assert_eq!(client.call(&with("DEL")), ":4\r\n");
@@ -261,8 +258,8 @@ fn scan_fills_one_page_from_several_nodes() {
     let owners = client.node.view().owners_by_tag().iter().map(|node| node.id).collect::<Vec<_>>();
     if owners[0] != id(2) {
         let (next, found) = page_of(&client.call(&["SCAN", "0"]));
-        let before = owners.iter().position(|owner| *owner == id(2)).expect("it has slots");
-        assert_eq!(found.len(), before, "what could be had");
+        let before = owners.iter().position(|owner| *owner == id(2)).expect("the node owns slots");
+        assert_eq!(found.len(), before, "the page has the keys of the preceding nodes");
         assert!(client.call(&["SCAN", &next.to_string()]).starts_with("-CLUSTERDOWN "));
     }
 }
@@ -301,7 +298,7 @@ fn single_destination_commands_work_across_nodes() {
             assert_eq!(client.request(&format!("TTL {target}")), ":-1|");
         }
         assert_eq!(client.request(&format!("SDIFFSTORE {c} {a} {a} {b}")), ":0|");
-        assert_eq!(client.request(&format!("EXISTS {c}")), ":0|", "it is empty, so it is gone");
+        assert_eq!(client.request(&format!("EXISTS {c}")), ":0|", "an empty result deletes the destination");
         assert_eq!(client.request(&format!("SINTERCARD 2 {a} {b}")), ":2|");
         client.run(&format!("SET {c} text"));
         assert!(client.request(&format!("SUNIONSTORE {d} {a} {c}")).starts_with("-WRONGTYPE "));

@@ -36,7 +36,7 @@ impl WatchedKeys {
         };
         let numbers: Option<Vec<u64>> = replies.iter().map(number).collect();
         let Some(numbers) = numbers else {
-            return Err(WireError::TryAgain { reason: "not all watched keys could be looked at".into() });
+            return Err(WireError::TryAgain { reason: "not all watched keys could be read".into() });
         };
         let found = self.keys.into_iter().zip(numbers).map(|(key, number)| (database, key, number));
         self.into.lock().extend(found);

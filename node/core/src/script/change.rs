@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-const NOT_TEXT: &str = "the code of a library has to be UTF-8";
+const NOT_TEXT: &str = "library code must be valid UTF-8";
 
 /// Maximum number of proposals in progress.
 const PROPOSALS_MAX: usize = 64;
@@ -77,7 +77,7 @@ impl Scripts {
         let proposal = Proposal { change, job: Arc::clone(job), reply, version, at: now, epoch: Epoch(0) };
         let open = self.proposals.open.fetch_add(1, Relaxed);
         if open >= PROPOSALS_MAX {
-            let reason = "too many changes are being agreed on".into();
+            let reason = "too many metadata changes are in progress".into();
             return self.refused(proposal, &WireError::TryAgain { reason });
         }
         self.proposals.proposals.lock().push(proposal);

@@ -52,7 +52,7 @@ fn line<'r>(rest: &mut &'r [u8]) -> Option<(u8, &'r [u8])> {
 }
 
 fn malformed() -> mlua::Error {
-    reply_error("ERR a command's reply is not whole")
+    reply_error("ERR incomplete reply from a command")
 }
 
 fn value_of(lua: &Lua, rest: &mut &[u8], version: Version) -> Result<Value> {

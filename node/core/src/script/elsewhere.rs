@@ -145,7 +145,9 @@ impl ScriptHost {
                 }
                 FanoutOutcome::Again(again) => fanout = again,
                 FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => {
-                    return Err(WireError::NotConfirmed { reason: "the link to its node broke".into() });
+                    return Err(WireError::NotConfirmed {
+                        reason: "the connection to the key's owner was lost".into(),
+                    });
                 }
             }
         }
@@ -180,7 +182,9 @@ impl ScriptHost {
                         break reply;
                     }
                     if job.end() != AbortReason::Not {
-                        return Err(WireError::Other("ERR the script was to end while another node was asked".into()));
+                        return Err(WireError::Other(
+                            "ERR the script was aborted while waiting for another node".into(),
+                        ));
                     }
                     host.pause(super::machine::SLOT_POLL_INTERVAL);
                 });

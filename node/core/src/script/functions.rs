@@ -201,7 +201,7 @@ fn register(host: &ScriptHost, args: &MultiValue) -> Result<()> {
         return Err(reply_error("ERR Function already exists in the library"));
     }
     if loading.registered.len() >= FUNCTIONS_MAX {
-        return Err(reply_error(&format!("ERR a library has at most {FUNCTIONS_MAX} functions")));
+        return Err(reply_error(&format!("ERR a library can have at most {FUNCTIONS_MAX} functions")));
     }
     loading.registered.insert(name, (function, callback));
     Ok(())

@@ -177,7 +177,7 @@ impl ScriptHost {
         let mut parser = self.parser.borrow_mut();
         if !matches!(parser.parse(request), Ok(Progress::Request { .. })) {
             *parser = Parser::new(Limits::default());
-            return Ok(Some("ERR the request has more than fits one".into()));
+            return Ok(Some("ERR the request exceeds the protocol limits".into()));
         }
         let args = parser.args(request);
         let Some(command) = command::find(args) else { return Ok(Some(misfit(args).into())) };
@@ -407,7 +407,7 @@ impl ScriptHost {
         *self.abort.borrow_mut() = Some(abort);
         self.is_ending.set(true);
         tighten(lua);
-        reply_error("ERR the script is to run again")
+        reply_error("ERR the script must be restarted")
     }
 
     fn gc_pause(&self) -> i32 {
@@ -445,7 +445,7 @@ impl ScriptHost {
         let why = match self.running.borrow().as_ref() {
             Some(running) if running.job.end() != AbortReason::Not => stopped(&running.job),
             _ if is_late => "ERR FUNCTION LOAD timeout",
-            _ if self.is_ending.get() => "ERR the script is to run again",
+            _ if self.is_ending.get() => "ERR the script must be restarted",
             _ => return Ok(VmState::Continue),
         };
         if !self.is_ending.replace(true) {
@@ -460,7 +460,7 @@ fn stopped(job: &Job) -> &'static str {
         AbortReason::Killed if job.function().is_some() => "ERR Script killed by user with FUNCTION KILL.",
         AbortReason::Killed => "ERR Script killed by user with SCRIPT KILL.",
         AbortReason::TimeLimit => "ERR Script stopped: it ran longer than script-time-max",
-        AbortReason::Not => "ERR the script is to run again",
+        AbortReason::Not => "ERR the script must be restarted",
     }
 }
 
@@ -479,9 +479,9 @@ fn misfit(args: Args<'_>) -> &'static str {
 }
 
 pub(super) const NOT_DECLARED: &str =
-    "ERR the script uses a key that it did not declare and that others use at this moment: name it in KEYS";
+    "ERR the script accessed an undeclared key that is currently unavailable to it; pass the key in KEYS";
 
-const A_PART_RAN: &str = "TRYAGAIN Hash slot is changing hands: a part of the script ran";
+const A_PART_RAN: &str = "TRYAGAIN Hash slot is changing hands: part of the script ran";
 
 const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 
@@ -612,7 +612,7 @@ impl Machine {
     /// the client.
     pub(super) fn compile(&mut self, sum: &Sum, text: &[u8]) -> std::result::Result<ScriptRules, String> {
         let flushes = self.host.node.scripts.flushes.load(Relaxed);
-        let state = self.state().map_err(|error| format!("ERR Error creating the script's state: {error}"))?;
+        let state = self.state().map_err(|error| format!("ERR Error creating the Lua state: {error}"))?;
         if state.flushes != flushes || state.compiled.len() >= COMPILED_MAX {
             state.compiled.clear();
             state.flushes = flushes;

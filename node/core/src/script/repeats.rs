@@ -83,20 +83,23 @@ mod tests {
     fn change_is_accepted_once_per_node() {
         let (first, second) = (Repeats::default(), Repeats::default());
         let (one, other) = (library("1"), library("2"));
-        assert!(!first.bring("l", "1", None), "it is new");
-        assert!(second.bring("l", "1", Some(&one)), "the same again, elsewhere");
-        assert!(!first.bring("l", "1", Some(&one)) && !second.bring("l", "1", Some(&one)), "a second time");
-        assert!(!Repeats::default().bring("l", "1", Some(&other)), "another one");
+        assert!(!first.bring("l", "1", None), "a new library");
+        assert!(second.bring("l", "1", Some(&one)), "the same library on another node");
+        assert!(
+            !first.bring("l", "1", Some(&one)) && !second.bring("l", "1", Some(&one)),
+            "a second load on the same node"
+        );
+        assert!(!Repeats::default().bring("l", "1", Some(&other)), "different code");
         first.delete([String::from("l")].iter());
         let (before, after) = (Libraries::from([("l".into(), Arc::new(one))]), Libraries::new());
         let at = Duration::from_secs(100);
         for node in [&first, &second] {
             node.follow(&before, &after, at);
         }
-        assert!(!first.has_gone("l", at), "it was deleted there");
+        assert!(!first.has_gone("l", at), "deleted through this node");
         assert!(second.has_gone("l", at) && !second.has_gone("l", at));
         second.bring("m", "1", None);
         second.follow(&Libraries::from([("m".into(), Arc::new(library("1")))]), &after, at);
-        assert!(!second.has_gone("m", at + GONE_FOR), "long ago");
+        assert!(!second.has_gone("m", at + GONE_FOR), "the record has expired");
     }
 }

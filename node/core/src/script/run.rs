@@ -224,9 +224,7 @@ impl Machine {
     ) -> ScriptOutcome {
         if !matches!(parser.parse(&request.bytes), Ok(Progress::Request { .. })) {
             *parser = Parser::new(Limits::default());
-            return ScriptOutcome::Refused(WireError::Other(
-                "ERR Protocol error: a script's request is not whole".into(),
-            ));
+            return ScriptOutcome::Refused(WireError::Other("ERR Protocol error: incomplete script request".into()));
         }
         let args = parser.args(&request.bytes);
         if args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec) {

@@ -105,8 +105,8 @@ fn library_output_size_is_bounded() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let nested = "local t = string.rep('x', 2^20) for i = 1, 12 do t = {t, t} end ";
     for (call, why) in [
-        ("return cjson.encode(t)", "Cannot serialise, the text is too long"),
-        ("return cmsgpack.pack(t)", "the packed text is too long"),
+        ("return cjson.encode(t)", "Cannot serialise, the output is too long"),
+        ("return cmsgpack.pack(t)", "MessagePack output is too long"),
         ("return struct.unpack('b', 'x', 0/0)", "offset must be 1 or greater"),
     ] {
         let reply = eval(&mut client, &format!("{nested}{call}"), &[]);
@@ -117,9 +117,12 @@ fn library_output_size_is_bounded() {
     let made = super::convert::to_lua(&lua, &reply, dcache_protocol::resp::reply::Version::Resp2);
     assert!(made.is_err_and(|error| error.to_string().contains("not enough memory")));
     let many = [&b"*5000000\r\n"[..], &b":1\r\n".repeat(5000)].concat();
-    let ballast = lua.create_string(vec![0; super::machine::STATE_BYTES_MAX]).expect("no bound");
+    let ballast = lua.create_string(vec![0; super::machine::STATE_BYTES_MAX]).expect("this state has no memory limit");
     let made = super::convert::to_lua(&lua, &many, dcache_protocol::resp::reply::Version::Resp2);
-    assert!(made.is_err_and(|error| error.to_string().contains("not enough memory")), "before it is all read");
+    assert!(
+        made.is_err_and(|error| error.to_string().contains("not enough memory")),
+        "conversion stops before the end of the reply"
+    );
     drop(ballast);
 }
 
@@ -129,13 +132,16 @@ fn recursive_table_is_written_to_depth_limit() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let reply = eval(&mut client, "local t = {} for i = 2, 40 do t[i] = i end t[1] = t return t", &[]);
-        assert!(reply.starts_with("*40|*40|") && reply.ends_with("|:38|:39|:40|"), "all items, those not kept too");
+        assert!(
+            reply.starts_with("*40|*40|") && reply.ends_with("|:38|:39|:40|"),
+            "items beyond the buffered ones are written too"
+        );
         assert_eq!(reply.matches("*40|").count(), 1001);
         assert_eq!(reply.matches(":40|").count(), 1000);
     };
     // Use the same stack size as a script thread.
     let thread = std::thread::Builder::new().stack_size(8 << 20).spawn(run).expect("a thread");
-    thread.join().expect("it passes");
+    thread.join().expect("the test thread does not panic");
 }
 
 #[test]
@@ -196,7 +202,7 @@ fn cross_slot_scripts_need_keys_on_one_node() {
     assert_eq!(
         eval(&mut cluster.client(0, ListenerKind::Gateway), &there, &[]),
         "$-1|",
-        "what it does not declare may be anywhere"
+        "undeclared keys may be on any node"
     );
 }
 
@@ -234,7 +240,7 @@ fn request_on_script_slot_waits_then_gets_busy() {
     assert!(matches!(step, Step::BlockedByScript) && out.is_empty(), "{step:?}");
     assert_eq!(two.woken.load(std::sync::atomic::Ordering::Relaxed), 0);
     let (behind, step, _) = begin(&mut one, &["GET", "of another slot"]);
-    assert!(matches!(step, Step::BlockedByScript), "behind its own script: {step:?}");
+    assert!(matches!(step, Step::BlockedByScript), "the request waits for the same client's script: {step:?}");
     let (_, other, out) = begin(&mut cluster.client(0, ListenerKind::Gateway), &["GET", "of another slot"]);
     assert!(matches!(other, Step::NeedInput { .. }) && out == b"$-1\r\n", "{other:?}");
 
@@ -252,7 +258,7 @@ fn request_on_script_slot_waits_then_gets_busy() {
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
     let job = fanout.job().expect("a job").clone();
     node.scripts().submit(&job, Arc::new(|| {}));
-    let taken = node.scripts().queue.take().expect("it is ready");
+    let taken = node.scripts().queue.take().expect("the job is runnable");
     assert!(taken.start());
     node.scripts().begin(0, &taken, node.now());
     assert_eq!(two.request("SCRIPT KILL"), "-NOTBUSY No scripts in execution right now.|");
@@ -323,10 +329,10 @@ fn gateway_script_can_use_remote_keys() {
         assert_eq!(eval(&mut client, &call, &[]), reply, "{call}");
     }
     let refused = eval(&mut cluster.client(1, ListenerKind::Cluster), script, &[&schedule]);
-    assert!(refused.starts_with("-ERR Lua redis lib command arguments"), "nothing is left to schedule: {refused}");
+    assert!(refused.starts_with("-ERR Lua redis lib command arguments"), "the schedule is empty: {refused}");
     client.run(&format!("ZADD {schedule} 1 {}", queues[2]));
     let refused = eval(&mut cluster.client(1, ListenerKind::Cluster), script, &[&schedule]);
-    assert!(refused.contains("non local key"), "as in Redis Cluster: {refused}");
+    assert!(refused.contains("non local key"), "the cluster port behaves like Redis Cluster: {refused}");
 }
 
 #[test]
@@ -449,9 +455,9 @@ fn catastrophic_pattern_is_aborted() {
                 }
             });
             while machine.run_next() {}
-            sweeper.join().expect("it ends");
+            sweeper.join().expect("the sweeper does not panic");
         });
-        let crate::Settled::Replied(_, reply, _) = node.settled(job) else { panic!("it is answered") };
+        let crate::Settled::Replied(_, reply, _) = node.settled(job) else { panic!("expected a reply") };
         let reply = String::from_utf8_lossy(&reply);
         assert!(reply.contains("ran longer than script-time-max"), "{call}: {reply}");
     }

@@ -51,7 +51,10 @@ pub(super) struct InputState {
 }
 
 /// The outcome of one request.
-#[allow(clippy::large_enum_variant, reason = "it is taken apart at once, and a box would cost each forwarded request")]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "the value is matched immediately, and boxing would allocate for every forwarded request"
+)]
 enum RequestOutcome {
     Done,
     Forward(Fanout),

@@ -74,7 +74,7 @@ fn full_output_stops_session_until_written() {
         let advance = client.session.advance(&client.node, &pipeline[consumed..], &mut out);
         consumed += advance.consumed;
         replies += out.len();
-        assert!(out.len() < OUTPUT_BYTES_MAX + 40_100, "one reply past the bound at most");
+        assert!(out.len() < OUTPUT_BYTES_MAX + 40_100, "the output exceeds the limit by at most one reply");
         match advance.step {
             Step::OutputFull => stops += 1,
             Step::NeedInput { .. } => break,
@@ -215,9 +215,13 @@ fn client_reply_suppresses_replies() {
     assert_eq!(client.run("PING"), "+PONG\r\n");
     assert_eq!(client.run("CLIENT REPLY OFF"), "");
     let elsewhere = fixture::key_of(2, 3, 0);
-    assert_eq!(client.run(&format!("SET {elsewhere} v")), "", "forwarded ones too");
+    assert_eq!(client.run(&format!("SET {elsewhere} v")), "", "forwarded replies are suppressed too");
     assert_eq!(client.run("nosuch"), "");
-    assert_eq!(client.run("SUBSCRIBE c"), "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n", "that is no reply");
+    assert_eq!(
+        client.run("SUBSCRIBE c"),
+        "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n",
+        "subscription confirmations are not suppressed"
+    );
     assert_eq!(client.run("UNSUBSCRIBE c"), "*3\r\n$11\r\nunsubscribe\r\n$1\r\nc\r\n:0\r\n");
     assert_eq!(client.run("SUBSCRIBE"), "");
     assert_eq!(client.run("CLIENT REPLY SKIP"), "");

@@ -128,7 +128,7 @@ pub fn node(number: usize, metadata: &Metadata) -> Arc<Node> {
 pub fn key_of(number: usize, nodes: usize, salt: usize) -> String {
     let metadata = metadata(nodes);
     let owned = |key: &String| metadata.holder_of(slot_of(key.as_bytes())).is_some_and(|node| node.id == id(number));
-    (0..).map(|n| format!("key:{n}")).filter(owned).nth(salt).expect("there is no end of keys")
+    (0..).map(|n| format!("key:{n}")).filter(owned).nth(salt).expect("the key sequence is infinite")
 }
 
 thread_local! {
@@ -152,7 +152,7 @@ fn carry_calls() {
         call.settle(match served {
             Served::Now(DataStatus::Replied) => Ok(reply),
             Served::Now(DataStatus::NotOwner) => Err(ForwardError::NotOwner),
-            Served::Later(_) => panic!("nobody keeps what a script asks waiting here"),
+            Served::Later(_) => panic!("remote calls from scripts are never deferred in these tests"),
         });
     }
 }
@@ -228,15 +228,18 @@ impl Cluster {
         if let Some(error) = self.broken.borrow().get(&part.to) {
             return Err(*error);
         }
-        let node =
-            self.nodes.iter().find(|node| node.config().id == part.to).expect("parts go to nodes of the cluster");
+        let node = self
+            .nodes
+            .iter()
+            .find(|node| node.config().id == part.to)
+            .expect("sub-requests go to nodes of the cluster");
         let header = part.header(9);
         let mut reply = Vec::new();
         let served = match node.serve_peer(0, header, &part.request, &mut reply, &mut Vec::new()) {
             Served::Now(status) => status,
             Served::Later(mut job) => loop {
                 run_job(node, &job);
-                assert!(job.reply.is_settled(), "nothing keeps it waiting");
+                assert!(job.reply.is_settled(), "the job completes without waiting");
                 match node.settled(&job) {
                     Settled::Again(again) => job = again,
                     Settled::Replied(status, bytes, _) => {
@@ -282,16 +285,16 @@ impl Cluster {
     pub fn finish(&self, node: &Arc<Node>, mut fanout: Fanout, out: &mut Vec<u8>) -> Option<Blocked> {
         for attempt in 0.. {
             pass(fanout.delay);
-            assert!(attempt == 0 || fanout.barrier, "later requests must not overtake one that is asked again");
+            assert!(attempt == 0 || fanout.barrier, "later requests must not overtake a retry");
             let is_late = !fanout.delay.is_zero();
             assert!(
                 is_late || fanout.sub_requests.iter().all(|part| part.to != node.config().id),
-                "a part for the node itself"
+                "a sub-request to the node itself must be delayed"
             );
             if let Some(job) = fanout.job().filter(|job| !job.reply.is_settled()) {
                 run_job(node, job);
                 commit(&self.nodes, node);
-                assert!(job.reply.is_settled(), "nothing keeps it waiting");
+                assert!(job.reply.is_settled(), "the job completes without waiting");
             }
             let replies = fanout.sub_requests.iter().map(|part| self.carry(part)).collect();
             match fanout.finish(node, replies, out) {
@@ -352,7 +355,7 @@ impl<'a> Caller<'a> {
                 Step::Pause => pass(crate::session::PAUSE),
                 Step::Forward(fanout) => self.blocked = self.cluster.finish(&self.node, fanout, &mut replies),
                 Step::Wait(blocked) => self.blocked = Some(blocked),
-                Step::BlockedByScript => panic!("scripts of these tests are over before the next request"),
+                Step::BlockedByScript => panic!("scripts in these tests finish before the next request"),
                 Step::Close | Step::SendFile => {
                     self.closed = true;
                     return replies;
@@ -384,7 +387,7 @@ impl<'a> Caller<'a> {
             };
         }
         out.extend(self.send(b""));
-        String::from_utf8(out).expect("replies of these tests are text").replace("\r\n", "|")
+        String::from_utf8(out).expect("replies in these tests are UTF-8").replace("\r\n", "|")
     }
 
     /// Returns the push messages since the last call, with `|` for each CRLF.
@@ -394,7 +397,7 @@ impl<'a> Caller<'a> {
             self.session.write_pushes(&self.node, &mut out);
         }
         self.closed |= self.session.is_killed() || self.session.is_ending();
-        String::from_utf8(out).expect("news of these tests are text").replace("\r\n", "|")
+        String::from_utf8(out).expect("push messages in these tests are UTF-8").replace("\r\n", "|")
     }
 
     /// Sends an inline command and returns its reply, with `|` for each CRLF.
@@ -405,18 +408,18 @@ impl<'a> Caller<'a> {
     /// Sends memcached commands and returns the replies. `|` stands for CRLF in both.
     pub fn memcached(&mut self, lines: &str) -> String {
         let reply = self.send(lines.replace('|', "\r\n").as_bytes());
-        String::from_utf8(reply).expect("replies of these tests are text").replace("\r\n", "|")
+        String::from_utf8(reply).expect("replies in these tests are UTF-8").replace("\r\n", "|")
     }
 
     /// Sends one RESP request and returns its reply as text.
     pub fn call(&mut self, args: &[&str]) -> String {
         let mut request = Vec::new();
         encode_request(args, &mut request);
-        String::from_utf8(self.send(&request)).expect("replies of these tests are text")
+        String::from_utf8(self.send(&request)).expect("replies in these tests are UTF-8")
     }
 
     /// Sends an inline command and returns its reply as text.
     pub fn run(&mut self, line: &str) -> String {
-        String::from_utf8(self.send(format!("{line}\r\n").as_bytes())).expect("replies of these tests are text")
+        String::from_utf8(self.send(format!("{line}\r\n").as_bytes())).expect("replies in these tests are UTF-8")
     }
 }

@@ -119,14 +119,14 @@ fn tracking_clients_are_invalidated_when_value_goes_stale() {
     pass(Duration::from_millis(1_100));
     cluster.exchange_interests();
     let expected = ">2|$10|invalidate|*1|$3|p:k|";
-    assert_eq!(reader.pushes(), expected, "the time of what it keeps is over");
+    assert_eq!(reader.pushes(), expected, "the cached value has expired");
     assert_eq!(refresher.request("GET p:k"), "$-1|");
     assert_eq!(reader.request("GET p:k"), "$3|old|");
     cluster.exchange_interests();
-    assert_eq!(reader.pushes(), expected, "an old value is not to be kept");
+    assert_eq!(reader.pushes(), expected, "a stale value must not be cached");
     reader.run("GET p:k");
     reader.pushes();
-    assert_eq!(subscriber.pushes(), "", "it is still there");
+    assert_eq!(subscriber.pushes(), "", "the key is kept during the stale window");
     pass(Duration::from_secs(60));
     cluster.exchange_interests();
     assert_eq!(subscriber.pushes(), "*3|$7|message|$22|__keyevent@0__:expired|$3|p:k|");

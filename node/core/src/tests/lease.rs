@@ -30,7 +30,7 @@ fn only_one_client_gets_lease_for_missing_key() {
         assert_eq!(other.request(&format!("LEASE GET {key}")), "*4|$-1|$7|missing|:0|:9000|");
         assert_eq!(other.request(&format!("SET {key} mine LEASE {}", token ^ 2)), "$-1|");
         assert_eq!(one.request(&format!("SET {key} new EX 60 LEASE {token}")), "+OK|");
-        assert_eq!(one.request(&format!("SET {key} again LEASE {token}")), "$-1|", "it was used");
+        assert_eq!(one.request(&format!("SET {key} again LEASE {token}")), "$-1|", "a token works only once");
         assert_eq!(other.request(&format!("LEASE GET {key}")), "*4|$3|new|$5|fresh|:0|:60000|");
     }
 }
@@ -73,22 +73,25 @@ fn waiting_client_receives_new_value() {
         let key = key_of(owner, 2, 0);
         let [mut one, mut other] = pair(&cluster);
         let token = token_of(&one.request(&format!("LEASE GET {key} WAIT 500")));
-        assert!(token > 0, "who has the lease does not wait");
+        assert!(token > 0, "the lease holder does not wait");
         assert_eq!(other.request(&format!("LEASE GET {key} WAIT 500")), "");
         assert_eq!(other.received(), "");
         assert_eq!(one.request(&format!("SET {key} new LEASE {token}")), "+OK|");
         cluster.exchange_interests();
-        assert_eq!(other.received(), "*4|$3|new|$5|fresh|:0|:-1|", "of node {owner}");
+        assert_eq!(other.received(), "*4|$3|new|$5|fresh|:0|:-1|", "key owned by node {owner}");
 
         one.run(&format!("DEL {key}"));
         assert!(token_of(&one.request(&format!("LEASE GET {key}"))) > 0);
         assert_eq!(other.request(&format!("LEASE GET {key} WAIT 500")), "");
         pass(Duration::from_millis(501));
-        assert_eq!(other.received(), "*-1|", "nothing came");
+        assert_eq!(other.received(), "*-1|", "the wait timed out");
         assert_eq!(other.request(&format!("LEASE GET {key} WAIT 60000")), "");
         pass(Duration::from_millis(9_500));
-        assert_eq!(other.received(), "*-1|", "the lease is over");
-        assert!(token_of(&other.request(&format!("LEASE GET {key} WAIT 500"))) > 0, "and it is its turn");
+        assert_eq!(other.received(), "*-1|", "the lease has expired");
+        assert!(
+            token_of(&other.request(&format!("LEASE GET {key} WAIT 500"))) > 0,
+            "the waiting client gets the next lease"
+        );
     }
 }
 

@@ -43,10 +43,10 @@ fn client_blocks_on_keys_of_any_node() {
         for pusher in 0..3 {
             let key = key_of(1, 3, 0);
             let mut client = waiting(&cluster, at, &format!("BLPOP {key} 0"));
-            assert!(cluster.nodes[1].blocking.has_waiters(), "its owner knows");
+            assert!(cluster.nodes[1].blocking.has_waiters(), "the key's owner has registered the waiter");
             assert_eq!(cluster.client(pusher, ListenerKind::Gateway).request(&format!("RPUSH {key} a")), ":1|");
             cluster.exchange_interests();
-            assert_eq!(client.received(), popped(&key, "a"), "waits at {at}, pushed at {pusher}");
+            assert_eq!(client.received(), popped(&key, "a"), "blocked on node {at}, pushed on node {pusher}");
         }
     }
     let key = key_of(1, 3, 1);
@@ -60,7 +60,7 @@ fn client_blocks_on_keys_of_any_node() {
     cluster.exchange_interests();
     assert_eq!(client.received(), "$1|a|");
     cluster.exchange_interests();
-    assert_eq!(linked.received(), "$1|a|", "what is moved for one is there for the next");
+    assert_eq!(linked.received(), "$1|a|", "the moved element wakes the next client");
     drop((client, linked));
     assert!(has_no_waiters(&cluster));
 }
@@ -108,7 +108,7 @@ fn blocking_on_pinned_database_matches_single_server() {
         other.run(&format!("RPUSH {a} first"));
         assert_eq!(other.request("EXEC"), "*2|:1|:1|");
         cluster.exchange_interests();
-        assert_eq!(client.received(), popped(&a, "first"), "the first of its keys, as all came at once");
+        assert_eq!(client.received(), popped(&a, "first"), "the first key wins because both pushes were atomic");
         assert_eq!(other.request(&format!("LRANGE {c} 0 -1")), "*1|$5|third|");
         other.run("FLUSHALL");
     }
@@ -124,13 +124,13 @@ fn waiters_are_served_in_arrival_order_across_nodes() {
     let mut clients = [0, 1, 2, 1].map(|at| waiting(&cluster, at, &line));
     let mut pusher = cluster.client(1, ListenerKind::Gateway);
     pusher.run(&format!("RPUSH {key} a"));
-    assert_eq!(clients[1].received(), "", "the element is kept for the first");
+    assert_eq!(clients[1].received(), "", "the element is reserved for the first waiter");
     cluster.exchange_interests();
     assert_eq!(clients[0].received(), popped(&key, "a"));
     pusher.run(&format!("RPUSH {key} b"));
-    assert_eq!(clients[1].received(), popped(&key, "b"), "one that is here is served at once");
+    assert_eq!(clients[1].received(), popped(&key, "b"), "a local waiter is served immediately");
     pusher.run(&format!("RPUSH {key} c d"));
-    assert_eq!(clients[3].received(), "", "the first element is for one that is on its way");
+    assert_eq!(clients[3].received(), "", "the first element is reserved for a remote waiter");
     cluster.exchange_interests();
     assert_eq!((clients[2].received(), clients[3].received()), (popped(&key, "c"), popped(&key, "d")));
     assert!(has_no_waiters(&cluster));
@@ -194,7 +194,7 @@ fn stream_readers_are_not_woken_without_new_entries() {
     let mut writer = cluster.client(1, ListenerKind::Gateway);
     writer.run(&format!("XADD {key} 1-1 f old"));
     let mut readers = [0, 1, 0].map(|at| waiting(&cluster, at, &format!("XREAD BLOCK 0 STREAMS {key} $")));
-    assert!(cluster.nodes[1].interest_requests().is_empty(), "nobody is told to ask again");
+    assert!(cluster.nodes[1].interest_requests().is_empty(), "no waiter is woken");
     writer.run(&format!("XADD {key} 1-2 f new"));
     cluster.exchange_interests();
     let received = readers.each_mut().map(Caller::received);
@@ -215,7 +215,7 @@ fn nothing_is_popped_for_disconnected_client() {
     drop(first);
     cluster.exchange_interests();
     cluster.exchange_interests();
-    assert_eq!(second.received(), popped(&key, "a"), "the first one's node says that it is gone");
+    assert_eq!(second.received(), popped(&key, "a"), "the first waiter's node reports the disconnect");
     let first = waiting(&cluster, 0, &line);
     let second = waiting(&cluster, 2, &line);
     drop((first, second));
@@ -240,10 +240,10 @@ fn unresponsive_waiter_does_not_block_others() {
     cluster.nodes[1].maintain(0, 1);
     assert_eq!(next.received(), popped(&key, "a"));
     cluster.exchange_interests();
-    assert_eq!(slow.received(), "", "there is nothing left for it");
+    assert_eq!(slow.received(), "", "no element is left for the slow waiter");
     cluster.client(1, ListenerKind::Gateway).run(&format!("RPUSH {key} b"));
     cluster.exchange_interests();
-    assert_eq!(slow.received(), popped(&key, "b"), "it has kept its place");
+    assert_eq!(slow.received(), popped(&key, "b"), "the slow waiter keeps its place in the queue");
 }
 
 #[test]
@@ -275,7 +275,7 @@ fn keys_on_several_nodes_are_tried_in_order() {
             assert_eq!(
                 client.request(&line),
                 expected(&keys[1]),
-                "what is there is answered at once, the first key's first"
+                "available data is returned immediately, in key order"
             );
             assert_eq!(client.request(&line), expected(&keys[3]));
             assert_eq!(client.request(&format!("LLEN {}", keys[3])), ":0|");
@@ -289,7 +289,11 @@ fn keys_on_several_nodes_are_tried_in_order() {
     client.run("MULTI");
     client.run(&format!("BLPOP {one} {other} 0"));
     client.run(&format!("BLPOP {other} 0"));
-    assert_eq!(client.request("EXEC"), "*2|*-1|*-1|", "nobody waits in a transaction, split or not");
+    assert_eq!(
+        client.request("EXEC"),
+        "*2|*-1|*-1|",
+        "blocking commands never block in a transaction, even a split one"
+    );
     client.run("MULTI");
     client.run(&format!("BLPOP {other} 0"));
     assert_eq!(client.request("EXEC"), "*1|*-1|");
@@ -335,11 +339,14 @@ fn blocking_recovers_from_lost_messages() {
     cluster.broken.borrow_mut().clear();
     fixture::pass(Duration::from_millis(300));
     cluster.exchange_interests();
-    assert_eq!(client.received(), popped(&key, "a"), "that something was lost is said");
+    assert_eq!(client.received(), popped(&key, "a"), "the owner reports that a message was lost");
     // The waiter's registration is lost.
     client.run(&line);
     fixture::pass(Duration::from_millis(1000));
-    let lost = cluster.nodes[0].blocking.listing(id(1), cluster.nodes[0].now()).expect("it waits there");
+    let lost = cluster.nodes[0]
+        .blocking
+        .listing(id(1), cluster.nodes[0].now())
+        .expect("the client is registered on the owner");
     let token = u64::from_le_bytes(lost.try_into().expect("one"));
     cluster.nodes[1].blocking.withdraw(id(0), token);
     cluster.client(1, ListenerKind::Gateway).run(&format!("RPUSH {key} b"));
@@ -347,7 +354,7 @@ fn blocking_recovers_from_lost_messages() {
     assert_eq!(client.received(), "");
     fixture::pass(Duration::from_millis(1000));
     cluster.exchange_interests();
-    assert_eq!(client.received(), popped(&key, "b"), "its node says who waits, and is told who is not known");
+    assert_eq!(client.received(), popped(&key, "b"), "the periodic waiter listing reveals the lost registration");
     // The disconnect notification is lost.
     client.run(&line);
     cluster.nodes[0].blocking.take_gone(id(1));
@@ -372,7 +379,7 @@ fn blocked_client_follows_slot_move() {
     let moved = direct.received();
     assert!(moved.starts_with("-MOVED ") && moved.ends_with(" 10.0.0.3:7400|"), "{moved}");
     assert!(clients.iter_mut().all(|client| client.received().is_empty()));
-    assert!(!cluster.nodes[1].blocking.has_waiters(), "nobody waits where the key is not");
+    assert!(!cluster.nodes[1].blocking.has_waiters(), "the old owner has no waiters");
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
     pusher.run(&format!("RPUSH {key} a b c"));
     let mut received = Vec::new();
@@ -405,7 +412,7 @@ fn client_stays_blocked_while_slot_is_unserved() {
     assert_eq!(client.received(), "");
     assert!(client.blocked.is_some());
     let mut other = cluster.client(0, ListenerKind::Gateway);
-    assert!(other.request(&line).starts_with("-CLUSTERDOWN "), "who comes now is told");
+    assert!(other.request(&line).starts_with("-CLUSTERDOWN "), "a new request fails immediately");
     hand_over(&cluster, 1, 0);
     cluster.client(2, ListenerKind::Gateway).run(&format!("RPUSH {key} a"));
     fixture::pass(RETRY_AFTER);
@@ -433,7 +440,7 @@ fn lost_reply_closes_client_connection() {
     assert_eq!(client.request(&format!("BLPOP {key} 0")), "");
     assert!(client.blocked.is_none());
     client.request("PING");
-    assert!(client.closed, "as by a server that goes");
+    assert!(client.closed, "the connection closes as if the server had gone down");
 }
 
 #[test]
@@ -454,7 +461,7 @@ fn block_peer_command_rejects_clients_and_malformed_requests() {
         let mut request = Vec::new();
         encode_request(&args, &mut request);
         let sub_request = SubRequest::new(id(1), 0, 2, request);
-        let reply = cluster.carry(&sub_request).expect("an answer");
+        let reply = cluster.carry(&sub_request).expect("a reply");
         assert_eq!(reply.first(), Some(&b'-'), "{args:?}");
     }
     assert!(!cluster.nodes[1].blocking.has_waiters());

@@ -35,7 +35,7 @@ impl ScratchNode {
         let memory_bytes = (node.config.memory_bytes / MEMORY_SHARE).clamp(*MEMORY_BYTES.start(), *MEMORY_BYTES.end());
         let config = Config { workers: 1, memory_bytes, clients_max: 0, ..node.config.clone() };
         let view = node.view();
-        let record = view.metadata.nodes.values().next().expect("somebody owns the keys");
+        let record = view.metadata.nodes.values().next().expect("the cluster has at least one node");
         let me = NodeRecord { id: config.id, incarnation: config.incarnation, state: NodeState::Up, ..record.clone() };
         let mut metadata = Metadata::standalone(me);
         // Reject values that do not fit, because evicting an input would change the result.
@@ -59,7 +59,9 @@ impl ScratchNode {
             let reply = scratch.request(&[b"RESTORE", key, expires_at.as_bytes(), &payload, b"ABSTTL"]);
             if reply.starts_with(b"-") {
                 let why = String::from_utf8_lossy(&reply[1..]).trim_end().to_string();
-                return Err(WireError::Other(format!("{why} (values of several nodes are brought together for this)")));
+                return Err(WireError::Other(format!(
+                    "{why} (this command gathers values from several nodes on one node)"
+                )));
             }
         }
         if command.internal_flags.has(InternalFlags::BY_PATTERN) && !fetched.is_complete {
@@ -77,7 +79,7 @@ impl ScratchNode {
             wanted.retain(|key| fetched.keys.iter().all(|known| known.key != *key));
             if wanted.len() > KEYS_MAX {
                 let text = format!(
-                    "ERR the patterns name {} keys of several nodes; at most {KEYS_MAX} are fetched",
+                    "ERR the patterns refer to {} keys across nodes; at most {KEYS_MAX} can be fetched",
                     wanted.len()
                 );
                 return Err(WireError::Other(text));

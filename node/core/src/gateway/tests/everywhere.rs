@@ -57,9 +57,12 @@ fn unserved_slots_are_reported_not_silently_skipped() {
     }
     cluster.publish(&metadata);
     let why = "-CLUSTERDOWN node n2 does not serve all its slots yet";
-    assert_eq!(client.call(&["DBSIZE"]), format!("{why}: its keys cannot be told\r\n"));
-    assert_eq!(client.call(&["FLUSHALL"]), format!("{why}: done on all other nodes, but not for its keys\r\n"));
-    assert!(client.call(&["RANDOMKEY"]).starts_with("$-1"), "none of the others has any");
+    assert_eq!(client.call(&["DBSIZE"]), format!("{why}: its keys are unavailable\r\n"));
+    assert_eq!(
+        client.call(&["FLUSHALL"]),
+        format!("{why}: its keys were skipped, but the command ran on all other nodes\r\n")
+    );
+    assert!(client.call(&["RANDOMKEY"]).starts_with("$-1"), "the other nodes have no keys");
 }
 
 #[test]
@@ -73,5 +76,5 @@ fn memcached_flush_succeeds_only_when_all_nodes_flush() {
     let Step::Forward(fanout) = client.session.advance(&client.node, b"flush_all\r\n", &mut Vec::new()).step else {
         panic!("other nodes have keys too")
     };
-    assert!(fanout.barrier, "a value that is written behind it stays");
+    assert!(fanout.barrier, "later writes must not overtake the flush");
 }

@@ -31,8 +31,8 @@ fn down_owner_fails_fast_and_is_named() {
     assert_eq!(client.call(&["MGET", &mine, &lost, &served]), down);
     assert_eq!(client.call(&["MSET", &mine, "x", &lost, "x", &served, "x"]), down);
     assert_eq!(client.call(&["DEL", &mine, &lost]), down);
-    assert_eq!(cluster.carried.get(), 0, "nobody was asked");
-    assert_eq!(client.call(&["MGET", &mine, &served]), "*2\r\n$1\r\n1\r\n$1\r\n3\r\n", "and nothing was changed");
+    assert_eq!(cluster.carried.get(), 0, "nothing was forwarded");
+    assert_eq!(client.call(&["MGET", &mine, &served]), "*2\r\n$1\r\n1\r\n$1\r\n3\r\n", "no key was changed");
     assert_eq!(cluster.client(2, ListenerKind::Cluster).call(&["GET", &lost]), down);
 }
 
@@ -44,7 +44,7 @@ fn cluster_wide_commands_name_the_down_node() {
         client.call(&["SET", &format!("k{n}"), "v"]);
     }
     take_down(&cluster, 1);
-    let expected = "-CLUSTERDOWN node n2 is down: its keys cannot be told\r\n";
+    let expected = "-CLUSTERDOWN node n2 is down: its keys are unavailable\r\n";
     assert_eq!(client.call(&["DBSIZE"]), expected);
     assert_eq!(client.call(&["KEYS", "*"]), expected);
     assert!(client.call(&["RANDOMKEY"]).starts_with('$'), "any key will do");
@@ -76,7 +76,7 @@ fn cluster_wide_commands_name_the_down_node() {
 
     assert_eq!(
         client.call(&["FLUSHDB"]),
-        "-CLUSTERDOWN node n2 is down: done on all other nodes, but not for its keys\r\n"
+        "-CLUSTERDOWN node n2 is down: its keys were skipped, but the command ran on all other nodes\r\n"
     );
     assert_eq!([0, 2].map(|n: usize| cluster.nodes[n].items()), [0, 0]);
 }
@@ -89,22 +89,25 @@ fn forwarding_errors_state_whether_request_ran() {
     let down = "-CLUSTERDOWN Hash slot not served: ";
     for (error, text) in [
         (ForwardError::Unreachable, format!("{down}node n2 cannot be reached and did not run the request")),
-        (ForwardError::LinkLost, format!("{down}the link to node n2 broke, outcome unknown")),
-        (ForwardError::TimedOut, format!("{down}node n2 did not answer in time, outcome unknown")),
-        (ForwardError::Overloaded, "-TRYAGAIN too many requests wait for node n2: it did not run this one".into()),
+        (ForwardError::LinkLost, format!("{down}the connection to node n2 was lost, outcome unknown")),
+        (ForwardError::TimedOut, format!("{down}node n2 did not reply in time, outcome unknown")),
+        (
+            ForwardError::Overloaded,
+            "-TRYAGAIN too many requests are queued for node n2: it did not run this one".into(),
+        ),
         (ForwardError::NotOwner, "-TRYAGAIN Hash slot is changing hands: node n2 did not run the request".into()),
     ] {
         cluster.broken.borrow_mut().insert(id(1), error);
         let of_write = match error {
             ForwardError::LinkLost => {
-                "-TIMEOUT the write is not confirmed: the link to node n2 broke before its answer came"
+                "-TIMEOUT the write is not confirmed: the connection to node n2 was lost before it replied"
             }
-            ForwardError::TimedOut => "-TIMEOUT the write is not confirmed: node n2 did not answer in time",
+            ForwardError::TimedOut => "-TIMEOUT the write is not confirmed: node n2 did not reply in time",
             _ => &text,
         };
         assert_eq!(client.call(&["SET", &there, "v"]), format!("{of_write}\r\n"));
         assert_eq!(client.call(&["MGET", &mine, &there]), format!("{text}\r\n"));
-        let among_others = format!("{text}; other nodes may have run their share\r\n");
+        let among_others = format!("{text}; the command may have run on other nodes\r\n");
         assert_eq!(client.call(&["MGET", &mine, &there, &other]), among_others);
         assert_eq!(client.call(&["DBSIZE"]), among_others);
     }
@@ -126,13 +129,13 @@ fn request_follows_moved_slot() {
         assert_eq!(replies, [Err(ForwardError::NotOwner)]);
         let mut out = Vec::new();
         match fanout.finish(&client.node, replies, &mut out) {
-            FanoutOutcome::Done(..) => assert_eq!(to, 0, "it runs here if it is this node's now"),
+            FanoutOutcome::Done(..) => assert_eq!(to, 0, "the request runs locally if this node now owns the slot"),
             FanoutOutcome::Again(again) => {
                 assert!(again.barrier);
                 assert_eq!(again.sub_requests[0].to, id(2));
                 cluster.finish(&client.node, again, &mut out);
             }
-            FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => panic!("a SET waits for nothing"),
+            FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => panic!("SET neither blocks nor closes the connection"),
         }
         assert_eq!(out, b"+OK\r\n");
         assert_eq!(client.call(&["GET", &key]), "$1\r\nv\r\n");
@@ -155,11 +158,15 @@ fn rejected_request_is_retried_until_window_ends() {
         FanoutOutcome::Done(..) | FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => None,
     };
     let fanout = open(&mut cluster.client(0, ListenerKind::Gateway), &["SET", &key, "v"]);
-    let fanout = again(fanout, ForwardError::NotOwner, &mut out).expect("it certainly did not run");
+    let fanout = again(fanout, ForwardError::NotOwner, &mut out).expect("a request that did not run is retried");
     assert_eq!((fanout.delay, fanout.barrier), (RETRY_INTERVAL, true));
     cluster.publish(&moved(2));
-    let fanout = again(fanout, ForwardError::NotOwner, &mut out).expect("once more");
-    assert_eq!((fanout.delay, fanout.sub_requests[0].to), (std::time::Duration::ZERO, id(2)), "there is news");
+    let fanout = again(fanout, ForwardError::NotOwner, &mut out).expect("a second retry");
+    assert_eq!(
+        (fanout.delay, fanout.sub_requests[0].to),
+        (std::time::Duration::ZERO, id(2)),
+        "a newer view skips the retry delay"
+    );
     fixture::pass(dcache_protocol::FailureTimeout::DEFAULT.gateway_retry());
     assert!(again(fanout, ForwardError::NotOwner, &mut out).is_none());
     assert_eq!(text(&out), "-TRYAGAIN Hash slot is changing hands: node n3 did not run the request\r\n");
@@ -198,7 +205,7 @@ fn retry_waits_until_local_node_serves_slot() {
                 _ => panic!("{line:?}, attempt {attempt}: {}", String::from_utf8_lossy(&out)),
             };
             assert!(fanout.barrier, "{line:?}");
-            assert!(attempt == 0 || fanout.delay == RETRY_INTERVAL, "{line:?}: nothing is new");
+            assert!(attempt == 0 || fanout.delay == RETRY_INTERVAL, "{line:?}: the view has not changed");
         }
         fixture::lease(&client.node);
         client.node.tick_replicas(0, 1);
@@ -332,7 +339,7 @@ fn split_request_retries_only_moved_keys() {
                 assert_eq!(again.sub_requests.len(), 1);
                 cluster.finish(&client.node, again, &mut out);
             }
-            FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => panic!("a MSET waits for nothing"),
+            FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => panic!("MSET neither blocks nor closes the connection"),
         }
         assert_eq!(out, b"+OK\r\n");
         let mut request = vec!["MGET"];
@@ -352,7 +359,7 @@ fn peer_request_runs_only_if_all_keys_are_local() {
         let mut out = Vec::new();
         let header = DataHeader::new(0, 2);
         let Served::Now(status) = node.serve_peer(0, header, &request, &mut out, &mut Vec::new()) else {
-            panic!("no script is asked for");
+            panic!("only scripts are deferred");
         };
         (status, String::from_utf8(out).expect("text"))
     };
@@ -361,7 +368,7 @@ fn peer_request_runs_only_if_all_keys_are_local() {
     assert_eq!(serve(&["SET", &mine, "1"]), (DataStatus::Replied, "+OK\r\n".into()));
     let (status, reply) = serve(&["CLIENT", "KILL", "192.0.2.1:1"]);
     assert_eq!(status, DataStatus::Replied);
-    assert!(reply.starts_with("-ERR 'client|kill' is answered by the node it is sent to"), "{reply}");
+    assert!(reply.starts_with("-ERR 'client|kill' runs on the node that receives it"), "{reply}");
     assert_eq!(serve(&["NOSUCH"]).0, DataStatus::Replied);
 }
 
@@ -376,7 +383,7 @@ fn malformed_frame_does_not_affect_next_request() {
         assert!(matches!(served, Served::Now(DataStatus::Replied)), "{served:?}");
         String::from_utf8(out).expect("text")
     };
-    let one = "-ERR Protocol error: a forwarded frame holds exactly one request\r\n";
+    let one = "-ERR Protocol error: a forwarded frame must contain exactly one request\r\n";
     for (frame, reply) in [
         (&b""[..], one),
         (b"*1\r\n$4\r\nDBS", one),
@@ -399,7 +406,7 @@ fn malformed_peer_reply_returns_error() {
             let replies = fanout.sub_requests.iter().map(|_| Ok(expected.to_vec())).collect();
             let mut out = Vec::new();
             assert!(matches!(fanout.finish(&client.node, replies, &mut out), FanoutOutcome::Done(..)));
-            assert!(out.starts_with(b"-ERR another node answered"), "{args:?} {expected:?}");
+            assert!(out.starts_with(b"-ERR malformed reply from another node"), "{args:?} {expected:?}");
         }
     }
     let elsewhere = client.node.view().owners_by_tag().into_iter().find(|node| node.id != id(0)).map(|node| node.tag);
@@ -414,11 +421,11 @@ fn malformed_peer_reply_returns_error() {
         let fanout = open(&mut client, &["SCAN", &cursor]);
         let mut out = Vec::new();
         assert!(matches!(fanout.finish(&client.node, vec![Ok(expected.to_vec())], &mut out), FanoutOutcome::Done(..)));
-        assert!(out.starts_with(b"-ERR another node answered"), "{expected:?}");
+        assert!(out.starts_with(b"-ERR malformed reply from another node"), "{expected:?}");
     }
     let fanout = open(&mut client, &["MGET", &mine, &there]);
     let mut out = Vec::new();
-    assert!(matches!(fanout.finish(&client.node, Vec::new(), &mut out), FanoutOutcome::Done(..)), "too few answers");
+    assert!(matches!(fanout.finish(&client.node, Vec::new(), &mut out), FanoutOutcome::Done(..)), "too few replies");
     assert!(out.starts_with(b"-CLUSTERDOWN"));
 }
 

@@ -34,7 +34,11 @@ fn pinned_database_acts_as_single_server() {
             let select = format!("*2\r\n$6\r\nSELECT\r\n$1\r\n{database}\r\n");
             let set = format!("*3\r\n$3\r\nSET\r\n${}\r\n{a}\r\n$1\r\n1\r\n", a.len());
             assert_eq!(client.send(format!("{select}{set}").as_bytes()), b"+OK\r\n+OK\r\n");
-            assert_eq!(client.call(&["MSETNX", b, "2", c, "3"]), ":1\r\n", "across nodes otherwise");
+            assert_eq!(
+                client.call(&["MSETNX", b, "2", c, "3"]),
+                ":1\r\n",
+                "these keys would span nodes if the database were not pinned"
+            );
             assert_eq!(client.call(&["RENAME", a, b]), "+OK\r\n");
             assert_eq!(client.call(&["MGET", a, b, c]), "*3\r\n$-1\r\n$1\r\n1\r\n$1\r\n3\r\n");
             assert_eq!(client.call(&["WATCH", a, c]), "+OK\r\n");
@@ -58,7 +62,7 @@ fn pinned_database_acts_as_single_server() {
         }
         holders.insert(holder(&cluster, database));
     }
-    assert_eq!(holders.len(), 2, "the work of several pinned databases is shared");
+    assert_eq!(holders.len(), 2, "pinned databases are spread across nodes");
 }
 
 #[test]
@@ -95,7 +99,10 @@ fn unconfirmed_write_to_pinned_database_closes_connection() {
     for lost in [ForwardError::LinkLost, ForwardError::TimedOut] {
         cluster.broken.borrow_mut().insert(id(owner), lost);
         assert_eq!(client.call(&["SADD", "jobs", "a"]), "(hung up)");
-        assert!(client.call(&["GET", "jobs"]).starts_with("-CLUSTERDOWN"), "nothing was changed, so this is said");
+        assert!(
+            client.call(&["GET", "jobs"]).starts_with("-CLUSTERDOWN"),
+            "a failed read returns an error because it changed nothing"
+        );
     }
     cluster.broken.borrow_mut().insert(id(owner), ForwardError::LinkLost);
     client.call(&["SELECT", "0"]);
@@ -174,5 +181,5 @@ fn pinned_database_wide_commands_reach_only_owner() {
         assert_eq!(cluster.carried.get() - before, 1, "{args:?}");
     }
     client.call(&["SELECT", "0"]);
-    assert!(client.call(&["DBSIZE"]).starts_with("-CLUSTERDOWN"), "of others all are asked");
+    assert!(client.call(&["DBSIZE"]).starts_with("-CLUSTERDOWN"), "an unpinned database needs all nodes");
 }

@@ -248,7 +248,7 @@ impl Encoder<'_> {
     fn has_capacity(&self, more: usize, out: &[u8]) -> Result<()> {
         match out.len() + more <= MADE_BYTES_MAX {
             true => Ok(()),
-            false => Err(error_at(self.lua, "Cannot serialise, the text is too long")),
+            false => Err(error_at(self.lua, "Cannot serialise, the output is too long")),
         }
     }
 

@@ -78,7 +78,7 @@ fn integer_of(lua: &Lua, args: &MultiValue, index: usize, function: &str, usual:
 fn is_within(lua: &Lua, more: usize, out: &[u8]) -> Result<()> {
     match out.len() + more <= MADE_BYTES_MAX {
         true => Ok(()),
-        false => Err(error_at(lua, "the packed text is too long")),
+        false => Err(error_at(lua, "MessagePack output is too long")),
     }
 }
 
@@ -254,7 +254,7 @@ impl MsgpackReader<'_> {
 
     fn value(&mut self, depth: usize) -> Result<Value> {
         if depth > DECODE_DEPTH_MAX {
-            return Err(error_at(self.lua, "MessagePack input is nested too deep"));
+            return Err(error_at(self.lua, "MessagePack input is nested too deeply"));
         }
         let [kind] = self.take::<1>()?;
         let number = |number: f64| Ok(Value::Number(number));

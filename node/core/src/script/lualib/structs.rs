@@ -181,7 +181,7 @@ fn pack(lua: &Lua, args: MultiValue) -> Result<mlua::LuaString> {
             _ => format.control(option)?,
         }
         if out.len() > MADE_BYTES_MAX {
-            return Err(error_at(lua, "the packed text is too long"));
+            return Err(error_at(lua, "packed string is too long"));
         }
     }
     lua.create_string(out)

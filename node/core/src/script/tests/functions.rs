@@ -54,7 +54,11 @@ fn library_change_sent_to_every_node_applies_once() {
             assert_eq!(load(client, &one), "$3|one|");
         }
         for client in &mut clients {
-            assert_eq!(load(client, &one), "-ERR Library 'one' already exists|", "a second time at the same node");
+            assert_eq!(
+                load(client, &one),
+                "-ERR Library 'one' already exists|",
+                "a second load on the same node fails"
+            );
             assert_eq!(client.request("FCALL f 0"), "$3|one|");
         }
         assert_eq!(load(&mut clients[1], &one.replace("'one'", "'other'")), "-ERR Library 'one' already exists|");
@@ -72,7 +76,11 @@ fn library_change_sent_to_every_node_applies_once() {
     for client in &mut clients {
         assert_eq!(client.request("FUNCTION FLUSH"), "+OK|");
     }
-    assert_eq!(clients[2].request("FUNCTION DELETE one"), "-ERR Library not found|", "they were flushed there, too");
+    assert_eq!(
+        clients[2].request("FUNCTION DELETE one"),
+        "-ERR Library not found|",
+        "this node also received the flush"
+    );
     let mut restore = b"*3\r\n$8\r\nFUNCTION\r\n$7\r\nRESTORE\r\n$".to_vec();
     restore.extend_from_slice(format!("{}\r\n", dump.len()).as_bytes());
     restore.extend_from_slice(dump);
@@ -101,7 +109,7 @@ fn fcall_retries_node_that_lacks_new_library() {
     let mut out = Vec::new();
     let replies = fanout.sub_requests.iter().map(|part| cluster.carry(part)).collect();
     let FanoutOutcome::Again(again) = fanout.finish(&cluster.nodes[0], replies, &mut out) else {
-        panic!("it is known")
+        panic!("expected a retry, because the gateway knows the function")
     };
     assert!(out.is_empty());
     cluster.nodes[1].publish(committed, None);
@@ -274,7 +282,7 @@ fn long_function_is_reported_and_killed_as_function() {
     let (mut one, mut two) = (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
     load(&mut one, "#!lua name=a\nredis.register_function('endless', function() while true do end end)");
     job_of(&mut one, &["FCALL", "endless", "1", "k"]);
-    let taken = node.scripts().queue.take().expect("it is ready");
+    let taken = node.scripts().queue.take().expect("the job is runnable");
     assert!(taken.start());
     node.scripts().begin(0, &taken, node.now());
     taken.set_function("endless");
@@ -311,9 +319,9 @@ fn committed_but_unapplied_change_replies_after_timeout() {
     let job = job_of(&mut client, &["FUNCTION", "LOAD", LIBRARY]);
     run_all(&client);
     let node = &client.node;
-    let proposal = node.scripts().take_proposals().pop().expect("it is proposed");
+    let proposal = node.scripts().take_proposals().pop().expect("a proposal");
     node.on_committed(proposal, dcache_protocol::Epoch(node.view().epoch().0 + 1));
-    assert!(!job.reply.is_settled(), "this node does not act on it yet");
+    assert!(!job.reply.is_settled(), "this node has not applied the change yet");
     pass(Duration::from_secs(6));
     node.maintain(0, 1);
     assert!(job.reply.is_settled());

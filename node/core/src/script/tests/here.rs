@@ -11,7 +11,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
-const OUTSIDE: Outside = Outside { pause: |_| panic!("a worker does not wait"), log: |_, _| () };
+const OUTSIDE: Outside = Outside { pause: |_| panic!("a worker must not block"), log: |_, _| () };
 
 /// Returns the job for a script request without submitting it.
 fn job_of(cluster: &Cluster, args: &[&str]) -> Arc<Job> {
@@ -28,7 +28,7 @@ fn run_here(cluster: &Cluster, job: &Arc<Job>) -> Option<String> {
     assert_eq!(has_run, job.reply.is_settled());
     has_run.then(|| match cluster.nodes[0].settled(job) {
         crate::Settled::Replied(_, reply, _) => String::from_utf8_lossy(&reply).into_owned(),
-        crate::Settled::Again(_) => panic!("it is answered"),
+        crate::Settled::Again(_) => panic!("expected a reply"),
     })
 }
 
@@ -55,7 +55,7 @@ fn worker_runs_only_short_loop_free_scripts() {
     let cluster = Cluster::new(1);
     let script = "return redis.call('incr', KEYS[1])";
     let job = job_of(&cluster, &["EVAL", script, "1", "k"]);
-    assert_eq!(run_here(&cluster, &job), None, "nothing is known of it");
+    assert_eq!(run_here(&cluster, &job), None, "the script has no run history");
     make_known(&cluster, script, "k");
     let job = job_of(&cluster, &["EVAL", script, "1", "k"]);
     assert_eq!(run_here(&cluster, &job).as_deref(), Some(":17\r\n"));
@@ -65,9 +65,9 @@ fn worker_runs_only_short_loop_free_scripts() {
     let looping = "for i = 1, 1 do redis.call('incr', KEYS[1]) end return redis.call('get', KEYS[1])";
     make_known(&cluster, looping, "k");
     let job = job_of(&cluster, &["EVAL", looping, "1", "k"]);
-    assert_eq!(run_here(&cluster, &job), None, "it might run for ever another time");
+    assert_eq!(run_here(&cluster, &job), None, "a script with a loop could run forever");
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(client.call(&["GET", "k"]), "$2\r\n34\r\n", "it did nothing");
+    assert_eq!(client.call(&["GET", "k"]), "$2\r\n34\r\n", "the declined job had no effect");
 }
 
 #[test]
@@ -79,15 +79,15 @@ fn worker_declines_script_on_busy_slot() {
     let slot = dcache_protocol::slot_of(b"k").number();
     let ticket = Ticket::new(&node.scripts, vec![slot], node.now(), Arc::new(|| {}));
     let job = job_of(&cluster, &["EVAL", script, "1", "k"]);
-    assert_eq!(run_here(&cluster, &job), None, "somebody's turn is before it");
+    assert_eq!(run_here(&cluster, &job), None, "another job is ahead in the queue");
     drop(ticket);
     // Another worker is running a request on the slot.
     assert!(node.scripts.queue.enter(1, &[slot]));
     assert_eq!(run_here(&cluster, &job), None);
     node.scripts.queue.leave(1);
-    assert!(node.scripts.queue.enter(1, &[slot]), "the place that was tried is given back");
+    assert!(node.scripts.queue.enter(1, &[slot]), "the declined job released the slot");
     node.scripts.queue.leave(1);
-    assert_eq!(run_on_a_thread(&cluster, &job), ":17\r\n", "what a worker left is a thread's");
+    assert_eq!(run_on_a_thread(&cluster, &job), ":17\r\n", "a script thread runs the declined job");
     assert_eq!(run_here(&cluster, &job_of(&cluster, &["EVAL", script, "1", "k"])).as_deref(), Some(":18\r\n"));
 }
 
@@ -102,11 +102,15 @@ fn slow_script_moves_to_thread_before_first_write() {
     assert_eq!(run_here(&cluster, &short).as_deref(), Some(":17\r\n"));
     let job = job_of(&cluster, &["EVAL", &reading, "1", "k", "now"]);
     assert_eq!(run_here(&cluster, &job), None);
-    assert_eq!(run_on_a_thread(&cluster, &job), ":30018\r\n", "it did nothing before");
+    assert_eq!(run_on_a_thread(&cluster, &job), ":30018\r\n", "the aborted attempt had no effect");
     let writing = format!("local a = redis.call('incr', KEYS[1]) if ARGV[1] then {long} end return a");
     make_known(&cluster, &writing, "l");
     let job = job_of(&cluster, &["EVAL", &writing, "1", "l", "now"]);
-    assert_eq!(run_here(&cluster, &job).as_deref(), Some(":30017\r\n"), "what is begun is ended");
+    assert_eq!(
+        run_here(&cluster, &job).as_deref(),
+        Some(":30017\r\n"),
+        "a script that has written finishes on the worker"
+    );
 }
 
 #[test]
@@ -116,14 +120,18 @@ fn worker_never_waits_for_undeclared_key() {
     let script = "redis.call('incr', KEYS[1]) if ARGV[1] then return redis.call('incr', ARGV[1]) end return 1";
     make_known(&cluster, script, "k");
     let job = |other| job_of(&cluster, &["EVAL", script, "1", "k", other]);
-    assert_eq!(run_here(&cluster, &job("free")), None, "by then it has written, and could not begin anew");
+    assert_eq!(run_here(&cluster, &job("free")), None, "the script uses an undeclared key after a write");
     let taken =
         Ticket::new(&node.scripts, vec![dcache_protocol::slot_of(b"taken").number()], node.now(), Arc::new(|| {}));
     let reading = "if ARGV[1] then redis.call('get', ARGV[1]) end return redis.call('incr', KEYS[1])";
     make_known(&cluster, reading, "l");
     let job = |other| job_of(&cluster, &["EVAL", reading, "1", "l", other]);
-    assert_eq!(run_here(&cluster, &job("free")).as_deref(), Some(":17\r\n"), "what nobody uses it may have");
-    assert_eq!(run_here(&cluster, &job("taken")), None, "it begins anew where it may wait");
+    assert_eq!(
+        run_here(&cluster, &job("free")).as_deref(),
+        Some(":17\r\n"),
+        "a free undeclared key can be used on a worker"
+    );
+    assert_eq!(run_here(&cluster, &job("taken")), None, "a busy undeclared key moves the script to a thread");
     drop(taken);
 }
 
@@ -157,10 +165,10 @@ fn keys_do_not_expire_during_script() {
     cluster.nodes[0].scripts().submit(&job, Arc::new(|| {}));
     let mut machine = Machine::new(&cluster.nodes[0], 0, Outside { pause: |_| (), log });
     while machine.run_next() {}
-    let crate::Settled::Replied(_, reply, _) = cluster.nodes[0].settled(&job) else { panic!("it is answered") };
+    let crate::Settled::Replied(_, reply, _) = cluster.nodes[0].settled(&job) else { panic!("expected a reply") };
     assert_eq!(String::from_utf8_lossy(&reply), "*3\r\n$5\r\nfirst\r\n$1\r\nx\r\n$1\r\ny\r\n");
     client.run("PEXPIRE l 250");
     pass(Duration::from_secs(1));
     cluster.nodes[0].maintain(0, 1);
-    assert_eq!(cluster.nodes[0].items(), 0, "it does once none runs");
+    assert_eq!(cluster.nodes[0].items(), 0, "the key expires once no script is running");
 }

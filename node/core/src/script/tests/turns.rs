@@ -55,7 +55,7 @@ fn keyless_script_follows_pinned_database() {
     cluster.publish(&before);
     let inside = 3 | PINNED;
     let slot = slot_in(inside, b"");
-    let owner = cluster.nodes.iter().position(|node| node.view().is_mine(slot)).expect("one has it");
+    let owner = cluster.nodes.iter().position(|node| node.view().is_mine(slot)).expect("the slot has an owner");
     let next = (owner + 1) % 3;
     let mut client = cluster.client(owner, ListenerKind::Gateway);
     client.call(&[
@@ -78,7 +78,7 @@ fn keyless_script_follows_pinned_database() {
         cluster.finish(&cluster.nodes[owner], fanout, &mut out);
         assert_eq!(String::from_utf8_lossy(&out), ":1\r\n");
     }
-    assert_eq!(cluster.nodes[owner].engine().count(inside), 0, "nothing is written where nobody looks");
+    assert_eq!(cluster.nodes[owner].engine().count(inside), 0, "nothing is written on the old owner");
     assert_eq!(cluster.nodes[next].engine().count(inside), 2);
     // The old owner rejects a request from a node that has not learned of the move.
     let request = |database| {
@@ -92,14 +92,14 @@ fn keyless_script_follows_pinned_database() {
                 while machine.run_next() {}
                 match node.settled(&job) {
                     crate::Settled::Replied(status, ..) => status,
-                    crate::Settled::Again(_) => panic!("it has its slot"),
+                    crate::Settled::Again(_) => panic!("expected a reply"),
                 }
             }
             Served::Now(status) => status,
         }
     };
     assert_eq!(request(inside), DataStatus::NotOwner);
-    assert_eq!(request(3), DataStatus::NotOwner, "as it was called before it was pinned");
+    assert_eq!(request(3), DataStatus::NotOwner, "the database number from before pinning is rejected");
     // Run the script in a transaction, from a node that does not own the database.
     client.call(&["MULTI"]);
     client.call(&["EVAL", "return redis.call('incr', 'k')", "0"]);
@@ -146,7 +146,7 @@ fn running_job_acquires_slot_ahead_of_waiting_jobs() {
     assert!(!queue.acquire(&two, 7, true) && !queue.may_use(&two, 7));
     queue.finish(&one);
     assert!(queue.may_use(&two, 7));
-    assert!(queue.take().is_none(), "the third waits");
+    assert!(queue.take().is_none(), "the third job is still waiting");
     queue.finish(&two);
     assert!(queue.take().is_some_and(|taken| Arc::ptr_eq(&taken, &three) && taken.start()));
     queue.finish(&three);
@@ -177,7 +177,7 @@ fn locally_retried_fragment_waits_for_scripts() {
     node.scripts().submit(script.job().expect("a job"), Arc::new(|| {}));
     let mut out = Vec::new();
     let again = fanout.finish(&node, vec![Err(ForwardError::NotOwner)], &mut out);
-    let FanoutOutcome::Again(again) = again else { panic!("it ran before the script: {again:?}") };
+    let FanoutOutcome::Again(again) = again else { panic!("the fragment ran before the script: {again:?}") };
     let mut machine = machine(&node);
     while machine.run_next() {}
     let replies = again.sub_requests.iter().map(|_| Err(ForwardError::NotOwner)).collect();
@@ -197,7 +197,7 @@ fn maintenance_wakes_clients_of_finished_scripts() {
     let job = job_with(&[7]);
     job.set_wake(wake);
     node.scripts().note_completed(0, job, node.now());
-    assert_eq!(woken.load(Relaxed), 0, "told with others");
+    assert_eq!(woken.load(Relaxed), 0, "the wake-up is batched");
     node.maintain(1, 2);
     assert_eq!(woken.load(Relaxed), 1);
 }
@@ -219,7 +219,7 @@ fn slot_move_during_script_retries_or_returns_tryagain() {
         ("redis.log(3, 'goes') return redis.call('append', KEYS[1], 'v')", ":1\r\n"),
         (
             "redis.call('set', KEYS[1], 'v') redis.log(3, 'goes') return redis.pcall('get', KEYS[1])",
-            "-TRYAGAIN Hash slot is changing hands: a part of the script ran\r\n",
+            "-TRYAGAIN Hash slot is changing hands: part of the script ran\r\n",
         ),
     ] {
         let cluster = Cluster::new(3);

@@ -165,7 +165,10 @@ impl Session {
         encode_request(&["CONFIG", "SET", "maxmemory", &format!("{mib}mb")], &mut bytes);
         let mut parser = Parser::new(Limits::default());
         let progress = parser.parse(&bytes);
-        assert!(matches!(progress, Ok(Progress::Request { .. })), "a request this node encoded is whole and valid");
+        assert!(
+            matches!(progress, Ok(Progress::Request { .. })),
+            "a request encoded by this node is complete and valid"
+        );
         let args = parser.args(&bytes);
         let row = command::find(args).expect("CONFIG SET is a command");
         let request = EncodedRequest {

@@ -15,13 +15,14 @@ use crate::view::View;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::value::encode_request;
 
-const NO_LOGIN: &str =
-    "CLIENT_ERROR unauthenticated: log in with set, whose value is the user, a space and the password\r\n";
+const NO_LOGIN: &str = "CLIENT_ERROR unauthenticated: log in with a set command whose value is the user name, a space and the \
+         password\r\n";
 pub(super) const WRONG_PASSWORD: &str = "CLIENT_ERROR authentication failure\r\n";
 
 /// Error for `flush_all` from a namespace-restricted user. The flush runs on every node, possibly after a delay, with
 /// no user to restrict it.
-const FLUSHES_ALL: &str = "CLIENT_ERROR this user may use some namespaces only, and flush_all drops every key\r\n";
+const FLUSHES_ALL: &str =
+    "CLIENT_ERROR this user is restricted to some namespaces, but flush_all deletes every key\r\n";
 
 impl Session {
     /// Returns the reply to send instead of running the request, or `None` if the request may run. Also handles login.

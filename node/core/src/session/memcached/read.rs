@@ -28,7 +28,7 @@ const BINARY: u8 = 0x80;
 /// Length of a binary protocol header.
 const BINARY_HEADER: usize = 24;
 
-const BINARY_REFUSAL: &[u8] = b"Unknown command: this server speaks memcached's text protocol";
+const BINARY_REFUSAL: &[u8] = b"Unknown command: this server supports only the memcached text protocol";
 
 /// A complete request, borrowed from the input.
 pub(super) struct MemcachedRequest<'a> {

@@ -38,7 +38,7 @@ fn unconfirmed(node: &Arc<Node>, lines: &[&str]) -> String {
     assert!(matches!(advance.step, Step::NeedInput { .. }), "{:?}", advance.step);
     let wake: crate::clients::Wake = Arc::new(|| {});
     let mut held = HeldReplies::new(out, advance.commit_waits, node.replication(), &wake);
-    assert!(!held.settle(node.replication()), "no copy has confirmed it");
+    assert!(!held.settle(node.replication()), "no replica has confirmed the write");
     held.give_up();
     String::from_utf8(held.bytes).expect("text").replace("\r\n", "|")
 }
@@ -93,12 +93,15 @@ fn cross_node_reply_waits_only_for_own_commits() {
         let advance = session.advance(&node, input.as_bytes(), &mut out);
         let Step::Forward(fanout) = advance.step else { panic!("{:?}", advance.step) };
         let held: Vec<_> = advance.commit_waits.iter().map(|wait| (wait.start, wait.end)).collect();
-        assert_eq!(held, [(0, out.len())], "{requests:?}: the write, and nothing else yet");
+        assert_eq!(held, [(0, out.len())], "{requests:?}: only the write is held so far");
         let replies = replies.iter().map(|reply| Ok(reply.replace('|', "\r\n").into_bytes())).collect();
         let FanoutOutcome::Done(commit_waits, _) = fanout.finish(&node, replies, &mut Vec::new()) else {
             panic!("{requests:?}")
         };
-        assert!(requests[1].starts_with("SINTER") || !commit_waits.is_empty(), "it tells of the write");
+        assert!(
+            requests[1].starts_with("SINTER") || !commit_waits.is_empty(),
+            "the reply reveals the unconfirmed write"
+        );
         session.advance(&node, format!("DEL {other}\r\n").as_bytes(), &mut Vec::new());
     }
 }
@@ -118,7 +121,7 @@ fn transaction_waits_for_commits_of_all_commands() {
     let done = fanout.finish(&node, vec![Ok(b"+OK\r\n".to_vec())], &mut Vec::new());
     assert!(
         matches!(&done, FanoutOutcome::Done(commit_waits, _) if !commit_waits.is_empty()),
-        "this node's share is not copied yet: {done:?}"
+        "the local flush has not been replicated yet: {done:?}"
     );
 }
 
@@ -133,7 +136,7 @@ fn wait_covers_writes_in_transactions() {
     let Step::Forward(fanout) = advance.step else { panic!("{:?}", advance.step) };
     let mut out = Vec::new();
     let FanoutOutcome::Again(again) = fanout.finish(&node, Vec::new(), &mut out) else {
-        panic!("no copy has said that it has it")
+        panic!("expected another poll, because no replica has acknowledged the write")
     };
     pass(Duration::from_millis(2));
     assert!(matches!(again.finish(&node, Vec::new(), &mut out), FanoutOutcome::Done(..)));

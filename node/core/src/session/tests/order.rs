@@ -70,7 +70,7 @@ fn retried_request_is_not_overtaken() {
     let (node, fanout) = (client.node.clone(), fanouts.remove(0));
     // Simulate a slot that is briefly unavailable during a move.
     let FanoutOutcome::Again(again) = fanout.finish(&node, vec![Err(ForwardError::NotOwner)], &mut Vec::new()) else {
-        panic!("nothing ran")
+        panic!("expected a retry")
     };
     let (fanouts, left) = in_progress(&mut client, &[format!("SET {key} 2")]);
     assert!(fanouts.is_empty(), "{fanouts:?}");

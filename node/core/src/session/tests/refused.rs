@@ -34,7 +34,11 @@ fn rejected_exec_still_ends_transaction() {
         assert!(refused.starts_with("+OK|+QUEUED|-CLUSTERDOWN "), "{refused}");
         assert_eq!(replies(&node, &mut session, "PING|EXEC|"), "+PONG|-ERR EXEC without MULTI|");
         fixture::lease(&node);
-        assert_eq!(replies(&node, &mut session, &format!("EXISTS {key}|")), ":0|", "what was refused never runs");
+        assert_eq!(
+            replies(&node, &mut session, &format!("EXISTS {key}|")),
+            ":0|",
+            "the rejected transaction never runs"
+        );
     }
 }
 
@@ -72,7 +76,7 @@ fn transaction_restarts_if_first_write_cannot_run() {
         Session::new(&node, ListenerKind::Gateway, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
     let (input, mut out) = (format!("MULTI|GET {key}|SET {key} 1|EXEC|").replace('|', "\r\n"), Vec::new());
     let advance = session.advance(&node, input.as_bytes(), &mut out);
-    assert!(matches!(advance.step, Step::Pause), "it has no lease yet: {:?}", advance.step);
+    assert!(matches!(advance.step, Step::Pause), "the node has no lease yet: {:?}", advance.step);
     fixture::lease(&node);
     node.tick_replicas(0, 1);
     let rest = &input[advance.consumed..];

@@ -19,7 +19,7 @@ fn ms(ms: u64) -> Duration {
 /// Returns the number of calls to `command` and their total latency.
 fn waited(node: &Node, command: &str) -> (u64, Duration) {
     let found = node.latencies_by_command().into_iter().find(|(name, ..)| *name == command);
-    let (_, totals, latencies) = found.expect("it was called");
+    let (_, totals, latencies) = found.expect("the command was called");
     assert_eq!(totals.calls, latencies.count());
     (totals.calls, Duration::from_nanos(totals.nanoseconds))
 }
@@ -44,10 +44,12 @@ fn held_reply_is_timed_when_released() {
     node.on_requests_completed(held.take_requests());
     assert_eq!(waited(&node, "set"), (2, ms(800)));
     assert_eq!(waited(&node, "ping"), (1, ms(0)));
-    let [found] = &slow(&node, SlowLogReason::Waited)[..] else { panic!("two that were timed together are one") };
+    let [found] = &slow(&node, SlowLogReason::Waited)[..] else {
+        panic!("requests that were timed together share one entry")
+    };
     let stages = StageTimes { replication_us: 400_000, ..StageTimes::default() };
     assert_eq!((&*found.request, found.value, found.stages), (&*format!("SET {key} <1 B>"), 400_000, Some(stages)));
-    assert!(slow(&node, SlowLogReason::Slow).is_empty(), "nothing ran long");
+    assert!(slow(&node, SlowLogReason::Slow).is_empty(), "no request was slow to execute");
     assert_eq!(node.stats().stages().replication, ms(800));
     let errors = node.client_errors().items;
     let [ErrorRow { kind, command, count: 2, .. }] = &errors[..] else { panic!("{errors:?}") };
@@ -66,7 +68,7 @@ fn paused_request_latency_includes_queue_time() {
     client.run("GET c");
     assert_eq!(waited(node, "get"), (3, time));
     let found = slow(node, SlowLogReason::Waited);
-    assert_eq!(found.len(), 2, "one for each command: {found:?}");
+    assert_eq!(found.len(), 2, "one entry per command: {found:?}");
     assert!(found.iter().all(|found| found.stages.is_some_and(|stages| stages.queue_us == found.value)), "{found:?}");
 }
 
